@@ -328,7 +328,7 @@ type Host struct {
 	Features        []string               `protobuf:"bytes,800,rep,name=features,proto3" json:"features,omitempty"`                                                                     // what its version can do beyond the second release
 	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
 	Platform        *HostPlatform          `protobuf:"bytes,1200,opt,name=platform,proto3" json:"platform,omitempty"`                                                                    // unset if its version does not report it
-	RestartsVms     bool                   `protobuf:"varint,1100,opt,name=restarts_vms,json=restartsVms,proto3" json:"restarts_vms,omitempty"`                                          // during its drain or maintenance, VMs that cannot migrate live restart elsewhere; from state version 7 on
+	RestartsVms     bool                   `protobuf:"varint,1100,opt,name=restarts_vms,json=restartsVms,proto3" json:"restarts_vms,omitempty"`                                          // during its drain or maintenance, VMs that cannot migrate live restart elsewhere
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -5197,8 +5197,8 @@ type Housekeeping struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Audit         bool                   `protobuf:"varint,1,opt,name=audit,proto3" json:"audit,omitempty"`
 	Format        uint32                 `protobuf:"varint,2,opt,name=format,proto3" json:"format,omitempty"`                                             // the state version in use from this entry on; every member supports it
-	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"`               // with format: a random id, which the cluster takes if it has none; from state version 7 on
-	Tiebreaker    bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                                  // with audit: a metadata node is a tiebreaker; from state version 7 on
+	ClusterUuid   string                 `protobuf:"bytes,730,opt,name=cluster_uuid,json=clusterUuid,proto3" json:"cluster_uuid,omitempty"`               // with format: a random id, which the cluster takes if it has none
+	Tiebreaker    bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                                  // with audit: a metadata node is a tiebreaker
 	Marks         []*StoreMark           `protobuf:"bytes,120,rep,name=marks,proto3" json:"marks,omitempty"`                                              // if set, nothing else is done
 	OffsetNs      *int64                 `protobuf:"zigzag64,130,opt,name=offset_ns,json=offsetNs,proto3,oneof" json:"offset_ns,omitempty"`               // wall-clock time minus cluster time, according to a majority of the metadata nodes
 	Restored      uint64                 `protobuf:"varint,132,opt,name=restored,proto3" json:"restored,omitempty"`                                       // random; in the first entry after a restore, it determines the gap before new ids
@@ -5747,7 +5747,7 @@ type UpdateVolume struct {
 	Qos           *Qos                   `protobuf:"bytes,4,opt,name=qos,proto3" json:"qos,omitempty"`                                                                                                  // replaces the current value if set
 	Tenant        *string                `protobuf:"bytes,180,opt,name=tenant,proto3,oneof" json:"tenant,omitempty"`                                                                                    // the new owner; "" for none
 	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"`                                                                   // its writer is about to encrypt it, or rewrap its keys, with this key; "" for no change
-	IfTags        map[string]string      `protobuf:"bytes,1760,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // compare-and-set: these tags must have these values, "" if absent; from state version 7 on
+	IfTags        map[string]string      `protobuf:"bytes,1760,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // compare-and-set: these tags must have these values, "" if absent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6270,7 +6270,7 @@ type TrustVolume struct {
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Header        *Header                `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	Found         *FoundVolume           `protobuf:"bytes,720,opt,name=found,proto3" json:"found,omitempty"`
-	AcceptHeader  bool                   `protobuf:"varint,1700,opt,name=accept_header,json=acceptHeader,proto3" json:"accept_header,omitempty"` // do only this: believe its encryption headers as they are on the stores; from state version 7 on
+	AcceptHeader  bool                   `protobuf:"varint,1700,opt,name=accept_header,json=acceptHeader,proto3" json:"accept_header,omitempty"` // do only this: believe its encryption headers as they are on the stores
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6935,7 +6935,7 @@ type CreateVolume struct {
 	Thick         bool                   `protobuf:"varint,42,opt,name=thick,proto3" json:"thick,omitempty"` // reserves space for the whole volume
 	Qos           *Qos                   `protobuf:"bytes,43,opt,name=qos,proto3" json:"qos,omitempty"`
 	WrappedBy     string                 `protobuf:"bytes,230,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // encrypts the volume under this key; "" follows the tenant's policy
-	Oversize      bool                   `protobuf:"varint,810,opt,name=oversize,proto3" json:"oversize,omitempty"`                   // allows a thin volume that is larger than the pool; from state version 7 on
+	Oversize      bool                   `protobuf:"varint,810,opt,name=oversize,proto3" json:"oversize,omitempty"`                   // allows a thin volume that is larger than the pool
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7210,7 +7210,7 @@ type DeleteVolume struct {
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	KeepSeconds   int64                  `protobuf:"varint,40,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
 	Discard       bool                   `protobuf:"varint,1620,opt,name=discard,proto3" json:"discard,omitempty"`                                                                                      // the command that has just created it has failed; if it is new and unused, no minimum period applies
-	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"`                                                           // deleted clones do not prevent it: it is purged after them; from state version 7 on
+	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"`                                                           // deleted clones do not prevent it: it is purged after them
 	IfTags        map[string]string      `protobuf:"bytes,1761,rep,name=if_tags,json=ifTags,proto3" json:"if_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // as in UpdateVolume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7339,7 +7339,7 @@ type Attach struct {
 	Recover         bool                   `protobuf:"varint,150,opt,name=recover,proto3" json:"recover,omitempty"`                                      // with maintenance: to examine out-of-sync replicas; refused while the volume is attached
 	AboveEpoch      uint32                 `protobuf:"varint,130,opt,name=above_epoch,json=aboveEpoch,proto3" json:"above_epoch,omitempty"`              // the new epoch must be above this one, which a store has already sealed
 	MapApart        bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`                    // if the chunk map is large, the caller fetches it afterwards (Parts)
-	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                         // as in Volume; from state version 6 on
+	Client          string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                         // as in Volume
 	AfterEpoch      uint32                 `protobuf:"varint,301,opt,name=after_epoch,json=afterEpoch,proto3" json:"after_epoch,omitempty"`              // if > 0, only if that client still holds the volume in this epoch (gateway failover)
 	Task            *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                             // the task that borrows it; required for a volume that a task owns
 	unknownFields   protoimpl.UnknownFields
@@ -8907,16 +8907,17 @@ type Result struct {
 	Members       []*MemberResult        `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"` // change_members, in order
 	Vm            *VM                    `protobuf:"bytes,7,opt,name=vm,proto3" json:"vm,omitempty"`
 	ClusterId     string                 `protobuf:"bytes,8,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Refused       bool                   `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`                          // refused before reaching the log: not applied, and its seq is still unused
-	Volumes       []*Volume              `protobuf:"bytes,60,rep,name=volumes,proto3" json:"volumes,omitempty"`                          // create_volumes and name_snapshots, in order; hand_over: all of them
-	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`      // the chunk map is too large for this result, and must be fetched
-	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                             // attach: for other hosts' stores; not set without authentication
-	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                            // begin_epoch
-	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                               // create_task, cancel_task, and update_task with begin
-	VmSnapshot    *VMSnapshot            `protobuf:"bytes,830,opt,name=vm_snapshot,json=vmSnapshot,proto3" json:"vm_snapshot,omitempty"` // snapshot_vm, delete_vm_snapshot
-	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`    // delete_vm, if it can be undeleted
-	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                   // report_run
-	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                           // put_policy, report_run
+	Refused       bool                   `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`                               // refused before reaching the log: not applied, and its seq is still unused
+	Volumes       []*Volume              `protobuf:"bytes,60,rep,name=volumes,proto3" json:"volumes,omitempty"`                               // create_volumes and name_snapshots, in order; hand_over: all of them
+	MapApart      bool                   `protobuf:"varint,160,opt,name=map_apart,json=mapApart,proto3" json:"map_apart,omitempty"`           // the chunk map is too large for this result, and must be fetched
+	Grant         *Grant                 `protobuf:"bytes,230,opt,name=grant,proto3" json:"grant,omitempty"`                                  // attach: for other hosts' stores; not set without authentication
+	Epoch         uint64                 `protobuf:"varint,220,opt,name=epoch,proto3" json:"epoch,omitempty"`                                 // begin_epoch
+	Task          *Task                  `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                    // create_task, cancel_task, and update_task with begin
+	VmSnapshot    *VMSnapshot            `protobuf:"bytes,830,opt,name=vm_snapshot,json=vmSnapshot,proto3" json:"vm_snapshot,omitempty"`      // snapshot_vm, delete_vm_snapshot
+	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`         // delete_vm, if it can be undeleted
+	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                        // report_run
+	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                                // put_policy, report_run
+	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9075,6 +9076,13 @@ func (x *Result) GetPolicy() *ProtectionPolicy {
 		return x.Policy
 	}
 	return nil
+}
+
+func (x *Result) GetFormatInUse() uint32 {
+	if x != nil {
+		return x.FormatInUse
+	}
+	return 0
 }
 
 type MemberResult struct {
@@ -12759,7 +12767,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\"\xfc\x01\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\x88\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -12767,9 +12775,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ecapacity_bytes\x18\x04 \x01(\x04R\rcapacityBytes\x12\x18\n" +
 	"\aretired\x18\x05 \x01(\bR\aretired\x12\x12\n" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
-	"\x05class\x18P \x01(\tR\x05class\x12#\n" +
-	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\x1d\n" +
-	"\tsuccessor\x18\xd7\b \x01(\fR\tsuccessor\"\x8f\x06\n" +
+	"\x05class\x18P \x01(\tR\x05class\x12)\n" +
+	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskB\x04\xf0\xf0\x1b\aR\x04disk\x12#\n" +
+	"\tsuccessor\x18\xd7\b \x01(\fB\x04\xf0\xf0\x1b\aR\tsuccessor\"\xd7\x06\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -12778,21 +12786,21 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04cpus\x18\x05 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x06 \x01(\x04R\vmemoryBytes\x12\x18\n" +
 	"\adrained\x18\a \x01(\bR\adrained\x12/\n" +
-	"\apromise\x18P \x01(\v2\x15.cairn.v1.HostPromiseR\apromise\x12,\n" +
-	"\x12away_until_unix_ns\x18\xbe\x01 \x01(\x03R\x0fawayUntilUnixNs\x12\x1c\n" +
-	"\tkeeps_vms\x18\xbf\x01 \x01(\bR\bkeepsVms\x12\x11\n" +
-	"\x03key\x18\xc8\x01 \x01(\fR\x03key\x12\x15\n" +
-	"\x05guard\x18\xdc\x01 \x01(\tR\x05guard\x12\x15\n" +
-	"\x05epoch\x18\xdd\x01 \x01(\x04R\x05epoch\x12\x13\n" +
-	"\x04lost\x18\xde\x01 \x01(\x04R\x04lost\x12\x1e\n" +
+	"\apromise\x18P \x01(\v2\x15.cairn.v1.HostPromiseR\apromise\x122\n" +
+	"\x12away_until_unix_ns\x18\xbe\x01 \x01(\x03B\x04\xf0\xf0\x1b\x06R\x0fawayUntilUnixNs\x12\"\n" +
+	"\tkeeps_vms\x18\xbf\x01 \x01(\bB\x04\xf0\xf0\x1b\x06R\bkeepsVms\x12\x17\n" +
+	"\x03key\x18\xc8\x01 \x01(\fB\x04\xf0\xf0\x1b\x06R\x03key\x12\x1b\n" +
+	"\x05guard\x18\xdc\x01 \x01(\tB\x04\xf0\xf0\x1b\x06R\x05guard\x12\x1b\n" +
+	"\x05epoch\x18\xdd\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\x05epoch\x12\x19\n" +
+	"\x04lost\x18\xde\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\x04lost\x12$\n" +
 	"\n" +
-	"keeps_tags\x18\xe6\x01 \x01(\bR\tkeepsTags\x120\n" +
-	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryR\x05wraps\x12\x1b\n" +
-	"\bfeatures\x18\xa0\x06 \x03(\tR\bfeatures\x12\x1e\n" +
+	"keeps_tags\x18\xe6\x01 \x01(\bB\x04\xf0\xf0\x1b\x06R\tkeepsTags\x126\n" +
+	"\x05wraps\x18\xe7\x01 \x03(\v2\x19.cairn.v1.Host.WrapsEntryB\x04\xf0\xf0\x1b\x06R\x05wraps\x12!\n" +
+	"\bfeatures\x18\xa0\x06 \x03(\tB\x04\xf0\xf0\x1b\aR\bfeatures\x12$\n" +
 	"\n" +
-	"wrong_keys\x18\xe4\x05 \x03(\tR\twrongKeys\x123\n" +
-	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformR\bplatform\x12\"\n" +
-	"\frestarts_vms\x18\xcc\b \x01(\bR\vrestartsVms\x1a9\n" +
+	"wrong_keys\x18\xe4\x05 \x03(\tB\x04\xf0\xf0\x1b\aR\twrongKeys\x129\n" +
+	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformB\x04\xf0\xf0\x1b\aR\bplatform\x12(\n" +
+	"\frestarts_vms\x18\xcc\b \x01(\bB\x04\xf0\xf0\x1b\aR\vrestartsVms\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
@@ -12974,8 +12982,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
 	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
-	"keySeconds\"\x85\n" +
-	"\n" +
+	"keySeconds\"\x83\v\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12!\n" +
@@ -12991,34 +12998,34 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0fcreated_unix_ns\x18\v \x01(\x03R\rcreatedUnixNs\x12'\n" +
 	"\x05needs\x18P \x01(\v2\x11.cairn.v1.VMNeedsR\x05needs\x12'\n" +
 	"\x05queue\x18Q \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\x12\x1a\n" +
-	"\brevision\x18R \x01(\x04R\brevision\x12\"\n" +
-	"\x04nics\x18\x84\x02 \x03(\v2\r.cairn.v1.NICR\x04nics\x12\x1e\n" +
+	"\brevision\x18R \x01(\x04R\brevision\x12(\n" +
+	"\x04nics\x18\x84\x02 \x03(\v2\r.cairn.v1.NICB\x04\xe8\xf0\x1b\x06R\x04nics\x12$\n" +
 	"\n" +
-	"host_epoch\x18\xdc\x01 \x01(\x04R\thostEpoch\x12\x1e\n" +
+	"host_epoch\x18\xdc\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\thostEpoch\x12$\n" +
 	"\n" +
-	"next_epoch\x18\xdd\x01 \x01(\x04R\tnextEpoch\x12.\n" +
-	"\x05roles\x18\xf0\x01 \x03(\v2\x17.cairn.v1.VM.RolesEntryR\x05roles\x12\x13\n" +
-	"\x04boot\x18\xf1\x01 \x03(\tR\x04boot\x12\x1b\n" +
-	"\bfirmware\x18\xf2\x01 \x01(\tR\bfirmware\x12\x19\n" +
-	"\adisplay\x18\xf3\x01 \x01(\tR\adisplay\x12\"\n" +
-	"\fmachine_cpus\x18\xf4\x01 \x01(\rR\vmachineCpus\x121\n" +
-	"\x14machine_memory_bytes\x18\xf5\x01 \x01(\x04R\x12machineMemoryBytes\x12&\n" +
-	"\x0eoverhead_bytes\x18\xf6\x01 \x01(\x04R\roverheadBytes\x12\x15\n" +
-	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x0f\n" +
-	"\x02id\x18\xbe\x06 \x01(\x04R\x02id\x124\n" +
+	"next_epoch\x18\xdd\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\tnextEpoch\x124\n" +
+	"\x05roles\x18\xf0\x01 \x03(\v2\x17.cairn.v1.VM.RolesEntryB\x04\xe8\xf0\x1b\x06R\x05roles\x12\x19\n" +
+	"\x04boot\x18\xf1\x01 \x03(\tB\x04\xe8\xf0\x1b\x06R\x04boot\x12!\n" +
+	"\bfirmware\x18\xf2\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\bfirmware\x12\x1f\n" +
+	"\adisplay\x18\xf3\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\adisplay\x12(\n" +
+	"\fmachine_cpus\x18\xf4\x01 \x01(\rB\x04\xf0\xf0\x1b\x06R\vmachineCpus\x127\n" +
+	"\x14machine_memory_bytes\x18\xf5\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\x12machineMemoryBytes\x12,\n" +
+	"\x0eoverhead_bytes\x18\xf6\x01 \x01(\x04B\x04\xf0\xf0\x1b\x06R\roverheadBytes\x12\x1b\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tB\x04\xf0\xf0\x1b\aR\x05owner\x12\x15\n" +
+	"\x02id\x18\xbe\x06 \x01(\x04B\x04\xe8\xf0\x1b\aR\x02id\x12:\n" +
 	"\n" +
-	"stale_seed\x18\xbf\x06 \x01(\v2\x14.cairn.v1.SeedChangeR\tstaleSeed\x12=\n" +
+	"stale_seed\x18\xbf\x06 \x01(\v2\x14.cairn.v1.SeedChangeB\x04\xe8\xf0\x1b\aR\tstaleSeed\x12C\n" +
 	"\n" +
-	"transports\x18\x8e\a \x03(\v2\x1c.cairn.v1.VM.TransportsEntryR\n" +
-	"transports\x121\n" +
-	"\bhardware\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bhardware\x12)\n" +
-	"\x04sata\x18\x9a\b \x03(\v2\x14.cairn.v1.SATADeviceR\x04sata\x12\x19\n" +
-	"\aprofile\x18\x9b\b \x01(\tR\aprofile\x12\x1b\n" +
-	"\btimezone\x18\x9c\b \x01(\tR\btimezone\x12$\n" +
-	"\rgeneration_id\x18\x9d\b \x01(\tR\fgenerationId\x12 \n" +
-	"\vpublic_boot\x18\xb8\r \x01(\bR\n" +
-	"publicBoot\x12&\n" +
-	"\x0etenant_changes\x18\xcc\r \x01(\rR\rtenantChanges\x1a8\n" +
+	"transports\x18\x8e\a \x03(\v2\x1c.cairn.v1.VM.TransportsEntryB\x04\xe8\xf0\x1b\aR\n" +
+	"transports\x127\n" +
+	"\bhardware\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareB\x04\xe8\xf0\x1b\aR\bhardware\x12/\n" +
+	"\x04sata\x18\x9a\b \x03(\v2\x14.cairn.v1.SATADeviceB\x04\xf0\xf0\x1b\aR\x04sata\x12\x1f\n" +
+	"\aprofile\x18\x9b\b \x01(\tB\x04\xe8\xf0\x1b\aR\aprofile\x12!\n" +
+	"\btimezone\x18\x9c\b \x01(\tB\x04\xe8\xf0\x1b\aR\btimezone\x12*\n" +
+	"\rgeneration_id\x18\x9d\b \x01(\tB\x04\xf0\xf0\x1b\aR\fgenerationId\x12&\n" +
+	"\vpublic_boot\x18\xb8\r \x01(\bB\x04\xf0\xf0\x1b\aR\n" +
+	"publicBoot\x12,\n" +
+	"\x0etenant_changes\x18\xcc\r \x01(\rB\x04\xf0\xf0\x1b\aR\rtenantChanges\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -13081,19 +13088,19 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xf9*\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9d+\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
 	"\ftime_unix_ns\x18\x03 \x01(\x03R\n" +
-	"timeUnixNs\x12\x1a\n" +
-	"\bclock_ns\x18\x82\x01 \x01(\x03R\aclockNs\x12\x10\n" +
-	"\x03who\x18\x04 \x01(\tR\x03who\x12\x15\n" +
-	"\x05owner\x18\x98\x02 \x01(\tR\x05owner\x12*\n" +
-	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12<\n" +
-	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressR\ftaskProgress\x12\x1c\n" +
-	"\tnot_admin\x18\xd5\f \x01(\bR\bnotAdmin\x12\x1c\n" +
-	"\tby_tenant\x18\xd6\f \x01(\bR\bbyTenant\x12:\n" +
+	"timeUnixNs\x12 \n" +
+	"\bclock_ns\x18\x82\x01 \x01(\x03B\x04\xf0\xf0\x1b\x06R\aclockNs\x12\x10\n" +
+	"\x03who\x18\x04 \x01(\tR\x03who\x12\x1b\n" +
+	"\x05owner\x18\x98\x02 \x01(\tB\x04\xf0\xf0\x1b\x06R\x05owner\x120\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptB\x04\xe8\xf0\x1b\aR\x04task\x12B\n" +
+	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressB\x04\xe8\xf0\x1b\aR\ftaskProgress\x12\"\n" +
+	"\tnot_admin\x18\xd5\f \x01(\bB\x04\xf0\xf0\x1b\aR\bnotAdmin\x12\"\n" +
+	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -13226,61 +13233,61 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\bborrowed\x18\x03 \x01(\bR\bborrowed\x12\x1b\n" +
-	"\bunleased\x18\xac\x02 \x01(\bR\bunleased\"y\n" +
+	"\bunleased\x18\xac\x02 \x01(\bR\bunleased\"\x7f\n" +
 	"\fMaintainHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\aseconds\x18\x02 \x01(\x03R\aseconds\x12\x19\n" +
-	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\x12 \n" +
-	"\vrestart_vms\x18\xcc\b \x01(\bR\n" +
-	"restartVms\"\\\n" +
+	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\x12&\n" +
+	"\vrestart_vms\x18\xcc\b \x01(\bB\x04\xe8\xf0\x1b\aR\n" +
+	"restartVms\"b\n" +
 	"\vRetireStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x18\n" +
-	"\aretired\x18\x02 \x01(\bR\aretired\x12\x1d\n" +
-	"\tsuccessor\x18\xd6\b \x01(\fR\tsuccessor\"#\n" +
+	"\aretired\x18\x02 \x01(\bR\aretired\x12#\n" +
+	"\tsuccessor\x18\xd6\b \x01(\fB\x04\xe8\xf0\x1b\aR\tsuccessor\"#\n" +
 	"\vRemoveStore\x12\x14\n" +
-	"\x05store\x18\x01 \x01(\fR\x05store\"Y\n" +
+	"\x05store\x18\x01 \x01(\fR\x05store\"_\n" +
 	"\aSetHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
-	"\adrained\x18\x02 \x01(\bR\adrained\x12 \n" +
-	"\vrestart_vms\x18\xcc\b \x01(\bR\n" +
+	"\adrained\x18\x02 \x01(\bR\adrained\x12&\n" +
+	"\vrestart_vms\x18\xcc\b \x01(\bB\x04\xe8\xf0\x1b\aR\n" +
 	"restartVms\" \n" +
 	"\n" +
 	"RemoveHost\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host\"\xb5\x01\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\"\xc7\x01\n" +
 	"\tMakeToken\x12#\n" +
 	"\rsecret_sha256\x18\x01 \x01(\fR\fsecretSha256\x12\x12\n" +
 	"\x04uses\x18\x02 \x01(\rR\x04uses\x12#\n" +
-	"\rvalid_seconds\x18\x03 \x01(\x03R\fvalidSeconds\x12\x13\n" +
-	"\x04name\x18\xc8\x01 \x01(\tR\x04name\x12\x13\n" +
-	"\x04role\x18\xc9\x01 \x01(\tR\x04role\x12 \n" +
-	"\vkey_seconds\x18\xca\x01 \x01(\x03R\n" +
+	"\rvalid_seconds\x18\x03 \x01(\x03R\fvalidSeconds\x12\x19\n" +
+	"\x04name\x18\xc8\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\x04name\x12\x19\n" +
+	"\x04role\x18\xc9\x01 \x01(\tB\x04\xf0\xf0\x1b\x06R\x04role\x12&\n" +
+	"\vkey_seconds\x18\xca\x01 \x01(\x03B\x04\xf0\xf0\x1b\x06R\n" +
 	"keySeconds\"2\n" +
 	"\vRevokeToken\x12#\n" +
-	"\rsecret_sha256\x18\x01 \x01(\fR\fsecretSha256\"a\n" +
+	"\rsecret_sha256\x18\x01 \x01(\fR\fsecretSha256\"g\n" +
 	"\x04Note\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x18\n" +
-	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12+\n" +
-	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\x93\x04\n" +
+	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x121\n" +
+	"\anoticed\x18\x03 \x01(\v2\x11.cairn.v1.NoticedB\x04\xe8\xf0\x1b\x06R\anoticed\"\xdb\x04\n" +
 	"\fHousekeeping\x12\x14\n" +
 	"\x05audit\x18\x01 \x01(\bR\x05audit\x12\x16\n" +
-	"\x06format\x18\x02 \x01(\rR\x06format\x12\"\n" +
-	"\fcluster_uuid\x18\xda\x05 \x01(\tR\vclusterUuid\x12\x1f\n" +
+	"\x06format\x18\x02 \x01(\rR\x06format\x12(\n" +
+	"\fcluster_uuid\x18\xda\x05 \x01(\tB\x04\xf0\xf0\x1b\aR\vclusterUuid\x12%\n" +
 	"\n" +
-	"tiebreaker\x18\x88\t \x01(\bR\n" +
-	"tiebreaker\x12)\n" +
-	"\x05marks\x18x \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\x12!\n" +
-	"\toffset_ns\x18\x82\x01 \x01(\x12H\x00R\boffsetNs\x88\x01\x01\x12\x1b\n" +
-	"\brestored\x18\x84\x01 \x01(\x04R\brestored\x126\n" +
-	"\vmore_copies\x18\xa0\x01 \x03(\v2\x14.cairn.v1.MoreCopiesR\n" +
-	"moreCopies\x12&\n" +
-	"\x0erelease_layers\x18\xb4\x06 \x03(\x04R\rreleaseLayers\x12#\n" +
-	"\x04join\x18\xc9\x01 \x01(\v2\x0e.cairn.v1.JoinR\x04join\x12\x1e\n" +
+	"tiebreaker\x18\x88\t \x01(\bB\x04\xf0\xf0\x1b\aR\n" +
+	"tiebreaker\x12/\n" +
+	"\x05marks\x18x \x03(\v2\x13.cairn.v1.StoreMarkB\x04\xe8\xf0\x1b\x06R\x05marks\x12'\n" +
+	"\toffset_ns\x18\x82\x01 \x01(\x12B\x04\xe8\xf0\x1b\x06H\x00R\boffsetNs\x88\x01\x01\x12!\n" +
+	"\brestored\x18\x84\x01 \x01(\x04B\x04\xf8\xf0\x1b\x01R\brestored\x12<\n" +
+	"\vmore_copies\x18\xa0\x01 \x03(\v2\x14.cairn.v1.MoreCopiesB\x04\xe8\xf0\x1b\x06R\n" +
+	"moreCopies\x12,\n" +
+	"\x0erelease_layers\x18\xb4\x06 \x03(\x04B\x04\xe8\xf0\x1b\aR\rreleaseLayers\x12)\n" +
+	"\x04join\x18\xc9\x01 \x01(\v2\x0e.cairn.v1.JoinB\x04\xe8\xf0\x1b\x06R\x04join\x12$\n" +
 	"\n" +
-	"close_keys\x18\xca\x01 \x01(\bR\tcloseKeys\x123\n" +
+	"close_keys\x18\xca\x01 \x01(\bB\x04\xe8\xf0\x1b\x06R\tcloseKeys\x129\n" +
 	"\n" +
-	"change_key\x18\xcc\x01 \x01(\v2\x13.cairn.v1.KeyChangeR\tchangeKey\x12\x15\n" +
-	"\x05expel\x18\xcb\x01 \x01(\tR\x05expel\x12&\n" +
-	"\x05adopt\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustR\x05adoptB\f\n" +
+	"change_key\x18\xcc\x01 \x01(\v2\x13.cairn.v1.KeyChangeB\x04\xe8\xf0\x1b\x06R\tchangeKey\x12\x1b\n" +
+	"\x05expel\x18\xcb\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\x05expel\x12,\n" +
+	"\x05adopt\x18\xc8\x01 \x01(\v2\x0f.cairn.v1.TrustB\x04\xe8\xf0\x1b\x06R\x05adoptB\f\n" +
 	"\n" +
 	"_offset_ns\"E\n" +
 	"\n" +
@@ -13291,15 +13298,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"%\n" +
 	"\vPurgeVolume\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"\xc2\x01\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"\xc8\x01\n" +
 	"\fShrinkVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12!\n" +
 	"\fdiscard_tail\x18\x04 \x01(\bR\vdiscardTail\x12!\n" +
-	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\x12\x1a\n" +
-	"\bby_admin\x18\xd4\f \x01(\bR\abyAdmin\"<\n" +
+	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\x12 \n" +
+	"\bby_admin\x18\xd4\f \x01(\bB\x04\xf0\xf0\x1b\aR\abyAdmin\"<\n" +
 	"\n" +
 	"UndoShrink\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
@@ -13309,17 +13316,17 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bchunk_id\x18\x02 \x01(\x04R\achunkId\"R\n" +
 	"\rDroppedCopies\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12+\n" +
-	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xa6\x03\n" +
+	"\x06copies\x18\x02 \x03(\v2\x13.cairn.v1.ChunkCopyR\x06copies\"\xb8\x03\n" +
 	"\fUpdateVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12>\n" +
 	"\bset_tags\x18\x02 \x03(\v2#.cairn.v1.UpdateVolume.SetTagsEntryR\asetTags\x12\x1f\n" +
 	"\vremove_tags\x18\x03 \x03(\tR\n" +
 	"removeTags\x12\x1f\n" +
-	"\x03qos\x18\x04 \x01(\v2\r.cairn.v1.QosR\x03qos\x12\x1c\n" +
-	"\x06tenant\x18\xb4\x01 \x01(\tH\x00R\x06tenant\x88\x01\x01\x12\x1e\n" +
+	"\x03qos\x18\x04 \x01(\v2\r.cairn.v1.QosR\x03qos\x12\"\n" +
+	"\x06tenant\x18\xb4\x01 \x01(\tB\x04\xe8\xf0\x1b\x06H\x00R\x06tenant\x88\x01\x01\x12$\n" +
 	"\n" +
-	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12<\n" +
-	"\aif_tags\x18\xe0\r \x03(\v2\".cairn.v1.UpdateVolume.IfTagsEntryR\x06ifTags\x1a:\n" +
+	"wrapped_by\x18\xe6\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedBy\x12B\n" +
+	"\aif_tags\x18\xe0\r \x03(\v2\".cairn.v1.UpdateVolume.IfTagsEntryB\x04\xf0\xf0\x1b\aR\x06ifTags\x1a:\n" +
 	"\fSetTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
@@ -13350,20 +13357,20 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x01 \x01(\rR\x05layer\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\"&\n" +
 	"\fRemoveTenant\x12\x16\n" +
-	"\x06tenant\x18\x01 \x01(\tR\x06tenant\"\xdb\x04\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\"\x8b\x05\n" +
 	"\tSetTenant\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12.\n" +
 	"\x13logical_quota_bytes\x18\x02 \x01(\x04R\x11logicalQuotaBytes\x120\n" +
-	"\x14physical_quota_bytes\x18\x03 \x01(\x04R\x12physicalQuotaBytes\x12#\n" +
+	"\x14physical_quota_bytes\x18\x03 \x01(\x04R\x12physicalQuotaBytes\x12)\n" +
 	"\n" +
-	"wrapped_by\x18\xe6\x01 \x01(\tH\x00R\twrappedBy\x88\x01\x01\x12!\n" +
-	"\tcpu_quota\x18\xf0\x01 \x01(\rH\x01R\bcpuQuota\x88\x01\x01\x122\n" +
-	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04H\x02R\x10memoryQuotaBytes\x88\x01\x01\x12'\n" +
-	"\fvolume_quota\x18\xd4\f \x01(\x04H\x03R\vvolumeQuota\x88\x01\x01\x12+\n" +
-	"\x0esnapshot_quota\x18\xd5\f \x01(\x04H\x04R\rsnapshotQuota\x88\x01\x01\x12\x1f\n" +
-	"\bvm_quota\x18\xd6\f \x01(\x04H\x05R\avmQuota\x88\x01\x01\x12\x1f\n" +
-	"\biops_max\x18\xd7\f \x01(\x04H\x06R\aiopsMax\x88\x01\x01\x125\n" +
-	"\x14bytes_per_second_max\x18\xd8\f \x01(\x04H\aR\x11bytesPerSecondMax\x88\x01\x01B\r\n" +
+	"wrapped_by\x18\xe6\x01 \x01(\tB\x04\xe8\xf0\x1b\x06H\x00R\twrappedBy\x88\x01\x01\x12'\n" +
+	"\tcpu_quota\x18\xf0\x01 \x01(\rB\x04\xe8\xf0\x1b\x06H\x01R\bcpuQuota\x88\x01\x01\x128\n" +
+	"\x12memory_quota_bytes\x18\xf1\x01 \x01(\x04B\x04\xe8\xf0\x1b\x06H\x02R\x10memoryQuotaBytes\x88\x01\x01\x12-\n" +
+	"\fvolume_quota\x18\xd4\f \x01(\x04B\x04\xe8\xf0\x1b\aH\x03R\vvolumeQuota\x88\x01\x01\x121\n" +
+	"\x0esnapshot_quota\x18\xd5\f \x01(\x04B\x04\xe8\xf0\x1b\aH\x04R\rsnapshotQuota\x88\x01\x01\x12%\n" +
+	"\bvm_quota\x18\xd6\f \x01(\x04B\x04\xe8\xf0\x1b\aH\x05R\avmQuota\x88\x01\x01\x12%\n" +
+	"\biops_max\x18\xd7\f \x01(\x04B\x04\xe8\xf0\x1b\aH\x06R\aiopsMax\x88\x01\x01\x12;\n" +
+	"\x14bytes_per_second_max\x18\xd8\f \x01(\x04B\x04\xe8\xf0\x1b\aH\aR\x11bytesPerSecondMax\x88\x01\x01B\r\n" +
 	"\v_wrapped_byB\f\n" +
 	"\n" +
 	"_cpu_quotaB\x15\n" +
@@ -13372,12 +13379,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0f_snapshot_quotaB\v\n" +
 	"\t_vm_quotaB\v\n" +
 	"\t_iops_maxB\x17\n" +
-	"\x15_bytes_per_second_max\"\xa3\x01\n" +
+	"\x15_bytes_per_second_max\"\xb5\x01\n" +
 	"\vTrustVolume\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12(\n" +
-	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderR\x06header\x12,\n" +
-	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeR\x05found\x12$\n" +
-	"\raccept_header\x18\xa4\r \x01(\bR\facceptHeader\"\x8f\x02\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12.\n" +
+	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderB\x04\xe8\xf0\x1b\x06R\x06header\x122\n" +
+	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeB\x04\xe8\xf0\x1b\aR\x05found\x12*\n" +
+	"\raccept_header\x18\xa4\r \x01(\bB\x04\xe8\xf0\x1b\aR\facceptHeader\"\x8f\x02\n" +
 	"\vFoundVolume\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x06layers\x18\x02 \x03(\v2\x0f.cairn.v1.LayerR\x06layers\x12\x1d\n" +
@@ -13406,11 +13413,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"join_token\x18( \x01(\tR\tjoinToken\"2\n" +
 	"\bAdoptKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"u\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\x81\x01\n" +
 	"\rRegisterStore\x12%\n" +
-	"\x05store\x18\x01 \x01(\v2\x0f.cairn.v1.StoreR\x05store\x12'\n" +
-	"\x04runs\x18x \x01(\v2\x13.cairn.v1.StoreRunsR\x04runs\x12\x14\n" +
-	"\x05older\x18y \x01(\bR\x05older\"E\n" +
+	"\x05store\x18\x01 \x01(\v2\x0f.cairn.v1.StoreR\x05store\x12-\n" +
+	"\x04runs\x18x \x01(\v2\x13.cairn.v1.StoreRunsB\x04\xf0\xf0\x1b\x06R\x04runs\x12\x1a\n" +
+	"\x05older\x18y \x01(\bB\x04\xf0\xf0\x1b\x06R\x05older\"E\n" +
 	"\tStoreRuns\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x12\n" +
@@ -13421,7 +13428,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"7\n" +
 	"\n" +
 	"MarkStores\x12)\n" +
-	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"\x91\x03\n" +
+	"\x05marks\x18\x01 \x03(\v2\x13.cairn.v1.StoreMarkR\x05marks\"\x9d\x03\n" +
 	"\fCreateVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -13433,10 +13440,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06tenant\x18( \x01(\tR\x06tenant\x124\n" +
 	"\x04tags\x18) \x03(\v2 .cairn.v1.CreateVolume.TagsEntryR\x04tags\x12\x14\n" +
 	"\x05thick\x18* \x01(\bR\x05thick\x12\x1f\n" +
-	"\x03qos\x18+ \x01(\v2\r.cairn.v1.QosR\x03qos\x12\x1e\n" +
+	"\x03qos\x18+ \x01(\v2\r.cairn.v1.QosR\x03qos\x12$\n" +
 	"\n" +
-	"wrapped_by\x18\xe6\x01 \x01(\tR\twrappedBy\x12\x1b\n" +
-	"\boversize\x18\xaa\x06 \x01(\bR\boversize\x1a7\n" +
+	"wrapped_by\x18\xe6\x01 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedBy\x12!\n" +
+	"\boversize\x18\xaa\x06 \x01(\bB\x04\xf0\xf0\x1b\aR\boversize\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
@@ -13449,37 +13456,37 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fResizeVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x81\x02\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x93\x02\n" +
 	"\fDeleteVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
-	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\x12\x19\n" +
-	"\adiscard\x18\xd4\f \x01(\bR\adiscard\x12\"\n" +
-	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\x12<\n" +
-	"\aif_tags\x18\xe1\r \x03(\v2\".cairn.v1.DeleteVolume.IfTagsEntryR\x06ifTags\x1a9\n" +
+	"\fkeep_seconds\x18( \x01(\x03R\vkeepSeconds\x12\x1f\n" +
+	"\adiscard\x18\xd4\f \x01(\bB\x04\xf0\xf0\x1b\aR\adiscard\x12(\n" +
+	"\fafter_clones\x18\xe0\r \x01(\bB\x04\xf0\xf0\x1b\aR\vafterClones\x12B\n" +
+	"\aif_tags\x18\xe1\r \x03(\v2\".cairn.v1.DeleteVolume.IfTagsEntryB\x04\xf0\xf0\x1b\aR\x06ifTags\x1a9\n" +
 	"\vIfTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"7\n" +
 	"\fSetRetention\x12'\n" +
-	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\x92\x03\n" +
+	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\xbc\x03\n" +
 	"\x06Attach\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x03 \x01(\tR\asession\x12\x1a\n" +
 	"\btakeover\x18\x04 \x01(\bR\btakeover\x12 \n" +
-	"\vmaintenance\x18\x14 \x01(\bR\vmaintenance\x12\x17\n" +
-	"\x06borrow\x18\xbe\x01 \x01(\bR\x06borrow\x12)\n" +
-	"\x10predecessor_gone\x18\x05 \x01(\bR\x0fpredecessorGone\x12\x19\n" +
-	"\arecover\x18\x96\x01 \x01(\bR\arecover\x12 \n" +
-	"\vabove_epoch\x18\x82\x01 \x01(\rR\n" +
-	"aboveEpoch\x12\x1c\n" +
-	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\x12\x17\n" +
-	"\x06client\x18\xac\x02 \x01(\tR\x06client\x12 \n" +
-	"\vafter_epoch\x18\xad\x02 \x01(\rR\n" +
-	"afterEpoch\x12*\n" +
-	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\"C\n" +
+	"\vmaintenance\x18\x14 \x01(\bR\vmaintenance\x12\x1d\n" +
+	"\x06borrow\x18\xbe\x01 \x01(\bB\x04\xf0\xf0\x1b\x06R\x06borrow\x12)\n" +
+	"\x10predecessor_gone\x18\x05 \x01(\bR\x0fpredecessorGone\x12\x1f\n" +
+	"\arecover\x18\x96\x01 \x01(\bB\x04\xe8\xf0\x1b\x06R\arecover\x12&\n" +
+	"\vabove_epoch\x18\x82\x01 \x01(\rB\x04\xf0\xf0\x1b\x06R\n" +
+	"aboveEpoch\x12\"\n" +
+	"\tmap_apart\x18\xa0\x01 \x01(\bB\x04\xf8\xf0\x1b\x01R\bmapApart\x12\x1d\n" +
+	"\x06client\x18\xac\x02 \x01(\tB\x04\xf0\xf0\x1b\x06R\x06client\x12&\n" +
+	"\vafter_epoch\x18\xad\x02 \x01(\rB\x04\xf0\xf0\x1b\x06R\n" +
+	"afterEpoch\x120\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptB\x04\xe8\xf0\x1b\aR\x04task\"C\n" +
 	"\tStoreCopy\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x9c\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xa2\x02\n" +
 	"\rRecoverVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -13488,43 +13495,43 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\tR\x05token\x12\x10\n" +
 	"\x03who\x18\x06 \x01(\tR\x03who\x12\x12\n" +
 	"\x04loss\x18\a \x01(\tR\x04loss\x12%\n" +
-	"\x05homes\x18\b \x03(\v2\x0f.cairn.v1.ChunkR\x05homes\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\xd7\x01\n" +
+	"\x05homes\x18\b \x03(\v2\x0f.cairn.v1.ChunkR\x05homes\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"\xdd\x01\n" +
 	"\bHandOver\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
 	"\asession\x18\x04 \x01(\tR\asession\x12&\n" +
 	"\x04also\x18\x05 \x03(\v2\x12.cairn.v1.HandOverR\x04also\x12$\n" +
-	"\x04bind\x18\x06 \x01(\v2\x10.cairn.v1.BindVMR\x04bind\x12\x1c\n" +
-	"\tmap_apart\x18\xa0\x01 \x01(\bR\bmapApart\"\xe3\x01\n" +
+	"\x04bind\x18\x06 \x01(\v2\x10.cairn.v1.BindVMR\x04bind\x12\"\n" +
+	"\tmap_apart\x18\xa0\x01 \x01(\bB\x04\xf8\xf0\x1b\x01R\bmapApart\"\xe9\x01\n" +
 	"\tChunkMove\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\fR\x02to\x12%\n" +
 	"\x0eto_incarnation\x18\x04 \x01(\x04R\rtoIncarnation\x12,\n" +
-	"\x04step\x18\x05 \x01(\x0e2\x18.cairn.v1.ChunkMove.StepR\x04step\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"3\n" +
+	"\x04step\x18\x05 \x01(\x0e2\x18.cairn.v1.ChunkMove.StepR\x04step\x12\x18\n" +
+	"\x04wish\x18P \x01(\bB\x04\xe8\xf0\x1b\x02R\x04wish\"3\n" +
 	"\x04Step\x12\b\n" +
 	"\x04PLAN\x10\x00\x12\b\n" +
 	"\x04DONE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CANCEL\x10\x02\x12\v\n" +
-	"\aRELEASE\x10\x03\"\xb4\x01\n" +
+	"\aRELEASE\x10\x03\"\xba\x01\n" +
 	"\n" +
 	"MoveChunks\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12)\n" +
-	"\x05moves\x18\x04 \x03(\v2\x13.cairn.v1.ChunkMoveR\x05moves\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"A\n" +
+	"\x05moves\x18\x04 \x03(\v2\x13.cairn.v1.ChunkMoveR\x05moves\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"A\n" +
 	"\vSetReplicas\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\"i\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\"o\n" +
 	"\x06Detach\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"@\n" +
+	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"@\n" +
 	"\vForceDetach\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\"\xbd\x01\n" +
@@ -13542,7 +13549,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bsequence\x18\x03 \x01(\x04R\bsequence\x12%\n" +
 	"\x05empty\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x05empty\x12'\n" +
 	"\x06wanted\x18\x05 \x03(\v2\x0f.cairn.v1.ChunkR\x06wanted\x12'\n" +
-	"\x06filled\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06filled\"\xf6\x01\n" +
+	"\x06filled\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06filled\"\xfc\x01\n" +
 	"\fMemberChange\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -13550,18 +13557,18 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aexclude\x18\x04 \x03(\fR\aexclude\x12\x14\n" +
 	"\x05floor\x18\x05 \x01(\x04R\x05floor\x12\x10\n" +
 	"\x03add\x18\x06 \x01(\fR\x03add\x12'\n" +
-	"\x0fadd_incarnation\x18\a \x01(\x04R\x0eaddIncarnation\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"A\n" +
+	"\x0fadd_incarnation\x18\a \x01(\x04R\x0eaddIncarnation\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"A\n" +
 	"\rChangeMembers\x120\n" +
-	"\achanges\x18\x01 \x03(\v2\x16.cairn.v1.MemberChangeR\achanges\"Z\n" +
+	"\achanges\x18\x01 \x03(\v2\x16.cairn.v1.MemberChangeR\achanges\"`\n" +
 	"\x05PutVM\x12\x1c\n" +
 	"\x02vm\x18\x01 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x16\n" +
-	"\x06create\x18\x02 \x01(\bR\x06create\x12\x1b\n" +
-	"\brevision\x18\xf0\x01 \x01(\x04R\brevision\"]\n" +
+	"\x06create\x18\x02 \x01(\bR\x06create\x12!\n" +
+	"\brevision\x18\xf0\x01 \x01(\x04B\x04\xe8\xf0\x1b\x06R\brevision\"i\n" +
 	"\bDeleteVM\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
-	"\fkeep_seconds\x18\xbe\x06 \x01(\x03R\vkeepSeconds\x12\x19\n" +
-	"\adiscard\x18\xd4\f \x01(\bR\adiscard\"o\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
+	"\fkeep_seconds\x18\xbe\x06 \x01(\x03B\x04\xf0\xf0\x1b\aR\vkeepSeconds\x12\x1f\n" +
+	"\adiscard\x18\xd4\f \x01(\bB\x04\xf0\xf0\x1b\aR\adiscard\"o\n" +
 	"\n" +
 	"UndeleteVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
@@ -13593,7 +13600,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xb3\x05\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xd7\x05\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -13617,7 +13624,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"protection\x18\xfa\x06 \x01(\v2\x14.cairn.v1.ProtectionR\n" +
 	"protection\x123\n" +
-	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\"Z\n" +
+	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\x12\"\n" +
+	"\rformat_in_use\x18\n" +
+	" \x01(\rR\vformatInUse\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
@@ -14523,6 +14532,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_policy_proto_init()
 	file_proto_pb_hardware_proto_init()
+	file_proto_pb_version_proto_init()
 	file_proto_pb_meta_proto_msgTypes[9].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[19].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),

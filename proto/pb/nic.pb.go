@@ -757,7 +757,7 @@ var File_proto_pb_nic_proto protoreflect.FileDescriptor
 
 const file_proto_pb_nic_proto_rawDesc = "" +
 	"\n" +
-	"\x12proto/pb/nic.proto\x12\bcairn.v1\"\xe4\x03\n" +
+	"\x12proto/pb/nic.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\x94\x04\n" +
 	"\x03NIC\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
@@ -770,22 +770,22 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\bforwards\x18\t \x03(\tR\bforwards\x12\x14\n" +
 	"\x05allow\x18\v \x03(\tR\x05allow\x12\x12\n" +
 	"\x04slot\x18\n" +
-	" \x01(\tR\x04slot\x12\x15\n" +
-	"\x05model\x18\x9a\b \x01(\tR\x05model\x12\x1c\n" +
-	"\tboot_file\x18\x9b\b \x01(\tR\bbootFile\x12\x11\n" +
+	" \x01(\tR\x04slot\x12\x1b\n" +
+	"\x05model\x18\x9a\b \x01(\tB\x04\xe8\xf0\x1b\aR\x05model\x12\"\n" +
+	"\tboot_file\x18\x9b\b \x01(\tB\x04\xe8\xf0\x1b\aR\bbootFile\x12\x17\n" +
 	"\x03mtu\x18\x94\n" +
-	" \x01(\rR\x03mtu\x12\x17\n" +
+	" \x01(\rB\x04\xe8\xf0\x1b\aR\x03mtu\x12\x1d\n" +
 	"\x06trunks\x18\x95\n" +
-	" \x03(\tR\x06trunks\x12\x1e\n" +
+	" \x03(\tB\x04\xe8\xf0\x1b\aR\x06trunks\x12$\n" +
 	"\n" +
 	"extra_macs\x18\x96\n" +
-	" \x03(\tR\textraMacs\x12(\n" +
+	" \x03(\tB\x04\xe8\xf0\x1b\aR\textraMacs\x12.\n" +
 	"\x0fbandwidth_bytes\x18\x97\n" +
-	" \x01(\x04R\x0ebandwidthBytes\x12\"\n" +
+	" \x01(\x04B\x04\xe8\xf0\x1b\aR\x0ebandwidthBytes\x12(\n" +
 	"\fown_gateways\x18\x98\n" +
-	" \x03(\tR\vownGateways\x12\x18\n" +
+	" \x03(\tB\x04\xe8\xf0\x1b\aR\vownGateways\x12\x1e\n" +
 	"\aown_dns\x18\x99\n" +
-	" \x03(\tR\x06ownDns\"\x80\x02\n" +
+	" \x03(\tB\x04\xe8\xf0\x1b\aR\x06ownDns\"\x8c\x02\n" +
 	"\aNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\x12\x12\n" +
@@ -794,11 +794,11 @@ const file_proto_pb_nic_proto_rawDesc = "" +
 	"\x06ranges\x18\x05 \x03(\tR\x06ranges\x12\x1a\n" +
 	"\bgateways\x18\x06 \x03(\tR\bgateways\x12\x10\n" +
 	"\x03dns\x18\a \x03(\tR\x03dns\x12\x18\n" +
-	"\atenants\x18\b \x03(\tR\atenants\x12\x11\n" +
+	"\atenants\x18\b \x03(\tR\atenants\x12\x17\n" +
 	"\x03mtu\x18\x94\n" +
-	" \x01(\rR\x03mtu\x12(\n" +
+	" \x01(\rB\x04\xe8\xf0\x1b\aR\x03mtu\x12.\n" +
 	"\x0fbandwidth_bytes\x18\x95\n" +
-	" \x01(\x04R\x0ebandwidthBytes\"9\n" +
+	" \x01(\x04B\x04\xe8\xf0\x1b\aR\x0ebandwidthBytes\"9\n" +
 	"\n" +
 	"PutNetwork\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.cairn.v1.NetworkR\anetwork\"#\n" +
@@ -877,6 +877,7 @@ func file_proto_pb_nic_proto_init() {
 	if File_proto_pb_nic_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	file_proto_pb_nic_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -280,8 +280,8 @@ type VMQueue struct {
 	NextHost       string          `protobuf:"bytes,5,opt,name=next_host,json=nextHost,proto3" json:"next_host,omitempty"`                       // evicting: the next host, or "" to requeue; migrating: the target; switched, landed: the source; returning: the abandoned target
 	Cold           bool            `protobuf:"varint,6,opt,name=cold,proto3" json:"cold,omitempty"`                                              // evicting: move only by stop and start; migrating: do so if live migration is impossible
 	CrashedOn      string          `protobuf:"bytes,7,opt,name=crashed_on,json=crashedOn,proto3" json:"crashed_on,omitempty"`                    // stopped because it crashed too often on this host
-	FailedStarts   []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"`        // queued, starting: the hosts that could not start it; from state version 7 on
-	BandwidthBytes uint64          `protobuf:"varint,1100,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"` // migrating: limit per second; 0 for none; from state version 7 on
+	FailedStarts   []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"`        // queued, starting: the hosts that could not start it
+	BandwidthBytes uint64          `protobuf:"varint,1100,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"` // migrating: limit per second; 0 for none
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -533,8 +533,8 @@ type Placement struct {
 	BytesAtOnce             uint64                 `protobuf:"varint,10,opt,name=bytes_at_once,json=bytesAtOnce,proto3" json:"bytes_at_once,omitempty"`                                              // size of the chunks in transit; 0 means 1 GiB
 	CoolMs                  int64                  `protobuf:"varint,11,opt,name=cool_ms,json=coolMs,proto3" json:"cool_ms,omitempty"`                                                               // chunks idle this long may move to slow stores; 0 means an hour; -1 never
 	CoolPercent             uint32                 `protobuf:"varint,12,opt,name=cool_percent,json=coolPercent,proto3" json:"cool_percent,omitempty"`                                                // they move when fast stores are fuller than this; 0 means 70
-	BytesPerSecond          uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 128 MiB; from state version 7 on
-	MigrationBandwidthBytes uint64                 `protobuf:"varint,1100,opt,name=migration_bandwidth_bytes,json=migrationBandwidthBytes,proto3" json:"migration_bandwidth_bytes,omitempty"`        // default limit per second of each live migration; 0 for none; from state version 7 on
+	BytesPerSecond          uint64                 `protobuf:"varint,1200,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`                                   // average rate of automatic chunk moves in the cluster; 0 means 128 MiB
+	MigrationBandwidthBytes uint64                 `protobuf:"varint,1100,opt,name=migration_bandwidth_bytes,json=migrationBandwidthBytes,proto3" json:"migration_bandwidth_bytes,omitempty"`        // default limit per second of each live migration; 0 for none
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
 }
@@ -1547,7 +1547,7 @@ var File_proto_pb_place_proto protoreflect.FileDescriptor
 
 const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x17proto/pb/hardware.proto\x1a\x18proto/pb/migration.proto\"\xa4\x02\n" +
+	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x17proto/pb/hardware.proto\x1a\x18proto/pb/migration.proto\x1a\x16proto/pb/version.proto\"\xaa\x02\n" +
 	"\vHostPromise\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x04R\tdiskBytes\x12'\n" +
@@ -1557,8 +1557,8 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"cpuPercent\x12%\n" +
 	"\x0ememory_percent\x18\x05 \x01(\rR\rmemoryPercent\x12!\n" +
 	"\fdisk_percent\x18\x06 \x01(\rR\vdiskPercent\x12+\n" +
-	"\x11bandwidth_percent\x18\a \x01(\rR\x10bandwidthPercent\x12\x19\n" +
-	"\abridges\x18\x84\x02 \x03(\tR\abridges\"\xbc\x03\n" +
+	"\x11bandwidth_percent\x18\a \x01(\rR\x10bandwidthPercent\x12\x1f\n" +
+	"\abridges\x18\x84\x02 \x03(\tB\x04\xf0\xf0\x1b\x06R\abridges\"\xc2\x03\n" +
 	"\aVMNeeds\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x04R\tdiskBytes\x12'\n" +
@@ -1574,32 +1574,32 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	" \x01(\bR\x05batch\x12\x1a\n" +
 	"\bpriority\x18\v \x01(\x05R\bpriority\x12\x1f\n" +
 	"\vduration_ms\x18\f \x01(\x03R\n" +
-	"durationMs\x12\x18\n" +
-	"\arestart\x18\r \x01(\tR\arestart\x1a9\n" +
+	"durationMs\x12\x1e\n" +
+	"\arestart\x18\r \x01(\tB\x04\xf0\xf0\x1b\x06R\arestart\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x02\n" +
 	"\aVMQueue\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\"\n" +
 	"\rsince_unix_ns\x18\x02 \x01(\x03R\vsinceUnixNs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06sliced\x18\x04 \x01(\bR\x06sliced\x12\x1b\n" +
 	"\tnext_host\x18\x05 \x01(\tR\bnextHost\x12\x12\n" +
-	"\x04cold\x18\x06 \x01(\bR\x04cold\x12\x1d\n" +
+	"\x04cold\x18\x06 \x01(\bR\x04cold\x12#\n" +
 	"\n" +
-	"crashed_on\x18\a \x01(\tR\tcrashedOn\x12<\n" +
-	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureR\ffailedStarts\x12(\n" +
-	"\x0fbandwidth_bytes\x18\xcc\b \x01(\x04R\x0ebandwidthBytes\":\n" +
+	"crashed_on\x18\a \x01(\tB\x04\xf0\xf0\x1b\x06R\tcrashedOn\x12B\n" +
+	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureB\x04\xf0\xf0\x1b\aR\ffailedStarts\x12.\n" +
+	"\x0fbandwidth_bytes\x18\xcc\b \x01(\x04B\x04\xe8\xf0\x1b\aR\x0ebandwidthBytes\":\n" +
 	"\fStartFailure\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xbe\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xc4\x01\n" +
 	"\x06BindVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x18\n" +
 	"\adesired\x18\x04 \x01(\tR\adesired\x12'\n" +
-	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\x121\n" +
-	"\bobserved\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareR\bobserved\"\xab\x04\n" +
+	"\x05queue\x18\x05 \x01(\v2\x11.cairn.v1.VMQueueR\x05queue\x127\n" +
+	"\bobserved\x18\xe8\a \x01(\v2\x14.cairn.v1.VMHardwareB\x04\xe8\xf0\x1b\aR\bobserved\"\xb7\x04\n" +
 	"\tPlacement\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\tR\x05order\x12\x15\n" +
@@ -1615,9 +1615,9 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\rbytes_at_once\x18\n" +
 	" \x01(\x04R\vbytesAtOnce\x12\x17\n" +
 	"\acool_ms\x18\v \x01(\x03R\x06coolMs\x12!\n" +
-	"\fcool_percent\x18\f \x01(\rR\vcoolPercent\x12)\n" +
-	"\x10bytes_per_second\x18\xb0\t \x01(\x04R\x0ebytesPerSecond\x12;\n" +
-	"\x19migration_bandwidth_bytes\x18\xcc\b \x01(\x04R\x17migrationBandwidthBytes\x1a:\n" +
+	"\fcool_percent\x18\f \x01(\rR\vcoolPercent\x12/\n" +
+	"\x10bytes_per_second\x18\xb0\t \x01(\x04B\x04\xe8\xf0\x1b\aR\x0ebytesPerSecond\x12A\n" +
+	"\x19migration_bandwidth_bytes\x18\xcc\b \x01(\x04B\x04\xe8\xf0\x1b\aR\x17migrationBandwidthBytes\x1a:\n" +
 	"\fWeightsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"A\n" +
@@ -1769,6 +1769,7 @@ func file_proto_pb_place_proto_init() {
 	}
 	file_proto_pb_hardware_proto_init()
 	file_proto_pb_migration_proto_init()
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -564,7 +564,7 @@ type NameSnapshots struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Cuts          []*Cut                 `protobuf:"bytes,2,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	GiveUp        bool                   `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"` // instead: discard the cuts
-	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                // as in Layer; from state version 7 on
+	Owner         string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                // as in Layer
 	Holds         []string               `protobuf:"bytes,810,rep,name=holds,proto3" json:"holds,omitempty"`                // likewise
 	Description   string                 `protobuf:"bytes,1760,opt,name=description,proto3" json:"description,omitempty"`   // likewise
 	unknownFields protoimpl.UnknownFields
@@ -725,7 +725,7 @@ type DeleteSnapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"` // clones do not prevent it: it loses its name, and goes with the last of them; from state version 7 on
+	AfterClones   bool                   `protobuf:"varint,1760,opt,name=after_clones,json=afterClones,proto3" json:"after_clones,omitempty"` // clones do not prevent it: it loses its name, and goes with the last of them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1315,7 +1315,7 @@ var File_proto_pb_snapshot_proto protoreflect.FileDescriptor
 
 const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\"\xbf\x03\n" +
+	"\x17proto/pb/snapshot.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xbf\x03\n" +
 	"\x05Layer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1d\n" +
 	"\n" +
@@ -1339,48 +1339,48 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\x84\x01\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\"\x8a\x01\n" +
 	"\x0fPrepareSnapshot\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x18\n" +
-	"\acurrent\x18\x03 \x01(\rR\acurrent\x12\x1a\n" +
-	"\x05owner\x18\xaa\x06 \x01(\tH\x00R\x05owner\x88\x01\x01B\b\n" +
+	"\acurrent\x18\x03 \x01(\rR\acurrent\x12 \n" +
+	"\x05owner\x18\xaa\x06 \x01(\tB\x04\xf0\xf0\x1b\aH\x00R\x05owner\x88\x01\x01B\b\n" +
 	"\x06_owner\"G\n" +
 	"\vReplicaMark\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x10\n" +
-	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"\x85\x01\n" +
+	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"\x8b\x01\n" +
 	"\x03Cut\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"\xb0\x01\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"\xc2\x01\n" +
 	"\rNameSnapshots\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\x04cuts\x18\x02 \x03(\v2\r.cairn.v1.CutR\x04cuts\x12\x17\n" +
-	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12\x15\n" +
-	"\x05owner\x18\xa0\x06 \x01(\tR\x05owner\x12\x15\n" +
-	"\x05holds\x18\xaa\x06 \x03(\tR\x05holds\x12!\n" +
-	"\vdescription\x18\xe0\r \x01(\tR\vdescription\"\x8f\x01\n" +
+	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12\x1b\n" +
+	"\x05owner\x18\xa0\x06 \x01(\tB\x04\xf0\xf0\x1b\aR\x05owner\x12\x1b\n" +
+	"\x05holds\x18\xaa\x06 \x03(\tB\x04\xe8\xf0\x1b\aR\x05holds\x12'\n" +
+	"\vdescription\x18\xe0\r \x01(\tB\x04\xf0\xf0\x1b\aR\vdescription\"\x8f\x01\n" +
 	"\x0eUpdateSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
 	"\x05owner\x18\x03 \x01(\tH\x00R\x05owner\x88\x01\x01\x12\x12\n" +
 	"\x04hold\x18\x04 \x01(\tR\x04hold\x12\x18\n" +
 	"\arelease\x18\x05 \x01(\tR\areleaseB\b\n" +
-	"\x06_owner\"`\n" +
+	"\x06_owner\"f\n" +
 	"\x0eDeleteSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\"\n" +
-	"\fafter_clones\x18\xe0\r \x01(\bR\vafterClones\"\x9c\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12(\n" +
+	"\fafter_clones\x18\xe0\r \x01(\bB\x04\xf0\xf0\x1b\aR\vafterClones\"\xa8\x01\n" +
 	"\vCloneVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1b\n" +
-	"\x06tenant\x18\x04 \x01(\tH\x00R\x06tenant\x88\x01\x01\x12\x1d\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12!\n" +
+	"\x06tenant\x18\x04 \x01(\tB\x04\xe8\xf0\x1b\x06H\x00R\x06tenant\x88\x01\x01\x12#\n" +
 	"\n" +
-	"wrapped_by\x18\x05 \x01(\tR\twrappedByB\t\n" +
+	"wrapped_by\x18\x05 \x01(\tB\x04\xe8\xf0\x1b\x06R\twrappedByB\t\n" +
 	"\a_tenant\"D\n" +
 	"\x0eRollbackVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
@@ -1401,14 +1401,14 @@ const file_proto_pb_snapshot_proto_rawDesc = "" +
 	"\x05DEFER\x10\x01\x12\v\n" +
 	"\aRELEASE\x10\x02\x12\n" +
 	"\n" +
-	"\x06FROZEN\x10\x03\"\x9f\x01\n" +
+	"\x06FROZEN\x10\x03\"\xa5\x01\n" +
 	"\n" +
 	"PruneLayer\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
-	"\x05layer\x18\x04 \x01(\rR\x05layer\x12,\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkR\x05marks\"k\n" +
+	"\x05layer\x18\x04 \x01(\rR\x05layer\x122\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"k\n" +
 	"\fVolumeLayers\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12*\n" +
@@ -1482,6 +1482,7 @@ func file_proto_pb_snapshot_proto_init() {
 	if File_proto_pb_snapshot_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	file_proto_pb_snapshot_proto_msgTypes[2].OneofWrappers = []any{}
 	file_proto_pb_snapshot_proto_msgTypes[6].OneofWrappers = []any{}
 	file_proto_pb_snapshot_proto_msgTypes[8].OneofWrappers = []any{}

@@ -1506,27 +1506,27 @@ var File_proto_pb_trust_proto protoreflect.FileDescriptor
 
 const file_proto_pb_trust_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/trust.proto\x12\bcairn.v1\"\xfb\x01\n" +
+	"\x14proto/pb/trust.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\x81\x02\n" +
 	"\x05Trust\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04mode\x12&\n" +
 	"\x04keys\x18\x03 \x03(\v2\x12.cairn.v1.IdentityR\x04keys\x12\x1c\n" +
-	"\treconnect\x18\x04 \x01(\x04R\treconnect\x12A\n" +
-	"\vlocal_roles\x18\x90\r \x03(\v2\x1f.cairn.v1.Trust.LocalRolesEntryR\n" +
+	"\treconnect\x18\x04 \x01(\x04R\treconnect\x12G\n" +
+	"\vlocal_roles\x18\x90\r \x03(\v2\x1f.cairn.v1.Trust.LocalRolesEntryB\x04\xf0\xf0\x1b\aR\n" +
 	"localRoles\x1a=\n" +
 	"\x0fLocalRolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\"\n" +
 	"\runtil_unix_ns\x18\x04 \x01(\x03R\vuntilUnixNs\x12&\n" +
 	"\x0fremoved_unix_ns\x18\x05 \x01(\x03R\rremovedUnixNs\x12\x1a\n" +
-	"\breplaced\x18\x06 \x01(\bR\breplaced\x12\x13\n" +
-	"\x04kind\x18\x90\r \x01(\tR\x04kind\x12'\n" +
-	"\x0fcreated_unix_ns\x18\x91\r \x01(\x03R\rcreatedUnixNs\x12\x17\n" +
-	"\x06parent\x18\x92\r \x01(\fR\x06parent\"1\n" +
+	"\breplaced\x18\x06 \x01(\bR\breplaced\x12\x19\n" +
+	"\x04kind\x18\x90\r \x01(\tB\x04\xf0\xf0\x1b\aR\x04kind\x12-\n" +
+	"\x0fcreated_unix_ns\x18\x91\r \x01(\x03B\x04\xf0\xf0\x1b\aR\rcreatedUnixNs\x12\x1d\n" +
+	"\x06parent\x18\x92\r \x01(\fB\x04\xf0\xf0\x1b\aR\x06parent\"1\n" +
 	"\aSetRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\">\n" +
@@ -1599,13 +1599,13 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x0eChangeKeyReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12%\n" +
-	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"{\n" +
+	"\x05trust\x18\x03 \x01(\v2\x0f.cairn.v1.TrustR\x05trust\"\x81\x01\n" +
 	"\tKeyChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03add\x18\x02 \x01(\fR\x03add\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\fR\x04keep\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\fR\x02by\x12$\n" +
-	"\rvalid_seconds\x18\x90\r \x01(\x03R\fvalidSeconds\"S\n" +
+	"\x02by\x18\x04 \x01(\fR\x02by\x12*\n" +
+	"\rvalid_seconds\x18\x90\r \x01(\x03B\x04\xf0\xf0\x1b\aR\fvalidSeconds\"S\n" +
 	"\tFirstKeys\x12\x1f\n" +
 	"\vprivate_key\x18\x01 \x01(\fR\n" +
 	"privateKey\x12%\n" +
@@ -1685,6 +1685,7 @@ func file_proto_pb_trust_proto_init() {
 	if File_proto_pb_trust_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
