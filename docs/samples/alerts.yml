@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Metadata nodes have different states after the same command.
-          description: The node in the minority rebuilds its state automatically. If it does not, move its directory away and restart it.
+          description: The node in the minority copies the majority's state automatically. If it does not, follow the advice of `cairn status`.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnmetastatesdiffer
       - alert: CairnMetaDiskFull
         expr: cairn_meta_disk_free_bytes < 1e9

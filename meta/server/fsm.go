@@ -53,6 +53,8 @@ type fsm struct {
 	mine  func(term uint64) bool // reports whether this node leads in a term; may be nil
 	newer atomic.Bool            // the cluster uses a newer state version: nothing is applied, read or snapshotted any more
 
+	diverged atomic.Bool // the state is not the majority's: it is neither served nor snapshotted any more
+
 	mu      sync.RWMutex // guards all below; held for writing while a batch is applied
 	applied uint64
 	hash    uint64

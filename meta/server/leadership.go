@@ -43,6 +43,9 @@ func (s *Server) lead() (*term, error) {
 	if r.State() != raft.Leader || r.CurrentTerm() != number || s.trans.resignedIn(number) {
 		return nil, s.notLeader()
 	}
+	if s.fsm.diverged.Load() {
+		return nil, errDiverged
+	}
 	s.mu.Lock()
 	failed := s.err
 	if s.term == nil || s.term.number < number {

@@ -93,9 +93,9 @@ func (s *Server) snapshotInstead(bad, last uint64) (err error) {
 	if err != nil {
 		return err
 	}
-	from, conf, at := uint64(0), raft.Configuration{}, uint64(0)
+	from := uint64(0)
 	if newest != nil {
-		from, conf, at = newest.Index, newest.Configuration, newest.ConfigurationIndex
+		from = newest.Index
 	}
 	if bad <= from {
 		return nil
@@ -109,30 +109,15 @@ func (s *Server) snapshotInstead(bad, last uint64) (err error) {
 			err = e
 		}
 	}()
-	lost := status.Errorf(status.Corrupt, "entry %d of the metadata log has a wrong checksum, and this node's state has not applied it", bad)
 	if !kept || f.applied < bad {
-		return lost
-	}
-	var l raft.Log
-	for i := from + 1; i <= f.applied; i++ {
-		l = raft.Log{}
-		switch err := s.logs.read(i, &l); {
-		case err != nil && (i == f.applied || l.Index != i || l.Type != raft.LogCommand): // it may have been a membership change
-			return lost
-		case l.Type == raft.LogConfiguration:
-			conf, at = raft.DecodeConfiguration(l.Data), i
-		}
-	}
-	if len(conf.Servers) == 0 {
-		return lost
+		return status.Errorf(status.Corrupt, "entry %d of the metadata log has a wrong checksum, and this node's state has not applied it", bad)
 	}
 	snap, err := f.Snapshot()
 	if err != nil {
 		return err
 	}
 	defer snap.Release()
-	_, encode := raft.NewInmemTransport("") // used only to encode the peers in a legacy field
-	sink, err := s.snaps.Create(raft.SnapshotVersionMax, f.applied, l.Term, conf, at, encode)
+	sink, err := s.createSnapshotAt(f.applied)
 	if err != nil {
 		return err
 	}

@@ -52,17 +52,21 @@ func (s *Server) node() *pb.NodeReply {
 	rep.Role, rep.Tiebreaker = role(servers, s.id), s.cfg.Tiebreaker
 	for _, sv := range servers {
 		p := s.peerOf(sv)
-		rep.Members = append(rep.Members, &pb.NodeReply{Id: p.ID, Name: nameOf(p.ID), Addr: p.APIAddr, RaftAddr: p.RaftAddr, Role: role(servers, p.ID)})
+		m := &pb.NodeReply{Id: p.ID, Name: nameOf(p.ID), Addr: p.APIAddr, RaftAddr: p.RaftAddr, Role: role(servers, p.ID)}
+		if d := s.diverged.of(p.ID); d != nil {
+			m.AuditIndex, m.AuditHash = d.index, d.hash
+		}
+		rep.Members = append(rep.Members, m)
 	}
 	if free, err := s.cfg.free(s.cfg.Dir); err == nil { // otherwise it is reported as 0; a full disk reports 1
 		rep.FreeBytes = max(free, 1)
 	}
+	if why := s.waitsFor.Load(); why != nil {
+		rep.Detail = *why
+	}
 	r := s.raft.Load()
 	if r == nil {
 		rep.State, rep.LastIndex, rep.Term = *s.phase.Load(), s.oldIndex, s.oldTerm
-		if why := s.waitsFor.Load(); why != nil {
-			rep.Detail = *why
-		}
 		return rep
 	}
 	rep.Term, rep.LastIndex, rep.LeaderAddr = r.CurrentTerm(), r.LastIndex(), s.leaderAPI()

@@ -4,26 +4,21 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// This file detects a diverged state and lets a damaged node repair itself. Such a node is "in
-// doubt": it stops serving, and at its next start it wipes the suspect data.
+// This file lets a damaged node repair itself. Such a node is "in doubt": it stops serving,
+// and at its next start it wipes the suspect data.
 //
-//	wrong state                 the state is wiped, and rebuilt from snapshot and log
+//	wrong state                 the state is wiped, and rebuilt from the log and a snapshot
+//	                            of the majority's state (state_copy.go)
 //	corrupt log, vote or        everything is wiped, and the node rejoins like one with a new
 //	snapshot                    directory (bootstrap.go): it votes again once it has everything
 //	                            that any peer had when asked
 //
 // The record notes which case applies before anything is removed, so a crash partway changes
 // nothing. The only node of a cluster has no peer to repair from.
-//
-// To detect divergence, the leader commits an audit entry every few seconds. Each node records its
-// state hash at that entry and compares it with the other nodes' hashes.
 
 // errHeals marks errors after which the next start, even in the same process, repairs the node.
 var errHeals = errors.New("the next start repairs it")
@@ -34,6 +29,7 @@ const (
 )
 
 // Heals reports whether a node that stopped with err (Server.Err) should be restarted immediately.
+// The error is a status.Conflict if the node had diverged and has copied the majority's state.
 func Heals(err error) bool { return errors.Is(err, errHeals) }
 
 // inDoubt records which data is suspect and stops the node.
@@ -44,11 +40,17 @@ func (s *Server) inDoubt(what string, why error) {
 	if over {
 		return
 	}
+	s.fail(errors.Join(fmt.Errorf("%w: %w", why, errHeals), s.recordDoubt(what)))
+}
+
+// recordDoubt makes the next start wipe at least the given data.
+func (s *Server) recordDoubt(what string) error {
 	s.dir.mu.Lock()
-	s.dir.rec.Doubt = what
-	err := s.dir.save()
-	s.dir.mu.Unlock()
-	s.fail(errors.Join(fmt.Errorf("%w: %w", why, errHeals), err))
+	defer s.dir.mu.Unlock()
+	if s.dir.rec.Doubt != doubtAll {
+		s.dir.rec.Doubt = what
+	}
+	return s.dir.save()
 }
 
 // heal wipes the suspect data before it is opened.
@@ -73,41 +75,4 @@ func (s *Server) heal() error {
 	}
 	d.rec.Doubt = ""
 	return d.save()
-}
-
-const auditEvery = 5 * time.Second
-
-// compare periodically compares the nodes' audit hashes, and collects their free space and clocks.
-// It also works while full disks block all commits.
-func (s *Server) compare() {
-	for linux.Sleep(s.ctx, s.cfg.audit) == nil {
-		replies := s.nodes(s.ctx)
-		s.peerFree(replies)
-		s.peerClocks(replies)
-		if why := s.outvoted(replies); why != nil {
-			s.inDoubt(doubtState, why)
-			return
-		}
-	}
-}
-
-// outvoted returns an error if a majority of all nodes agrees on a state hash at an audit entry and
-// this node has a different one.
-func (s *Server) outvoted(replies []*pb.NodeReply) error {
-	index, hash := s.fsm.audit()
-	if index == 0 {
-		return nil
-	}
-	votes := map[uint64]int{}
-	for _, r := range replies {
-		if r.Id != s.id && r.AuditIndex == index {
-			votes[r.AuditHash]++
-		}
-	}
-	for h, n := range votes {
-		if h != hash && n >= len(replies)/2+1 {
-			return status.Errorf(status.Corrupt, "at command %d this metadata node has the state hash %016x and %d of %d nodes have %016x", index, hash, n, len(replies), h)
-		}
-	}
-	return nil
 }

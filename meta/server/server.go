@@ -57,8 +57,9 @@ type Server struct {
 	changing    chan struct{}           // full while the voters are checked and changed; capacity 1
 	removing    sync.Mutex              // keeps an address update from re-adding a node that has just been removed
 
+	waitsFor atomic.Pointer[string] // why a restored node cannot start yet, or a diverged one is not repaired yet
+
 	// Status that the node reports before raft runs.
-	waitsFor          atomic.Pointer[string] // why a restored node cannot start yet
 	phase             atomic.Pointer[string] // new, restored or starting
 	oldIndex, oldTerm uint64                 // found in the directory at startup
 
@@ -76,6 +77,7 @@ type Server struct {
 	quorumLatency      atomic.Int64 // write latency of the peers that a commit needs
 	slowestPeer        atomic.Int64 // the highest write latency of a peer
 	unreachable        unreachable
+	diverged           divergences
 	removed            atomic.Bool  // removed from the cluster (removal_check.go)
 	watches            atomic.Int64 // open Watch streams
 	votersChanged      atomic.Int64 // CLOCK_BOOTTIME at which this leader last changed the voters

@@ -30,6 +30,9 @@ type snapshot struct {
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+	if f.diverged.Load() {
+		return nil, errDiverged
+	}
 	m, err := f.openReadSnapshot()
 	if err != nil {
 		return nil, err

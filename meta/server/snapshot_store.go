@@ -135,3 +135,35 @@ func (k *checksummedSink) Close() error {
 	}
 	return linux.Replace(filepath.Join(k.s.dir, k.ID(), "sum"), []byte(sum))
 }
+
+// createSnapshotAt begins a snapshot that raft did not ask for. index must be committed, and not
+// before the newest snapshot. The term and the members come from that snapshot and the log, in
+// which commands before index may be corrupt.
+func (s *Server) createSnapshotAt(index uint64) (raft.SnapshotSink, error) {
+	newest, err := s.newestSnapshot()
+	if err != nil {
+		return nil, err
+	}
+	var at raft.SnapshotMeta
+	if newest != nil {
+		at = *newest
+	}
+	if at.Index > index {
+		return nil, status.Errorf(status.Conflict, "a snapshot after command %d already exists", index)
+	}
+	for i := at.Index + 1; i <= index; i++ {
+		var l raft.Log
+		switch err := s.logs.read(i, &l); {
+		case err != nil && (i == index || l.Index != i || l.Type != raft.LogCommand): // it may have been a membership change
+			return nil, status.Errorf(status.Corrupt, "a snapshot needs entry %d of the metadata log: %v", i, err)
+		case l.Type == raft.LogConfiguration:
+			at.Configuration, at.ConfigurationIndex = raft.DecodeConfiguration(l.Data), i
+		}
+		at.Term = l.Term
+	}
+	if len(at.Configuration.Servers) == 0 {
+		return nil, status.Errorf(status.Corrupt, "the metadata log lists no members up to entry %d", index)
+	}
+	_, encode := raft.NewInmemTransport("") // used only to encode the peers in a legacy field
+	return s.snaps.Create(raft.SnapshotVersionMax, index, at.Term, at.Configuration, at.ConfigurationIndex, encode)
+}

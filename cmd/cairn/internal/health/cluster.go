@@ -255,6 +255,8 @@ type MetaNode struct {
 
 	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
 
+	DivergedAt uint64 `json:"-"` // the command after which any node last saw it differ from the majority; 0 if none did
+
 	AuditTroubles []*pb.AuditTrouble `json:"-"`
 	RunsAsRoot    string             `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
 

@@ -85,7 +85,7 @@ const (
 func Findings(w *Cluster, now time.Time) (out []Finding) {
 	w.domainCounts = map[string]domainCount{}
 	defer func() { w.domainCounts = nil }()
-	out = about("meta", slices.Concat(metaHealth(w), metaNodeHealth(w), privilegeHealth(w), clockHealth(w), versionHealth(w), upgradeHealth(w))...)
+	out = about("meta", slices.Concat(divergenceHealth(w), metaHealth(w), metaNodeHealth(w), privilegeHealth(w), clockHealth(w), versionHealth(w), upgradeHealth(w))...)
 	out = append(out, about("hosts", slices.Concat(keyHealth(w), retryHealth(w))...)...)
 	out = append(out, about("audit", auditHealth(w)...)...)
 	if len(w.Hosts) == 0 {
@@ -125,8 +125,8 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	return out
 }
 
-// metaHealth reports problems of the metadata quorum: unreachable nodes, diverged states, full
-// disks and mixed versions.
+// metaHealth reports problems of the metadata quorum: unreachable nodes, full disks and
+// mixed versions.
 func metaHealth(w *Cluster) (out []Finding) {
 	ms, announced := w.Meta, true // announced: every unreachable node is in maintenance
 	voters, up, newest, uses := 0, 0, uint32(0), uint32(0)
@@ -134,7 +134,6 @@ func metaHealth(w *Cluster) (out []Finding) {
 	for _, m := range ms {
 		newest, uses = max(newest, m.Knows), max(uses, m.Uses)
 	}
-	at := map[uint64]MetaNode{}
 	for _, m := range ms {
 		name := cmp.Or(m.Name, m.Addr)
 		if m.Role == "learner" {
@@ -154,11 +153,6 @@ func metaHealth(w *Cluster) (out []Finding) {
 		if m.Knows < newest {
 			older = append(older, fmt.Sprintf("%s (%d)", name, m.Knows))
 		}
-		if o, ok := at[m.Applied]; ok && o.StateHash != m.StateHash {
-			out = append(out, Finding{Severity: Critical, What: fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", o.Name, name, m.Applied),
-				Means: "one of the two is wrong", Next: "stop the one that is not the leader, move its directory away and start it again; it resyncs from the others"})
-		}
-		at[m.Applied] = m
 		if m.FreeBytes > 0 && m.FreeBytes < metaDiskWarning {
 			sev := Warning
 			if m.FreeBytes < metaDiskCritical {

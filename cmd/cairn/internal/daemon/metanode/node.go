@@ -24,6 +24,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/placement/driver"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Node is one running metadata node. If the node stops because it suspects its own state, it is
@@ -160,16 +161,20 @@ func (m *Node) open() (*server.Server, error) {
 	return srv, nil
 }
 
-// maxRepairs limits how often a node repairs itself in one process.
+// maxRepairs limits how often a node repairs corrupt files in one process. Copies of the majority's
+// state do not count: each audit causes at most one, and exiting would only cost the quorum a vote.
 const maxRepairs = 3
 
 // watch restarts the server after it has stopped with a repairable error.
 func (m *Node) watch() {
 	defer close(m.Done)
-	for range maxRepairs {
+	for repairs := 0; ; {
 		srv := m.server()
 		<-srv.Done()
-		if !server.Heals(srv.Err()) {
+		if !errors.Is(srv.Err(), status.Conflict) {
+			repairs++
+		}
+		if !server.Heals(srv.Err()) || repairs > maxRepairs {
 			return
 		}
 		if err := srv.Close(); err != nil {
@@ -190,7 +195,6 @@ func (m *Node) watch() {
 			return
 		}
 	}
-	<-m.server().Done()
 }
 
 // Campaign calls Campaign on the current server.
