@@ -14,9 +14,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/internal/machines"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -63,21 +64,8 @@ type MetaCreate struct {
 
 // metaTrio is three local metadata nodes.
 type metaTrio struct {
-	peers [3]metaPeer
-	nodes [3]*cluster.Process
-}
-
-type metaPeer struct{ id, raft, api string }
-
-// config returns the configuration file of node i.
-func (m *metaTrio) config(i int, dir string) string {
-	var b strings.Builder
-	p := m.peers[i]
-	fmt.Fprintf(&b, "id = %q\ncluster = \"bench\"\ndir = %q\nraft = %q\napi = %q\ntimeout_ms = 1000\n", p.id, filepath.Join(dir, p.id), p.raft, p.api)
-	for _, p := range m.peers {
-		fmt.Fprintf(&b, "[[peer]]\nid = %q\nraft = %q\napi = %q\n", p.id, p.raft, p.api)
-	}
-	return b.String()
+	peers [3]machines.Peer
+	nodes []*machines.Daemon
 }
 
 func startMetaTrio(ctx context.Context, bin, dir string) (m *metaTrio, err error) {
@@ -94,41 +82,35 @@ func startMetaTrio(ctx context.Context, bin, dir string) (m *metaTrio, err error
 				return m, err
 			}
 		}
-		m.peers[i] = metaPeer{fmt.Sprintf("meta-%d", i+1), addr[0], addr[1]}
+		m.peers[i] = machines.Peer{ID: fmt.Sprintf("meta-%d", i+1), Raft: addr[0], API: addr[1]}
 	}
-	for i, p := range m.peers {
-		file := filepath.Join(dir, p.id+".toml")
-		if err := os.WriteFile(file, []byte(m.config(i, dir)), 0o600); err != nil {
+	for _, p := range m.peers {
+		own := filepath.Join(dir, p.ID)
+		cfg := machines.MetaConfig("bench", own, p, m.peers[:])
+		cfg["timeout_ms"] = 1000
+		if err := cfg.Write(own + ".toml"); err != nil {
 			return m, err
 		}
-		if m.nodes[i], err = startProgram(ctx, p.id, "tcp", p.api, bin, "meta", "run", "--config", file); err != nil {
-			return m, err
-		}
+		m.nodes = append(m.nodes, &machines.Daemon{Name: p.ID, Program: bin, Kind: "meta", Config: own + ".toml", Log: own + ".log"})
 	}
-	return m, nil
+	return m, machines.Start(ctx, m.nodes...)
 }
 
-func (m *metaTrio) close() (err error) {
-	for _, n := range m.nodes {
-		if n != nil {
-			err = errors.Join(err, stopProgram(n))
-		}
-	}
-	return err
-}
+// close kills the nodes, whose data is discarded.
+func (m *metaTrio) close() error { return machines.Stop(syscall.SIGKILL, m.nodes...) }
 
 // cpuTime is the processor time that nodes and clients have used so far.
 func (m *metaTrio) cpuTime() (time.Duration, error) {
 	pids := []int{os.Getpid()}
 	for _, n := range m.nodes {
-		pids = append(pids, n.Pid())
+		pids = append(pids, n.Process().Pid())
 	}
 	return cpuOf(pids)
 }
 
 func (m *metaTrio) apis() (out []string) {
 	for _, p := range m.peers {
-		out = append(out, p.api)
+		out = append(out, p.API)
 	}
 	return out
 }
@@ -430,14 +412,13 @@ func (b *metaBench) leaderLoss(ctx context.Context) (ms float64, err error) {
 		return 0, err
 	}
 	for i, p := range b.m.peers {
-		if !slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.Name == p.id }) {
+		if !slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.Name == p.ID }) {
 			continue
 		}
 		at := time.Now()
-		if err := b.m.nodes[i].Kill(); err != nil {
+		if err := b.m.nodes[i].Stop(syscall.SIGKILL); err != nil {
 			return 0, err
 		}
-		b.m.nodes[i] = nil
 		if _, err := b.clients[1].Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "after", SizeBytes: 1 << 30}}}); err != nil {
 			return 0, err
 		}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 
@@ -185,7 +186,7 @@ func (l *vmLab) until(ctx context.Context, what string, ok func() bool) error {
 
 // await polls ok at the given interval.
 func (l *vmLab) await(ctx context.Context, each time.Duration, what string, ok func() bool) error {
-	return cluster.Poll(ctx, each, vmWait, what, func() (bool, error) { return ok(), nil })
+	return machines.Wait{Every: each, Timeout: vmWait}.UntilTrue(ctx, what, ok)
 }
 
 // runsAgain waits for a VM's next QEMU and returns its pid and host.

@@ -16,11 +16,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sort"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // Config describes the cluster to run. Zero fields get the defaults in parentheses.
@@ -119,9 +120,9 @@ func (c *Cluster) Down() error {
 	_, err := c.Cairn(ctx, "down")
 	if err == nil {
 		select {
-		case <-c.up.exited:
-			if c.up.err != nil {
-				err = fmt.Errorf("`cairn up` failed: %w", c.up.err)
+		case <-c.up.Exited():
+			if exit := c.up.Wait(); exit != nil {
+				err = fmt.Errorf("`cairn up` failed: %w", exit)
 			}
 		case <-ctx.Done():
 			err = fmt.Errorf("`cairn up` is still running %v after `cairn down`", stopMaxWait)
@@ -224,29 +225,9 @@ func hasPath(args, dir string) bool {
 	}
 }
 
-// tailBytes limits how much Tail shows of each log.
-const tailBytes = 4 << 10
-
 // Tail returns the end of every log of the cluster, for failure messages.
 func (c *Cluster) Tail() string {
-	logs, err := filepath.Glob(filepath.Join(c.cfg.Dir, "log", "*.log"))
-	if err != nil {
-		return err.Error()
-	}
-	sort.Strings(logs)
-	var b strings.Builder
-	for _, name := range logs {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			fmt.Fprintf(&b, "--- %s: %v\n", filepath.Base(name), err)
-			continue
-		}
-		if n := len(text) - tailBytes; n > 0 {
-			text = text[n:]
-		}
-		fmt.Fprintf(&b, "--- %s\n%s\n", filepath.Base(name), strings.TrimRight(string(text), "\n"))
-	}
-	return b.String()
+	return machines.TailsIn(filepath.Join(c.cfg.Dir, "log"))
 }
 
 func kill(pid int, sig syscall.Signal) error {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // The gateway is killed repeatedly under verified load, and clients must notice only a pause. The
@@ -108,16 +109,15 @@ func storageDaemon(t *testing.T, socket string) string {
 			t.Error(err)
 		}
 	})
-	for end := time.Now().Add(testMaxWait); ; time.Sleep(pollEvery) {
+	wait := machines.Wait{Every: pollEvery, Timeout: testMaxWait}
+	if err := wait.Until(t.Context(), "qemu-storage-daemon serves", func() error {
 		nc, err := net.Dial("unix", own)
-		if err == nil {
-			if err := nc.Close(); err != nil {
-				t.Fatal(err)
-			}
-			return "nbd+unix:///" + volumeName + "?socket=" + own
+		if err != nil {
+			return err
 		}
-		if time.Now().After(end) {
-			t.Fatalf("qemu-storage-daemon does not serve: %v", err)
-		}
+		return nc.Close()
+	}); err != nil {
+		t.Fatal(err)
 	}
+	return "nbd+unix:///" + volumeName + "?socket=" + own
 }

@@ -22,8 +22,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/csisuite"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/nbd/kernel"
 )
 
@@ -59,8 +59,7 @@ func newKubelet(t *testing.T) *kubelet {
 		kill(k.driver)
 		kill(k.service)
 		if t.Failed() {
-			out, _ := exec.Command("tail", "-n", "15", k.path("csi.log"), k.path("device.log")).CombinedOutput()
-			t.Logf("%s", out)
+			t.Log(machines.TailsIn(k.dir))
 		}
 	})
 	k.must(k.call(k.Context(), func(ctx context.Context, n csi.NodeClient) error {
@@ -90,7 +89,7 @@ func (k *kubelet) refused(err error, code codes.Code, text string) {
 
 func (k *kubelet) await(what string, ok func() bool) {
 	k.Helper()
-	k.must(cluster.Poll(k.Context(), 50*time.Millisecond, 2*time.Minute, what, func() (bool, error) { return ok(), nil }))
+	k.must(machines.Wait{}.UntilTrue(k.Context(), what, ok))
 }
 
 func (k *kubelet) start(socket string, args ...string) *exec.Cmd {

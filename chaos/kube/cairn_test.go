@@ -4,38 +4,42 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // This file runs the cairn cluster: three machines beside the control plane, and a host on a node.
 
-var machines = []string{"10.77.0.2", "10.77.0.3", "10.77.0.4"}
+var cairnAddresses = []string{"10.77.0.2", "10.77.0.3", "10.77.0.4"}
 
 // startCairn configures all four machines, and starts the three that are not nodes.
 func (r rig) startCairn() {
 	bin := testenv.Binary(r.t)
-	r.run(bin, "config", "new", "--machines", strings.Join(machines, ",")+","+hostNode.address, "--to", r.path("config"))
-	configure := func(address, to string, replace ...string) {
-		files, err := os.ReadDir(r.path("config", address))
+	r.run(bin, "config", "new", "--machines", strings.Join(cairnAddresses, ",")+","+hostNode.address, "--to", r.path("config"))
+	for _, address := range append([]string{hostNode.address}, cairnAddresses...) {
+		file := filepath.Join("config", address, "host.toml")
+		text, err := os.ReadFile(r.path(file))
 		r.check(err)
-		for _, f := range files {
-			text, err := os.ReadFile(r.path("config", address, f.Name()))
-			r.check(err)
-			r.write(to+"/"+f.Name(), strings.NewReplacer(append(replace, `"500G"`, `"`+storeSize+`"`)...).Replace(string(text)))
-		}
+		r.write(file, strings.ReplaceAll(string(text), `"500G"`, `"`+storeSize+`"`))
 	}
-	configure(hostNode.address, hostNode.name+"/etc/cairn")
-	for i, address := range machines {
-		dir := fmt.Sprintf("machine-%d", i+1)
-		configure(address, dir, "/etc/cairn", r.path(dir), "/var/lib/cairn", r.path(dir))
+	r.run("sh", "-c", `install -D -m 600 -t "$1" "$0"/*`, r.path("config", hostNode.address), r.path(hostNode.name, "etc/cairn"))
+	for i, address := range cairnAddresses {
+		m, err := machines.NewMachine(r.path(fmt.Sprintf("machine-%d", i+1)), machines.Hardware{})
+		r.check(err)
+		r.check(m.Install(r.path("config", address)))
 		r.run("ip", "addr", "add", address+"/24", "dev", bridge)
-		r.start(fmt.Sprintf("meta-%d", i+1), bin, "meta", "run", "--config", r.path(dir, "meta.toml"))
-		r.start(fmt.Sprintf("host-%d", i+1), bin, "host", "run", "--config", r.path(dir, "host.toml"))
+		for _, kind := range []string{"meta", "host"} {
+			d := m.AddDaemon(fmt.Sprintf("%s-%d", kind, i+1), kind, bin)
+			d.Env, d.Log = r.environment(), r.path("log", d.Name+".log")
+			r.check(d.Start())
+			r.recordPid(d.Name, d.Process().Pid())
+		}
 	}
 }
 
@@ -49,7 +53,7 @@ func (r rig) awaitCairn() {
 		if err := r.tryQuery(&hosts, "host", "ls"); err != nil {
 			return err
 		}
-		if len(hosts) != len(machines)+1 || slices.ContainsFunc(hosts, func(h cluster.Host) bool { return !h.Up }) {
+		if len(hosts) != len(cairnAddresses)+1 || slices.ContainsFunc(hosts, func(h cluster.Host) bool { return !h.Up }) {
 			return fmt.Errorf("the hosts are %+v", hosts)
 		}
 		return nil
@@ -58,7 +62,7 @@ func (r rig) awaitCairn() {
 
 // cairnLine returns the command line of an administrator on the first machine.
 func (r rig) cairnLine(args ...string) []string {
-	return append([]string{testenv.Binary(r.t), "--meta", strings.Join(machines, ":7100,") + ":7100"}, args...)
+	return append([]string{testenv.Binary(r.t), "--meta", strings.Join(cairnAddresses, ":7100,") + ":7100"}, args...)
 }
 
 func (r rig) cairn(args ...string) string {
@@ -117,7 +121,7 @@ func (r rig) awaitHealthy() {
 // pauseMetadata stops all metadata nodes until resume is called, or the test ends.
 func (r rig) pauseMetadata() (resume func()) {
 	send := func(sig syscall.Signal) {
-		for i := range machines {
+		for i := range cairnAddresses {
 			r.check(r.signal(fmt.Sprintf("meta-%d", i+1), sig))
 		}
 	}

@@ -12,7 +12,8 @@ import (
 // This file runs the rig's daemons. They are found through pid files, so that a later test can use
 // a cluster that was kept.
 
-// start starts a daemon in a process group of its own.
+// start starts a Kubernetes program or a node in a session of its own, so that it outlives a test
+// that uses a kept cluster.
 func (r rig) start(name string, line ...string) {
 	r.t.Helper()
 	r.check(os.MkdirAll(r.path("log"), 0o755))
@@ -22,9 +23,12 @@ func (r rig) start(name string, line ...string) {
 	cmd.Env, cmd.Stdout, cmd.Stderr = r.environment(), log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	r.check(errors.Join(cmd.Start(), log.Close()))
-	r.write("pid/"+name, strconv.Itoa(cmd.Process.Pid))
+	r.recordPid(name, cmd.Process.Pid)
 	go func() { _ = cmd.Wait() }() // it ends by being killed
 }
+
+// recordPid registers a daemon that leads a process group.
+func (r rig) recordPid(name string, pid int) { r.write("pid/"+name, strconv.Itoa(pid)) }
 
 // signal sends a signal to all processes of a daemon.
 func (r rig) signal(name string, sig syscall.Signal) error {

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cell"
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/kube/workload"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // This file sets up the rig, and has what all its parts use: files, commands and waiting.
@@ -154,12 +154,6 @@ func (r rig) run(line ...string) string {
 // await polls a condition until it returns nil. Its error says what is missing.
 func (r rig) await(what string, condition func() error) {
 	r.t.Helper()
-	var last error
-	err := cluster.Poll(context.Background(), 500*time.Millisecond, patience, what, func() (bool, error) {
-		last = condition()
-		return last == nil, nil
-	})
-	if err != nil {
-		r.t.Fatalf("%v: %v", err, last)
-	}
+	wait := machines.Wait{Every: 500 * time.Millisecond, Timeout: patience, Logs: func() string { return machines.TailsIn(r.path("log")) }}
+	r.check(wait.Until(context.Background(), what, condition)) // also in cleanups, when the test's context has ended
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/docs/samples"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // daemon is a script that runs libvirtd with its own mounts and host name. $1 is its directory and
@@ -224,7 +225,7 @@ func (r *rig) cairn(args ...string) string {
 
 func (r *rig) await(what string, ok func() bool) {
 	r.t.Helper()
-	r.must(cluster.Poll(r.ctx, 50*time.Millisecond, awaitMost, what, func() (bool, error) { return ok(), nil }))
+	r.must(machines.Wait{Timeout: awaitMost}.UntilTrue(r.ctx, what, ok))
 }
 
 // console connects to the guest's console on host n.

@@ -68,11 +68,11 @@ func (r *round) checkSettings(m *model) error {
 // checkDaemons reports daemons that have exited unexpectedly.
 func (r *round) checkDaemons() error {
 	for _, d := range r.daemons() {
-		if d.exited() {
-			return violated(progress, "%s exited unexpectedly: %s", d.name, d.logTail(1))
+		if d.proc.Exited() {
+			return violated(progress, "%s exited unexpectedly: %s", d.name, d.proc.LastLines(1))
 		}
-		if d.guard != nil && d.guard.exited() {
-			return violated(progress, "the fencing agent of %s exited unexpectedly: %s", d.name, d.logTail(3))
+		if d.guard.Exited() {
+			return violated(progress, "the fencing agent of %s exited unexpectedly: %s", d.name, d.proc.LastLines(3))
 		}
 	}
 	return nil
@@ -108,7 +108,7 @@ func (r *round) awaitHost(ctx context.Context, d *daemon) error {
 func (r *round) checkHost(d *daemon, stores int) error {
 	h := r.hostState(d.name)
 	if !h.GetUp() || h.LastSeenMs < 0 || r.observed.Add(-time.Duration(h.LastSeenMs+1)*time.Millisecond).Before(d.started) {
-		return violated(progress, "%s runs, and is not up: %s", d.name, d.logTail(1))
+		return violated(progress, "%s runs, and is not up: %s", d.name, d.proc.LastLines(1))
 	}
 	working := 0
 	for _, s := range h.Stores {
@@ -117,7 +117,7 @@ func (r *round) checkHost(d *daemon, stores int) error {
 		}
 	}
 	if working != stores {
-		return violated(progress, "%s has %d working stores, and should have %d: %s", d.name, working, stores, d.logTail(1))
+		return violated(progress, "%s has %d working stores, and should have %d: %s", d.name, working, stores, d.proc.LastLines(1))
 	}
 	return nil
 }

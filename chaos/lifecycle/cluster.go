@@ -16,8 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/BurntSushi/toml"
-
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -46,11 +45,9 @@ type daemon struct {
 	ownsConfig bool   // a command is changing its configuration, so a start must not rewrite that
 	program    string // not "": an upgrade has installed this one
 
-	guard *daemon // a host's fencing agent, if it has been started; it outlives the host's process
-
-	process *os.Process // nil: it was stopped
-	started time.Time
-	ended   chan struct{} // closed when process has ended
+	proc    machines.Daemon
+	guard   machines.Daemon // a host's fencing agent, which outlives the host's process
+	started time.Time       // when proc last started
 }
 
 // cluster holds the daemons of one round. Each machine has its own loopback address.
@@ -104,10 +101,10 @@ func (c *cluster) nextMachine() int {
 }
 
 // install writes the files of a new cluster's first machines, as the manual says.
-func (c *cluster) install(ctx context.Context, machines, stores int) error {
+func (c *cluster) install(ctx context.Context, count, stores int) error {
 	var addrs []string
 	first := c.machines + 1
-	for range machines {
+	for range count {
 		addrs = append(addrs, c.ip(c.nextMachine()))
 	}
 	made := filepath.Join(c.dir, "new")
@@ -123,9 +120,8 @@ func (c *cluster) install(ctx context.Context, machines, stores int) error {
 		}
 	}
 	for i, addr := range addrs {
-		var meta, host map[string]any
-		_, metaErr := toml.DecodeFile(filepath.Join(made, addr, "meta.toml"), &meta)
-		_, hostErr := toml.DecodeFile(filepath.Join(made, addr, "host.toml"), &host)
+		meta, metaErr := machines.ReadConfig(filepath.Join(made, addr, "meta.toml"))
+		host, hostErr := machines.ReadConfig(filepath.Join(made, addr, "host.toml"))
 		if err := errors.Join(metaErr, hostErr); err != nil {
 			return err
 		}
@@ -212,7 +208,7 @@ func (c *cluster) configure(d *daemon) error {
 }
 
 // writeConfig omits consoles and metrics, which no step uses, and fencing agents unless a bridge needs them.
-func (d *daemon) writeConfig(config map[string]any) error {
+func (d *daemon) writeConfig(config machines.Config) error {
 	if config["bridges"] == nil {
 		delete(config, "guard")
 	}
@@ -220,95 +216,61 @@ func (d *daemon) writeConfig(config map[string]any) error {
 		delete(config, key)
 	}
 	config["log_format"] = "text"
-	var text bytes.Buffer
-	if err := errors.Join(toml.NewEncoder(&text).Encode(config), os.MkdirAll(d.dir, 0o700)); err != nil {
-		return err
-	}
-	return os.WriteFile(d.configFile(), text.Bytes(), 0o600)
+	return config.Write(d.configFile())
 }
 
 // start starts those of the daemons that are stopped.
 func (c *cluster) start(daemons ...*daemon) error {
 	for _, d := range daemons {
-		if d.process != nil {
+		if d.proc.Started() {
 			continue
 		}
 		if err := c.configure(d); err != nil {
 			return err
 		}
-		if c.guarded && d.kind == "host" && d.guard == nil {
-			d.guard = &daemon{kind: "guard"}
-			if err := c.spawn(d.guard, d); err != nil {
+		if c.guarded && d.kind == "host" && !d.guard.Started() {
+			d.guard = c.process(d, "guard")
+			if err := d.guard.Start(); err != nil {
 				return err
 			}
 		}
-		if err := c.spawn(d, d); err != nil {
+		d.proc = c.process(d, d.kind)
+		if err := d.proc.Start(); err != nil {
 			return err
 		}
+		d.started = time.Now()
 	}
 	return nil
 }
 
-// spawn starts the process of d with the program, the configuration and the log of owner.
-func (c *cluster) spawn(d, owner *daemon) error {
-	log, err := os.OpenFile(owner.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	cmd := exec.Command(cmp.Or(owner.program, c.program), d.kind, "run", "--config", owner.configFile())
-	cmd.Env, cmd.Stdout, cmd.Stderr = c.environment(), log, log
-	if err := errors.Join(cmd.Start(), log.Close()); err != nil {
-		return err
-	}
-	ended := make(chan struct{})
-	d.process, d.started, d.ended = cmd.Process, time.Now(), ended
-	go func() {
-		_ = cmd.Wait() // an unexpected exit is detected by checkDaemons
-		close(ended)
-	}()
-	return nil
+// process describes a process with the current program, the configuration and the log of d.
+func (c *cluster) process(d *daemon, kind string) machines.Daemon {
+	return machines.Daemon{Name: d.name, Program: cmp.Or(d.program, c.program), Kind: kind, Config: d.configFile(), Log: d.logFile(), Env: c.environment()}
 }
 
-func (d *daemon) stopGuard() {
-	if d.guard != nil {
-		stop(syscall.SIGKILL, d.guard)
-		d.guard = nil
-	}
-}
-
-// stopWait is how long a daemon may take to shut down, as with systemd, before it is killed.
-const stopWait = 30 * time.Second
+func (d *daemon) stopGuard() { _ = d.guard.Stop(syscall.SIGKILL) } // as in stop
 
 // stop ends daemons with a signal, all at once, and waits for them.
 func stop(how syscall.Signal, daemons ...*daemon) {
-	send(how, daemons...)
-	send(syscall.SIGCONT, daemons...)
+	var procs []*machines.Daemon
 	for _, d := range daemons {
-		if d.process == nil {
-			continue
+		if !slices.Contains(procs, &d.proc) {
+			procs = append(procs, &d.proc)
 		}
-		select {
-		case <-d.ended:
-		case <-time.After(stopWait):
-			send(syscall.SIGKILL, d)
-			<-d.ended
-		}
-		d.process = nil
 	}
+	_ = machines.Stop(how, procs...) // amid faults, a daemon may exit with an error or have to be killed
 }
 
 func send(signal syscall.Signal, daemons ...*daemon) {
 	for _, d := range daemons {
-		if d.process != nil {
-			_ = d.process.Signal(signal) // it may have ended
-		}
+		_ = d.proc.Signal(signal) // a child process accepts every signal
 	}
 }
 
 // freeze stops a daemon, and returns when none of its threads runs.
 func freeze(ctx context.Context, d *daemon) error {
 	for send(syscall.SIGSTOP, d); ; {
-		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", d.process.Pid))
+		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", d.proc.Process().Pid()))
 		if err != nil || !slices.ContainsFunc(threads, func(stat string) bool {
 			b, err := os.ReadFile(stat)
 			return err == nil && !bytes.Contains(b, []byte(") T ")) && !bytes.Contains(b, []byte(") Z "))
@@ -319,26 +281,6 @@ func freeze(ctx context.Context, d *daemon) error {
 			return err
 		}
 	}
-}
-
-// exited reports whether a daemon has ended although it was not stopped.
-func (d *daemon) exited() bool {
-	select {
-	case <-d.ended:
-		return d.process != nil
-	default:
-		return false
-	}
-}
-
-// logTail returns the last lines of a daemon's log.
-func (d *daemon) logTail(lines int) string {
-	b, err := os.ReadFile(d.logFile())
-	if err != nil {
-		return err.Error()
-	}
-	all := strings.Split(strings.TrimSpace(string(b)), "\n")
-	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
 // connect creates the metadata client for the current nodes.

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
@@ -102,7 +103,7 @@ func (p *interposer) countLocal() bool {
 	if p.calls.Add(1) != int64(p.plan.Call) {
 		return false
 	}
-	p.fire(p.link.victim, p.link.victim.process)
+	p.fire(p.link.victim, p.link.victim.proc.Process())
 	return p.plan.How == lostReply
 }
 
@@ -122,10 +123,10 @@ func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (rest
 		port = 7100
 	}
 	found, err := filepath.Glob(filepath.Join(keyring.RunDir(), "*-"+c.address(d.machine, port)+".sock"))
-	if err != nil || len(found) != 1 || d.process == nil || p.plan.Call == 0 {
+	if err != nil || len(found) != 1 || !d.proc.Started() || p.plan.Call == 0 {
 		return nil, err
 	}
-	path, real, process := found[0], found[0]+".real", d.process
+	path, real, process := found[0], found[0]+".real", d.proc.Process()
 	if err := os.Rename(path, real); err != nil {
 		return nil, err
 	}
@@ -144,7 +145,7 @@ func (p *interposer) intercept(ctx context.Context, c *cluster, d *daemon) (rest
 		}
 	})
 	return func() error {
-		if d.process != process { // the command has restarted it, and it has a new socket
+		if d.proc.Process() != process { // the command has restarted it, and it has a new socket
 			return errors.Join(l.Close(), os.Remove(real))
 		}
 		return errors.Join(l.Close(), os.Rename(real, path))
@@ -160,7 +161,7 @@ const (
 )
 
 // relay forwards one connection. A call is counted when its first data has been forwarded.
-func (p *interposer) relay(ctx context.Context, command net.Conn, path string, d *daemon, process *os.Process) {
+func (p *interposer) relay(ctx context.Context, command net.Conn, path string, d *daemon, process *machines.Process) {
 	defer command.Close()
 	server, err := net.Dial("unix", path)
 	if err != nil {
@@ -217,7 +218,7 @@ func eachFrame(from io.Reader, take func(kind byte, stream uint32, frame []byte)
 }
 
 // fire interrupts after the planned delay. Signals may come too late for their process.
-func (p *interposer) fire(d *daemon, process *os.Process) {
+func (p *interposer) fire(d *daemon, process *machines.Process) {
 	p.fired.Store(true)
 	p.work.Go(func() {
 		time.Sleep(p.plan.After)
@@ -227,7 +228,7 @@ func (p *interposer) fire(d *daemon, process *os.Process) {
 		case kill:
 			_ = (<-p.command).Kill()
 		case crash:
-			_ = process.Kill()
+			_ = process.Signal(syscall.SIGKILL)
 			p.victim.Store(d)
 		}
 	})

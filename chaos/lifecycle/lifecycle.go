@@ -234,7 +234,7 @@ func (r *round) explain(ctx context.Context, w io.Writer) {
 		fmt.Fprintln(w, v)
 	}
 	for _, d := range r.daemons() {
-		fmt.Fprintf(w, "\n== %s\n%s\n", d.name, d.logTail(logLines))
+		fmt.Fprintf(w, "\n== %s\n%s\n", d.name, d.proc.LastLines(logLines))
 	}
 }
 

@@ -262,7 +262,7 @@ func slowMetadata(ctx context.Context, r *round, a []string) (err error) {
 	}
 	args := []string{"-f", "-qq", "-o", os.DevNull, "-e", "trace=fdatasync", "-e", fmt.Sprint("inject=fdatasync:delay_enter=", slowSyncUs)}
 	for _, d := range r.metas {
-		args = append(args, "-p", strconv.Itoa(d.process.Pid))
+		args = append(args, "-p", strconv.Itoa(d.proc.Process().Pid()))
 	}
 	strace := exec.Command("strace", args...)
 	if err := strace.Start(); err != nil {

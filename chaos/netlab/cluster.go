@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -42,16 +42,12 @@ const (
 type Cluster struct {
 	lab   *Lab
 	bin   string
-	procs []*proc
 	metas int
-	wait  time.Duration // for processes to end
+
+	hosts, nodes []*machines.Daemon // nodes are the metadata nodes
 }
 
-// proc is the process of a host or metadata node.
-type proc struct {
-	*cluster.Process
-	name string
-}
+func (c *Cluster) daemons() []*machines.Daemon { return slices.Concat(c.hosts, c.nodes) }
 
 // Meta returns the metadata nodes' addresses, for --meta.
 func (c *Cluster) Meta() string {
@@ -83,7 +79,7 @@ func (l *Lab) StartCluster(ctx context.Context, bin string) (c *Cluster, err err
 	if !l.cfg.Bare {
 		return nil, status.Errorf(status.Invalid, "a cluster configures its hosts' network itself, so the lab must be bare")
 	}
-	c = &Cluster{lab: l, bin: bin, metas: 3, wait: stopWait}
+	c = &Cluster{lab: l, bin: bin, metas: 3}
 	if l.cfg.Hosts < 3 {
 		c.metas = 1
 	}
@@ -96,7 +92,7 @@ func (l *Lab) StartCluster(ctx context.Context, bin string) (c *Cluster, err err
 		return c, err
 	}
 	for i := 1; i <= l.cfg.Hosts; i++ {
-		if err := c.start(fmt.Sprintf("host-%d", i), "host", c.hostConfig(i)); err != nil {
+		if err := c.start(i, "host", c.hostConfig(i)); err != nil {
 			return c, err
 		}
 	}
@@ -104,51 +100,40 @@ func (l *Lab) StartCluster(ctx context.Context, bin string) (c *Cluster, err err
 		return c, err
 	}
 	for i := 1; i <= c.metas; i++ {
-		if err := c.start(fmt.Sprintf("host-%d", i), "meta", c.metaConfig(i)); err != nil {
+		if err := c.start(i, "meta", c.metaConfig(i)); err != nil {
 			return c, err
 		}
 	}
-	deadline := time.Now().Add(startWait)
-	for _, p := range c.procs {
-		if err := c.waitReady(ctx, p, deadline); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	for _, d := range c.daemons() {
+		if err := d.WaitReady(ctx); err != nil {
 			return c, err
 		}
 	}
 	return c, nil
 }
 
-// waitReady waits for a process's ready line.
-func (c *Cluster) waitReady(ctx context.Context, p *proc, deadline time.Time) error {
-	if err := p.WaitReady(ctx, time.Until(deadline).Round(time.Second)); err != nil {
-		return fmt.Errorf("%s: %w; see %s", p.name, err, c.log(p.name))
-	}
-	return nil
-}
-
-func (c *Cluster) log(name string) string { return filepath.Join(c.lab.cfg.Dir, name+".log") }
-
-func (c *Cluster) hostConfig(i int) map[string]any {
+func (c *Cluster) hostConfig(i int) machines.Config {
 	name := fmt.Sprintf("host-%d", i)
 	var meta []string
 	for m := range c.metas {
 		meta = append(meta, c.lab.all(fmt.Sprintf("host-%d", m+1), apiPort))
 	}
 	dir := filepath.Join(c.lab.cfg.Dir, name)
-	return map[string]any{"name": name, "dir": dir, "cluster": "netlab", "meta": meta, "data": ":" + dataPort,
+	return machines.Config{"name": name, "dir": dir, "cluster": "netlab", "meta": meta, "data": ":" + dataPort,
 		"control": net.JoinHostPort(Stable(i).String(), controlPort), "nbd": c.NBD(i),
 		"store":   []map[string]any{{"path": filepath.Join(dir, "store"), "size": "1G"}},
 		"network": map[string]any{"topology": filepath.Join(c.lab.cfg.Dir, "network.toml")}}
 }
 
-func (c *Cluster) metaConfig(i int) map[string]any {
-	var peers []map[string]any
+func (c *Cluster) metaConfig(i int) machines.Config {
+	var peers []machines.Peer
 	for m := 1; m <= c.metas; m++ {
 		host := fmt.Sprintf("host-%d", m)
-		peers = append(peers, map[string]any{"id": fmt.Sprintf("meta-%d", m), "api": c.lab.all(host, apiPort), "raft": c.lab.all(host, raftPort)})
+		peers = append(peers, machines.Peer{ID: fmt.Sprintf("meta-%d", m), API: c.lab.all(host, apiPort), Raft: c.lab.all(host, raftPort)})
 	}
-	own := peers[i-1]
-	return map[string]any{"id": own["id"], "dir": filepath.Join(c.lab.cfg.Dir, own["id"].(string)), "cluster": "netlab",
-		"api": own["api"], "raft": own["raft"], "peer": peers}
+	return machines.MetaConfig("netlab", filepath.Join(c.lab.cfg.Dir, peers[i-1].ID), peers[i-1], peers)
 }
 
 func writeTOML(path string, v any) (err error) {
@@ -183,28 +168,22 @@ func (l *Lab) addressed(ctx context.Context) error {
 	return nil
 }
 
-// start runs `cairn KIND run` in a node's namespace.
-func (c *Cluster) start(node, kind string, cfg map[string]any) error {
-	name := node
-	if kind == "meta" {
-		name = cfg["id"].(string)
-	}
-	if err := os.MkdirAll(cfg["dir"].(string), 0o755); err != nil {
+// start runs `cairn KIND run` in a host's namespace. The process dies with that node's thread, and
+// therefore with the lab.
+func (c *Cluster) start(host int, kind string, cfg machines.Config) error {
+	name := fmt.Sprintf("%s-%d", kind, host)
+	dir := filepath.Join(c.lab.cfg.Dir, name)
+	d := &machines.Daemon{Name: name, Program: c.bin, Kind: kind, Config: dir + ".toml", Log: dir + ".log",
+		Via: c.lab.starter(fmt.Sprintf("host-%d", host)), StopTimeout: stopWait}
+	if err := errors.Join(os.MkdirAll(dir, 0o755), cfg.Write(d.Config)); err != nil {
 		return err
 	}
-	file := filepath.Join(c.lab.cfg.Dir, name+".toml")
-	if err := writeTOML(file, cfg); err != nil {
-		return err
+	if kind == "host" {
+		c.hosts = append(c.hosts, d)
+	} else {
+		c.nodes = append(c.nodes, d)
 	}
-	cmd := exec.Command(c.bin, kind, "run", "--config", file)
-	// The process dies with the node's thread, and therefore with the lab.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	p, err := cluster.StartDaemon(cmd, c.log(name), c.lab.starter(node))
-	if err != nil {
-		return fmt.Errorf("cannot start %s: %w", name, err)
-	}
-	c.procs = append(c.procs, &proc{Process: p, name: name})
-	return nil
+	return d.Start()
 }
 
 // starter returns a Starter for processes in a node's namespace.
@@ -214,9 +193,9 @@ func (l *Lab) starter(node string) cluster.Starter {
 
 // Pid returns the pid of a host or metadata node, or 0 if there is none.
 func (c *Cluster) Pid(name string) int {
-	for _, p := range c.procs {
-		if p.name == name {
-			return p.Pid()
+	for _, d := range c.daemons() {
+		if d.Name == name && d.Started() {
+			return d.Process().Pid()
 		}
 	}
 	return 0
@@ -234,29 +213,9 @@ func (c *Cluster) Cairn(ctx context.Context, args ...string) (string, error) {
 
 // Close stops all processes, the hosts first.
 func (c *Cluster) Close() error {
-	var errs []error
-	for _, kind := range []string{"host-", "meta-"} {
-		late, cancel := context.WithTimeout(context.Background(), c.wait) // one deadline for all, since several may hang
-		defer cancel()
-		for _, p := range c.procs {
-			if strings.HasPrefix(p.name, kind) {
-				errs = append(errs, p.Signal(syscall.SIGTERM))
-			}
-		}
-		for _, p := range c.procs {
-			if !strings.HasPrefix(p.name, kind) {
-				continue
-			}
-			select {
-			case <-p.Exited():
-			case <-late.Done():
-				// SIGQUIT dumps its goroutines to its log.
-				errs = append(errs, status.Errorf(status.Timeout, "%s did not stop in %v and was killed; see the goroutine dump at the end of %s", p.name, c.wait, c.log(p.name)),
-					p.Signal(syscall.SIGQUIT))
-				<-p.Exited()
-			}
-		}
+	err := errors.Join(machines.Stop(syscall.SIGTERM, c.hosts...), machines.Stop(syscall.SIGTERM, c.nodes...))
+	if errors.Is(err, status.Timeout) { // exit statuses do not count: the lab's user may have killed a process
+		return err
 	}
-	c.procs = nil
-	return errors.Join(errs...)
+	return nil
 }

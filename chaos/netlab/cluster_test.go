@@ -7,16 +7,14 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -47,7 +45,7 @@ func newWorldOf(t *testing.T, cfg Config) *world {
 	w := &world{t: t, Lab: l, c: c}
 	t.Cleanup(func() {
 		if t.Failed() {
-			w.logs()
+			t.Log(machines.Logs(c.daemons()...))
 		}
 		must(t, c.Close())
 	})
@@ -56,17 +54,6 @@ func newWorldOf(t *testing.T, cfg Config) *world {
 	w.cairn("volume", "attach", volume, "--host", "host-1")
 	w.io = check.NewLoad(check.Config{Dial: check.NBD("nbd+unix:///"+volume+"?socket="+c.NBD(1), nil), Seed: 1, Blocks: 512, Depth: 8, Rate: 1500})
 	return w
-}
-
-// logs prints the end of every process's log.
-func (w *world) logs() {
-	for _, p := range w.c.procs {
-		b, err := os.ReadFile(w.c.log(p.name))
-		if err != nil {
-			w.t.Log(err)
-		}
-		w.t.Logf("%s: …%s", p.name, b[max(0, len(b)-3000):])
-	}
 }
 
 func (w *world) cairn(args ...string) string {
@@ -271,16 +258,12 @@ const maxStall = 5 * time.Second
 
 // Close kills every process that ignores SIGTERM.
 func TestCloseKillsHungProcesses(t *testing.T) {
-	c := &Cluster{lab: &Lab{cfg: Config{Dir: t.TempDir()}}, wait: time.Millisecond}
+	c := &Cluster{}
 	for i := range 3 {
-		cmd := exec.Command("sh", "-c", "trap '' TERM; echo ready; exec sleep 1000")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		name := fmt.Sprintf("host-%d", i+1)
-		p, err := cluster.StartDaemon(cmd, c.log(name), nil)
-		must(t, err)
-		must(t, p.WaitReady(t.Context(), patience)) // it ignores SIGTERM from now on
-		c.procs = append(c.procs, &proc{Process: p, name: name})
+		c.hosts = append(c.hosts, &machines.Daemon{Name: fmt.Sprintf("host-%d", i+1), Log: filepath.Join(t.TempDir(), "log"),
+			Wrapper: []string{"sh", "-c", "trap '' TERM; echo ready; exec sleep 1000"}, StopTimeout: time.Millisecond})
 	}
+	must(t, machines.Start(t.Context(), c.hosts...)) // they ignore SIGTERM from now on
 	if err := c.Close(); !errors.Is(err, status.Timeout) {
 		t.Errorf("got %v", err)
 	}

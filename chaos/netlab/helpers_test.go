@@ -4,10 +4,9 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
+	"syscall"
 
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/proto/status"
@@ -15,21 +14,9 @@ import (
 
 // Kill kills a host's process and restarts it.
 func (c *Cluster) Kill(ctx context.Context, host int) error {
-	name := fmt.Sprintf("host-%d", host)
-	for i, p := range c.procs {
-		if p.name != name {
-			continue
-		}
-		if err := p.Kill(); err != nil {
-			return err
-		}
-		c.procs = slices.Delete(c.procs, i, i+1)
-		break
-	}
-	if err := c.start(name, "host", c.hostConfig(host)); err != nil {
-		return err
-	}
-	return c.waitReady(ctx, c.procs[len(c.procs)-1], time.Now().Add(startWait))
+	ctx, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	return c.hosts[host-1].Restart(ctx, syscall.SIGKILL)
 }
 
 // Agent returns a node's network agent, or nil for a host of a bare lab.

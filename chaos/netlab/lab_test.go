@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/bird"
 	"github.com/cairnstore/cairn/netplane/topology"
@@ -66,16 +67,7 @@ func must(t *testing.T, err error) {
 // await polls until ok returns true.
 func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	end := time.After(patience)
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-end:
-			t.Fatalf("%s did not happen", what)
-		case <-tick.C:
-		}
-	}
+	must(t, machines.Wait{Every: 20 * time.Millisecond, Timeout: patience}.UntilTrue(t.Context(), what, ok))
 }
 
 // Every protocol finds all paths, and after each cut and healing finds them

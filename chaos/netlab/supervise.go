@@ -2,8 +2,6 @@ package netlab
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/linux"
@@ -18,34 +16,14 @@ const restartAfter = 200 * time.Millisecond
 // NBD may be called.
 func (c *Cluster) Supervise(ctx context.Context) error {
 	for linux.Sleep(ctx, restartAfter) == nil {
-		for i := 1; i <= c.lab.cfg.Hosts; i++ {
-			host := fmt.Sprintf("host-%d", i)
-			var err error
-			if c.gone(host) {
-				err = c.start(host, "host", c.hostConfig(i))
+		for _, d := range c.daemons() {
+			if !d.Exited() {
+				continue
 			}
-			if err == nil && c.gone(fmt.Sprintf("meta-%d", i)) {
-				err = c.start(host, "meta", c.metaConfig(i))
-			}
-			if err != nil {
+			if err := d.Start(); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
-}
-
-// gone reports whether a process has ended, and forgets it if so.
-func (c *Cluster) gone(name string) bool {
-	i := slices.IndexFunc(c.procs, func(p *proc) bool { return p.name == name })
-	if i < 0 {
-		return false
-	}
-	select {
-	case <-c.procs[i].Exited():
-		c.procs = slices.Delete(c.procs, i, i+1)
-		return true
-	default:
-		return false
-	}
 }

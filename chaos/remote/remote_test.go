@@ -18,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/hub"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -141,10 +142,9 @@ func (w *world) stopped() bool {
 
 func (w *world) await(what string, ok func() bool) {
 	w.Helper()
-	for end := time.Now().Add(testWait); !ok(); time.Sleep(lookEvery) {
-		if time.Now().After(end) {
-			w.Fatalf("waited in vain until %s", what)
-		}
+	wait := machines.Wait{Every: lookEvery, Timeout: testWait}
+	if err := wait.UntilTrue(context.Background(), what, ok); err != nil {
+		w.Fatal(err)
 	}
 }
 

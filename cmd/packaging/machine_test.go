@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // limit is the timeout for a command, a shutdown, or a condition to become true.
@@ -243,11 +244,10 @@ func (m *machine) script(name string) string {
 // await repeats commands until they succeed.
 func (m *machine) await(commands string) {
 	m.t.Helper()
-	tick := time.Tick(500 * time.Millisecond)
-	for end := time.Now().Add(limit); time.Now().Before(end); <-tick {
-		if _, err := m.try(commands); err == nil {
-			return
+	must(m.t, machines.Wait{Every: 500 * time.Millisecond, Timeout: limit}.Until(context.Background(), m.name+"# "+commands, func() error {
+		if out, err := m.try(commands); err != nil {
+			return fmt.Errorf("%w\n%s", err, out)
 		}
-	}
-	m.run(commands)
+		return nil
+	}))
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 
@@ -118,14 +119,9 @@ func (m *machine) console() *guest.Console {
 // await polls f until it returns nil.
 func (n *node) await(what string, f func() error) {
 	n.t.Helper()
-	for end := time.Now().Add(awaitLimit); ; time.Sleep(25 * time.Millisecond) {
-		err := f()
-		if err == nil {
-			return
-		}
-		if time.Now().After(end) {
-			n.t.Fatalf("waited in vain until %s: %v", what, err)
-		}
+	wait := machines.Wait{Every: 25 * time.Millisecond, Timeout: awaitLimit}
+	if err := wait.Until(context.Background(), what, f); err != nil {
+		n.t.Fatal(err)
 	}
 }
 

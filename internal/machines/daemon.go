@@ -9,6 +9,7 @@
 package machines
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,8 @@ type Daemon struct {
 	Env     []string // its whole environment; nil: that of this process
 	Wrapper []string // a command prefix that executes the rest without forking, such as nsenter
 	Via     Starter  // starts it on a thread in other namespaces; may be nil
+
+	StopTimeout time.Duration // 0: the constant
 
 	process *Process // nil before Start and after Stop
 }
@@ -110,10 +113,8 @@ func (d *Daemon) Signal(sig syscall.Signal) error {
 // Stop ends the daemon with a signal, also if it is paused, and waits until it has exited. Unless
 // the signal is SIGKILL, an exit status other than 0 is an error. After StopTimeout, the daemon
 // dumps its goroutines to its log and is killed, and the error is a Timeout.
-func (d *Daemon) Stop(sig syscall.Signal) error { return d.stop(sig, StopTimeout) }
-
-func (d *Daemon) stop(sig syscall.Signal, timeout time.Duration) error {
-	p := d.process
+func (d *Daemon) Stop(sig syscall.Signal) error {
+	p, timeout := d.process, cmp.Or(d.StopTimeout, StopTimeout)
 	if p == nil {
 		return nil
 	}

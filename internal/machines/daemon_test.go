@@ -61,7 +61,8 @@ func TestStopKillsHungDaemon(t *testing.T) {
 	d := script(t, `trap "" TERM; ulimit -c 0; echo ready; exec sleep 1000`)
 	check(t, Start(t.Context(), d))
 	pid := d.Process().Pid()
-	if err := d.stop(syscall.SIGTERM, time.Millisecond); !errors.Is(err, status.Timeout) {
+	d.StopTimeout = time.Millisecond
+	if err := d.Stop(syscall.SIGTERM); !errors.Is(err, status.Timeout) {
 		t.Errorf("stop: %v", err)
 	}
 	if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {

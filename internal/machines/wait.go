@@ -5,6 +5,7 @@ package machines
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -36,4 +37,16 @@ func (w Wait) Until(ctx context.Context, what string, condition func() error) er
 			return fmt.Errorf("timed out waiting until %s (%w): %w%s", what, err, last, logs)
 		}
 	}
+}
+
+var errNotYet = errors.New("the condition is false")
+
+// UntilTrue is Until for a condition that has no error to report.
+func (w Wait) UntilTrue(ctx context.Context, what string, condition func() bool) error {
+	return w.Until(ctx, what, func() error {
+		if !condition() {
+			return errNotYet
+		}
+		return nil
+	})
 }

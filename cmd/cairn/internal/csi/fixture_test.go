@@ -35,7 +35,12 @@ func newFixture(t *testing.T) fixture {
 	c, err := cluster.Start(t.Context(), cluster.Config{Bin: testenv.Binary(t), Hosts: 1, Args: []string{"--meta-nodes", "1"}})
 	f := fixture{T: t, c: c, names: new(int)}
 	f.must(err)
-	t.Cleanup(func() { f.must(c.Close()) })
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(c.Tail())
+		}
+		f.must(c.Close())
+	})
 	f.login, err = admin.NewLogin(t.Context(), f.cairn("user", "add", "kubernetes", "--role", "operator"), t.TempDir()+"/login")
 	f.must(err)
 	f.d = f.driver()

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/machines"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -80,7 +81,7 @@ func (r *rig) setSecret(login string) {
 
 func (r *rig) await(what string, ok func() bool) {
 	r.t.Helper()
-	must(r.t, cluster.Poll(r.t.Context(), 20*time.Millisecond, 2*time.Minute, what, func() (bool, error) { return ok(), nil }))
+	must(r.t, machines.Wait{Every: 20 * time.Millisecond, Logs: r.Tail}.UntilTrue(r.t.Context(), what, ok))
 }
 
 func connect(l *admin.Login) *metaclient.Client {
