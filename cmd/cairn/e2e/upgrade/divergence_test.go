@@ -1,0 +1,156 @@
+package upgrade_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
+)
+
+// mixedNodes is three metadata nodes of different releases, at the second release's state version.
+// When a leader of that release logs a command that it does not know, nodes of the third release
+// record a refusal. Nodes of the second release and of this version do not.
+type mixedNodes struct {
+	*testkit.Cluster
+	second, third string   // the releases' programs
+	names         []string // the first leader comes first
+}
+
+// startMixedNodes starts all nodes with the second release, and requires authentication.
+func startMixedNodes(t *testing.T) *mixedNodes {
+	m := &mixedNodes{Cluster: testkit.NewMachines(t),
+		second: testkit.ReleasedProgram(t, release.Second.Commit), third: testkit.ReleasedProgram(t, release.Third.Commit)}
+	m.Program = m.second
+	for n := 1; n <= 3; n++ {
+		m.Configure("meta.toml", n)
+		m.names = append(m.names, fmt.Sprint("meta-", n))
+		m.Start(m.names[n-1])
+	}
+	m.Program = testkit.Binary(t)
+	m.awaitOneState()
+	m.OK("secure")
+	testkit.Until(t, "authentication is required", func() bool { return m.Cairn("secure", "--require").Status == 0 })
+	i := slices.Index(m.names, m.Leader())
+	m.names[0], m.names[i] = m.names[i], m.names[0]
+	return m
+}
+
+// install restarts a node with a program.
+func (m *mixedNodes) install(name, program string) {
+	m.Stop(name, syscall.SIGKILL)
+	m.Program = program
+	m.Start(name)
+	m.Program = testkit.Binary(m.T)
+}
+
+func (m *mixedNodes) awaitOneState() {
+	m.T.Helper()
+	testkit.Until(m.T, "all nodes run and have one state", func() bool {
+		r := m.Cairn("meta", "ls", "-o", "json")
+		if r.Status != 0 {
+			return false
+		}
+		nodes := testkit.Decode[[]health.MetaNode](m.T, r.Out)
+		return len(nodes) == 3 && !slices.ContainsFunc(nodes, func(n health.MetaNode) bool {
+			return n.State != "follower" && !n.Leader || n.Uses != 6 || n.Applied != nodes[0].Applied || n.StateHash != nodes[0].StateHash
+		})
+	})
+}
+
+// firstLeads reports whether the first node leads. If not, it forces an election.
+func (m *mixedNodes) firstLeads() bool {
+	leader := m.Leader()
+	if leader != m.names[0] {
+		m.Signal(syscall.SIGSTOP, leader)
+		testkit.Until(m.T, "another node leads", func() bool { return m.Leader() != leader })
+		m.Signal(syscall.SIGCONT, leader)
+	}
+	return leader == m.names[0]
+}
+
+// finding returns what `cairn status` says about a node's divergence.
+func (m *mixedNodes) finding(name string) health.Finding {
+	if r := m.Cairn("status", "-o", "json"); r.Out != "" {
+		for _, f := range testkit.Decode[struct{ Evidence []health.Finding }](m.T, r.Out).Evidence {
+			if strings.Contains(f.What, name+" has diverged") {
+				return f
+			}
+		}
+	}
+	return health.Finding{}
+}
+
+// diverge gives the followers other programs, and has the first node log an unknown command. It
+// returns the finding about the node that is then in the minority.
+func (m *mixedNodes) diverge(minority string, programs ...string) (f health.Finding) {
+	for i, program := range programs {
+		m.install(m.names[i+1], program)
+		m.awaitOneState()
+	}
+	testkit.Until(m.T, "status names "+minority, func() bool {
+		if f = m.finding(minority); f.What == "" && m.firstLeads() {
+			testkit.Run(m.T, m.third, "volume", "retention", "--minimum", "3d", "--meta", m.MetaAddrs())
+			f = m.finding(minority)
+		}
+		return f.What != ""
+	})
+	return f
+}
+
+// follow does what a finding says, and requires that the cluster recovers.
+func (m *mixedNodes) follow(name string, f health.Finding) {
+	m.T.Helper()
+	if f.Severity != health.Critical || !strings.Contains(f.Next, "install this version of cairn on its machine and restart it") {
+		m.T.Fatalf("the finding is %+v", f)
+	}
+	m.install(name, testkit.Binary(m.T))
+	m.awaitOneState()
+	m.OK("tenant", "create", "after")
+	m.awaitOneState()
+	testkit.Until(m.T, "the finding is gone", func() bool { return m.finding(name).What == "" })
+}
+
+func TestLongUpgradeRepairsNodeThatDivergedAndExited(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	m := startMixedNodes(t)
+	victim := m.names[2]
+	m.diverge(victim, testkit.Binary(t), m.third)
+	var f health.Finding
+	testkit.Until(t, "the node exits", func() bool { return !testkit.IsAlive(int64(m.Pid(victim))) })
+	testkit.Until(t, "status says why", func() bool {
+		f = m.finding(victim)
+		return strings.Contains(f.Means, "exit because of that")
+	})
+	m.follow(victim, f)
+}
+
+// The majority's state is the third release's, which this version never reaches by replaying the log.
+func TestLongDivergedNodeCopiesStateFromEarlierReleases(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	m := startMixedNodes(t)
+	first, next := m.names[0], m.names[1]
+	m.follow(first, m.diverge(first, m.third, m.third))
+
+	// The second release rebuilds its state from that copy, and is the source of the next one.
+	rebuild := func(name, program string) {
+		m.Stop(name, syscall.SIGKILL)
+		m.Must(os.RemoveAll(filepath.Join(m.Dir, name, "state")))
+		m.install(name, program)
+		m.awaitOneState()
+	}
+	rebuild(first, m.second)
+	testkit.Until(t, first+" leads", m.firstLeads)
+	m.awaitOneState()
+	rebuild(next, testkit.Binary(t))
+	testkit.WantText(t, m.Cairn("events"), first+" has diverged", next+" has diverged")
+}
