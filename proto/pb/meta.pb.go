@@ -11590,7 +11590,7 @@ type NodeReply struct {
 	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
 	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
 	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
-	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role only
+	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role; audit_index and audit_hash only if they last differed from the majority's
 	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
 	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its trust list
 	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of peers that are connected without a key
