@@ -22,10 +22,13 @@ type session struct {
 	seq  uint64 // last number with a known outcome
 	// doubt means that number seq+1 was sent and its command may still be applied.
 	doubt bool
+	// version is a state version that the cluster has reached, so every later leader knows it.
+	version uint32
 }
 
 // Do commits one command and returns its result. The outcome is known unless the error's kind is
-// Unknown. Do retries until ctx ends, and does not modify cmd.
+// Unknown. Do retries until ctx ends, and does not modify cmd. A command that is too new for the
+// leader, or for the cluster's state version, fails with Unsupported.
 func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	cmd = proto.Clone(cmd).(*pb.Command)
 	if cmd.Who == "" {
@@ -127,6 +130,7 @@ func (c *Client) ready(ctx context.Context, s *session) error {
 	open := &pb.Command{Session: name, Who: c.cfg.Who, Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}
 	err := c.ask(ctx, tryTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
 		res, err := m.Do(ctx, open)
+		s.version = res.GetFormatInUse()
 		return status.Kind(res.GetStatus()), res.GetDetail(), res.GetLeader(), err
 	})
 	if err == nil {
@@ -147,7 +151,7 @@ func (c *Client) number(ctx context.Context, s *session, cmd *pb.Command) (*pb.R
 			send = nothing
 		}
 		var err error
-		if res, err = m.Do(ctx, send); err != nil {
+		if res, err = s.send(ctx, m, send); err != nil {
 			s.doubt = true
 			return 0, "", "", err
 		}

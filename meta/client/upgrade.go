@@ -4,13 +4,38 @@ package client
 
 import (
 	"context"
+	"fmt"
 
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
+
+// send passes a command to a node, unless the node is too old to understand it. As the leader, that
+// node would log the command, and ignore or store the fields that it does not know.
+func (s *session) send(ctx context.Context, m pb.MetaClient, cmd *pb.Command) (*pb.Result, error) {
+	need := state.NeedsFormat(cmd)
+	if need <= max(1, s.version) {
+		return m.Do(ctx, cmd)
+	}
+	n, err := m.Node(ctx, &pb.NodeRequest{})
+	switch code := gstatus.Code(err); {
+	case code == codes.PermissionDenied, code == codes.Unimplemented: // tenant users may not ask
+	case err != nil:
+		return nil, err
+	case n.Format >= need:
+		s.version = max(s.version, n.FormatInUse)
+	case n.Leader:
+		return &pb.Result{Refused: true, Status: uint32(status.Unsupported), Detail: fmt.Sprintf("this needs state version %d and the metadata leader "+
+			"supports only %d: upgrade every machine, then run `cairn upgrade finish`", need, n.Format)}, nil
+	default: // it could be elected before the command arrives
+		return &pb.Result{Refused: true, Status: uint32(status.Unavailable), Detail: fmt.Sprintf("metadata node %s is not the leader", n.Name), Leader: n.LeaderAddr}, nil
+	}
+	return m.Do(ctx, cmd)
+}
 
 // FinishUpgrade raises the state version to the newest one, which all nodes must support. Earlier
 // releases cannot run the cluster afterwards. It is idempotent.

@@ -113,6 +113,8 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		go s.notifyHost(from)
 	}
 	switch cmd.Op.(type) {
+	case *pb.Command_OpenSession:
+		res.FormatInUse, _ = s.formatInUse() // if it is 0, the client asks when it needs to know
 	case *pb.Command_BindVm, *pb.Command_PutVm, *pb.Command_DeleteVm, *pb.Command_SetPlacement, *pb.Command_RegisterHost:
 		s.kickQueue()
 	case *pb.Command_ChangeTrust, *pb.Command_SetRole, *pb.Command_RevokeKey:

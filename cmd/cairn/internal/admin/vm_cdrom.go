@@ -128,7 +128,7 @@ func (s VMService) changeDisc(ctx context.Context, name, drive, image string) er
 	if err := s.load(ctx, c, n, image); err != nil || len(c.Retire)+len(c.Clones) == 0 {
 		return err
 	}
-	if err := s.checkDevices(ctx, vm); err != nil {
+	if err := checkDevices(vm); err != nil {
 		return err
 	}
 	if vm.Host != "" && len(c.Retire) > 0 {

@@ -75,14 +75,14 @@ func (c deviceChange) renew(role string, on bool, disk *pb.Volume) {
 }
 
 // checkDevices refuses a definition whose devices no host could give it.
-func (s VMService) checkDevices(ctx context.Context, vm *pb.VM) error {
+func checkDevices(vm *pb.VM) error {
 	is := machine.Spec{Name: vm.Name, CPUs: int(vm.Cpus), MemoryBytes: vm.MemoryBytes, Disks: make([]machine.Disk, len(state.VolumesOf(vm)))}
-	return cmp.Or(is.Possible(), s.checkGuest(ctx, vm))
+	return cmp.Or(is.Possible(), checkTimezone(vm))
 }
 
 func (s VMService) commitDevices(ctx context.Context, c deviceChange) error {
 	vm := c.vm
-	if err := s.checkDevices(ctx, vm); err != nil {
+	if err := checkDevices(vm); err != nil {
 		return err
 	}
 	if vm.Desired != "stopped" {

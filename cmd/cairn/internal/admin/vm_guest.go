@@ -109,17 +109,10 @@ func markBootDevices(vm *pb.VM) error {
 	return err
 }
 
-// checkGuest refuses a time zone that does not exist, and settings that the cluster does not have yet.
-// An older leader would store those.
-func (s VMService) checkGuest(ctx context.Context, vm *pb.VM) error {
-	if !state.NeedsGuestDevices(vm) {
+// checkTimezone refuses a time zone that does not exist.
+func checkTimezone(vm *pb.VM) error {
+	if vm.Timezone == "" {
 		return nil
-	}
-	for _, n := range s.Meta.Nodes(ctx) {
-		if n.Leader && n.Format < state.GuestFormat {
-			return status.Errorf(status.Unsupported, "this cluster cannot yet give VMs further or empty CD-ROM drives, SATA disks, e1000e NICs, network boot, a profile or a time zone: "+
-				"upgrade every machine, then run `cairn upgrade finish`")
-		}
 	}
 	_, err := machine.LoadTimezone(vm.Timezone)
 	return err

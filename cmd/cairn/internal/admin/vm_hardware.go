@@ -4,13 +4,10 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // VMHardware is the JSON form of the hardware with which a VM starts. Its first start sets what is
@@ -44,17 +41,4 @@ func (w *VMHardware) rows() [][]string {
 func hardwareOf(vm *pb.VM) *pb.VMHardware {
 	vm.Hardware = cmp.Or(vm.Hardware, &pb.VMHardware{})
 	return vm.Hardware
-}
-
-// checkHardware refuses a choice of hardware, which may be nil, in a cluster that would ignore it.
-func (s VMService) checkHardware(ctx context.Context, hw *pb.VMHardware) error {
-	if hw == nil {
-		return nil
-	}
-	for _, n := range s.Meta.Nodes(ctx) {
-		if n.Leader && n.Format < state.HardwareFormat {
-			return status.Errorf(status.Unsupported, "this cluster cannot store a VM's CPU model, machine type or queue count yet: upgrade every machine, then run `cairn upgrade finish`")
-		}
-	}
-	return nil
 }

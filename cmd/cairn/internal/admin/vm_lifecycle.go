@@ -121,10 +121,7 @@ const (
 // given transport; "" stands for NBD.
 func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (*pb.VM, error) {
 	transport = cmp.Or(transport, state.TransportNBD)
-	if err := cmp.Or(s.checkTransport(ctx, transport), state.CheckBus(cmp.Or(from.Bus, state.BusVirtio))); err != nil {
-		return nil, err
-	}
-	if err := s.checkHardware(ctx, vm.Hardware); err != nil {
+	if err := cmp.Or(state.CheckTransport(transport), state.CheckBus(cmp.Or(from.Bus, state.BusVirtio))); err != nil {
 		return nil, err
 	}
 	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)
@@ -163,7 +160,7 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 		}
 	}
 	vm.Volume, vm.Disks = disks[0], disks[1:]
-	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), s.checkGuest(ctx, vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
+	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), checkTimezone(vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
 		return nil, err
 	}
 	for _, n := range vm.Nics {
@@ -171,7 +168,7 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 			return nil, err
 		}
 	}
-	res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Create: true}}})
 	if err == nil {
 		s.warnOfNetworkBoot(res.Vm)
 		s.warnOfSharedDisks(ctx, vm.Name, disks)

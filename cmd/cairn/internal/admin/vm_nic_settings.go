@@ -104,13 +104,3 @@ func (s VMService) restoreMTU(ctx context.Context, old *pb.VM, was *pb.NIC, refu
 	}
 	return errors.Join(fmt.Errorf("VM %s keeps its MTU, and any other change is saved: %w", old.Name, refusal), s.followNICs(ctx, old, vm))
 }
-
-// doWithNICs submits a command that may have NIC settings, which an older leader would store without
-// effect.
-func (s *Session) doWithNICs(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	if state.UsesNICSettings(cmd) && slices.ContainsFunc(s.Meta.Nodes(ctx), func(n *pb.NodeReply) bool { return n.Leader && n.Format < state.NICSettingsFormat }) {
-		return nil, status.Errorf(status.Unsupported, "this cluster cannot yet give NICs an MTU, trunks, extra MACs, a bandwidth limit, source rules or such gateways: "+
-			"upgrade every machine, then run `cairn upgrade finish`")
-	}
-	return s.Meta.Do(ctx, cmd)
-}

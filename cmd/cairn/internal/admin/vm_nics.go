@@ -300,10 +300,10 @@ func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.
 			return nil, nil, err
 		}
 		vm = proto.CloneOf(had)
-		if err := cmp.Or(checkChangeable(had), change(vm), s.checkGuest(ctx, vm)); err != nil {
+		if err := cmp.Or(checkChangeable(had), change(vm), checkTimezone(vm)); err != nil {
 			return nil, nil, err
 		}
-		res, err := s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: had.Revision}}})
+		res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: had.Revision}}})
 		if !errors.Is(err, status.Conflict) || try == maxConflictRetries {
 			return res.GetVm(), had, err
 		}
@@ -321,7 +321,7 @@ func (s NetworkService) Set(ctx context.Context, name string, change func(*pb.Ne
 		n = all[at]
 	}
 	change(n)
-	_, err = s.doWithNICs(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
+	_, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
 	return err
 }
 

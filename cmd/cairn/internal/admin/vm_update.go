@@ -67,9 +67,6 @@ func nonEmpty(words []string) []string {
 // Update copies the settings that flags names from to into a VM's definition, after it has changed
 // the devices and the seed. The settings take effect immediately where possible.
 func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices, content SeedChange) error {
-	if err := s.checkHardware(ctx, to.Hardware); err != nil {
-		return err
-	}
 	var err error
 	if devices != (VMDevices{}) {
 		err = s.setDevices(ctx, name, devices)
@@ -112,7 +109,7 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 			return err
 		}
 		vm = proto.CloneOf(old)
-		if err := cmp.Or(checkChangeable(old), change(vm), s.checkGuest(ctx, vm)); err != nil {
+		if err := cmp.Or(checkChangeable(old), change(vm), checkTimezone(vm)); err != nil {
 			return err
 		}
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: old.Revision}}})
@@ -169,7 +166,7 @@ func (s VMService) changeMachine(ctx context.Context, vm *pb.VM) (later []string
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
 // becomes a device of a stopped VM instead. Without a transport and a bus, a new disk uses NBD and virtio.
 func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, bus string) error {
-	if err := s.checkTransport(ctx, cmp.Or(transport, state.TransportNBD)); err != nil {
+	if err := state.CheckTransport(cmp.Or(transport, state.TransportNBD)); err != nil {
 		return err
 	}
 	if role != "" && transport == state.TransportVhostUser {
@@ -203,19 +200,6 @@ func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, b
 	return err
 }
 
-// checkTransport refuses a transport that the cluster does not have. An older leader would store it.
-func (s VMService) checkTransport(ctx context.Context, transport string) error {
-	if err := state.CheckTransport(transport); err != nil || transport == state.TransportNBD {
-		return err
-	}
-	for _, n := range s.Meta.Nodes(ctx) {
-		if n.Leader && n.Format < state.TransportsFormat {
-			return status.Errorf(status.Unsupported, "this cluster has no vhost-user-blk disks yet: upgrade every machine, then run `cairn upgrade finish`")
-		}
-	}
-	return nil
-}
-
 // checkSharedMemory refuses to hot-plug a vhost-user-blk disk into a VM that cannot take one.
 func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) error {
 	vm, err := s.Get(ctx, name)
@@ -233,7 +217,7 @@ func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) e
 // SetDisk sets the transport, the bus or both of one of a VM's disks. A running VM gets them at its
 // next start.
 func (s VMService) SetDisk(ctx context.Context, name, volume, transport, bus string) error {
-	if err := s.checkTransport(ctx, transport); err != nil && (transport != "" || bus == "") {
+	if err := state.CheckTransport(transport); err != nil && (transport != "" || bus == "") {
 		return err
 	}
 	volume, err := s.Meta.ResolveVolume(ctx, volume)
