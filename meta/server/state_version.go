@@ -61,13 +61,13 @@ func (s *Server) awaitFirstUpgrade(t *term) error {
 			begun = first.TimeUnixNs
 		}
 	})
-	if err != nil || used > 1 || s.cfg.format < 6 || s.cfg.clock().Sub(time.Unix(0, begun)) > youngFor {
+	if err != nil || used > 1 || s.cfg.format < 6 || s.cfg.clock().Sub(time.Unix(0, begun)) > s.cfg.youngFor {
 		return err
 	}
 	if err := s.raiseFormat(); err != nil {
 		return err
 	}
-	if used, err = s.formatInUse(); err == nil && used == 1 && linux.SinceBoot() < t.Since()+youngFor {
+	if used, err = s.formatInUse(); err == nil && used == 1 && linux.SinceBoot() < t.Since()+s.cfg.youngFor {
 		err = status.Errorf(status.Unavailable, "the cluster is new, and not all of its metadata nodes have started yet: retry")
 	}
 	return err

@@ -6,7 +6,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -96,15 +98,19 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 // later volumes do not wait, even after an election.
 func TestOnlyNewClusterWaitsForAllNodes(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, nil)
+	const away = 2
+	var aged atomic.Int64
+	tr := newTrio(t, func(i int, c *Config) {
+		c.youngFor, c.clock = 30*time.Minute, func() time.Time { return time.Now().Add(time.Duration(aged.Load())) }
+		if i == away {
+			c.format = 1 // the state version cannot rise while this node runs either
+		}
+	})
 	ctx, c := tr.ctx(), tr.client()
-	away := (tr.leader() + 1) % 3
+	tr.leader()
+	tr.agree()
 	tr.stop(away)
 	hostUp(t, ctx, c, 1)
-	first := tr.nodes[tr.leader()]
-	if used, err := first.formatInUse(); err != nil || used > 1 {
-		t.Skipf("the cluster was grown up before a node could be taken from it: version %d, %v", used, err)
-	}
 	asked := func() error {
 		s := tr.nodes[tr.leader()]
 		in, err := s.lead()
@@ -120,6 +126,7 @@ func TestOnlyNewClusterWaitsForAllNodes(t *testing.T) {
 	if err := asked(); !errors.Is(err, status.Unavailable) {
 		t.Errorf("a volume after one that said how many copies it wants: %v", err)
 	}
+	aged.Store(int64(31 * time.Minute))
 	must(t, ctx, c, create("first"))
 	lead := tr.leader()
 	tr.stop(lead)
