@@ -77,6 +77,7 @@ var layers = map[string]int{
 	"cmd/cairn/internal/build":          3,
 	"meta/leader":                       3,
 	"meta/client":                       3,
+	"meta/internal/differential":        3,
 	"meta/grantor":                      3,
 	"chunk/server":                      3,
 	"chunk/mount":                       3,

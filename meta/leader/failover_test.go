@@ -31,6 +31,7 @@ func fleetDoes(t *testing.T, on ...string) (kv state.KV, do func(*pb.Command) *p
 		return res
 	}
 	state.Apply(kv, &pb.Command{Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
+	state.Apply(kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 6}}})
 	for _, h := range []string{"h1", "h2", "h3", "h4"} {
 		do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: h, Cpus: 4, MemoryBytes: 1 << 30}}}})
 	}
@@ -174,7 +175,6 @@ func (l log) Commit(cmd *pb.Command) (*pb.Result, error) { return state.Apply(l.
 // declared lost, and no lease can be running. An election alone does not move them.
 func TestFailoverWaitsForFencing(t *testing.T) {
 	kv, do := fleetDoes(t, "h1")
-	state.Apply(kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 6}}})
 	for _, h := range []string{"h1", "h2"} {
 		do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: h, Guard: h + ":1", Cpus: 4, MemoryBytes: 1 << 30}}}})
 		do(&pb.Command{Op: &pb.Command_BeginEpoch{BeginEpoch: &pb.BeginEpoch{Host: h}}})

@@ -174,6 +174,7 @@ func TestTenantCreatesOnlyOwnObjects(t *testing.T) {
 // Another tenant's clone blocks the deletion of a volume, and the error does not name the clone.
 func TestTenantErrorHidesForeignClone(t *testing.T) {
 	c := newTenants(t)
+	state.Apply(c.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 6}}})
 	c.ok(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "acme.v", Snapshot: "s", Name: "other.clone"}}})
 	other := "other"
 	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "other.clone", Tenant: &other}}})
@@ -190,6 +191,7 @@ func TestTenantErrorHidesForeignClone(t *testing.T) {
 // Replies to tenant users contain only their tenant's objects, for every query.
 func TestTenantQueriesShowOnlyOwnObjects(t *testing.T) {
 	c := newTenants(t)
+	state.Apply(c.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 6}}})
 	ask := func(q *pb.QueryRequest) (*pb.QueryReply, error) {
 		rep := &pb.QueryReply{}
 		if _, is := q.Q.(*pb.QueryRequest_Hosts); is { // the rest comes from the leader's memory

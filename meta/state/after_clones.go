@@ -11,9 +11,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// afterClonesFormat is the first state version with after_clones, if_tags and snapshot descriptions.
-const afterClonesFormat = 7
-
 // AbandonedTag marks a volume that the CSI driver deletes once no snapshot or clone needs it. An
 // undelete removes the tag, so that the volume stays.
 const AbandonedTag = "csi-deleted"
@@ -47,7 +44,7 @@ func (a *apply) checkUnneeded(v *pb.Volume) error {
 // checkIfTags is the comparison of a compare-and-set on a volume's tags.
 func (a *apply) checkIfTags(v *pb.Volume, want map[string]string) error {
 	for _, k := range slices.Sorted(maps.Keys(want)) {
-		if v.Tags[k] != want[k] && FormatOf(a.kv) >= afterClonesFormat {
+		if v.Tags[k] != want[k] {
 			return status.Errorf(status.Conflict, "tag %.40q of volume %s was changed by a concurrent request: retry", k, v.Name)
 		}
 	}

@@ -40,9 +40,7 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	if op.Maintenance && !op.Recover && v.HolderSession != "" && !(v.Maintenance && (mine || op.Takeover)) {
 		return nil, status.Errorf(status.Held, "volume %s is held by host %s, whose gateway repairs it", v.Name, v.HolderHost)
 	}
-	if FormatOf(a.kv) >= 6 {
-		v.Epoch = max(v.Epoch, op.AboveEpoch)
-	}
+	v.Epoch = max(v.Epoch, op.AboveEpoch)
 	if err := a.nextEpoch(v); err != nil {
 		return nil, err
 	}
@@ -54,12 +52,12 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	// its lease can end it. A maintenance session never serves reads.
 	if v.HolderSession != "" {
 		v.Moved = v.Moved || !v.Maintenance && !mine && !gone && !v.Unleased
-	} else if FormatOf(a.kv) < forceDetachFormat {
+	} else if FormatOf(a.kv) < 7 {
 		v.Moved = false
 	}
 	a.openedFor(v, op)
 	v.Maintenance = op.Maintenance
-	v.Borrowed = op.Borrow && FormatOf(a.kv) >= 6
+	v.Borrowed = op.Borrow
 	v.HolderHost, v.HolderSession, v.AttachedUnixNs = op.Host, op.Session, a.now
 	a.attachedAt(v)
 	a.dropKeyCheckForOlderWriter(v)
@@ -122,7 +120,7 @@ func (a *apply) lendVolume(op *pb.LendVolume) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if op.Unleased && FormatOf(a.kv) >= 6 {
+	if op.Unleased {
 		v.Unleased = v.Client != ""
 	} else {
 		v.Borrowed = op.Borrowed

@@ -20,7 +20,6 @@ import (
 // reported.
 
 const (
-	measuredFormat = 6
 	clockSlackNs   = int64(time.Minute)    // how far the clock may have been ahead without harm
 	migratedUndoNs = int64(24 * time.Hour) // minimum undo period for a shrink from before version 6
 )
@@ -37,7 +36,7 @@ func Clock(kv KV) int64 { return int64(u64(kv.Get(timeKey))) }
 func Offset(kv KV) int64 { return int64(u64(kv.Get(offsetKey))) }
 
 // Measures reports whether deadlines wait for measured time.
-func Measures(kv KV) bool { return FormatOf(kv) >= measuredFormat }
+func Measures(kv KV) bool { return FormatOf(kv) >= 6 }
 
 // clocks advances cluster time to a command's timestamp, and returns cluster time and wall-clock
 // time.

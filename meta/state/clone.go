@@ -129,9 +129,6 @@ func (a *apply) checkNoFlattenTask(v *pb.Volume) error {
 	return nil
 }
 
-// shrunkCloneFormat is the first state version that refuses to flatten a shrunk clone.
-const shrunkCloneFormat = 7
-
 func (a *apply) flattenVolume(op *pb.FlattenVolume) (*pb.Result, error) {
 	v, err := a.current(op.VolumeId, op.Epoch)
 	if err != nil {
@@ -143,7 +140,7 @@ func (a *apply) flattenVolume(op *pb.FlattenVolume) (*pb.Result, error) {
 	if err := checkFlat(v); err != nil {
 		return nil, err
 	}
-	if FormatOf(a.kv) >= shrunkCloneFormat && a.undoNeedsOrigin(v) { // older gateways do not check this
+	if FormatOf(a.kv) >= 7 && a.undoNeedsOrigin(v) { // older gateways do not check this
 		return nil, status.Errorf(status.Conflict, "clone %s was shrunk, and undoing that would need data of its parent: run "+
 			"`cairn volume undo-shrink %[1]s`, with --forget to make the shrink final, and then flatten it", v.Name)
 	}

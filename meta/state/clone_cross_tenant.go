@@ -36,7 +36,7 @@ func (a *apply) cloneFor(o *pb.Volume, op *pb.CloneVolume) (tenant, wrappedBy st
 			wrappedBy = defaultKey
 		}
 	}
-	if op.WrappedBy != "" || FormatOf(a.kv) >= limitsFormat {
+	if op.WrappedBy != "" || FormatOf(a.kv) >= 7 {
 		asked, err := a.keyForNew(tenant, op.WrappedBy)
 		if err != nil {
 			return "", "", err

@@ -8,9 +8,6 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-// uuidFormat is the first state version in which a cluster has a UUID.
-const uuidFormat = 7
-
 var uuidKey = key(tMeta, "uuid")
 
 // ClusterUUID returns the random id that distinguishes this cluster from others of the same name,
@@ -20,7 +17,7 @@ func ClusterUUID(kv KV) string { return string(kv.Get(uuidKey)) }
 // takeUUID sets the cluster's UUID if it has none. The leader proposes one with each version
 // upgrade.
 func (a *apply) takeUUID(uuid string) {
-	if uuid != "" && FormatOf(a.kv) >= uuidFormat && ClusterUUID(a.kv) == "" {
+	if uuid != "" && ClusterUUID(a.kv) == "" {
 		a.kv.Set(uuidKey, []byte(uuid))
 	}
 }

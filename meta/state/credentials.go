@@ -15,10 +15,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// CredentialsFormat is the first state version with one role per name, and with keys that have a
-// kind and can be revoked singly.
-const CredentialsFormat = 7
-
 // The kinds of a user's key.
 const (
 	LoginKey = "login" // from `cairn login`
@@ -45,27 +41,15 @@ func UserName(listed string) string {
 	return name
 }
 
-func isCredentialCommand(cmd *pb.Command) bool {
-	return cmd.GetSetRole() != nil || cmd.GetRevokeKey() != nil || cmd.GetRecordKeyUse() != nil
-}
-
-// needsCredentialsFormat reports whether an older node would refuse or misread a command.
-func needsCredentialsFormat(cmd *pb.Command) bool {
-	return isCredentialCommand(cmd) || cmd.GetMakeToken().GetRole() == AttachRole
-}
-
-func (a *apply) doCredential(cmd *pb.Command) (*pb.Result, error) {
-	t := proto.CloneOf(TrustOf(a.kv))
-	if t == nil {
-		return nil, status.Errorf(status.Invalid, "this cluster does not use authentication: enable it with `cairn secure`")
+// withTrust returns a handler that passes a copy of the key list to f.
+func withTrust[Op any](f func(*apply, *pb.Trust, Op) (*pb.Result, error)) func(*apply, Op) (*pb.Result, error) {
+	return func(a *apply, op Op) (*pb.Result, error) {
+		t := proto.CloneOf(TrustOf(a.kv))
+		if t == nil {
+			return nil, status.Errorf(status.Invalid, "this cluster does not use authentication: enable it with `cairn secure`")
+		}
+		return f(a, t, op)
 	}
-	switch op := cmd.Op.(type) {
-	case *pb.Command_SetRole:
-		return a.setRole(t, op.SetRole)
-	case *pb.Command_RevokeKey:
-		return a.revokeKey(t, op.RevokeKey)
-	}
-	return a.recordKeyUse(t, cmd.GetRecordKeyUse())
 }
 
 // ValidKey returns the entry of a user's unrevoked key, or nil.

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"testing"
@@ -12,7 +13,8 @@ import (
 // people is a cluster with a key list. Its keys and token secrets are the hashes of short labels.
 type people struct {
 	*cluster
-	now int64 // in seconds
+	now      int64 // in seconds
+	sessions int
 }
 
 func newPeople(t *testing.T, format uint32) *people {
@@ -22,12 +24,6 @@ func newPeople(t *testing.T, format uint32) *people {
 	return p
 }
 
-// apply runs a step of the state machine at the time p.now.
-func (p *people) apply(step func(*apply) (*pb.Result, error)) status.Kind {
-	_, err := step(&apply{kv: p.kv, now: p.now * 1e9, told: p.now * 1e9})
-	return status.Of(err)
-}
-
 func (p *people) want(kind, got status.Kind) {
 	p.t.Helper()
 	if got != kind {
@@ -35,8 +31,14 @@ func (p *people) want(kind, got status.Kind) {
 	}
 }
 
+// run applies a command at the time p.now, in a session of its own.
 func (p *people) run(cmd *pb.Command) status.Kind {
-	return p.apply(func(a *apply) (*pb.Result, error) { return a.do(cmd) })
+	p.sessions++
+	open := at(commandOf(&pb.OpenSession{}), p.now*1e9)
+	open.Session = fmt.Sprint("people", p.sessions)
+	p.raw(open)
+	cmd.Session, cmd.Seq = open.Session, 1
+	return status.Kind(p.raw(at(cmd, p.now*1e9)).Status)
 }
 
 func (p *people) invite(name, role, label string) status.Kind {
@@ -44,9 +46,7 @@ func (p *people) invite(name, role, label string) status.Kind {
 }
 
 func (p *people) join(name, label string, local bool) status.Kind {
-	return p.apply(func(a *apply) (*pb.Result, error) {
-		return a.admit(&pb.Join{SecretSha256: sumOf(label), Vouched: local, Who: &pb.Identity{Name: name, Key: sumOf(label), Role: "operator"}})
-	})
+	return p.run(commandOf(&pb.Housekeeping{Join: &pb.Join{SecretSha256: sumOf(label), Vouched: local, Who: &pb.Identity{Name: name, Key: sumOf(label), Role: "operator"}}}))
 }
 
 func (p *people) login(name, role, label string) {
@@ -56,7 +56,7 @@ func (p *people) login(name, role, label string) {
 }
 
 func (p *people) change(op *pb.KeyChange) status.Kind {
-	return p.apply(func(a *apply) (*pb.Result, error) { return a.changeKey(op) })
+	return p.run(commandOf(&pb.Housekeeping{ChangeKey: op}))
 }
 
 func (p *people) token(name, by string, label any, seconds int64) status.Kind {
@@ -200,7 +200,7 @@ func TestRestoreRevokesLoginTokens(t *testing.T) {
 		p := newPeople(t, format)
 		p.want(0, p.invite("user/ann", "admin", "desk"))
 		p.kv.Set(restoredKey, put64(0))
-		p.want(0, p.apply(func(a *apply) (*pb.Result, error) { a.beginRestored(1); return nil, nil }))
+		p.want(0, p.run(commandOf(&pb.Housekeeping{Restored: 1})))
 		p.want(want, p.join("user/ann", "desk", false))
 	}
 }
@@ -324,4 +324,9 @@ func TestCredentialsBeforeTheirFormat(t *testing.T) {
 	if len(slices.Compact(sums)) != 1 {
 		t.Error("a node that knows the commands ends in another state than one that does not")
 	}
+}
+
+func TestJoinWithoutIdentityIsRefused(t *testing.T) {
+	p := newPeople(t, Format)
+	p.want(status.Invalid, p.run(commandOf(&pb.Housekeeping{Join: &pb.Join{}})))
 }

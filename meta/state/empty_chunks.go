@@ -11,12 +11,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const (
-	// emptyChunksFormat is the first state version with ChargeChunks.
-	emptyChunksFormat = 7
-	// maxEmptyRuns bounds a volume's record. Beyond it, the shortest runs of empty chunks are charged.
-	maxEmptyRuns = 4096
-)
+// maxEmptyRuns bounds a volume's record. Beyond it, the shortest runs of empty chunks are charged.
+const maxEmptyRuns = 4096
 
 // AllocatedBytes returns the size of a volume's charged chunks, counting one replica.
 func AllocatedBytes(v *pb.Volume) uint64 {
@@ -27,7 +23,7 @@ func AllocatedBytes(v *pb.Volume) uint64 {
 // metered reports whether a volume's writer should report empty chunks. Writes to them then need the
 // metadata service and may be refused, which is worthwhile only for a thin volume under a quota.
 func metered(kv KV, v *pb.Volume) bool {
-	return v.Tenant != "" && !v.Thick && FormatOf(kv) >= emptyChunksFormat &&
+	return v.Tenant != "" && !v.Thick && FormatOf(kv) >= 7 &&
 		one[pb.Tenant](kv, key(tTenant, v.Tenant)).GetPhysicalQuotaBytes() > 0
 }
 

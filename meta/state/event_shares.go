@@ -45,7 +45,7 @@ func (a *apply) shareEvent(e *pb.Event, share string, refused bool) {
 	}
 }
 
-// eventsAreShared reports whether an event has been logged in sharesFormat.
+// eventsAreShared reports whether an event has been logged in state version 7.
 func eventsAreShared(kv KV) bool { return kv.Get(sharedEventsKey) != nil }
 
 var sharedEventsKey = key(tMeta, "shared-events")
@@ -226,7 +226,7 @@ func (s scope) eventNumbers() (seqs []uint64) {
 }
 
 // removedTenants returns the number of the event at which a tenant of each name was last removed. It is
-// for events before sharesFormat, of which nothing else tells tenants of the same name apart. Every
+// for events before state version 7, of which nothing else tells tenants of the same name apart. Every
 // version has logged a removal in these words, so all nodes get the same result.
 func removedTenants(events []*pb.Event) map[string]uint64 {
 	removed := map[string]uint64{}

@@ -17,7 +17,7 @@ import (
 // follows reports whether an attach is an external client's failover to its next gateway. It
 // returns an error if the client has lost the volume or already has it in a newer epoch.
 func (a *apply) follows(v *pb.Volume, op *pb.Attach) (bool, error) {
-	if op.AfterEpoch == 0 || FormatOf(a.kv) < 6 {
+	if op.AfterEpoch == 0 {
 		return false, nil
 	}
 	switch {

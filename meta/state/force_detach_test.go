@@ -13,7 +13,7 @@ func forceDetachOf(v *pb.Volume) *pb.Command {
 
 func TestForceDetachMakesNextAttachWait(t *testing.T) {
 	c := newCluster(t)
-	c.raise(forceDetachFormat)
+	c.raise(7)
 	c.ok(create("v"))
 	first := c.ok(attach("v", "host-1", false)).Volume
 	if v := c.ok(forceDetachOf(first)).Volume; v.HolderHost != "" || v.HolderSession != "" {
@@ -33,7 +33,7 @@ func TestForceDetachMakesNextAttachWait(t *testing.T) {
 
 func TestForceDetachRefusesDiskOfRunningVM(t *testing.T) {
 	c := newCluster(t)
-	c.raise(forceDetachFormat)
+	c.raise(7)
 	c.ok(create("v"))
 	v := c.ok(attach("v", "host-1", false)).Volume
 	c.ok(&pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "m", Volume: "v", Desired: "stopped"}}}})
@@ -51,7 +51,7 @@ func TestForceDetachIsUnknownToOlderStateVersions(t *testing.T) {
 	var hashes [2]uint64
 	for i := range hashes {
 		c := newCluster(t)
-		c.raise(forceDetachFormat - 1)
+		c.raise(6)
 		c.ok(create("v"))
 		cmd := forceDetachOf(c.ok(attach("v", "host-1", false)).Volume)
 		if i == 1 {

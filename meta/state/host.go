@@ -177,7 +177,7 @@ func (a *apply) setHost(op *pb.SetHost) (*pb.Result, error) {
 	if h == nil {
 		return nil, status.Errorf(status.NotFound, "there is no host %q: `cairn host ls` lists them", op.Host)
 	}
-	restarts := op.Drained && a.allowsRestarts(op.RestartVms)
+	restarts := op.Drained && op.RestartVms
 	if h.Drained == op.Drained && (!h.Drained || h.RestartsVms == restarts) {
 		return &pb.Result{}, nil
 	}
@@ -253,10 +253,6 @@ func (a *apply) note(op *pb.Note) (*pb.Result, error) {
 	if op.What == "" || len(op.What)+len(op.Outcome) > maxTextBytes {
 		return nil, status.Errorf(status.Invalid, "an event log note must be 1 to %d bytes long", maxTextBytes)
 	}
-	e := &pb.Event{What: op.What, Outcome: op.Outcome}
-	if FormatOf(a.kv) >= 6 {
-		e.Noticed = op.Noticed
-	}
-	a.log(e)
+	a.log(&pb.Event{What: op.What, Outcome: op.Outcome, Noticed: op.Noticed})
 	return &pb.Result{}, nil
 }

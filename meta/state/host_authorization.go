@@ -23,41 +23,11 @@ func Given(kv KV, host string, v *pb.Volume) bool {
 // HostMay refuses a host's command about a volume, VM or store that is not assigned to it. may
 // extends Given with the assignments that only the leader knows.
 func HostMay(kv KV, host string, cmd *pb.Command, may func(host string, v *pb.Volume) bool) error {
-	h := hostScope{kv, host}
 	if kv.Get(key(tReply, cmd.Session, "\x00", cmd.Seq)) != nil {
 		return nil // a retry of a command that was already applied
 	}
-	switch op := cmd.Op.(type) {
-	case *pb.Command_Attach:
-		if v := VolumeByName(kv, op.Attach.Volume); v != nil && !may(host, v) {
-			return status.Errorf(status.Permission, "volume %s is not assigned to host %s: no attach was requested there, and no VM on that host uses it", v.Name, host)
-		}
-	case *pb.Command_HandOver:
-		return h.handOver(op.HandOver)
-	case *pb.Command_BindVm:
-		return h.bind(op.BindVm)
-	case *pb.Command_ChangeMembers:
-		for _, c := range op.ChangeMembers.Changes {
-			if err := h.holds(c); err != nil {
-				return err
-			}
-		}
-	case *pb.Command_MarkStores:
-		for _, m := range op.MarkStores.Marks {
-			if err := h.store(m.Store); err != nil {
-				return err
-			}
-		}
-	case *pb.Command_DroppedCopies:
-		return h.store(op.DroppedCopies.Store)
-	case *pb.Command_DescribeStore:
-		return h.store(op.DescribeStore.GetStore())
-	default:
-		if o, is := ofEpoch(cmd); is {
-			return h.holds(o)
-		}
-	}
-	return nil
+	c, op := rowOf(cmd)
+	return c.checkHost(hostScope{kv, host, may}, op)
 }
 
 // epochOp is a command that the writer of an epoch issues.
@@ -66,19 +36,35 @@ type epochOp interface {
 	GetEpoch() uint32
 }
 
-func ofEpoch(cmd *pb.Command) (epochOp, bool) {
-	r := cmd.ProtoReflect()
-	set := r.WhichOneof(r.Descriptor().Oneofs().ByName("op"))
-	if set == nil {
-		return nil, false
-	}
-	o, is := r.Get(set).Message().Interface().(epochOp)
-	return o, is
-}
-
 type hostScope struct {
 	kv   KV
 	host string
+	may  func(host string, v *pb.Volume) bool
+}
+
+func (h hostScope) attach(op *pb.Attach) error {
+	if v := VolumeByName(h.kv, op.Volume); v != nil && !h.may(h.host, v) {
+		return status.Errorf(status.Permission, "volume %s is not assigned to host %s: no attach was requested there, and no VM on that host uses it", v.Name, h.host)
+	}
+	return nil
+}
+
+func (h hostScope) changeMembers(op *pb.ChangeMembers) error {
+	for _, c := range op.Changes {
+		if err := h.holds(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (h hostScope) markStores(op *pb.MarkStores) error {
+	for _, m := range op.Marks {
+		if err := h.store(m.Store); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // holds refuses a command about a volume that another host holds. The error is Fenced, as for an

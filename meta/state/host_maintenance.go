@@ -33,7 +33,7 @@ func (a *apply) maintainHost(op *pb.MaintainHost) (*pb.Result, error) {
 		return nil, status.Errorf(status.Conflict, "host %s is drained and its replicas are moving to other hosts: run `cairn host resume %s` first", h.Name, h.Name)
 	}
 	h.AwayUntilUnixNs, h.KeepsVms = a.now+op.Seconds*int64(time.Second), op.KeepVms
-	h.RestartsVms = a.allowsRestarts(op.RestartVms)
+	h.RestartsVms = op.RestartVms
 	put(a.kv, key(tHost, h.Name), h)
 	a.kv.Set(key(tDue, uint64(h.AwayUntilUnixNs), uint64(0)), []byte{})
 	a.event("host %s is in maintenance until %s: its replicas are not rebuilt elsewhere", h.Name, stamp(h.AwayUntilUnixNs))

@@ -10,9 +10,6 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// identityFormat is the first state version that identifies tenants, and counts a VM's tenants.
-const identityFormat = 7
-
 // nextID returns a new id. After a restore of the metadata it continues from the volume ids, which have
 // jumped over all ids that the original cluster can have used since the backup.
 func nextID(kv KV, counter string) uint64 {
@@ -26,7 +23,7 @@ func nextID(kv KV, counter string) uint64 {
 
 // identifyTenant gives an id to a tenant that is about to be stored for the first time.
 func identifyTenant(kv KV, t *pb.Tenant) {
-	if t.Id == 0 && t.Name != "" && FormatOf(kv) >= identityFormat && kv.Get(key(tTenant, t.Name)) == nil {
+	if t.Id == 0 && t.Name != "" && FormatOf(kv) >= 7 && kv.Get(key(tTenant, t.Name)) == nil {
 		t.Id = nextID(kv, "tenant")
 	}
 }
@@ -38,7 +35,7 @@ func VMDisposals(kv KV) uint64 { return u64(kv.Get(key(tMeta, vmDisposals))) }
 
 // recordOwner is called when a valid definition replaces old, which is nil for a new VM.
 func (a *apply) recordOwner(old, vm *pb.VM) {
-	if FormatOf(a.kv) < identityFormat {
+	if FormatOf(a.kv) < 7 {
 		return
 	}
 	vm.TenantChanges = old.GetTenantChanges()
@@ -70,7 +67,7 @@ func (a *apply) cancelTasksOfVM(name string) {
 // disown is part of the removal of a tenant. Its tasks and VMs stay, but belong to no tenant, and its
 // networks are no longer open to its name.
 func (a *apply) disown(tenant string) {
-	if FormatOf(a.kv) < identityFormat {
+	if FormatOf(a.kv) < 7 {
 		return
 	}
 	for _, t := range Tasks(a.kv) {

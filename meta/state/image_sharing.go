@@ -19,10 +19,7 @@ const (
 // AllTenants stands for every tenant in pb.Volume.shared_with. It is not a valid name.
 const AllTenants = "*"
 
-const (
-	sharingFormat = 7   // the first state version with shared images
-	maxSharedWith = 256 // named tenants of one image
-)
+const maxSharedWith = 256 // named tenants of one image
 
 func (a *apply) shareImage(op *pb.ShareImage) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
@@ -76,7 +73,7 @@ func (a *apply) checkSharedWith(tenants []string) error {
 
 // unshareWith takes a removed tenant off all images, so that a new tenant of that name inherits none.
 func (a *apply) unshareWith(tenant string) {
-	if FormatOf(a.kv) < sharingFormat {
+	if FormatOf(a.kv) < 7 {
 		return
 	}
 	var images []*pb.Volume

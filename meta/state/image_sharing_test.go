@@ -104,7 +104,7 @@ func TestSharingAnImageEnds(t *testing.T) {
 
 func TestShareImageRefusals(t *testing.T) {
 	old := newCluster(t)
-	old.raise(sharingFormat - 1)
+	old.raise(6)
 	old.refused(status.Unsupported, "unknown or missing operation", shareImage("debian", AllTenants))
 	if err := CheckFormat(old.kv, shareImage("debian", AllTenants)); status.Of(err) != status.Unsupported {
 		t.Errorf("before the upgrade is finished: %v", err)

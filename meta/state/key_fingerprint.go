@@ -14,15 +14,12 @@ import (
 //
 //   - The first host that reports a name decides. While no volume uses the name, the record follows
 //     a key that is replaced on all hosts.
-//   - A cluster from before fingerprintFormat records the fingerprint that a majority of the hosts
+//   - A cluster from before state version 7 records the fingerprint that a majority of the hosts
 //     with that name report. Without a majority the name is disputed until the hosts agree.
 //   - AdoptKey sets the record manually.
 //
 // A host with a different key may not wrap with it. It may still unwrap, because a volume that is
 // older than the record may depend on its key.
-
-// fingerprintFormat is the first state version that records fingerprints.
-const fingerprintFormat = 7
 
 // disputed is stored in place of the fingerprint of a disputed name.
 const disputed = "?"
@@ -120,7 +117,7 @@ func (a *apply) migrateFingerprints() {
 
 // noteFingerprints updates the records after a host has registered.
 func (a *apply) noteFingerprints(h *pb.Host) {
-	if FormatOf(a.kv) < fingerprintFormat {
+	if FormatOf(a.kv) < 7 {
 		return
 	}
 	changed := false

@@ -75,13 +75,13 @@ func TestFingerprintFollowsOnlyUnusedKey(t *testing.T) {
 func TestFingerprintMigrationNeedsMajority(t *testing.T) {
 	upgraded := func(fingerprints string) *cluster {
 		c := newCluster(t)
-		c.raise(fingerprintFormat - 1)
+		c.raise(6)
 		c.reportKeys(fingerprints)
 		c.ok(encrypted("v", "", "default"))
 		if len(RecordedFingerprints(c.kv)) > 0 || CheckFormat(c.kv, adopt("host-1")) == nil {
 			t.Error("fingerprints are recorded before their state version")
 		}
-		c.raise(fingerprintFormat)
+		c.raise(7)
 		return c
 	}
 	wantKey(t, upgraded("aa aa aa"), "aa")

@@ -20,13 +20,8 @@ const (
 	MaxOwnKeys    = 1000 // a name may add keys itself until it has had this many
 )
 
-// TrustFormat is the first state version that can have a key list.
-const TrustFormat = 6
-
 // Prefixes of the names in the key list.
-const (
-	MetaKind, HostKind, UserKind, TenantKind = "meta/", "host/", "user/", "tenant/"
-)
+const MetaKind, HostKind, UserKind, TenantKind = "meta/", "host/", "user/", "tenant/"
 
 // Authentication modes of a key list.
 const (
@@ -165,6 +160,9 @@ func (a *apply) admit(op *pb.Join) (*pb.Result, error) {
 	old, who := TrustOf(a.kv), proto.CloneOf(op.GetWho())
 	if old == nil {
 		return nil, status.Errorf(status.Invalid, "this cluster does not use authentication: enable it with `cairn secure`")
+	}
+	if who == nil {
+		return nil, status.Errorf(status.Invalid, "a request to join must name an identity")
 	}
 	if hasKey(a.kv, who.GetName(), who.GetKey()) {
 		return &pb.Result{}, nil

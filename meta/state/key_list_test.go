@@ -26,6 +26,7 @@ func trustChange(op *pb.ChangeTrust) *pb.Command {
 // change nothing, although its connections stay open.
 func TestChangeKeyDoesNotEscalate(t *testing.T) {
 	c := newCluster(t)
+	c.raise(6)
 	c.ok(trustChange(&pb.ChangeTrust{Add: []*pb.Identity{
 		{Name: "user/ann", Key: sumOf("desk"), Role: "admin"},
 		{Name: "user/ann", Key: sumOf("script"), Role: "viewer", UntilUnixNs: 7},
@@ -49,6 +50,7 @@ func TestChangeKeyDoesNotEscalate(t *testing.T) {
 // No single identity can fill the key list, and a full list still allows revocations.
 func TestKeyListIsBounded(t *testing.T) {
 	c := newCluster(t)
+	c.raise(6)
 	list := &pb.Trust{Number: 1, Mode: TrustRequire}
 	grow := func(name string, to int) {
 		for len(list.Keys) < to {
@@ -74,6 +76,7 @@ func TestKeyListIsBounded(t *testing.T) {
 // A removed identity cannot rejoin with an old token. A user who logs out can.
 func TestRemovalRevokesTokens(t *testing.T) {
 	c := newCluster(t)
+	c.raise(6)
 	c.ok(trustChange(&pb.ChangeTrust{Add: []*pb.Identity{{Name: "host/h", Key: sumOf(1)}, {Name: "user/cem", Key: sumOf(2)}}}))
 	names := map[string]string{"": "host/h", "user/ann": "user/ann", "user/bob": "user/bob", "user/cem": "user/cem"}
 	for name := range names {

@@ -14,10 +14,6 @@ import (
 // has moved down is kept, until that child is pruned in turn. A large layer below a small top is kept
 // too, until the top is frozen or the writer releases the layer.
 
-// mergeFormat is the first state version that keeps layers, and prunes them while a member is out
-// of sync.
-const mergeFormat = 7
-
 // AwaitsMerge reports whether a layer is deleted and has not been merged with its child.
 func AwaitsMerge(l *pb.Layer) bool { return l.State == pb.LayerState_LAYER_STATE_DELETED && !l.Kept }
 
@@ -76,14 +72,14 @@ func MergesWaitFor(v *pb.Volume) string {
 
 // noteAbsence records from which layer on a member that is out of sync has no data that counts.
 func (a *apply) noteAbsence(v *pb.Volume, m *pb.Member) {
-	if FormatOf(a.kv) >= mergeFormat {
+	if FormatOf(a.kv) >= 7 {
 		m.MergeFrom = v.LastLayer + 1
 	}
 }
 
 // layersMayStay reports whether all members can move a child down into a deleted layer.
 func (a *apply) layersMayStay(v *pb.Volume) bool {
-	return FormatOf(a.kv) >= mergeFormat && !slices.ContainsFunc(v.Members, func(m *pb.Member) bool {
+	return FormatOf(a.kv) >= 7 && !slices.ContainsFunc(v.Members, func(m *pb.Member) bool {
 		return !HasFeature(HostByName(a.kv, m.Host), FeatureMergeDown)
 	})
 }

@@ -110,7 +110,7 @@ func TestOnlyNewerLayersArePrunedWithoutAMember(t *testing.T) {
 		if got := MergesWaitFor(v); got != "store 00000000 on host host-2" {
 			t.Errorf("merges wait for %q", got)
 		}
-		if format < mergeFormat {
+		if format < 7 {
 			c.rejected(pruneOf(v, 1), status.Conflict, "host-2")
 			continue
 		}

@@ -13,9 +13,6 @@ import (
 // otherwise a rolling upgrade would report healthy nodes as diverged. A node's check of its own
 // disk includes them (HashPair).
 
-// WordlessFormat is the first state version in which nodes compare states without message texts.
-const WordlessFormat = 3
-
 // Fields that hold message texts, directly or in nested messages.
 const (
 	fieldDetail, fieldMembers = 2, 6    // pb.Result

@@ -16,10 +16,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// NICSettingsFormat is the first state version with these settings, with source addresses in firewall
-// rules, and with gateways outside a subnet.
-const NICSettingsFormat = wholeVMFormat
-
 // WithoutNICSettings says why a host that lacks FeatureNICSettings cannot run a VM.
 const WithoutNICSettings = "runs a version of cairn without the MTU, trunks, extra MACs, bandwidth limit or source rules of the VM's NICs: upgrade it"
 

@@ -297,6 +297,9 @@ func (a *apply) freeAddr(n *pb.Network, s subnet, taken map[string]bool) (netip.
 
 // indexNICs adds the MACs and addresses of a VM's NICs to the indexes, or removes them.
 func (a *apply) indexNICs(vm *pb.VM, on bool) {
+	if FormatOf(a.kv) < 6 { // an older leader may have stored NICs without knowing them
+		return
+	}
 	note := func(k []byte) {
 		if on {
 			a.kv.Set(k, []byte(vm.Name))

@@ -26,6 +26,7 @@ func lan() *pb.Network {
 
 func TestNICsGetNamesAndAddresses(t *testing.T) {
 	c := newYard(t, 1)
+	c.raise(6)
 	c.ok(putNetwork(lan()))
 	web := c.ok(putVM(withNICs("web", &pb.NIC{Bridge: "br0", Vlan: 5, Mac: "02:00:00:00:00:07"}, &pb.NIC{Bridge: "br0"}, &pb.NIC{Bridge: UserMode}), true)).Vm
 	n := web.Nics[0]
@@ -62,6 +63,7 @@ func TestNICsGetNamesAndAddresses(t *testing.T) {
 
 func TestInvalidNICsAndNetworksAreRefused(t *testing.T) {
 	c := newYard(t, 1)
+	c.raise(6)
 	c.ok(putNetwork(lan()))
 	mac := c.ok(putVM(withNICs("web", &pb.NIC{Bridge: "br0", Vlan: 5}), true)).Vm.Nics[0].Mac
 	for _, x := range []struct {
@@ -112,6 +114,7 @@ func TestInvalidNICsAndNetworksAreRefused(t *testing.T) {
 
 func TestBindNeedsBridgeOfNIC(t *testing.T) {
 	c := newYard(t, 2)
+	c.raise(6)
 	c.ok(registerHost(&pb.Host{Name: "h1", Cpus: 4, MemoryBytes: 8 << 30, Promise: &pb.HostPromise{Bridges: []string{"br0"}}}))
 	c.ok(putVM(withNICs("web", &pb.NIC{Bridge: "br0"}), true))
 	c.ok(putVM(withNICs("try", &pb.NIC{Bridge: UserMode}), true))
@@ -122,6 +125,7 @@ func TestBindNeedsBridgeOfNIC(t *testing.T) {
 
 func TestTenantNICsUseOwnNetworks(t *testing.T) {
 	c := newYard(t, 1)
+	c.raise(6)
 	c.ok(putNetwork(lan()))
 	c.ok(putNetwork(&pb.Network{Name: "office", Bridge: "br0", Subnets: []string{"10.0.0.0/24"}}))
 	vm := func(n *pb.NIC) *pb.Command { return putVM(withNICs("acme.x", n), true) }
@@ -155,6 +159,7 @@ func TestTenantNICsUseOwnNetworks(t *testing.T) {
 func TestNICAddressesAreUnique(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		c := newYard(t, 0)
+		c.raise(6)
 		c.ok(putNetwork(&pb.Network{Name: "n", Bridge: "br", Subnets: []string{"10.0.0.0/28"}, Gateways: []string{"10.0.0.5"}, Ranges: []string{"10.0.0.3-10.0.0.6", "10.0.0.9-10.0.0.10"}}))
 		there := map[string]bool{}
 		for range 40 {
@@ -182,4 +187,12 @@ func TestNICAddressesAreUnique(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestUnusedNetworkCanBeRemoved(t *testing.T) {
+	c := newYard(t, 1)
+	c.raise(6)
+	c.ok(putNetwork(lan()))
+	c.ok(commandOf(&pb.DeleteNetwork{Name: "lan"}))
+	wantKind(t, c.do(commandOf(&pb.DeleteNetwork{Name: "lan"})), status.NotFound, "lan")
 }

@@ -19,20 +19,11 @@ const (
 // nothing else moves. It is the default of new clusters.
 const RebalanceFollow = "follow"
 
-// followFormat is the first state version with RebalanceFollow and a rate for chunk moves.
-const followFormat = 7
-
 // DefaultMoveRate is the default of Placement.bytes_per_second.
 const DefaultMoveRate = 128 << 20
 
 // Rebalances reports whether a policy lets anything move automatically.
 func Rebalances(p *pb.Placement) bool { return p.GetRebalance() != "" && p.GetRebalance() != "off" }
-
-// usesFollowFormat reports whether a command needs followFormat.
-func usesFollowFormat(cmd *pb.Command) bool {
-	p := cmd.GetSetPlacement().GetPlacement()
-	return p.GetRebalance() == RebalanceFollow || p.GetBytesPerSecond() > 0
-}
 
 // followByDefault sets the default of a new cluster, unless its administrator was faster.
 func (a *apply) followByDefault() {
@@ -44,7 +35,8 @@ func (a *apply) followByDefault() {
 
 // setPlacement implements SetPlacement. Policy names are validated where they are used, because
 // this package does not know the policies.
-func (a *apply) setPlacement(p *pb.Placement) (*pb.Result, error) {
+func (a *apply) setPlacement(op *pb.SetPlacement) (*pb.Result, error) {
+	p := op.GetPlacement()
 	if p == nil || len(p.Policy) > maxNameBytes || len(p.Order) > maxNameBytes || len(p.Weights) > maxWeights {
 		return nil, status.Errorf(status.Invalid, "invalid placement policy: its names are too long, or it has more than %d weights", maxWeights)
 	}
@@ -59,7 +51,7 @@ func (a *apply) setPlacement(p *pb.Placement) (*pb.Result, error) {
 	if p.CoolPercent > 99 {
 		return nil, status.Errorf(status.Invalid, "invalid cooling threshold of %d %%: use 1 to 99 %%", p.CoolPercent)
 	}
-	if !slices.Contains([]string{"", "off", "data", "all"}, p.Rebalance) && (p.Rebalance != RebalanceFollow || FormatOf(a.kv) < followFormat) {
+	if !slices.Contains([]string{"", "off", "data", "all"}, p.Rebalance) && (p.Rebalance != RebalanceFollow || FormatOf(a.kv) < 7) {
 		return nil, status.Errorf(status.Invalid, "invalid rebalance mode %q: use off, follow, data or all", p.Rebalance)
 	}
 	put(a.kv, key(tMeta, "placement"), p)

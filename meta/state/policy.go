@@ -19,9 +19,6 @@ import (
 
 const tPolicy, tProtection = 'p', 'f'
 
-// policyFormat is the first state version that has policies.
-const policyFormat = 7
-
 // Limits of policies.
 const (
 	MaxPolicies       = 1024
@@ -157,33 +154,6 @@ func CheckSelection(kv KV, p *pb.ProtectionPolicy) error {
 		}
 	}
 	return nil
-}
-
-func isPolicyCommand(cmd *pb.Command) bool {
-	switch cmd.Op.(type) {
-	case *pb.Command_PutPolicy, *pb.Command_DeletePolicy, *pb.Command_RequestRun, *pb.Command_ReportRun, *pb.Command_SchedulePolicy:
-		return true
-	}
-	return false
-}
-
-// doPolicy calls the handler of a command for which isPolicyCommand is true.
-func (a *apply) doPolicy(cmd *pb.Command) (*pb.Result, error) {
-	switch op := cmd.Op.(type) {
-	case *pb.Command_PutPolicy:
-		return a.putPolicy(op.PutPolicy)
-	case *pb.Command_DeletePolicy:
-		return a.deletePolicy(op.DeletePolicy)
-	case *pb.Command_RequestRun:
-		return a.requestRun(op.RequestRun)
-	case *pb.Command_ReportRun:
-		return a.reportRun(cmd.GetTask().GetId(), op.ReportRun)
-	}
-	res := &pb.Result{}
-	return res, a.atomically(func(a *apply) (err error) {
-		res.Task, err = a.schedulePolicy(cmd.GetSchedulePolicy())
-		return err
-	})
 }
 
 func (a *apply) putPolicy(op *pb.PutPolicy) (*pb.Result, error) {
@@ -341,18 +311,19 @@ func (a *apply) requestRun(op *pb.RequestRun) (*pb.Result, error) {
 	return &pb.Result{}, nil
 }
 
-// policyCommand restricts a tenant user to the tenant's policies.
-func (s scope) policyCommand(cmd *pb.Command) error {
-	if p := cmd.GetPutPolicy().GetPolicy(); p != nil {
-		if p.Tenant = s.tenant; p.Revision == 0 {
-			return s.name("policy", p.Name)
-		}
-		return nil // putPolicy finds only a policy of the same tenant
-	}
-	if cmd.GetDeletePolicy() == nil && cmd.GetRequestRun() == nil {
+// putPolicy restricts a tenant user to the tenant's policies.
+func (s scope) putPolicy(op *pb.PutPolicy) error {
+	p := op.GetPolicy()
+	if p == nil {
 		return s.adminOnly("this")
 	}
-	name := cmp.Or(cmd.GetDeletePolicy().GetName(), cmd.GetRequestRun().GetPolicy())
+	if p.Tenant = s.tenant; p.Revision == 0 {
+		return s.name("policy", p.Name)
+	}
+	return nil // the handler finds only a policy of the same tenant
+}
+
+func (s scope) policy(name string) error {
 	if PolicyByName(s.kv, name).GetTenant() != s.tenant {
 		return NoPolicy(name)
 	}

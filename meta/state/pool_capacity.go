@@ -16,17 +16,14 @@ type pool struct {
 	domains int
 	largest uint64 // capacity of the largest store
 	hosts   int
-	total   uint64 // capacity of all stores; 0 before allStoresFormat
+	total   uint64 // capacity of all stores; 0 before state version 7
 }
-
-// allStoresFormat is the first state version in which more than one store of a host counts.
-const allStoresFormat = 7
 
 // pool scans the stores in service, but stops as soon as they suffice for the volume: there may be
 // tens of thousands, and every node runs the scan.
 func (a *apply) pool(domain string, size uint64, replicas uint32) pool {
 	var p pool
-	all := FormatOf(a.kv) >= allStoresFormat
+	all := FormatOf(a.kv) >= 7
 	domains, hosts := map[string]bool{}, map[string]bool{}
 	a.kv.Scan(key(tStore), nil, func(_, val []byte) bool {
 		s := &pb.Store{}

@@ -16,9 +16,9 @@ func TestVolumeMaySpanTheStoresOfAHost(t *testing.T) {
 		second := &pb.Store{Id: storeID(3 + i), Incarnation: 1, Host: "host-" + string('1'+i), CapacityBytes: 1 << 40}
 		c.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: second}}})
 	}
-	c.raise(allStoresFormat - 1)
+	c.raise(6)
 	c.rejected(create(2<<40), status.NoSpace) // as on the nodes of the previous release
-	c.raise(allStoresFormat)
+	c.raise(7)
 	c.rejected(create(3<<40), status.NoSpace, "hold 2 TiB")
 	c.ok(create(2 << 40))
 }

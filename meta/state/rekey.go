@@ -19,9 +19,6 @@ import (
 //   - Where the record may be wrong (after a rekey, a restore of the metadata or an upgrade),
 //     Volume.keys_unverified makes the holder or a maintenance session read the headers.
 
-// keysFormat is the first state version that records key names.
-const keysFormat = 7
-
 // ownKeys returns the names of the keys that a volume's own header may need.
 func ownKeys(v *pb.Volume) []string {
 	if v.GetWrappedBy() == "" {
@@ -48,7 +45,7 @@ func originKeys(kv KV, v *pb.Volume) (names []string) {
 			continue
 		}
 		keys := layer(o, from.Layer).GetKeys()
-		if len(keys) == 0 && (o.KeysUnverified || FormatOf(kv) < keysFormat) {
+		if len(keys) == 0 && (o.KeysUnverified || FormatOf(kv) < 7) {
 			keys = ownKeys(o)
 		}
 		names = union(names, keys...)
@@ -81,7 +78,7 @@ func coverOpenLayers(v *pb.Volume) {
 // doubtKeys marks an encrypted volume's key names as unverified, so that its headers are read
 // again.
 func (a *apply) doubtKeys(v *pb.Volume) {
-	if v.WrappedBy != "" && FormatOf(a.kv) >= keysFormat {
+	if v.WrappedBy != "" && FormatOf(a.kv) >= 7 {
 		v.KeysUnverified = true
 	}
 }
@@ -96,7 +93,7 @@ func (a *apply) doubtAllKeys() {
 
 // keysPrepared records the keys of a snapshot that is about to be taken.
 func (a *apply) keysPrepared(v *pb.Volume) {
-	if FormatOf(a.kv) >= keysFormat {
+	if FormatOf(a.kv) >= 7 {
 		coverOpenLayers(v)
 		layer(v, layer(v, v.Top).Parent).KeyCheck = v.KeyCheck
 	}
@@ -113,7 +110,7 @@ func (a *apply) keysNamed(v *pb.Volume, l *pb.Layer) {
 // is rolled back to before its encryption stays encrypted, and its next writer creates a new
 // header.
 func (a *apply) keysRolledBack(v *pb.Volume, l *pb.Layer) {
-	if v.WrappedBy == "" || FormatOf(a.kv) < keysFormat {
+	if v.WrappedBy == "" || FormatOf(a.kv) < 7 {
 		return
 	}
 	if v.Rekeying, v.KeyCheck = false, l.KeyCheck; len(l.Keys) > 0 {
@@ -155,7 +152,7 @@ func (a *apply) expectKey(v *pb.Volume, wrappedBy string) error {
 // rewrap implements UpdateVolume.wrapped_by, with which an older host or client announces a rekey.
 // Such a host reports nothing afterwards, so the new key is recorded as the one in use.
 func (a *apply) rewrap(v *pb.Volume, wrappedBy string) error {
-	if FormatOf(a.kv) >= keysFormat {
+	if FormatOf(a.kv) >= 7 {
 		if err := a.expectKey(v, wrappedBy); err != nil {
 			return err
 		}

@@ -82,7 +82,7 @@ func (a *apply) checkReplicas(v *pb.Volume, n uint32) error {
 	if p.domains < int(n) {
 		return p.tooFewDomains(n, v.Domain)
 	}
-	oversize := FormatOf(a.kv) >= oversizeFormat && p.checkFits(v.SizeBytes, v.Replicas) != nil // as restored; it needs its replicas all the same
+	oversize := FormatOf(a.kv) >= 7 && p.checkFits(v.SizeBytes, v.Replicas) != nil // as restored; it needs its replicas all the same
 	if err := p.checkFits(v.SizeBytes, n); err != nil && !oversize {
 		return err
 	}

@@ -10,14 +10,8 @@ import (
 // chunk/volume). They are stored with the members and affect only this volume, because its writer
 // has no authority over a store's other volumes.
 
-// replicaMarkFormat is the first state version in which members have marks.
-const replicaMarkFormat = 7
-
 // markMembers records marks in a volume's members. The caller stores the volume.
 func (a *apply) markMembers(v *pb.Volume, marks []*pb.ReplicaMark) {
-	if FormatOf(a.kv) < replicaMarkFormat {
-		return
-	}
 	for _, k := range marks {
 		m := member(v, k.Store)
 		if m == nil || !m.InSync || k.Run == 0 {

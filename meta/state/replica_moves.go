@@ -15,9 +15,6 @@ import (
 // MaxMoves is the most moves in one MoveChunks command.
 const MaxMoves = 256
 
-// releaseFormat is the first state version in which a writer can release a member without chunks.
-const releaseFormat = 7
-
 // moveChunks changes where replicas are stored. Each move succeeds or fails independently: one that
 // is impossible or already done leaves its chunk unchanged, and the result has each chunk's current
 // state. A caller can therefore resolve an unknown outcome by retrying.
@@ -35,7 +32,7 @@ func (a *apply) moveChunks(op *pb.MoveChunks) (*pb.Result, error) {
 	m := &relocator{apply: a, v: proto.Clone(old).(*pb.Volume), chunks: map[uint32]*pb.Chunk{}}
 	res := &pb.Result{}
 	for _, mv := range op.Moves {
-		if mv.Step == pb.ChunkMove_RELEASE && FormatOf(a.kv) >= releaseFormat {
+		if mv.Step == pb.ChunkMove_RELEASE && FormatOf(a.kv) >= 7 {
 			m.release()
 			continue
 		}
@@ -126,7 +123,7 @@ func (m *relocator) plan(c *pb.Chunk, mv *pb.ChunkMove) {
 		return // the store still has to delete an old replica of this chunk, and would delete the new one
 	}
 	m.join(m.v, mv.To)
-	c.Filling = append(c.Filling, &pb.Filling{Store: mv.To, Replaces: mv.From, Wish: mv.Wish && FormatOf(m.kv) >= 2})
+	c.Filling = append(c.Filling, &pb.Filling{Store: mv.To, Replaces: mv.From, Wish: mv.Wish})
 	m.touch(c)
 	m.planned++
 }

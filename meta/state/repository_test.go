@@ -21,7 +21,7 @@ func deleteRepositoryOf(name string) *pb.Command {
 
 func TestRepositoryNeedsItsStateVersion(t *testing.T) {
 	c := newCluster(t)
-	c.raise(repositoryFormat - 1)
+	c.raise(6)
 	cmd := putRepositoryOf(func(*pb.Repository) {})
 	if res := c.do(cmd); status.Kind(res.Status) != status.Unsupported || CheckFormat(c.kv, cmd) == nil || len(Repositories(c.kv)) > 0 {
 		t.Errorf("before its state version: %v", res)
@@ -144,4 +144,18 @@ func TestExtendedLockMustFitThePolicies(t *testing.T) {
 		t.Errorf("a year of hourly backups: %v", res)
 	}
 	c.ok(lock(1, 40))
+}
+
+func TestSweepStaysDueWhileTheTaskQueueIsFull(t *testing.T) {
+	c := newTaskCluster(t)
+	c.ok(putRepositoryOf(func(r *pb.Repository) { r.Url, r.LockSeconds = "s3://disks", 3600 }))
+	for range MaxTasks {
+		(&apply{kv: c.kv}).countTask(&pb.Task{}, 1)
+	}
+	sweep := commandOf(&pb.SweepRepository{Name: "nas"})
+	sweep.ClockNs = Clock(c.kv) + int64(30*time.Minute)
+	wantKind(t, c.do(sweep), status.TooBig, "unfinished tasks")
+	if due := SweepsDue(c.kv, sweep.ClockNs); len(due) != 1 {
+		t.Errorf("sweeps due after the refusal: %v", due)
+	}
 }

@@ -147,7 +147,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if op.AcceptHeader && FormatOf(a.kv) >= keysFormat { // an older leader logs the field but ignores it
+	if op.AcceptHeader {
 		return a.acceptHeader(v)
 	}
 	if v.RestoredUnixNs == 0 && v.Recovered == nil {
@@ -157,7 +157,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 		a.event("volume %s: possible data loss from its recovery of %s accepted: %s", v.Name, stamp(v.Recovered.UnixNs), v.Recovered.Loss)
 	}
 	if v.RestoredUnixNs > 0 {
-		if op.Found != nil && FormatOf(a.kv) >= FoundFormat { // an older leader logs the field but ignores it
+		if op.Found != nil {
 			err = a.takeFound(v, op.Found)
 		} else {
 			err = a.takeHeader(v, op.Header)

@@ -17,9 +17,6 @@ import (
 // change. When the volume is trusted, what the survey found on the stores (package chunk/survey)
 // replaces what the backup recorded.
 
-// FoundFormat is the first state version that protects closed volumes and applies surveys.
-const FoundFormat = 7
-
 // postponeBy is how far a closed volume's deadline is extended each time it is reached.
 const postponeBy = int64(24 * time.Hour)
 

@@ -87,7 +87,7 @@ func TestSurveyReplacesLayersOfClosedVolume(t *testing.T) {
 
 // A store goes out of sync in exactly the volumes whose marks its log does not reach.
 func TestReplicaMarksDetectRolledBackStore(t *testing.T) {
-	for format, out := range map[uint32]bool{replicaMarkFormat - 1: false, replicaMarkFormat: true} {
+	for format, out := range map[uint32]bool{6: false, 7: true} {
 		c := newCluster(t)
 		c.raise(format)
 		register := func(opening uint64, runs *pb.StoreRuns) {

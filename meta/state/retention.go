@@ -16,8 +16,6 @@ import (
 )
 
 const (
-	// retentionFormat is the first state version with a minimum undelete period.
-	retentionFormat = 7
 	// newClusterRetention is the minimum of a new cluster, in seconds. An upgraded one has none.
 	newClusterRetention = 24 * 3600
 	// discardWithinNs is how long after its creation a failed command can discard an unused object.

@@ -133,14 +133,11 @@ func endSession(kv KV, name string) {
 // ownerAt is the offset of the owner in a session's value.
 const ownerAt = 16
 
-// tenantSessionsFormat is the state version from which the users of a tenant share MaxOwned.
-const tenantSessionsFormat = 7
-
 // own binds a session to the identity that opened it, and limits each identity to MaxOwned
 // sessions, so that one user cannot evict the sessions of others by opening many. To any other
 // identity the session appears expired.
 func (a *apply) own(cmd *pb.Command) error {
-	if cmd.Owner == "" || FormatOf(a.kv) < 6 {
+	if cmd.Owner == "" {
 		return nil
 	}
 	s := a.kv.Get(key(tSession, cmd.Session))
@@ -156,7 +153,7 @@ func (a *apply) own(cmd *pb.Command) error {
 	}
 	var all []used
 	mine := key(tOwned, cmd.Owner, "\x00")
-	if parts := strings.SplitAfterN(cmd.Owner, "/", 3); len(parts) == 3 && parts[0] == "tenant/" && FormatOf(a.kv) >= tenantSessionsFormat {
+	if parts := strings.SplitAfterN(cmd.Owner, "/", 3); len(parts) == 3 && parts[0] == "tenant/" && FormatOf(a.kv) >= 7 {
 		mine = key(tOwned, parts[0], parts[1])
 	}
 	a.kv.Scan(mine, nil, func(k, _ []byte) bool {

@@ -17,9 +17,6 @@ import (
 
 const tHistory = 'H'
 
-// sharesFormat is the first state version in which callers have shares.
-const sharesFormat = 7
-
 // sharedList is a list of numbers with a queue for each share.
 type sharedList struct {
 	name  string // one byte

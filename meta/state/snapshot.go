@@ -100,11 +100,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	if len(op.Cuts) == 0 || len(op.Cuts) > MaxIndices {
 		return nil, status.Errorf(status.Invalid, "cannot snapshot %d volumes at once: the limit is 1 to %d", len(op.Cuts), MaxIndices)
 	}
-	var owner, description string
-	var holds []string
-	if FormatOf(a.kv) >= ownersFormat {
-		owner, holds, description = op.Owner, op.Holds, op.Description
-	}
+	owner, holds, description := op.Owner, op.Holds, op.Description
 	if len(description) > MaxDescriptionBytes {
 		return nil, status.Errorf(status.Invalid, "the description of snapshot %s is too long: the limit is %d bytes", op.Name, MaxDescriptionBytes)
 	}
@@ -126,7 +122,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 			return nil, status.Errorf(status.Conflict, "the snapshot of volume %s at layer %d was aborted: take it again", v.Name, c.Layer)
 		case slices.ContainsFunc(res.Volumes, func(o *pb.Volume) bool { return o.Id == v.Id }):
 			return nil, status.Errorf(status.Invalid, "volume %s is listed twice", v.Name)
-		case c.SizeBytes > MaxVolumeSize && FormatOf(a.kv) >= limitsFormat: // the size of a clone would make its tenant's sum wrap around
+		case c.SizeBytes > MaxVolumeSize && FormatOf(a.kv) >= 7: // the size of a clone would make its tenant's sum wrap around
 			return nil, checkSize(c.SizeBytes)
 		}
 		if err := a.checkShare(v, OwnerOf(&pb.Layer{Name: op.Name, Owner: owner}), len(v.Layers)); err != nil {
@@ -186,8 +182,7 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 		return nil, err
 	}
 	names := a.clonesOf(v, l)
-	leave := op.AfterClones && FormatOf(a.kv) >= afterClonesFormat
-	if len(names) > 0 && (OwnerOf(l) == OwnerClone || !leave && !a.onlyKeptClones(v, l)) { // the former is left to its clones already
+	if len(names) > 0 && (OwnerOf(l) == OwnerClone || !op.AfterClones && !a.onlyKeptClones(v, l)) { // the former is left to its clones already
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
 	if err := CheckNotHeld(v, l); err != nil {
@@ -226,7 +221,7 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	if FormatOf(a.kv) < manyLayersFormat { // the new top only replaces the old one, but older nodes count both
+	if FormatOf(a.kv) < 7 { // the new top only replaces the old one, but older nodes count both
 		if err := a.checkLayerRoom(v, len(v.Layers)+1, true); err != nil {
 			return nil, err
 		}

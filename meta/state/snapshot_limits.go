@@ -27,15 +27,12 @@ const (
 	MaxCloneDepth = 15
 )
 
-// manyLayersFormat is the first state version that allows more than wire.FewLayers layers.
-const manyLayersFormat = 7
-
 // LayerLimit returns the number of layers that a volume can have in this cluster.
 func LayerLimit(kv KV) int { return LayerLimitOf(FormatOf(kv), Hosts(kv)) }
 
 // LayerLimitOf is LayerLimit for a cluster with this state version and these hosts.
 func LayerLimitOf(format uint32, hosts []*pb.Host) int {
-	if format < manyLayersFormat || slices.ContainsFunc(hosts, hasFewLayers) {
+	if format < 7 || slices.ContainsFunc(hosts, hasFewLayers) {
 		return wire.FewLayers
 	}
 	return wire.MaxLayers
@@ -103,7 +100,7 @@ func (a *apply) checkLayerRoom(v *pb.Volume, layers int, reserve bool) error {
 // checkShare refuses a snapshot beyond its owner's share. layers is the number of layers that the
 // volume has with it.
 func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
-	if FormatOf(a.kv) < manyLayersFormat {
+	if FormatOf(a.kv) < 7 {
 		return nil
 	}
 	switch n := CountSnapshots(v); {
@@ -118,7 +115,7 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 
 // checkHostLayers refuses a host that could neither store nor serve one of the volumes.
 func (a *apply) checkHostLayers(h *pb.Host) (err error) {
-	if FormatOf(a.kv) < manyLayersFormat || !hasFewLayers(h) {
+	if FormatOf(a.kv) < 7 || !hasFewLayers(h) {
 		return nil
 	}
 	EachVolume(a.kv, func(v *pb.Volume) {

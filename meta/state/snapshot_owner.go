@@ -15,9 +15,6 @@ import (
 // by anybody. Owners and holders are written KIND or KIND:NAME, as in "task:12". A holder without a
 // colon is a name that a user has chosen.
 
-// ownersFormat is the first state version that records owners and holds.
-const ownersFormat = 7
-
 // The kinds of owners.
 const (
 	OwnerBackup = "backup" // the base of the next incremental backup
@@ -176,7 +173,7 @@ func (a *apply) endOwner(volume uint64, owner string, keep bool) {
 // dropCloneBase deletes a snapshot that was taken only to be cloned, once its last clone is gone.
 func (a *apply) dropCloneBase(o *pb.Origin) {
 	v := VolumeByID(a.kv, o.VolumeId)
-	if v == nil || FormatOf(a.kv) < ownersFormat || v.RestoredUnixNs > 0 {
+	if v == nil || FormatOf(a.kv) < 7 || v.RestoredUnixNs > 0 {
 		return
 	}
 	if l := layer(v, o.Layer); l != nil && OwnerOf(l) == OwnerClone && len(l.Holds)+len(a.clonesOf(v, l)) == 0 {

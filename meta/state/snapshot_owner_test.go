@@ -81,7 +81,7 @@ func TestHeldSnapshotCannotBeDeleted(t *testing.T) {
 // Before version 7 the state must be what an older node makes of the same commands.
 func TestOwnersAreIgnoredBeforeVersion7(t *testing.T) {
 	c := newCluster(t)
-	c.raise(ownersFormat - 1)
+	c.raise(6)
 	c.ok(create("v"))
 	c.ok(attach("v", "host-1", false))
 	c.snapFor("csi-base-0123456789012345678901234567890123456789", OwnerClone, "h")
@@ -211,9 +211,9 @@ func TestOversizeVolume(t *testing.T) {
 		return &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 6 << 40, Replicas: 1, Oversize: true, Thick: thick}}}
 	}
 	c := newCluster(t)
-	c.raise(oversizeFormat - 1)
+	c.raise(6)
 	c.rejected(huge(false), status.NoSpace, "can never be filled")
-	c.raise(oversizeFormat)
+	c.raise(7)
 	c.rejected(huge(true), status.NoSpace)
 	c.ok(huge(false))
 	c.ok(&pb.Command{Op: &pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{Volume: "v", Replicas: 3}}})

@@ -17,7 +17,7 @@ var poolKey = key(tMeta, "pool")
 // charge is one volume's contribution to the accounting rows.
 type charge struct {
 	logical, physical, volumes, deletedLogical uint64 // added to its tenant's row
-	snapshots                                  uint64 // likewise, from limitsFormat on
+	snapshots                                  uint64 // likewise, from state version 7 on
 	thick, thickPlaced, deletedPlaced          uint64 // added to the pool's row
 }
 
@@ -46,7 +46,7 @@ func chargeOf(v *pb.Volume) (c charge) {
 // volume does not exist.
 func recount(kv KV, old, v *pb.Volume) {
 	was, is := chargeOf(old), chargeOf(v)
-	if was.snapshots+is.snapshots > 0 && FormatOf(kv) < limitsFormat {
+	if was.snapshots+is.snapshots > 0 && FormatOf(kv) < 7 {
 		was.snapshots, is.snapshots = 0, 0
 	}
 	if was == is && old.GetTenant() == v.GetTenant() {

@@ -263,3 +263,22 @@ func TestBorrowedVolumeYieldsToAttach(t *testing.T) {
 		}
 	}
 }
+
+func TestClusterIsInitializedOnce(t *testing.T) {
+	c := newCluster(t)
+	c.ok(commandOf(&pb.InitCluster{ClusterId: "first"}))
+	if res := c.do(commandOf(&pb.InitCluster{ClusterId: "second"})); status.Kind(res.Status) != status.Exists || ClusterID(c.kv) != "first" {
+		t.Errorf("a second initialization returns %v, and the cluster is %q", res, ClusterID(c.kv))
+	}
+}
+
+func TestOversizedBatchesAreRefused(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	wantKind(t, c.do(commandOf(&pb.MarkStores{Marks: make([]*pb.StoreMark, MaxMarks+1)})), status.Invalid, "the limit is")
+	wantKind(t, c.do(commandOf(&pb.AssignTasks{Assignments: make([]*pb.TaskAssignment, MaxAssignments+1)})), status.TooBig, "at most")
+}
+
+func TestSessionNeedsAName(t *testing.T) {
+	wantKind(t, newCluster(t).raw(commandOf(&pb.OpenSession{})), status.Invalid, "session name")
+}

@@ -34,7 +34,7 @@ func (a *apply) retireStore(op *pb.RetireStore) (*pb.Result, error) {
 	if s == nil {
 		return nil, status.Errorf(status.NotFound, "there is no store %x: `cairn store ls` lists them", op.Store)
 	}
-	if op.Retired && len(op.Successor) > 0 && FormatOf(a.kv) >= disksFormat {
+	if op.Retired && len(op.Successor) > 0 {
 		return a.replaceStore(s, op.Successor)
 	}
 	if s.Retired == op.Retired {
@@ -119,7 +119,7 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	a.newRun(op)
 	s = proto.Clone(s).(*pb.Store)
 	s.Retired = old.GetRetired() // set by an administrator, not by the host
-	if FormatOf(a.kv) >= disksFormat {
+	if FormatOf(a.kv) >= 7 {
 		s.Disk, s.Successor = old.GetDisk(), old.GetSuccessor()
 	}
 	a.setStore(s.Id, s)
@@ -127,9 +127,8 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	case old == nil:
 		a.event("store %x joined on host %s", s.Id[:4], s.Host)
 	case old.Incarnation != s.Incarnation:
-		older := op.Older && FormatOf(a.kv) >= 6
 		why := "came back"
-		if older {
+		if op.Older {
 			why = "may have been restored from an older copy, and came back"
 		}
 		a.event("store %x %s with a new incarnation: all its replicas are out of sync", s.Id[:4], why)
@@ -141,7 +140,7 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 				a.markOutOfSync(v, m)
 			}
 			m.Host, m.DataAddr, m.InSync = s.Host, h.DataAddr, false
-			m.Older = m.Older || older
+			m.Older = m.Older || op.Older
 			return was
 		})
 	case old.Host != s.Host:

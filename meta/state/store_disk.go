@@ -12,10 +12,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const (
-	disksFormat  = 7       // the first state version with Store.disk and Store.successor
-	maxDiskBytes = 8 << 10 // of an encoded pb.Disk
-)
+const maxDiskBytes = 8 << 10 // of an encoded pb.Disk
 
 // describeStore records a store's disk, so that it can be named while its host is down, and its
 // capacity, which rises when it grows.

@@ -16,12 +16,12 @@ func TestStoreKeepsItsDiskAndSuccessor(t *testing.T) {
 		task := &pb.Task{Scope: &pb.TaskScope{Stores: [][]byte{scope}}}
 		return TaskMay(c.kv, task, &pb.Command{Op: &pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{Store: old}}}) == nil
 	}
-	c.raise(disksFormat - 1)
+	c.raise(6)
 	c.ok(retire(true, storeID(1))) // as an older leader would pass it on
 	if CheckFormat(c.kv, describe) == nil || StoreByID(c.kv, old).Successor != nil || mayRemove(old) {
 		t.Fatal("the new fields are used before their state version")
 	}
-	c.raise(disksFormat)
+	c.raise(7)
 	if c.ok(describe); StoreByID(c.kv, old).CapacityBytes != 2<<40 || HostMay(c.kv, "host-2", &pb.Command{Op: describe.Op}, nil) == nil {
 		t.Error("the capacity is not recorded, or another host may describe the store")
 	}

@@ -26,9 +26,6 @@ func Behind(known, m *pb.StoreMark) bool {
 // markStores records the progress of stores. It ignores a mark from an earlier run, which has
 // arrived late.
 func (a *apply) markStores(marks []*pb.StoreMark) (*pb.Result, error) {
-	if now := FormatOf(a.kv); now < 6 {
-		return nil, status.Errorf(status.Unsupported, "store progress marks need state version 6, and the cluster uses %d", now)
-	}
 	if len(marks) > MaxMarks {
 		return nil, status.Errorf(status.Invalid, "cannot mark %d stores at once: the limit is %d", len(marks), MaxMarks)
 	}
@@ -48,7 +45,7 @@ func (a *apply) maybeOlder(old *pb.Store, op *pb.RegisterStore) error {
 	if old == nil {
 		return nil
 	}
-	told := runs.GetNext() != 0 && FormatOf(a.kv) >= 6
+	told := runs.GetNext() != 0
 	if told && s.Incarnation < old.Incarnation {
 		return status.Errorf(status.Conflict, "store %x reports incarnation %d but was already at %d: it is an older copy and needs a new incarnation", s.Id[:4], s.Incarnation, old.Incarnation)
 	}
@@ -84,7 +81,7 @@ func checkReachesMark(s *pb.Store, runs *pb.StoreRuns, m *pb.StoreMark) error {
 // newRun records the run that begins with a registration. A registration without a run leaves no
 // mark, and the store is then judged by its open count.
 func (a *apply) newRun(op *pb.RegisterStore) {
-	if run := op.Runs.GetNext(); run != 0 && FormatOf(a.kv) >= 6 {
+	if run := op.Runs.GetNext(); run != 0 {
 		put(a.kv, key(tMark, op.Store.Id), &pb.StoreMark{Store: op.Store.Id, Run: run})
 	} else {
 		a.kv.Delete(key(tMark, op.Store.Id))

@@ -16,9 +16,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// TaskFormat is the first state version that has tasks.
-const TaskFormat = 7
-
 // Limits of tasks.
 const (
 	MaxTasks       = 10_000 // that have not ended
@@ -141,40 +138,10 @@ func (a *apply) countTask(t *pb.Task, by int) {
 	}
 }
 
-func isTaskCommand(cmd *pb.Command) bool {
-	switch cmd.Op.(type) {
-	case *pb.Command_CreateTask, *pb.Command_UpdateTask, *pb.Command_CancelTask, *pb.Command_ResumeTasks, *pb.Command_AssignTasks:
-		return true
-	}
-	return false
-}
-
-// execute runs a command that is not a retry: one of a task, one about tasks, or any other.
-func (a *apply) execute(cmd *pb.Command) (*pb.Result, error) {
-	if FormatOf(a.kv) < TaskFormat { // an older node knows neither these commands nor Command.task
-		return a.do(cmd)
-	}
-	if cmd.Task != nil {
-		return a.doAsTask(cmd)
-	}
-	switch op := cmd.Op.(type) {
-	case *pb.Command_CreateTask:
-		return a.createTask(op.CreateTask.GetTask(), cmd.Owner)
-	case *pb.Command_CancelTask:
-		return a.cancelTask(op.CancelTask.GetId())
-	case *pb.Command_ResumeTasks:
-		return a.resumeTasks()
-	case *pb.Command_AssignTasks:
-		return a.assignTasks(op.AssignTasks)
-	case *pb.Command_UpdateTask:
-		return nil, status.Errorf(status.Invalid, "a task's report must name its attempt")
-	}
-	return a.doWithinQuota(cmd)
-}
-
 // createTask queues a user's task. It refuses one that no host of the cluster could run, because
 // the user's command would wait for it indefinitely.
-func (a *apply) createTask(from *pb.Task, creator string) (*pb.Result, error) {
+func (a *apply) createTask(op *pb.CreateTask) (*pb.Result, error) {
+	from, creator := op.GetTask(), a.cmd.Owner
 	t := &pb.Task{Kind: from.GetKind(), Arguments: from.GetArguments(), Summary: from.GetSummary(), Scope: from.GetScope(), Tenant: from.GetTenant(), Creator: creator}
 	if err := a.checkTask(t); err != nil {
 		return nil, err

@@ -243,8 +243,8 @@ func (a *apply) doAsTask(cmd *pb.Command) (*pb.Result, error) {
 		return nil, err
 	}
 	a.task, a.who = t, t.Who
-	if op := cmd.GetUpdateTask(); op != nil {
-		return a.updateTask(t, op)
+	if cmd.GetUpdateTask() != nil {
+		return a.do(cmd)
 	}
 	res, err := a.doOwning(t, cmd)
 	if err == nil {
@@ -281,7 +281,11 @@ func (a *apply) recordProgress(t *pb.Task, p *pb.TaskProgress) {
 	}
 }
 
-func (a *apply) updateTask(t *pb.Task, op *pb.UpdateTask) (*pb.Result, error) {
+func (a *apply) updateTask(op *pb.UpdateTask) (*pb.Result, error) {
+	t := a.task
+	if t == nil {
+		return nil, status.Errorf(status.Invalid, "a task's report must name its attempt")
+	}
 	if err := checkProgress(op.Progress); err != nil {
 		return nil, err
 	}

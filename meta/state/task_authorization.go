@@ -169,48 +169,8 @@ func (r taskRights) assembleVM(op *pb.AssembleVM) error {
 
 // TaskMay refuses a command that is outside the scope of a running task.
 func TaskMay(kv KV, t *pb.Task, cmd *pb.Command) error {
-	r := taskRights{kv, t}
-	switch op := cmd.Op.(type) {
-	case *pb.Command_UpdateTask, *pb.Command_Note, *pb.Command_ReportRun: // a report concerns only the task's own run
-		return nil
-	case *pb.Command_CreateVolume, *pb.Command_CreateVolumes:
-		return r.creates()
-	case *pb.Command_CloneVolume:
-		return cmp.Or(r.creates(), r.volume(op.CloneVolume.Volume, mayRead))
-	case *pb.Command_RenameVolume:
-		return r.volume(op.RenameVolume.Volume, mayAll)
-	case *pb.Command_ResizeVolume:
-		return r.volume(op.ResizeVolume.Volume, mayAll)
-	case *pb.Command_UpdateVolume:
-		return r.volume(op.UpdateVolume.Volume, mayAll)
-	case *pb.Command_SetReplicas:
-		return r.volume(op.SetReplicas.Volume, mayAll)
-	case *pb.Command_DeleteVolume:
-		return r.volume(op.DeleteVolume.Volume, mayAll)
-	case *pb.Command_ForceDetach:
-		return r.volume(idName(op.ForceDetach.VolumeId), mayAll)
-	case *pb.Command_NameSnapshots:
-		return r.nameSnapshots(op.NameSnapshots)
-	case *pb.Command_UpdateSnapshot:
-		return r.updateSnapshot(op.UpdateSnapshot)
-	case *pb.Command_DeleteSnapshot:
-		return r.ownSnapshot(op.DeleteSnapshot.Volume, op.DeleteSnapshot.Name)
-	case *pb.Command_PutVm:
-		return r.putVM(op.PutVm)
-	case *pb.Command_AssembleVm:
-		return r.assembleVM(op.AssembleVm)
-	case *pb.Command_SnapshotVm:
-		return cmp.Or(r.vm(op.SnapshotVm.Vm, mayRead), r.nameSnapshots(op.SnapshotVm.Snapshots))
-	case *pb.Command_DeleteVmSnapshot:
-		return r.deleteVMSnapshot(op.DeleteVmSnapshot)
-	case *pb.Command_BindVm:
-		return r.vm(op.BindVm.Vm, mayAll)
-	case *pb.Command_DeleteVm:
-		return r.vm(op.DeleteVm.Name, mayAll)
-	case *pb.Command_RemoveStore:
-		return r.store(op.RemoveStore.GetStore(), mayAll)
-	}
-	return r.refuse("send this command")
+	c, op := rowOf(cmd)
+	return c.checkTask(taskRights{kv, t}, op)
 }
 
 // ActsAsTenant returns the tenant whose restrictions apply to a task's command (Narrow), or "".

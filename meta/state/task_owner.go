@@ -84,7 +84,7 @@ func unfinished(what, name, owner string) error {
 // findToAttach returns the volume of an attach, and refuses an attempt that has ended. A volume that
 // a task owns can be attached only for that task, for a VM of that task, or for repair.
 func (a *apply) findToAttach(op *pb.Attach) (*pb.Volume, error) {
-	if op.Task != nil && FormatOf(a.kv) >= TaskFormat {
+	if op.Task != nil {
 		if _, err := CurrentTask(a.kv, op.Task); err != nil {
 			return nil, err
 		}

@@ -70,7 +70,7 @@ func (a *apply) abandonRestored(t *pb.Task) {
 		"incomplete, or may have been in use since: check and keep, or remove, %s", listed(append(names, t.OwnedVms...))))
 }
 
-func (a *apply) resumeTasks() (*pb.Result, error) {
+func (a *apply) resumeTasks(*pb.ResumeTasks) (*pb.Result, error) {
 	if !TasksPaused(a.kv) {
 		return &pb.Result{}, nil
 	}

@@ -98,7 +98,7 @@ func (a *apply) setTenant(op *pb.SetTenant) (*pb.Result, error) {
 	}
 	k := key(tTenant, op.Tenant)
 	t := cmp.Or(one[pb.Tenant](a.kv, k), &pb.Tenant{Name: op.Tenant})
-	if err := checkQos(&pb.Qos{BytesPerSecondMax: op.GetBytesPerSecondMax()}); err != nil && FormatOf(a.kv) >= limitsFormat {
+	if err := checkQos(&pb.Qos{BytesPerSecondMax: op.GetBytesPerSecondMax()}); err != nil {
 		return nil, err
 	}
 	t.LogicalQuotaBytes, t.PhysicalQuotaBytes = op.LogicalQuotaBytes, op.PhysicalQuotaBytes

@@ -77,59 +77,20 @@ func (s scope) adminOnly(what string) error {
 // Narrow restricts a tenant user's command to the tenant's objects, and assigns the objects that it
 // creates to the tenant.
 func Narrow(kv KV, tenant string, cmd *pb.Command) error {
-	s := scope{kv, tenant}
-	switch op := cmd.Op.(type) {
-	case nil, *pb.Command_OpenSession, *pb.Command_RevokeKey: // the leader checks whose key it is
-		return nil
-	case *pb.Command_CreateVolume:
-		return s.create(op.CreateVolume, op.CreateVolume.Name)
-	case *pb.Command_CreateVolumes:
-		return s.create(op.CreateVolumes.Like, op.CreateVolumes.Names...)
-	case *pb.Command_RenameVolume:
-		return cmp.Or(s.volume(op.RenameVolume.Volume), s.name("volume", op.RenameVolume.Name))
-	case *pb.Command_CloneVolume:
-		if t := op.CloneVolume.Tenant; t != nil && *t != s.tenant {
-			return s.adminOnly("creating a volume for another tenant")
-		}
-		return cmp.Or(s.cloneSource(op.CloneVolume), s.name("volume", op.CloneVolume.Name))
-	case *pb.Command_UndeleteVolume:
-		return s.undelete(op.UndeleteVolume)
-	case *pb.Command_UpdateVolume:
-		return s.update(op.UpdateVolume)
-	case *pb.Command_NameSnapshots:
-		return s.cuts(op.NameSnapshots)
-	case *pb.Command_UpdateSnapshot:
-		return s.updateSnapshot(op.UpdateSnapshot)
-	case *pb.Command_ResizeVolume:
-		return s.volume(op.ResizeVolume.Volume)
-	case *pb.Command_DeleteVolume:
-		return cmp.Or(s.volume(op.DeleteVolume.Volume), s.othersClones(op.DeleteVolume.Volume, ""))
-	case *pb.Command_ForceDetach:
-		return s.volume(fmt.Sprintf("id:%d", op.ForceDetach.VolumeId))
-	case *pb.Command_UndoShrink:
-		return s.volume(op.UndoShrink.Volume)
-	case *pb.Command_SetReplicas:
-		return s.volume(op.SetReplicas.Volume)
-	case *pb.Command_DeleteSnapshot:
-		return cmp.Or(s.volume(op.DeleteSnapshot.Volume), s.othersClones(op.DeleteSnapshot.Volume, op.DeleteSnapshot.Name))
-	case *pb.Command_RollbackVolume:
-		return s.volume(op.RollbackVolume.Volume)
-	case *pb.Command_PutPolicy, *pb.Command_DeletePolicy, *pb.Command_RequestRun:
-		return s.policyCommand(cmd)
-	case *pb.Command_CreateTask:
-		return s.taskScope(op.CreateTask.GetTask().GetScope())
-	case *pb.Command_CancelTask:
-		return s.task(op.CancelTask.GetId())
-	case *pb.Command_PutVm:
-		return s.putVM(op.PutVm)
-	case *pb.Command_DeleteVm:
-		return s.vm(op.DeleteVm.Name)
-	case *pb.Command_SnapshotVm, *pb.Command_DeleteVmSnapshot, *pb.Command_RollbackVm, *pb.Command_AssembleVm, *pb.Command_UndeleteVm:
-		return s.wholeVM(cmd)
-	case *pb.Command_BindVm:
-		return s.bind(op.BindVm)
+	c, op := rowOf(cmd)
+	return c.checkTenant(scope{kv, tenant}, op)
+}
+
+func (s scope) clone(op *pb.CloneVolume) error {
+	if op.Tenant != nil && *op.Tenant != s.tenant {
+		return s.adminOnly("creating a volume for another tenant")
 	}
-	return s.adminOnly("this")
+	return cmp.Or(s.cloneSource(op), s.name("volume", op.Name))
+}
+
+// deletable checks the deletion of a snapshot, or of the whole volume if snap is "".
+func (s scope) deletable(volume, snap string) error {
+	return cmp.Or(s.volume(volume), s.othersClones(volume, snap))
 }
 
 func (s scope) create(op *pb.CreateVolume, names ...string) error {

@@ -38,7 +38,7 @@ func KeyForRekey(t *pb.Tenant, v *pb.Volume, asked string, byTenant bool) (strin
 func (a *apply) keyForNew(tenant, asked string) (string, error) {
 	own := a.wrappedFor(tenant)
 	switch {
-	case FormatOf(a.kv) < limitsFormat || !a.byTenant && asked != defaultKey:
+	case FormatOf(a.kv) < 7 || !a.byTenant && asked != defaultKey:
 		return cmp.Or(asked, own), nil
 	case asked == "" || asked == defaultKey || asked == own || a.usesKey(tenant, asked):
 		return cmp.Or(own, asked), nil

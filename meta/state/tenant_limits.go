@@ -12,17 +12,13 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// limitsFormat is the first state version with withinLimits, with quotas for the number of objects,
-// and with tenants' QoS limits.
-const limitsFormat = 7
-
 // write is one change of the state. A nil value is a deletion.
 type write struct{ key, val []byte }
 
 // withinLimits is do, but it discards the command's writes if they break a tenant's limit. Only growth
 // is refused, so a tenant whose quota was lowered can still work, and remove things.
 func (a *apply) withinLimits(cmd *pb.Command) (*pb.Result, error) {
-	if FormatOf(a.kv) < limitsFormat || reportsFacts(cmd) {
+	if c, op := rowOf(cmd); c.isUnlimited(op) {
 		return a.do(cmd)
 	}
 	before, after := a.kv, NewOverlay(a.kv)
@@ -47,18 +43,6 @@ func (a *apply) withinLimits(cmd *pb.Command) (*pb.Result, error) {
 		}
 	}
 	return res, err
-}
-
-// reportsFacts reports whether a command adds to a tenant's usage or keys only what is on the stores
-// already. Refusing it would free nothing, and could keep a guest from its disk.
-func reportsFacts(cmd *pb.Command) bool {
-	switch op := cmd.Op.(type) {
-	case *pb.Command_Attach, *pb.Command_HandOver, *pb.Command_RecordKeys, *pb.Command_TrustVolume, *pb.Command_RecoverVolume:
-		return true
-	case *pb.Command_ChargeChunks:
-		return len(op.ChargeChunks.GetWanted()) == 0
-	}
-	return false
 }
 
 // checkWrites checks each tenant, volume and VM that a command has written.
@@ -157,7 +141,7 @@ func CountVMs(kv KV, tenants []*pb.Tenant) {
 	}
 }
 
-// countAllSnapshots fills in Tenant.snapshots during the upgrade to limitsFormat.
+// countAllSnapshots fills in Tenant.snapshots during the upgrade to state version 7.
 func (a *apply) countAllSnapshots() {
 	n := map[string]uint64{}
 	EachVolume(a.kv, func(v *pb.Volume) { n[v.Tenant] += chargeOf(v).snapshots })
@@ -167,14 +151,14 @@ func (a *apply) countAllSnapshots() {
 	}
 }
 
-// setsLimits reports whether a command needs limitsFormat. op may be nil.
+// setsLimits reports whether a command sets a quota for a number of objects, or a QoS limit.
 func setsLimits(op *pb.SetTenant) bool {
-	return op != nil && cmp.Or(op.VolumeQuota, op.SnapshotQuota, op.VmQuota, op.IopsMax, op.BytesPerSecondMax) != nil
+	return cmp.Or(op.VolumeQuota, op.SnapshotQuota, op.VmQuota, op.IopsMax, op.BytesPerSecondMax) != nil
 }
 
-// setLimits is the part of setTenant that needs limitsFormat.
+// setLimits is the part of setTenant that sets those.
 func (a *apply) setLimits(t *pb.Tenant, op *pb.SetTenant) {
-	if !setsLimits(op) || FormatOf(a.kv) < limitsFormat {
+	if !setsLimits(op) {
 		return
 	}
 	set := func(field, to *uint64) { *field = *cmp.Or(to, field) }
@@ -190,10 +174,10 @@ func (a *apply) setLimits(t *pb.Tenant, op *pb.SetTenant) {
 		counted(t.VolumeQuota, "volume"), counted(t.SnapshotQuota, "snapshot"), counted(t.VmQuota, "VM"), t.IopsMax, t.BytesPerSecondMax)
 }
 
-// legacyQuota is the check of the storage quotas that handlers made before limitsFormat. Nodes of
+// legacyQuota is the check of the storage quotas that handlers made before state version 7. Nodes of
 // earlier releases apply the same log, so it must stay where they have it.
 func (a *apply) legacyQuota(tenant string, moreLogical, morePhysical uint64) error {
-	if FormatOf(a.kv) >= limitsFormat {
+	if FormatOf(a.kv) >= 7 {
 		return nil
 	}
 	return checkStorage(tenantNamed(a.kv, tenant), moreLogical, morePhysical)
@@ -201,7 +185,7 @@ func (a *apply) legacyQuota(tenant string, moreLogical, morePhysical uint64) err
 
 // legacyVMQuota is legacyQuota for vCPUs and memory.
 func (a *apply) legacyVMQuota(old, vm *pb.VM) error {
-	if FormatOf(a.kv) >= limitsFormat {
+	if FormatOf(a.kv) >= 7 {
 		return nil
 	}
 	return checkVMSizes(a.kv, old, vm)

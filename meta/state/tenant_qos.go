@@ -38,7 +38,7 @@ func OwnQos(v *pb.Volume) *pb.Qos { return cmp.Or(v.OwnQos, v.Qos) }
 // clone does not inherit reservations.
 func (a *apply) inheritedQos(parent *pb.Volume, tenant string) *pb.Qos {
 	q := parent.Qos
-	if FormatOf(a.kv) < limitsFormat || tenant == "" || tenant != parent.Tenant || q.GetIopsMax() == 0 && q.GetBytesPerSecondMax() == 0 {
+	if FormatOf(a.kv) < 7 || tenant == "" || tenant != parent.Tenant || q.GetIopsMax() == 0 && q.GetBytesPerSecondMax() == 0 {
 		return nil
 	}
 	return &pb.Qos{IopsMax: q.IopsMax, BytesPerSecondMax: q.BytesPerSecondMax, BurstMs: q.BurstMs}

@@ -2,16 +2,13 @@
 
 package state
 
-// TiebreakerFormat is the first state version that records a tiebreaker.
-const TiebreakerFormat = 7
-
 var tiebreakerKey = key(tMeta, "tiebreaker")
 
 // HasTiebreaker reports whether one of the metadata nodes is or was a tiebreaker.
 func HasTiebreaker(kv KV) bool { return kv.Get(tiebreakerKey) != nil }
 
 func (a *apply) noteTiebreaker() {
-	if FormatOf(a.kv) >= TiebreakerFormat && !HasTiebreaker(a.kv) {
+	if !HasTiebreaker(a.kv) {
 		a.kv.Set(tiebreakerKey, put64(1))
 		a.event("the cluster has a tiebreaker: new volumes get 2 replicas until there is a third host")
 	}

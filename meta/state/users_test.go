@@ -11,6 +11,7 @@ import (
 // A tenant can have users only while it exists.
 func TestTenantUsersNeedTenant(t *testing.T) {
 	c := newCluster(t)
+	c.raise(6)
 	secret := sha256.Sum256([]byte("x"))
 	invite := func(name string) *pb.Result {
 		return c.do(&pb.Command{Op: &pb.Command_MakeToken{MakeToken: &pb.MakeToken{SecretSha256: secret[:], Uses: 1, ValidSeconds: 9, Name: name, Role: "tenant"}}})

@@ -13,19 +13,11 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// wholeVM is Narrow for those commands.
-func (s scope) wholeVM(cmd *pb.Command) error {
-	switch op := cmd.Op.(type) {
-	case *pb.Command_SnapshotVm:
-		return cmp.Or(s.vm(op.SnapshotVm.Vm), Narrow(s.kv, s.tenant, nameSnapshotsOf(op.SnapshotVm)))
-	case *pb.Command_DeleteVmSnapshot:
-		return s.deleteVMSnapshot(op.DeleteVmSnapshot)
-	case *pb.Command_RollbackVm:
-		return s.rollbackVM(op.RollbackVm)
-	case *pb.Command_UndeleteVm:
-		return s.undeleteVM(op.UndeleteVm)
-	}
-	op := cmd.GetAssembleVm()
+func (s scope) snapshotVM(op *pb.SnapshotVM) error {
+	return cmp.Or(s.vm(op.Vm), Narrow(s.kv, s.tenant, nameSnapshotsOf(op)))
+}
+
+func (s scope) assembleVM(op *pb.AssembleVM) error {
 	for _, name := range op.Retire {
 		if err := s.volume(name); err != nil {
 			return err

@@ -5,12 +5,10 @@ package state
 
 import "github.com/cairnstore/cairn/proto/pb"
 
-const publicBootFormat = 7
-
 // setPublicBoot sets vm.PublicBoot. A mark that vm has already, as from a snapshot, stays.
 func (a *apply) setPublicBoot(old, vm *pb.VM) {
 	switch {
-	case FormatOf(a.kv) < publicBootFormat:
+	case FormatOf(a.kv) < 7:
 	case vm.Kernel+vm.Initrd == "":
 		vm.PublicBoot = false
 	case vm.Kernel == old.GetKernel() && vm.Initrd == old.GetInitrd():

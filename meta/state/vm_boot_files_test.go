@@ -15,8 +15,8 @@ func TestPublicBootMarksFilesThatNoAdministratorChose(t *testing.T) {
 		kernel, initrd string
 		sent, want     bool
 	}{
-		{publicBootFormat - 1, true, "/old", "", false, false},
-		{publicBootFormat, true, "/old", "", false, false}, // another setting changes
+		{6, true, "/old", "", false, false},
+		{7, true, "/old", "", false, false}, // another setting changes
 		{0, true, "/old", "/i", false, true},
 		{0, true, "/old", "/i", false, true}, // the caller cannot clear the mark
 		{0, false, "/k", "/i", false, true},  // the initrd is still the operator's

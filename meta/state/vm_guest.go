@@ -14,9 +14,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// GuestFormat is the first state version with these settings.
-const GuestFormat = wholeVMFormat
-
 // ProfileWindows gives a VM Hyper-V enlightenments and a generation ID.
 const ProfileWindows = "windows"
 

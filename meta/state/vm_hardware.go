@@ -17,10 +17,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// HardwareFormat is the first state version in which VMs have hardware. Before it, a host derives a
-// machine's hardware at each start.
-const HardwareFormat = wholeVMFormat
-
 // Special values of a VM's CPU model and machine type.
 const (
 	HostCPU         = "host"    // all features of the host's CPU
@@ -49,7 +45,7 @@ var (
 // defineVM implements PutVM. It checks a user's choice of hardware against the hosts. The hardware
 // of a VM that is cloned, restored or rolled back is not a choice, and may have to wait for a host.
 func (a *apply) defineVM(op *pb.PutVM) (*pb.Result, error) {
-	if op.GetVm().GetHardware() == nil || FormatOf(a.kv) < HardwareFormat || op.Create && len(op.Vm.Hardware.DiskSlots) > 0 {
+	if op.GetVm().GetHardware() == nil || op.Create && len(op.Vm.Hardware.DiskSlots) > 0 {
 		return a.putVM(op)
 	}
 	op = proto.CloneOf(op)
@@ -145,7 +141,7 @@ func (a *apply) setHardware(old, vm *pb.VM) error {
 
 // bindHardware is setHardware for a BindVM, which may carry what the VM's host has observed.
 func (a *apply) bindHardware(old, vm *pb.VM, observed *pb.VMHardware) error {
-	if observed != nil && FormatOf(a.kv) >= HardwareFormat {
+	if observed != nil {
 		vm.Hardware = WithObserved(vm, observed)
 	}
 	return a.setHardware(old, vm)

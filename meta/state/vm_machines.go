@@ -7,10 +7,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// machinesFormat is the state version from which quotas count the size of a running machine, and a
-// paused VM cannot be removed.
-const machinesFormat = 7
-
 // Counted returns the vCPUs and memory that a VM holds: those of its machine, or those of its
 // definition if they are larger.
 func Counted(vm *pb.VM) (cpus uint32, memoryBytes uint64) {
@@ -25,10 +21,13 @@ func Oversized(vm *pb.VM, m *pb.MachineReport) bool {
 }
 
 // recordMachine carries the size of a VM's machine over to its new definition. Callers cannot set
-// it. Before machinesFormat, only an update with a revision recorded it.
+// it. Before state version 7, only an update with a revision recorded it.
 func (a *apply) recordMachine(old, vm *pb.VM, hasRevision bool) {
+	if FormatOf(a.kv) < 6 {
+		return
+	}
 	vm.MachineCpus, vm.MachineMemoryBytes, vm.OverheadBytes = old.GetMachineCpus(), old.GetMachineMemoryBytes(), old.GetOverheadBytes()
-	always := FormatOf(a.kv) >= machinesFormat
+	always := FormatOf(a.kv) >= 7
 	switch {
 	case always && !(bound(old) && bound(vm)):
 		vm.MachineCpus, vm.MachineMemoryBytes = 0, 0
@@ -49,7 +48,7 @@ func CheckNotMoving(vm *pb.VM) error {
 // checkTenantMove leaves a tenant only one change to a VM that is moving: to stop it. Any other would
 // end the move, or make its next step lose the compare-and-set.
 func (a *apply) checkTenantMove(old, vm *pb.VM) error {
-	if !a.byTenant || vm.Desired == "stopped" || FormatOf(a.kv) < machinesFormat {
+	if !a.byTenant || vm.Desired == "stopped" || FormatOf(a.kv) < 7 {
 		return nil
 	}
 	return CheckNotMoving(old)

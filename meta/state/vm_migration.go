@@ -14,10 +14,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// MigrationFormat is the first state version with bandwidth limits for migrations, and with
-// evacuations that may restart VMs.
-const MigrationFormat = uint32(7)
-
 // CancelledBy begins the reason of a VM whose live migration a user has cancelled.
 const CancelledBy = "live migration cancelled by "
 
@@ -73,21 +69,9 @@ func CheckMigrationBandwidth(limit uint64) error {
 	return nil
 }
 
-// usesMigrationFormat reports whether a command needs MigrationFormat.
-func usesMigrationFormat(cmd *pb.Command) bool {
-	return cmd.GetMaintainHost().GetRestartVms() || cmd.GetSetHost().GetRestartVms() ||
-		cmd.GetBindVm().GetQueue().GetBandwidthBytes() > 0 || cmd.GetSetPlacement().GetPlacement().GetMigrationBandwidthBytes() > 0
-}
-
 // limitMigration gives a migration without a bandwidth limit that of the cluster.
 func (a *apply) limitMigration(q *pb.VMQueue) {
 	if q.GetStep() == StepMigrating && q.BandwidthBytes == 0 && FormatOf(a.kv) >= MigrationFormat {
 		q.BandwidthBytes = PlacementOf(a.kv).MigrationBandwidthBytes
 	}
-}
-
-// allowsRestarts returns the value of Host.restarts_vms that a command requests. Below
-// MigrationFormat, an older leader has accepted a field that it does not know.
-func (a *apply) allowsRestarts(requested bool) bool {
-	return requested && FormatOf(a.kv) >= MigrationFormat
 }

@@ -18,7 +18,7 @@ const maxPurgedForQuota = 64
 // isPurgeable reports whether v is a deleted auxiliary volume that one command can purge.
 func (a *apply) isPurgeable(v *pb.Volume) bool {
 	_, auxiliary := v.GetTags()[AuxiliaryTag]
-	return auxiliary && v.DeletedUnixNs > 0 && v.ChunkCount < purgeChunks && FormatOf(a.kv) >= wholeVMFormat &&
+	return auxiliary && v.DeletedUnixNs > 0 && v.ChunkCount < purgeChunks && FormatOf(a.kv) >= 7 &&
 		!a.isProtected(v) && a.afterClones(v) == 0
 }
 

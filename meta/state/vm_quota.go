@@ -35,7 +35,7 @@ func (a *apply) countVMs() {
 func checkVMSizes(kv KV, old, vm *pb.VM) error {
 	format := FormatOf(kv)
 	size := func(vm *pb.VM) (uint64, uint64) {
-		if cpus, memory := Counted(vm); format >= machinesFormat {
+		if cpus, memory := Counted(vm); format >= 7 {
 			return uint64(cpus), memory
 		}
 		return uint64(vm.GetCpus()), vm.GetMemoryBytes()
@@ -55,7 +55,7 @@ func checkVMSizes(kv KV, old, vm *pb.VM) error {
 			continue
 		}
 		c, m := size(o)
-		if format >= machinesFormat {
+		if format >= 7 {
 			m = min(m, math.MaxUint64-memory) // the sum must not wrap around
 		}
 		cpus, memory = cpus+c, memory+m

@@ -171,7 +171,7 @@ func (a *apply) unfit(vm *pb.VM, h *pb.Host) string {
 		}
 	}
 	for _, bridge := range Bridges(vm) {
-		if !slices.Contains(h.GetPromise().GetBridges(), bridge) {
+		if !slices.Contains(h.GetPromise().GetBridges(), bridge) && FormatOf(a.kv) >= 6 {
 			return WithoutBridge(bridge)
 		}
 	}

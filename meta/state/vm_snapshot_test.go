@@ -19,7 +19,7 @@ const webVM = "acme.web"
 
 func newVMCluster(t *testing.T) vmCluster {
 	c := vmCluster{newCluster(t)}
-	c.raw(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: wholeVMFormat}}})
+	c.raw(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: 7}}})
 	c.ok(c.network("acme"))
 	op := &pb.AssembleVM{Put: &pb.PutVM{Create: true, Vm: &pb.VM{Name: webVM, Volume: webVM, Cpus: 1, Desired: "stopped", Firmware: "uefi", Needs: &pb.VMNeeds{Tenant: "acme"},
 		Disks: []string{"acme.data"}, Boot: []string{"acme.data"}, Roles: map[string]string{}, Nics: []*pb.NIC{{Bridge: "br0"}}}}}

@@ -16,9 +16,6 @@ const (
 	TransportVhostUser = "vhost-user"
 )
 
-// TransportsFormat is the first state version in which VMs have transports.
-const TransportsFormat = wholeVMFormat
-
 // WithoutVhostUser says why a host that lacks FeatureVhostUser cannot run a VM.
 const WithoutVhostUser = "runs a version of cairn that cannot serve the VM's vhost-user-blk disks: upgrade it"
 
@@ -48,9 +45,6 @@ func SetTransport(vm *pb.VM, volume, transport string) {
 // checkTransports validates a VM's transports. It drops those of volumes that the VM no longer has,
 // which an older client leaves behind.
 func (a *apply) checkTransports(vm *pb.VM) error {
-	if FormatOf(a.kv) < TransportsFormat { // an older leader has accepted a field that it does not know
-		return nil
-	}
 	for _, volume := range slices.Sorted(maps.Keys(vm.Transports)) {
 		switch transport := vm.Transports[volume]; {
 		case !slices.Contains(VolumesOf(vm), volume):

@@ -16,11 +16,11 @@ func vhostVM(name string) *pb.VM {
 
 func TestTransportsNeedFinishedUpgrade(t *testing.T) {
 	c := newYard(t, 1)
-	c.raise(wholeVMFormat - 1)
+	c.raise(6)
 	if err := CheckFormat(c.kv, putVM(vhostVM("m"), true)); status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "cairn upgrade finish") {
 		t.Errorf("before the upgrade is finished: %v", err)
 	}
-	c.raise(wholeVMFormat)
+	c.raise(7)
 	if err := CheckFormat(c.kv, putVM(vhostVM("m"), true)); err != nil {
 		t.Error(err)
 	}

@@ -13,9 +13,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// wholeVMFormat is the first state version with VM snapshots and deleted VMs.
-const wholeVMFormat = 7
-
 // AuxiliaryTag marks a VM's auxiliary volumes: the cloud-init seed, the UEFI variables, the TPM state
 // and the CD-ROM. Its value is the VM's name, and the volume is deleted with that VM.
 const AuxiliaryTag = "cairn.seed"
@@ -33,36 +30,6 @@ const retiredKeepSeconds = 24 * 3600
 
 // maxAssembled bounds the steps of one AssembleVM.
 const maxAssembled = 256
-
-// isWholeVMCommand reports whether doWholeVM handles a command.
-func isWholeVMCommand(cmd *pb.Command) bool {
-	switch cmd.Op.(type) {
-	case *pb.Command_SnapshotVm, *pb.Command_DeleteVmSnapshot, *pb.Command_RollbackVm, *pb.Command_AssembleVm, *pb.Command_UndeleteVm:
-		return true
-	}
-	return false
-}
-
-// doWholeVM runs a command that consists of other commands, and that takes effect only if all of
-// them succeed.
-func (a *apply) doWholeVM(cmd *pb.Command) (res *pb.Result, err error) {
-	err = a.atomically(func(a *apply) (err error) {
-		switch op := cmd.Op.(type) {
-		case *pb.Command_SnapshotVm:
-			res, err = a.snapshotVM(op.SnapshotVm)
-		case *pb.Command_DeleteVmSnapshot:
-			res, err = a.deleteVMSnapshot(op.DeleteVmSnapshot)
-		case *pb.Command_RollbackVm:
-			res, err = a.rollbackVM(op.RollbackVm)
-		case *pb.Command_AssembleVm:
-			res, err = a.assembleVM(op.AssembleVm)
-		case *pb.Command_UndeleteVm:
-			res, err = a.undeleteVM(op.UndeleteVm)
-		}
-		return err
-	})
-	return res, err
-}
 
 // atomically collects the writes of f, and keeps them only if it succeeds.
 func (a *apply) atomically(f func(a *apply) error) error {

@@ -46,7 +46,7 @@ func (a *apply) putVM(op *pb.PutVM) (*pb.Result, error) {
 		vm.Queue = nil
 	}
 	a.recordMachine(old, vm, op.Revision != 0)
-	if FormatOf(a.kv) >= wholeVMFormat {
+	if FormatOf(a.kv) >= 7 {
 		vm.Id = old.GetId()
 	}
 	a.setOverhead(old, vm)
@@ -70,10 +70,10 @@ func (a *apply) deleteVM(op *pb.DeleteVM) (*pb.Result, error) {
 	if err := a.checkNotOwned("VM", vm.Name, vm.Owner); err != nil {
 		return nil, err
 	}
-	if err := CheckRemovable(vm); err != nil && (vm.Desired == "running" || FormatOf(a.kv) >= machinesFormat) {
+	if err := CheckRemovable(vm); err != nil && (vm.Desired == "running" || FormatOf(a.kv) >= 7) {
 		return nil, err
 	}
-	undoable := FormatOf(a.kv) >= wholeVMFormat // an older node ignores keep_seconds
+	undoable := FormatOf(a.kv) >= 7 // an older node ignores keep_seconds
 	if _, err := keepNs(op.KeepSeconds); undoable && err != nil {
 		return nil, err
 	}

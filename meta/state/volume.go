@@ -105,9 +105,6 @@ func CheckReplicas(n uint32) error {
 	return nil
 }
 
-// oversizeFormat is the first state version that can create a volume larger than the pool.
-const oversizeFormat = 7
-
 // create creates a volume for each name. It creates either all of them or none.
 func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error) {
 	n := uint64(len(names))
@@ -120,7 +117,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	}
 	v := &pb.Volume{SizeBytes: op.SizeBytes, ChunkBytes: op.ChunkBytes, Replicas: op.Replicas, Domain: op.Domain,
 		Tenant: op.Tenant, Tags: op.Tags, Thick: op.Thick, Qos: op.Qos, WrappedBy: wrappedBy}
-	v.Unfinished = op.Tags[PartOfTag] != "" && FormatOf(a.kv) >= retentionFormat
+	v.Unfinished = op.Tags[PartOfTag] != "" && FormatOf(a.kv) >= 7
 	if err := cmp.Or(a.checkCanEncrypt(v.WrappedBy), checkTags(op.Tags), checkQos(op.Qos)); err != nil {
 		return nil, err
 	}
@@ -154,7 +151,7 @@ func (a *apply) create(op *pb.CreateVolume, names []string) ([]*pb.Volume, error
 	if p.domains < int(v.Replicas) {
 		return nil, p.tooFewDomains(v.Replicas, v.Domain)
 	}
-	if err := p.checkFits(v.SizeBytes, v.Replicas); err != nil && !(op.Oversize && !op.Thick && FormatOf(a.kv) >= oversizeFormat) {
+	if err := p.checkFits(v.SizeBytes, v.Replicas); err != nil && !(op.Oversize && !op.Thick) {
 		return nil, err
 	}
 	for _, name := range names {

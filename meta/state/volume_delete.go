@@ -80,7 +80,7 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 		return nil, err
 	}
 	purgeable := a.purgeableClones(v)
-	if op.AfterClones && FormatOf(a.kv) >= afterClonesFormat {
+	if op.AfterClones {
 		if err := a.checkUnneeded(v); err != nil {
 			return nil, err
 		}
@@ -141,9 +141,6 @@ func deletedAmong(kv KV, name string, among func(*pb.Volume) bool) (*pb.Volume, 
 	return nil, status.Errorf(status.Conflict, "%d deleted volumes had the name %s: specify one of %s", len(found), name, strings.Join(which, ", "))
 }
 
-// resumeShrinkFormat is the first state version in which an undelete schedules the end of a shrink again.
-const resumeShrinkFormat = 7
-
 func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	v, err := a.deleted(op.Volume)
 	if err != nil {
@@ -164,10 +161,10 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))
 	v.Name, v.DeletedUnixNs, v.PurgeUnixNs, v.Prolonged = name, 0, 0, false
-	if FormatOf(a.kv) >= afterClonesFormat {
+	if FormatOf(a.kv) >= 7 {
 		delete(v.Tags, AbandonedTag)
 	}
-	if v.ShrunkFrom > 0 && FormatOf(a.kv) >= resumeShrinkFormat { // housekeeping drops this deadline of a deleted volume
+	if v.ShrunkFrom > 0 && FormatOf(a.kv) >= 7 { // housekeeping drops this deadline of a deleted volume
 		a.kv.Set(key(tDue, uint64(v.UndoUnixNs), v.Id), []byte{})
 	}
 	a.kv.Set(key(tName, name), put64(v.Id))

@@ -38,7 +38,7 @@ func (a *apply) join(v *pb.Volume, store []byte) bool {
 // releaseIfEmpty removes the members of a volume whose chunks a shrink has all removed, so that an
 // attach does not wait for stores that hold nothing.
 func (a *apply) releaseIfEmpty(v *pb.Volume) {
-	if FormatOf(a.kv) < releaseFormat || v.ChunkCount > 0 || len(v.Members) == 0 || len(a.storesInUse(v)) > 0 {
+	if FormatOf(a.kv) < 7 || v.ChunkCount > 0 || len(v.Members) == 0 || len(a.storesInUse(v)) > 0 {
 		return
 	}
 	for _, m := range v.Members {
@@ -95,7 +95,7 @@ func (a *apply) changeOne(ch *pb.MemberChange) (*pb.Volume, error) {
 	a.markMembers(n, ch.Marks)
 	n.Revision++
 	put(a.kv, key(tVolume, n.Id), n)
-	if len(ch.Exclude)+len(ch.Add) > 0 || FormatOf(a.kv) < replicaMarkFormat { // otherwise the change only carries marks
+	if len(ch.Exclude)+len(ch.Add) > 0 || FormatOf(a.kv) < 7 { // otherwise the change only carries marks
 		a.event("volume %s: %s excluded, %d added", n.Name, counted(len(ch.Exclude), "store"), min(1, len(ch.Add)))
 	}
 	return n, nil

@@ -81,7 +81,7 @@ func (c *cluster) audit() {
 		}
 		placed := n * v.ChunkBytes * uint64(v.Replicas)
 		t.Volumes++
-		if n := CountSnapshots(v); FormatOf(c.kv) >= limitsFormat {
+		if n := CountSnapshots(v); FormatOf(c.kv) >= 7 {
 			t.Snapshots += uint64(n.Users + n.Clones + n.Others)
 		}
 		t.LogicalBytes += v.SizeBytes

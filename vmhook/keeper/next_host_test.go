@@ -44,6 +44,7 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 		k := h.keeper(time.UnixMilli(0))
 		if !c.old {
 			k.cfg.Meta = upgraded{h}
+			state.Apply(h.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
 		}
 		q := &pb.VMQueue{Step: state.StepStarting}
 		for i := range c.earlier {

@@ -1,0 +1,108 @@
+// This file replays a recorded log, and its variants, with this version.
+
+package differential
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// variedPerCase is the number of tests from which a command is varied, for each sample.
+const variedPerCase = 3
+
+// A sample is a class of commands.
+type sample struct {
+	kind    string
+	version uint32 // of the state after the command
+	status  uint32
+}
+
+// A trial is a step with this version's outcome.
+type trial struct {
+	Step
+	sample
+	ours     Outcome
+	varied   string // the field that was added to the recorded command, or ""
+	early    bool   // the state may hold fields of a later version, which only an older leader admits
+	restores bool   // the command completes a restore of the metadata
+}
+
+// A replay is the progress of one log.
+type replay struct {
+	t      *testing.T
+	kv     *state.Mem
+	unsent []Write
+	early  bool
+	trials []trial
+}
+
+func raise(to uint32) *pb.Command {
+	return &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Audit: true, Format: to, ClusterUuid: "uuid"}}}
+}
+
+func (r *replay) write(writes []Write) {
+	write(r.kv, writes)
+	r.unsent = append(r.unsent, writes...)
+}
+
+// try adds a trial, and leaves the state unchanged.
+func (r *replay) try(cmd *pb.Command, varied string) trial {
+	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(cmd)
+	check(r.t, err)
+	ours, err := try(r.kv, encoded)
+	check(r.t, err)
+	if ours.Panic != "" {
+		r.t.Errorf("%v crashes the state machine: %s", cmd, ours.Panic)
+	}
+	from, to := state.FormatOf(r.kv), cmd.GetHousekeeping().GetFormat()
+	tr := trial{Step{r.unsent, encoded}, sample{kindOf(cmd), max(from, to), ours.Status}, ours, varied, r.early, cmd.GetHousekeeping().GetRestored() > 0}
+	r.trials, r.unsent = append(r.trials, tr), nil
+	return tr
+}
+
+// dropUnsent clears what a test has read from a later state than the one in which it is replayed,
+// and then sent back. Variants of the command still set these fields.
+func dropUnsent(m protoreflect.Message, version uint32) {
+	for f := range m.Range {
+		if version < unsent[nameOf(f)] {
+			m.Clear(f)
+		}
+	}
+}
+
+// replayLog replays a log in a cluster that starts at state version first and stays at or below
+// last, and then tries each upgrade. varied holds the tests whose commands have been varied.
+func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]map[string]bool) []trial {
+	r := &replay{t: t, kv: state.NewMem()}
+	r.write(r.try(raise(first), "").ours.Writes)
+	for _, e := range log {
+		if e.Version <= last {
+			r.write(e.Direct)
+		}
+		cmd := &pb.Command{}
+		check(t, proto.Unmarshal(e.Command, cmd))
+		if op := cmd.GetHousekeeping(); op != nil {
+			op.Format = min(op.Format, last)
+		}
+		dropUnsent(cmd.GetPutVm().GetVm().ProtoReflect(), state.FormatOf(r.kv))
+		tr := r.try(cmd, "")
+		if varied[tr.sample] == nil {
+			varied[tr.sample] = map[string]bool{}
+		}
+		if tests := varied[tr.sample]; len(tests) < variedPerCase && !tests[e.Test] {
+			tests[e.Test] = true
+			vary(cmd.ProtoReflect(), func(f protoreflect.FieldDescriptor) { r.try(cmd, nameOf(f)) })
+		}
+		r.write(tr.ours.Writes)
+		r.early = r.early || !tr.ours.Admitted && tr.status == 0
+	}
+	for to := state.FormatOf(r.kv) + 1; to <= state.Format; to++ {
+		r.try(raise(to), "")
+	}
+	return r.trials
+}
