@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -65,13 +66,20 @@ func StartDaemon(cmd *exec.Cmd, log string, via Starter) (*Process, error) {
 	p := &Process{cmd: cmd, ready: make(chan struct{}), exited: make(chan struct{})}
 	go func() {
 		if thread != nil {
-			defer thread.Close()
+			defer release(thread)
 		}
 		scanned := p.scan(out, f)
 		p.err = errors.Join(cmd.Wait(), scanned, f.Close())
 		close(p.exited)
 	}()
 	return p, nil
+}
+
+// release gives a reserved thread back to the runtime. Ending it would send their Pdeathsig to the
+// children that it started before it was reserved.
+func release(thread *linux.Thread) {
+	_ = thread.Do(func() error { runtime.UnlockOSThread(); return nil }) // never fails
+	thread.Close()
 }
 
 // scan copies stdout to the log and detects the ready line.
