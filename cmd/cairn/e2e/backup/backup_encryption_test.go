@@ -64,7 +64,7 @@ func TestLongBackupRepositoryEncryption(t *testing.T) {
 	testenv.Long(t)
 	stored := s3Server(t)
 	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	const content, volume, repo = "Kontoauszug von Anna", "payroll-db", "s3://disks/cluster-1"
 	img := make([]byte, 96<<20)
 	rng := rand.NewChaCha8([32]byte{7})

@@ -167,7 +167,7 @@ func checkRestoredSettings(n *testkit.Cluster, repo string) {
 	// A tenant's user may neither reserve space nor set limits, and restores into that tenant.
 	n.OK("tenant", "create", "zeta")
 	asBob := func(args ...string) testkit.Result {
-		return testkit.Run(n.T, "env", append([]string{"HOME=" + filepath.Dir(n.Dir), "XDG_CONFIG_HOME=", testkit.Binary(n.T)}, args...)...)
+		return testkit.Run(n.T, "env", append([]string{"HOME=" + n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(n.T)}, args...)...)
 	}
 	asBob("login", n.OK("user", "add", "bob", "--tenant", "zeta"))
 	r := asBob("backup", "restore", repo, "pay", "zeta.pay")

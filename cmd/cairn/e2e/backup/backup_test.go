@@ -183,7 +183,7 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	img, repo := make([]byte, 192<<20), filepath.Join(base, "repo")
 	if _, err := rand.NewChaCha8([32]byte{9}).Read(img); err != nil {
 		t.Fatal(err)

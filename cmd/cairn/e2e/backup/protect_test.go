@@ -16,8 +16,9 @@ import (
 // A policy backs up a volume, a VM and the metadata, expires what it no longer keeps, and reports a
 // repository that has gone away.
 func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
+	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G", "--meta-nodes", "1")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	repo, passphrase := filepath.Join(base, "repo"), filepath.Join(base, "passphrase")
 	if err := os.WriteFile(passphrase, []byte("correct horse battery staple"), 0o600); err != nil {
 		t.Fatal(err)
@@ -91,7 +92,7 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 
 func TestProtectRunWarnsOfMissingNames(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "db", "--size", "16M")
 	n.OK("protect", "set", "prod", "--volume", "db", "--volume", "logs", "--every", "300d", "--keep", "last=2")
 	if r := n.Cairn("protect", "run", "prod"); r.Status != testkit.ExitOK || !strings.Contains(r.Err, "does not exist: volume logs") {

@@ -144,7 +144,7 @@ func checkRepositoriesOfTenants(n *testkit.Cluster) {
 	n.OK("repo", "add", "own", n.Beside("own"), "--hosts", "all", "--tenant", "acme", "--no-encrypt")
 	n.Fails("belongs to tenant acme", "backup", "create", "db", "own")
 	asBob := func(args ...string) testkit.Result {
-		return testkit.Run(n.T, "env", append([]string{"HOME=" + filepath.Dir(n.Dir), "XDG_CONFIG_HOME=", testkit.Binary(n.T)}, args...)...)
+		return testkit.Run(n.T, "env", append([]string{"HOME=" + n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(n.T)}, args...)...)
 	}
 	for _, line := range []string{"login " + n.OK("user", "add", "bob", "--tenant", "acme"), "volume create acme.v --size 16M", "backup create acme.v own",
 		"backup verify own", "backup restore own acme.v acme.w"} {

@@ -45,7 +45,7 @@ func TestBadRestoreOrImportIsRefusedWithoutATask(t *testing.T) {
 
 func TestAnEmptyBackupIDAndStandardOutputAreRefused(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "db", "--size", "16M")
 	n.OK("repo", "add", "nas", n.Beside("repo"), "--hosts", "all", "--no-encrypt")
 	for _, repo := range []string{"nas", n.Beside("plain")} {

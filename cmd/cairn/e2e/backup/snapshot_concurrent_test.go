@@ -10,7 +10,7 @@ import (
 
 func TestConcurrentSnapshotsAndBackupsAllSucceed(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "a", "b", "--size", "16M")
 	n.WriteTo("a", 1)
 	n.WriteTo("b", 2)

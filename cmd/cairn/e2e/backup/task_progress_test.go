@@ -9,7 +9,7 @@ import (
 
 func TestTaskProgressCoversAllVolumes(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "os", "data", "--size", "16M")
 	n.WriteTo("os", 1)
 	n.WriteTo("data", 2)

@@ -20,7 +20,7 @@ func TestLongTransfersSurviveHostRestart(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--processes", "--hosts", "1")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	img, repo := make([]byte, 192<<20), filepath.Join(base, "repo")
 	if _, err := rand.NewChaCha8([32]byte{11}).Read(img); err != nil {
 		t.Fatal(err)

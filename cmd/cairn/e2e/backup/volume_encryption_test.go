@@ -15,8 +15,8 @@ import (
 // accept a header and set a passphrase.
 func TestImportAndRestoreEncrypt(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
-	base := filepath.Dir(n.Dir)
+	n := testkit.Shared(t)
+	base := n.Beside("")
 	img, repo := bytes.Repeat([]byte("in clear"), 1<<17), filepath.Join(base, "repo")
 	if err := os.WriteFile(filepath.Join(base, "img"), img, 0o600); err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 // only replica there, or a shrink has removed all of a volume's chunks.
 func TestDrainEmptiesHostOfUnusualVolumes(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "3", "--store-size", "2G")
+	n := testkit.Up(t, testkit.Dir(t), "--hosts", "3", "--store-size", "2G", "--meta-nodes", "1")
 	attach := func(name, host string) string {
 		return strings.TrimSpace(n.OK("volume", "attach", name, "--host", host))
 	}

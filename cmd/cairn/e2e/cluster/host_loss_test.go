@@ -17,14 +17,8 @@ import (
 func TestHostLossRebuildsReplicas(t *testing.T) {
 	t.Parallel()
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
-	for n := 1; n <= 4; n++ {
-		m.Configure("host.toml", n, `replace_after = "2s"`)
-		m.Start(fmt.Sprintf("host-%d", n))
-	}
+	m.StartAll("meta", 3)
+	m.StartAll("host", 4, `replace_after = "2s"`)
 	m.OK("volume", "create", "v", "--size", "512M")
 	uri := m.OK("volume", "attach", "v", "--host", "host-1")
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 1M", "-c", "write -P 8 64M 1M", "-c", "write -P 9 128M 1M", "-c", "flush", uri)

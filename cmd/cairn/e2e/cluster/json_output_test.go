@@ -14,8 +14,9 @@ import (
 
 // Each new spelling works on a real cluster, and with -o json standard output is one JSON value.
 func TestAliasesAndJSONOnACluster(t *testing.T) {
+	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G", "--meta-nodes", "1")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	if err := os.WriteFile(filepath.Join(base, "image"), []byte(strings.Repeat("data", 1<<18)), 0o600); err != nil {
 		t.Fatal(err)
 	}

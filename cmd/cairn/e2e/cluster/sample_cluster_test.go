@@ -24,14 +24,8 @@ import (
 func TestSampleClusterOperations(t *testing.T) {
 	t.Parallel()
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
-	for n := 1; n <= 2; n++ {
-		m.Configure("host.toml", n)
-		m.Start(fmt.Sprintf("host-%d", n))
-	}
+	m.StartAll("meta", 3)
+	m.StartAll("host", 2)
 	joinWithToken(m)
 	m.OK("volume", "create", "v", "--size", "512M")
 	uri := m.OK("volume", "attach", "v")
@@ -169,6 +163,7 @@ func checkQuorumLoss(m *testkit.Cluster, uri string) {
 	// The lease has expired by now, so the replicas confirm each read.
 	testkit.Tool(m.T, "qemu-io", "-f", "raw", "-c", "write -P 8 64k 64k", "-c", "flush", "-c", "read -P 8 64k 64k", "-c", "read -P 7 0 64k", uri)
 	m.Start("meta-3")
-	testkit.Until(m.T, "it comes back by itself", func() bool { return m.Cairn("volume", "create", "w", "--size", "1G").Status == 0 })
+	m.Leader()
+	m.OK("volume", "create", "x", "--size", "1G") // w may exist: the last leader can have logged its creation
 	testkit.Tool(m.T, "qemu-io", "-f", "raw", "-c", "read -P 8 64k 64k", "-c", "read -P 7 0 64k", uri)
 }

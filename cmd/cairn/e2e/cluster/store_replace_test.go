@@ -16,7 +16,7 @@ import (
 // exists. The task outlasts its command, and does not end while a deleted volume needs the old disk.
 func TestStoreReplace(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G")
+	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G", "--meta-nodes", "1")
 	for _, name := range []string{"v", "deleted"} {
 		n.OK("volume", "create", name, "--size", "256M")
 		testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 1M", "-c", "write -P 8 64M 1M", "-c", "flush", n.OK("volume", "attach", name, "--host", "host-1"))
@@ -60,7 +60,7 @@ func TestStoreReplace(t *testing.T) {
 // A failing device is reported, replaced and grown, and named while its host is down.
 func TestLongDevicesOfARunningHost(t *testing.T) {
 	testenv.Long(t)
-	old, next, mock := loopDevice(t), loopDevice(t), filepath.Join(t.TempDir(), "smartctl")
+	old, next, mock := testkit.LoopDevice(t), testkit.LoopDevice(t), filepath.Join(t.TempDir(), "smartctl")
 	script := "#!/bin/sh\nfor dev; do :; done\npassed=true; [ $dev = " + old + " ] && passed=false\n" +
 		`printf '{"serial_number":"SN%s","smart_status":{"passed":%s},"temperature":{"current":41}}' $dev $passed`
 	if err := os.WriteFile(mock, []byte(script), 0o700); err != nil {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -206,11 +205,8 @@ func TestStoreOnBlockDevice(t *testing.T) {
 	t.Parallel()
 	testenv.Root(t)
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
-	mine, foreign := loopDevice(t), loopDevice(t)
+	m.StartAll("meta", 3)
+	mine, foreign := testkit.LoopDevice(t), testkit.LoopDevice(t)
 	withDevice(t, foreign, func(f *os.File) error { _, err := f.WriteAt([]byte(foreignText), 4096); return err })
 	onDevices(t, m.Configure("host.toml", 1), mine, foreign)
 	m.Start("host-1")
@@ -279,28 +275,4 @@ func growDevice(t *testing.T, dev string) {
 	if r := testkit.Run(t, testkit.Binary(t), "store", "grow", dev); r.Status != 0 || !strings.Contains(r.Out, dev) {
 		t.Errorf("a device that grew: %+v", r)
 	}
-}
-
-// loopDevice returns a 1 GiB block device. It is released however the test ends, because detaching
-// an open loop device takes effect when it is closed.
-func loopDevice(t *testing.T) string {
-	t.Helper()
-	testenv.Root(t)
-	testenv.Programs(t, "losetup", "/dev/loop-control")
-	img := filepath.Join(t.TempDir(), "img")
-	if err := errors.Join(os.WriteFile(img, nil, 0o600), os.Truncate(img, 1<<30)); err != nil {
-		t.Fatal(err)
-	}
-	dev := strings.TrimSpace(testkit.Tool(t, "losetup", "--find", "--show", img))
-	f, err := os.Open(dev)
-	testkit.Tool(t, "losetup", "--detach", dev)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := f.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	return dev
 }

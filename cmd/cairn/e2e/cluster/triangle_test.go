@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // triangle is the machines 10.0.0.1 to 10.0.0.3, with a cable between each two. Each has its own
@@ -24,14 +25,14 @@ type triangle struct {
 	dir     string
 	program string         // of the daemons that start next
 	pid     map[int]string // of the process that holds a machine's namespaces
-	daemons map[int][]*exec.Cmd
+	daemons map[int][]*machines.Daemon
 }
 
 // newTriangle starts the cluster that `cairn config new` writes for the arguments.
 func newTriangle(t *testing.T, program string, args ...string) *triangle {
 	testenv.Root(t)
 	testenv.Programs(t, "unshare", "nsenter", "ip", "nft")
-	tr := &triangle{t: t, dir: testkit.Dir(t), program: program, pid: map[int]string{}, daemons: map[int][]*exec.Cmd{}}
+	tr := &triangle{t: t, dir: testkit.Dir(t), program: program, pid: map[int]string{}, daemons: map[int][]*machines.Daemon{}}
 	testkit.Tool(t, testkit.Binary(t), append([]string{"config", "new", "--to", tr.dir}, args...)...)
 	for n := 1; n <= 3; n++ {
 		tr.create(n)
@@ -66,8 +67,8 @@ func (tr *triangle) create(n int) {
 		if err := errors.Join(in.Close(), holder.Wait()); err != nil {
 			tr.t.Error(err)
 		}
-		if log, err := os.ReadFile(tr.path(n, "log")); err == nil && tr.t.Failed() {
-			tr.t.Logf("machine %d said:\n%s", n, log[max(0, len(log)-8000):])
+		if tr.t.Failed() {
+			tr.t.Log(machines.TailsIn(tr.path(n, "")))
 		}
 	})
 	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
@@ -90,50 +91,50 @@ func (tr *triangle) shell(n int, format string, args ...any) {
 	testkit.Tool(tr.t, "nsenter", tr.on(n, "sh", "-ec", fmt.Sprintf(format, args...))...)
 }
 
-type triangleDaemon struct{ command, file string }
-
-var triangleDaemons = []triangleDaemon{{"meta", "meta.toml"}, {"host", "host.toml"}, {"guard", "host.toml"}}
-
 // boot starts the daemons for which a machine has a configuration.
 func (tr *triangle) boot(n int) {
-	for _, d := range triangleDaemons {
-		if _, err := os.Stat(tr.path(n, d.file)); !errors.Is(err, os.ErrNotExist) {
-			tr.daemons[n] = append(tr.daemons[n], tr.start(n, d))
+	for _, kind := range []string{"meta", "host", "guard"} {
+		file := strings.Replace(kind, "guard", "host", 1) + ".toml"
+		if _, err := os.Stat(tr.path(n, file)); errors.Is(err, os.ErrNotExist) {
+			continue
 		}
+		name := fmt.Sprint(kind, "-", n)
+		d := &machines.Daemon{Name: name, Kind: kind, Config: "/var/lib/" + file, Log: tr.path(n, name+".log"), Wrapper: append([]string{"nsenter"}, tr.on(n)...)}
+		tr.daemons[n] = append(tr.daemons[n], d)
+		tr.start(d)
 	}
 }
 
-func (tr *triangle) start(n int, d triangleDaemon) *exec.Cmd {
-	cmd := exec.Command("nsenter", tr.on(n, "sh", "-c", `exec "$0" $1 run --config /var/lib/$2 2>> /var/lib/log`, tr.program, d.command, d.file)...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.StdoutPipe()
-	if err := errors.Join(err, cmd.Start()); err != nil {
+func (tr *triangle) start(d *machines.Daemon) {
+	d.Program = tr.program
+	err := d.Start()
+	if err == nil && d.Kind == "meta" { // commands on the machine need its credential
+		err = d.WaitReady(tr.t.Context())
+	}
+	if err != nil {
 		tr.t.Fatal(err)
 	}
-	if d.command == "meta" { // commands on the machine need its credential
-		if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
-			tr.t.Fatalf("the metadata node of machine %d did not start: %v", n, err)
-		}
-	}
-	return cmd
 }
 
 func (tr *triangle) kill(n int) {
-	for _, cmd := range tr.daemons[n] {
-		if err := errors.Join(cmd.Process.Kill(), cmd.Wait()); cmd.ProcessState.Exited() {
-			tr.t.Errorf("%v had ended by itself: %v", cmd.Args, err)
+	for _, d := range tr.daemons[n] {
+		if d.Exited() {
+			tr.t.Errorf("%s had ended by itself: %v", d.Name, d.Process().Wait())
 		}
+	}
+	if err := machines.Stop(syscall.SIGKILL, tr.daemons[n]...); err != nil {
+		tr.t.Error(err)
 	}
 	delete(tr.daemons, n)
 }
 
 // restart restarts a machine's daemons one at a time, as the package does.
 func (tr *triangle) restart(n int) {
-	for i, cmd := range tr.daemons[n] {
-		if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
-			tr.t.Fatalf("%v: %v", cmd.Args, err)
+	for _, d := range tr.daemons[n] {
+		if err := d.Stop(syscall.SIGTERM); err != nil {
+			tr.t.Fatal(err)
 		}
-		tr.daemons[n][i] = tr.start(n, triangleDaemons[i])
+		tr.start(d)
 	}
 }
 
@@ -183,14 +184,7 @@ func (tr *triangle) attach(n int, volume, flags string) string {
 // await repeats a command until its output is accepted.
 func (tr *triangle) await(n int, command string, accept func(out string) bool) {
 	tr.t.Helper()
-	var last testkit.Result
-	defer func() {
-		if tr.t.Failed() {
-			tr.t.Log(last.Out, last.Err)
-		}
-	}()
 	testkit.Until(tr.t, "the expected output of cairn "+command, func() bool {
-		last = tr.cairn(n, "%s", command)
-		return accept(last.Out)
+		return accept(tr.cairn(n, "%s", command).Out)
 	})
 }

@@ -102,9 +102,7 @@ func TestNBDClientsKeepDataAcrossRestart(t *testing.T) {
 		t.Fatalf("%d bytes came back and differ from what was written", len(back))
 	}
 	testkit.Tool(t, "qemu-img", "info", uri)
-	if out := n.OK("status"); !strings.HasPrefix(out, "healthy") {
-		t.Fatalf("after a restart:\n%s", out)
-	}
+	testkit.Until(t, "a healthy cluster after the restart", func() bool { return strings.HasPrefix(n.OK("status"), "healthy") })
 	n.OK("down")
 	if err := n.Wait(); err != nil {
 		t.Fatalf("after down: %v", err)

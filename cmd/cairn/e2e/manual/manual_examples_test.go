@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
 // exampleWait bounds each command, and the wait for a listing to reach the state that a page shows.
@@ -179,7 +180,7 @@ type exampleShell struct {
 func (s exampleShell) command(ctx context.Context, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "bash", "-c", strings.ReplaceAll(line, "/mnt/", s.home+"/mnt-"))
 	cmd.Dir = s.home
-	cmd.Env = []string{"HOME=" + s.home, "PATH=" + s.home + "/bin:" + os.Getenv("PATH"), "TMPDIR=" + os.TempDir()}
+	cmd.Env = []string{"HOME=" + s.home, "PATH=" + s.home + "/bin:" + os.Getenv("PATH"), "TMPDIR=" + os.TempDir(), "CAIRN_SMARTCTL=", testkit.ShortLived}
 	return cmd
 }
 
@@ -218,6 +219,7 @@ func (s exampleShell) startCluster(ctx context.Context, line string) ([]byte, er
 // TestManualExamples runs each page against a new local cluster. TestThreeMachinesTutorial covers
 // the one page that needs separate machines.
 func TestManualExamples(t *testing.T) {
+	t.Parallel()
 	ran := 0
 	for _, path := range manualPages(t) {
 		p := readManualPage(t, path)
@@ -226,6 +228,7 @@ func TestManualExamples(t *testing.T) {
 		}
 		ran++
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".md"), func(t *testing.T) {
+			t.Parallel()
 			if testing.Short() && !strings.Contains(path, "/tutorials/") {
 				t.Skip("-short runs the tutorials only")
 			}

@@ -56,7 +56,8 @@ func codeIn(page string) []string {
 
 // TestCommandsInDocuments checks that every command and flag that a page names exists.
 func TestCommandsInDocuments(t *testing.T) {
-	flags := flagsByCommand()
+	t.Parallel()
+	root, flags := cli.RootCommand(), flagsByCommand()
 	for _, page := range manualPages(t) {
 		b, err := os.ReadFile(page)
 		if err != nil {
@@ -66,7 +67,7 @@ func TestCommandsInDocuments(t *testing.T) {
 			text = strings.TrimSpace(strings.Trim(text, "`"))
 			inLab := strings.ReplaceAll(text, "host-1 cairn ", "host-1 | cairn ")
 			for _, m := range aCommand.FindAllStringSubmatch(inLab, -1) {
-				if why := noCommand(strings.Fields(m[1])); why != "" {
+				if why := noCommand(root, strings.Fields(m[1])); why != "" {
 					t.Errorf("%s: %s: %s", filepath.Base(page), text, why)
 				}
 			}
@@ -107,8 +108,8 @@ func flagsByCommand() map[string]map[string]bool {
 }
 
 // noCommand returns why the words after "cairn" are not a valid command line, or "" if they are.
-func noCommand(words []string) string {
-	c, rest, err := cli.RootCommand().Find(words)
+func noCommand(root *cobra.Command, words []string) string {
+	c, rest, err := root.Find(words)
 	if err != nil {
 		return err.Error()
 	}

@@ -131,6 +131,7 @@ done
 // TestThreeMachinesTutorial runs the tutorial's commands from the page itself. It leaves out the
 // package installation, which cmd/packaging tests, and the SSH login to the guest.
 func TestThreeMachinesTutorial(t *testing.T) {
+	t.Parallel()
 	testenv.Root(t)
 	testenv.Programs(t, "unshare", "useradd", "ip", "nft", "openssl", "qemu-img", "qemu-system-x86_64")
 	script := machineScript +

@@ -40,14 +40,7 @@ func TestEverySocketRequiresAuthentication(t *testing.T) {
 			_ = c.Close()
 		}
 	}
-	answered := func(keys *keyring.Ring) (by []string) {
-		for _, s := range all {
-			if got := answers(t, s, keys); len(got) > 0 {
-				by = append(by, fmt.Sprint(s, got))
-			}
-		}
-		return by
-	}
+	answered := func(keys *keyring.Ring) []string { return answering(t, all, keys) }
 	for name, keys := range map[string]*keyring.Ring{"no key": nil, "an unknown key": n.WithKey(t.TempDir()), "another cluster's key": n.WithKey(other.Dir, "identity", "host-1")} {
 		if by := answered(keys); len(by) > 0 {
 			t.Errorf("%s is answered by %v", name, by)
@@ -95,14 +88,8 @@ func TestHostBanRevokesAccess(t *testing.T) {
 	n.OK("volume", "create", "v", "--size", "64M")
 	n.OK("volume", "attach", "v", "--host", "host-2")
 	thief := n.WithKey(n.Dir, "identity", "host-2")
-	answered := func() (by []string) {
-		for _, s := range sockets(n) {
-			if got := answers(t, s, thief); len(got) > 0 && s.Owner != "host/host-2" {
-				by = append(by, fmt.Sprint(s, got))
-			}
-		}
-		return by
-	}
+	others := slices.DeleteFunc(sockets(n), func(s testkit.Socket) bool { return s.Owner == "host/host-2" })
+	answered := func() []string { return answering(t, others, thief) }
 	if by := answered(); len(by) < 5 { // the metadata nodes, and the other hosts' data and control ports
 		t.Fatalf("only %v answer a host: does this test ask the right questions?", by)
 	}
@@ -120,14 +107,8 @@ func TestSecureUnderLoad(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "fio")
 	m := testkit.NewMachines(t)
-	for i := 1; i <= 3; i++ {
-		m.Configure("meta.toml", i)
-		m.Start(fmt.Sprintf("meta-%d", i))
-	}
-	for i := 1; i <= 3; i++ {
-		m.Configure("host.toml", i)
-		m.Start(fmt.Sprintf("host-%d", i))
-	}
+	m.StartAll("meta", 3)
+	m.StartAll("host", 3)
 	m.OK("volume", "create", "v", "--size", "512M")
 	uri := m.OK("volume", "attach", "v")
 	if got := answers(t, testkit.Socket{Addr: "127.0.0.1" + m.Ports[":7111"]}, nil); !slices.Equal(got, []string{"control"}) {

@@ -4,7 +4,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -23,7 +22,7 @@ type loginHome struct {
 
 func newLoginHome(t *testing.T, n *testkit.Cluster, user ...string) loginHome {
 	t.Helper()
-	dir, err := os.MkdirTemp(filepath.Dir(n.Dir), "")
+	dir, err := os.MkdirTemp(n.Beside(""), "")
 	if err != nil {
 		t.Fatal(err)
 	}

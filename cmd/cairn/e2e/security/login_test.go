@@ -3,7 +3,6 @@ package security_test
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,7 +14,7 @@ import (
 func TestLoginRightAfterStartup(t *testing.T) {
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
-	r := testkit.Run(t, "env", "HOME="+filepath.Dir(n.Dir), "XDG_CONFIG_HOME=", testkit.Binary(t), "login", n.OK("user", "add", "ann"), "-o", "json")
+	r := testkit.Run(t, "env", "HOME="+n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(t), "login", n.OK("user", "add", "ann"), "-o", "json")
 	if r.Status != 0 {
 		t.Fatalf("cairn login: status %d: %s", r.Status, r.Err)
 	}

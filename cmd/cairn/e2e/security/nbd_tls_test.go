@@ -100,10 +100,7 @@ func (a *authority) clientConfig(name string) *tls.Config {
 func TestNBDOverTLS(t *testing.T) {
 	t.Parallel()
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
+	m.StartAll("meta", 3)
 	a := newAuthority(t, m.Dir)
 	for _, name := range []string{"server", "db-host", "auditor", "stranger"} {
 		a.issue(name)

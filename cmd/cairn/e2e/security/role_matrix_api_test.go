@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -45,12 +46,12 @@ var httpRoles = map[string]string{
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
 
 // rolesOfOperation returns the roles that may call an HTTP operation: those of its equivalent command.
-func rolesOfOperation(commands map[string][]roleLine, operation map[string]any) (roles []string) {
+func rolesOfOperation(root *cobra.Command, commands map[string][]roleLine, operation map[string]any) (roles []string) {
 	if listed, ok := httpRoles[operation["operationId"].(string)]; ok {
 		return parseRoles(listed)
 	}
 	line, _ := operation["x-command"].(string)
-	if cmd, _, err := cli.RootCommand().Find(strings.Fields(strings.TrimPrefix(line, "cairn "))); err == nil {
+	if cmd, _, err := root.Find(strings.Fields(strings.TrimPrefix(line, "cairn "))); err == nil {
 		for _, l := range commands[testkit.PrimaryName(cmd)] {
 			roles = append(roles, l.roles...)
 		}
@@ -64,7 +65,7 @@ func (n roleCluster) checkHTTPRoles(t *testing.T, addr string) {
 	for _, role := range allRoles {
 		tokens[role] = n.OK(append([]string{"api", "token"}, userOf(role)...)...)
 	}
-	commands := rolesByCommand(t)
+	root, commands := cli.RootCommand(), rolesByCommand(t)
 	for path, methods := range api.Document()["paths"].(map[string]any) {
 		url := "http://" + addr + "/api/v1" + pathParameter.ReplaceAllStringFunc(path, func(p string) string {
 			if known := map[string]string{"{id}": "999", "{part}": "console"}[p]; known != "" {
@@ -77,7 +78,7 @@ func (n roleCluster) checkHTTPRoles(t *testing.T, addr string) {
 			if name == "login" || name == "logout" {
 				continue
 			}
-			roles := rolesOfOperation(commands, operation.(map[string]any))
+			roles := rolesOfOperation(root, commands, operation.(map[string]any))
 			if roles == nil {
 				t.Errorf("%s has no equivalent command in testdata/roles.txt: add it to httpRoles", name)
 				continue

@@ -12,8 +12,10 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -153,11 +155,27 @@ func sockets(n *testkit.Cluster) (out []testkit.Socket) {
 	return out
 }
 
+// answering lists the sockets that serve a request. It tries all at once, because a refusal may show
+// only as silence.
+func answering(t *testing.T, all []testkit.Socket, keys *keyring.Ring) []string {
+	by := make([]string, len(all))
+	var wg sync.WaitGroup
+	for i, s := range all {
+		wg.Go(func() {
+			if got := answers(t, s, keys); len(got) > 0 {
+				by[i] = fmt.Sprint(s, got)
+			}
+		})
+	}
+	wg.Wait()
+	return slices.DeleteFunc(by, func(s string) bool { return s == "" })
+}
+
 // answers tries each of the cluster's protocols on a socket and returns those that served a
 // request.
 func answers(t *testing.T, s testkit.Socket, keys *keyring.Ring) (got []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 	defer cancel()
 	if s.Raft {
 		if staysOpen(ctx, s, keys) {
@@ -230,7 +248,7 @@ func staysOpen(ctx context.Context, s testkit.Socket, keys *keyring.Ring) bool {
 	defer func() { _ = c.Close() }()
 	_, err = c.Write([]byte{0})
 	if err == nil {
-		err = c.SetReadDeadline(time.Now().Add(time.Second))
+		err = c.SetReadDeadline(time.Now().Add(3 * time.Second))
 	}
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
@@ -254,7 +272,7 @@ func dataAnswers(s testkit.Socket, keys *keyring.Ring, up chan uint64) bool {
 	select {
 	case <-up:
 		return true
-	case <-time.After(300 * time.Millisecond):
+	case <-time.After(time.Second):
 		return false
 	}
 }

@@ -2,7 +2,6 @@ package security_test
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -21,7 +20,7 @@ func TestTenantIsolation(t *testing.T) {
 	createTwoTenants(n)
 	n.Fails("there is no tenant", "user", "add", "bob", "--tenant", "acne")
 	bob := func(args ...string) testkit.Result {
-		return testkit.Run(t, "env", append([]string{"HOME=" + filepath.Dir(n.Dir), "XDG_CONFIG_HOME=", testkit.Binary(t)}, args...)...)
+		return testkit.Run(t, "env", append([]string{"HOME=" + n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(t)}, args...)...)
 	}
 	ok := func(args ...string) string {
 		t.Helper()
@@ -63,7 +62,7 @@ func TestTenantIsolation(t *testing.T) {
 		}
 	}
 	testkit.Until(t, "events are followed", func() bool {
-		follow := testkit.Run(t, "timeout", "-s", "INT", "2", "env", "HOME="+filepath.Dir(n.Dir), "XDG_CONFIG_HOME=", testkit.Binary(t), "events", "--follow")
+		follow := testkit.Run(t, "timeout", "-s", "INT", "2", "env", "HOME="+n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(t), "events", "--follow")
 		if strings.Contains(follow.Out, "zeta") {
 			t.Errorf("cairn events --follow: %s %s", follow.Out, follow.Err)
 		}

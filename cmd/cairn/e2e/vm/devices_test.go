@@ -17,7 +17,7 @@ func drivesOf(vm admin.VM) string { return fmt.Sprint(vm.CDROMs) }
 // have them too.
 func TestGuestDevicesOfAStoppedVM(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.GoldenImage("setup")
 	n.OK("volume", "create", "c", "--size", "1M")
 	create := []string{"vm", "create", "win", "--volume", "c", "--cdrom", "setup", "--nic", "bridge=br0,model=e1000e"}

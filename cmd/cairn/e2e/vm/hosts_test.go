@@ -1,7 +1,6 @@
 package vm_test
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -12,13 +11,7 @@ func threeVMHosts(t *testing.T) *testkit.Cluster {
 	t.Helper()
 	testkit.NeedQEMU(t)
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
-	for n := 1; n <= 3; n++ {
-		m.Configure("host.toml", n, "cpus = 4", `memory = "1G"`)
-		m.Start(fmt.Sprintf("host-%d", n))
-	}
+	m.StartAll("meta", 3)
+	m.StartAll("host", 3, "cpus = 4", `memory = "1G"`)
 	return m
 }

@@ -22,7 +22,7 @@ import (
 // A failed creation leaves nothing behind.
 func TestVMFromImage(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
+	n := testkit.Shared(t)
 	img := n.GoldenImage("debian")
 	key, user := n.Beside("id.pub"), n.Beside("user")
 	const public = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAILkpcPVq0mVxu3gTGRSNVT2m2EGO9dJSdtr/vYrSKt6J anna"
@@ -78,7 +78,7 @@ func TestVMFromImage(t *testing.T) {
 // An interrupted `vm create` leaves either a VM with all of its disks or nothing.
 func TestVMFromImageInterrupted(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
+	n := testkit.Shared(t)
 	n.GoldenImage("debian")
 	for i := range 8 {
 		cmd := n.StartCommand("vm", "create", "web", "--image", "debian")

@@ -17,10 +17,7 @@ func qemuHosts(t *testing.T, qemus ...string) *testkit.Cluster {
 	t.Helper()
 	testkit.NeedQEMU(t)
 	m := testkit.NewMachines(t)
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
+	m.StartAll("meta", 3)
 	for i, qemu := range qemus {
 		m.Configure("host.toml", i+1, "cpus = 4", `memory = "4G"`, fmt.Sprintf("qemu = %q", qemu))
 		m.Start(fmt.Sprintf("host-%d", i+1))
@@ -41,6 +38,7 @@ func tells(m *testkit.Cluster, args []string, says ...string) {
 
 // Host 2 has had an update of QEMU's package, and host 3 has a QEMU that rejects the guest's state.
 func TestMaintenanceAfterQEMUUpdate(t *testing.T) {
+	t.Parallel()
 	testkit.NeedQEMU(t)
 	version := regexp.MustCompile(`\((.*)\)`).FindStringSubmatch(testkit.Tool(t, "qemu-system-x86_64", "--version"))
 	if version == nil {
@@ -70,6 +68,7 @@ func TestMaintenanceAfterQEMUUpdate(t *testing.T) {
 
 // A migration that is slowed by the cluster's bandwidth limit shows its progress, and can be cancelled.
 func TestCancelMigration(t *testing.T) {
+	t.Parallel()
 	m := qemuHosts(t, "", "", "")
 	m.StartSector("m", guest.Busy, "host-1")
 	pid := m.VMOn("m").Pid

@@ -35,7 +35,7 @@ func throughCrash(n *testkit.Cluster, exists []string, command ...string) {
 func TestLongVMOfATenantComesBack(t *testing.T) {
 	testenv.Long(t)
 	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--processes")
-	base := filepath.Dir(n.Dir)
+	base := n.Beside("")
 	repo, file, data := filepath.Join(base, "repo"), filepath.Join(base, "disk"), bytes.Repeat([]byte("data"), 2<<20)
 	n.Must(os.WriteFile(file, data, 0o600))
 	bob := func(args ...string) string {

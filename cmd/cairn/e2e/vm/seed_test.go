@@ -59,7 +59,7 @@ func wantTexts(t *testing.T, seed string, texts ...string) {
 
 func TestSeedFollowsDefinition(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "2")
+	n := testkit.Up(t, testkit.Dir(t), "--hosts", "2", "--meta-nodes", "1")
 	n.GoldenImage("debian")
 	seedHas := func(vm string, texts ...string) string {
 		t.Helper()

@@ -56,7 +56,7 @@ func wantMark(n *testkit.Cluster, val byte, volumes ...string) {
 func TestVMAsOneObject(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "qemu-io")
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1") // it lists deleted VMs
 	n.GoldenImage("debian")
 	n.OK("vm", "network", "create", "lan", "--bridge", "br0", "--subnet", "10.0.5.0/24")
 	web := vmJSON(n, "vm", "create", "web", "--image", "debian", "--firmware", "uefi", "--tpm", "--cdrom", "debian", "--hostname", "www", "--nic", "network=lan")

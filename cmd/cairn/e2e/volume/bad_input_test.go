@@ -10,8 +10,7 @@ import (
 // Each invalid command gets a one-line error and the right exit status.
 func TestCommandsRefuseBadInput(t *testing.T) {
 	t.Parallel()
-	d := testkit.Dir(t)
-	n := testkit.Up(t, d, "--store-size", "1G")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "64M")
 	n.OK("volume", "attach", "v", "--host", "host-1")
 	for _, c := range []struct {

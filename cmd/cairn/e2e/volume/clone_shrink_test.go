@@ -13,7 +13,7 @@ import (
 // in them.
 func TestCloneShrinkDiscardsParentData(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t))
+	n := testkit.Shared(t)
 	repo := n.Beside("repo")
 	n.OK("volume", "create", "o", "--size", "256M")
 	io := func(uri string, cmds ...string) {

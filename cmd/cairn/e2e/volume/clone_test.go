@@ -15,8 +15,8 @@ import (
 // cannot be removed until its clones are flattened.
 func TestCloneChainFlattenAndRollback(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t))
-	base := filepath.Dir(n.Dir)
+	n := testkit.Shared(t)
+	base := n.Beside("")
 	raw, qcow := filepath.Join(base, "raw"), filepath.Join(base, "qcow2")
 	img := make([]byte, 64<<20)
 	for i := range img[:20<<20] {

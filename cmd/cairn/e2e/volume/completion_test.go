@@ -23,7 +23,7 @@ func TestCommandsHaveExamplesAndCompletion(t *testing.T) {
 		}
 	}
 	walk(cli.RootCommand())
-	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "data", "--size", "64M")
 	n.OK("volume", "snapshot", "data", "--name", "monday")
 	for _, c := range []struct{ typed, offers string }{

@@ -47,7 +47,7 @@ func TestDetachFromOneHostDuringMigration(t *testing.T) {
 
 func TestSecondDetachAfterAHandoverToTheArmedHost(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "64M")
 	n.OK("volume", "attach", "v", "--host", "host-1")
 	n.OK("volume", "attach", "v", "--host", "host-2", "--armed")

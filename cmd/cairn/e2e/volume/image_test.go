@@ -14,7 +14,7 @@ import (
 // An image is imported completely or not at all, and cannot be removed while it has clones.
 func TestImageImportAndRemove(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1")
+	n := testkit.Shared(t)
 	img := n.GoldenImage("debian")
 	n.Refuses("checksum mismatch", "image", "import", "other", n.Beside("debian.raw"), "--sha256", fmt.Sprintf("%x", sha256.Sum256(nil)))
 	n.Refuses("already exists", "image", "import", "debian", "nothing")

@@ -18,9 +18,8 @@ import (
 // An exported image equals the imported one, and holes are not allocated.
 func TestImportExportRoundTrip(t *testing.T) {
 	t.Parallel()
-	d := testkit.Dir(t)
-	n := testkit.Up(t, d, "--hosts", "1")
-	img := filepath.Join(filepath.Dir(d), "img")
+	n := testkit.Shared(t)
+	img := n.Beside("img")
 	if err := os.WriteFile(img, bytes.Repeat([]byte("cairn"), 100_001), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -39,9 +38,8 @@ func TestImportExportRoundTrip(t *testing.T) {
 // backup to a full file system leave no files behind.
 func TestImportRefusesBadImages(t *testing.T) {
 	t.Parallel()
-	d := testkit.Dir(t)
-	n := testkit.Up(t, d, "--hosts", "1")
-	base := filepath.Dir(d)
+	n := testkit.Shared(t)
+	base := n.Beside("")
 	at := func(name string) string { return filepath.Join(base, name) }
 	data := make([]byte, 5<<20) // random, so that its backup does not shrink to fit the small file system
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)

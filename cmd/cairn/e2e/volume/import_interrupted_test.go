@@ -54,7 +54,7 @@ func (s *stalledImport) finish() error {
 
 func TestImportDoesNotWriteIntoItsReplacement(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	first := startImport(t, n, 'a', 0)
 	n.OK("volume", "detach", "x.part", "--force")
 	second := startImport(t, n, 'b', first.id)
@@ -73,7 +73,7 @@ func TestImportDoesNotWriteIntoItsReplacement(t *testing.T) {
 
 func TestImportKeepsPartialVolumeWithSnapshot(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "x.part", "--size", "4M", "--tag", "part-of=x")
 	n.OK("snapshot", "create", "x.part@keep")
 	file := filepath.Join(t.TempDir(), "image")

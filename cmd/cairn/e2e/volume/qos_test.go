@@ -18,7 +18,7 @@ import (
 func TestQoSLimitAndReservation(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "fio")
-	n := testkit.Up(t, testkit.Dir(t))
+	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1")
 	const iops, burst = 200, 1 // the limit; its burst in seconds
 	uris := map[string]string{}
 	for name, bounds := range map[string][]string{"bound": {"--iops", fmt.Sprint(iops)}, "promised": {"--min-iops", "1000000"}, "other": nil} {
@@ -67,7 +67,7 @@ func TestQoSLimitAndReservation(t *testing.T) {
 // Setting one limit of a volume or one quota of a tenant leaves the others unchanged.
 func TestSetKeepsOmittedSettings(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "64M", "--iops", "5000", "--tenant", "acme")
 	n.OK("volume", "set", "v", "--min-iops", "100")
 	n.OK("volume", "set", "v", "--bandwidth", "200M", "--iops", "4000")

@@ -11,7 +11,7 @@ import (
 // shrink the volume again.
 func TestResizeByIncrementSuggestsNoSizeForShrunkVolume(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "256M")
 	n.OK("volume", "resize", "v", "--size", "64M")
 	r := n.Cairn("volume", "resize", "v", "--size", "+64M")

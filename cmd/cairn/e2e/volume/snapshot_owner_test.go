@@ -12,7 +12,7 @@ import (
 // happens only if nothing else stands in the way.
 func TestOwnedSnapshotsAreDroppedOnRequest(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	repo := n.Beside("repo")
 	list := func() []admin.Snapshot {
 		return testkit.Decode[[]admin.Snapshot](t, n.OK("snapshot", "ls", "c", "-o", "json"))

@@ -13,7 +13,7 @@ import (
 func TestTopCountsTheRequestsOfVolumesAndHosts(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "script", "stty")
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "2", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "idle", "reading", "--size", "4M")
 	n.OK("volume", "attach", "idle", "--host", "host-1")
 	reader, err := nbdclient.Dial(t.Context(), n.OK("volume", "attach", "reading", "--host", "host-2"), nil)
@@ -47,7 +47,7 @@ func TestTopCountsTheRequestsOfVolumesAndHosts(t *testing.T) {
 func TestTopEndsAtQAndRestoresTheTerminal(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "script", "stty")
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
+	n := testkit.Shared(t)
 	session := fmt.Sprintf(`before=$(stty -g) && %s top --dir %s && test "$before" = "$(stty -g)"`, testkit.Binary(t), n.Dir)
 	testkit.Tool(t, "sh", "-c", `printf q | SHELL=/bin/sh timeout 50 script -qec "$0" /dev/null`, session)
 }

@@ -14,7 +14,7 @@ import (
 // is attached. `volume map` shows where each chunk is stored.
 func TestVolumeDiffAndMap(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t))
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "256M")
 	io := func(cmd string) {
 		t.Helper()

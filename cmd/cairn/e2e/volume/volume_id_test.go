@@ -2,7 +2,6 @@ package volume_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,11 +14,11 @@ import (
 
 func TestVolumesByID(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--store-size", "1G")
+	n := testkit.Shared(t)
 	id := fmt.Sprintf("id:%d", testkit.Decode[[]health.Volume](t, n.OK("volume", "create", "db", "--size", "64M", "-o", "json"))[0].ID)
-	repo := filepath.Join(n.Dir, "repo")
+	repo := n.Beside("repo")
 	args := func(line string) []string {
-		return strings.Fields(strings.NewReplacer("ID", id, "REPO", repo, "DIR", n.Dir).Replace(line))
+		return strings.Fields(strings.NewReplacer("ID", id, "REPO", repo, "DIR", n.Beside("")).Replace(line))
 	}
 
 	// Send the ID directly to the host, as an older command line does.

@@ -52,7 +52,7 @@ func (b *busyReader) done() error {
 // client is disconnected.
 func TestVolumeInUseIsProtected(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t))
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "v", "--size", "256M")
 	uri := n.OK("volume", "attach", "v", "--host", "host-1")
 	n.OK("volume", "snapshot", "v", "--name", "s")

@@ -16,7 +16,7 @@ import (
 // add up at every step.
 func TestVolumeShrinkAndUndelete(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t))
+	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1")
 	n.OK("volume", "create", "v", "--size", "1G", "--tag", "tier=gold", "--tenant", "acme")
 	uri := n.OK("volume", "attach", "v")
 	io := func(cmds ...string) string {
@@ -98,7 +98,7 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 // starts.
 func TestVolumeCreateIsAtomic(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G")
+	n := testkit.Shared(t)
 	names := func() (out []string) {
 		for _, v := range testkit.Decode[[]health.Volume](t, n.OK("volume", "ls", "-o", "json")) {
 			out = append(out, v.Name)

@@ -16,7 +16,7 @@ import (
 func TestWhyAndStats(t *testing.T) {
 	// Not parallel: it measures latency.
 	testenv.Programs(t, "qemu-img")
-	n := testkit.Up(t, testkit.Dir(t), "--processes")
+	n := testkit.Up(t, testkit.Dir(t), "--processes", "--meta-nodes", "1")
 	n.OK("volume", "create", "v", "--size", "64M", "--replicas", "3")
 	if r := n.Cairn("why", "--volume", "v"); r.Status != 1 || !strings.Contains(r.Err, "not attached") {
 		t.Errorf("why of a volume nobody uses: %+v", r)
@@ -40,11 +40,7 @@ func TestWhyAndStats(t *testing.T) {
 		}
 		return 0
 	}
-	for end := time.Now().Add(testkit.Timeout); done() < 500; {
-		if time.Now().After(end) {
-			t.Fatal("the load does not run")
-		}
-	}
+	testkit.Until(t, "the load runs", func() bool { return done() >= 500 })
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}

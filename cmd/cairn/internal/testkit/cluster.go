@@ -1,9 +1,10 @@
 // Package testkit drives real cairn clusters for the end-to-end tests in cmd/cairn/e2e.
 //
-// A test gets a Cluster from Up, which runs `cairn up`, or from NewMachines, whose daemons each have
-// a configuration file. It runs commands with the cluster's methods, decodes their JSON with Decode,
-// and waits with Until. Every helper fails the test on an error, and a failed test prints the end of
-// the daemons' logs.
+// A test gets a Cluster from Shared, unless it injects a fault or changes a cluster-wide setting.
+// Then it uses Up, which runs `cairn up`, or NewMachines, whose daemons each have a configuration
+// file. It runs commands with the cluster's methods, decodes their JSON with Decode, and waits with
+// Until. Every helper fails the test on an error, and a failed test prints the end of the daemons'
+// logs.
 //
 // Helpers that only one subject needs stay with that subject's tests.
 package testkit
@@ -17,9 +18,10 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
-// A Cluster is a set of running daemons, which end with the test.
+// A Cluster is a set of running daemons, as one test sees it.
 type Cluster struct {
 	T   *testing.T
 	Dir string
@@ -28,14 +30,15 @@ type Cluster struct {
 	// Ports maps the ports of the sample files, such as ":7100", to those of configured machines.
 	Ports map[string]string
 
-	up      *exec.Cmd            // of `cairn up`
-	daemons map[string]*exec.Cmd // of configured machines
+	scratch string                      // for the files of the test
+	up      *machines.Process           // `cairn up`
+	daemons map[string]*machines.Daemon // of configured machines, from their first start
 }
 
 // At returns the local cluster in dir, without starting it.
 func At(t *testing.T, dir string) *Cluster {
 	t.Helper()
-	return &Cluster{T: t, Dir: dir, Program: Binary(t)}
+	return &Cluster{T: t, Dir: dir, Program: Binary(t), scratch: filepath.Dir(dir)}
 }
 
 // address appends the flags with which a command finds the cluster.
@@ -105,16 +108,16 @@ func (c *Cluster) Must(err error) {
 }
 
 // Beside returns a path for a file of the test, outside the cluster's directory.
-func (c *Cluster) Beside(name string) string { return filepath.Join(filepath.Dir(c.Dir), name) }
+func (c *Cluster) Beside(name string) string { return filepath.Join(c.scratch, name) }
 
 // Pid returns the process ID of a daemon such as "host-1", or with "up" that of `cairn up`.
 func (c *Cluster) Pid(name string) int {
 	c.T.Helper()
 	if name == "up" {
-		return c.up.Process.Pid
+		return c.up.Pid()
 	}
-	if d := c.daemons[name]; d != nil {
-		return d.Process.Pid
+	if d := c.daemons[name]; d != nil && d.Started() {
+		return d.Process().Pid()
 	}
 	pid, err := local.ReadPid(filepath.Join(c.Dir, "run", name+".pid"))
 	if err != nil || pid == 0 { // a signal to 0 would reach the test's own process group

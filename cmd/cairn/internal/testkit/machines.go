@@ -1,17 +1,18 @@
 package testkit
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // NewMachines returns a cluster without daemons, to be set up with Configure and Start. The address
@@ -19,55 +20,67 @@ import (
 func NewMachines(t *testing.T) *Cluster {
 	t.Helper()
 	c := At(t, Dir(t))
-	c.Ports, c.daemons = map[string]string{}, map[string]*exec.Cmd{}
+	c.Ports, c.daemons = map[string]string{}, map[string]*machines.Daemon{}
 	ports, err := local.FreePorts(8)
 	c.Must(errors.Join(err, os.MkdirAll(filepath.Join(c.Dir, "log"), 0o700)))
 	for i, p := range []string{":7100", ":7101", ":7102", ":7103", ":7110", ":7111", ":7112", ":7113"} {
 		c.Ports[p] = ports[i][strings.LastIndex(ports[i], ":"):]
 	}
 	t.Cleanup(func() {
-		for name := range c.daemons {
-			c.Stop(name, syscall.SIGKILL)
-		}
 		c.printLogsIfFailed()
+		c.Must(machines.Stop(syscall.SIGKILL, c.allDaemons()...))
 	})
 	return c
+}
+
+func (c *Cluster) allDaemons() (all []*machines.Daemon) {
+	for _, name := range slices.Sorted(maps.Keys(c.daemons)) {
+		all = append(all, c.daemons[name])
+	}
+	return all
+}
+
+// prepare returns the named daemon, set up for its next start.
+func (c *Cluster) prepare(name string, env []string) *machines.Daemon {
+	d := c.daemons[name]
+	if d == nil {
+		kind, _, _ := strings.Cut(name, "-")
+		d = &machines.Daemon{Name: name, Kind: kind, Log: c.logFile(name), Config: filepath.Join(c.Dir, strings.Replace(name, "guard", "host", 1)+".toml")}
+		c.daemons[name] = d
+	}
+	d.Program, d.Env = c.Program, append(os.Environ(), env...)
+	return d
 }
 
 // Start runs a daemon such as "meta-1", "host-1" or "guard-1" with more environment variables, and
 // waits until it is ready.
 func (c *Cluster) Start(name string, env ...string) {
 	c.T.Helper()
-	kind, _, _ := strings.Cut(name, "-")
-	cmd := exec.Command(c.Program, kind, "run", "--config", filepath.Join(c.Dir, strings.Replace(name, "guard", "host", 1)+".toml"))
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.StdoutPipe()
-	c.Must(err)
-	log, err := os.OpenFile(c.logFile(name), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	c.Must(err)
-	cmd.Stderr = log
-	c.Must(errors.Join(cmd.Start(), log.Close()))
-	c.daemons[name] = cmd
-	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		c.T.Fatalf("%s: %q %v", name, line, err)
+	c.Must(machines.Start(c.T.Context(), c.prepare(name, env)))
+}
+
+// StartAll configures the daemons 1 to count of kind "meta" or "host" with extra lines, starts them
+// together, and waits until they are ready.
+func (c *Cluster) StartAll(kind string, count int, more ...string) {
+	c.T.Helper()
+	var all []*machines.Daemon
+	for n := 1; n <= count; n++ {
+		c.Configure(kind+".toml", n, more...)
+		all = append(all, c.prepare(fmt.Sprint(kind, "-", n), nil))
 	}
+	c.Must(machines.Start(c.T.Context(), all...))
 }
 
 // HasRun reports whether a daemon was ever started.
 func (c *Cluster) HasRun(name string) bool { return c.daemons[name] != nil }
 
-// Stop ends a daemon, if it runs. After SIGTERM it must exit cleanly.
+// Stop ends a daemon, if it runs. Unless sig is SIGKILL, the daemon must exit cleanly.
 func (c *Cluster) Stop(name string, sig syscall.Signal) {
 	c.T.Helper()
-	cmd := c.daemons[name]
-	if cmd == nil || cmd.ProcessState != nil {
-		return
-	}
-	if err := cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		c.T.Errorf("%s: %v", name, err)
-	}
-	if err := cmd.Wait(); err != nil && sig == syscall.SIGTERM {
-		c.T.Errorf("%s did not exit cleanly: %v", name, err)
+	if d := c.daemons[name]; d != nil {
+		if err := d.Stop(sig); err != nil {
+			c.T.Error(err)
+		}
 	}
 }
 

@@ -1,15 +1,13 @@
 package testkit
 
 import (
-	"bufio"
-	"bytes"
-	"errors"
-	"io"
 	"os"
 	"os/exec"
-	"strings"
+	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // Up runs `cairn up` with flags in dir, and waits until the cluster is ready.
@@ -25,45 +23,34 @@ func Up(t *testing.T, dir string, flags ...string) *Cluster {
 	return c
 }
 
+// upOutput returns the file with the output of `cairn up`, which refuses foreign files in c.Dir.
+func (c *Cluster) upOutput() string { return c.Dir + ".out" }
+
 func (c *Cluster) startUp(flags []string) {
 	c.T.Helper()
+	c.Must(os.MkdirAll(filepath.Dir(c.Dir), 0o700))
 	cmd := exec.Command(c.Program, c.address(append([]string{"up"}, flags...))...)
-	var errs bytes.Buffer
-	cmd.Stderr, cmd.SysProcAttr = &errs, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.StdoutPipe()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var err error
+	c.up, err = machines.StartDaemon(cmd, c.upOutput(), nil)
 	c.Must(err)
-	c.Must(cmd.Start())
-	c.up = cmd
-	line, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil || !strings.HasPrefix(line, "cairn is ready") {
-		c.Kill()
-		c.T.Fatalf("cairn up: %q, %v\n%s", line, err, errs.String())
-	}
-	go func() { _, _ = io.Copy(io.Discard, out) }() // drains the output until the process exits
+	c.Must(c.up.WaitReady(c.T.Context(), machines.StartTimeout))
 }
 
 // Kill sends SIGKILL to `cairn up`, unless it has ended.
 func (c *Cluster) Kill() {
-	if err := kill(c.up); err != nil {
+	if c.up == nil {
+		return
+	}
+	if err := c.up.Kill(); err != nil {
 		c.T.Error(err)
 	}
-}
-
-func kill(cmd *exec.Cmd) error {
-	if cmd == nil || cmd.ProcessState != nil {
-		return nil
-	}
-	if err := cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return err
-	}
-	_ = cmd.Wait() // it was killed
-	return nil
 }
 
 // Interrupt sends SIGINT to `cairn up`, as Ctrl-C does, and requires a clean exit.
 func (c *Cluster) Interrupt() {
 	c.T.Helper()
-	c.Must(c.up.Process.Signal(os.Interrupt))
+	c.Must(c.up.Signal(syscall.SIGINT))
 	if err := c.Wait(); err != nil {
 		c.T.Fatalf("after Ctrl-C cairn up ended with %v", err)
 	}
