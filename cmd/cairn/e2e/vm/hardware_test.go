@@ -1,14 +1,18 @@
 package vm_test
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -24,9 +28,7 @@ func TestVMKeepsItsHardware(t *testing.T) {
 	n.Refuses("use --cpus 4", "vm", "create", "m", "--volume", "v", "--cpu", "4")
 	n.OK("vm", "create", "m", "--volume", "v", "--memory", "64M", "--nic", "bridge=br0")
 	t.Cleanup(func() { n.Cairn("vm", "stop", "m", "--force") })
-	testkit.Until(t, "the hosts report their CPU models", func() bool {
-		return strings.Contains(n.Cairn("vm", "set", "m", "--cpu", "Z80").Err, "no host supports")
-	})
+	n.Refuses("no host supports", "vm", "set", "m", "--cpu", "Z80")
 	n.OK("vm", "set", "m", "--cpu", "default")
 	v.Start("host-1")
 	first := *v.Show("m").Hardware
@@ -74,4 +76,27 @@ func TestVMKeepsItsHardware(t *testing.T) {
 	if got := *v.Show("twin").Hardware; got.UUID == first.UUID || got.CPUModel != first.CPUModel {
 		t.Errorf("restored next to its original it has %+v", got)
 	}
+}
+
+// Hardware is checked and chosen from what the hosts have reported, so a new host must not be ready
+// before its report, even if its QEMU is slow.
+func TestReadyHostHasReportedItsHardware(t *testing.T) {
+	t.Parallel()
+	testkit.NeedQEMU(t)
+	qemu, err := exec.LookPath("qemu-system-x86_64")
+	slow := filepath.Join(t.TempDir(), "qemu")
+	if err := errors.Join(err, os.WriteFile(slow, fmt.Appendf(nil, "#!/bin/sh\nsleep 3\nexec %s \"$@\"\n", qemu), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	c := testkit.NewMachines(t)
+	c.StartAll("meta", 3)
+	c.Must(machines.EditConfig(c.Configure("host.toml", 1), func(cfg machines.Config) {
+		cfg["qemu"], cfg["require_vm_isolation"] = slow, false // a script cannot be isolated
+	}))
+	c.Start("host-1")
+	c.OK("volume", "create", "v", "--size", "1M")
+	if hw := vmJSON(c, "vm", "create", "m", "--volume", "v", "--cpu", "default", "--machine-type", "default").Hardware; hw.CPUModel == "" || hw.MachineType == "" {
+		t.Errorf("the defaults were not resolved: %+v", hw)
+	}
+	c.Refuses("no host supports", "vm", "set", "m", "--cpu", "Z80")
 }

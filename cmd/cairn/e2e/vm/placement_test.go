@@ -82,10 +82,7 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(kernel), 0o755), os.WriteFile(kernel, []byte(image+strings.Repeat("\x00", 8192)), 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	for n := 1; n <= 3; n++ {
-		m.Configure("meta.toml", n)
-		m.Start(fmt.Sprintf("meta-%d", n))
-	}
+	m.StartAll("meta", 3)
 	host := func(n int, bootDir string) {
 		name := fmt.Sprintf("host-%d", n)
 		m.Stop(name, syscall.SIGTERM)
@@ -95,7 +92,6 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.Start(name)
-		testkit.Until(t, name+" reports its platform", func() bool { return platformOf(m, name).Reported })
 	}
 	host(1, "/nowhere")
 	host(2, "/nowhere")

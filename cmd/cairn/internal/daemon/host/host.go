@@ -376,7 +376,6 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.adopt)
 	h.background(h.releaseLeftoverDisks)
 	h.background(h.keepVMDirs)
-	h.background(h.watchPlatform)
 	h.background(h.keeper.Run)
 	h.background(h.observeHardware)
 	h.background(h.collectGarbage)
@@ -394,6 +393,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
 	h.background(h.worker.run)
+	h.startPlatformWatch(ctx) // last, so that volumes do not wait for QEMU
 	return nil
 }
 

@@ -4,6 +4,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -17,8 +18,28 @@ import (
 // registers its previous platform meanwhile.
 const probeDelay = 2 * time.Second
 
-// watchPlatform registers the host again whenever QEMU, the firmware or swtpm changes.
-func (h *Host) watchPlatform(ctx context.Context) {
+// firstReportWait limits how long a QEMU that hangs, or a lost quorum, delays a host's readiness.
+const firstReportWait = 20 * time.Second
+
+// startPlatformWatch starts watchPlatform. If the cluster does not know this host's platform yet, it
+// waits for the first report. Without one, the cluster would accept any CPU model, start VMs here
+// without pinning their hardware, and refuse to migrate VMs here.
+func (h *Host) startPlatformWatch(ctx context.Context) {
+	known := h.platform.Load() != nil
+	waiting, reported := context.WithTimeout(ctx, firstReportWait)
+	defer reported()
+	h.background(func(ctx context.Context) { h.watchPlatform(ctx, reported) })
+	if known {
+		return
+	}
+	if <-waiting.Done(); errors.Is(waiting.Err(), context.DeadlineExceeded) {
+		h.log.Warn("this host has not reported yet which VMs it can run; check that QEMU works and that the metadata service is up")
+	}
+}
+
+// watchPlatform registers the host again whenever QEMU, the firmware or swtpm changes, and then
+// calls reported.
+func (h *Host) watchPlatform(ctx context.Context, reported func()) {
 	registered := h.platform.Load()
 	if registered != nil && registered.Problem == "" && linux.Sleep(ctx, probeDelay) != nil {
 		return
@@ -37,6 +58,7 @@ func (h *Host) watchPlatform(ctx context.Context) {
 		err := h.introduce(ctx)
 		if err == nil {
 			registered = p
+			reported()
 		} else if ctx.Err() == nil {
 			h.log.Warn("cannot register which VMs this host can run; will retry", "err", err)
 		}
