@@ -2,9 +2,11 @@ package manual_test
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/docs/samples"
 )
@@ -13,7 +15,11 @@ import (
 // sample configuration.
 func TestSampleAlerts(t *testing.T) {
 	t.Parallel()
-	testkit.Tool(t, "promtool", "test", "rules", "testdata/alerts_test.yml")
+	testenv.Programs(t, "promtool")
+	// This only computes, so on a busy machine it can outlast the timeout for commands that hang.
+	if out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", "testdata/alerts_test.yml").CombinedOutput(); err != nil {
+		t.Fatalf("promtool: %v\n%s", err, out)
+	}
 	dir := t.TempDir()
 	for _, name := range []string{"prometheus.yml", "alerts.yml"} {
 		b, err := samples.Files.ReadFile(name)
