@@ -144,5 +144,6 @@ func (f finder) run(bin, bug string) ([]byte, error) {
 	cmd := exec.Command(bin, "-test.run", pattern, "-test.failfast", "-test.timeout", "10m")
 	cmd.Dir = filepath.Join(repository, f.pkg)
 	cmd.Env = append(cmd.Environ(), plantedVariable+"="+bug, "CAIRN_SIM_SEED="+seed, "CAIRN_SIM_SEEDS="+seeds, "CAIRN_BACKUP_SEED="+seed)
+	cmd.Env = append(cmd.Env, "RAPID_NOFAILFILE=true") // a failed property test must leave no file in the tree
 	return cmd.CombinedOutput()
 }
