@@ -149,6 +149,7 @@ var layers = map[string]int{
 	"proto/pb":          0,
 	"internal/apicheck": 0,
 	"docs/samples":      0,
+	"internal/reason":   0,
 	"internal/release":  0,
 	"internal/machines": 0,
 }

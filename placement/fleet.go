@@ -316,6 +316,13 @@ func (h *node) domain(label string) string {
 // refuse returns the reason why a host cannot take a job, or "" if it can. It ignores affinity.
 // Scheduler.None parses the "has … free" form.
 func (h *node) refuse(j *Job) string {
+	return h.refuseWith(j, func(k Kind, free uint64) string {
+		return "has " + amount(k, free) + " of " + amount(k, h.limit[k]) + " " + kindNames[k] + " free"
+	})
+}
+
+// refuseWith is refuse with the caller's wording for a shortage of resource k.
+func (h *node) refuseWith(j *Job, shortage func(k Kind, free uint64) string) string {
 	switch {
 	case !h.Up:
 		return "is down"
@@ -329,7 +336,7 @@ func (h *node) refuse(j *Job) string {
 	}
 	for k := range kinds {
 		if used := h.used[k].Load(); j.Need[k] > h.limit[k]-min(h.limit[k], used) {
-			return "has " + amount(k, h.limit[k]-min(h.limit[k], used)) + " of " + amount(k, h.limit[k]) + " " + kindNames[k] + " free"
+			return shortage(k, h.limit[k]-min(h.limit[k], used))
 		}
 	}
 	for l, v := range j.Labels {

@@ -343,12 +343,9 @@ func (s *Scheduler) Place(j *Job) (d Decision, conflicts int, err error) {
 func (s *Scheduler) None(j *Job) error {
 	count := map[string]int{}
 	for _, h := range s.Fleet.hosts {
-		why := h.refuse(j)
+		why := h.refuseWith(j, func(k Kind, _ uint64) string { return "too little " + kindNames[k] })
 		if why == "" {
 			why = s.Fleet.apart(j, h)
-		}
-		if i := strings.Index(why, "has "); i == 0 && strings.HasSuffix(why, "free") {
-			why = "too little " + why[strings.LastIndexByte(strings.TrimSuffix(why, " free"), ' ')+1:len(why)-len(" free")]
 		}
 		count[why]++
 	}

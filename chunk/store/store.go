@@ -71,7 +71,9 @@ type Usage struct {
 	RoomBytes     uint64 // available for new blocks; overwrites need none
 	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
 	TableFull     bool   // volumes that are new to the store are refused
-	State         string // "ok", "no room: why" or "failed: why"
+	NoSpace       bool   // an underlying file system is full
+	Failed        bool   // the store has stopped after an error
+	State         string // for users: "ok", "no room: why" or "failed: why"
 	Note          string // damage found by the last Open, if any
 
 	Segments, FreeSegments int
@@ -371,6 +373,7 @@ func (s *Store) Usage() Usage {
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.held), s.idx.misses
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
+	u.NoSpace, u.Failed = s.starved || s.idx.short(), s.failed != nil
 	if s.starved {
 		u.State = NoRoom + ": the file system under the store is full"
 	} else if s.idx.short() {

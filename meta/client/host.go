@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	gstatus "google.golang.org/grpc/status"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -136,11 +137,8 @@ func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.Cl
 	case status.Timeout:
 		return r, status.Errorf(k, "host %s at %s did not respond in time: its process may be hung; see `cairn status` for details", h.Name, h.ControlAddr)
 	}
-	if said, ok := any(r).(interface {
-		GetStatus() uint32
-		GetDetail() string
-	}); ok && err == nil {
-		err = status.New(status.Kind(said.GetStatus()), said.GetDetail())
+	if said, ok := any(r).(reason.Reply); ok && err == nil {
+		err = reason.FromReply(said)
 	}
 	return r, err
 }

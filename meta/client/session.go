@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -160,7 +161,7 @@ func (c *Client) number(ctx context.Context, s *session, cmd *pb.Command) (*pb.R
 		case kind == status.Expired, res.Refused && (kind == status.Unavailable || !s.doubt):
 			// This attempt was not applied, which says nothing about earlier attempts.
 		case res.Refused:
-			refused = status.New(kind, res.Detail)
+			refused = reason.FromReply(res)
 			kind = status.Unavailable // continue, to resolve the sequence number
 		case kind == status.Unknown || kind == status.Unavailable:
 			s.doubt = true
@@ -178,7 +179,7 @@ func (c *Client) number(ctx context.Context, s *session, cmd *pb.Command) (*pb.R
 	case refused != nil && status.Of(err) == status.Unsupported:
 		return nil, refused
 	}
-	return nil, err
+	return nil, reason.With(res.GetReason(), err)
 }
 
 // timeoutOf returns the timeout of one attempt. Attach and detach get longer, because they wait for

@@ -5,9 +5,9 @@ package leader
 import (
 	"bytes"
 	"math"
-	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -55,7 +55,7 @@ func storeUp(b *beat, up bool, id []byte) (*pb.StoreUsage, bool) {
 		return nil, up
 	}
 	u := b.usage[string(id)]
-	return u, up && u != nil && (u.State == "ok" || strings.HasPrefix(u.State, "no room"))
+	return u, up && reason.StoreWorks(u)
 }
 
 // Hosts returns every host and its stores, with their status from heartbeats.
@@ -128,7 +128,7 @@ func (t *Term) place(kv state.KV, op *pb.Allocate, now time.Duration) error {
 func inUse(u *pb.StoreUsage) uint64 {
 	open := u.GetCapacityBytes() - u.GetCapacityBytes()/20
 	switch {
-	case strings.HasPrefix(u.GetState(), "no room") || u != nil && u.RoomBytes != nil && *u.RoomBytes == 0:
+	case reason.StoreCondition(u) == pb.StoreUsage_NO_SPACE || u != nil && u.RoomBytes != nil && *u.RoomBytes == 0:
 		return max(u.LiveBytes, open)
 	case u.GetRoomBelow(), u.GetRoomMemory():
 		return max(u.LiveBytes, open-min(*u.RoomBytes, open))

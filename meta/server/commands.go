@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
@@ -40,7 +41,7 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	if err != nil {
 		kind := status.Of(err)
-		res = &pb.Result{Status: uint32(kind), Detail: err.Error(), Refused: kind != status.Unknown}
+		res = &pb.Result{Status: uint32(kind), Detail: err.Error(), Reason: reason.Attached(err), Refused: kind != status.Unknown}
 		if kind == status.Unavailable {
 			res.Leader = s.leaderAPI()
 		}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -37,7 +38,7 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	if err != nil {
 		rep = &pb.QueryReply{Status: uint32(status.Of(err)), Detail: err.Error(), Leader: s.leaderAPI()}
 	}
-	if tenant != "" {
+	if tenant != "" && !reason.IsQuotaOf(err, tenant) {
 		rep.Detail = state.TheirDetail(tenant, rep.Status, rep.Detail)
 	}
 	if caller != "" {

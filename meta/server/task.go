@@ -62,7 +62,7 @@ func (s *Server) hideFromTask(at *pb.TaskAttempt, res *pb.Result) {
 	}
 	_ = s.fsm.read(func(kv state.KV) { // if the state cannot be read, the task cannot report the error either
 		if tenant := state.TaskByID(kv, at.Id).GetTenant(); tenant != "" {
-			res.Detail = state.TheirDetail(tenant, res.Status, res.Detail)
+			state.TheirResult(tenant, res)
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -86,8 +87,9 @@ func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
 	for tenant, quota := range quotas {
 		if n := used[tenant]; n > quota {
 			release = append(release, deferring[tenant]...)
-			over[tenant] = status.Errorf(status.NoSpace, "tenant %s uses %s including replicas and snapshots, over its quota of %s: remove snapshots or "+
-				"volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(n), ids.FormatSize(quota))
+			over[tenant] = reason.Errorf(&pb.Reason{Code: pb.Reason_QUOTA, Tenant: tenant},
+				status.NoSpace, "tenant %s uses %s including replicas and snapshots, over its quota of %s: remove snapshots or "+
+					"volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(n), ids.FormatSize(quota))
 		}
 	}
 	t.live.over.Store(&over)

@@ -5,6 +5,7 @@ package state
 import (
 	"cmp"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -32,7 +33,8 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 		return nil, err
 	}
 	if v.HolderSession != "" && !v.Maintenance && !lent && !mine && !gone && !follows && !op.Takeover && !op.Recover {
-		return nil, status.Errorf(status.Held, "volume %s is held by host %s (session %s): detach it there, or take it over", v.Name, v.HolderHost, v.HolderSession)
+		return nil, reason.Errorf(&pb.Reason{Code: pb.Reason_VOLUME_HELD, Volume: v.Name, Host: v.HolderHost},
+			status.Held, "volume %s is held by host %s (session %s): detach it there, or take it over", v.Name, v.HolderHost, v.HolderSession)
 	}
 	if err := cmp.Or(checkTrusted(v), a.checkOpens(v, op.Host, op.Maintenance)); err != nil {
 		return nil, err

@@ -5,8 +5,8 @@ package state
 import (
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -98,16 +98,15 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 // FlattenKind is the kind of the tasks that flatten a clone.
 const FlattenKind = "flatten"
 
-const beingFlattened = "is being flattened, which a snapshot would prevent"
-
 // Flattening returns the error for a snapshot of a clone that is being flattened.
 func Flattening(clone, advice string) error {
-	return status.Errorf(status.Held, "clone %s %s: %s", clone, beingFlattened, advice)
+	return reason.Errorf(&pb.Reason{Code: pb.Reason_FLATTENING},
+		status.Held, "clone %s is being flattened, which a snapshot would prevent: %s", clone, advice)
 }
 
 // IsFlattening reports whether err is from Flattening, also after it has crossed the network.
 func IsFlattening(err error) bool {
-	return status.Of(err) == status.Held && strings.Contains(err.Error(), beingFlattened)
+	return reason.Is(err, pb.Reason_FLATTENING)
 }
 
 // checkNoFlattenTask refuses a snapshot of a clone that a queued, waiting or running task is to

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -42,7 +43,8 @@ func checkSnapshotsFit(v *pb.Volume, size uint64) error {
 	for _, l := range v.Layers {
 		switch {
 		case l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.SizeBytes > size:
-			return status.Errorf(status.Held, "snapshot %s of volume %s has a size of %s: delete it before you shrink the volume below that", l.Name, v.Name, ids.FormatSize(l.SizeBytes))
+			return reason.Errorf(&pb.Reason{Code: pb.Reason_SNAPSHOT_TOO_LARGE, Snapshot: l.Name},
+				status.Held, "snapshot %s of volume %s has a size of %s: delete it before you shrink the volume below that", l.Name, v.Name, ids.FormatSize(l.SizeBytes))
 		case l.State == pb.LayerState_LAYER_STATE_OPEN && l.Id != v.Top:
 			return status.Errorf(status.Conflict, "a snapshot of volume %s is being taken: try again", v.Name)
 		}

@@ -36,7 +36,7 @@ func (c *cluster) raw(cmd *pb.Command) *pb.Result { return Apply(c.kv, cmd) }
 func (c *cluster) do(cmd *pb.Command) *pb.Result {
 	c.seq++
 	cmd.Session, cmd.Seq = "s", c.seq
-	return c.raw(cmd)
+	return c.checkReason(c.raw(cmd))
 }
 
 func (c *cluster) ok(cmd *pb.Command) *pb.Result {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -138,12 +139,14 @@ func checkStorage(t *pb.Tenant, moreLogical, morePhysical uint64) error {
 	}
 	tenant := t.Name
 	if q := t.LogicalQuotaBytes; q > 0 && moreLogical > 0 && t.LogicalBytes+moreLogical > q {
-		return status.Errorf(status.NoSpace, "tenant %s would have %s of volumes, over its quota of %s (%s are deleted but not yet purged): purge "+
-			"or shrink volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.LogicalBytes+moreLogical), ids.FormatSize(q), ids.FormatSize(t.DeletedBytes))
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_QUOTA, Tenant: tenant},
+			status.NoSpace, "tenant %s would have %s of volumes, over its quota of %s (%s are deleted but not yet purged): purge "+
+				"or shrink volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.LogicalBytes+moreLogical), ids.FormatSize(q), ids.FormatSize(t.DeletedBytes))
 	}
 	if q := t.PhysicalQuotaBytes; q > 0 && morePhysical > 0 && t.PhysicalBytes+morePhysical > q {
-		return status.Errorf(status.NoSpace, "tenant %s would use %s including replicas, over its quota of %s (deleted volumes count until "+
-			"they are purged): remove volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.PhysicalBytes+morePhysical), ids.FormatSize(q))
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_QUOTA, Tenant: tenant},
+			status.NoSpace, "tenant %s would use %s including replicas, over its quota of %s (deleted volumes count until "+
+				"they are purged): remove volumes, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(t.PhysicalBytes+morePhysical), ids.FormatSize(q))
 	}
 	return nil
 }

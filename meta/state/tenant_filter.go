@@ -2,10 +2,10 @@ package state
 
 import (
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -104,14 +104,22 @@ func withoutAddrs(vs ...*pb.Volume) {
 // TheirResult filters a command's result for the tenant's users.
 func TheirResult(tenant string, res *pb.Result) {
 	withoutAddrs(append(res.Volumes, res.Volume)...)
-	res.Detail = TheirDetail(tenant, res.Status, res.Detail)
+	if revealsUsage(tenant, reason.FromReply(res)) {
+		res.Detail, res.Reason = noSpaceForTenant, nil
+	}
 }
 
 // TheirDetail returns an error detail for the tenant's users. It hides the figures in an
 // out-of-space error of the cluster, which would reveal other tenants' usage.
 func TheirDetail(tenant string, kind uint32, detail string) string {
-	if status.Kind(kind) != status.NoSpace || strings.HasPrefix(detail, "tenant "+tenant+" ") { // the tenant's own quota
-		return detail
+	if revealsUsage(tenant, status.New(status.Kind(kind), detail)) {
+		return noSpaceForTenant
 	}
-	return "not enough free space, or too few failure domains for this many replicas: ask a cluster administrator for details"
+	return detail
 }
+
+func revealsUsage(tenant string, err error) bool {
+	return status.Of(err) == status.NoSpace && !reason.IsQuotaOf(err, tenant)
+}
+
+const noSpaceForTenant = "not enough free space, or too few failure domains for this many replicas: ask a cluster administrator for details"

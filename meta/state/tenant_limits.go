@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -81,8 +82,9 @@ func checkCount(tenant, what string, was, is, quota uint64) error {
 	if quota == 0 || is <= max(was, quota) {
 		return nil
 	}
-	return status.Errorf(status.NoSpace, "tenant %s would have %s, over its quota of %d (whatever can still be undeleted counts): remove some, "+
-		"or raise the quota with `cairn tenant set`", tenant, counted(is, what), quota)
+	return reason.Errorf(&pb.Reason{Code: pb.Reason_QUOTA, Tenant: tenant},
+		status.NoSpace, "tenant %s would have %s, over its quota of %d (whatever can still be undeleted counts): remove some, "+
+			"or raise the quota with `cairn tenant set`", tenant, counted(is, what), quota)
 }
 
 // checkVolumeLimits checks a volume's keys, and that a clone that is new to its tenant has room for

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -55,7 +55,7 @@ func compareQEMU(a, b string) int {
 
 // MigrationCancelled reports whether a VM stays on its host because a user cancelled its migration.
 func MigrationCancelled(vm *pb.VM) bool {
-	return vm.GetQueue().GetStep() == "" && strings.HasPrefix(vm.GetQueue().GetReason(), CancelledBy)
+	return reason.MigrationCancelled(vm.GetQueue())
 }
 
 // minMigrationBandwidth refuses limits under which hardly any guest would arrive.

@@ -3,8 +3,8 @@ package state
 import (
 	"math"
 	"slices"
-	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -79,17 +79,19 @@ func CheckRestartQuota(t *pb.Tenant, vm *pb.VM, all []*pb.VM) error {
 func checkVMTotals(t *pb.Tenant, cpus, memory uint64) error {
 	tenant := t.Name
 	if q := uint64(t.CpuQuota); q > 0 && cpus > q {
-		return status.Errorf(status.NoSpace, "tenant %s would have VMs with %d vCPUs, over its quota of %d: stop some, or raise the quota with `cairn tenant set`", tenant, cpus, q)
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_VM_QUOTA, Tenant: tenant},
+			status.NoSpace, "tenant %s would have VMs with %d vCPUs, over its quota of %d: stop some, or raise the quota with `cairn tenant set`", tenant, cpus, q)
 	}
 	if q := t.MemoryQuotaBytes; q > 0 && memory > q {
-		return status.Errorf(status.NoSpace, "tenant %s would have VMs with %s of memory, over its quota of %s: stop some, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(memory), ids.FormatSize(q))
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_VM_QUOTA, Tenant: tenant},
+			status.NoSpace, "tenant %s would have VMs with %s of memory, over its quota of %s: stop some, or raise the quota with `cairn tenant set`", tenant, ids.FormatSize(memory), ids.FormatSize(q))
 	}
 	return nil
 }
 
 // IsOverVMQuota reports whether a command was refused by checkVMSizes, so that no other host helps.
 func IsOverVMQuota(err error) bool {
-	return status.Of(err) == status.NoSpace && strings.Contains(err.Error(), " would have VMs with ")
+	return reason.Is(err, pb.Reason_VM_QUOTA)
 }
 
 // checkUnused refuses to move a volume to another tenant while its current tenant has it attached,

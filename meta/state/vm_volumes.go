@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -104,16 +104,15 @@ func (a *apply) assembleVM(op *pb.AssembleVM) (res *pb.Result, err error) {
 
 func checkStopped(vm *pb.VM) error {
 	if vm.Desired != "stopped" {
-		return status.Errorf(status.Held, "VM %s is %s: %s %[1]s`", vm.Name, vm.Desired, stopFirst)
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_VM_NOT_STOPPED},
+			status.Held, "VM %s is %s: stop it first with `cairn vm stop %[1]s`", vm.Name, vm.Desired)
 	}
 	return nil
 }
 
-const stopFirst = "stop it first with `cairn vm stop"
-
 // IsNotStopped reports whether a command was refused because its VM is not stopped.
 func IsNotStopped(err error) bool {
-	return status.Of(err) == status.Held && strings.Contains(err.Error(), stopFirst)
+	return reason.Is(err, pb.Reason_VM_NOT_STOPPED)
 }
 
 // checkSeed refuses to start a VM whose guest would take another VM's name and addresses.

@@ -23,6 +23,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type AttachmentStatus_Phase int32
+
+const (
+	AttachmentStatus_UNSPECIFIED AttachmentStatus_Phase = 0 // an older host reports only state
+	AttachmentStatus_ATTACHING   AttachmentStatus_Phase = 1
+	AttachmentStatus_SERVING     AttachmentStatus_Phase = 2
+	AttachmentStatus_DRAINING    AttachmentStatus_Phase = 3
+	AttachmentStatus_ENDED       AttachmentStatus_Phase = 4
+)
+
+// Enum value maps for AttachmentStatus_Phase.
+var (
+	AttachmentStatus_Phase_name = map[int32]string{
+		0: "UNSPECIFIED",
+		1: "ATTACHING",
+		2: "SERVING",
+		3: "DRAINING",
+		4: "ENDED",
+	}
+	AttachmentStatus_Phase_value = map[string]int32{
+		"UNSPECIFIED": 0,
+		"ATTACHING":   1,
+		"SERVING":     2,
+		"DRAINING":    3,
+		"ENDED":       4,
+	}
+)
+
+func (x AttachmentStatus_Phase) Enum() *AttachmentStatus_Phase {
+	p := new(AttachmentStatus_Phase)
+	*p = x
+	return p
+}
+
+func (x AttachmentStatus_Phase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AttachmentStatus_Phase) Descriptor() protoreflect.EnumDescriptor {
+	return file_proto_pb_host_proto_enumTypes[0].Descriptor()
+}
+
+func (AttachmentStatus_Phase) Type() protoreflect.EnumType {
+	return &file_proto_pb_host_proto_enumTypes[0]
+}
+
+func (x AttachmentStatus_Phase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AttachmentStatus_Phase.Descriptor instead.
+func (AttachmentStatus_Phase) EnumDescriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{40, 0}
+}
+
 type FormatStoreRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`    // as in the host's configuration
@@ -858,6 +913,7 @@ type HostReply struct {
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
 	HostFault     bool                   `protobuf:"varint,1200,opt,name=host_fault,json=hostFault,proto3" json:"host_fault,omitempty"` // StartVM failed because of this host, so another may succeed
+	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -911,6 +967,13 @@ func (x *HostReply) GetHostFault() bool {
 		return x.HostFault
 	}
 	return false
+}
+
+func (x *HostReply) GetReason() *Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return nil
 }
 
 type BorrowRequest struct {
@@ -1922,6 +1985,7 @@ type ChangeVMReply struct {
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
 	Later         []string               `protobuf:"bytes,3,rep,name=later,proto3" json:"later,omitempty"` // changes that take effect at the next start, as text
+	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1973,6 +2037,13 @@ func (x *ChangeVMReply) GetDetail() string {
 func (x *ChangeVMReply) GetLater() []string {
 	if x != nil {
 		return x.Later
+	}
+	return nil
+}
+
+func (x *ChangeVMReply) GetReason() *Reason {
+	if x != nil {
+		return x.Reason
 	}
 	return nil
 }
@@ -3062,14 +3133,17 @@ type AttachmentStatus struct {
 	Error           string                 `protobuf:"bytes,114,opt,name=error,proto3" json:"error,omitempty"`                                   // the error of the last failure
 	LostChunks      uint64                 `protobuf:"varint,150,opt,name=lost_chunks,json=lostChunks,proto3" json:"lost_chunks,omitempty"`      // chunks without an in-sync replica, which cannot be read or written
 	// Client I/O since the attach, with its total latency.
-	ReadOps       uint64           `protobuf:"varint,151,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
-	ReadBytes     uint64           `protobuf:"varint,152,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	ReadUs        uint64           `protobuf:"varint,153,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"`
-	WriteOps      uint64           `protobuf:"varint,154,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
-	WriteBytes    uint64           `protobuf:"varint,155,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
-	WriteUs       uint64           `protobuf:"varint,156,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
-	ReadLatency   []*LatencyBucket `protobuf:"bytes,1850,rep,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"` // only with with_io; the buckets that are not empty, in order
-	WriteLatency  []*LatencyBucket `protobuf:"bytes,1851,rep,name=write_latency,json=writeLatency,proto3" json:"write_latency,omitempty"`
+	ReadOps       uint64                 `protobuf:"varint,151,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
+	ReadBytes     uint64                 `protobuf:"varint,152,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	ReadUs        uint64                 `protobuf:"varint,153,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"`
+	WriteOps      uint64                 `protobuf:"varint,154,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
+	WriteBytes    uint64                 `protobuf:"varint,155,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	WriteUs       uint64                 `protobuf:"varint,156,opt,name=write_us,json=writeUs,proto3" json:"write_us,omitempty"`
+	ReadLatency   []*LatencyBucket       `protobuf:"bytes,1850,rep,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"` // only with with_io; the buckets that are not empty, in order
+	WriteLatency  []*LatencyBucket       `protobuf:"bytes,1851,rep,name=write_latency,json=writeLatency,proto3" json:"write_latency,omitempty"`
+	Phase         AttachmentStatus_Phase `protobuf:"varint,1900,opt,name=phase,proto3,enum=cairn.v1.AttachmentStatus_Phase" json:"phase,omitempty"`
+	Problem       string                 `protobuf:"bytes,1901,opt,name=problem,proto3" json:"problem,omitempty"`      // why requests wait or fail, if they do
+	Throttled     bool                   `protobuf:"varint,1902,opt,name=throttled,proto3" json:"throttled,omitempty"` // for the reservations of other volumes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3298,6 +3372,27 @@ func (x *AttachmentStatus) GetWriteLatency() []*LatencyBucket {
 		return x.WriteLatency
 	}
 	return nil
+}
+
+func (x *AttachmentStatus) GetPhase() AttachmentStatus_Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return AttachmentStatus_UNSPECIFIED
+}
+
+func (x *AttachmentStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *AttachmentStatus) GetThrottled() bool {
+	if x != nil {
+		return x.Throttled
+	}
+	return false
 }
 
 type VolumeUsage struct {
@@ -4378,6 +4473,7 @@ type CutReply struct {
 	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`                                       // HoldCut
 	RunningVm     string                 `protobuf:"bytes,1300,opt,name=running_vm,json=runningVm,proto3" json:"running_vm,omitempty"`             // PrepareCut: the VM that uses the volume
 	FreezeProblem string                 `protobuf:"bytes,1301,opt,name=freeze_problem,json=freezeProblem,proto3" json:"freeze_problem,omitempty"` // PrepareCut: why its guest agent did not freeze the file systems; "" also without an agent
+	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4487,6 +4583,13 @@ func (x *CutReply) GetFreezeProblem() string {
 		return x.FreezeProblem
 	}
 	return ""
+}
+
+func (x *CutReply) GetReason() *Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return nil
 }
 
 type DiffRequest struct {
@@ -5583,7 +5686,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xaa\x01\n" +
@@ -5658,12 +5761,13 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
 	"\fdiscard_tail\x18\x03 \x01(\bR\vdiscardTail\x12!\n" +
 	"\fkeep_seconds\x18\x04 \x01(\x03R\vkeepSeconds\x12\x15\n" +
-	"\x05force\x18\xbe\x01 \x01(\bR\x05force\"[\n" +
+	"\x05force\x18\xbe\x01 \x01(\bR\x05force\"\x86\x01\n" +
 	"\tHostReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1e\n" +
 	"\n" +
-	"host_fault\x18\xb0\t \x01(\bR\thostFault\"N\n" +
+	"host_fault\x18\xb0\t \x01(\bR\thostFault\x12)\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"N\n" +
 	"\rBorrowRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x15\n" +
@@ -5760,11 +5864,12 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04says\x18\x04 \x03(\v2\".cairn.v1.InspectVMReply.SaysEntryR\x04says\x1a7\n" +
 	"\tSaysEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
 	"\rChangeVMReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
-	"\x05later\x18\x03 \x03(\tR\x05later\"5\n" +
+	"\x05later\x18\x03 \x03(\tR\x05later\x12)\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"5\n" +
 	"\x0fUnplugVMRequest\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\"f\n" +
@@ -5851,7 +5956,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"all_chunks\x18\x06 \x01(\x04R\tallChunks\x12\x1d\n" +
 	"\n" +
-	"joining_ms\x18\a \x01(\x04R\tjoiningMs\"\x88\a\n" +
+	"joining_ms\x18\a \x01(\x04R\tjoiningMs\"\xca\b\n" +
 	"\x10AttachmentStatus\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -5886,7 +5991,16 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"writeBytes\x12\x1a\n" +
 	"\bwrite_us\x18\x9c\x01 \x01(\x04R\awriteUs\x12;\n" +
 	"\fread_latency\x18\xba\x0e \x03(\v2\x17.cairn.v1.LatencyBucketR\vreadLatency\x12=\n" +
-	"\rwrite_latency\x18\xbb\x0e \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\"I\n" +
+	"\rwrite_latency\x18\xbb\x0e \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\x127\n" +
+	"\x05phase\x18\xec\x0e \x01(\x0e2 .cairn.v1.AttachmentStatus.PhaseR\x05phase\x12\x19\n" +
+	"\aproblem\x18\xed\x0e \x01(\tR\aproblem\x12\x1d\n" +
+	"\tthrottled\x18\xee\x0e \x01(\bR\tthrottled\"M\n" +
+	"\x05Phase\x12\x0f\n" +
+	"\vUNSPECIFIED\x10\x00\x12\r\n" +
+	"\tATTACHING\x10\x01\x12\v\n" +
+	"\aSERVING\x10\x02\x12\f\n" +
+	"\bDRAINING\x10\x03\x12\t\n" +
+	"\x05ENDED\x10\x04\"I\n" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
@@ -5984,7 +6098,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x17\n" +
 	"\ahold_ms\x18\x02 \x01(\rR\x06holdMs\x12\x1a\n" +
 	"\x05owner\x18\xaa\x06 \x01(\tH\x00R\x05owner\x88\x01\x01B\b\n" +
-	"\x06_owner\"\xcd\x02\n" +
+	"\x06_owner\"\xf8\x02\n" +
 	"\bCutReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1b\n" +
@@ -6000,7 +6114,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"running_vm\x18\x94\n" +
 	" \x01(\tR\trunningVm\x12&\n" +
 	"\x0efreeze_problem\x18\x95\n" +
-	" \x01(\tR\rfreezeProblem\"I\n" +
+	" \x01(\tR\rfreezeProblem\x12)\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"I\n" +
 	"\vDiffRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -6173,273 +6288,280 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 	return file_proto_pb_host_proto_rawDescData
 }
 
+var file_proto_pb_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_proto_pb_host_proto_goTypes = []any{
-	(*FormatStoreRequest)(nil),     // 0: cairn.v1.FormatStoreRequest
-	(*DiskProblem)(nil),            // 1: cairn.v1.DiskProblem
-	(*StoreRef)(nil),               // 2: cairn.v1.StoreRef
-	(*ScrubStoreRequest)(nil),      // 3: cairn.v1.ScrubStoreRequest
-	(*StoreReply)(nil),             // 4: cairn.v1.StoreReply
-	(*ScrubState)(nil),             // 5: cairn.v1.ScrubState
-	(*BadBlock)(nil),               // 6: cairn.v1.BadBlock
-	(*VolumeRef)(nil),              // 7: cairn.v1.VolumeRef
-	(*DetachVolumeRequest)(nil),    // 8: cairn.v1.DetachVolumeRequest
-	(*VMRef)(nil),                  // 9: cairn.v1.VMRef
-	(*ShrinkVolumeRequest)(nil),    // 10: cairn.v1.ShrinkVolumeRequest
-	(*HostReply)(nil),              // 11: cairn.v1.HostReply
-	(*BorrowRequest)(nil),          // 12: cairn.v1.BorrowRequest
-	(*BorrowReply)(nil),            // 13: cairn.v1.BorrowReply
-	(*AttachVolumeRequest)(nil),    // 14: cairn.v1.AttachVolumeRequest
-	(*AttachVolumeReply)(nil),      // 15: cairn.v1.AttachVolumeReply
-	(*VolumeDeviceRequest)(nil),    // 16: cairn.v1.VolumeDeviceRequest
-	(*VolumeDeviceReply)(nil),      // 17: cairn.v1.VolumeDeviceReply
-	(*RecoverVolumeRequest)(nil),   // 18: cairn.v1.RecoverVolumeRequest
-	(*RecoverVolumeReply)(nil),     // 19: cairn.v1.RecoverVolumeReply
-	(*RecoveryReport)(nil),         // 20: cairn.v1.RecoveryReport
-	(*RecoveryCopy)(nil),           // 21: cairn.v1.RecoveryCopy
-	(*VMReply)(nil),                // 22: cairn.v1.VMReply
-	(*InspectVMReply)(nil),         // 23: cairn.v1.InspectVMReply
-	(*ChangeVMReply)(nil),          // 24: cairn.v1.ChangeVMReply
-	(*UnplugVMRequest)(nil),        // 25: cairn.v1.UnplugVMRequest
-	(*VMLogRequest)(nil),           // 26: cairn.v1.VMLogRequest
-	(*VMLogReply)(nil),             // 27: cairn.v1.VMLogReply
-	(*ReachVMRequest)(nil),         // 28: cairn.v1.ReachVMRequest
-	(*ReachVMReply)(nil),           // 29: cairn.v1.ReachVMReply
-	(*VMMigration)(nil),            // 30: cairn.v1.VMMigration
-	(*ReceiveVMRequest)(nil),       // 31: cairn.v1.ReceiveVMRequest
-	(*ReceiveVMReply)(nil),         // 32: cairn.v1.ReceiveVMReply
-	(*CancelMigrationRequest)(nil), // 33: cairn.v1.CancelMigrationRequest
-	(*LandVMRequest)(nil),          // 34: cairn.v1.LandVMRequest
-	(*ReadVolumeRequest)(nil),      // 35: cairn.v1.ReadVolumeRequest
-	(*ReadVolumeReply)(nil),        // 36: cairn.v1.ReadVolumeReply
-	(*HandOverVolumeRequest)(nil),  // 37: cairn.v1.HandOverVolumeRequest
-	(*HostStatusRequest)(nil),      // 38: cairn.v1.HostStatusRequest
-	(*ReplicaStatus)(nil),          // 39: cairn.v1.ReplicaStatus
-	(*AttachmentStatus)(nil),       // 40: cairn.v1.AttachmentStatus
-	(*VolumeUsage)(nil),            // 41: cairn.v1.VolumeUsage
-	(*HostStatusReply)(nil),        // 42: cairn.v1.HostStatusReply
-	(*DeviceCounters)(nil),         // 43: cairn.v1.DeviceCounters
-	(*SurveyRequest)(nil),          // 44: cairn.v1.SurveyRequest
-	(*SurveyReply)(nil),            // 45: cairn.v1.SurveyReply
-	(*StoreSurvey)(nil),            // 46: cairn.v1.StoreSurvey
-	(*ChunkSurvey)(nil),            // 47: cairn.v1.ChunkSurvey
-	(*LayerSurvey)(nil),            // 48: cairn.v1.LayerSurvey
-	(*FindHeaderReply)(nil),        // 49: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                  // 50: cairn.v1.Retry
-	(*KeyTrouble)(nil),             // 51: cairn.v1.KeyTrouble
-	(*BadCount)(nil),               // 52: cairn.v1.BadCount
-	(*CutRequest)(nil),             // 53: cairn.v1.CutRequest
-	(*CutReply)(nil),               // 54: cairn.v1.CutReply
-	(*DiffRequest)(nil),            // 55: cairn.v1.DiffRequest
-	(*DiffReply)(nil),              // 56: cairn.v1.DiffReply
-	(*Range)(nil),                  // 57: cairn.v1.Range
-	(*LatencyBucket)(nil),          // 58: cairn.v1.LatencyBucket
-	(*OpStats)(nil),                // 59: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),       // 60: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),                // 61: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),            // 62: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),      // 63: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),             // 64: cairn.v1.NetRequest
-	(*NetReply)(nil),               // 65: cairn.v1.NetReply
-	(*RouteRequest)(nil),           // 66: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),           // 67: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),          // 68: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),            // 69: cairn.v1.ExecVMReply
-	nil,                            // 70: cairn.v1.VMReply.TransportsEntry
-	nil,                            // 71: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                   // 72: cairn.v1.Disk
-	(*StoreUsage)(nil),             // 73: cairn.v1.StoreUsage
-	(*NICState)(nil),               // 74: cairn.v1.NICState
-	(*VM)(nil),                     // 75: cairn.v1.VM
-	(*RunningVM)(nil),              // 76: cairn.v1.RunningVM
-	(*MachineReports)(nil),         // 77: cairn.v1.MachineReports
-	(*AuditTrouble)(nil),           // 78: cairn.v1.AuditTrouble
-	(*VolumeLayers)(nil),           // 79: cairn.v1.VolumeLayers
-	(*Header)(nil),                 // 80: cairn.v1.Header
-	(*ReplicaMark)(nil),            // 81: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),             // 82: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),       // 83: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),       // 84: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 85: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 86: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 87: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 88: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),         // 89: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),         // 90: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 91: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 92: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 93: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 94: cairn.v1.RepositoryReply
+	(AttachmentStatus_Phase)(0),    // 0: cairn.v1.AttachmentStatus.Phase
+	(*FormatStoreRequest)(nil),     // 1: cairn.v1.FormatStoreRequest
+	(*DiskProblem)(nil),            // 2: cairn.v1.DiskProblem
+	(*StoreRef)(nil),               // 3: cairn.v1.StoreRef
+	(*ScrubStoreRequest)(nil),      // 4: cairn.v1.ScrubStoreRequest
+	(*StoreReply)(nil),             // 5: cairn.v1.StoreReply
+	(*ScrubState)(nil),             // 6: cairn.v1.ScrubState
+	(*BadBlock)(nil),               // 7: cairn.v1.BadBlock
+	(*VolumeRef)(nil),              // 8: cairn.v1.VolumeRef
+	(*DetachVolumeRequest)(nil),    // 9: cairn.v1.DetachVolumeRequest
+	(*VMRef)(nil),                  // 10: cairn.v1.VMRef
+	(*ShrinkVolumeRequest)(nil),    // 11: cairn.v1.ShrinkVolumeRequest
+	(*HostReply)(nil),              // 12: cairn.v1.HostReply
+	(*BorrowRequest)(nil),          // 13: cairn.v1.BorrowRequest
+	(*BorrowReply)(nil),            // 14: cairn.v1.BorrowReply
+	(*AttachVolumeRequest)(nil),    // 15: cairn.v1.AttachVolumeRequest
+	(*AttachVolumeReply)(nil),      // 16: cairn.v1.AttachVolumeReply
+	(*VolumeDeviceRequest)(nil),    // 17: cairn.v1.VolumeDeviceRequest
+	(*VolumeDeviceReply)(nil),      // 18: cairn.v1.VolumeDeviceReply
+	(*RecoverVolumeRequest)(nil),   // 19: cairn.v1.RecoverVolumeRequest
+	(*RecoverVolumeReply)(nil),     // 20: cairn.v1.RecoverVolumeReply
+	(*RecoveryReport)(nil),         // 21: cairn.v1.RecoveryReport
+	(*RecoveryCopy)(nil),           // 22: cairn.v1.RecoveryCopy
+	(*VMReply)(nil),                // 23: cairn.v1.VMReply
+	(*InspectVMReply)(nil),         // 24: cairn.v1.InspectVMReply
+	(*ChangeVMReply)(nil),          // 25: cairn.v1.ChangeVMReply
+	(*UnplugVMRequest)(nil),        // 26: cairn.v1.UnplugVMRequest
+	(*VMLogRequest)(nil),           // 27: cairn.v1.VMLogRequest
+	(*VMLogReply)(nil),             // 28: cairn.v1.VMLogReply
+	(*ReachVMRequest)(nil),         // 29: cairn.v1.ReachVMRequest
+	(*ReachVMReply)(nil),           // 30: cairn.v1.ReachVMReply
+	(*VMMigration)(nil),            // 31: cairn.v1.VMMigration
+	(*ReceiveVMRequest)(nil),       // 32: cairn.v1.ReceiveVMRequest
+	(*ReceiveVMReply)(nil),         // 33: cairn.v1.ReceiveVMReply
+	(*CancelMigrationRequest)(nil), // 34: cairn.v1.CancelMigrationRequest
+	(*LandVMRequest)(nil),          // 35: cairn.v1.LandVMRequest
+	(*ReadVolumeRequest)(nil),      // 36: cairn.v1.ReadVolumeRequest
+	(*ReadVolumeReply)(nil),        // 37: cairn.v1.ReadVolumeReply
+	(*HandOverVolumeRequest)(nil),  // 38: cairn.v1.HandOverVolumeRequest
+	(*HostStatusRequest)(nil),      // 39: cairn.v1.HostStatusRequest
+	(*ReplicaStatus)(nil),          // 40: cairn.v1.ReplicaStatus
+	(*AttachmentStatus)(nil),       // 41: cairn.v1.AttachmentStatus
+	(*VolumeUsage)(nil),            // 42: cairn.v1.VolumeUsage
+	(*HostStatusReply)(nil),        // 43: cairn.v1.HostStatusReply
+	(*DeviceCounters)(nil),         // 44: cairn.v1.DeviceCounters
+	(*SurveyRequest)(nil),          // 45: cairn.v1.SurveyRequest
+	(*SurveyReply)(nil),            // 46: cairn.v1.SurveyReply
+	(*StoreSurvey)(nil),            // 47: cairn.v1.StoreSurvey
+	(*ChunkSurvey)(nil),            // 48: cairn.v1.ChunkSurvey
+	(*LayerSurvey)(nil),            // 49: cairn.v1.LayerSurvey
+	(*FindHeaderReply)(nil),        // 50: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                  // 51: cairn.v1.Retry
+	(*KeyTrouble)(nil),             // 52: cairn.v1.KeyTrouble
+	(*BadCount)(nil),               // 53: cairn.v1.BadCount
+	(*CutRequest)(nil),             // 54: cairn.v1.CutRequest
+	(*CutReply)(nil),               // 55: cairn.v1.CutReply
+	(*DiffRequest)(nil),            // 56: cairn.v1.DiffRequest
+	(*DiffReply)(nil),              // 57: cairn.v1.DiffReply
+	(*Range)(nil),                  // 58: cairn.v1.Range
+	(*LatencyBucket)(nil),          // 59: cairn.v1.LatencyBucket
+	(*OpStats)(nil),                // 60: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),       // 61: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),                // 62: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),            // 63: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),      // 64: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),             // 65: cairn.v1.NetRequest
+	(*NetReply)(nil),               // 66: cairn.v1.NetReply
+	(*RouteRequest)(nil),           // 67: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),           // 68: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),          // 69: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),            // 70: cairn.v1.ExecVMReply
+	nil,                            // 71: cairn.v1.VMReply.TransportsEntry
+	nil,                            // 72: cairn.v1.InspectVMReply.SaysEntry
+	(*Disk)(nil),                   // 73: cairn.v1.Disk
+	(*StoreUsage)(nil),             // 74: cairn.v1.StoreUsage
+	(*Reason)(nil),                 // 75: cairn.v1.Reason
+	(*NICState)(nil),               // 76: cairn.v1.NICState
+	(*VM)(nil),                     // 77: cairn.v1.VM
+	(*RunningVM)(nil),              // 78: cairn.v1.RunningVM
+	(*MachineReports)(nil),         // 79: cairn.v1.MachineReports
+	(*AuditTrouble)(nil),           // 80: cairn.v1.AuditTrouble
+	(*VolumeLayers)(nil),           // 81: cairn.v1.VolumeLayers
+	(*Header)(nil),                 // 82: cairn.v1.Header
+	(*ReplicaMark)(nil),            // 83: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),             // 84: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),       // 85: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),       // 86: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),              // 87: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),        // 88: cairn.v1.AddStoreRequest
+	(*GrowStoreRequest)(nil),       // 89: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),         // 90: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),         // 91: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),         // 92: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),          // 93: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),          // 94: cairn.v1.AddStoreReply
+	(*GrowStoreReply)(nil),         // 95: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),        // 96: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	72,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	73,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
-	5,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
-	6,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
-	41,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	20,  // 5: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
-	21,  // 6: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
-	57,  // 7: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
-	57,  // 8: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
-	30,  // 9: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	74,  // 10: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	70,  // 11: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
-	71,  // 12: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	75,  // 13: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	76,  // 14: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	75,  // 15: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
-	30,  // 16: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
-	39,  // 17: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
-	58,  // 18: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
-	58,  // 19: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
-	40,  // 20: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	73,  // 21: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
-	41,  // 22: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
-	1,   // 23: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
-	52,  // 24: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
-	51,  // 25: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
-	50,  // 26: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	77,  // 27: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	78,  // 28: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	43,  // 29: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
-	58,  // 30: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
-	58,  // 31: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
-	46,  // 32: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	79,  // 33: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	47,  // 34: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	48,  // 35: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	80,  // 36: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	81,  // 37: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	57,  // 38: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	58,  // 39: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	59,  // 40: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	61,  // 41: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	62,  // 42: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	14,  // 43: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	8,   // 44: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	16,  // 45: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	12,  // 46: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	7,   // 47: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	7,   // 48: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	10,  // 49: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	9,   // 50: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	9,   // 51: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	9,   // 52: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	9,   // 53: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	9,   // 54: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	9,   // 55: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	82,  // 56: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	82,  // 57: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	83,  // 58: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	9,   // 59: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	9,   // 60: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	25,  // 61: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	26,  // 62: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	28,  // 63: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	68,  // 64: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	31,  // 65: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	9,   // 66: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	34,  // 67: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	9,   // 68: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	9,   // 69: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	33,  // 70: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	9,   // 71: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	35,  // 72: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	37,  // 73: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	38,  // 74: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	64,  // 75: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	64,  // 76: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	66,  // 77: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	66,  // 78: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	53,  // 79: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	53,  // 80: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	53,  // 81: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	18,  // 82: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	7,   // 83: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	67,  // 84: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	67,  // 85: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	84,  // 86: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	85,  // 87: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	7,   // 88: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	44,  // 89: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	7,   // 90: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	55,  // 91: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	7,   // 92: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	7,   // 93: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	2,   // 94: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	3,   // 95: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	0,   // 96: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	86,  // 97: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	87,  // 98: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	2,   // 99: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	88,  // 100: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	88,  // 101: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	88,  // 102: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	15,  // 103: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	11,  // 104: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	17,  // 105: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	13,  // 106: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	11,  // 107: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	11,  // 108: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	11,  // 109: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	11,  // 110: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	11,  // 111: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	11,  // 112: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	11,  // 113: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	11,  // 114: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	22,  // 115: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	11,  // 116: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	11,  // 117: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	89,  // 118: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	23,  // 119: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	24,  // 120: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	11,  // 121: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	27,  // 122: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	29,  // 123: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	69,  // 124: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	32,  // 125: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	11,  // 126: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	11,  // 127: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	11,  // 128: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	11,  // 129: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	11,  // 130: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	11,  // 131: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	36,  // 132: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	11,  // 133: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	42,  // 134: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	65,  // 135: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	65,  // 136: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	11,  // 137: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	11,  // 138: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	54,  // 139: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	54,  // 140: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	54,  // 141: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	19,  // 142: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	11,  // 143: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	11,  // 144: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	11,  // 145: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	90,  // 146: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	91,  // 147: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	49,  // 148: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	45,  // 149: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	11,  // 150: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	56,  // 151: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	60,  // 152: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	63,  // 153: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	4,   // 154: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	11,  // 155: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	4,   // 156: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	92,  // 157: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	93,  // 158: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	11,  // 159: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	94,  // 160: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	94,  // 161: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	94,  // 162: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	103, // [103:163] is the sub-list for method output_type
-	43,  // [43:103] is the sub-list for method input_type
-	43,  // [43:43] is the sub-list for extension type_name
-	43,  // [43:43] is the sub-list for extension extendee
-	0,   // [0:43] is the sub-list for field type_name
+	73,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	74,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	6,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
+	7,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
+	42,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
+	75,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
+	21,  // 6: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
+	22,  // 7: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
+	58,  // 8: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
+	58,  // 9: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
+	31,  // 10: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
+	76,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	71,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
+	72,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	75,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
+	77,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	78,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	77,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	31,  // 18: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
+	40,  // 19: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
+	59,  // 20: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
+	59,  // 21: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
+	0,   // 22: cairn.v1.AttachmentStatus.phase:type_name -> cairn.v1.AttachmentStatus.Phase
+	41,  // 23: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
+	74,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	42,  // 25: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
+	2,   // 26: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
+	53,  // 27: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
+	52,  // 28: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
+	51,  // 29: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
+	79,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	80,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	44,  // 32: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
+	59,  // 33: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
+	59,  // 34: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
+	47,  // 35: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	81,  // 36: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	48,  // 37: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	49,  // 38: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	82,  // 39: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	83,  // 40: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	75,  // 41: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
+	58,  // 42: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	59,  // 43: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	60,  // 44: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	62,  // 45: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	63,  // 46: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	15,  // 47: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	9,   // 48: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17,  // 49: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	13,  // 50: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	8,   // 51: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	8,   // 52: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	11,  // 53: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	10,  // 54: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	10,  // 55: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	10,  // 56: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	10,  // 57: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	10,  // 58: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	10,  // 59: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	84,  // 60: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	84,  // 61: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	85,  // 62: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	10,  // 63: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	10,  // 64: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	26,  // 65: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	27,  // 66: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	29,  // 67: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	69,  // 68: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	32,  // 69: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	10,  // 70: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	35,  // 71: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	10,  // 72: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	10,  // 73: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	34,  // 74: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	10,  // 75: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	36,  // 76: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	38,  // 77: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	39,  // 78: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	65,  // 79: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	65,  // 80: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	67,  // 81: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	67,  // 82: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	54,  // 83: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	54,  // 84: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	54,  // 85: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	19,  // 86: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	8,   // 87: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	68,  // 88: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	68,  // 89: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	86,  // 90: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	87,  // 91: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	8,   // 92: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	45,  // 93: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	8,   // 94: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	56,  // 95: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	8,   // 96: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	8,   // 97: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	3,   // 98: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	4,   // 99: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	1,   // 100: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	88,  // 101: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	89,  // 102: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	3,   // 103: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	90,  // 104: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	90,  // 105: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	90,  // 106: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	16,  // 107: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 108: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 109: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 110: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 111: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 112: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 113: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 114: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 115: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 116: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 117: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 118: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 119: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 120: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	91,  // 122: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 123: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 124: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 125: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 126: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 127: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	70,  // 128: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 129: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 130: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 131: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 132: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 133: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 134: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 135: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 136: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 137: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 138: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	66,  // 139: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	66,  // 140: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 141: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 142: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	55,  // 143: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	55,  // 144: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	55,  // 145: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 146: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 147: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 148: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 149: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	92,  // 150: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	93,  // 151: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	50,  // 152: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 153: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 154: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	57,  // 155: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	61,  // 156: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	64,  // 157: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	5,   // 158: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 159: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 160: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	94,  // 161: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	95,  // 162: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 163: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	96,  // 164: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	96,  // 165: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	96,  // 166: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	107, // [107:167] is the sub-list for method output_type
+	47,  // [47:107] is the sub-list for method input_type
+	47,  // [47:47] is the sub-list for extension type_name
+	47,  // [47:47] is the sub-list for extension extendee
+	0,   // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -6447,6 +6569,7 @@ func file_proto_pb_host_proto_init() {
 	if File_proto_pb_host_proto != nil {
 		return
 	}
+	file_proto_pb_reason_proto_init()
 	file_proto_pb_meta_proto_init()
 	file_proto_pb_trust_proto_init()
 	file_proto_pb_snapshot_proto_init()
@@ -6461,13 +6584,14 @@ func file_proto_pb_host_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_proto_pb_host_proto_goTypes,
 		DependencyIndexes: file_proto_pb_host_proto_depIdxs,
+		EnumInfos:         file_proto_pb_host_proto_enumTypes,
 		MessageInfos:      file_proto_pb_host_proto_msgTypes,
 	}.Build()
 	File_proto_pb_host_proto = out.File

@@ -196,6 +196,58 @@ func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
 	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73, 0}
 }
 
+type StoreUsage_Condition int32
+
+const (
+	StoreUsage_UNSPECIFIED StoreUsage_Condition = 0 // an older host reports only state
+	StoreUsage_OK          StoreUsage_Condition = 1
+	StoreUsage_NO_SPACE    StoreUsage_Condition = 2 // it works, but an underlying file system is full
+	StoreUsage_FAILED      StoreUsage_Condition = 3
+)
+
+// Enum value maps for StoreUsage_Condition.
+var (
+	StoreUsage_Condition_name = map[int32]string{
+		0: "UNSPECIFIED",
+		1: "OK",
+		2: "NO_SPACE",
+		3: "FAILED",
+	}
+	StoreUsage_Condition_value = map[string]int32{
+		"UNSPECIFIED": 0,
+		"OK":          1,
+		"NO_SPACE":    2,
+		"FAILED":      3,
+	}
+)
+
+func (x StoreUsage_Condition) Enum() *StoreUsage_Condition {
+	p := new(StoreUsage_Condition)
+	*p = x
+	return p
+}
+
+func (x StoreUsage_Condition) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StoreUsage_Condition) Descriptor() protoreflect.EnumDescriptor {
+	return file_proto_pb_meta_proto_enumTypes[3].Descriptor()
+}
+
+func (StoreUsage_Condition) Type() protoreflect.EnumType {
+	return &file_proto_pb_meta_proto_enumTypes[3]
+}
+
+func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StoreUsage_Condition.Descriptor instead.
+func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102, 0}
+}
+
 type Store struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // 16 bytes
@@ -8918,6 +8970,7 @@ type Result struct {
 	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                        // report_run
 	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                                // put_policy, report_run
 	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
+	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`                               // not stored, so the answer to a retried command has none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9083,6 +9136,13 @@ func (x *Result) GetFormatInUse() uint32 {
 		return x.FormatInUse
 	}
 	return 0
+}
+
+func (x *Result) GetReason() *Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return nil
 }
 
 type MemberResult struct {
@@ -10532,6 +10592,7 @@ type StoreUsage struct {
 	UsableBytes    uint64                 `protobuf:"varint,1141,opt,name=usable_bytes,json=usableBytes,proto3" json:"usable_bytes,omitempty"` // room_bytes if it were empty
 	RoomMemory     bool                   `protobuf:"varint,1142,opt,name=room_memory,json=roomMemory,proto3" json:"room_memory,omitempty"`    // the host's memory_limit is the limit
 	TableFull      bool                   `protobuf:"varint,1143,opt,name=table_full,json=tableFull,proto3" json:"table_full,omitempty"`       // it takes no further volumes
+	Condition      StoreUsage_Condition   `protobuf:"varint,1900,opt,name=condition,proto3,enum=cairn.v1.StoreUsage_Condition" json:"condition,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -10676,6 +10737,13 @@ func (x *StoreUsage) GetTableFull() bool {
 		return x.TableFull
 	}
 	return false
+}
+
+func (x *StoreUsage) GetCondition() StoreUsage_Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return StoreUsage_UNSPECIFIED
 }
 
 type StoreState struct {
@@ -12767,7 +12835,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\x88\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\x88\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -13600,7 +13668,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xd7\x05\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x82\x06\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -13626,7 +13694,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"protection\x123\n" +
 	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\x12\"\n" +
 	"\rformat_in_use\x18\n" +
-	" \x01(\rR\vformatInUse\"Z\n" +
+	" \x01(\rR\vformatInUse\x12)\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
@@ -13757,7 +13826,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x97\x04\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x96\x05\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -13781,7 +13850,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vroom_memory\x18\xf6\b \x01(\bR\n" +
 	"roomMemory\x12\x1e\n" +
 	"\n" +
-	"table_full\x18\xf7\b \x01(\bR\ttableFullB\r\n" +
+	"table_full\x18\xf7\b \x01(\bR\ttableFull\x12=\n" +
+	"\tcondition\x18\xec\x0e \x01(\x0e2\x1e.cairn.v1.StoreUsage.ConditionR\tcondition\">\n" +
+	"\tCondition\x12\x0f\n" +
+	"\vUNSPECIFIED\x10\x00\x12\x06\n" +
+	"\x02OK\x10\x01\x12\f\n" +
+	"\bNO_SPACE\x10\x02\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x03B\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +
@@ -14014,506 +14090,510 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 	return file_proto_pb_meta_proto_rawDescData
 }
 
-var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
 	(ChunkMove_Step)(0),          // 2: cairn.v1.ChunkMove.Step
-	(*Store)(nil),                // 3: cairn.v1.Store
-	(*Host)(nil),                 // 4: cairn.v1.Host
-	(*Member)(nil),               // 5: cairn.v1.Member
-	(*Chunk)(nil),                // 6: cairn.v1.Chunk
-	(*Filling)(nil),              // 7: cairn.v1.Filling
-	(*Volume)(nil),               // 8: cairn.v1.Volume
-	(*VolumeHealth)(nil),         // 9: cairn.v1.VolumeHealth
-	(*Recovered)(nil),            // 10: cairn.v1.Recovered
-	(*Qos)(nil),                  // 11: cairn.v1.Qos
-	(*Tenant)(nil),               // 12: cairn.v1.Tenant
-	(*Pool)(nil),                 // 13: cairn.v1.Pool
-	(*JoinToken)(nil),            // 14: cairn.v1.JoinToken
-	(*VM)(nil),                   // 15: cairn.v1.VM
-	(*SATADevice)(nil),           // 16: cairn.v1.SATADevice
-	(*SeedChange)(nil),           // 17: cairn.v1.SeedChange
-	(*VMSnapshot)(nil),           // 18: cairn.v1.VMSnapshot
-	(*VMVolume)(nil),             // 19: cairn.v1.VMVolume
-	(*DeletedVM)(nil),            // 20: cairn.v1.DeletedVM
-	(*Event)(nil),                // 21: cairn.v1.Event
-	(*Noticed)(nil),              // 22: cairn.v1.Noticed
-	(*AuditTrouble)(nil),         // 23: cairn.v1.AuditTrouble
-	(*AuditEnds)(nil),            // 24: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),             // 25: cairn.v1.AuditEnd
-	(*Command)(nil),              // 26: cairn.v1.Command
-	(*LoseWitnesses)(nil),        // 27: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),        // 28: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),           // 29: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),             // 30: cairn.v1.LoseHost
-	(*LendVolume)(nil),           // 31: cairn.v1.LendVolume
-	(*MaintainHost)(nil),         // 32: cairn.v1.MaintainHost
-	(*RetireStore)(nil),          // 33: cairn.v1.RetireStore
-	(*RemoveStore)(nil),          // 34: cairn.v1.RemoveStore
-	(*SetHost)(nil),              // 35: cairn.v1.SetHost
-	(*RemoveHost)(nil),           // 36: cairn.v1.RemoveHost
-	(*MakeToken)(nil),            // 37: cairn.v1.MakeToken
-	(*RevokeToken)(nil),          // 38: cairn.v1.RevokeToken
-	(*Note)(nil),                 // 39: cairn.v1.Note
-	(*Housekeeping)(nil),         // 40: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),           // 41: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),       // 42: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),          // 43: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),         // 44: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),           // 45: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),            // 46: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),        // 47: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),         // 48: cairn.v1.UpdateVolume
-	(*ShareImage)(nil),           // 49: cairn.v1.ShareImage
-	(*BeginRekey)(nil),           // 50: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 51: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 52: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 53: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 54: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 55: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 56: cairn.v1.FoundVolume
-	(*Header)(nil),               // 57: cairn.v1.Header
-	(*InitCluster)(nil),          // 58: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 59: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 60: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 61: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 62: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 63: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 64: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 65: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 66: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 67: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 68: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 69: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 70: cairn.v1.DeleteVolume
-	(*SetRetention)(nil),         // 71: cairn.v1.SetRetention
-	(*Attach)(nil),               // 72: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 73: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 74: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 75: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 76: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 77: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 78: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 79: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 80: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 81: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 82: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 83: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 84: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 85: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 86: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 87: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 88: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 89: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 90: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 91: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 92: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 93: cairn.v1.Result
-	(*MemberResult)(nil),         // 94: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 95: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 96: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 97: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 98: cairn.v1.Events
-	(*PlaceVM)(nil),              // 99: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 100: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 101: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 102: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 103: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 104: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 105: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 106: cairn.v1.StoreState
-	(*HostState)(nil),            // 107: cairn.v1.HostState
-	(*Lease)(nil),                // 108: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 109: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 110: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 111: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 112: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 113: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 114: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 115: cairn.v1.NodeReply
-	(*Work)(nil),                 // 116: cairn.v1.Work
-	(*WatchRequest)(nil),         // 117: cairn.v1.WatchRequest
-	(*Change)(nil),               // 118: cairn.v1.Change
-	(*WatchReply)(nil),           // 119: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 120: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 121: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 122: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 123: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 124: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 125: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 126: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 127: cairn.v1.BackupPiece
-	nil,                          // 128: cairn.v1.Host.LabelsEntry
-	nil,                          // 129: cairn.v1.Host.WrapsEntry
-	nil,                          // 130: cairn.v1.Volume.TagsEntry
-	nil,                          // 131: cairn.v1.VM.RolesEntry
-	nil,                          // 132: cairn.v1.VM.TransportsEntry
-	nil,                          // 133: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 134: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 135: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 136: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 137: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 138: cairn.v1.Disk
-	(*HostPromise)(nil),          // 139: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 140: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 141: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 142: cairn.v1.Layer
-	(*Origin)(nil),               // 143: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 144: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 145: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 146: cairn.v1.NIC
-	(*VMHardware)(nil),           // 147: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 148: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 149: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 150: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 151: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 152: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 153: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 154: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 155: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 156: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 157: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 158: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 159: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 160: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 161: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 162: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 163: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 164: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 165: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 166: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 167: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 168: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 169: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 170: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 171: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 172: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 173: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 174: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 175: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 176: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 177: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 178: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 179: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 180: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 181: cairn.v1.Join
-	(*KeyChange)(nil),            // 182: cairn.v1.KeyChange
-	(*Trust)(nil),                // 183: cairn.v1.Trust
-	(*Cut)(nil),                  // 184: cairn.v1.Cut
-	(*Grant)(nil),                // 185: cairn.v1.Grant
-	(*Task)(nil),                 // 186: cairn.v1.Task
-	(*Protection)(nil),           // 187: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 188: cairn.v1.ProtectionPolicy
-	(*LayersOf)(nil),             // 189: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 190: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 191: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 192: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 193: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 194: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 195: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 196: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 197: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 198: cairn.v1.Network
-	(*Repository)(nil),           // 199: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 200: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 201: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 202: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 203: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 204: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 205: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 206: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 207: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 208: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 209: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 210: cairn.v1.ChangeKeyReply
+	(StoreUsage_Condition)(0),    // 3: cairn.v1.StoreUsage.Condition
+	(*Store)(nil),                // 4: cairn.v1.Store
+	(*Host)(nil),                 // 5: cairn.v1.Host
+	(*Member)(nil),               // 6: cairn.v1.Member
+	(*Chunk)(nil),                // 7: cairn.v1.Chunk
+	(*Filling)(nil),              // 8: cairn.v1.Filling
+	(*Volume)(nil),               // 9: cairn.v1.Volume
+	(*VolumeHealth)(nil),         // 10: cairn.v1.VolumeHealth
+	(*Recovered)(nil),            // 11: cairn.v1.Recovered
+	(*Qos)(nil),                  // 12: cairn.v1.Qos
+	(*Tenant)(nil),               // 13: cairn.v1.Tenant
+	(*Pool)(nil),                 // 14: cairn.v1.Pool
+	(*JoinToken)(nil),            // 15: cairn.v1.JoinToken
+	(*VM)(nil),                   // 16: cairn.v1.VM
+	(*SATADevice)(nil),           // 17: cairn.v1.SATADevice
+	(*SeedChange)(nil),           // 18: cairn.v1.SeedChange
+	(*VMSnapshot)(nil),           // 19: cairn.v1.VMSnapshot
+	(*VMVolume)(nil),             // 20: cairn.v1.VMVolume
+	(*DeletedVM)(nil),            // 21: cairn.v1.DeletedVM
+	(*Event)(nil),                // 22: cairn.v1.Event
+	(*Noticed)(nil),              // 23: cairn.v1.Noticed
+	(*AuditTrouble)(nil),         // 24: cairn.v1.AuditTrouble
+	(*AuditEnds)(nil),            // 25: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 26: cairn.v1.AuditEnd
+	(*Command)(nil),              // 27: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 28: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 29: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 30: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 31: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 32: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 33: cairn.v1.MaintainHost
+	(*RetireStore)(nil),          // 34: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 35: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 36: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 37: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 38: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 39: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 40: cairn.v1.Note
+	(*Housekeeping)(nil),         // 41: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 42: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 43: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 44: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 45: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 46: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 47: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 48: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 49: cairn.v1.UpdateVolume
+	(*ShareImage)(nil),           // 50: cairn.v1.ShareImage
+	(*BeginRekey)(nil),           // 51: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 52: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 53: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 54: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 55: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 56: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 57: cairn.v1.FoundVolume
+	(*Header)(nil),               // 58: cairn.v1.Header
+	(*InitCluster)(nil),          // 59: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 60: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 61: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 62: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 63: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 64: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 65: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 66: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 67: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 68: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 69: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 70: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 71: cairn.v1.DeleteVolume
+	(*SetRetention)(nil),         // 72: cairn.v1.SetRetention
+	(*Attach)(nil),               // 73: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 74: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 75: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 76: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 77: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 78: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 79: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 80: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 81: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 82: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 83: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 84: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 85: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 86: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 87: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 88: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 89: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 90: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 91: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 92: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 93: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 94: cairn.v1.Result
+	(*MemberResult)(nil),         // 95: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 96: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 97: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 98: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 99: cairn.v1.Events
+	(*PlaceVM)(nil),              // 100: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 101: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 102: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 103: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 104: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 105: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 106: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 107: cairn.v1.StoreState
+	(*HostState)(nil),            // 108: cairn.v1.HostState
+	(*Lease)(nil),                // 109: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 110: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 111: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 112: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 113: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 114: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 115: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 116: cairn.v1.NodeReply
+	(*Work)(nil),                 // 117: cairn.v1.Work
+	(*WatchRequest)(nil),         // 118: cairn.v1.WatchRequest
+	(*Change)(nil),               // 119: cairn.v1.Change
+	(*WatchReply)(nil),           // 120: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 121: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 122: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 123: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 124: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 125: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 126: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 127: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 128: cairn.v1.BackupPiece
+	nil,                          // 129: cairn.v1.Host.LabelsEntry
+	nil,                          // 130: cairn.v1.Host.WrapsEntry
+	nil,                          // 131: cairn.v1.Volume.TagsEntry
+	nil,                          // 132: cairn.v1.VM.RolesEntry
+	nil,                          // 133: cairn.v1.VM.TransportsEntry
+	nil,                          // 134: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 135: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 136: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 137: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 138: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 139: cairn.v1.Disk
+	(*HostPromise)(nil),          // 140: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 141: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 142: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 143: cairn.v1.Layer
+	(*Origin)(nil),               // 144: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 145: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 146: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 147: cairn.v1.NIC
+	(*VMHardware)(nil),           // 148: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 149: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 150: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 151: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 152: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 153: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 154: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 155: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 156: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 157: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 158: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 159: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 160: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 161: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 162: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 163: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 164: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 165: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 166: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 167: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 168: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 169: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 170: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 171: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 172: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 173: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 174: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 175: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 176: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 177: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 178: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 179: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 180: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 181: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 182: cairn.v1.Join
+	(*KeyChange)(nil),            // 183: cairn.v1.KeyChange
+	(*Trust)(nil),                // 184: cairn.v1.Trust
+	(*Cut)(nil),                  // 185: cairn.v1.Cut
+	(*Grant)(nil),                // 186: cairn.v1.Grant
+	(*Task)(nil),                 // 187: cairn.v1.Task
+	(*Protection)(nil),           // 188: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 189: cairn.v1.ProtectionPolicy
+	(*Reason)(nil),               // 190: cairn.v1.Reason
+	(*LayersOf)(nil),             // 191: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 192: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 193: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 194: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 195: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 196: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 197: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 198: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 199: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 200: cairn.v1.Network
+	(*Repository)(nil),           // 201: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 202: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 203: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 204: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 205: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 206: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 207: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 208: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 209: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 210: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 211: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 212: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	138, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	128, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	139, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	129, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	140, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	141, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	139, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	129, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	140, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	130, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	141, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	142, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	7,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	5,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	130, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	11,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	142, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	143, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	10,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	9,   // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	11,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
+	8,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	6,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	131, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	12,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	143, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	144, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	11,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	10,  // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	12,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	1,   // 16: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	144, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	145, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	146, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	131, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	17,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	132, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	147, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	16,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	15,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	19,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	15,  // 27: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	19,  // 28: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	22,  // 29: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	24,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	25,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	25,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	148, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	149, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	59,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	60,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	62,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	66,  // 38: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	68,  // 39: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	69,  // 40: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	70,  // 41: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	72,  // 42: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	79,  // 43: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	81,  // 44: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	84,  // 45: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	85,  // 46: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	86,  // 47: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	58,  // 48: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	35,  // 49: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	36,  // 50: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	37,  // 51: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	38,  // 52: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	39,  // 53: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	40,  // 54: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	42,  // 55: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	43,  // 56: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	44,  // 57: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	45,  // 58: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	48,  // 59: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	49,  // 60: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	54,  // 61: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	71,  // 62: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	55,  // 63: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	47,  // 64: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	77,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	78,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	75,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	150, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	151, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	152, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	153, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	154, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	155, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	156, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	157, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	82,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	158, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	159, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	33,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	34,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	65,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	160, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	67,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	74,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	31,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	80,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	32,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	53,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	161, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	162, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	163, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	164, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	165, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	166, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	29,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	30,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	28,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	27,  // 98: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	50,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	51,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	61,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	167, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	168, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	169, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	170, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	171, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	172, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	88,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	89,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	90,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	91,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	87,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	173, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	174, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	175, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	176, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	177, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	178, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	179, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	180, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	22,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	64,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	41,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	181, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	182, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	183, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	46,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	133, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	11,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	134, // 130: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	52,  // 131: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	57,  // 132: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	56,  // 133: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	142, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	6,   // 135: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	4,   // 136: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	3,   // 137: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	63,  // 138: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	64,  // 139: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	135, // 140: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	11,  // 141: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	66,  // 142: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	136, // 143: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	148, // 144: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	73,  // 145: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	6,   // 146: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	141, // 147: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	75,  // 148: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	158, // 149: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	145, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	146, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	147, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	132, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	18,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	133, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	148, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	17,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	16,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	20,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	16,  // 27: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	20,  // 28: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	23,  // 29: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	25,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	26,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	26,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	149, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	150, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	60,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	61,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	63,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	67,  // 38: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	69,  // 39: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	70,  // 40: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	71,  // 41: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	73,  // 42: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	80,  // 43: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	82,  // 44: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	85,  // 45: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	86,  // 46: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	87,  // 47: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	59,  // 48: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	36,  // 49: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	37,  // 50: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	38,  // 51: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	39,  // 52: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	40,  // 53: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	41,  // 54: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	43,  // 55: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	44,  // 56: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	45,  // 57: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	46,  // 58: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	49,  // 59: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	50,  // 60: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	55,  // 61: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	72,  // 62: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	56,  // 63: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	48,  // 64: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	78,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	79,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	76,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	151, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	152, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	153, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	154, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	155, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	156, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	157, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	158, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	83,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	159, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	160, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	34,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	35,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	66,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	161, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	68,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	75,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	32,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	81,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	33,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	54,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	162, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	163, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	164, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	165, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	166, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	167, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	30,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	31,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	29,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	28,  // 98: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	51,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	52,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	62,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	168, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	169, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	170, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	171, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	172, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	173, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	89,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	90,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	91,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	92,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	88,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	174, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	175, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	176, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	177, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	178, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	179, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	180, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	181, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	23,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	65,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	42,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	182, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	183, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	184, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	47,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	134, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	12,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	135, // 130: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	53,  // 131: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	58,  // 132: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	57,  // 133: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	143, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	7,   // 135: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	5,   // 136: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	4,   // 137: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	64,  // 138: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	65,  // 139: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	136, // 140: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	12,  // 141: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	67,  // 142: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	137, // 143: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	149, // 144: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	74,  // 145: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	7,   // 146: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	142, // 147: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	76,  // 148: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	159, // 149: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	2,   // 150: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	76,  // 151: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	141, // 152: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	141, // 153: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	6,   // 154: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	6,   // 155: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	6,   // 156: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	6,   // 157: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	141, // 158: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	83,  // 159: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	15,  // 160: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	151, // 161: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	184, // 162: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	153, // 163: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	66,  // 164: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	48,  // 165: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	85,  // 166: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	8,   // 167: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	6,   // 168: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	94,  // 169: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	15,  // 170: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	8,   // 171: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	185, // 172: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	186, // 173: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	18,  // 174: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	20,  // 175: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	187, // 176: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	188, // 177: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	97,  // 178: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	98,  // 179: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	99,  // 180: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	189, // 181: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	190, // 182: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	96,  // 183: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	92,  // 184: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	191, // 185: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	192, // 186: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	193, // 187: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	194, // 188: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	148, // 189: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	185, // 190: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	8,   // 191: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	6,   // 192: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	107, // 193: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	15,  // 194: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	21,  // 195: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	115, // 196: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	12,  // 197: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	13,  // 198: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	14,  // 199: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	195, // 200: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	46,  // 201: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	196, // 202: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	104, // 203: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	197, // 204: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	103, // 205: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	101, // 206: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	183, // 207: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	185, // 208: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	198, // 209: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	18,  // 210: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	20,  // 211: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	186, // 212: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	199, // 213: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	200, // 214: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	201, // 215: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	202, // 216: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	137, // 217: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	6,   // 218: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	8,   // 219: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	6,   // 220: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	138, // 221: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	203, // 222: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 223: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	105, // 224: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	4,   // 225: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	106, // 226: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	108, // 227: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	108, // 228: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	105, // 229: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	204, // 230: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	109, // 231: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	148, // 232: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	111, // 233: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	205, // 234: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	112, // 235: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	108, // 236: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	8,   // 237: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	15,  // 238: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	206, // 239: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	183, // 240: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	185, // 241: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	108, // 242: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	148, // 243: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	5,   // 244: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	115, // 245: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	115, // 246: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	23,  // 247: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	116, // 248: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	120, // 249: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	118, // 250: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	115, // 251: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	148, // 252: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	26,  // 253: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	95,  // 254: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	95,  // 255: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	110, // 256: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	114, // 257: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	117, // 258: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	121, // 259: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	122, // 260: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	123, // 261: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	124, // 262: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	207, // 263: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	208, // 264: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	126, // 265: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	93,  // 266: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	100, // 267: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	102, // 268: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	113, // 269: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	115, // 270: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	119, // 271: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	125, // 272: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	125, // 273: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	125, // 274: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	125, // 275: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	209, // 276: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	210, // 277: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	127, // 278: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	266, // [266:279] is the sub-list for method output_type
-	253, // [253:266] is the sub-list for method input_type
-	253, // [253:253] is the sub-list for extension type_name
-	253, // [253:253] is the sub-list for extension extendee
-	0,   // [0:253] is the sub-list for field type_name
+	77,  // 151: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	142, // 152: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	142, // 153: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	7,   // 154: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	7,   // 155: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	7,   // 156: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	7,   // 157: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	142, // 158: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 159: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	16,  // 160: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	152, // 161: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	185, // 162: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	154, // 163: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	67,  // 164: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	49,  // 165: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	86,  // 166: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	9,   // 167: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	7,   // 168: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	95,  // 169: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	16,  // 170: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	9,   // 171: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	186, // 172: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	187, // 173: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	19,  // 174: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	21,  // 175: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	188, // 176: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	189, // 177: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	190, // 178: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	98,  // 179: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	99,  // 180: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	100, // 181: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	191, // 182: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	192, // 183: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	97,  // 184: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	93,  // 185: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	193, // 186: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	194, // 187: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	195, // 188: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	196, // 189: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	149, // 190: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	186, // 191: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	9,   // 192: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	7,   // 193: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	108, // 194: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	16,  // 195: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	22,  // 196: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	116, // 197: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	13,  // 198: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	14,  // 199: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	15,  // 200: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	197, // 201: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	47,  // 202: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	198, // 203: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	105, // 204: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	199, // 205: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	104, // 206: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	102, // 207: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	184, // 208: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	186, // 209: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	200, // 210: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	19,  // 211: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	21,  // 212: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	187, // 213: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	201, // 214: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	202, // 215: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	203, // 216: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	204, // 217: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	138, // 218: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	7,   // 219: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	9,   // 220: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	7,   // 221: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	139, // 222: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	205, // 223: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 224: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	4,   // 225: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	106, // 226: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	5,   // 227: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	107, // 228: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	109, // 229: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	109, // 230: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	106, // 231: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	206, // 232: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	110, // 233: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	149, // 234: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	112, // 235: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	207, // 236: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	113, // 237: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	109, // 238: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	9,   // 239: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	16,  // 240: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	208, // 241: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	184, // 242: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	186, // 243: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	109, // 244: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	149, // 245: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	6,   // 246: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	116, // 247: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	116, // 248: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	24,  // 249: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	117, // 250: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	121, // 251: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	119, // 252: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	116, // 253: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	149, // 254: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	27,  // 255: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	96,  // 256: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	96,  // 257: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	111, // 258: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	115, // 259: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	118, // 260: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	122, // 261: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	123, // 262: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	124, // 263: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	125, // 264: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	209, // 265: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	210, // 266: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	127, // 267: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	94,  // 268: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	101, // 269: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	103, // 270: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	114, // 271: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	116, // 272: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	120, // 273: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	126, // 274: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	126, // 275: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	126, // 276: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	126, // 277: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	211, // 278: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	212, // 279: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	128, // 280: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	268, // [268:281] is the sub-list for method output_type
+	255, // [255:268] is the sub-list for method input_type
+	255, // [255:255] is the sub-list for extension type_name
+	255, // [255:255] is the sub-list for extension extendee
+	0,   // [0:255] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14521,6 +14601,7 @@ func file_proto_pb_meta_proto_init() {
 	if File_proto_pb_meta_proto != nil {
 		return
 	}
+	file_proto_pb_reason_proto_init()
 	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_place_proto_init()
 	file_proto_pb_trust_proto_init()
@@ -14674,7 +14755,7 @@ func file_proto_pb_meta_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   135,
 			NumExtensions: 0,
 			NumServices:   1,

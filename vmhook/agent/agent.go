@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/vhost"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -212,7 +213,8 @@ func (a *Agent) reserve(v *pb.VM) (*vm, error) {
 	for _, other := range a.vms {
 		for _, name := range other.volumes.all() {
 			if seen[name] {
-				return nil, status.Errorf(status.Held, "VM %s: volume %s is in use by VM %s", e.name, name, other.name)
+				return nil, reason.Errorf(&pb.Reason{Code: pb.Reason_VOLUME_IN_USE, Volume: name, Vm: other.name},
+					status.Held, "VM %s: volume %s is in use by VM %s", e.name, name, other.name)
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -98,7 +99,8 @@ func (a *Agent) plug(ctx context.Context, e *vm, v *pb.VM, name string) error {
 		return status.Errorf(status.NotFound, "VM %s has exited", e.name)
 	}
 	if by := a.UserOf(name); by != "" {
-		return status.Errorf(status.Held, "volume %s is in use by VM %s", name, by)
+		return reason.Errorf(&pb.Reason{Code: pb.Reason_VOLUME_IN_USE, Volume: name, Vm: by},
+			status.Held, "volume %s is in use by VM %s", name, by)
 	}
 	uri, err := a.cfg.Volumes.Attach(ctx, name)
 	if err != nil {

@@ -5,10 +5,9 @@ package admin
 import (
 	"context"
 	"slices"
-	"strings"
 
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -149,7 +148,7 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 			stores = rep.Stores
 			views[len(views)-1].Fresh(rep)
 			for _, u := range stores { // more recent than its last heartbeat
-				down[string(u.Store)] = u.State != "ok" && !strings.HasPrefix(u.State, store.NoRoom)
+				down[string(u.Store)] = !reason.StoreWorks(u)
 			}
 			for _, u := range rep.Volumes {
 				live[u.VolumeId] += u.LiveBytes

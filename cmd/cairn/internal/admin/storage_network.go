@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane"
@@ -121,7 +122,7 @@ func (w *Network) Diagnose() {
 				}
 			}
 			for _, p := range r.Network.Problems {
-				if !strings.HasPrefix(p, "link ") { // link problems are reported as cuts
+				if !reason.LinkIsDown(p) { // that is reported as a cut
 					w.Problems = append(w.Problems, fmt.Sprintf("network of host %s: %s", r.Host, p))
 				}
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -184,7 +185,7 @@ func (s StoreService) Scrub(ctx context.Context, name string, pace uint64, wait 
 			b.Add(int64(n - read))
 			read = n
 		}
-		if strings.HasPrefix(rep.Usage.GetState(), "failed") {
+		if reason.StoreCondition(rep.Usage) == pb.StoreUsage_FAILED {
 			return nil, status.Errorf(status.IO, "store %x: %s", st.Id[:4], rep.Usage.GetState())
 		}
 		if !rep.Scrub.GetRunning() {

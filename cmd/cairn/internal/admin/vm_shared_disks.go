@@ -5,8 +5,8 @@ package admin
 import (
 	"context"
 	"slices"
-	"strings"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -27,17 +27,15 @@ func (s VMService) warnOfSharedDisks(ctx context.Context, name string, disks []s
 // explainHeldDisk replaces the refusal to attach a disk of vm if another VM runs with that disk, because
 // the refusal advises a takeover. It returns any other error as it is.
 func (s VMService) explainHeldDisk(ctx context.Context, vm *pb.VM, err error) error {
-	if status.Of(err) != status.Held {
+	why := reason.Of(err)
+	if why.GetCode() != pb.Reason_VOLUME_HELD && why.GetCode() != pb.Reason_VOLUME_IN_USE {
 		return err
 	}
 	vms, _ := s.List(ctx) // without them, the refusal stands
 	for _, other := range vms {
-		for _, disk := range state.VolumesOf(other) {
-			elsewhere := strings.Contains(err.Error(), "volume "+disk+" is held by host "+other.Host+" ")
-			here := strings.HasSuffix(err.Error(), "volume "+disk+" is in use by VM "+other.Name)
-			if other.Name != vm.Name && other.Host != "" && (elsewhere || here) {
-				return status.Errorf(status.Held, "volume %s is in use by VM %s on host %s: stop that VM first with `cairn vm stop %[2]s`", disk, other.Name, other.Host)
-			}
+		holds := other.Host != "" && (other.Host == why.Host || other.Name == why.Vm)
+		if holds && other.Name != vm.Name && slices.Contains(state.VolumesOf(other), why.Volume) {
+			return status.Errorf(status.Held, "volume %s is in use by VM %s on host %s: stop that VM first with `cairn vm stop %[2]s`", why.Volume, other.Name, other.Host)
 		}
 	}
 	return err

@@ -5,10 +5,10 @@ package admin
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -112,7 +112,7 @@ func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r 
 	}
 	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force}
 	err = s.shrink(ctx, v, q)
-	if len(owned) == 0 || status.Of(err) != status.Held || !strings.Contains(err.Error(), "snapshot "+owned[0].Name+" ") {
+	if why := reason.Of(err); len(owned) == 0 || why.GetCode() != pb.Reason_SNAPSHOT_TOO_LARGE || why.Snapshot != owned[0].Name {
 		return err
 	}
 	if err := s.Snapshots().dropSnapshots(ctx, v, owned); err != nil {

@@ -14,11 +14,13 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -140,12 +142,21 @@ func canFlatten(v *pb.Volume) bool {
 	return v.Origin != nil && n.Users+n.Clones+n.Others == 0 && !v.Parting && v.ShrunkFrom == 0 && v.RestoredUnixNs == 0
 }
 
-// forKubernetes ends the summary of the driver's tasks.
-const forKubernetes = " for Kubernetes"
+// flattenLock names the lock that marks the driver's own flatten of v. A mark in the task's arguments
+// would keep a user's flatten from joining it.
+func flattenLock(v *pb.Volume) string { return fmt.Sprintf("csi-flatten-%d", v.Id) }
+
+func flattenTask(v *pb.Volume) admin.TaskSpec {
+	spec := admin.FlattenTask(v)
+	spec.Summary += " for Kubernetes"
+	spec.Scope.Locks = append(spec.Scope.Locks, flattenLock(v))
+	return spec
+}
 
 // flattens reports whether t is a task that the driver has started to flatten v.
 func flattens(t *pb.Task, v *pb.Volume) bool {
-	return t.Kind == state.FlattenKind && strings.HasSuffix(t.Summary, forKubernetes) && slices.Contains(t.Scope.GetWriteVolumes(), v.Id)
+	ours := slices.Contains(t.Scope.GetLocks(), flattenLock(v)) || reason.FromOlderDriver(t)
+	return ours && t.Kind == state.FlattenKind && slices.Contains(t.Scope.GetWriteVolumes(), v.Id)
 }
 
 // startFlatten starts a task that flattens v, unless there is one. The task outlives the driver.
@@ -153,9 +164,7 @@ func (d *driver) startFlatten(ctx context.Context, v *pb.Volume) error {
 	if err := d.s.Snapshots().ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
-	spec := admin.FlattenTask(v)
-	spec.Summary += forKubernetes
-	_, err := d.s.Tasks().Start(ctx, spec)
+	_, err := d.s.Tasks().Start(ctx, flattenTask(v))
 	if status.Of(err) == status.Unsupported { // before `cairn upgrade finish`
 		return nil
 	}

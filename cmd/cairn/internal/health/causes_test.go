@@ -17,7 +17,7 @@ func manyVolumes(lastUp bool) *Cluster {
 	var members []Member
 	for i := range 3 {
 		name, id := fmt.Sprint("h", i), fmt.Sprintf("%032x", i)
-		w.Hosts = append(w.Hosts, Host{Name: name, Up: i < 2 || lastUp, Stores: []Store{{ID: id, Host: name, State: "ok", Capacity: 1 << 40}}})
+		w.Hosts = append(w.Hosts, Host{Name: name, Up: i < 2 || lastUp, Stores: []Store{{ID: id, Host: name, State: "ok", condition: pb.StoreUsage_OK, Capacity: 1 << 40}}})
 		members = append(members, Member{Store: id, Host: name, InSync: i < 2})
 	}
 	for i := range 100 {

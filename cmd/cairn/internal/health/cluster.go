@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -61,7 +61,7 @@ func (w *Cluster) domainsFor(v Volume) (r domainCount) {
 				continue
 			}
 			all[h.domain(v.Domain)] = true
-			if h.Up && !h.Drained && h.Away == "" && (s.State == "ok" || s.noRoom()) {
+			if h.Up && !h.Drained && h.Away == "" && s.works() {
 				serves[h.domain(v.Domain)] = true
 			}
 		}
@@ -98,7 +98,7 @@ func (w *Cluster) offlineStores(now time.Time) map[string]offlineStore {
 					a.unixNs = now.Add(-time.Duration(h.LastSeenMs) * time.Millisecond).UnixNano()
 				}
 				out[s.ID] = a
-			case s.State != "ok" && !s.noRoom():
+			case !s.works():
 				out[s.ID] = offlineStore{why: s.State}
 			case s.Room != nil && *s.Room == 0:
 				out[s.ID] = offlineStore{full: true}
@@ -166,7 +166,10 @@ func LeftHealth(v Volume) (out []Finding, hopeless bool) {
 }
 
 // noRoom reports whether a store is healthy except that its underlying file system is full.
-func (s Store) noRoom() bool { return strings.HasPrefix(s.State, store.NoRoom) }
+func (s Store) noRoom() bool { return s.condition == pb.StoreUsage_NO_SPACE }
+
+// works reports whether a store serves requests.
+func (s Store) works() bool { return s.condition == pb.StoreUsage_OK || s.noRoom() }
 
 // left returns the space available for new blocks, and the usage in percent, which is 100 when the
 // store accepts no new data. For an older host, which does not report free space, it uses the
@@ -324,6 +327,8 @@ type Store struct {
 	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
 	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
 
+	condition pb.StoreUsage_Condition `json:"-"` // unspecified if it is down
+
 	below       bool   `json:"-"` // Room is limited by the underlying file system
 	memory      bool   `json:"-"` // or by the host's memory_limit
 	tableFull   bool   `json:"-"` // it takes no further volumes
@@ -350,11 +355,12 @@ func ViewHost(h *pb.HostState) Host {
 		}
 		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
 		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
+		v.condition = reason.StoreCondition(st.Usage)
 		switch {
-		case !st.Up && (!h.Up || v.State == "" || v.State == "ok"):
-			v.State = "down"
+		case !st.Up && (!h.Up || v.State == "" || v.condition == pb.StoreUsage_OK):
+			v.State, v.condition = "down", pb.StoreUsage_UNSPECIFIED
 		case v.State == "":
-			v.State = "ok"
+			v.State, v.condition = "ok", pb.StoreUsage_OK
 		}
 		w.Stores = append(w.Stores, v)
 	}

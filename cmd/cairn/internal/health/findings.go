@@ -14,8 +14,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -249,7 +251,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		switch {
 		case s.Retired:
 			out = append(out, about("stores/"+s.ID, retiredHealth(w, h, s)...)...)
-		case s.State != "ok" && !s.noRoom(): // spaceHealth reports full stores
+		case !s.works(): // spaceHealth reports full stores
 			out = append(out, about("stores/"+s.ID, storeHealth(w, h, s))...)
 		default:
 			out = append(out, about("stores/"+s.ID, driveHealth(s)...)...)
@@ -460,12 +462,13 @@ const errorWindow = time.Hour
 
 // serviceHealth reports why a volume's clients are waiting or have received errors.
 func serviceHealth(v Volume, r domainCount, now time.Time) (out []Finding) {
+	phase, problem := reason.AttachmentPhase(v.attachment)
 	if at := time.Unix(0, v.lastErrorAt); v.errorCount > 0 && now.Sub(at) < errorWindow {
 		f := Finding{Severity: Critical, What: fmt.Sprintf("volume %s: client requests failed with I/O errors (%d in total, the last at %s: %s)", v.Name, v.errorCount, units.Time(v.lastErrorAt), v.lastError),
 			Means: "the guest saw the errors and may have remounted its file systems read-only", Next: "if a block has no good replica, `cairn store show STORE` lists it; overwrite it from a backup. Requests " +
 				"for intact blocks succeed. This finding expires after an hour"}
-		if why, ok := strings.CutPrefix(v.gatewayState, "serving: "); ok {
-			f.Next = why
+		if phase == pb.AttachmentStatus_SERVING && problem != "" {
+			f.Next = problem
 		}
 		if v.lastError == status.NoSpace.String() {
 			f.Severity = Warning
@@ -478,8 +481,8 @@ func serviceHealth(v Volume, r domainCount, now time.Time) (out []Finding) {
 		}
 		out = append(out, f)
 	}
-	if v.gatewayState != "" && !strings.HasPrefix(v.gatewayState, "serving") {
-		out = append(out, Finding{Severity: Critical, What: fmt.Sprintf("volume %s is not served on host %s: %s", v.Name, v.Holder, v.gatewayState), Means: "its reads and writes wait",
+	if v.attachment != nil && phase != pb.AttachmentStatus_SERVING {
+		out = append(out, Finding{Severity: Critical, What: fmt.Sprintf("volume %s is not served on host %s: %s", v.Name, v.Holder, v.attachment.State), Means: "its reads and writes wait",
 			Next: "service resumes automatically when the cause is gone"})
 	}
 	if v.full > 0 {

@@ -28,9 +28,9 @@ func healthyCluster() *Cluster {
 	w := &Cluster{}
 	for _, n := range []string{"1", "2", "3"} {
 		w.Meta = append(w.Meta, MetaNode{Name: "meta-" + n, Role: "voter", State: "follower", Applied: 9, StateHash: "aa", FreeBytes: 9 << 30, Program: "aaa"})
-		w.Hosts = append(w.Hosts, Host{Name: "host-" + n, Up: true, Answers: true, Program: "aaa", Labels: map[string]string{"rack": "r" + n}, Stores: []Store{{ID: strings.Repeat(n, 32), State: "ok", Capacity: 100 << 30, Used: 50 << 30, WatchedMs: 600_000}}})
+		w.Hosts = append(w.Hosts, Host{Name: "host-" + n, Up: true, Answers: true, Program: "aaa", Labels: map[string]string{"rack": "r" + n}, Stores: []Store{{ID: strings.Repeat(n, 32), State: "ok", condition: pb.StoreUsage_OK, Capacity: 100 << 30, Used: 50 << 30, WatchedMs: 600_000}}})
 	}
-	v := Volume{Name: "v", Replicas: 3, Holder: "host-1", Domain: "host", gatewayState: "serving"}
+	v := Volume{Name: "v", Replicas: 3, Holder: "host-1", Domain: "host", attachment: &pb.AttachmentStatus{State: "serving"}}
 	for _, n := range []string{"1", "2", "3"} {
 		v.Members = append(v.Members, Member{Store: strings.Repeat(n, 32), Host: "host-" + n, InSync: true})
 	}
@@ -105,7 +105,7 @@ var hostCases = []findingCase{
 	{"a host down", func(w *Cluster) { w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000 }, Warning,
 		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "with a replica offline: v;", "not served: v", "too few other hosts are in service", "--takeover"}},
 	{"a host down as announced", func(w *Cluster) {
-		w.Hosts = append(w.Hosts, Host{Name: "spare", Up: true, Stores: []Store{{ID: strings.Repeat("9", 32), Host: "spare", State: "ok", Capacity: 1 << 40}}})
+		w.Hosts = append(w.Hosts, Host{Name: "spare", Up: true, Stores: []Store{{ID: strings.Repeat("9", 32), Host: "spare", State: "ok", condition: pb.StoreUsage_OK, Capacity: 1 << 40}}})
 		w.Hosts[0].Up, w.Hosts[0].LastSeenMs, w.Hosts[0].Away, w.Volumes[0].Holder = false, 65_000, "noon", "host-2"
 	}, Notice, []string{"host-1 is down, in maintenance until noon", "with free space after the maintenance window"}},
 	{"another host down during a maintenance", func(w *Cluster) {
@@ -152,19 +152,23 @@ var hostCases = []findingCase{
 
 // storeCases are faults of stores, and shortages of free space.
 var storeCases = []findingCase{
-	{"a failed store", func(w *Cluster) { w.Hosts[1].Stores[0].State = "failed: EIO" }, Warning, []string{"store 22222222", "EIO", "serve: v;", "store drain 22222222"}},
+	{"a failed store", func(w *Cluster) {
+		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
+	}, Warning, []string{"store 22222222", "EIO", "serve: v;", "store drain 22222222"}},
 	{"a failed store since its copy was out", func(w *Cluster) {
-		w.Hosts[1].Stores[0].State = "failed: EIO"
+		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
 		w.Volumes[0].Members[1].InSync, w.Volumes[0].Members[1].OutUnixNs = false, now.UnixNano()
 	}, Warning, []string{"store 22222222", "since " + units.Time(now.UnixNano())}},
-	{"a store that its host has not open", func(w *Cluster) { w.Hosts[1].Stores[0].State = "down" }, Warning, []string{"store 22222222: host host-2 is up but has not opened it"}},
+	{"a store that its host has not open", func(w *Cluster) {
+		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "down", pb.StoreUsage_UNSPECIFIED
+	}, Warning, []string{"store 22222222: host host-2 is up but has not opened it"}},
 	{"a retired store", func(w *Cluster) {
 		w.Hosts = append(w.Hosts, Host{Name: "host-4", Up: true, Stores: w.Hosts[2].Stores})
 		w.Hosts[1].Stores[0].Retired = true
 	}, Notice, []string{"store 22222222 on host host-2 is retired", "replicas of v"}},
 	{"a retired store with no other place", func(w *Cluster) { w.Hosts[1].Stores[0].Retired = true }, Warning, []string{"new data only if no other", "new chunks of v are still placed there", "cannot be emptied", "the 2 hosts in service", "cairn store resume 22222222"}},
 	{"an empty retired store", func(w *Cluster) {
-		w.Hosts[1].Stores = append(w.Hosts[1].Stores, Store{ID: strings.Repeat("7", 32), State: "ok", Retired: true})
+		w.Hosts[1].Stores = append(w.Hosts[1].Stores, Store{ID: strings.Repeat("7", 32), State: "ok", condition: pb.StoreUsage_OK, Retired: true})
 	}, Notice, []string{"store 77777777", "`cairn store rm 77777777` before you pull its disk"}},
 	{"a store at 76 %", func(w *Cluster) { w.Hosts[1].Stores[0].Used = 76 << 30 }, Notice, []string{"76 % full", "usage is not growing"}},
 	{"a store at 86 % that fills", func(w *Cluster) {
@@ -181,7 +185,7 @@ var storeCases = []findingCase{
 	}, Warning, []string{"1 of its 3 stores", "22222222 on host-2: full, while the other replicas have space"}},
 	{"a full file system under a store", func(w *Cluster) {
 		s := &w.Hosts[1].Stores[0]
-		s.Live, s.Room, s.below, s.State = 1<<30, proto.Uint64(0), true, "no room: the file system under the store is full"
+		s.Live, s.Room, s.below, s.State, s.condition = 1<<30, proto.Uint64(0), true, "no room: the file system under the store is full", pb.StoreUsage_NO_SPACE
 	}, Critical, []string{"0 B left for new data: the file system under the store is full", "free space in that file system"}},
 	{"a pool that a leader just hears of", func(w *Cluster) {
 		for i := range w.Hosts {
@@ -192,7 +196,7 @@ var storeCases = []findingCase{
 		for i := range w.Hosts {
 			w.Hosts[i].Stores[0].Used = 86 << 30
 		}
-		w.Hosts[0].Stores[0].Used, w.Hosts[0].Stores[0].State = 0, "down"
+		w.Hosts[0].Stores[0].Used, w.Hosts[0].Stores[0].State, w.Hosts[0].Stores[0].condition = 0, "down", pb.StoreUsage_UNSPECIFIED
 	}, Warning, []string{"the pool is 86 % full: 172 GiB of 200 GiB"}},
 	{"a pool at 95 %", func(w *Cluster) {
 		for i := range w.Hosts {
@@ -207,7 +211,7 @@ var storeCases = []findingCase{
 // volumeCases are faults of volumes, their replicas and their clients.
 var volumeCases = []findingCase{
 	{"a volume that wants more copies", func(w *Cluster) {
-		w.Hosts[2].Stores[0].State = "down"
+		w.Hosts[2].Stores[0].State, w.Hosts[2].Stores[0].condition = "down", pb.StoreUsage_UNSPECIFIED
 		w.Volumes[0].Replicas, w.Volumes[0].Wanted = 2, 3
 	}, Notice, []string{"2 replicas instead of 3: v", "more than 2 hosts"}},
 	{"one that has a copy in every host", func(w *Cluster) {
@@ -236,13 +240,15 @@ var volumeCases = []findingCase{
 	}, Critical, []string{"volume v: client requests failed", "3 in total, the last at " + units.Time(now.UnixNano()), "store show"}},
 	{"errors with a reason", func(w *Cluster) {
 		v := &w.Volumes[0]
-		v.errorCount, v.lastErrorAt, v.lastError, v.gatewayState = 3, now.UnixNano(), status.IO.String(), "serving: it is encrypted"
+		v.errorCount, v.lastErrorAt, v.lastError, v.attachment = 3, now.UnixNano(), status.IO.String(), &pb.AttachmentStatus{State: "serving: it is encrypted"}
 	}, Critical, []string{"volume v: client requests failed", "it is encrypted"}},
 	{"no room for a guest", func(w *Cluster) {
 		v := &w.Volumes[0]
 		v.errorCount, v.lastErrorAt, v.lastError = 3, now.UnixNano(), status.NoSpace.String()
 	}, Warning, []string{"cairn df"}},
-	{"a volume that waits", func(w *Cluster) { w.Volumes[0].gatewayState = "attaching: waiting for a member" }, Critical, []string{"volume v is not served on host host-1", "waiting for a member"}},
+	{"a volume that waits", func(w *Cluster) {
+		w.Volumes[0].attachment = &pb.AttachmentStatus{State: "attaching: waiting for a member"}
+	}, Critical, []string{"volume v is not served on host host-1", "waiting for a member"}},
 	{"a full store under a volume", func(w *Cluster) { w.Volumes[0].full, w.Volumes[0].fullOn = 3, []string{"host-2"} }, Critical, []string{"volume v: writes are waiting for free space on host-2 (3 requests)"}},
 	{"no copy to be reached", func(w *Cluster) {
 		for i := range w.Hosts {

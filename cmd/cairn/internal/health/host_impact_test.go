@@ -4,13 +4,15 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // The replicas that would remain without a host exclude those that are out of sync or on hosts that
 // are already down.
 func TestHostImpactCountsRemainingReplicas(t *testing.T) {
 	host := func(name string, up bool) Host {
-		return Host{Name: name, Up: up, Stores: []Store{{ID: name, State: "ok"}}}
+		return Host{Name: name, Up: up, Stores: []Store{{ID: name, State: "ok", condition: pb.StoreUsage_OK}}}
 	}
 	member := func(host string, inSync bool) Member { return Member{Store: host, Host: host, InSync: inSync} }
 	w := &Cluster{Hosts: []Host{host("a", true), host("b", true), host("c", true), host("d", false)}, Volumes: []Volume{

@@ -107,7 +107,7 @@ func (w *Cluster) Behind(m Machine, applied uint64) string {
 	works := map[string]bool{} // a retired store that works is resynced too, and volumes may depend on it
 	for _, h := range m.Hosts {
 		for _, s := range h.Stores {
-			if works[s.ID] = s.State == "ok" || s.noRoom(); !s.Retired && !works[s.ID] {
+			if works[s.ID] = s.works(); !s.Retired && !works[s.ID] {
 				return fmt.Sprintf("store %.8s on %s is not in service: %s", s.ID, h.Name, s.State)
 			}
 		}

@@ -71,7 +71,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 	var watched time.Duration
 	for _, h := range w.Hosts {
 		for _, s := range h.Stores {
-			if s.Retired || s.Capacity == 0 || s.State != "ok" && !s.noRoom() { // the space of an offline store cannot be used
+			if s.Retired || s.Capacity == 0 || !s.works() { // the space of an offline store cannot be used
 				continue
 			}
 			used, live, capacity, rate = used+s.Used, live+s.Live, capacity+s.Capacity, rate+s.FillRate

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -100,14 +101,14 @@ type Volume struct {
 
 	Recovered *Recovered `json:"recovered,omitempty"` // until `cairn volume trust`
 
-	lost         uint64   `json:"-"`                // chunks without an in-sync replica, according to its gateway
-	errorCount   uint64   `json:"-"`                // client requests that failed
-	lastErrorAt  int64    `json:"-"`                // time of the last failure, in Unix nanoseconds
-	lastError    string   `json:"-"`                // the error of the last failure
-	gatewayState string   `json:"-"`                // the state that its gateway reports; "" if it was not queried
-	full         uint64   `json:"-"`                // writes that are waiting for free space
-	fullOn       []string `json:"-"`                // the hosts whose stores are full
-	Closed       bool     `json:"closed,omitempty"` // restored from a metadata backup, and waiting for `cairn volume trust`
+	lost        uint64               `json:"-"`                // chunks without an in-sync replica, according to its gateway
+	errorCount  uint64               `json:"-"`                // client requests that failed
+	lastErrorAt int64                `json:"-"`                // time of the last failure, in Unix nanoseconds
+	lastError   string               `json:"-"`                // the error of the last failure
+	attachment  *pb.AttachmentStatus `json:"-"`                // what its gateway reports; nil if it was not queried
+	full        uint64               `json:"-"`                // writes that are waiting for free space
+	fullOn      []string             `json:"-"`                // the hosts whose stores are full
+	Closed      bool                 `json:"closed,omitempty"` // restored from a metadata backup, and waiting for `cairn volume trust`
 }
 
 // Admin fills in the volume's administrative settings and health from its metadata record.
@@ -183,13 +184,14 @@ func (w *Volume) Merge(v *pb.Volume, st *pb.HostStatusReply) {
 		if a.VolumeId != v.Id || st.Host != v.HolderHost || a.Epoch < v.Epoch { // a host keeps listing a fenced attachment
 			continue
 		}
-		w.URI, w.StallUs, w.gatewayState, w.full, w.fullOn = a.Uri, a.MaxWriteStallUs, a.State, a.FullWrites, a.FullOn
+		w.URI, w.StallUs, w.attachment, w.full, w.fullOn = a.Uri, a.MaxWriteStallUs, a, a.FullWrites, a.FullOn
 		w.lost = a.LostChunks
 		w.errorCount, w.lastErrorAt, w.lastError = a.Errors, a.ErrorUnixNs, a.Error
-		if a.State != "serving" {
+		phase, problem := reason.AttachmentPhase(a)
+		if phase != pb.AttachmentStatus_SERVING || problem != "" || reason.Throttled(a) {
 			w.State = a.State
 		}
-		if !strings.HasPrefix(a.State, "serving") {
+		if phase != pb.AttachmentStatus_SERVING {
 			w.notServed(a.State)
 		} else if a.FullWrites > 0 {
 			w.notServed("writes wait for space on " + strings.Join(a.FullOn, ", "))

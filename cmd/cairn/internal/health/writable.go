@@ -126,7 +126,7 @@ func (r ReplicaSpace) Limit() string {
 	return text
 }
 
-func (s Store) takesData() bool { return !s.Retired && (s.State == "ok" || s.noRoom()) }
+func (s Store) takesData() bool { return !s.Retired && s.works() }
 
 // rawBytes and usableBytes are estimated from the capacity if the host has not reported them.
 func (s Store) rawBytes() uint64    { return cmp.Or(s.raw, s.Capacity/93*128) }

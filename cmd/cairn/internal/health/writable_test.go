@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func hostsWithRoom(rooms ...uint64) (hosts []Host) {
 	for i, room := range rooms {
-		hosts = append(hosts, Host{Name: string(rune('a' + i)), Stores: []Store{{State: "ok", Capacity: 1000, raw: 1400, usable: 900, Room: &room}}})
+		hosts = append(hosts, Host{Name: string(rune('a' + i)), Stores: []Store{{State: "ok", condition: pb.StoreUsage_OK, Capacity: 1000, raw: 1400, usable: 900, Room: &room}}})
 	}
 	return hosts
 }
@@ -21,11 +23,13 @@ func TestSpaceOf(t *testing.T) {
 		want   string
 	}{
 		"one nearly full": {func([]Host) {}, "{4200 2700 [{1 2700 1650 [] false} {2 1350 825 [] false} {3 900 50 [c] false}]}"},
-		"down":            {func(h []Host) { h[0].Stores[0].State = "down" }, "{2800 1800 [{1 1800 850 [] false} {2 900 50 [c] false} {3 900 50 [c] true}]}"},
+		"down":            {func(h []Host) { h[0].Stores[0].State, h[0].Stores[0].condition = "down", pb.StoreUsage_UNSPECIFIED }, "{2800 1800 [{1 1800 850 [] false} {2 900 50 [c] false} {3 900 50 [c] true}]}"},
 		"retired":         {func(h []Host) { h[2].Stores[0].Retired = true }, "{2800 1800 [{1 1800 1600 [] false} {2 900 800 [] false}]}"},
 		"drained":         {func(h []Host) { h[0].Drained = true }, "{4200 2700 [{1 1800 850 [] false} {2 900 50 [c] false} {3 900 50 [c] false}]}"},
 		"two stores":      {func(h []Host) { h[2].Stores = append(h[2].Stores, h[0].Stores...) }, "{5600 3600 [{1 3600 2450 [] false} {2 1800 1225 [] false} {3 900 800 [a b] false}]}"},
-		"older host":      {func(h []Host) { h[2].Stores[0] = Store{State: "ok", Capacity: 930, Used: 830} }, "{4080 2684 [{1 2684 1700 [] false} {2 1342 850 [] false} {3 884 100 [c] false}]}"},
+		"older host": {func(h []Host) {
+			h[2].Stores[0] = Store{State: "ok", condition: pb.StoreUsage_OK, Capacity: 930, Used: 830}
+		}, "{4080 2684 [{1 2684 1700 [] false} {2 1342 850 [] false} {3 884 100 [c] false}]}"},
 	} {
 		hosts := hostsWithRoom(800, 800, 50)
 		c.change(hosts)
@@ -65,7 +69,7 @@ func TestWritableAgainstFilling(t *testing.T) {
 }
 
 func TestFindingNamesMemoryLimit(t *testing.T) {
-	got := storeSpaceHealth(Host{}, Store{ID: "11111111", State: "ok", Room: new(uint64), memory: true}, 0)
+	got := storeSpaceHealth(Host{}, Store{ID: "11111111", State: "ok", condition: pb.StoreUsage_OK, Room: new(uint64), memory: true}, 0)
 	if len(got) != 1 || !strings.Contains(got[0].Next, "raise memory_limit") {
 		t.Errorf("%+v", got)
 	}

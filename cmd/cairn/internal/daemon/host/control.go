@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
+	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd"
@@ -34,7 +36,7 @@ func reply(err error) *pb.HostReply {
 	if err == nil {
 		return &pb.HostReply{}
 	}
-	return &pb.HostReply{Status: uint32(status.Of(err)), Detail: err.Error()}
+	return &pb.HostReply{Status: uint32(status.Of(err)), Detail: err.Error(), Reason: reason.Attached(err)}
 }
 
 // AttachVolume implements pb.HostControlServer. It returns once the volume is being served, or with
@@ -374,6 +376,13 @@ func badCounts(s *hostStore) (out []*pb.BadCount) {
 	return out
 }
 
+var attachmentPhases = map[volume.State]pb.AttachmentStatus_Phase{
+	volume.Attaching: pb.AttachmentStatus_ATTACHING,
+	volume.Serving:   pb.AttachmentStatus_SERVING,
+	volume.Draining:  pb.AttachmentStatus_DRAINING,
+	volume.Ended:     pb.AttachmentStatus_ENDED,
+}
+
 func (c *control) attachment(name string, withLatency bool) *pb.AttachmentStatus {
 	v, err := c.h.gw.Volume(name)
 	if err != nil {
@@ -381,7 +390,8 @@ func (c *control) attachment(name string, withLatency bool) *pb.AttachmentStatus
 	}
 	in := v.Info()
 	a := &pb.AttachmentStatus{VolumeId: uint64(v.ID()), Volume: name, Epoch: uint32(in.Epoch), Revision: uint64(in.Revision),
-		State: in.State.String(), Uri: c.h.uri(name), Reads: in.Stats.Reads, Writes: in.Stats.Writes, Flushes: in.Stats.Flushes,
+		State: in.State.String(), Phase: attachmentPhases[in.State], Problem: in.Why,
+		Uri: c.h.uri(name), Reads: in.Stats.Reads, Writes: in.Stats.Writes, Flushes: in.Stats.Flushes,
 		ReadBlocks: in.Stats.ReadBlocks, LocalBlocks: in.Stats.LocalBlocks,
 		MaxWriteStallUs: uint64(in.Stats.MaxWriteStall.Microseconds()), InFlight: uint64(in.InFlight), LostChunks: uint64(in.Lost), FullWrites: uint64(in.Full), FullOn: in.FullOn}
 	x := c.h.exportStats(name)
@@ -398,6 +408,7 @@ func (c *control) attachment(name string, withLatency bool) *pb.AttachmentStatus
 		a.State = fmt.Sprintf("%s: %s", a.State, in.Why)
 	}
 	if sh := in.Share; sh.IOPS > 0 {
+		a.Throttled = true
 		a.State = fmt.Sprintf("%s, throttled to %d IOPS and %s/s to meet the reservations of other volumes", a.State, sh.IOPS, ids.FormatSize(sh.Bytes))
 	}
 	for _, r := range in.Replicas {

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -64,8 +63,8 @@ func (n *scrubNews) news(stopped string, sc store.Scrub) string {
 
 // stopped returns why a store has failed, or "" if it has not.
 func stopped(s *hostStore) string {
-	if why := s.Usage().State; strings.HasPrefix(why, "failed") {
-		return why
+	if u := s.Usage(); u.Failed {
+		return u.State
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metrics"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
@@ -19,7 +20,7 @@ func hostMetrics(h *Host) metrics.Collect {
 			emit(metrics.StoreUsed.Of(float64(u.UsedBytes), id))
 			emit(metrics.StoreLive.Of(float64(u.LiveBytes), id))
 			emit(metrics.StoreRoom.Of(float64(h.usageOf(s).GetRoomBytes()), id))
-			emit(metrics.StoreOK.Of(metrics.Yes(u.State == "ok"), id))
+			emit(metrics.StoreOK.Of(metrics.Yes(conditionOf(u) == pb.StoreUsage_OK), id))
 			s.diskMetrics(emit)
 			for f, v := range map[metrics.Family]float64{
 				metrics.StoreFull: float64(u.LiveBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),

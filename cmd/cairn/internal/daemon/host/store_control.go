@@ -6,7 +6,6 @@ import (
 	"context"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -58,7 +57,7 @@ func (c *control) ShowStore(_ context.Context, r *pb.StoreRef) (*pb.StoreReply, 
 // ScrubStore implements pb.HostControlServer.
 func (c *control) ScrubStore(_ context.Context, r *pb.ScrubStoreRequest) (*pb.HostReply, error) {
 	s, err := c.store(r.Store)
-	if err == nil && strings.HasPrefix(s.Usage().State, "failed") {
+	if err == nil && s.Usage().Failed {
 		err = status.Errorf(status.IO, "the store has failed (%s) and can no longer be read", s.Usage().State)
 	}
 	if err == nil {

@@ -1,8 +1,6 @@
 package host
 
 import (
-	"strings"
-
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -12,7 +10,7 @@ import (
 func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 	u, m := s.Usage(), s.mark()
 	out := &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.LiveBytes, State: u.State,
-		Disk: s.disk(), Health: s.driveHealth(), RoomBytes: &u.RoomBytes, RoomBelow: strings.HasPrefix(u.State, store.NoRoom)}
+		Disk: s.disk(), Health: s.driveHealth(), RoomBytes: &u.RoomBytes, RoomBelow: u.NoSpace && !u.Failed, Condition: conditionOf(u)}
 	if damaged := s.damaged.Load(); damaged != nil {
 		out.DamagedVolumes = *damaged
 	}
@@ -31,6 +29,16 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 		*out.RoomBytes, out.RoomBelow, out.RoomMemory = left, true, false
 	}
 	return out
+}
+
+func conditionOf(u store.Usage) pb.StoreUsage_Condition {
+	switch {
+	case u.Failed:
+		return pb.StoreUsage_FAILED
+	case u.NoSpace:
+		return pb.StoreUsage_NO_SPACE
+	}
+	return pb.StoreUsage_OK
 }
 
 // deviceCounters returns the counters of the store's device, if it has any.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -20,7 +21,7 @@ func (c *control) ChangeVM(ctx context.Context, r *pb.VMRef) (*pb.ChangeVMReply,
 		rep.Later, err = c.h.vms.Change(ctx, vm)
 	}
 	if err != nil {
-		rep.Status, rep.Detail = uint32(status.Of(err)), err.Error()
+		rep.Status, rep.Detail, rep.Reason = uint32(status.Of(err)), err.Error(), reason.Attached(err)
 	}
 	return rep, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/gateway"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -53,7 +54,7 @@ func (c *control) RecoverVolume(ctx context.Context, r *pb.RecoverVolumeRequest)
 
 func cutReply(c *gateway.Frozen, err error) *pb.CutReply {
 	if err != nil {
-		return &pb.CutReply{Status: uint32(status.Of(err)), Detail: err.Error()}
+		return &pb.CutReply{Status: uint32(status.Of(err)), Detail: err.Error(), Reason: reason.Attached(err)}
 	}
 	return &pb.CutReply{VolumeId: uint64(c.Volume), Layer: uint32(c.Layer), SizeBytes: c.Size, Marks: c.Marks, Held: c.Held, HeldUs: uint64(c.For.Microseconds())}
 }
