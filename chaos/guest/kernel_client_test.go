@@ -17,7 +17,6 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // This file tests the kernel's NBD client in a guest with a Debian kernel, on a volume of a real
@@ -162,7 +161,7 @@ func (r *kernelRig) boot(img Image, bin string) {
 			t.Error(err)
 		}
 	})
-	if img, err = img.with(r.ctx, dir, "cairn", bin); err != nil {
+	if img, err = img.With(r.ctx, dir, "cairn", bin); err != nil {
 		t.Fatal(err)
 	}
 	console := filepath.Join(dir, "console")
@@ -272,38 +271,4 @@ func join(in net.Conn, socket string) {
 		})
 	}
 	wg.Wait()
-}
-
-// with returns the image with a local program added as bin/NAME, along with its libraries. It
-// writes the new initrd to dir.
-func (img Image) with(ctx context.Context, dir, name, program string) (Image, error) {
-	base, err := os.ReadFile(img.Initrd)
-	if err != nil {
-		return Image{}, status.Errorf(status.IO, "guest initrd: %w", err)
-	}
-	libs, err := libraries(ctx, program)
-	if err != nil {
-		return Image{}, err
-	}
-	a := &archive{}
-	if err := addFile(a, "bin/"+name, program); err != nil {
-		return Image{}, err
-	}
-	needed := map[string]bool{}
-	for _, l := range libs {
-		needed[l] = true
-	}
-	if err := addLibraries(a, needed); err != nil {
-		return Image{}, err
-	}
-	// The kernel unpacks concatenated archives, each aligned to four bytes. This one is
-	// uncompressed, because decompressing on an emulated CPU is slower than copying.
-	for len(base)%4 != 0 {
-		base = append(base, 0)
-	}
-	img.Initrd = filepath.Join(dir, "initrd-"+name)
-	if err := writeFile(img.Initrd, append(base, a.bytes()...), 0o644); err != nil {
-		return Image{}, status.Errorf(status.IO, "keep the initrd: %w", err)
-	}
-	return img, nil
 }

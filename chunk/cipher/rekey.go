@@ -38,9 +38,7 @@ func (k *Rekey) Chained() bool { return k.s.header.Version == chained }
 func (k *Rekey) Apply(w Writer) error {
 	s := k.s
 	row := s.opener.NewRow(w.Ahead())
-	if s.header.Last() == 1 {
-		s.header.PlainBelow, s.header.WasPlain = row.From, true
-	}
+	k.startAt(row)
 	for {
 		ring, err := s.commit(row)
 		switch {
@@ -53,5 +51,12 @@ func (k *Rekey) Apply(w Writer) error {
 		case !w.Retry(err):
 			return err
 		}
+	}
+}
+
+// startAt records that the blocks before row are unencrypted, if this is the volume's first key.
+func (k *Rekey) startAt(row *Row) {
+	if h := k.s.header; h.Last() == 1 {
+		h.PlainBelow, h.WasPlain = row.From, true
 	}
 }

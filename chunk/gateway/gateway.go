@@ -69,6 +69,13 @@ type Config struct {
 	Alone     bool                               // the caller has proof that this host's previous gateway process is dead
 	Retries   *retry.Set                         // lists the attaches that are being retried; nil: a private set
 	Log       *slog.Logger                       // nil: slog.Default
+
+	// Deprecated: Use FillRenew.
+	Say func(*pb.RenewRequest)
+	// Deprecated: Use OnRenewed.
+	Heard func(*pb.RenewReply)
+	// Deprecated: Use OnClosed.
+	Gone func(name string)
 }
 
 // openWait is how long a client's open waits for the gateway to reattach its volumes after a
@@ -121,6 +128,7 @@ func New(cfg Config) *Gateway {
 
 // withoutHeartbeat returns a gateway that renews its leases only on request.
 func withoutHeartbeat(cfg Config) *Gateway {
+	cfg.applyDeprecated()
 	cfg.Renew = cmp.Or(cfg.Renew, 2*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.Vault = cmp.Or(cfg.Vault, vault.New(nil))

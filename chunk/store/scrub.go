@@ -47,6 +47,9 @@ type Scrub struct {
 	Repaired     uint64 // superblock copies rewritten
 	NotRewritten uint64 // damaged batches not rewritten for lack of space; retried next pass
 	Passes       uint64 // completed since the store was opened
+
+	// Deprecated: Use NotRewritten.
+	Unrescued uint64 `json:"-"`
 }
 
 // Bad is a live block that cannot be read: its data is corrupt, or it has no intact replica left
@@ -117,7 +120,9 @@ func (s *Store) StartScrub(from uint32, bytesPerSecond int64) error {
 func (s *Store) ScrubStatus() Scrub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.scrub.Scrub
+	st := s.scrub.Scrub
+	st.Unrescued = st.NotRewritten
+	return st
 }
 
 // BadBlocks lists the live blocks that are known to be bad.

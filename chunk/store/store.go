@@ -86,6 +86,9 @@ type Usage struct {
 	IndexMisses            uint64 // index pages fetched since Open
 	ReplayedBytes          uint64 // log replayed by Open after its checkpoint
 	CheckpointLag          uint64 // bytes of log since the last checkpoint began
+
+	// Deprecated: It counts the changed index pages. CheckpointLag tells what a restart would replay.
+	UnsavedPages uint64 `json:"-"`
 }
 
 // WriteAmplification returns LogBytes / (LogBytes - CopiedBytes), or 1 if nothing was written.
@@ -372,6 +375,7 @@ func (s *Store) Usage() Usage {
 	}
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.held), s.idx.misses
+	u.UnsavedPages = uint64(len(s.idx.queue))
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
 	u.NoSpace, u.Failed = s.starved || s.idx.short(), s.failed != nil
 	if s.starved {

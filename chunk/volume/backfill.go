@@ -380,6 +380,7 @@ func (e *Engine) promoteBackfill(f *backfill) bool {
 	f.over = true
 	f.c.backfills[f.pos] = nil
 	e.relocations.backfills = slices.DeleteFunc(e.relocations.backfills, func(o *backfill) bool { return o == f })
+	e.stats.Moved++
 	return true
 }
 

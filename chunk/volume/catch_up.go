@@ -90,6 +90,7 @@ func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire
 			return false
 		}}
 	t.ended = func(f *failure) {
+		e.stats.CopiedBytes += t.bytes
 		k.copied(t.bytes)
 		if f != nil {
 			k.fail(f.rep.Err().Error())

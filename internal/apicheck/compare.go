@@ -65,7 +65,11 @@ func (c *comparison) object(name string, old, now types.Object) {
 		c.report(name, "removed")
 		return
 	}
-	if reflect.TypeOf(old) != reflect.TypeOf(now) || !c.same(old.Type(), now.Type()) {
+	sameKind := reflect.TypeOf(old) == reflect.TypeOf(now)
+	if f, ok := old.(*types.Func); ok && f.Signature().Recv() == nil && !sameKind {
+		_, sameKind = now.(*types.Var) // a variable can do all that a function can
+	}
+	if !sameKind || !c.same(old.Type(), now.Type()) {
 		c.report(name, "changed from %s to %s", types.ObjectString(old, (*types.Package).Name), types.ObjectString(now, (*types.Package).Name))
 		return
 	}

@@ -30,13 +30,14 @@ import (
 type API map[string]*types.Package
 
 // Load returns the API of each source tree. The types of dependencies are shared between the
-// results, and come from the module of the current directory.
+// results, and come from the module of the current directory, whose tree must be the first. The
+// others may import packages that the module has since dropped; a name with such a type is a break.
 func Load(module string, roots ...string) ([]API, error) {
 	fset := token.NewFileSet()
 	external := map[string]bool{}
 	var trees []*tree
-	for _, root := range roots {
-		t := &tree{module: module, root: root, fset: fset, external: external, files: map[string][]*ast.File{}, checked: API{}}
+	for i, root := range roots {
+		t := &tree{module: module, root: root, older: i > 0, fset: fset, external: external, files: map[string][]*ast.File{}, checked: API{}}
 		if err := fs.WalkDir(os.DirFS(root), ".", t.visit); err != nil {
 			return nil, err
 		}
@@ -66,6 +67,7 @@ func Load(module string, roots ...string) ([]API, error) {
 // A tree is the source of one version of the module.
 type tree struct {
 	module, root string
+	older        bool // not the working tree
 	fset         *token.FileSet
 	files        map[string][]*ast.File // by directory
 	external     map[string]bool        // import paths outside the module
@@ -136,12 +138,27 @@ func (t *tree) Import(importPath string) (*types.Package, error) {
 	}
 	p := types.NewPackage(importPath, "")
 	t.checked[dir] = p
-	return p, types.NewChecker(&types.Config{Importer: t, IgnoreFuncBodies: true}, t.fset, p, nil).Files(t.files[dir])
+	var errs []error
+	cfg := &types.Config{Importer: t, IgnoreFuncBodies: true, Error: func(err error) {
+		if !t.older || !t.importsDependencyAt(dir, err.(types.Error).Pos) {
+			errs = append(errs, err)
+		}
+	}}
+	_ = types.NewChecker(cfg, t.fset, p, nil).Files(t.files[dir]) // cfg.Error has seen it
+	return p, errors.Join(errs...)
+}
+
+func (t *tree) importsDependencyAt(dir string, pos token.Pos) bool {
+	return slices.ContainsFunc(t.files[dir], func(f *ast.File) bool {
+		return slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool {
+			return i.Path.Pos() == pos && t.external[strings.Trim(i.Path.Value, `"`)]
+		})
+	})
 }
 
 // compiled returns an importer that reads the given packages from the build cache.
 func compiled(fset *token.FileSet, importPaths []string) (types.Importer, error) {
-	cmd := exec.Command("go", append([]string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}", "unsafe"}, importPaths...)...)
+	cmd := exec.Command("go", append([]string{"list", "-e", "-export", "-f", "{{.ImportPath}} {{.Export}}", "unsafe"}, importPaths...)...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -153,5 +170,10 @@ func compiled(fset *token.FileSet, importPaths []string) (types.Importer, error)
 		importPath, file, _ := strings.Cut(line, " ")
 		files[importPath] = file
 	}
-	return importer.ForCompiler(fset, "gc", func(importPath string) (io.ReadCloser, error) { return os.Open(files[importPath]) }), nil
+	return importer.ForCompiler(fset, "gc", func(importPath string) (io.ReadCloser, error) {
+		if files[importPath] == "" {
+			return nil, fmt.Errorf("`go build %s` fails", importPath)
+		}
+		return os.Open(files[importPath])
+	}), nil
 }

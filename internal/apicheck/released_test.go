@@ -20,7 +20,7 @@ const (
 
 func TestReleasedGoAPI(t *testing.T) {
 	roots := []string{"../.."}
-	for _, r := range release.All[2:] {
+	for _, r := range release.All {
 		source, err := r.Source()
 		if errors.Is(err, release.ErrNoHistory) {
 			testenv.Missing(t, "the git history (%v)", err)
@@ -34,7 +34,7 @@ func TestReleasedGoAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	released := map[string]API{}
-	for i, r := range release.All[2:] {
+	for i, r := range release.All {
 		released[r.Commit] = apis[1+i]
 		t.Logf("release %s has %d importable packages", r.Commit, len(apis[1+i]))
 	}

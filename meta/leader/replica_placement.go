@@ -22,7 +22,12 @@ func (t *Term) placeCopies(kv state.KV, op *pb.MoveChunks, now time.Duration) er
 	if v == nil || len(op.Moves) > state.MaxMoves {
 		return nil // the state machine reports the error
 	}
-	stores := t.storeViews(kv, v, now)
+	return PlaceMoves(kv, t.cfg.Placer, v, op, t.storeViews(kv, v, now))
+}
+
+// PlaceMoves chooses among stores for each replica of v that op plans, and adds the replica to that
+// store's usage. A Term does this for the commands that it prepares.
+func PlaceMoves(kv state.KV, placer Placer, v *pb.Volume, op *pb.MoveChunks, stores []StoreView) error {
 	var kept []*pb.ChunkMove
 	var last error
 	for _, mv := range op.Moves {
@@ -46,7 +51,7 @@ func (t *Term) placeCopies(kv state.KV, op *pb.MoveChunks, now time.Duration) er
 			prefer = v.HolderHost
 		}
 		req := ChunkRequest{Volume: ids.VolumeID(v.Id), Count: 1, Replicas: 1, ChunkBytes: v.ChunkBytes, PreferHost: prefer, Slow: onSlow(kv, c, mv.From), Stores: preferSuccessor(kv, mv.From, placesFor(kv, v, c, mv.From, stores))}
-		places, err := t.cfg.Placer.PlaceChunks(req)
+		places, err := placer.PlaceChunks(req)
 		if err != nil || len(places) != 1 || len(places[0]) != 1 {
 			last = err
 			continue

@@ -45,6 +45,8 @@ const (
 // Conn is a dialled TCP connection watched by the stall monitor.
 type Conn struct {
 	*loop.Conn
+	tcpOptions
+	tcpCopies
 	raw  syscall.RawConn
 	way  candidate
 	why  atomic.Pointer[error] // why the monitor closed the connection
@@ -57,6 +59,9 @@ type Conn struct {
 	acked uint64
 	still int
 	waits bool // data was unacknowledged at the last check
+
+	// Deprecated: It is closed when the socket moves to a loop. Use the Conn itself.
+	TCPConn *net.TCPConn
 }
 
 var monitor = stallMonitor{conns: map[*Conn]struct{}{}, timer: time.NewTimer(lookEvery)}
@@ -85,7 +90,8 @@ func monitored(tc *net.TCPConn, way candidate) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("access the socket: %w", err)
 	}
-	c := &Conn{Conn: lc, raw: raw, way: way}
+	c := &Conn{Conn: lc, tcpOptions: tc, TCPConn: tc, raw: raw, way: way}
+	c.tcpCopies = tcpCopies{c}
 	if way.path != nil {
 		way.path.conns.Add(1)
 	}
@@ -231,11 +237,6 @@ func (r rawConn) Write(f func(fd uintptr) bool) error {
 	r.c.begin()
 	defer r.c.end()
 	return r.RawConn.Write(f)
-}
-
-// SetKeepAliveConfig forwards to the socket, which must not have moved to a loop yet.
-func (c *Conn) SetKeepAliveConfig(cfg net.KeepAliveConfig) error {
-	return c.Socket.(*net.TCPConn).SetKeepAliveConfig(cfg)
 }
 
 // cause replaces a "closed" error with the monitor's reason for closing.

@@ -13,6 +13,8 @@ import (
 )
 
 // Kill kills a host's process and restarts it.
+//
+// Deprecated: Only the lab's own tests need it.
 func (c *Cluster) Kill(ctx context.Context, host int) error {
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
@@ -20,9 +22,13 @@ func (c *Cluster) Kill(ctx context.Context, host int) error {
 }
 
 // Agent returns a node's network agent, or nil for a host of a bare lab.
+//
+// Deprecated: Only the lab's own tests need it.
 func (l *Lab) Agent(name string) *agent.Agent { return l.nodes[name].agent }
 
 // Leaked returns how many TCP and UDP packets a host has sent outside the storage network.
+//
+// Deprecated: Only the lab's own tests need it.
 func (l *Lab) Leaked(host string) (packets int, err error) {
 	err = l.In(host, func() error {
 		out, err := exec.Command("/usr/sbin/nft", "list", "chain", "inet", "lan", "out").CombinedOutput()
