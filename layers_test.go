@@ -200,7 +200,6 @@ var reasons = map[string]string{
 
 	"google.golang.org/protobuf/cmd/protoc-gen-go":  "generates message code; pinned here so that make proto is reproducible",
 	"google.golang.org/grpc/cmd/protoc-gen-go-grpc": "generates service code; pinned here so that make proto is reproducible",
-	"golang.org/x/exp/cmd/apidiff":                  "checks that released packages stay source compatible",
 	"honnef.co/go/tools/cmd/staticcheck":            "the linter of make check and make test",
 }
 
