@@ -174,11 +174,25 @@ func TestRunbooksOfAlerts(t *testing.T) {
 func TestReleasedLinks(t *testing.T) {
 	texts := pages(t)
 	for page, headings := range map[string][]string{
-		"docs/admin.md":           {"network-cards", "virtual-machines", "volume-health", "when-a-host-is-lost", "where-vms-run"},
-		"docs/disks.md":           {"a-full-store", "replace-a-failed-disk", "verification"},
-		"docs/troubleshooting.md": {"hosts-volumes-and-stores", "metadata", "no-copy-is-in-sync"},
-		"docs/openstack.md":       {"openstack"},
+		"docs/admin.md":             {"network-cards", "virtual-machines", "volume-health", "when-a-host-is-lost", "where-vms-run"},
+		"docs/disks.md":             {"a-full-store", "replace-a-failed-disk", "verification"},
+		"docs/troubleshooting.md":   {"hosts-volumes-and-stores", "metadata", "no-copy-is-in-sync"},
+		"docs/openstack.md":         {"openstack"},
+		"docs/explanation/space.md": nil,
+		"docs/how-to/install.md":    nil,
+		"docs/how-to/openstack.md":  nil,
+		"docs/how-to/proxmox.md":    nil,
+		"docs/how-to/alerts.md": strings.Fields(`
+			cairnbackupwrong cairndiskunhealthy cairndrillfailed cairndrilloverdue cairnguardwithoutlease cairnhostdown
+			cairnhostnotscraped cairnmetadiskfull cairnmetanodedown cairnmetastatesdiffer cairnnoleader cairnpolicyrunfailed
+			cairnpoolcritical cairnpoolfullsoon cairnpoolnotice cairnpoolwarning cairnrecoverypointoverdue cairnrequestsfail
+			cairnslowwrites cairnstorebadblocks cairnstorechecksumerrors cairnstorefailed cairnstorenotverified cairnstoreshortofroom
+			cairnvmcrashed cairnvmsendsforged cairnvmstandsstill cairnvmswait cairnvolumenotserving cairnvolumesdegraded
+			cairnvolumeslastcopy cairnvolumesunavailable cairnvolumesunserved cairnvolumeswithoutpolicy`),
 	} {
+		if texts[page] == "" {
+			t.Errorf("%s no longer exists", page)
+		}
 		for _, heading := range headings {
 			if !slices.Contains(anchors(texts[page]), heading) {
 				t.Errorf("%s#%s no longer exists", page, heading)

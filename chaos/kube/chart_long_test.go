@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
 // This file tests the chart without nodes: what it renders, and what an API server accepts.
@@ -184,7 +185,7 @@ func TestLongChartCredentials(t *testing.T) {
 	}
 }
 
-// A new cluster accepts the chart, and an installation of the last release can be upgraded.
+// A new cluster accepts the chart, and an installation of each release can be upgraded.
 func TestLongChartInstallAndUpgrade(t *testing.T) {
 	r, chart := withChart(t)
 	testenv.Root(t)
@@ -239,6 +240,15 @@ func TestLongChartInstallAndUpgrade(t *testing.T) {
 		expect("with device.enabled", "ds", "cairn-csi-device cairn-csi-node")
 		r.run(helm("rollback", "cairn-csi", "1")...)
 		expect("after a rollback", "ds", "cairn-csi-node")
+		r.run(helm("uninstall", "cairn-csi")...)
+	}
+	for _, from := range release.All[2:] { // these have the device service
+		r.run("git", "-C", "../..", "archive", "--prefix=released/", "-o", r.path("released.tgz"), from.Commit+":cmd/packaging/kubernetes/cairn-csi")
+		r.run(helm("install", "cairn-csi", r.path("released.tgz"), "--set", "image=registry.example/cairn")...)
+		for _, step := range [][]string{{"upgrade", "cairn-csi", chart, "--reuse-values"}, {"rollback", "cairn-csi", "1"}} {
+			r.run(helm(step...)...)
+			expect("after the "+step[0], "ds", "cairn-csi-device cairn-csi-node")
+		}
 		r.run(helm("uninstall", "cairn-csi")...)
 	}
 }

@@ -1,18 +1,32 @@
 package chaos_test
 
 import (
+	"cmp"
+	"os"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
+// The suites run this test with several seeds, as shards of one long run.
 func TestLongLifecycle(t *testing.T) {
 	testenv.Long(t)
-	status, report, log := lifecycleRun(t, "--seed", "1", "--steps", "20000", "--all-pairs", "--jobs", "8")
-	if status != testkit.ExitOK || report.Steps < 20000 || len(report.MissingPairs) > 0 {
-		t.Errorf("status %d, %s; pairs that did not meet: %q\n%s", status, report.Summary(), report.MissingPairs, log)
+	steps, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_LIFECYCLE_STEPS"), "5000"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	allPairs := os.Getenv("CAIRN_LIFECYCLE_PAIRS") != ""
+	status, report, log := lifecycleRun(t, "--seed", cmp.Or(os.Getenv("CAIRN_LIFECYCLE_SEED"), "1"), "--steps", strconv.Itoa(steps),
+		"--all-pairs="+strconv.FormatBool(allPairs), "--jobs", "8", "--shrink", "0")
+	if t.Log(report.Summary()); status != testkit.ExitOK || report.Steps < steps {
+		t.Errorf("status %d\n%s", status, log)
+	}
+	if allPairs && len(report.MissingPairs) > 0 {
+		t.Errorf("pairs that did not meet: %q", report.MissingPairs)
 	}
 }
 
@@ -26,7 +40,7 @@ func TestLongLifecycleScripts(t *testing.T) {
 // that have the operations a fault needs; a change of the generator needs new ones.
 func TestLongLifecycleFindsTheFaultsOfARelease(t *testing.T) {
 	testenv.Long(t)
-	program := testkit.ReleasedProgram(t, testkit.SecondRelease)
+	program := testkit.ReleasedProgram(t, release.Second)
 	for fault, c := range map[string]struct {
 		rounds []string
 		says   string

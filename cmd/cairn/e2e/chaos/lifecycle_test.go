@@ -83,7 +83,7 @@ func TestEveryMutatingCommandIsInTheLifecycleTest(t *testing.T) {
 func lifecycleRun(t *testing.T, args ...string) (status int, report lifecycle.Report, log string) {
 	testenv.Root(t)
 	t.Helper()
-	name := filepath.Join(t.TempDir(), "report")
+	name := filepath.Join(t.ArtifactDir(), "report")
 	cmd := exec.CommandContext(t.Context(), testkit.Binary(t), append([]string{"chaos", "run", "lifecycle", "--report", name, "-o", "json"}, args...)...)
 	var progress bytes.Buffer
 	cmd.Stderr = &progress

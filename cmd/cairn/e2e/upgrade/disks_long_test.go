@@ -6,12 +6,13 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
 // Disks change under verified I/O in a cluster of the second release, which then uses them itself.
 func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
 	testenv.Long(t)
-	u := startRelease(t, testkit.SecondRelease, 3)
+	u := startRelease(t, release.Second, 3)
 	u.restart(u.current, "host-1")
 	added, next := filepath.Join(u.Dir, "added"), filepath.Join(u.Dir, "next")
 	old := u.StoresOfHost("host-1")[0]

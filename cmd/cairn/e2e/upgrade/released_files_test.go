@@ -9,7 +9,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
 // fixtureMeta is the address in the fixture's configuration and Raft log.
@@ -18,13 +20,13 @@ const fixtureMeta = "127.0.97.8:7100"
 // fixtureCluster is the one-machine cluster of testdata/released/write-fixture.sh.
 type fixtureCluster struct{ *testkit.Cluster }
 
-func unpackFixture(t *testing.T, release string) fixtureCluster {
+func unpackFixture(t *testing.T, r release.Release) fixtureCluster {
 	t.Helper()
 	f := fixtureCluster{testkit.NewMachines(t)}
 	if err := os.MkdirAll(f.Dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	testkit.Tool(t, "tar", "-xzf", filepath.Join(released, release+".tar.gz"), "--no-same-owner", "-C", f.Dir)
+	testkit.Tool(t, "tar", "-xzf", filepath.Join(released, r.Commit+".tar.gz"), "--no-same-owner", "-C", f.Dir)
 	for _, name := range []string{"meta-1.toml", "host-1.toml"} {
 		b, err := os.ReadFile(f.path(name))
 		if err == nil {
@@ -99,13 +101,42 @@ func (f fixtureCluster) finishUpgrade() {
 	f.checkContents()
 }
 
+// checkThirdRelease uses what the fixtures have from the third release on.
+func (f fixtureCluster) checkThirdRelease() {
+	f.T.Helper()
+	f.checkContents()
+	for _, n := range []int{1, 61, 64} { // a long list of layers
+		f.holds(fmt.Sprint("deep@s", n), n)
+	}
+	for line, want := range map[string]string{"repo ls": "nas", "protect ls": "paused", "task ls --all": "rekey", "volume retention": "3d", "snapshot ls small": "daily"} {
+		if out := f.ok(strings.Fields(line)...); !strings.Contains(out, want) {
+			f.T.Errorf("cairn %s does not show %q:\n%s", line, want, out)
+		}
+	}
+	if r := testkit.Run(f.T, testkit.Binary(f.T), "snapshot", "rm", "plain@first", "--meta", fixtureMeta); !strings.Contains(r.Err, "snapshot release") {
+		f.T.Errorf("the hold is lost: %+v", r)
+	}
+	f.ok("vm", "rollback", "web@first")
+	f.ok("vm", "undelete", "deleted")
+	f.ok("vm", "restore", f.path("vm-repo"), "web", "copy")
+	for name, value := range map[string]int{"web": 6, "deleted": 6, "copy": 7} {
+		f.holds(testkit.Decode[admin.VM](f.T, f.ok("vm", "show", name, "-o", "json")).Disks[0], value)
+	}
+}
+
 // The fixture has every on-disk format of its release: a store with encrypted blocks, its
 // index and records, volume headers, a metadata directory, machine keys, a volume key, a plain
 // and an encrypted metadata backup, and an encrypted repository.
 func TestReleasedFiles(t *testing.T) {
+	for _, r := range release.All[1:] { // the first release's files are in the packages that read them
+		t.Run(r.Commit, func(t *testing.T) { openReleasedFiles(t, r) })
+	}
+}
+
+func openReleasedFiles(t *testing.T, r release.Release) {
 	const passphrase = "a passphrase"
 	t.Run("daemons", func(t *testing.T) {
-		f := unpackFixture(t, "978e5665")
+		f := unpackFixture(t, r)
 		for range 2 { // first the files of the release, then as this binary left them
 			f.Start("meta-1")
 			f.Start("host-1")
@@ -114,12 +145,17 @@ func TestReleasedFiles(t *testing.T) {
 			f.Stop("meta-1", syscall.SIGTERM)
 		}
 		f.Start("meta-1")
-		f.refusesFinish("host-1 does not respond")
-		f.Start("host-1")
-		f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
-		f.refusesFinish("has not verified it")
-		f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
-		f.finishUpgrade()
+		if r == release.Second {
+			f.refusesFinish("host-1 does not respond")
+			f.Start("host-1")
+			f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
+			f.refusesFinish("has not verified it")
+			f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
+			f.finishUpgrade()
+		} else {
+			f.Start("host-1")
+			f.checkThirdRelease()
+		}
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
 		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")
 		f.holds("restored", 5)
@@ -128,7 +164,7 @@ func TestReleasedFiles(t *testing.T) {
 		}
 	})
 	t.Run("metadata backup", func(t *testing.T) {
-		f := unpackFixture(t, "978e5665")
+		f := unpackFixture(t, r)
 		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path("metadata"), "--check")
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
 		if err := os.RemoveAll(f.path("meta")); err != nil {

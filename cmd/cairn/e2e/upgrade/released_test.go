@@ -270,7 +270,7 @@ func TestReleasedAnswers(t *testing.T) {
 		}
 		keys(strings.TrimSuffix(line, " -o json")+":", v, answers)
 	}
-	for _, line := range strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession), "\n") {
+	for _, line := range strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession+thirdReleaseSession), "\n") {
 		ask(line)
 	}
 	for n := 1; n <= 3; n++ { // only the leader exports some metrics
@@ -282,10 +282,18 @@ func TestReleasedAnswers(t *testing.T) {
 	m.Stop("host-2", syscall.SIGTERM)
 	ask("store dump DIR/host-2/store-1 -o json")
 	ask("store verify DIR/host-2/store-1 -o json")
+	if os.Getenv("CAIRN_RELEASE") == "write" {
+		for _, list := range []map[string]bool{answers, metrics} {
+			maps.DeleteFunc(list, func(line string, _ bool) bool { return incidental.MatchString(line) })
+		}
+	}
 	promised(t, "statuses", statuses)
 	promised(t, "json", answers)
 	promised(t, "metrics", metrics)
 }
+
+// incidental matches what appears only on some machines, or at some moments.
+var incidental = regexp.MustCompile(`\.(model|serial|vmsTrouble|writeLatencyMs|drillBlocked) |\.platform\.|\.problems\[\]|\.evidence\[\]|^cairn_disk_info`)
 
 const releasedSession = `
 tenant set acme --logical 10G
@@ -406,3 +414,73 @@ route ls -o json
 chaos ls -o json
 meta backup DIR/metadata
 version`
+
+// thirdReleaseSession continues that with what 42b81ef5 added.
+const thirdReleaseSession = `
+version -o json
+key ls -o json
+key adopt nothing --host host-1
+tenant set beta --logical 10G -o json
+volume create t --size 64M --replicas 2 -o json
+volume set t --tag a=b
+volume resize t --size 128M -o json
+volume attach t --host host-1
+volume detach t
+volume retention -o json
+snapshot create t@one -o json
+snapshot hold t@one
+snapshot rm t@one
+snapshot ls t -o json
+snapshot release t@one
+snapshot diff t@one -o json
+snapshot clone t@one t2 -o json
+snapshot rollback t@one
+volume flatten t2
+volume rename t2 t3
+volume rm t3
+volume undelete t3 -o json
+volume import t4 IMAGE --replicas 2 -o json
+image share base
+image unshare base
+repo add nas DIR/nas --hosts all --no-encrypt -o json
+repo add nas DIR/other --hosts all --no-encrypt
+repo set nas --hosts host-1,host-2 -o json
+backup create t nas -o json
+backup ls nas -o json
+backup show nas t -o json
+backup verify nas -o json
+backup restore nas t t5 --replicas 2 -o json
+backup restore nas nothing t6
+repo sweep nas -o json
+repo ls -o json
+repo show nas -o json
+repo show nothing
+task show 1 -o json
+task wait 1 -o json
+task cancel 1
+task show 9999
+task ls --all -o json
+vm create k --volume t3 --cpus 1 --memory 64M -o json
+vm set k --cpus 2
+vm snapshot create k@one -o json
+vm snapshot ls -o json
+vm rollback k@one -o json
+vm rollback k@nothing
+vm clone k@one k2 -o json
+vm backup create k nas -o json
+vm backup ls nas -o json
+vm restore nas k k3 -o json
+vm rm k2
+vm undelete k2 -o json
+vm undelete nothing
+protect set daily --volume t --every 24h --keep last=2 --to nas --keep-backups last=2 -o json
+protect run daily -o json
+protect drill daily -o json
+protect ls -o json
+protect show daily -o json
+protect pause daily -o json
+protect resume daily -o json
+protect show nothing
+upgrade --exec false{machine} --dry-run --allow-pause -o json
+upgrade rollback --exec false{machine} --dry-run
+upgrade finish -o json`

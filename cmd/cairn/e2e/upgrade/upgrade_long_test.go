@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -43,13 +44,13 @@ func newUpgrade(t *testing.T, old string) *upgrade {
 }
 
 // startRelease starts a cluster of a release, with data at rest and verified I/O.
-func startRelease(t *testing.T, commit string, size int) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, commit))
+func startRelease(t *testing.T, from release.Release, size int) *upgrade {
+	u := newUpgrade(t, testkit.ReleasedProgram(t, from))
 	u.size = size
-	if commit != testkit.FirstRelease {
+	if from != release.First {
 		u.options["secret"] = []string{"--encrypt"}
 	}
-	u.configure(commit)
+	u.configure(from)
 	for _, kind := range []string{"meta", "host"} {
 		for n := 1; n <= u.size; n++ {
 			u.Start(fmt.Sprintf("%s-%d", kind, n))
@@ -74,19 +75,19 @@ func startRelease(t *testing.T, commit string, size int) *upgrade {
 func (u *upgrade) use(program string) { u.Program = program }
 
 // configure writes the configuration files with the release's own commands.
-func (u *upgrade) configure(commit string) {
+func (u *upgrade) configure(from release.Release) {
 	made := filepath.Join(u.Dir, "new")
 	if err := os.MkdirAll(u.Dir, 0o700); err != nil {
 		u.T.Fatal(err)
 	}
-	if commit != testkit.FirstRelease {
+	if from != release.First {
 		testkit.Tool(u.T, u.old, "config", "new", "--machines", strings.Join([]string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}[:u.size], ","), "--to", made)
 	}
 	for n := 1; n <= u.size; n++ {
 		ip := fmt.Sprintf("127.0.0.%d", n)
 		for _, kind := range []string{"meta", "host"} {
 			name, text := fmt.Sprintf("%s-%d", kind, n), ""
-			if commit == testkit.FirstRelease {
+			if from == release.First {
 				head, tables, _ := strings.Cut(testkit.Tool(u.T, u.old, "config", "sample", kind+".toml"), "\n[")
 				head = strings.NewReplacer(`= "10.0.0.1:`, `= "`+ip+":", `"`+kind+`-1"`, `"`+name+`"`).Replace(head)
 				text = strings.ReplaceAll(head+"\n["+tables+"\n", "10.0.0.", "127.0.0.")
@@ -231,14 +232,20 @@ func (u *upgrade) finish() {
 // Daemons are upgraded by hand, and one host only after the upgrade was finished.
 func TestLongUpgrade(t *testing.T) {
 	testenv.Long(t)
-	for _, commit := range []string{testkit.FirstRelease, testkit.SecondRelease} {
-		t.Run(commit, func(t *testing.T) {
-			u := startRelease(t, commit, 3)
+	for _, from := range release.All {
+		t.Run(from.Commit, func(t *testing.T) {
+			t.Parallel()
+			u := startRelease(t, from, 3)
 			u.restart(u.current, "meta-1", "host-1", "meta-2", "host-2")
 			u.writeVolumes("mixed")
-			u.Fails("meta-3 still runs an earlier release", "upgrade", "finish", "--force")
+			raises := from.StateVersion < state.Format // otherwise there is nothing to finish
+			if raises {
+				u.Fails("meta-3 still runs an earlier release", "upgrade", "finish", "--force")
+			}
 			u.restart(u.current, "meta-3")
-			u.Fails("host-3 runs an earlier release", "upgrade", "finish")
+			if raises {
+				u.Fails("host-3 runs an earlier release", "upgrade", "finish")
+			}
 			u.OK("upgrade", "finish", "--force")
 			testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
 			u.writeVolumes("old-host")
@@ -255,7 +262,7 @@ func TestLongUpgrade(t *testing.T) {
 
 func TestLongUpgradeCommandFromFirstRelease(t *testing.T) {
 	testenv.Long(t)
-	u := startRelease(t, testkit.FirstRelease, 3)
+	u := startRelease(t, release.First, 3)
 	u.changes(3, "--exec", testkit.InstallCurrent)
 	u.OK("secure") // a feature of the second release
 	u.OK("upgrade", "finish")
@@ -265,42 +272,53 @@ func TestLongUpgradeCommandFromFirstRelease(t *testing.T) {
 // The whole cluster is upgraded, used, and rolled back. The release must read all that was written.
 func TestLongDowngrade(t *testing.T) {
 	testenv.Long(t)
-	for _, size := range []int{1, 3} {
-		t.Run(fmt.Sprint(size, " machines"), func(t *testing.T) {
-			u := startRelease(t, testkit.SecondRelease, size)
-			version, repo, metadata := u.settle(), filepath.Join(u.Dir, "repo"), filepath.Join(u.Dir, "metadata")
-			u.changes(size, "--exec", testkit.InstallCurrent, "--undo", testkit.InstallOld)
-			u.logPauses()
-			u.writeVolumes("new")
-			u.OK("volume", "rekey", "secret-old")
-			u.OK("volume", "flatten", "plain-old-clone")
-			u.write("secret-old", 1, 200)
-			u.write("plain-old", 1, 201)
-			u.OK("backup", "create", "plain-new", repo)
-			u.OK("meta", "backup", metadata)
-			u.verify("host-1")
-			if now := u.settle(); now != version {
-				t.Fatalf("the state version has risen from %d to %d", version, now)
-			}
-
-			u.logPauses()
-			u.changes(size, "rollback", "--exec", testkit.InstallOld)
-			u.logPauses()
-			u.use(u.old)
-			testkit.Tool(t, u.old, "meta", "restore", metadata, "--check")
-			u.OK("volume", "restore", repo, "plain-new", "restored")
-			u.contents["restored"] = u.contents["plain-new"]
-			u.writeVolumes("back")
-			u.settle()
-			u.finish()
-
-			u.changes(size, "--exec", testkit.InstallCurrent)
-			u.OK("upgrade", "finish")
-			testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
-			u.refuses("no unfinished upgrade", "rollback", "--exec", testkit.InstallOld)
-			u.finish()
-		})
+	for _, from := range release.All[1:] { // the first release has no rollback
+		for _, size := range []int{1, 3} {
+			t.Run(fmt.Sprintf("%s on %d machines", from.Commit, size), func(t *testing.T) { upgradeAndRollBack(t, from, size) })
+		}
 	}
+}
+
+func upgradeAndRollBack(t *testing.T, from release.Release, size int) {
+	t.Parallel()
+	u := startRelease(t, from, size)
+	version, repo, metadata := u.settle(), filepath.Join(u.Dir, "repo"), filepath.Join(u.Dir, "metadata")
+	u.changes(size, "--exec", testkit.InstallCurrent, "--undo", testkit.InstallOld)
+	u.logPauses()
+	u.writeVolumes("new")
+	u.OK("volume", "rekey", "secret-old")
+	u.OK("volume", "flatten", "plain-old-clone")
+	u.write("secret-old", 1, 200)
+	u.write("plain-old", 1, 201)
+	u.OK("backup", "create", "plain-new", repo)
+	u.OK("meta", "backup", metadata)
+	u.verify("host-1")
+	if now := u.settle(); now != version {
+		t.Fatalf("the state version has risen from %d to %d", version, now)
+	}
+
+	u.logPauses()
+	if from.StateVersion < state.Format {
+		u.changes(size, "rollback", "--exec", testkit.InstallOld)
+	} else { // by hand, as the manual says
+		for n := 1; n <= size; n++ {
+			u.restart(u.old, fmt.Sprint("meta-", n), fmt.Sprint("host-", n))
+		}
+	}
+	u.logPauses()
+	u.use(u.old)
+	testkit.Tool(t, u.old, "meta", "restore", metadata, "--check")
+	u.OK("volume", "restore", repo, "plain-new", "restored")
+	u.contents["restored"] = u.contents["plain-new"]
+	u.writeVolumes("back")
+	u.settle()
+	u.finish()
+
+	u.changes(size, "--exec", testkit.InstallCurrent)
+	u.OK("upgrade", "finish")
+	testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
+	u.refuses("no unfinished upgrade", "rollback", "--exec", testkit.InstallOld)
+	u.finish()
 }
 
 func (u *upgrade) logPauses() {

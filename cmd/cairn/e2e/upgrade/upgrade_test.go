@@ -19,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
 // An installer handles one such request of the process p, and returns its exit status.
@@ -113,7 +114,7 @@ func (u *upgrade) leader() (machine string) {
 func TestUpgradeSingleMachine(t *testing.T) {
 	u := newUpgrade(t, testkit.Relabeled(t))
 	u.size = 1
-	u.configure("")
+	u.configure(release.Release{})
 	u.Start("meta-1")
 	u.Start("host-1")
 	u.OK("volume", "create", "db", "--size", "128M")

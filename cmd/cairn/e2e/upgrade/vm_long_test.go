@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -21,9 +22,9 @@ import (
 func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
 	testenv.Long(t)
 	testkit.NeedQEMU(t)
-	u := newUpgrade(t, testkit.ReleasedProgram(t, testkit.SecondRelease))
+	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Second))
 	u.size = 3
-	u.configure(testkit.SecondRelease)
+	u.configure(release.Second)
 	daemons := []string{"meta-1", "meta-2", "meta-3", "host-1", "host-2", "host-3"}
 	for _, name := range daemons {
 		if file := filepath.Join(u.Dir, name+".toml"); strings.HasPrefix(name, "host") {
@@ -61,11 +62,11 @@ func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
 	}
 }
 
-// startReleaseForVMs starts three machines of the last release.
-func startReleaseForVMs(t *testing.T) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, testkit.SecondRelease))
+// startReleaseForVMs starts three machines of a release.
+func startReleaseForVMs(t *testing.T, from release.Release) *upgrade {
+	u := newUpgrade(t, testkit.ReleasedProgram(t, from))
 	u.size = 3
-	u.configure(testkit.SecondRelease)
+	u.configure(from)
 	for _, kind := range []string{"meta", "guard", "host"} {
 		for n := 1; n <= 3; n++ {
 			if kind == "guard" {
@@ -82,7 +83,13 @@ func startReleaseForVMs(t *testing.T) *upgrade {
 func TestLongMigrateBetweenReleases(t *testing.T) {
 	testenv.Long(t)
 	testkit.NeedQEMU(t)
-	u := startReleaseForVMs(t)
+	for _, from := range release.All[1:] {
+		t.Run(from.Commit, func(t *testing.T) { migrateBetweenReleases(t, from) })
+	}
+}
+
+func migrateBetweenReleases(t *testing.T, from release.Release) {
+	u := startReleaseForVMs(t, from)
 	u.Prepend("host-3", fmt.Sprintf("qemu = %q", testkit.RejectingQEMU(t)))
 	u.restart(u.current, "meta-1", "meta-2", "meta-3", "host-1", "host-3")
 	u.StartSector("m", guest.Writer, "host-1")
@@ -98,11 +105,11 @@ func TestLongMigrateBetweenReleases(t *testing.T) {
 	u.KeepsWriting("m")
 }
 
-// Three machines of the last release, with six writing guests, get this version of cairn and a newer
+// Three machines of the second release, with six writing guests, get this version of cairn and a newer
 // QEMU in turn.
 func TestLongRollingUpgradeOfQEMU(t *testing.T) {
 	qemu := testkit.NewerQEMU(t)
-	u := startReleaseForVMs(t)
+	u := startReleaseForVMs(t, release.Second)
 	var guests []string
 	for i := range 6 {
 		guests = append(guests, fmt.Sprint("m", i))

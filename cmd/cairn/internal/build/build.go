@@ -12,8 +12,8 @@ import (
 )
 
 // Release is this binary's semantic version. Between releases it is the next release's version with
-// "-dev". The Makefile reads it from here.
-const Release = "1.1.0-dev"
+// "-dev". cmd/packaging/build reads it from here.
+const Release = "1.2.0-dev"
 
 // stamped is the commit that `make build` found, for builds in which Go records none.
 var stamped string

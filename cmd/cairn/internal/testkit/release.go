@@ -2,37 +2,26 @@ package testkit
 
 import (
 	"bytes"
+	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
-// The commits of the releases.
-const FirstRelease, SecondRelease = "28b529c", "978e5665"
-
-// ReleasedProgram returns the binary of a release: cairn-COMMIT in the directory that
-// CAIRN_RELEASES names, or else built from the git history.
-func ReleasedProgram(t *testing.T, commit string) string {
+// ReleasedProgram returns the binary of a release.
+func ReleasedProgram(t *testing.T, r release.Release) string {
 	t.Helper()
-	if dir := os.Getenv("CAIRN_RELEASES"); dir != "" {
-		testenv.Programs(t, filepath.Join(dir, "cairn-"+commit))
-		return filepath.Join(dir, "cairn-"+commit)
+	program, err := r.Program()
+	if errors.Is(err, release.ErrNoHistory) {
+		testenv.Missing(t, "the releases (%v)", err)
+	} else if err != nil {
+		t.Fatal(err)
 	}
-	testenv.Programs(t, "bash", "git", "tar", "go")
-	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
-		testenv.Missing(t, "release %s, in the git history or in CAIRN_RELEASES", commit)
-	}
-	dir := t.TempDir()
-	cmd := exec.CommandContext(t.Context(), "bash", "-euo", "pipefail", "-c",
-		`git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1"; cd "$1"; go build -buildvcs=false -o cairn ./cmd/cairn`, commit, dir)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("cannot build release %s: %v\n%s", commit, err, out)
-	}
-	return filepath.Join(dir, "cairn")
+	return program
 }
 
 // The values of --exec and --undo, which ask the test to install a binary.

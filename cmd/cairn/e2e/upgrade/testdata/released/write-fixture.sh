@@ -38,10 +38,27 @@ cairn repo encrypt repo
 cairn volume create small --size 8K --replicas 1 --encrypt # an encrypted repository does not compress
 write small 5 0
 cairn volume backup small repo
+
+# The registered repository is not packed, because the metadata has its absolute path.
+cairn repo add nas "$dir/nas" --hosts all
+cairn volume retention --minimum 3d
+cairn snapshot hold plain@first
+cairn volume create disk --size 8M --replicas 1
+write disk 6 0; cairn volume detach disk
+cairn vm create web --volume disk --cpus 1 --memory 64M
+cairn vm snapshot create web@first
+write disk 7 0; cairn volume detach disk
+CAIRN_PASSPHRASE= cairn vm backup create web ./vm-repo
+cairn vm clone web@first deleted; cairn vm rm deleted
+cairn protect set daily --volume small --every 24h --keep last=2
+cairn protect run daily; cairn protect pause daily
+cairn volume create deep --size 8K --replicas 1
+for n in $(seq 64); do write deep "$n" 0; cairn snapshot create "deep@s$n"; done
 cairn meta backup metadata
 cairn meta backup metadata.encrypted --key-of repo
 stop
 
 sed -i "s,$dir,DIR," meta-1.toml host-1.toml
+rm -r nas
 find . -type s -delete
 tar --create --sparse --sort=name --owner=0 --group=0 --numeric-owner . | gzip -9n >"$archive"

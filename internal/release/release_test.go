@@ -1,0 +1,41 @@
+package release_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/internal/release"
+)
+
+func TestLongReleasesBuild(t *testing.T) {
+	testenv.Long(t)
+	for _, r := range release.All {
+		program, err := r.Program()
+		if errors.Is(err, release.ErrNoHistory) {
+			testenv.Missing(t, "the releases (%v)", err)
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		out, err := exec.Command(program, "--version").CombinedOutput()
+		if err != nil || !regexp.MustCompile(fmt.Sprintf(`state version %d\b`, r.StateVersion)).Match(out) {
+			t.Errorf("%+v: %v: %s", r, err, out)
+		}
+	}
+}
+
+func TestUnknownCommitLeavesNoSource(t *testing.T) {
+	cache := t.TempDir()
+	t.Setenv("XDG_CACHE_HOME", cache)
+	if _, err := (release.Release{Commit: "00000000"}).Source(); !errors.Is(err, release.ErrNoHistory) {
+		t.Errorf("got %v", err)
+	}
+	if _, err := os.Stat(filepath.Join(cache, "cairn-test", "releases", "source-00000000")); err == nil {
+		t.Error("a later call would take the directory for the source")
+	}
+}
