@@ -44,7 +44,20 @@ func ensure(t *testing.T, ctx context.Context, cfg Config) Image {
 // TestEnsureAtOnce calls Ensure concurrently: one caller builds, and all get the same image.
 func TestEnsureAtOnce(t *testing.T) {
 	ctx := testContext(t)
-	first := ensure(t, ctx, Config{Progress: func(s string) { t.Log(s) }})
+	shared, cache := ensure(t, ctx, Config{Progress: func(s string) { t.Log(s) }}), t.TempDir()
+	// Other tests are booting the shared image.
+	from, to := filepath.Dir(shared.Kernel), filepath.Join(cache, cloud.dir, shared.Release)
+	files, err := os.ReadDir(from)
+	err = errors.Join(err, os.MkdirAll(to, 0o755))
+	for _, f := range files {
+		if !strings.Contains(f.Name(), "initrd") {
+			err = errors.Join(err, os.Symlink(filepath.Join(from, f.Name()), filepath.Join(to, f.Name())))
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	first := ensure(t, ctx, Config{Cache: cache})
 	if err := os.Remove(first.Initrd); err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +66,7 @@ func TestEnsureAtOnce(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 3 {
 		wg.Go(func() {
-			img, err := Ensure(ctx, Config{Progress: func(string) { mu.Lock(); built++; mu.Unlock() }})
+			img, err := Ensure(ctx, Config{Cache: cache, Progress: func(string) { mu.Lock(); built++; mu.Unlock() }})
 			if err != nil || img != first {
 				t.Errorf("%+v, %v; want %+v", img, err, first)
 			}

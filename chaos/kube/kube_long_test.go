@@ -6,26 +6,35 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
-// The scenarios share one cluster. Each starts without claims, and must leave nothing behind.
-var scenarios = []struct {
+// A scenario starts without claims, and must leave nothing behind.
+type scenario struct {
 	name string
 	run  func(rig)
-}{
-	{"Locality", rig.locality},
-	{"Resize", rig.resize},
-	{"SnapshotAndRestore", rig.snapshotAndRestore},
-	{"AttributesClass", rig.attributesClass},
-	{"SmallXFS", rig.smallXFS},
-	{"ExistingVolume", rig.existingVolume},
-	{"Undelete", rig.undelete},
-	{"RestartPods", rig.restartPods},
-	{"InterruptedCalls", rig.interruptedCalls},
-	{"Clones", rig.clones},
-	{"Reboot", rig.reboot},
-	{"OutOfService", rig.outOfService},
 }
 
 func TestLongKubernetes(t *testing.T) {
+	play(t, []scenario{
+		{"Locality", rig.locality},
+		{"Resize", rig.resize},
+		{"SnapshotAndRestore", rig.snapshotAndRestore},
+		{"AttributesClass", rig.attributesClass},
+		{"SmallXFS", rig.smallXFS},
+		{"ExistingVolume", rig.existingVolume},
+		{"Undelete", rig.undelete},
+		{"Clones", rig.clones},
+	})
+}
+
+func TestLongKubernetesDriverFailures(t *testing.T) {
+	play(t, []scenario{{"RestartPods", rig.restartPods}, {"InterruptedCalls", rig.interruptedCalls}})
+}
+
+func TestLongKubernetesNodeFailures(t *testing.T) {
+	play(t, []scenario{{"Reboot", rig.reboot}, {"OutOfService", rig.outOfService}})
+}
+
+// play runs scenarios on one cluster. A process can start only one, so each caller has its own suite.
+func play(t *testing.T, scenarios []scenario) {
 	testenv.Long(t)
 	r := startRig(t)
 	step := func(t *testing.T, run func(rig)) {

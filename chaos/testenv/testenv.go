@@ -2,8 +2,8 @@
 // and external programs.
 //
 // A test that lacks a prerequisite is skipped with a message that names it, so `go test ./...`
-// passes wherever Go is installed. `make test` sets CAIRN_TEST_STRICT, which turns every such skip
-// into a failure, so that CI cannot lose coverage unnoticed.
+// passes wherever Go is installed. `make test` lists the skipped tests, and fails on them under CI.
+// With `go test`, CAIRN_TEST_STRICT turns every such skip into a failure.
 package testenv
 
 import (
@@ -34,7 +34,7 @@ func Missing(t testing.TB, format string, args ...any) {
 	if os.Getenv("CAIRN_TEST_STRICT") != "" {
 		t.Fatalf("this test needs %s", what)
 	}
-	t.Skipf("needs %s; `make test` provides it", what)
+	t.Skipf("needs %s", what)
 }
 
 // Root skips the test unless it runs as root.
@@ -109,8 +109,8 @@ func build() (path string, err error) {
 	return path, nil
 }
 
-// Long skips the test unless `make test-long` runs it. Such a test proves something rare at length,
-// and its name starts with TestLong.
+// Long skips the test unless a suite beyond `make test` runs it. Such a test proves something rare at
+// length, and its name starts with TestLong.
 func Long(t testing.TB) {
 	t.Helper()
 	if !strings.HasPrefix(t.Name(), "TestLong") {

@@ -1,6 +1,6 @@
 // Package cinder_test tests the OpenStack driver in a real Cinder against a real cluster. It runs
 // Cinder's interface compliance check and calls each method as the volume manager does. The
-// Makefile unpacks Cinder from Debian's packages.
+// script .ci/provide unpacks Cinder from Debian's packages.
 package cinder_test
 
 import (

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/internal/release"
 )
 
 // limit is the timeout for a command, a shutdown, or a condition to become true.
@@ -41,7 +42,7 @@ func output(t *testing.T, program string, args ...string) string {
 func packageFile(t *testing.T, variable, pattern string) string {
 	t.Helper()
 	if os.Getenv(variable) == "" {
-		testenv.Missing(t, "packages in $%s (`make test-packages`)", variable)
+		testenv.Missing(t, "packages in $%s", variable)
 	}
 	found, err := filepath.Glob(filepath.Join(os.Getenv(variable), pattern))
 	if err != nil || len(found) != 1 {
@@ -92,7 +93,7 @@ type network struct {
 
 func newNetwork(t *testing.T) *network {
 	if os.Getenv("CAIRN_DEBIAN") == "" {
-		testenv.Missing(t, "a Debian root file system in $CAIRN_DEBIAN (`make test-packages`)")
+		testenv.Missing(t, "a Debian root file system in $CAIRN_DEBIAN")
 	}
 	testenv.Root(t)
 	testenv.Programs(t, "unshare", "nsenter", "bash", "ip", "losetup")
@@ -123,7 +124,7 @@ WantedBy=multi-user.target
 `
 
 // machine boots a machine without cairn. The package of this commit is in /root/new, and that of the
-// last release in /root/old.
+// second release in /root/old.
 func (n *network) machine(name, address string) *machine {
 	t := n.t
 	m := &machine{t: t, network: n, name: name, mac: fmt.Sprintf("02:00:00:00:00:%02x", len(n.machines)+1), dir: t.TempDir()}
@@ -140,7 +141,7 @@ func (n *network) machine(name, address string) *machine {
 	m.configureAddress(address)
 	m.run(fmt.Sprintf("systemctl is-system-running --wait; echo %[1]s >/etc/hostname; hostname %[1]s; : >/etc/resolv.conf; systemctl enable --now address", name))
 	m.upload(packageFile(t, "CAIRN_PACKAGES", "cairn_*.deb"), "/root/new")
-	m.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "cairn_*.deb"), "/root/old")
+	m.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "package-"+release.Second.Commit+"/cairn_*.deb"), "/root/old")
 	return m
 }
 

@@ -1,5 +1,5 @@
 // Package packaging_test tests the packages of this commit on Debian containers that boot systemd.
-// The tests build nothing: `make test-packages` provides the packages, the package of the last
+// The tests build nothing: `.ci/provide packages` provides the packages, the package of the last
 // release, and the Debian root file system.
 package packaging_test
 

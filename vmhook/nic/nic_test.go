@@ -171,7 +171,7 @@ func TestTrunkReachesAnotherVLAN(t *testing.T) {
 				}
 			})
 			if unsupported {
-				t.Skip("this kernel's bridges cannot filter VLANs")
+				repeatInUserModeLinux(t)
 			}
 		})
 	}

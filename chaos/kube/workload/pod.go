@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// The names under which `make kube-images` packs the commands writer and pause.
+// The names under which `.ci/provide kubernetes` packs the commands writer and pause.
 const (
 	Image      = "cairn.test/writer:1"
 	PauseImage = "cairn.test/pause:1"

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { chromium } from "playwright-core";
 
 const bin = process.env.CAIRN_BIN;
-assert(bin, "CAIRN_BIN is not set: run `make test-console`");
+assert(bin, "CAIRN_BIN is not set: run `make test SUITE=console`");
 export const base = mkdtempSync(join(tmpdir(), "cairn-"));
 export const dir = join(base, "c");
 export const cairn = (...args) => execFileSync(bin, [...args, "--dir", dir], { encoding: "utf8", maxBuffer: 1 << 28, stdio: "pipe" }).trim();
