@@ -27,7 +27,7 @@ type mixedNodes struct {
 // startMixedNodes starts all nodes with the second release, and requires authentication.
 func startMixedNodes(t *testing.T) *mixedNodes {
 	m := &mixedNodes{Cluster: testkit.NewMachines(t),
-		second: testkit.ReleasedProgram(t, release.Second.Commit), third: testkit.ReleasedProgram(t, release.Third.Commit)}
+		second: testkit.ReleasedProgram(t, release.Second), third: testkit.ReleasedProgram(t, release.Third)}
 	m.Program = m.second
 	for n := 1; n <= 3; n++ {
 		m.Configure("meta.toml", n)

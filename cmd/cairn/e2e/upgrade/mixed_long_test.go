@@ -39,7 +39,7 @@ func TestLongRefusedCommandsLeaveOneState(t *testing.T) {
 			u.settle()
 		}
 	}
-	if log := u.Log(follower); strings.Contains(log, "differ") { // settle would also accept a node that has recovered
+	if log := u.Log(follower); strings.Contains(log, "has diverged") { // settle would also accept a node that has recovered
 		t.Errorf("%s has diverged", follower)
 	}
 }
