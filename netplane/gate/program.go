@@ -119,9 +119,13 @@ func (c *code) end(drops int, reasons ...string) {
 	c.add(asm.Mov.Imm(asm.R0, verdictDrop).WithSymbol("drop"), asm.Return())
 }
 
-// loadVLAN loads the packet's VLAN ID, or 0, into register 1.
+// loadVLAN loads the packet's VLAN ID, or 0, into register 1. Linux 6.1 leaves the ID in place when a
+// bridge removes the tag, so the ID counts only if the packet is marked as tagged.
 func (c *code) loadVLAN() {
+	loaded := c.label()
+	c.add(asm.LoadMem(asm.R1, asm.R6, skbTagged, asm.Word), asm.JEq.Imm(asm.R1, 0, loaded))
 	c.add(asm.LoadMem(asm.R1, asm.R6, skbTag, asm.Word), asm.And.Imm(asm.R1, 0xfff))
+	c.here(loaded)
 }
 
 // inTrunks jumps to label unless the packet has the 802.1Q tag of one of the trunks.
