@@ -113,8 +113,8 @@ func (f fixtureCluster) checkThirdRelease() {
 			f.T.Errorf("cairn %s does not show %q:\n%s", line, want, out)
 		}
 	}
-	if r := testkit.Run(f.T, testkit.Binary(f.T), "snapshot", "rm", "plain@first", "--meta", fixtureMeta); !strings.Contains(r.Err, "snapshot release") {
-		f.T.Errorf("the hold is lost: %+v", r)
+	if out := f.ok("snapshot", "ls", "plain", "-o", "json"); !strings.Contains(out, `"keep"`) {
+		f.T.Errorf("the hold is lost: %s", out)
 	}
 	f.ok("vm", "rollback", "web@first")
 	f.ok("vm", "undelete", "deleted")
