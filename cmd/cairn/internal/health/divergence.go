@@ -61,5 +61,5 @@ func statesDiffer(a, b MetaNode) Finding {
 		What:  fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", a.Name, b.Name, a.Applied),
 		Means: "one of the two is wrong, and no majority shows which",
 		Next: "start any metadata node that is down, so that a majority can decide; if all are up and this persists, save the leader's state with " +
-			"`cairn meta backup FILE`, and restore it on every node with `cairn meta restore`"}
+			"`cairn meta backup FILE`, and restore it on every node with `cairn meta restore FILE --config CONFIG`"}
 }
