@@ -123,7 +123,7 @@ func TestReleasedHTTP(t *testing.T) {
 		is[fmt.Sprintf("%s %v", path, schema["type"])] = true
 		values, _ := schema["enum"].([]any)
 		for _, v := range values {
-			is[fmt.Sprintf("%s may be %v", path, v)] = true
+			is[strings.TrimSpace(fmt.Sprintf("%s may be %v", path, v))] = true // the value may be empty
 		}
 		for key, suffix := range map[string]string{"items": "[]", "additionalProperties": ".*"} {
 			if of, ok := schema[key].(object); ok {
