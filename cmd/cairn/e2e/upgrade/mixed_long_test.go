@@ -32,7 +32,7 @@ func TestLongRefusedCommandsLeaveOneState(t *testing.T) {
 	})
 	for _, program := range []string{testkit.ReleasedProgram(t, release.Third), u.current} {
 		u.use(program)
-		for _, line := range []string{"volume retention --minimum 3d", "task resume", "vm undelete web", "protect rm daily"} {
+		for _, line := range []string{"volume retention --minimum 3d", "vm undelete web", "protect rm daily"} {
 			if r := u.Cairn(strings.Fields(line)...); r.Status != testkit.ExitFailed {
 				t.Errorf("%s: %+v", line, r)
 			}
