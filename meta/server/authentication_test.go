@@ -135,14 +135,11 @@ func TestKeyRotationWhileInUse(t *testing.T) {
 		}
 		must(t, ctx, ann, create("v-"+strings.ReplaceAll(name, "/", "-")))
 	}
-	until(t, func() string { // meta-1 may be a follower, which learns the last change after its reply
-		for _, id := range keys["meta/meta-1"].Trust().Keys {
-			if old := bytes.Equal(id.Key, olds[id.Name]); old != id.Replaced || old != (id.RemovedUnixNs != 0) {
-				return "the old key of " + id.Name + ", or the new one: " + id.String()
-			}
+	for _, id := range keys["meta/meta-1"].Trust().Keys {
+		if old := bytes.Equal(id.Key, olds[id.Name]); old != id.Replaced || old != (id.RemovedUnixNs != 0) {
+			t.Errorf("the old key of %s, or the new one: %v", id.Name, id)
 		}
-		return ""
-	})
+	}
 	if err := ann.ChangeKey(ctx); err != nil { // its connections still use the first key
 		t.Errorf("another change: %v", err)
 	}
