@@ -259,6 +259,9 @@ func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.C
 		op.Keep = p.Key[:]
 	}
 	_, err := s.lead()
+	if err == nil { // an earlier state version ignores the change, and the caller would switch to an unknown key
+		err = s.checkFormat(&pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{}}})
+	}
 	if err == nil {
 		err = s.mayChangeKey(p, op)
 	}
