@@ -42,28 +42,35 @@ var releasedTo = flag.String("released", released, "directory with the lists of 
 // promised checks that is contains every line of a released list.
 func promised(t *testing.T, name string, is map[string]bool) {
 	t.Helper()
-	file := filepath.Join(*releasedTo, name+".txt")
-	b, err := os.ReadFile(file)
-	if os.Getenv("CAIRN_RELEASE") == "write" {
-		for line := range strings.Lines(string(b)) {
-			is[strings.TrimSpace(line)] = true
-		}
-		if err := os.MkdirAll(*releasedTo, 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(file, []byte(strings.Join(slices.Sorted(maps.Keys(is)), "\n")+"\n"), 0o644); err != nil {
-			t.Fatal(err)
+	if os.Getenv("CAIRN_RELEASE") != "write" {
+		for _, line := range missing(t, name, "", is) {
+			t.Errorf("a release has this, and programs rely on it: %s: %s", name, line)
 		}
 		return
 	}
-	if err != nil {
+	lines := slices.AppendSeq(missing(t, name, "", is), maps.Keys(is))
+	slices.Sort(lines)
+	if err := os.MkdirAll(*releasedTo, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(*releasedTo, name+".txt"), []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// missing returns the lines of a released list that begin with prefix and are not in is.
+func missing(t *testing.T, name, prefix string, is map[string]bool) (lines []string) {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join(*releasedTo, name+".txt"))
+	if err != nil && os.Getenv("CAIRN_RELEASE") != "write" {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(b)) {
-		if line = strings.TrimSpace(line); !is[line] {
-			t.Errorf("a release has this, and programs rely on it: %s: %s", name, line)
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, prefix) && !is[line] {
+			lines = append(lines, line)
 		}
 	}
+	return lines
 }
 
 func TestReleasedCommands(t *testing.T) {
@@ -270,15 +277,22 @@ func TestReleasedAnswers(t *testing.T) {
 		}
 		keys(strings.TrimSuffix(line, " -o json")+":", v, answers)
 	}
-	for _, line := range strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession+thirdReleaseSession), "\n") {
-		ask(line)
+	session := strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession+thirdReleaseSession), "\n")
+	for i, line := range session {
+		if query.MatchString(line) && !slices.Contains(session[i+1:], line) {
+			collect(t, "json", strings.TrimSuffix(line, " -o json")+":", answers, func() { ask(line) })
+		} else {
+			ask(line)
+		}
 	}
-	for n := 1; n <= 3; n++ { // only the leader exports some metrics
-		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7102"]), metrics)
-	}
-	for n := 1; n <= 2; n++ {
-		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
-	}
+	collect(t, "metrics", "", metrics, func() {
+		for n := 1; n <= 3; n++ { // only the leader exports some metrics
+			m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7102"]), metrics)
+		}
+		for n := 1; n <= 2; n++ {
+			m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
+		}
+	})
 	m.Stop("host-2", syscall.SIGTERM)
 	ask("store dump DIR/host-2/store-1 -o json")
 	ask("store verify DIR/host-2/store-1 -o json")
@@ -290,6 +304,22 @@ func TestReleasedAnswers(t *testing.T) {
 	promised(t, "statuses", statuses)
 	promised(t, "json", answers)
 	promised(t, "metrics", metrics)
+}
+
+// query matches the commands of the session that change nothing.
+var query = regexp.MustCompile(`(^| )(ls|show|stats|map|df|status|events|top|why|explain|witnesses) (.* )?-o json$`)
+
+// collect repeats ask until it has added the released lines with a prefix to is, because some values
+// exist only after a host's next report.
+func collect(t *testing.T, name, prefix string, is map[string]bool, ask func()) {
+	t.Helper()
+	ask()
+	if lines := missing(t, name, prefix, is); len(lines) > 0 {
+		testkit.Until(t, fmt.Sprintf("the released %s %q appear", name, lines), func() bool {
+			ask()
+			return len(missing(t, name, prefix, is)) == 0
+		})
+	}
 }
 
 // incidental matches what appears only on some machines, or at some moments.
