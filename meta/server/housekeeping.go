@@ -46,9 +46,14 @@ func (s *Server) audit(*leader.Term, time.Duration) error {
 	return s.propose(&pb.Housekeeping{Audit: true})
 }
 
-// propose commits one of the leader's own commands.
+// propose commits one of the leader's own commands. It refuses one that is newer than the state
+// version, which the nodes would accept and ignore.
 func (s *Server) propose(op *pb.Housekeeping) error {
-	res, err := node{s}.Commit(housekeepingOf(op))
+	cmd := housekeepingOf(op)
+	if err := s.checkFormat(cmd); err != nil {
+		return err
+	}
+	res, err := node{s}.Commit(cmd)
 	if err != nil {
 		return err
 	}

@@ -105,6 +105,17 @@ func (s *Server) trustFirst() error {
 	return s.propose(do)
 }
 
+// changeKeyList commits a change of the key list, which a new cluster may not have stored yet.
+func (s *Server) changeKeyList(op *pb.Housekeeping) error {
+	if err := s.raiseFormat(); err != nil {
+		return err
+	}
+	if err := s.trustFirst(); err != nil {
+		return err
+	}
+	return s.propose(op)
+}
+
 // trustBeforeTokens commits a new cluster's key list to the state before its first join token. From
 // that token on, a host that is not in the state's list needs a token.
 func (s *Server) trustBeforeTokens() error {
@@ -176,7 +187,7 @@ func (s *Server) expel(name string) error {
 	if t == nil || err != nil || named(s.servers(), name, "") != nil {
 		return nil
 	}
-	return s.propose(&pb.Housekeeping{Expel: state.MetaKind + name})
+	return s.changeKeyList(&pb.Housekeeping{Expel: state.MetaKind + name})
 }
 
 // Join implements pb.MetaServer.
@@ -241,11 +252,7 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 	if err := s.checkNameFree(ctx, join.Who); err != nil {
 		return err
 	}
-	op := housekeepingOf(&pb.Housekeeping{Join: join})
-	if err := s.checkFormat(op); err != nil {
-		return err
-	}
-	if err := s.propose(op.GetHousekeeping()); err != nil {
+	if err := s.propose(&pb.Housekeeping{Join: join}); err != nil {
 		return err
 	}
 	return s.spreadTrust(ctx)
@@ -259,14 +266,11 @@ func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.C
 		op.Keep = p.Key[:]
 	}
 	_, err := s.lead()
-	if err == nil { // an earlier state version ignores the change, and the caller would switch to an unknown key
-		err = s.checkFormat(&pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{}}})
-	}
 	if err == nil {
 		err = s.mayChangeKey(p, op)
 	}
 	if err == nil {
-		err = s.propose(&pb.Housekeeping{ChangeKey: op})
+		err = s.changeKeyList(&pb.Housekeeping{ChangeKey: op})
 	}
 	if err == nil {
 		err = s.spreadTrust(ctx)

@@ -224,3 +224,13 @@ func TestFirstReleaseGetsTheSecondStateVersionUnasked(t *testing.T) {
 	reaches(6)
 	tr.agree()
 }
+
+// The nodes ignore fields that are newer than the state version. Reporting success for one would
+// leave a revoked key valid.
+func TestLeaderRefusesItsOwnNewerCommands(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t, func(_ int, c *Config) { c.format = state.TrustFormat - 1 })
+	if err := tr.nodes[tr.leader()].propose(&pb.Housekeeping{Expel: state.MetaKind + "meta-4"}); !errors.Is(err, status.Unsupported) {
+		t.Errorf("revoking a key before the state has keys: %v", err)
+	}
+}
