@@ -23,7 +23,7 @@ import (
 const (
 	programsEnv   = "CAIRN_KUBE_PROGRAMS"   // Kubernetes, etcd and Helm, in bin
 	containerdEnv = "CAIRN_KUBE_CONTAINERD" // Debian's containerd, crun and CNI plugins
-	imagesEnv     = "CAIRN_KUBE_IMAGES"     // the output of `make kube-images`
+	imagesEnv     = "CAIRN_KUBE_IMAGES"     // the sidecars' and workloads' images
 	chartEnv      = "CAIRN_KUBE_CHART"      // the output of `make kubernetes`
 )
 

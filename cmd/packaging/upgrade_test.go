@@ -44,11 +44,7 @@ func TestLongUpgradeFromTheLastRelease(t *testing.T) {
 	c.admin.run("ln -f old/*.deb cairn-old.deb")
 	c.install("old")
 	c.step("upgrade", c.upgrade)
-	c.step("roll back", func() { // by hand, because the state version is the same
-		c.admin.run("dpkg --install cairn-old.deb")
-		c.expectRelease("old")
-		c.awaitHealthy()
-	})
+	c.step("roll back", c.rollBack)
 	c.step("upgrade again", c.upgrade)
 	follow(t, "upgrade.md", "Finish the upgrade").rest(c.admin)
 	c.awaitHealthy()

@@ -260,7 +260,7 @@ func TestShrinkCanBeUndoneUntilFinal(t *testing.T) {
 // A second shrink with a shorter undo period does not shorten the first one's, from state version 4
 // on.
 func TestSecondShrinkKeepsFirstUndoPeriod(t *testing.T) {
-	for _, format := range []uint32{Format - 1, Format} {
+	for _, format := range []uint32{3, Format} {
 		c := newCluster(t)
 		c.raise(format)
 		v := c.filled("v", 8)

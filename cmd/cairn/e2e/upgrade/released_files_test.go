@@ -154,6 +154,8 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.finishUpgrade()
 		} else {
 			f.Start("host-1")
+			f.checkContents()
+			f.ok("upgrade", "finish")
 			f.checkThirdRelease()
 		}
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)

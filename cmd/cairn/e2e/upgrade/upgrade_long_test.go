@@ -238,14 +238,9 @@ func TestLongUpgrade(t *testing.T) {
 			u := startRelease(t, from, 3)
 			u.restart(u.current, "meta-1", "host-1", "meta-2", "host-2")
 			u.writeVolumes("mixed")
-			raises := from.StateVersion < state.Format // otherwise there is nothing to finish
-			if raises {
-				u.Fails("meta-3 still runs an earlier release", "upgrade", "finish", "--force")
-			}
+			u.Fails("metadata node meta-3 ", "upgrade", "finish", "--force")
 			u.restart(u.current, "meta-3")
-			if raises {
-				u.Fails("host-3 runs an earlier release", "upgrade", "finish")
-			}
+			u.Fails("host-3 runs ", "upgrade", "finish")
 			u.OK("upgrade", "finish", "--force")
 			testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
 			u.writeVolumes("old-host")
@@ -298,13 +293,7 @@ func upgradeAndRollBack(t *testing.T, from release.Release, size int) {
 	}
 
 	u.logPauses()
-	if from.StateVersion < state.Format {
-		u.changes(size, "rollback", "--exec", testkit.InstallOld)
-	} else { // by hand, as the manual says
-		for n := 1; n <= size; n++ {
-			u.restart(u.old, fmt.Sprint("meta-", n), fmt.Sprint("host-", n))
-		}
-	}
+	u.changes(size, "rollback", "--exec", testkit.InstallOld)
 	u.logPauses()
 	u.use(u.old)
 	testkit.Tool(t, u.old, "meta", "restore", metadata, "--check")
