@@ -31,11 +31,11 @@ func (l *lab) firstAnswer(ctx context.Context, fromNs int64) (time.Duration, err
 	}
 }
 
-// recoveries repeats an outage of the whole cluster under one load, and records the time from its
-// end until the first I/O completes.
-func (l *lab) recoveries(ctx context.Context, outage func(round int) error) error {
+// killAll kills all hosts' processes, which their supervisor starts again, and records the time until
+// the first I/O completes.
+func killAll(ctx context.Context, l *lab) error {
 	return l.eachRound(ctx, func(round int, load *check.Load) error {
-		if err := outage(round); err != nil {
+		if err := l.KillAtOnce(l.hosts()...); err != nil {
 			return err
 		}
 		took, err := l.firstAnswer(ctx, load.History().NowNs())
@@ -44,32 +44,52 @@ func (l *lab) recoveries(ctx context.Context, outage func(round int) error) erro
 	})
 }
 
-// killAll kills all hosts' processes; their supervisor starts them again.
-func killAll(ctx context.Context, l *lab) error {
-	return l.recoveries(ctx, func(int) error { return l.KillAtOnce(l.hosts()...) })
+// powerCut kills all hosts' processes and restarts them one by one with a new boot ID, as after a
+// power cut. The stores lose the unflushed writes in their staging areas, so the load ends with the
+// cut, and only flushed writes must survive. The page cache keeps more data that a real cut would
+// lose; the simulator and the crash points test that loss.
+func powerCut(ctx context.Context, l *lab) error {
+	return l.eachRound(ctx, func(round int, load *check.Load) error {
+		if err := l.powerOff(ctx); err != nil {
+			return err
+		}
+		if err := l.powerOn(ctx, round); err != nil {
+			return err
+		}
+		before, from := load.History().Ops(), load.History().NowNs()
+		held, err := load.ReadAll(ctx)
+		if err != nil {
+			return err
+		}
+		at, _ := load.History().FirstAnswer(from)
+		l.addMs(round, time.Duration(at-from))
+		load.AfterPowerLoss(held)
+		l.begin(ctx, load)
+		return check.Durable(before, held)
+	})
 }
 
-// powerCut kills all hosts' processes and restarts them one by one with a new boot ID, as after a
-// power cut, so that no store may trust its unflushed data. The page cache keeps the data that a
-// real cut would lose; the simulator and the crash points test that loss.
-func powerCut(ctx context.Context, l *lab) error {
-	return l.recoveries(ctx, func(round int) error {
-		for _, h := range l.hosts() {
-			if err := l.Hold(h); err != nil {
-				return err
-			}
-		}
-		if err := l.KillAtOnce(l.hosts()...); err != nil {
+// powerOff kills the hosts under load, then ends the load and checks its history.
+func (l *lab) powerOff(ctx context.Context) error {
+	for _, h := range l.hosts() {
+		if err := l.Hold(h); err != nil {
 			return err
 		}
-		if err := reboot(l.Dir(), fmt.Sprintf("00000000-0000-4000-8000-%012d", round)); err != nil {
+	}
+	if err := l.KillAtOnce(l.hosts()...); err != nil {
+		return err
+	}
+	return errors.Join(l.stop(), l.judge(ctx))
+}
+
+func (l *lab) powerOn(ctx context.Context, round int) error {
+	if err := reboot(l.Dir(), fmt.Sprintf("00000000-0000-4000-8000-%012d", round)); err != nil {
+		return err
+	}
+	for _, h := range l.hosts() {
+		if err := errors.Join(linux.Sleep(ctx, time.Second), l.Release(h)); err != nil {
 			return err
 		}
-		for _, h := range l.hosts() {
-			if err := errors.Join(linux.Sleep(ctx, time.Second), l.Release(h)); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	}
+	return nil
 }
