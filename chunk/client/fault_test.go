@@ -507,16 +507,8 @@ func TestWrongClusterOrStoreIsRefused(t *testing.T) {
 // The server's machine vanishes from the network: nothing is acknowledged and no reset arrives. The
 // test runs in its own network namespace.
 func TestBlackHole(t *testing.T) {
-	const env = "CAIRN_TEST_BLACK_HOLE"
-	if os.Getenv(env) == "" {
-		testenv.Root(t)
-		testenv.Programs(t, "ip", "nft")
-		cmd := exec.Command(os.Args[0], "-test.run=^TestBlackHole$", "-test.v")
-		cmd.Env = append(os.Environ(), env+"=1")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
+	testenv.Programs(t, "ip", "nft")
+	if !testenv.InOwnNetwork(t) {
 		return
 	}
 	noLeak(t)

@@ -18,8 +18,6 @@ import (
 	"syscall"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -69,9 +67,6 @@ func loopOf(t *testing.T, size int64, sector int) string {
 	return dev
 }
 
-// ownMountsEnv marks the child process that ownMounts starts.
-const ownMountsEnv = "CAIRN_OWN_MOUNTS"
-
 // ownMounts reruns the test in a child process with a private mount namespace, so that its mounts
 // always disappear with it. It reports whether this is the child.
 func ownMounts(t *testing.T) bool {
@@ -79,26 +74,9 @@ func ownMounts(t *testing.T) bool {
 	if testing.Short() {
 		t.Skip("mounts: not in the short tests")
 	}
-	if os.Getenv(ownMountsEnv) != "" {
-		must(t, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
-		return true
-	}
-	// Checked in the parent, which takes anything but a pass of the child for a failure.
 	needLoopDevices(t)
 	testenv.Programs(t, "mount", "umount", "mkfs.ext4", "mkfs.xfs")
-	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(os.Environ(), ownMountsEnv+"=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	runtime.LockOSThread() // the child dies with this thread
-	defer runtime.UnlockOSThread()
-	out, err := cmd.CombinedOutput()
-	if errors.Is(err, syscall.EPERM) {
-		testenv.Missing(t, "permission to create a mount namespace")
-	}
-	if err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	return false
+	return testenv.InOwnMounts(t)
 }
 
 // mounted creates and mounts a small file system, and returns its path.

@@ -133,28 +133,11 @@ func TestPagesKeepFreeSpaceReserve(t *testing.T) {
 	}
 }
 
-// ownMountsEnv marks the child process that runs in a private mount namespace.
-const ownMountsEnv = "CAIRN_OWN_MOUNTS"
-
 // On a completely full file system the pages stay in memory, and earlier saves reappear once there
 // is space. (Badger alone would die of SIGBUS.)
 func TestFullFileSystem(t *testing.T) {
-	if os.Getenv(ownMountsEnv) == "" {
-		testenv.Root(t)
-		cmd := exec.Command(os.Args[0], "-test.run=^TestFullFileSystem$", "-test.v")
-		cmd.Env = append(os.Environ(), ownMountsEnv+"=1")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS}
-		out, err := cmd.CombinedOutput()
-		if errors.Is(err, syscall.EPERM) {
-			testenv.Missing(t, "permission to create a mount namespace")
-		}
-		if err != nil || !bytes.Contains(out, []byte("--- PASS: TestFullFileSystem")) {
-			t.Fatalf("%v\n%s", err, out)
-		}
+	if !testenv.InOwnMounts(t) {
 		return
-	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		t.Fatal(err)
 	}
 	root := t.TempDir()
 	if err := unix.Mount("none", root, "tmpfs", 0, "size=96m"); err != nil {

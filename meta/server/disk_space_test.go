@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -94,31 +92,11 @@ func (d *smallDisks) room(root string) {
 	}
 }
 
-// ownMountsEnv is set in a test's child process, whose mounts disappear with it however it exits.
-const ownMountsEnv = "CAIRN_OWN_MOUNTS"
-
 // inOwnMounts reruns the test in a child process with its own mount namespace, and reports whether
 // this process is that child.
 func inOwnMounts(t *testing.T) bool {
-	if os.Getenv(ownMountsEnv) != "" {
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-			t.Fatal(err)
-		}
-		return true
-	}
-	testenv.Root(t)
 	t.Parallel()
-	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(os.Environ(), ownMountsEnv+"=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.CombinedOutput()
-	if errors.Is(err, syscall.EPERM) { // root in an unprivileged container
-		testenv.Missing(t, "permission to create a mount namespace")
-	}
-	if err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	return false
+	return testenv.InOwnMounts(t)
 }
 
 // Other programs fill a real file system to the last byte, first on one node while the others

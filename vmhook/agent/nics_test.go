@@ -7,10 +7,8 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -27,24 +25,11 @@ import (
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
-// inOwnNetwork reruns the calling test in a new network namespace. It returns true in that child
-// process and false in the parent.
+// inOwnNetwork is testenv.InOwnNetwork for a test that needs QEMU.
 func inOwnNetwork(t *testing.T) bool {
 	t.Helper()
-	testenv.Root(t)
 	testenv.Programs(t, machine.QEMU)
-	if os.Getenv("CAIRN_TEST_NETWORK") == "own" {
-		return true
-	}
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=20m")
-	cmd.Env = append(os.Environ(), "CAIRN_TEST_NETWORK=own")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.CombinedOutput()
-	t.Logf("%s", out)
-	if err != nil {
-		t.Error(err)
-	}
-	return false
+	return testenv.InOwnNetwork(t)
 }
 
 // bridgeLab is two hosts on one bridge.

@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -23,15 +20,7 @@ import (
 // true in the child process and false in the parent.
 func inOwnNetwork(t *testing.T) bool {
 	t.Helper()
-	testenv.Root(t)
-	if os.Getenv("CAIRN_TEST_NETWORK") == "" {
-		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=15m")
-		cmd.Env = append(os.Environ(), "CAIRN_TEST_NETWORK=own")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
-		out, err := cmd.CombinedOutput()
-		if t.Logf("%s", out); err != nil {
-			t.Error(err)
-		}
+	if !testenv.InOwnNetwork(t) {
 		return false
 	}
 	lo, err := netlink.LinkByName("lo")
