@@ -27,13 +27,13 @@ func TestDrainEmptiesHostOfUnusualVolumes(t *testing.T) {
 		n.OK("volume", "resize", name, "--size", "64M", "--discard-tail", "--force")
 	}
 	uri := attach("attached", "host-2") // after the shrink is final, the attach itself would release the members
-	n.OK("volume", "undo-shrink", "attached", "--forget")
-	n.OK("volume", "undo-shrink", "detached", "--forget")
 	stores := testkit.Decode[[]health.Store](t, n.OK("store", "ls", "-o", "json"))
 	id := stores[slices.IndexFunc(stores, func(s health.Store) bool { return s.Host == "host-1" })].ID
 	if got := showStore(n, id).CopiesLeft; got != 3 {
 		t.Fatalf("host-1 is a member of %d volumes, want 3", got)
 	}
+	n.OK("volume", "undo-shrink", "attached", "--forget")
+	n.OK("volume", "undo-shrink", "detached", "--forget")
 
 	n.OK("host", "drain", "host-1")
 	testkit.Until(t, "host-1 is empty", func() bool { return showStore(n, id).CopiesLeft == 0 })

@@ -22,6 +22,9 @@ func startBusyReader(t *testing.T, uri string) *busyReader {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if _, err := c.ReadAt(make([]byte, 4096), 0); err != nil { // until its first request, a client counts as idle
+		t.Fatal(err)
+	}
 	b := &busyReader{c: c, stop: make(chan struct{}), end: make(chan error, 1)}
 	go func() {
 		for {

@@ -98,7 +98,7 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 // starts.
 func TestVolumeCreateIsAtomic(t *testing.T) {
 	t.Parallel()
-	n := testkit.Shared(t)
+	n := testkit.Up(t, testkit.Dir(t), "--store-size", "1G")
 	names := func() (out []string) {
 		for _, v := range testkit.Decode[[]health.Volume](t, n.OK("volume", "ls", "-o", "json")) {
 			out = append(out, v.Name)

@@ -1,21 +1,23 @@
 package volume_test
 
 import (
+	"bytes"
+	"context"
 	"encoding/json"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
 
 // `cairn why` names the replica that stalled briefly.
 func TestWhyAndStats(t *testing.T) {
 	// Not parallel: it measures latency.
-	testenv.Programs(t, "qemu-img")
 	n := testkit.Up(t, testkit.Dir(t), "--processes", "--meta-nodes", "1")
 	n.OK("volume", "create", "v", "--size", "64M", "--replicas", "3")
 	if r := n.Cairn("why", "--volume", "v"); r.Status != 1 || !strings.Contains(r.Err, "not attached") {
@@ -24,10 +26,25 @@ func TestWhyAndStats(t *testing.T) {
 	uri := n.OK("volume", "attach", "v", "--host", "host-1")
 	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write 0 4M", "-c", "flush")
 	pid := n.Pid("host-3")
-	load := make(chan testkit.Result, 1)
-	go func() {
-		load <- testkit.Run(t, "qemu-img", "bench", "-f", "raw", "-w", "-t", "none", "-c", "20000", "-d", "4", "-s", "4k", uri)
-	}()
+	const writers = 4
+	load := make(chan error, writers)
+	loading, stopLoad := context.WithCancel(t.Context())
+	defer stopLoad()
+	disk, err := nbdclient.Dial(t.Context(), uri, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer disk.Close()
+	var written atomic.Uint64
+	for i := range int64(writers) {
+		go func() {
+			var err error
+			for block := bytes.Repeat([]byte{1}, 4096); err == nil && loading.Err() == nil; written.Add(1) {
+				_, err = disk.WriteAt(block, i*4096)
+			}
+			load <- err
+		}()
+	}
 	done := func() uint64 {
 		var st admin.VolumeStats
 		if err := json.Unmarshal([]byte(n.OK("volume", "stats", "v", "-o", "json")), &st); err != nil {
@@ -51,8 +68,11 @@ func TestWhyAndStats(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	if r := <-load; r.Status != 0 {
-		t.Fatalf("qemu-img bench: %+v", r)
+	stopLoad()
+	for range writers {
+		if err := <-load; err != nil {
+			t.Fatal(err)
+		}
 	}
 	var ws []admin.SlowRequest
 	if err := json.Unmarshal([]byte(n.OK("why", "--volume", "v", "-o", "json")), &ws); err != nil {
@@ -77,7 +97,7 @@ func TestWhyAndStats(t *testing.T) {
 		t.Errorf("why: %s\n%s", r.Out, r.Err)
 	}
 	t.Logf("\n%s\n%s\n%s", r.Out, r.Err, n.OK("volume", "stats", "v"))
-	if got := done(); got < 20000 {
-		t.Errorf("%d writes are counted", got)
+	if got := done(); got < written.Load() {
+		t.Errorf("%d of %d writes are counted", got, written.Load())
 	}
 }

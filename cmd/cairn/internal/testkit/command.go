@@ -61,6 +61,9 @@ func Run(t *testing.T, name string, args ...string) Result {
 	}
 	r := Result{strings.TrimSpace(out.String()), strings.TrimSpace(errs.String()), cmd.ProcessState.ExitCode()}
 	recordRun(t, cmd.Args, r)
+	if err != nil && ctx.Err() != nil { // it must not pass for an expected failure
+		t.Errorf("%s %v did not end within %v: %+v", name, args, Timeout, r)
+	}
 	return r
 }
 
