@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := build
 .PHONY: build run demo bench install packages kubernetes dist release console screenshots proto deps lint check \
-  test test-ci test-long chaos test-status test-save fuzz clean
+  test test-ci test-long chaos test-status test-save test-race test-packages test-kubernetes test-console-story api-check fuzz clean
 
 # A static binary runs on any Linux and starts faster. Only the race detector needs cgo.
 export CGO_ENABLED := 0
@@ -44,6 +44,10 @@ test-status: # which suite last passed on which commit
 	$(RUNNER) status
 test-save: # writes that into .ci/passed.tsv, for other clones
 	$(RUNNER) save
+test-race test-packages test-kubernetes test-console-story: # the suites of one subject
+	$(MAKE) test-long SUITE='$(@:test-%=%)*'
+api-check:
+	go test ./internal/apicheck
 check: SUITE = lint core unit-*
 check: test # before every commit
 lint:

@@ -21,6 +21,7 @@ type events struct {
 	output  map[test]string // of running tests with their subtests; of packages, without a name; the rest, under test{}
 	reasons map[test]string // the last message of each running test or subtest
 	ended   map[test]bool
+	depth   int // of the deepest subtest that has ended
 }
 
 func newEvents(res *result, log io.Writer, say func(string, ...any)) *events {
@@ -79,7 +80,7 @@ func (e *events) end(t test, action string) {
 		e.res.failed = append(e.res.failed, t.String())
 		e.say("=== FAIL: %s\n%s", t, e.output[t])
 	}
-	e.ended[t] = true
+	e.ended[t], e.depth = true, max(e.depth, strings.Count(t.name, "/"))
 	delete(e.output, t)
 	delete(e.reasons, t)
 }
@@ -99,6 +100,9 @@ func (e *events) finish(exit error) {
 		if names := missing[dir]; names != nil {
 			e.res.failed = append(e.res.failed, fmt.Sprintf("%s: no result for %d of its tests, such as %s", dir, len(names), names[0]))
 		}
+	}
+	if exit == nil && len(e.res.skipped) == 0 && e.depth < strings.Count(e.res.Run, "/") {
+		e.res.failed = append(e.res.failed, "no subtest matches "+e.res.Run)
 	}
 	if rest := e.output[test{}] + string(e.partial); exit != nil && rest != "" {
 		e.say("=== FAIL: %s\n%s", e.res.Name, rest)

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -90,6 +91,9 @@ func (s *suite) take(all []test, taken map[test]bool, indirect []string) error {
 	if err != nil {
 		return err
 	}
+	if (s.Command == "") == (len(s.Packages) == 0) {
+		return errors.New("it needs either packages or a command")
+	}
 	var left []test
 	for _, t := range all {
 		switch {
@@ -176,13 +180,15 @@ func (l *list) choose(tier string, o options) (chosen []*suite, err error) {
 	if err != nil {
 		return nil, err
 	}
+	for glob := range strings.FieldsSeq(o.suite) {
+		if !slices.ContainsFunc(l.Suites, func(s *suite) bool { return s.named(glob) }) {
+			return nil, noMatch(glob)
+		}
+	}
 	for _, s := range l.Suites {
 		is := s.Tier == tier
 		if o.suite != "" {
-			is = slices.ContainsFunc(strings.Fields(o.suite), func(glob string) bool {
-				ok, _ := path.Match(glob, s.Name) // a malformed glob matches nothing
-				return ok
-			})
+			is = slices.ContainsFunc(strings.Fields(o.suite), s.named)
 		}
 		if o.run != "" {
 			s.tests = slices.DeleteFunc(s.tests, func(t test) bool { return !run.MatchString(t.name) })
@@ -198,9 +204,18 @@ func (l *list) choose(tier string, o options) (chosen []*suite, err error) {
 		}
 	}
 	if len(chosen) == 0 {
-		return nil, fmt.Errorf("no suite or test matches %q: `make test-status` lists the suites", strings.TrimSpace(o.suite+" "+o.run))
+		return nil, noMatch(strings.TrimSpace(o.suite + " " + o.run))
 	}
 	return chosen, nil
+}
+
+func (s *suite) named(glob string) bool {
+	ok, _ := path.Match(glob, s.Name) // a malformed glob matches nothing
+	return ok
+}
+
+func noMatch(pattern string) error {
+	return fmt.Errorf("no suite or test matches %q: `make test-status` lists the suites", pattern)
 }
 
 func exactly(names []string) string { return "^(" + strings.Join(names, "|") + ")$" }

@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"syscall"
 )
 
@@ -31,12 +32,14 @@ const (
 
 type options struct {
 	suite, run string
-	strict     bool // a skipped test fails its suite
-	isolate    bool // each package's tests get their own network namespace
+	strict     bool   // a skipped test fails its suite
+	isolate    bool   // each package's tests get their own network namespace
+	tuned      string // a variable of the caller that may change what the tests do
 }
 
 func main() {
-	o := options{strict: os.Getenv("CI") != "", isolate: exec.Command("unshare", "--net", "true").Run() == nil}
+	o := options{strict: !slices.Contains([]string{"", "0", "false"}, os.Getenv("CI")), tuned: tuningVariable(os.Environ()),
+		isolate: exec.Command("unshare", "--net", "true").Run() == nil}
 	flag.StringVar(&o.suite, "suite", "", "run only the suites, of any tier, whose names match this `glob`")
 	flag.StringVar(&o.run, "run", "", "run only the tests, of any tier, that match this `pattern` of go test")
 	flag.Parse()
@@ -57,8 +60,8 @@ func command(ctx context.Context, out io.Writer, name string, o options) error {
 	if err != nil {
 		return err
 	}
-	tree, err := readTree()
-	if err != nil {
+	tree, err := readTree() // without it, suites run but are not recorded
+	if err != nil && name == "status" {
 		return err
 	}
 	switch name {

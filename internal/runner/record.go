@@ -35,7 +35,7 @@ func readTree() (tree, error) {
 	changes, err2 := git("status", "--porcelain", "--", ":!"+savedRecord)
 	files, err3 := git("ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", ":!"+savedRecord)
 	if err := cmp.Or(err1, err2, err3); err != nil {
-		return tree{}, fmt.Errorf("the suites need a git clone; without one, run `go test ./...`: %w", err)
+		return tree{}, fmt.Errorf("the record of results needs a git clone: %w", err)
 	}
 	if changes != "" {
 		commit += "+"
@@ -95,11 +95,34 @@ func readRecord() (r record, err error) {
 	return r, nil
 }
 
-// recordResult appends a pass or a failure to localRecord, unless the sources changed during the run.
-func recordResult(res *result, began tree) error {
+// tuningVariable returns the name of a variable that may make tests do less, such as fewer seeds.
+func tuningVariable(environ []string) string {
+	harmless := []string{"CAIRN_DIR", "CAIRN_META", "CAIRN_RELEASES", "CAIRN_REAL_SIDECARS", "CAIRN_TEST_STRICT"}
+	for _, v := range environ {
+		name, value, _ := strings.Cut(v, "=")
+		if strings.HasPrefix(name, "CAIRN_") && !slices.Contains(harmless, name) || name == "GOFLAGS" && strings.Contains(value, "-short") {
+			return name
+		}
+	}
+	return ""
+}
+
+// recordResult appends a pass or a failure to localRecord, or says why it proves nothing about the sources.
+func (r *runner) recordResult(res *result) error {
+	if res.verdict() != passed && res.verdict() != failed {
+		return nil
+	}
 	now, err := readTree()
-	if err != nil || now.hash != began.hash || res.verdict() != passed && res.verdict() != failed {
-		return err
+	switch {
+	case err != nil:
+	case r.tuned != "":
+		err = fmt.Errorf("%s is set", r.tuned)
+	case now.hash != r.tree.hash:
+		err = errors.New("files have changed during the run; see `git status`")
+	}
+	if err != nil {
+		r.say("%s: the result is not recorded: %v", res.Name, err)
+		return nil
 	}
 	f, err := os.OpenFile(localRecord, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -158,7 +181,8 @@ func (r record) status(out io.Writer, l *list, t tree) error {
 	if err := table.Flush(); err != nil || left == 0 {
 		return err
 	}
-	return fmt.Errorf("%d of the suites that a release needs have not passed on these sources: run `.ci/run` and `make test-long`", left)
+	return fmt.Errorf("%d of the suites that a release needs have not passed on these sources: run `.ci/run` and `make test-long`; "+
+		"`make dist` builds the same files without that check", left)
 }
 
 func (r record) save(l *list) error {

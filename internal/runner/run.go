@@ -80,7 +80,7 @@ func (r *runner) runOne(ctx context.Context, res *result) {
 		res.failed = append(res.failed, "nothing may be skipped under CI")
 	}
 	if res.ended = true; r.run == "" && ctx.Err() == nil {
-		if err := recordResult(res, r.tree); err != nil {
+		if err := r.recordResult(res); err != nil {
 			res.failed = append(res.failed, "cannot record the result: "+err.Error())
 		}
 	}
@@ -100,6 +100,9 @@ func (r *runner) execute(ctx context.Context, res *result) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
+	if r.strict { // also for tests in child processes, whose skips are no events
+		env = append(env, "CAIRN_TEST_STRICT=1")
+	}
 	events := newEvents(res, log, r.say)
 	cmd := inGroup(ctx, r.commandLine(res.suite)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(os.Environ(), env, res.Env), events, events

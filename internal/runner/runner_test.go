@@ -100,7 +100,7 @@ func TestSkipsAreListedAndFailUnderCI(t *testing.T) {
 	expect(t, "short", options{strict: true}, false, `go +FAILED`, `script +FAILED`, `provided +passed`)
 }
 
-func TestLongRunResumesInAnotherClone(t *testing.T) {
+func TestRunResumesInAnotherClone(t *testing.T) {
 	project(t, `{name="one", tier="long", command="test ! -e .cache/fault"}, {name="two", tier="long", command="true"}`)
 	expect(t, "long", options{suite: "o*"}, true, "!two")
 	expect(t, "save", options{}, true)
@@ -121,9 +121,17 @@ func TestLongRunResumesInAnotherClone(t *testing.T) {
 
 func TestPassOnChangingSourcesIsNotRecorded(t *testing.T) {
 	project(t, `{name="one", tier="long", command="touch source"}`)
-	expect(t, "long", options{}, true)
+	expect(t, "long", options{}, true, "not recorded: files have changed")
 	shell(t, "rm source")
 	expect(t, "status", options{}, false, "not run")
+}
+
+func TestPassWithFewerSeedsOrWithoutGitIsNotRecorded(t *testing.T) {
+	project(t, `{name="one", tier="long", command="true"}`)
+	expect(t, "long", options{tuned: tuningVariable([]string{"CAIRN_RELEASES=/r", "CAIRN_SIM_SEEDS=1"})}, true, "not recorded: CAIRN_SIM_SEEDS is set")
+	expect(t, "status", options{}, false, "not run")
+	shell(t, "rm -rf .git; touch .git")
+	expect(t, "long", options{}, true, "not recorded: .* needs a git clone", "one: passed")
 }
 
 type writerFunc func([]byte)
@@ -148,8 +156,9 @@ func TestInterruptedRunFailsAndKeepsItsPasses(t *testing.T) {
 func TestMistakesInTheListAndTheArguments(t *testing.T) {
 	project(t, `{name="all", tier="short", packages=["..."]}`, "a TestA ", "b TestB ")
 	expect(t, "medium", options{}, false, "unknown command")
-	expect(t, "short", options{suite: "none"}, false, "no suite or test matches")
+	expect(t, "short", options{suite: "all none"}, false, "no suite or test matches")
 	expect(t, "short", options{run: "TestC"}, false, "no suite or test matches")
+	expect(t, "short", options{run: "TestA/typo"}, false, "no subtest matches")
 	for suites, says := range map[string]string{
 		`{name="x", tier="short", packages=["...", "-b"]}`:         "no suite runs b TestB",
 		`{name="x", tier="short", packages=["..."], repeat=true}`:  "no suite runs a TestA",
@@ -157,6 +166,7 @@ func TestMistakesInTheListAndTheArguments(t *testing.T) {
 		`{name="x", tier="short", packages=["a", "b", "moved"]}`:   "no test of moved",
 		`{name="x", tier="shrot", packages=["..."]}`:               "one of the tiers",
 		`{name="x", tier="short", package=["..."]}`:                "unknown keys",
+		`{name="x", tier="short"}`:                                 "packages or a command",
 	} {
 		write(t, listFile, tiers+"suite = ["+suites+"]")
 		expect(t, "short", options{}, false, says)

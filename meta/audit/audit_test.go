@@ -152,7 +152,7 @@ func TestLineSizeIsBounded(t *testing.T) {
 }
 
 // A long name does not displace the other names of its request.
-func TestLongNameHidesNoOther(t *testing.T) {
+func TestOverlongNameHidesNoOther(t *testing.T) {
 	_, of := about(&pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Names: []string{strings.Repeat("a", 1<<16), "b"}}}})
 	if of = (Entry{Of: of}).bounded().Of; !strings.HasSuffix(of, "names=b") {
 		t.Errorf("%q", of)
