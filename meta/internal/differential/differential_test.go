@@ -14,12 +14,13 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Each log is replayed as it was recorded, which begins at state version 1 like a new cluster, and
-// at the state version of each release. Commands that are too new stay in it, because an older
-// leader logs what it does not know.
+// Each log is replayed as it was recorded, which begins at state version 1 like a new cluster: once
+// up to the newest version, and once only as far as the last release can follow. It is also replayed
+// at the newest version and at that of each release. Commands that are too new stay in it, because an
+// older leader logs what it does not know.
 func TestReleasesMakeTheSameState(t *testing.T) {
 	c := &comparison{t: t, reported: map[string][]string{}}
-	ranges := [][2]uint32{{1, state.Format}}
+	ranges := [][2]uint32{{1, state.Format}, {state.Format, state.Format}, {1, lastReleased}}
 	for _, r := range release.All {
 		c.releases = append(c.releases, startReplayer(t, r))
 		ranges = append(ranges, [2]uint32{r.StateVersion, r.StateVersion})

@@ -3,11 +3,14 @@
 package differential
 
 import (
+	"encoding/binary"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -75,14 +78,26 @@ func dropUnsent(m protoreflect.Message, version uint32) {
 	}
 }
 
+// withVersionAtMost returns writes with the state version that they set, if any, lowered to last.
+func withVersionAtMost(last uint32, writes []Write) []Write {
+	writes = slices.Clone(writes)
+	for i := range writes {
+		kv := state.NewMem()
+		if write(kv, writes[i:i+1]); state.FormatOf(kv) > last {
+			writes[i].Value = binary.BigEndian.AppendUint64(nil, uint64(last))
+		}
+	}
+	return writes
+}
+
 // replayLog replays a log in a cluster that starts at state version first and stays at or below
 // last, and then tries each upgrade. varied holds the tests whose commands have been varied.
 func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]map[string]bool) []trial {
 	r := &replay{t: t, kv: state.NewMem()}
 	r.write(r.try(raise(first), "").ours.Writes)
 	for _, e := range log {
-		if e.Version <= last {
-			r.write(e.Direct)
+		if min(e.Version, lastReleased) <= last {
+			r.write(withVersionAtMost(last, e.Direct))
 		}
 		cmd := &pb.Command{}
 		check(t, proto.Unmarshal(e.Command, cmd))
@@ -105,4 +120,17 @@ func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]
 		r.try(raise(to), "")
 	}
 	return r.trials
+}
+
+// lastReleased is the newest state version that a release knows.
+var lastReleased = release.All[len(release.All)-1].StateVersion
+
+// Tests run at the newest state version, and a restored state reaches a log only as direct writes.
+func TestLastReleaseGetsDirectWrites(t *testing.T) {
+	r := &replay{t: t, kv: state.NewMem()}
+	direct := append(r.try(raise(state.Format), "").ours.Writes, Write{Key: []byte("\xffdirect")})
+	tr := replayLog(t, []entry{{Version: state.Format, Direct: direct}}, lastReleased, lastReleased, map[sample]map[string]bool{})[1]
+	if write(r.kv, tr.Before); r.kv.Get([]byte("\xffdirect")) == nil || tr.version != lastReleased {
+		t.Errorf("the command is replayed at state version %d, after %v", tr.version, tr.Before)
+	}
 }
