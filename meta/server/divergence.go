@@ -45,7 +45,7 @@ func (d *divergences) of(id string) *divergence {
 }
 
 // update compares the hashes of the members. A member of another lineage has another log, so its
-// hashes mean nothing.
+// hashes mean nothing. Learners do not count towards a majority, because none of them can serve the copy.
 func (d *divergences) update(members []*pb.NodeReply, lineage *pb.Lineage) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -55,8 +55,10 @@ func (d *divergences) update(members []*pb.NodeReply, lineage *pb.Lineage) {
 	}
 	d.byID = next
 	replies := slices.DeleteFunc(slices.Clone(members), func(r *pb.NodeReply) bool { return !related(lineage, r.Lineage) })
+	voting := withoutLearners(replies)
+	quorum := len(withoutLearners(members))/2 + 1
 	for _, hashOf := range []func(*pb.NodeReply) hashAt{auditedHash, appliedHash} { // the later index decides
-		want, majority := majorityHash(replies, len(members)/2+1, hashOf)
+		want, majority := majorityHash(voting, quorum, hashOf)
 		for _, r := range replies {
 			switch has := hashOf(r); {
 			case majority == nil || has.index != want.index:
@@ -67,6 +69,10 @@ func (d *divergences) update(members []*pb.NodeReply, lineage *pb.Lineage) {
 			}
 		}
 	}
+}
+
+func withoutLearners(nodes []*pb.NodeReply) []*pb.NodeReply {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n *pb.NodeReply) bool { return n.Role == "learner" })
 }
 
 // majorityHash returns the hash that at least quorum nodes have, and their ids, or no ids.

@@ -26,11 +26,16 @@ func divergedTrio(t *testing.T, offset int) (tr *trio, victim int) {
 	must(t, ctx, c, create("before"))
 	tr.agree()
 	victim = (tr.leader() + offset) % 3
-	s := tr.nodes[victim]
+	diverge(t, tr.nodes[victim])
+	return tr, victim
+}
+
+// diverge gives a node a state of its own, and a snapshot of it.
+func diverge(t *testing.T, s *Server) {
 	s.fsm.mu.Lock()
 	kv := newView(s.fsm.db)
 	over := state.NewOverlay(kv)
-	over.Set([]byte("\xffcosmic ray"), []byte{1})
+	over.Set([]byte("\xffcosmic ray"), []byte(s.id))
 	s.fsm.hash += over.HashDelta()
 	err := s.fsm.commit(over, s.fsm.applied, s.fsm.hash)
 	kv.close()
@@ -38,7 +43,6 @@ func divergedTrio(t *testing.T, offset int) (tr *trio, victim int) {
 	if err := errors.Join(err, s.raft.Load().Snapshot().Error()); err != nil {
 		t.Fatal(err)
 	}
-	return tr, victim
 }
 
 // finishRepair lets a diverged node copy the state, restarts it, and requires one state.
@@ -94,6 +98,33 @@ func TestStateCopyResumesWithOneOtherNode(t *testing.T) {
 	finishRepair(tr, victim, repair)
 }
 
+// Raft opens a snapshot to send it as the leader, and to load one that it has received as a follower.
+func TestDivergedLeaderSendsNoSnapshot(t *testing.T) {
+	t.Parallel()
+	tr, victim := divergedTrio(t, 0)
+	s := tr.nodes[victim]
+	s.fsm.diverged.Store(true)
+	newest, err := s.newestSnapshot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for offset, want := range []error{errDiverged, nil} {
+		if err := s.elect(tr.ctx(), tr.peers[(victim+offset)%3].ID); err != nil {
+			t.Fatal(err)
+		}
+		until(t, func() string {
+			_, r, err := s.snaps.Open(newest.ID)
+			if err == nil {
+				err = r.Close()
+			}
+			if !errors.Is(err, want) {
+				return fmt.Sprintf("opening the snapshot as %s: %v", s.node().State, err)
+			}
+			return ""
+		})
+	}
+}
+
 func TestPeersRememberWhyANodeIsDown(t *testing.T) {
 	t.Parallel()
 	tr, victim := divergedTrio(t, 1)
@@ -135,4 +166,48 @@ func TestNoDivergenceWithoutMajority(t *testing.T) {
 			t.Errorf("%s: %v", name, d.byID)
 		}
 	}
+}
+
+func TestOnlyVotersDecideWhoHasDiverged(t *testing.T) {
+	for name, c := range map[string]struct {
+		voters, learners []uint64 // their hashes; 1 is the right one
+	}{
+		"learners against the only voter":   {[]uint64{1}, []uint64{2, 2}},
+		"learner with the leader's mistake": {[]uint64{2, 1, 1}, []uint64{2}},
+	} {
+		var members []*pb.NodeReply
+		for role, hashes := range map[string][]uint64{"voter": c.voters, "learner": c.learners} {
+			for i, hash := range hashes {
+				members = append(members, &pb.NodeReply{Id: fmt.Sprint(role, i), Role: role, Applied: 9, StateHash: hash})
+			}
+		}
+		var d divergences
+		d.update(members, nil)
+		for _, m := range members {
+			if diverged := d.of(m.Id) != nil; diverged != (m.StateHash != 1) {
+				t.Errorf("%s: %s has diverged: %v", name, m.Id, diverged)
+			}
+		}
+	}
+}
+
+func TestRestoreSettlesStatesWithoutMajority(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 3, 3)
+	must(t, st.ctx(), st.client(), create("v"))
+	st.agree()
+	st.stop(2) // two nodes must never outvote the third
+	diverge(t, st.nodes[0])
+	diverge(t, st.nodes[1])
+	st.start(2)
+	for _, s := range st.nodes {
+		if s.checkState(&stateCopy{}, s.nodes(s.ctx)); s.fsm.diverged.Load() {
+			t.Fatalf("%s gives up its state", s.id)
+		}
+	}
+	file := st.backup(true)
+	st.stopAll()
+	st.restore(file, 0, 1, 2)
+	st.oneCluster("v")
+	st.agree()
 }

@@ -47,7 +47,7 @@ func TestSnapshotWithEmptyChecksumFileIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	snaps := &checksummedSnaps{files, filepath.Join(dir, "snapshots"), func() error { return nil }}
+	snaps := &checksummedSnaps{files, filepath.Join(dir, "snapshots"), func() error { return nil }, nil}
 	sink, err := snaps.Create(1, 5, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -22,6 +22,8 @@ type checksummedSnaps struct {
 	*raft.FileSnapshotStore
 	dir  string       // holds the snapshots
 	room func() error // fails if there is no space for a snapshot
+
+	withheld func() bool // reports that no snapshot may be opened; may be nil
 }
 
 var _ raft.SnapshotStore = (*checksummedSnaps)(nil)
@@ -63,6 +65,9 @@ func (s *checksummedSnaps) List() ([]*raft.SnapshotMeta, error) {
 
 // Open implements raft.SnapshotStore.
 func (s *checksummedSnaps) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if s.withheld != nil && s.withheld() {
+		return nil, nil, errDiverged
+	}
 	if err := s.sound(id); err != nil {
 		return nil, nil, err
 	}

@@ -39,6 +39,10 @@ type stateCopy struct {
 	reported bool // the event is committed
 }
 
+// leadsDiverged reports whether raft could send this node's wrong state to another node, which could
+// give that state the majority. A diverged follower must still load the snapshots that it receives.
+func (s *Server) leadsDiverged() bool { return s.leads() && s.fsm.diverged.Load() }
+
 // replaceState stops the node once it has the majority's state. Otherwise the node reports why not.
 func (s *Server) replaceState(c *stateCopy) {
 	d := c.evidence

@@ -83,7 +83,7 @@ func (s *Server) openFiles() (err error) {
 	if err != nil {
 		return fmt.Errorf("opening the metadata snapshots in %s: %w", s.dir.path, err)
 	}
-	s.snaps = &checksummedSnaps{files, s.dir.file("snapshots"), s.roomToStore}
+	s.snaps = &checksummedSnaps{files, s.dir.file("snapshots"), s.roomToStore, s.leadsDiverged}
 	has, err := raft.HasExistingState(s.logs, s.vote, s.snaps)
 	if err != nil {
 		return fmt.Errorf("reading the metadata log: %w", err)
