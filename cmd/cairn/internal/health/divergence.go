@@ -2,43 +2,54 @@
 
 package health
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // divergenceHealth names the nodes whose state is not the majority's. If there is no majority, it
 // names two nodes that differ.
 func divergenceHealth(w *Cluster) (out []Finding) {
-	type stateAt struct {
-		applied uint64
-		hash    string
-	}
-	var majority stateAt
 	var undecided []Finding
-	count, last := map[stateAt]int{}, map[uint64]MetaNode{}
+	last := map[uint64]MetaNode{}
 	for _, m := range w.Meta {
-		if m.State == "unreachable" || m.Applied == 0 {
-			continue
+		if index := w.divergedAt(m); index > 0 {
+			out = append(out, diverged(m, index))
 		}
-		at := stateAt{m.Applied, m.StateHash}
-		if count[at]++; count[at] > len(w.Meta)/2 {
-			majority = at
+		if !m.reportsState() {
+			continue
 		}
 		if o, ok := last[m.Applied]; ok && o.StateHash != m.StateHash {
 			undecided = []Finding{statesDiffer(o, m)}
 		}
 		last[m.Applied] = m
 	}
-	for _, m := range w.Meta {
-		switch sameIndex := m.State != "unreachable" && m.Applied > 0 && m.Applied == majority.applied; {
-		case sameIndex && m.StateHash != majority.hash:
-			out = append(out, diverged(m, m.Applied))
-		case !sameIndex && m.DivergedAt > 0:
-			out = append(out, diverged(m, m.DivergedAt))
-		}
-	}
 	if len(out) == 0 {
 		return undecided
 	}
 	return out
+}
+
+func (m MetaNode) reportsState() bool { return m.State != "unreachable" && m.Applied > 0 }
+
+// divergedAt returns a command after which a node and a majority of the voters differ, or 0. If no
+// majority is at the node's index, the nodes' own last comparison decides.
+func (w *Cluster) divergedAt(m MetaNode) uint64 {
+	voters := slices.DeleteFunc(slices.Clone(w.Meta), func(n MetaNode) bool { return n.Role == "learner" })
+	count := map[string]int{}
+	for _, n := range voters {
+		if !m.reportsState() || !n.reportsState() || n.Applied != m.Applied {
+			continue
+		}
+		switch count[n.StateHash]++; {
+		case count[n.StateHash] <= len(voters)/2:
+		case n.StateHash == m.StateHash:
+			return 0
+		default:
+			return m.Applied
+		}
+	}
+	return m.DivergedAt
 }
 
 func diverged(m MetaNode, index uint64) Finding {
@@ -60,6 +71,7 @@ func statesDiffer(a, b MetaNode) Finding {
 	return Finding{Severity: Critical,
 		What:  fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", a.Name, b.Name, a.Applied),
 		Means: "one of the two is wrong, and no majority shows which",
-		Next: "start any metadata node that is down, so that a majority can decide; if all are up and this persists, save the leader's state with " +
-			"`cairn meta backup FILE`, and restore it on every node with `cairn meta restore FILE --config CONFIG`"}
+		Next: "start any metadata node that is down, so that a majority can decide; if all are up and this persists, plan an outage: stop all hosts and fencing agents, " +
+			"save the leader's state with `cairn meta backup FILE`, and stop all metadata nodes; on each, install this version, move its directory away and run " +
+			"`cairn meta restore FILE --config CONFIG`; then start all daemons and run `cairn volume trust --all`"}
 }

@@ -26,3 +26,34 @@ func TestDivergenceNamesTheMinority(t *testing.T) {
 		}
 	}
 }
+
+func TestLearnerDoesNotHideTheMajority(t *testing.T) {
+	w := healthyCluster()
+	w.Meta[0].StateHash = "bb"
+	w.Meta = append(w.Meta, MetaNode{Name: "meta-4", Role: "learner", State: "unreachable"})
+	if got := divergenceHealth(w); len(got) != 1 || !strings.Contains(got[0].What, "meta-1 has diverged") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// If an upgrade restarted a node of the majority now, no majority would be left.
+func TestDivergedNodeIsBehind(t *testing.T) {
+	w := healthyCluster()
+	w.Meta[1].StateHash = "bb"
+	for i, want := range []string{"", "meta-2 has diverged from the other metadata nodes", ""} {
+		if got := w.Behind(Machine{Meta: w.Meta[i : i+1]}, 0); got != want {
+			t.Errorf("%s: %q, want %q", w.Meta[i].Name, got, want)
+		}
+	}
+}
+
+// A restore refuses a directory that is in use, and a running host would keep serving the old state.
+func TestAdviceWithoutMajorityHasEveryStep(t *testing.T) {
+	rest := statesDiffer(MetaNode{}, MetaNode{}).Next
+	for _, step := range []string{"stop all hosts", "cairn meta backup", "stop all metadata nodes", "directory away", "cairn meta restore", "cairn volume trust"} {
+		var found bool
+		if _, rest, found = strings.Cut(rest, step); !found {
+			t.Fatalf("%q is missing or out of order", step)
+		}
+	}
+}

@@ -103,6 +103,9 @@ func (w *Cluster) Behind(m Machine, applied uint64) string {
 		if n.Applied < applied || !n.Leader && n.State != "follower" {
 			return n.Name + " has not caught up with the metadata leader"
 		}
+		if w.divergedAt(n) > 0 {
+			return n.Name + " has diverged from the other metadata nodes"
+		}
 	}
 	works := map[string]bool{} // a retired store that works is resynced too, and volumes may depend on it
 	for _, h := range m.Hosts {
