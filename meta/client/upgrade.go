@@ -6,8 +6,10 @@ import (
 	"context"
 	"fmt"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -19,7 +21,7 @@ import (
 func (s *session) send(ctx context.Context, m pb.MetaClient, cmd *pb.Command) (*pb.Result, error) {
 	need := state.NeedsFormat(cmd)
 	if need <= max(1, s.version) {
-		return m.Do(ctx, cmd)
+		return m.Do(ctx, cmd, grpc.ForceCodec(sortedMaps{}))
 	}
 	n, err := m.Node(ctx, &pb.NodeRequest{})
 	switch code := gstatus.Code(err); {
@@ -34,8 +36,23 @@ func (s *session) send(ctx context.Context, m pb.MetaClient, cmd *pb.Command) (*
 	default: // it could be elected before the command arrives
 		return &pb.Result{Refused: true, Status: uint32(status.Unavailable), Detail: fmt.Sprintf("metadata node %s is not the leader", n.Name), Leader: n.LeaderAddr}, nil
 	}
-	return m.Do(ctx, cmd)
+	return m.Do(ctx, cmd, grpc.ForceCodec(sortedMaps{}))
 }
+
+// sortedMaps is gRPC's codec, with the entries of maps in order. An older node stores a map that it does
+// not know as it arrived, and a newer node stores it sorted.
+type sortedMaps struct{}
+
+// Name implements encoding.Codec.
+func (sortedMaps) Name() string { return "proto" }
+
+// Marshal implements encoding.Codec.
+func (sortedMaps) Marshal(m any) ([]byte, error) {
+	return proto.MarshalOptions{Deterministic: true}.Marshal(m.(proto.Message))
+}
+
+// Unmarshal implements encoding.Codec.
+func (sortedMaps) Unmarshal(b []byte, m any) error { return proto.Unmarshal(b, m.(proto.Message)) }
 
 // FinishUpgrade raises the state version to the newest one, which all nodes must support. Earlier
 // releases cannot run the cluster afterwards. It is idempotent.

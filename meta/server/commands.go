@@ -146,7 +146,7 @@ func (s *Server) hostOfMachine(cmd *pb.Command) (host string) {
 // stampAndCommit stamps a command with this node's time and commits it to the log.
 func (s *Server) stampAndCommit(cmd *pb.Command) (*pb.Result, error) {
 	s.fsm.clock.stamp(cmd, s.cfg.clock(), s.cfg.boot())
-	b, err := proto.Marshal(cmd)
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(cmd) // older nodes store unknown maps in this order
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "cannot encode the metadata command: %w", err)
 	}
