@@ -87,14 +87,16 @@ func (s *Server) backup(out pb.Meta_BackupServer) error {
 		return err
 	}
 	defer snap.Release()
-	sn := snap.(*snapshot)
-	h := BackupHeader{Time: time.Now().UTC(), Index: sn.applied, Term: t.number, Hash: fmt.Sprintf("%016x", sn.hash), Format: int(state.FormatOf(sn.kv)),
-		Cluster: state.ClusterID(sn.kv), ClusterUUID: state.ClusterUUID(sn.kv)}
-	h.Members = s.peersOf(voters(s.servers()))
 	if err := s.verifyTerm(t); err != nil {
 		return err
 	}
-	w := bufio.NewWriterSize(backupWriter{out.Send}, backupPiece)
+	return s.writeBackup(backupWriter{out.Send}, snap.(*snapshot), t.number)
+}
+
+func (s *Server) writeBackup(out io.Writer, sn *snapshot, term uint64) error {
+	h := BackupHeader{Time: time.Now().UTC(), Index: sn.applied, Term: term, Hash: fmt.Sprintf("%016x", sn.hash), Format: int(state.FormatOf(sn.kv)),
+		Cluster: state.ClusterID(sn.kv), ClusterUUID: state.ClusterUUID(sn.kv), Members: s.peersOf(voters(s.servers()))}
+	w := bufio.NewWriterSize(out, backupPiece)
 	if err := writeHeader(w, h); err != nil {
 		return err
 	}

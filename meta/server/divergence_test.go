@@ -1,8 +1,10 @@
 package server
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -73,6 +75,10 @@ func TestDivergedSnapshotIsReplacedByMajorityState(t *testing.T) {
 			t.Parallel()
 			tr, victim := divergedTrio(t, offset)
 			finishRepair(tr, victim, &stateCopy{})
+			saved, err := os.ReadFile(tr.nodes[victim].dir.file(divergedFile))
+			if _, damage := CheckBackup(bytes.NewReader(saved)); err != nil || damage != nil || !bytes.Contains(saved, []byte("cosmic ray")) {
+				t.Errorf("the node has no backup of the state that it gave up: %v, %v", err, damage)
+			}
 		})
 	}
 }

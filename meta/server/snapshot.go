@@ -28,11 +28,15 @@ type snapshot struct {
 
 // Snapshot implements raft.FSM. It opens a point-in-time view that is read later.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
 	if f.diverged.Load() {
 		return nil, errDiverged
 	}
+	return f.snapshot()
+}
+
+func (f *fsm) snapshot() (*snapshot, error) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
 	m, err := f.openReadSnapshot()
 	if err != nil {
 		return nil, err

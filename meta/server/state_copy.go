@@ -4,7 +4,8 @@
 //  1. The node stops serving as a leader and taking snapshots, and records that its state is in doubt.
 //  2. If it leads, it has a node of the majority elected.
 //  3. It commits an event. The leader's state is then newer than every snapshot of this node.
-//  4. It stores a backup from the leader as its newest snapshot. Every release serves backups.
+//  4. It saves its own state, in case the majority is wrong, and stores a backup from the leader as its
+//     newest snapshot. Every release serves backups.
 //  5. It stops. The next start rebuilds the state from that snapshot (self_repair.go).
 //
 // Raft runs until step 5, and its log and vote are never changed, so the node keeps its place in the
@@ -19,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"time"
 
@@ -75,6 +77,11 @@ func (s *Server) copyState(c *stateCopy) error {
 			return err
 		}
 		c.reported = true
+		stall.Stop()
+		if err := s.saveOwnState(); err != nil { // a damaged state must still be replaced
+			s.log.Warn("cannot save the diverged metadata state", "err", err)
+		}
+		stall.Reset(copyStallTimeout)
 	}
 	// Not through meta/client, which would follow a redirect to a leader outside the majority.
 	conn, err := s.dial(leader.Addr)
@@ -86,6 +93,29 @@ func (s *Server) copyState(c *stateCopy) error {
 		return err
 	}
 	return s.storeAsSnapshot(ctx, bufio.NewReader(&backupReader{stream: stream, stall: stall}))
+}
+
+// divergedFile is a backup of the state that the node last gave up.
+const divergedFile = "diverged.meta"
+
+func (s *Server) saveOwnState() error {
+	if err := s.room(freeReserve); err != nil {
+		return err
+	}
+	sn, err := s.fsm.snapshot()
+	if err != nil {
+		return err
+	}
+	defer sn.Release()
+	name := s.dir.file(divergedFile)
+	f, err := os.OpenFile(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(s.writeBackup(f, sn, s.raft.Load().CurrentTerm()), f.Sync(), f.Close(), s.room(freeReserve)); err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return linux.Rename(f.Name(), name)
 }
 
 // leaderAmong returns the leader if it has one of the ids. If this node leads, it hands over first.

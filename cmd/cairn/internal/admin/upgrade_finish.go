@@ -46,9 +46,12 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, 
 	return newest.Knows, nil
 }
 
-// checkAllUpgraded fails unless every host is known to work with a version. One that does not may need
-// the rollback.
+// checkAllUpgraded fails unless the metadata nodes agree, and every host is known to work with a
+// version. Otherwise the cluster may need the rollback.
 func (u *upgrader) checkAllUpgraded(version string) error {
+	if what := u.cluster.Divergence(); what != "" {
+		return status.Errorf(status.Conflict, "%s: follow the advice of `cairn status` first; nothing was changed", what)
+	}
 	for _, h := range u.cluster.Hosts {
 		switch {
 		case !h.Answers:

@@ -30,6 +30,14 @@ func divergenceHealth(w *Cluster) (out []Finding) {
 	return out
 }
 
+// Divergence describes metadata nodes whose states differ, or returns "".
+func (w *Cluster) Divergence() string {
+	if found := divergenceHealth(w); len(found) > 0 {
+		return found[0].What
+	}
+	return ""
+}
+
 func (m MetaNode) reportsState() bool { return m.State != "unreachable" && m.Applied > 0 }
 
 // divergedAt returns a command after which a node and a majority of the voters differ, or 0. If no
