@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -131,8 +132,8 @@ const roundsPerPair = 24
 // Some pairs need four particular steps on one volume, which even a long run may not draw.
 func (run *run) coverMissingPairs(ctx context.Context, report *Report) {
 	_, missing := run.total.volumePairs()
-	pairs := make(chan string, len(missing))
-	for _, pair := range missing {
+	pairs := make(chan string, len(missing)*roundsPerPair)
+	for _, pair := range slices.Repeat(missing, roundsPerPair) { // in turn, so that all jobs work on the rarest pairs
 		pairs <- pair
 	}
 	close(pairs)
@@ -141,11 +142,9 @@ func (run *run) coverMissingPairs(ctx context.Context, report *Report) {
 		jobs.Go(func() {
 			for pair := range pairs {
 				first, second, _ := strings.Cut(pair, ", ")
-				for range roundsPerPair {
-					if number := run.roundFor(first, second); number > 0 && ctx.Err() == nil {
-						if p := run.play(ctx, job, number, RoundSteps, nil, first, second); ctx.Err() == nil {
-							run.record(report, p, RoundSteps)
-						}
+				if number := run.roundFor(first, second); number > 0 && ctx.Err() == nil {
+					if p := run.play(ctx, job, number, RoundSteps, nil, first, second); ctx.Err() == nil {
+						run.record(report, p, RoundSteps)
 					}
 				}
 			}

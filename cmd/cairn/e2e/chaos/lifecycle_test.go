@@ -2,13 +2,16 @@ package chaos_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -84,9 +87,15 @@ func lifecycleRun(t *testing.T, args ...string) (status int, report lifecycle.Re
 	testenv.Root(t)
 	t.Helper()
 	name := filepath.Join(t.ArtifactDir(), "report")
-	cmd := exec.CommandContext(t.Context(), testkit.Binary(t), append([]string{"chaos", "run", "lifecycle", "--report", name, "-o", "json"}, args...)...)
+	ctx := t.Context()
+	if deadline, ok := t.Deadline(); ok { // after a timeout of the test, the run would go on and report to nobody
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Minute))
+		defer cancel()
+	}
+	cmd := exec.CommandContext(ctx, testkit.Binary(t), append([]string{"chaos", "run", "lifecycle", "--report", name, "-o", "json"}, args...)...)
 	var progress bytes.Buffer
-	cmd.Stderr = &progress
+	cmd.Stderr, cmd.Cancel = io.MultiWriter(&progress, t.Output()), func() error { return cmd.Process.Signal(os.Interrupt) }
 	printed, err := cmd.Output()
 	out := progress.Bytes()
 	saved, readErr := os.ReadFile(name + ".json")
