@@ -98,7 +98,7 @@ type Gateway struct {
 	wakeTicks chan struct{} // wakes the tick loop when a volume becomes busy
 	ctx       context.Context
 	cancel    context.CancelFunc
-	wg        sync.WaitGroup
+	wg        workGroup
 
 	heatTold     time.Duration // time of the last heat report; owned by renewLoop
 	renewBackoff int           // how often the renewal timeout has doubled; owned by renewLoop

@@ -82,8 +82,8 @@ type handoverGroup struct {
 	to   Target
 	vols []*Volume
 
-	told sync.WaitGroup // engines that have made their request and not yet received the result
-	done chan struct{}  // closed when the outcome is known; err is set before
+	told workGroup     // engines that have made their request and not yet received the result
+	done chan struct{} // closed when the outcome is known; err is set before
 	err  error
 
 	mu    sync.Mutex // guards the fields below

@@ -39,7 +39,7 @@ type Volume struct {
 	cancel context.CancelFunc
 	links  *linkWorker
 	ended  chan struct{} // closed when the engine has ended
-	wg     sync.WaitGroup
+	wg     workGroup
 
 	shrinking sync.Mutex // serializes shrinks
 	keys      keyWork
