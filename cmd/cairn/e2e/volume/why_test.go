@@ -26,25 +26,7 @@ func TestWhyAndStats(t *testing.T) {
 	uri := n.OK("volume", "attach", "v", "--host", "host-1")
 	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write 0 4M", "-c", "flush")
 	pid := n.Pid("host-3")
-	const writers = 4
-	load := make(chan error, writers)
-	loading, stopLoad := context.WithCancel(t.Context())
-	defer stopLoad()
-	disk, err := nbdclient.Dial(t.Context(), uri, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer disk.Close()
-	var written atomic.Uint64
-	for i := range int64(writers) {
-		go func() {
-			var err error
-			for block := bytes.Repeat([]byte{1}, 4096); err == nil && loading.Err() == nil; written.Add(1) {
-				_, err = disk.WriteAt(block, i*4096)
-			}
-			load <- err
-		}()
-	}
+	stopLoad := keepWriting(t, uri)
 	done := func() uint64 {
 		var st admin.VolumeStats
 		if err := json.Unmarshal([]byte(n.OK("volume", "stats", "v", "-o", "json")), &st); err != nil {
@@ -68,12 +50,7 @@ func TestWhyAndStats(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	stopLoad()
-	for range writers {
-		if err := <-load; err != nil {
-			t.Fatal(err)
-		}
-	}
+	written := stopLoad()
 	var ws []admin.SlowRequest
 	if err := json.Unmarshal([]byte(n.OK("why", "--volume", "v", "-o", "json")), &ws); err != nil {
 		t.Fatal(err)
@@ -97,7 +74,37 @@ func TestWhyAndStats(t *testing.T) {
 		t.Errorf("why: %s\n%s", r.Out, r.Err)
 	}
 	t.Logf("\n%s\n%s\n%s", r.Out, r.Err, n.OK("volume", "stats", "v"))
-	if got := done(); got < written.Load() {
-		t.Errorf("%d of %d writes are counted", got, written.Load())
+	if got := done(); got < written {
+		t.Errorf("%d of %d writes are counted", got, written)
+	}
+}
+
+// keepWriting has four writes in flight until stop, which returns their total number.
+func keepWriting(t *testing.T, uri string) (stop func() uint64) {
+	disk, err := nbdclient.Dial(t.Context(), uri, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 4)
+	var written atomic.Uint64
+	for i := range int64(cap(ended)) {
+		go func() {
+			var err error
+			for block := bytes.Repeat([]byte{1}, 4096); err == nil && ctx.Err() == nil; written.Add(1) {
+				_, err = disk.WriteAt(block, i*4096)
+			}
+			ended <- err
+		}()
+	}
+	return func() uint64 {
+		cancel()
+		defer disk.Close()
+		for range cap(ended) {
+			if err := <-ended; err != nil {
+				t.Fatal(err)
+			}
+		}
+		return written.Load()
 	}
 }
