@@ -40,10 +40,15 @@ func pages(t *testing.T) map[string]string {
 	return out
 }
 
+var (
+	headingLine = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchor = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+)
+
 // anchors returns the link fragments of a page's headings.
 func anchors(text string) (out []string) {
-	for _, h := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(text, -1) {
-		name := regexp.MustCompile(`[^\p{L}\p{N} _-]`).ReplaceAllString(strings.ToLower(h[1]), "")
+	for _, h := range headingLine.FindAllStringSubmatch(text, -1) {
+		name := notInAnchor.ReplaceAllString(strings.ToLower(h[1]), "")
 		out = append(out, strings.ReplaceAll(name, " ", "-"))
 	}
 	return out
