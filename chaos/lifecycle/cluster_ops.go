@@ -91,6 +91,18 @@ func (r *round) store(host, n string) *pb.Store {
 	return stores[number(n)%len(stores)].Store
 }
 
+// capacity sums the stores that are not retired. No single volume may exceed it.
+func (r *round) capacity() (bytes uint64) {
+	for _, h := range r.hostStates {
+		for _, s := range h.Stores {
+			if !s.Store.Retired {
+				bytes += s.Store.CapacityBytes
+			}
+		}
+	}
+	return bytes
+}
+
 func (r *round) retired() *pb.Store {
 	for _, h := range r.hostStates {
 		for _, s := range h.Stores {

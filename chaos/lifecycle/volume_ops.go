@@ -104,8 +104,9 @@ func planGrow(r *round, a []string) *command {
 	if v == nil || size <= v.size {
 		return nil
 	}
-	return &command{args: []string{"volume", "resize", v.name, "--size", a[1]}, volumes: a[:1], busy: true, refused: v.shrunkFrom > 0, promised: v.shrunkFrom == 0,
-		effect: onVolume(a[0], func(v *volume) { v.size = max(v.size, size) })}
+	return &command{args: []string{"volume", "resize", v.name, "--size", a[1]}, volumes: a[:1], busy: true, refused: v.shrunkFrom > 0,
+		promised: v.shrunkFrom == 0 && uint64(size)*uint64(r.seen(a[0]).GetReplicas()) <= r.capacity(),
+		effect:   onVolume(a[0], func(v *volume) { v.size = max(v.size, size) })}
 }
 
 func planShrink(r *round, a []string) *command {
