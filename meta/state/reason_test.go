@@ -11,7 +11,7 @@ import (
 )
 
 // checkReason requires that a result's code and its text give the same reason. Older releases have
-// only the text, and so has the caller of a retried command.
+// only the text, and so has the stored result of a retried command.
 func (c *cluster) checkReason(res *pb.Result) *pb.Result {
 	if fromText := reason.Of(status.New(status.Kind(res.Status), res.Detail)); !proto.Equal(res.Reason, fromText) {
 		c.t.Fatalf("%q has reason %v, but its text gives %v", res.Detail, res.Reason, fromText)
@@ -25,8 +25,11 @@ func TestReasonIsReturnedButNotStored(t *testing.T) {
 	if res := c.do(cmd); !proto.Equal(res.Reason, want) {
 		t.Errorf("result: %v", res)
 	}
-	if stored := c.raw(cmd); stored.Reason != nil || !proto.Equal(reason.Of(reason.FromReply(stored)), want) {
-		t.Errorf("result of the retry: %v", stored)
+	if retry := c.raw(cmd); !proto.Equal(retry.Reason, want) {
+		t.Errorf("result of the retry: %v", retry)
+	}
+	if stored := remembered(c.kv, cmd); stored.Reason != nil {
+		t.Errorf("stored result: %v", stored)
 	}
 }
 
