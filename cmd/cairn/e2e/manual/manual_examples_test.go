@@ -78,7 +78,7 @@ var (
 	exactListing = regexp.MustCompile(`^(cairn (volume|snapshot|backup|image|tenant) ls|qemu-)`)
 	// runSpecific matches times, IDs, tokens, and choices that the cluster makes at random.
 	runSpecific = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d)?\S*|\d{8}-\d{6}-\d{3}|https?://\S+|\b[0-9a-f]{8,}(-[0-9a-f]{4,})*\b|\b(host|meta)-\d\b|\b(leader|follower)\b`)
-	quantity    = regexp.MustCompile(`\d+(\.\d+)?( ?([KMGT]i)?B\b| ?m?s\b)?`)
+	quantity    = regexp.MustCompile(`\d+(\.\d+)?( ?([KMGT]i)?B\b| ?m?s\b| lines?\b)?`)
 )
 
 // outputMatches reports whether got is the output that a page shows for command.
