@@ -10,12 +10,16 @@ export const phone = { width: 390, height: 844 };
 
 const wcag = { type: "tag", values: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"] };
 
-/** Takes a screenshot of the whole page. The window grows for it, so that the fixed parts stay at its edges. */
-async function shoot(page, path) {
+/**
+ * Runs steps in a window that is as high as the page. The fixed bars then stay at its edges. In a
+ * smaller window, they would cover whatever happens to be scrolled under them.
+ */
+async function withWholePage(page, steps) {
   const size = page.viewportSize();
   const height = await page.evaluate(() => (document.querySelector("dialog") ? innerHeight : document.documentElement.scrollHeight));
   await page.setViewportSize({ ...size, height });
-  await page.screenshot({ path });
+  await page.evaluate(() => scrollTo(0, 0)); // behind a dialog, or if the page has grown meanwhile
+  await steps();
   await page.setViewportSize(size);
 }
 
@@ -58,12 +62,14 @@ export async function visitors(browser, link, shots) {
       /** Checks that the page fits its window and meets WCAG AA. */
       async look(name, schemes = ["dark", "light"]) {
         if (!(await page.evaluate(() => !!window.axe))) await page.evaluate(axe.source);
-        for (const colorScheme of schemes) {
-          await page.emulateMedia({ colorScheme });
-          if (shots) await shoot(page, join(shots, `${name}-${colorScheme}.png`));
-          const { violations } = await page.evaluate((runOnly) => window.axe.run({ runOnly, preload: false, resultTypes: ["violations"] }), wcag);
-          complaints.push(...violations.flatMap((v) => v.nodes.slice(0, 2).map((n) => `${name}, ${colorScheme}: ${v.id}: ${n.html.slice(0, 150)}`)));
-        }
+        await withWholePage(page, async () => {
+          for (const colorScheme of schemes) {
+            await page.emulateMedia({ colorScheme });
+            if (shots) await page.screenshot({ path: join(shots, `${name}-${colorScheme}.png`) });
+            const { violations } = await page.evaluate((runOnly) => window.axe.run({ runOnly, preload: false, resultTypes: ["violations"] }), wcag);
+            complaints.push(...violations.flatMap((v) => v.nodes.slice(0, 2).map((n) => `${name}, ${colorScheme}: ${v.id}: ${n.html.slice(0, 150)}: ${n.failureSummary}`)));
+          }
+        });
         if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) complaints.push(`${name} is wider than its window`);
       },
     };
