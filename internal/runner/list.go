@@ -35,7 +35,8 @@ type tier struct {
 type suite struct {
 	Name, Tier            string
 	Packages              []string
-	Run, Skip, Command    string
+	Run, Skip             string
+	Exec, Command         string
 	Flags, Env, Needs     []string
 	Repeat, Idle, Network bool
 
@@ -93,6 +94,11 @@ func (s *suite) take(all []test, taken map[test]bool, indirect []string) error {
 	}
 	if (s.Command == "") == (len(s.Packages) == 0) {
 		return errors.New("it needs either packages or a command")
+	}
+	if s.Exec != "" {
+		if s.Exec, err = filepath.Abs(s.Exec); err != nil { // tests run in their package's directory
+			return err
+		}
 	}
 	var left []test
 	for _, t := range all {

@@ -137,6 +137,9 @@ func (r *runner) commandLine(s *suite) (args []string) {
 	if _, err := exec.LookPath("ip"); err == nil && r.isolate && !s.Network {
 		wrapper += ` unshare --net sh -ec 'ip link set lo up; exec "$0" "$@"'`
 	}
+	if s.Exec != "" {
+		wrapper += ` "` + s.Exec + `"`
+	}
 	args = append(args, "go", "test", "-json", "-vet=off", "-count=1", "-p=1", "-exec", wrapper, "-timeout", s.timeout,
 		"-outputdir", outputDir, "-run", s.Run, "-skip", exactly(s.others))
 	args = append(args, s.Flags...)

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
 func TestProbeWithoutDevice(t *testing.T) {
@@ -40,12 +42,12 @@ func needKVM(t *testing.T) {
 		t.Fatal(cerr)
 	}
 	if err != nil {
-		t.Skipf("no VM can be made here: %v", err)
+		testenv.Missing(t, "KVM (%v)", err)
 	}
 }
 
-// TestProbeReportsFailingGuests runs guests that fail in each possible way.
-func TestProbeReportsFailingGuests(t *testing.T) {
+// TestProbeReportsFailingGuestsUnderKVM runs guests that fail in each possible way.
+func TestProbeReportsFailingGuestsUnderKVM(t *testing.T) {
 	needKVM(t)
 	always := func(result bool) func([]byte, *kvmRegs) bool {
 		return func([]byte, *kvmRegs) bool { return result }
@@ -69,7 +71,7 @@ func TestProbeReportsFailingGuests(t *testing.T) {
 }
 
 // With a guest that never halts, the caller gets its answer at the deadline and the thread returns.
-func TestProbeInterruptsHangingGuest(t *testing.T) {
+func TestProbeInterruptsHangingGuestUnderKVM(t *testing.T) {
 	needKVM(t)
 	hang := []microGuest{{"an endless loop", []byte{0xeb, 0xfe}, nil}}
 	for _, d := range []time.Duration{0, time.Millisecond, 20 * time.Millisecond, 100 * time.Millisecond} {
@@ -109,8 +111,9 @@ func kvmFiles(t *testing.T) int {
 	return n
 }
 
-// TestProbeLeaksNoDescriptors runs probes that fail at various stages.
-func TestProbeLeaksNoDescriptors(t *testing.T) {
+// TestProbeLeaksNoDescriptorsUnderKVM runs probes that fail at various stages.
+func TestProbeLeaksNoDescriptorsUnderKVM(t *testing.T) {
+	needKVM(t)
 	next := func() int {
 		fd, err := unix.Open("/dev/null", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {

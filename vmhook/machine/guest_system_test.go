@@ -7,6 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/vmhook/kvm"
 )
 
@@ -34,43 +37,37 @@ func TestClockStartsInTheGuestsTimezone(t *testing.T) {
 	}
 }
 
+func TestWindowsProfileStarts(t *testing.T) { startWindowsProfile(t, "tcg") }
+
 // The guest does not run, so even a KVM that cannot run guests shows whether QEMU takes the options.
-func TestWindowsProfileStartsWithEachAccelerator(t *testing.T) {
-	for _, accel := range []string{"tcg", "kvm"} {
-		t.Run(accel, func(t *testing.T) {
-			ctx, dir := t.Context(), shortDir(t)
-			spec := Spec{Name: "win", CPUs: 1, MemoryBytes: memoryMin, Dir: filepath.Join(dir, "vm"), Paused: true, Accel: Accel{Name: accel},
-				Disks: []Disk{{Name: "c", URI: newExport(t, dir, 1<<20).uri()}}}
-			start := func() (*Machine, func(), error) {
-				m, err := Start(ctx, spec)
-				return m, func() {
-					if err := m.Stop(ctx, true); err != nil {
-						t.Error(err)
-					}
-					m.Release()
-				}, err
-			}
-			_, stop, err := start()
-			if err != nil && accel == "kvm" {
-				t.Skipf("no KVM: %v", err)
-			} else if err != nil {
-				t.Fatal(err)
-			}
-			stop()
-			spec.Guest = Guest{Windows: true, Timezone: "Asia/Tokyo", GenerationID: "00112233-4455-6677-8899-aabbccddeeff"}
-			m, stop, err := start()
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer stop()
-			var generation struct{ GUID string }
-			if err := m.do(ctx, "query-vm-generation-id", nil, &generation); err != nil || generation.GUID != spec.Guest.GenerationID {
-				t.Errorf("generation ID %q, %v", generation.GUID, err)
-			}
-			if is := enlightened(t, m); is != (accel == "kvm" && kvm.HasHyperV()) {
-				t.Errorf("enlightened: %v", is)
-			}
-		})
+func TestWindowsProfileStartsUnderKVM(t *testing.T) {
+	if err := unix.Access("/dev/kvm", unix.R_OK|unix.W_OK); err != nil {
+		testenv.Missing(t, "KVM (/dev/kvm: %v)", err)
+	}
+	startWindowsProfile(t, "kvm")
+}
+
+func startWindowsProfile(t *testing.T, accel string) {
+	const generationID = "00112233-4455-6677-8899-aabbccddeeff"
+	ctx, dir := t.Context(), shortDir(t)
+	m, err := Start(ctx, Spec{Name: "win", CPUs: 1, MemoryBytes: memoryMin, Dir: filepath.Join(dir, "vm"), Paused: true, Accel: Accel{Name: accel},
+		Disks: []Disk{{Name: "c", URI: newExport(t, dir, 1<<20).uri()}},
+		Guest: Guest{Windows: true, Timezone: "Asia/Tokyo", GenerationID: generationID}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := m.Stop(ctx, true); err != nil {
+			t.Error(err)
+		}
+		m.Release()
+	}()
+	var generation struct{ GUID string }
+	if err := m.do(ctx, "query-vm-generation-id", nil, &generation); err != nil || generation.GUID != generationID {
+		t.Errorf("generation ID %q, %v", generation.GUID, err)
+	}
+	if is := enlightened(t, m); is != (accel == "kvm" && kvm.HasHyperV()) {
+		t.Errorf("enlightened: %v", is)
 	}
 }
 
