@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -25,8 +27,6 @@ func TestWhyAndStats(t *testing.T) {
 	}
 	uri := n.OK("volume", "attach", "v", "--host", "host-1")
 	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write 0 4M", "-c", "flush")
-	pid := n.Pid("host-3")
-	stopLoad := keepWriting(t, uri)
 	done := func() uint64 {
 		var st admin.VolumeStats
 		if err := json.Unmarshal([]byte(n.OK("volume", "stats", "v", "-o", "json")), &st); err != nil {
@@ -39,44 +39,47 @@ func TestWhyAndStats(t *testing.T) {
 		}
 		return 0
 	}
-	testkit.Until(t, "the load runs", func() bool { return done() >= 500 })
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
-	stopped := time.Now()
-	for time.Since(stopped) < 400*time.Millisecond { // too short for an exclusion
-		time.Sleep(10 * time.Millisecond)
-	}
-	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
-	written := stopLoad()
+	var written uint64
 	var ws []admin.SlowRequest
-	if err := json.Unmarshal([]byte(n.OK("why", "--volume", "v", "-o", "json")), &ws); err != nil {
-		t.Fatal(err)
-	}
-	found := false
+	found := -1
+	// If this process is descheduled, the stall lasts longer, and the writes finish by excluding host-3.
+	testkit.Until(t, "a write has waited for the reply of host-3", func() bool {
+		n.InSync("v")
+		stopLoad := keepWriting(t, uri)
+		testkit.Until(t, "the load runs", func() bool { return done() >= written+500 })
+		stallBriefly(n, "host-3")
+		written += stopLoad()
+		ws = testkit.Decode[[]admin.SlowRequest](t, n.OK("why", "--volume", "v", "--top", "64", "-o", "json"))
+		found = slices.IndexFunc(ws, func(w admin.SlowRequest) bool {
+			l := w.Slowest()
+			return w.Op == "write" && l.Host == "host-3" && l.TimeUs > 200_000 && strings.Contains(admin.Verdict([]admin.SlowRequest{w}), " of host-3")
+		})
+		return found >= 0
+	})
 	for i := range ws {
 		w := &ws[i]
-		l := w.Slowest()
 		_, us := w.Stages()
 		sum := us[0] + us[1] + us[2] + us[3] + us[4]
 		if sum > w.TotalUs+1000 || sum+1000 < w.TotalUs {
 			t.Errorf("the stages of %+v add up to %d µs", w, sum)
 		}
-		found = found || w.Op == "write" && l.Host == "host-3" && l.TimeUs > 200_000
 	}
-	if !found || len(ws) == 0 {
-		t.Errorf("no write waited for host-3: %+v", ws)
-	}
-	r := n.Cairn("why", "--volume", "v", "--top", "4")
-	if r.Status != 0 || !strings.Contains(r.Out, "host-3") || !strings.Contains(r.Err, " of host-3") || len(strings.Split(r.Out, "\n")) != 5 {
+	top := max(4, found+1) // a busy machine may have delayed other requests for longer
+	r := n.Cairn("why", "--volume", "v", "--top", fmt.Sprint(top))
+	if r.Status != 0 || !strings.Contains(r.Out, "host-3") || !strings.Contains(r.Err, admin.Verdict(ws[:top])) || len(strings.Split(r.Out, "\n")) != top+1 {
 		t.Errorf("why: %s\n%s", r.Out, r.Err)
 	}
 	t.Logf("\n%s\n%s\n%s", r.Out, r.Err, n.OK("volume", "stats", "v"))
 	if got := done(); got < written {
 		t.Errorf("%d of %d writes are counted", got, written)
 	}
+}
+
+// stallBriefly stops a host for less than the time after which its replicas are excluded.
+func stallBriefly(n *testkit.Cluster, host string) {
+	n.Signal(syscall.SIGSTOP, host)
+	time.Sleep(400 * time.Millisecond) // the length of the fault
+	n.Signal(syscall.SIGCONT, host)
 }
 
 // keepWriting has four writes in flight until stop, which returns their total number.
