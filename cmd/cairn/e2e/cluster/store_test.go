@@ -32,6 +32,7 @@ func TestStoreCommands(t *testing.T) {
 	n.OK("volume", "create", "v", "--size", "256M")
 	uri := strings.TrimSpace(n.OK("volume", "attach", "v", "--host", "host-1"))
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write -P 90 0 64M", "-c", "flush", uri)
+	n.InSync("v")
 	var used []admin.StoreDetail // stores with a replica, except on the gateway's host
 	for _, s := range testkit.Decode[[]health.Store](t, n.OK("store", "ls", "-o", "json")) {
 		if x := showStore(n, s.ID[:8]); x.Host != "host-1" && x.Live >= 64<<20 {

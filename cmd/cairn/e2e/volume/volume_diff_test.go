@@ -57,6 +57,7 @@ func TestVolumeDiffAndMap(t *testing.T) {
 	n.OK("volume", "clone", "v@b", "c")
 	diff([]rangeView{{0, 64 * m, false}, {128 * m, 128 * m, false}}, "c") // data of a parent is listed in whole chunks
 
+	n.InSync("v")
 	chunks := testkit.Decode[[]admin.Chunk](t, n.OK("volume", "map", "v", "-o", "json"))
 	var offs []uint64
 	for _, c := range chunks {

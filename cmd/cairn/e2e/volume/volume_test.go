@@ -48,6 +48,7 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 		return p
 	}
 	io("write -P 7 0 4M", "write -P 9 700M 1M", "flush")
+	n.InSync("v") // df counts what each store has
 	if p := df(); p.OfVolumes != 3*(5<<20) || p.Placed != 3*2*(64<<20) {
 		t.Fatalf("5 MiB in two chunks, three copies: %+v", p)
 	}
@@ -72,6 +73,7 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 	}
 
 	n.Fails("detach it first", "volume", "rm", "v")
+	n.InSync("v") // a deleted volume is not repaired
 	n.OK("volume", "detach", "v")
 	n.OK("volume", "rm", "v")
 	n.Fails("no volume", "volume", "attach", "v")
