@@ -71,7 +71,10 @@ func TestTasksOutliveTheirCommands(t *testing.T) {
 	if v := testkit.Decode[admin.TaskView](t, n.OK("volume", "import", "b", web.url, "--detach", "-o", "json")); v.ID != 3 || v.What != "import b from disk.raw" {
 		t.Errorf("%+v", v)
 	}
-	n.Fails("task 3, which continues", "task", "wait", "3", "--timeout", "1s")
+	testkit.Until(t, "the timeout ends the wait for task 3", func() bool { // it may also expire before the task is first read
+		r := n.Cairn("task", "wait", "3", "--timeout", "1s")
+		return r.Status == testkit.ExitFailed && strings.Contains(r.Err, "task 3, which continues")
+	})
 	var cancelled admin.TaskView
 	if n.AskAPI("ann", "POST", "/tasks/3/cancel", &cancelled); cancelled.State != "cancelled" {
 		t.Errorf("%+v", cancelled)
