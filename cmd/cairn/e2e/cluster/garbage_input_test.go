@@ -43,7 +43,7 @@ func TestDaemonsSurviveGarbageInput(t *testing.T) {
 		}
 	}
 	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write -P 1 0 64k", "-c", "read -P 1 0 64k")
-	if out := n.OK("status"); !strings.HasPrefix(out, "no failures; 1 volume degraded\n- volumes with 1 replica instead of 3: v") {
-		t.Errorf("after garbage:\n%s", out)
-	}
+	testkit.Until(t, "status shows no failure after the garbage", func() bool {
+		return strings.HasPrefix(n.OK("status"), "no failures; 1 volume degraded\n- volumes with 1 replica instead of 3: v")
+	})
 }

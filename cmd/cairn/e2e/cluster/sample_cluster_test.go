@@ -72,9 +72,11 @@ func joinWithToken(m *testkit.Cluster) {
 // checkSampleMetrics checks that every metric used by the sample alerts and dashboard exists.
 func checkSampleMetrics(m *testkit.Cluster) {
 	metrics := map[string]bool{}
-	for n := 1; n <= 3; n++ {
-		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7102"]), metrics)
-		m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
+	scrape := func() {
+		for n := 1; n <= 3; n++ {
+			m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7102"]), metrics)
+			m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
+		}
 	}
 	// This cluster has no VMs or policies, so their metrics are taken from the reference, which is
 	// generated from the code.
@@ -92,8 +94,8 @@ func checkSampleMetrics(m *testkit.Cluster) {
 			m.T.Fatal(err)
 		}
 		for _, name := range regexp.MustCompile(`cairn_[a-z_]+`).FindAllString(string(b), -1) {
-			if !metrics[name] {
-				m.T.Errorf("%s names %s, which no daemon has", file, name)
+			if !metrics[name] { // the cluster's metrics need a leader that has heard from every host
+				testkit.Until(m.T, fmt.Sprintf("a daemon has %s, which %s names", name, file), func() bool { scrape(); return metrics[name] })
 			}
 		}
 	}

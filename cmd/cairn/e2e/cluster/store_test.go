@@ -224,10 +224,11 @@ func TestStoreOnBlockDevice(t *testing.T) {
 	}
 	m.Stop("host-1", syscall.SIGKILL)
 	readsAgain()
-	stores := testkit.Decode[[]health.Store](t, m.OK("store", "ls", "-o", "json"))
-	if len(stores) != 1 || stores[0].Live < 32<<20 {
-		t.Fatalf("stores: %+v", stores)
-	}
+	var stores []health.Store
+	testkit.Until(t, "the host reports one store with the data", func() bool {
+		stores = testkit.Decode[[]health.Store](t, m.OK("store", "ls", "-o", "json"))
+		return len(stores) == 1 && stores[0].Live >= 32<<20
+	})
 	small := testkit.Decode[admin.StoreDetail](t, m.OK("store", "show", stores[0].ID, "-o", "json"))
 	if small.Path != mine || small.Kind != "device" {
 		t.Errorf("the store is on %s, a %s", small.Path, small.Kind)
