@@ -39,6 +39,7 @@ func TestSampleClusterOperations(t *testing.T) {
 	}
 	restartEachMeta(m, 4)
 	m.Stop("meta-2", syscall.SIGKILL) // a permanent loss
+	m.Leader()
 	m.OK("meta", "remove", "meta-2")
 	testkit.Until(t, "three nodes of one state", func() bool {
 		ms := testkit.Decode[[]health.MetaNode](t, m.OK("meta", "ls", "-o", "json"))
