@@ -173,11 +173,7 @@ func TestArmedAttachmentSurvivesElectionAndDetachOfTheSource(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer target.Close()
-	leader, err := c.MetaLeader()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Kill(leader); err != nil {
+	if err := killLeader(c); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Cairn(t.Context(), "volume", "detach", volumeName, "--host", "host-1"); err != nil {

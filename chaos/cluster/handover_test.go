@@ -33,14 +33,13 @@ func testHandOver(t *testing.T, handovers uint64) {
 			_, err := c.Cairn(t.Context(), "volume", "attach", volumeName, "--host", to, "--hand-over", "--force")
 			asked <- err
 		}()
-		if victim == "leader" {
-			if name, err := c.MetaLeader(); err == nil {
-				victim = name
-			}
-		}
 		if victim != "" {
 			time.Sleep(time.Duration(n) * time.Millisecond) // not a wait: it varies the phase of the handover that is hit
-			if err := c.Kill(victim); err != nil {
+			kill := func() error { return c.Kill(victim) }
+			if victim == "leader" {
+				kill = func() error { return killLeader(c) }
+			}
+			if err := kill(); err != nil {
 				t.Fatal(err)
 			}
 		}
