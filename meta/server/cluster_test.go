@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -394,11 +395,16 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		must(t, ctx, c, create(fmt.Sprintf("v%d", i)))
 	}
 	tr.agree()
-	_, hash := tr.nodes[0].fsm.at()
+	before, stopped := volumes(t, ctx, c), tr.nodes[1]
 	for i := range 3 {
 		tr.stop(i)
 	}
+	applied, hash := stopped.fsm.at()
 	tr.start(1)
+	// Only until there is a leader, whose own entries change the hash.
+	if at, now := tr.nodes[1].fsm.at(); at != applied || now != hash {
+		t.Errorf("state hash %x at %d, before %x at %d", now, at, hash, applied)
+	}
 	if _, err := tr.nodes[1].lead(); !errors.Is(err, status.Unavailable) {
 		t.Fatalf("a node alone leads: %v", err)
 	}
@@ -407,13 +413,10 @@ func TestClusterRestartKeepsState(t *testing.T) {
 	}
 	tr.start(0)
 	tr.start(2)
-	if got := volumes(t, ctx, c); len(got) != 10 {
-		t.Fatalf("%d volumes after the restart", len(got))
+	if got := volumes(t, ctx, c); len(got) != 10 || !slices.EqualFunc(got, before, func(a, b *pb.Volume) bool { return proto.Equal(a, b) }) {
+		t.Fatalf("volumes after the restart: %v, before: %v", got, before)
 	}
 	tr.agree()
-	if _, now := tr.nodes[2].fsm.at(); now != hash {
-		t.Errorf("state hash %x, before %x", now, hash)
-	}
 }
 
 // A node that lost its directory resyncs from the others, by snapshot and log.
