@@ -316,6 +316,25 @@ func beatHost(t *testing.T, ctx context.Context, c *client.Client, i int) {
 	}
 }
 
+// allocate allocates chunks on the first hosts. They count as up for only three seconds after a
+// heartbeat, and an allocation without them is refused before it reaches the log.
+func allocate(t *testing.T, ctx context.Context, c *client.Client, hosts int, op *pb.Allocate) (res *pb.Result) {
+	t.Helper()
+	until(t, func() string {
+		for i := range hosts {
+			beatHost(t, ctx, c, i+1)
+		}
+		var err error
+		if res, err = c.Do(ctx, &pb.Command{Op: &pb.Command_Allocate{Allocate: op}}); errors.Is(err, status.NoSpace) {
+			return err.Error()
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		return ""
+	})
+	return res
+}
+
 func must(t *testing.T, ctx context.Context, c *client.Client, cmd *pb.Command) *pb.Result {
 	t.Helper()
 	res, err := c.Do(ctx, cmd)
@@ -348,16 +367,20 @@ func TestClusterElectsServesAndConverges(t *testing.T) {
 		t.Fatalf("%d volumes, the first with %d replicas", len(got), got[0].GetReplicas())
 	}
 	v := must(t, ctx, c, &pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v3", Host: "host-2", Session: "gw-2"}}}).Volume
-	res := must(t, ctx, c, &pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0, 5}, PreferHost: "host-2"}}})
+	res := allocate(t, ctx, c, 3, &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0, 5}, PreferHost: "host-2"})
 	if len(res.Chunks) != 2 || len(res.Chunks[0].Stores) != 3 {
 		t.Fatalf("allocated %v", res.Chunks)
 	}
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Create: true, Vm: &pb.VM{Name: "vm", Volume: "v3", Desired: "stopped"}}}})
-	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: "vm"}}})
-	if err != nil || !strings.HasPrefix(rep.PlaceReason, fmt.Sprint(2*ids.DefaultChunkBytes)) {
-		t.Fatalf("placed at %q because %q: %v", rep.GetPlaceHost(), rep.GetPlaceReason(), err)
-	}
-	rep, err = c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Cluster{Cluster: true}})
+	until(t, func() string {
+		beatHost(t, ctx, c, 2)
+		rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: &pb.PlaceVM{Vm: "vm"}}})
+		if err != nil || !strings.HasPrefix(rep.PlaceReason, fmt.Sprint(2*ids.DefaultChunkBytes)) {
+			return fmt.Sprintf("placed at %q because %q: %v", rep.GetPlaceHost(), rep.GetPlaceReason(), err)
+		}
+		return ""
+	})
+	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Cluster{Cluster: true}})
 	if err != nil || rep.ClusterId != "here" || len(rep.Nodes) != 3 {
 		t.Fatalf("cluster %v: %v", rep, err)
 	}

@@ -76,7 +76,7 @@ func TestStreamedRepliesAreLimited(t *testing.T) {
 		for i := range uint32(4096) {
 			op.Indices = append(op.Indices, first+i)
 		}
-		l.v = l.do(&pb.Command{Op: &pb.Command_Allocate{Allocate: op}}).Volume
+		l.v = allocate(t, l.ctx, l.c, 1, op).Volume
 	}
 	api := apiOf(t, s)
 	ask := func() (end func(), kind status.Kind) {

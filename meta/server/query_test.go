@@ -48,7 +48,7 @@ func (l *longAnswers) allocate(first uint32) {
 	for i := range uint32(longChunks) {
 		op.Indices = append(op.Indices, first+i)
 	}
-	l.v = l.do(&pb.Command{Op: &pb.Command_Allocate{Allocate: op}}).Volume
+	l.v = allocate(l.t, l.ctx, l.c, 1, op).Volume
 }
 
 func (l *longAnswers) ask(q *pb.QueryRequest) *pb.QueryReply {

@@ -40,13 +40,13 @@ func TestQuotaCountsSnapshotData(t *testing.T) {
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", PhysicalQuotaBytes: 1 << 30}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 30, Replicas: 1, Tenant: "acme"}}})
 	v := must(t, ctx, c, &pb.Command{Op: &pb.Command_Attach{Attach: attach("v", "h", "gw")}}).Volume
-	if rep, err := s.Renew(ctx, &pb.RenewRequest{Host: "h", Session: "gw", Usage: []*pb.StoreUsage{{Store: make([]byte, 16), CapacityBytes: 1 << 40, State: "ok"}}}); err != nil || rep.Status != 0 {
-		t.Fatal(rep, err)
-	}
 	for index, x := range []struct {
 		live uint64
 		want status.Kind
 	}{{1 << 30, status.OK}, {1<<30 + 1, status.NoSpace}, {1 << 20, status.OK}} {
+		if rep, err := s.Renew(ctx, &pb.RenewRequest{Host: "h", Session: "gw", Usage: []*pb.StoreUsage{{Store: make([]byte, 16), CapacityBytes: 1 << 40, State: "ok"}}}); err != nil || rep.Status != 0 {
+			t.Fatal(rep, err)
+		}
 		h.live.Store(x.live)
 		if err := s.measureLive(nil, linux.SinceBoot()); err != nil {
 			t.Fatal(err)

@@ -25,7 +25,7 @@ func TestUndeleteWorksUntilRetentionEnds(t *testing.T) {
 	tr.raised()
 	must(t, ctx, c, create("v"))
 	v := must(t, ctx, c, &pb.Command{Op: &pb.Command_Attach{Attach: attach("v", "host-1", "one")}}).Volume
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0, 1, 2}, PreferHost: "host-1"}}})
+	allocate(t, ctx, c, 1, &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0, 1, 2}, PreferHost: "host-1"})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_Detach{Detach: &pb.Detach{VolumeId: v.Id, Epoch: v.Epoch}}})
 	del := &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "v", KeepSeconds: 3600}}}
 	back := &pb.Command{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: "v"}}}

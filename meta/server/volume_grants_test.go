@@ -157,6 +157,7 @@ func TestTenantCannotChooseHost(t *testing.T) {
 			t.Errorf("a tenant chooses %s: %v", host, err)
 		}
 	}
+	beatHost(t, ctx, h1, 1) // only a host that is up gets the volume
 	placed, err := bob.PlaceVolume(ctx, "acme.v")
 	if err != nil || placed != "h1" && placed != "h2" {
 		t.Fatalf("a tenant's volume is served on %q: %v", placed, err)

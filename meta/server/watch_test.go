@@ -86,8 +86,7 @@ func TestWatchSurvivesNodeRestarts(t *testing.T) {
 	before.Store(^uint64(0) >> 1)
 	resyncs, gone := 0, 0
 	wctx, stop := context.WithCancel(ctx)
-	started := make(chan struct{})
-	ended := make(chan error, 1)
+	started, ended := make(chan struct{}), make(chan error, 1)
 	wc := client.New(client.Config{Addrs: tr.addrs()})
 	go func() {
 		ended <- wc.Watch(wctx, 0, func(rep *pb.WatchReply) error {
@@ -119,6 +118,7 @@ func TestWatchSurvivesNodeRestarts(t *testing.T) {
 	const n = 20
 	for round := range 3 {
 		for i := range n {
+			beatHost(t, ctx, c, 1) // a silent host would add an event
 			must(t, ctx, c, create(fmt.Sprintf("r%d-%d", round, i)))
 		}
 		must(t, ctx, c, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: fmt.Sprintf("r%d-0", round)}}})
