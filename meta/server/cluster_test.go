@@ -169,6 +169,24 @@ func newTrio(t *testing.T, set func(i int, c *Config)) *trio {
 	return tr
 }
 
+// steadyTrio is newTrio for a test that relies on one leader throughout, and never stops it. Its
+// election timeout outlasts a stall of the whole process.
+func steadyTrio(t *testing.T, set func(i int, c *Config)) *trio {
+	t.Helper()
+	tr := newTrio(t, func(i int, c *Config) {
+		if c.Timeout = patience / 4; set != nil {
+			set(i, c)
+		}
+	})
+	until(t, func() string {
+		if slices.ContainsFunc(tr.nodes, func(s *Server) bool { return s.raft.Load() == nil }) || !tr.nodes[0].Campaign() {
+			return "a node does not take part"
+		}
+		return ""
+	})
+	return tr
+}
+
 func (tr *trio) config(i int, raftL, apiL net.Listener) Config {
 	c := Config{ID: tr.peers[i].ID, Cluster: "test", Dir: tr.dirs[i], RaftListener: raftL, APIListener: apiL,
 		Peers: tr.peers, Placer: firstStores{}, Timeout: 250 * time.Millisecond, Log: quiet()}
@@ -394,18 +412,21 @@ func TestClusterElectsServesAndConverges(t *testing.T) {
 		t.Fatalf("gone: %v: %v", rep.GetGone(), err)
 	}
 	tr.agree()
-	leaders := 0
-	for _, n := range c.Nodes(ctx) {
-		if n.Leader {
-			leaders++
+	until(t, func() string { // an election may be under way
+		leaders := 0
+		for _, n := range c.Nodes(ctx) {
+			if n.Leader {
+				leaders++
+			}
+			if n.State != "leader" && n.State != "follower" || n.LeaderAddr == "" {
+				return fmt.Sprintf("node %v", n)
+			}
 		}
-		if n.State != "leader" && n.State != "follower" || n.LeaderAddr == "" {
-			t.Errorf("node %v", n)
+		if leaders != 1 {
+			return fmt.Sprintf("%d leaders", leaders)
 		}
-	}
-	if leaders != 1 {
-		t.Fatalf("%d leaders", leaders)
-	}
+		return ""
+	})
 }
 
 // All data survives a restart of all nodes, and a single node serves nothing.

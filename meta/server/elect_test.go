@@ -17,7 +17,7 @@ func TestElect(t *testing.T) {
 	for asked := range 3 {
 		from := tr.leader()
 		to := (from + 1) % 3
-		if err := c.Elect(ctx, tr.peers[(from+asked)%3].APIAddr, tr.peers[to].ID); err != nil || tr.leader() != to {
+		if err := c.Elect(ctx, tr.peers[(from+asked)%3].APIAddr, tr.peers[to].ID); err != nil || !tr.nodes[to].node().Leader {
 			t.Fatalf("node %d leads instead of %d: %v", tr.leader(), to, err)
 		}
 		progress(t, ctx, c)

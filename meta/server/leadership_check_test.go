@@ -36,8 +36,7 @@ func TestReadDoesNotWaitForDisk(t *testing.T) {
 	t.Parallel()
 	var held atomic.Pointer[chan struct{}]
 	waits := make(chan struct{}, 1)
-	tr := newTrio(t, func(i int, c *Config) {
-		stableLeader(i, c)
+	tr := steadyTrio(t, func(_ int, c *Config) {
 		c.logs = func(l raft.LogStore) raft.LogStore { return &waitLog{l, &held, waits} }
 	})
 	ctx, c := tr.ctx(), tr.client()
@@ -67,7 +66,7 @@ func TestReadDoesNotWaitForDisk(t *testing.T) {
 // count, and one with a later term is not outvoted.
 func TestTermConfirmationNeedsMajority(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, stableLeader)
+	tr := steadyTrio(t, nil)
 	hostUp(t, tr.ctx(), tr.client(), 1)
 	tr.agree()
 	at := tr.leader()

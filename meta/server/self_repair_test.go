@@ -438,7 +438,7 @@ func TestLowDiskSpaceOnMajorityRefusesCommands(t *testing.T) {
 	}
 	var left atomic.Uint64
 	left.Store(20 << 20)
-	tr := newTrio(t, func(i int, c *Config) {
+	tr := steadyTrio(t, func(i int, c *Config) {
 		c.audit = 20 * time.Millisecond
 		c.free = func(string) (uint64, error) {
 			select {

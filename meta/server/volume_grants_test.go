@@ -23,7 +23,7 @@ func bindTo(vm *pb.VM, host, desired string) *pb.Command {
 // host, or get a volume that was not assigned to it.
 func TestHostCannotClaimUnassignedVolumes(t *testing.T) {
 	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "host/host-1", "host/host-2", "host/host-3", "user/ann")
-	tr := newTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
+	tr := steadyTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
 	ctx := tr.ctx()
 	honest, thief, ann := tr.as(keys["host/host-1"]), tr.as(keys["host/host-2"]), tr.as(keys["user/ann"])
 	for i, h := range []string{"host/host-1", "host/host-2", "host/host-3"} {
@@ -90,7 +90,7 @@ func TestHostCannotClaimUnassignedVolumes(t *testing.T) {
 // changes.
 func TestReadGrantsFollowAssignment(t *testing.T) {
 	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "host/host-1", "host/host-2", "user/ann")
-	tr := newTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
+	tr := steadyTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
 	ctx := tr.ctx()
 	h1, h2, ann := tr.as(keys["host/host-1"]), tr.as(keys["host/host-2"]), tr.as(keys["user/ann"])
 	hostUp(t, ctx, h1, 1)
@@ -138,7 +138,7 @@ func TestReadGrantsFollowAssignment(t *testing.T) {
 // Tenant users are told the alias of the host that serves their volume, and cannot choose a host.
 func TestTenantCannotChooseHost(t *testing.T) {
 	keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "host/host-1", "host/host-2", "user/ann", "tenant/acme/bob")
-	tr := newTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
+	tr := steadyTrio(t, func(i int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
 	ctx := tr.ctx()
 	h1, ann, bob := tr.as(keys["host/host-1"]), tr.as(keys["user/ann"]), tr.as(keys["tenant/acme/bob"])
 	hostUp(t, ctx, h1, 1)

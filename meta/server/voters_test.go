@@ -13,7 +13,7 @@ import (
 // Of four voters, one is dead. Either of the two followers can go, but not both.
 func TestConcurrentRemovalsKeepQuorum(t *testing.T) {
 	t.Parallel()
-	tr := newTrio(t, stableLeader)
+	tr := steadyTrio(t, nil)
 	ctx, c := tr.ctx(), tr.client()
 	_, p := joiner(t, "meta-4", filepath.Join(t.TempDir(), "meta"))
 	if _, err := c.AddNode(ctx, p.APIAddr); err != nil {
