@@ -72,10 +72,13 @@ func TestClusterRequiresAuthentication(t *testing.T) {
 		t.Error(err)
 	}
 	tr.agree()
-	plain := tr.client()
-	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
-	defer cancel()
-	if _, err := plain.Query(short, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}); !errors.Is(err, status.Permission) {
+	plain := client.New(client.Config{Addrs: tr.addrs(), GiveUp: 300 * time.Millisecond}) // unlike a deadline, it cuts no call short
+	defer func() {
+		if err := plain.Close(); err != nil {
+			t.Error(err)
+		}
+	}()
+	if _, err := plain.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}); !errors.Is(err, status.Permission) {
 		t.Fatalf("a client without a key: %v", err)
 	}
 }

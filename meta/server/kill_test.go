@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -322,7 +323,11 @@ func TestClientErrorsWithoutNodes(t *testing.T) {
 	if err := dead.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c := client.New(client.Config{Addrs: []string{addr}})
+	// A call that the deadline cuts short would count as a node that hangs.
+	toTheEnd := func(ctx context.Context, method string, req, rep any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		return call(context.WithoutCancel(ctx), method, req, rep, conn, opts...)
+	}
+	c := client.New(client.Config{Addrs: []string{addr}, DialOptions: []grpc.DialOption{grpc.WithUnaryInterceptor(toTheEnd)}})
 	defer func() {
 		if err := c.Close(); err != nil {
 			t.Error(err)

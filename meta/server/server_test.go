@@ -62,6 +62,21 @@ func doFor(c *client.Client, d time.Duration, op *pb.Attach) (*pb.Result, error)
 	return c.Do(ctx, &pb.Command{Op: &pb.Command_Attach{Attach: op}})
 }
 
+// wantBlocked requires an attach to wait for a lease. The node says so only answerTime before the
+// deadline, so the window doubles until that answer arrives in time.
+func wantBlocked(t *testing.T, c *client.Client, op *pb.Attach) {
+	t.Helper()
+	for window := time.Second; ; window *= 2 {
+		res, err := doFor(c, window, op)
+		if errors.Is(err, status.Unknown) && strings.Contains(err.Error(), "lease") {
+			return
+		}
+		if !errors.Is(err, context.DeadlineExceeded) || window > patience/4 {
+			t.Fatalf("attach on %s did not wait for the lease: %v %v", op.Host, res, err)
+		}
+	}
+}
+
 // With leases of an hour nothing expires during the test, so an attach that returns did not wait,
 // and one that must wait is seen to block.
 func TestAttachWaitsForLeaseUnlessEnded(t *testing.T) {
@@ -97,12 +112,6 @@ func TestAttachWaitsForLeaseUnlessEnded(t *testing.T) {
 		}
 		return res.Volume
 	}
-	blocked := func(op *pb.Attach) {
-		t.Helper()
-		if res, err := doFor(c, time.Second, op); !errors.Is(err, status.Unknown) || !strings.Contains(err.Error(), "lease") {
-			t.Fatalf("attach on %s did not wait for the lease: %v %v", op.Host, res, err)
-		}
-	}
 
 	v := quick(attach("v", "host-1", "a"))
 	if rep := renew("host-1", "a", v, false); len(rep.Volumes) != 1 || rep.LeaseMs != 3600_000 || rep.Volumes[0].SizeBytes != v.SizeBytes {
@@ -113,13 +122,13 @@ func TestAttachWaitsForLeaseUnlessEnded(t *testing.T) {
 	}
 	take := attach("v", "host-2", "b")
 	take.Takeover = true
-	blocked(take)
+	wantBlocked(t, c, take)
 	if rep := renew("host-1", "a", v, false); len(rep.Refused) != 1 || len(rep.Volumes) != 0 {
 		t.Fatalf("a fenced holder renewed: %v", rep)
 	}
 	// The attach was committed, and its holder retries under its own session. It must still wait
 	// for the previous holder's lease.
-	blocked(attach("v", "host-2", "b"))
+	wantBlocked(t, c, attach("v", "host-2", "b"))
 	// The previous holder cannot release that lease any more, because its epoch has ended. Only
 	// expiry or the loss of that host would end it. The test continues with a new volume.
 	must(t, ctx, c, create("w"))
