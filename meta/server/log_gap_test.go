@@ -33,8 +33,9 @@ func TestLogGapBeforeSnapshotIsHarmless(t *testing.T) {
 	hostUp(t, ctx, c, 1)
 	away := (tr.leader() + 1) % 3
 	other := (away + 1) % 3
-	last := tr.nodes[away].raft.Load().LastIndex()
+	stopped := tr.nodes[away].raft.Load()
 	tr.stop(away)
+	last := stopped.LastIndex()
 	for i := 0; ; i++ {
 		must(t, ctx, c, create(fmt.Sprintf("v%d", i)))
 		if first, err := tr.nodes[tr.leader()].bolt.FirstIndex(); err != nil {
