@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,20 +23,20 @@ func errOverShare() error {
 	return gstatus.Error(codes.Unavailable, err.Error())
 }
 
-type busyNode struct{ pb.UnimplementedMetaServer }
-
-func (busyNode) Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error) {
-	return nil, errOverShare()
-}
-
 func TestRefusalByShareIsNotReportedAsOutage(t *testing.T) {
-	c := dial(t, serve(t, busyNode{}))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	c.cfg.GiveUp = 200 * time.Millisecond // only for a cluster without a leader
-	if _, err := c.Hosts(ctx); ctx.Err() == nil || !errors.Is(err, status.Unavailable) || !strings.HasPrefix(err.Error(), "the limit of 0 calls") {
-		t.Error(err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		busy := func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
+			return errOverShare()
+		}
+		c := dial(t, "127.0.0.1:1") // no call gets as far as connecting
+		c.cfg.DialOptions = []grpc.DialOption{grpc.WithUnaryInterceptor(busy)}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		c.cfg.GiveUp = 200 * time.Millisecond // only for a cluster without a leader
+		if _, err := c.Hosts(ctx); ctx.Err() == nil || !errors.Is(err, status.Unavailable) || !strings.HasPrefix(err.Error(), "the limit of 0 calls") {
+			t.Error(err)
+		}
+	})
 }
 
 // oneHost is a metadata node that knows one host.
