@@ -165,6 +165,9 @@ func TestRekeyRefusedChangesNothing(t *testing.T) {
 			r := newRig(t, first, state.Format)
 			v := r.attach()
 			r.write(v, 0, 1)
+			if first != "" {
+				r.until("the key check is recorded", r.hasKeyCheck)
+			}
 			r.settled(v)
 			if why == status.NotFound {
 				r.restart("old")
