@@ -15,7 +15,7 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-const addr = "127.79.0.1:7112" // used by no other test
+const addr = "127.76.0.1:7112" // used by no other test
 
 // serve starts a metrics server that trusts the given identities, and returns their keyrings by
 // name.
