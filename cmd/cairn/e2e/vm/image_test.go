@@ -86,7 +86,8 @@ func TestVMFromImageInterrupted(t *testing.T) {
 		if err := cmd.Process.Signal(os.Interrupt); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			t.Fatal(err)
 		}
-		if err := cmd.Wait(); err == nil {
+		// The signal itself ends only a command that has finished and no longer handles it.
+		if err := cmd.Wait(); err == nil || !cmd.ProcessState.Exited() {
 			n.OK("vm", "rm", "web")
 			n.OK("volume", "rm", "web", "--now")
 		}
