@@ -50,9 +50,9 @@ func TestEverySocketRequiresAuthentication(t *testing.T) {
 	if r := testkit.Run(t, testkit.Binary(t), "login", n.OK("user", "add", "ann", "--role", "admin"), "--to", key); r.Status != 0 {
 		t.Fatalf("login: %s", r.Err)
 	}
-	if by := answered(n.WithKey(key)); len(by) < 6 {
-		t.Fatalf("only %v answer an administrator: does this test ask the right questions?", by)
-	}
+	testkit.Until(t, "the metadata nodes and hosts answer an administrator: does this test ask the right questions?", func() bool {
+		return len(answered(n.WithKey(key))) >= 6 // hosts learn of a new key through their heartbeats
+	})
 	if by := answered(n.WithKey(n.Dir, "identity", "meta-2")); !strings.Contains(fmt.Sprint(by), "raft") {
 		t.Fatalf("only %v answer a metadata node: does this test ask the right questions?", by)
 	}
