@@ -5,9 +5,11 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -88,6 +90,22 @@ func holdsMuch(t *testing.T, name string) bool {
 	return len(blocks) > areaBlocks/2
 }
 
+// waitForPeers waits until the replicas on other hosts than the gateway are in sync. After a restart,
+// the gateway excludes those whose hosts start late.
+func waitForPeers(t *testing.T, c *Cluster) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), testMaxWait)
+	defer cancel()
+	err := c.Await(ctx, "the replicas on the other hosts are in sync", func(ctx context.Context) (bool, string, error) {
+		v, err := c.ShowVolume(ctx, volumeName)
+		behind := slices.ContainsFunc(v.Members, func(m Member) bool { return m.Host != gateway && (!m.InSync || m.State != "in-sync") })
+		return !behind, fmt.Sprintf("%+v", v), err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // A store is corrupted while running and while stopped. With intact replicas elsewhere, the client
 // gets correct data and no errors (P6).
 func TestFlippedBitsAreNeverServed(t *testing.T) {
@@ -110,6 +128,7 @@ func TestFlippedBitsAreNeverServed(t *testing.T) {
 				t.Fatal(err)
 			}
 			l.SetDial(check.NBD(attach(t, c, gateway), nil))
+			waitForPeers(t, c)
 		}
 		readAll(t, l)
 	}
@@ -135,6 +154,7 @@ func TestCorruptReplicaIsRepaired(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.SetDial(check.NBD(attach(t, c, gateway), nil))
+		waitForPeers(t, c)
 		readAll(t, l)
 	}
 	restart(func() {
