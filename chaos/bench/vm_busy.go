@@ -70,6 +70,6 @@ func (l *vmLab) startBusy(ctx context.Context, name string) error {
 	}
 	return l.await(ctx, askEach, "the guest is busy", func() bool {
 		said, err := os.ReadFile(filepath.Join(l.Dir(), "host-1", "vm", name, "console.log"))
-		return err == nil && strings.Contains(string(said), guest.WriterWrote)
+		return err == nil && strings.Contains(string(said), guest.BusyFilled)
 	})
 }

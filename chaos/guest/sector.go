@@ -38,8 +38,11 @@ var Writer = Sector{
 // BusyBytes is the memory that Busy writes to. Its VM needs 128 MiB.
 const BusyBytes = 96 << 20
 
-// Busy writes to each page of BusyBytes in an endless loop. It prints WriterWrote once it has
-// written to all of them.
+// BusyFilled is a character that the firmware's messages, unlike WriterWrote, do not contain.
+const BusyFilled = "#"
+
+// Busy writes to each page of BusyBytes in an endless loop. It prints WriterWrote and BusyFilled
+// once it has written to all of them.
 var Busy = Sector{
 	0xfa, 0x31, 0xc0, 0x8e, 0xd8, 0x0f, 0x01, 0x16, 0x58, 0x7c, // cli; xor ax,ax; mov ds,ax; lgdt [table]
 	0x0f, 0x20, 0xc0, 0x0c, 0x01, 0x0f, 0x22, 0xc0, // enable protected mode in cr0
@@ -49,8 +52,9 @@ var Busy = Sector{
 	0x83, 0x0f, 0x01, 0x81, 0xc7, 0x00, 0x10, 0x00, 0x00, // page: or dword [edi],1; add edi,4096
 	0x81, 0xff, 0x00, 0x00, 0x20, 0x06, 0x72, 0xef, // cmp edi,98 MiB; jb page
 	0x84, 0xc0, 0x74, 0xe6, // test al,al; jz pass
-	0xb0, '.', 0x66, 0xba, 0xf8, 0x03, 0xee, 0xb0, 0x00, 0xeb, 0xdb, // out COM1,'.'; mov al,0; jmp pass
-	0, 0, 0, 0, 0, 0, // the rest of the null descriptor, which is never read
+	0xb0, '.', 0x66, 0xba, 0xf8, 0x03, 0xee, 0xb0, '#', 0xee, // out COM1,'.'; out COM1,'#'
+	0xb0, 0x00, 0xeb, 0xd8, // mov al,0; jmp pass
+	0, 0, 0, // the rest of the null descriptor, which is never read
 	0xff, 0xff, 0, 0, 0, 0x9a, 0xcf, 0, 0xff, 0xff, 0, 0, 0, 0x92, 0xcf, 0, // flat code and data segments
 	23, 0, 0x40, 0x7c, 0, 0, // table: its limit and address
 }

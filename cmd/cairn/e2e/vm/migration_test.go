@@ -25,13 +25,6 @@ func qemuHosts(t *testing.T, qemus ...string) *testkit.Cluster {
 	return m
 }
 
-// filledMemory is what busyGuest prints once it has written to all its memory. The firmware's
-// messages come before it, and contain the dot that guest.Busy prints.
-const filledMemory = "#"
-
-// busyGuest is guest.Busy with another operand in its `mov al,'.'`.
-var busyGuest = guest.Sector(strings.Replace(string(guest.Busy), "\xb0"+guest.WriterWrote, "\xb0"+filledMemory, 1))
-
 // tells runs a command that must succeed and say all of these things.
 func tells(m *testkit.Cluster, args []string, says ...string) {
 	m.T.Helper()
@@ -77,8 +70,7 @@ func TestMaintenanceAfterQEMUUpdate(t *testing.T) {
 func TestCancelMigration(t *testing.T) {
 	t.Parallel()
 	m := qemuHosts(t, "", "", "")
-	m.StartSector("m", busyGuest, "host-1")
-	testkit.Until(t, "the guest is busy", func() bool { return strings.Contains(m.Serial("m"), filledMemory) })
+	m.StartSector("m", guest.Busy, "host-1")
 	pid := m.VMOn("m").Pid
 	m.Fails("is not being live-migrated", "vm", "migrate", "m", "--cancel")
 	if r := m.Cairn("vm", "migrate", "m", "--bandwidth", "8K"); r.Status == testkit.ExitOK || !strings.Contains(r.Err, "at least 1M") {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -25,7 +26,7 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 	c.OK("tenant", "set", "acme", "--memory", "1G")
 	bob, ann := c.LoggedIn("bob", "--tenant", "acme"), c.LoggedIn("ann", "--role", "operator")
 	image := filepath.Join(t.TempDir(), "busy.raw")
-	c.Must(busyGuest.WriteImage(image))
+	c.Must(guest.Busy.WriteImage(image))
 	bob.Want("", "volume", "import", name, image, "--format", "raw", "--replicas", "2")
 	bob.Want("", "vm", "create", name, "--volume", name, "--memory", "128M")
 	t.Cleanup(func() { c.Cairn("vm", "stop", name, "--force") })
@@ -50,7 +51,7 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 	host := c.AwaitVM(name, func(vm admin.VM) bool { return vm.Pid > 0 && vm.Step == "" }).Host
 	c.Must(os.Remove(vmDir(rep.PlaceHost)))
 
-	testkit.Until(t, "the guest is busy", func() bool { return strings.Contains(c.OK("vm", "logs", name), filledMemory) })
+	testkit.Until(t, "the guest is busy", func() bool { return strings.Contains(c.OK("vm", "logs", name), guest.BusyFilled) })
 	slow := make(chan testkit.Result, 1)
 	go func() { slow <- c.Cairn("vm", "migrate", name, "--bandwidth", "1M") }()
 	c.AwaitVM(name, func(vm admin.VM) bool { return vm.Migration != nil })

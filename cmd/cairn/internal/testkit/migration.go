@@ -87,7 +87,8 @@ func RejectingQEMU(t *testing.T) string {
 	return PatchedQEMU(t, "i6300esb_wdt\x00", "i6300esb_xyz\x00")
 }
 
-// StartSector starts a VM that runs a boot sector, and waits for its first output.
+// StartSector starts a VM that runs a boot sector, and waits for its first output. With guest.Busy,
+// it waits until the memory is filled, because a migration would otherwise have little to copy.
 func (c *Cluster) StartSector(name string, s guest.Sector, host string) {
 	c.T.Helper()
 	image := filepath.Join(c.Dir, name+".raw")
@@ -98,7 +99,11 @@ func (c *Cluster) StartSector(name string, s guest.Sector, host string) {
 	c.OK("vm", "create", name, "--volume", name, "--memory", "128M")
 	c.T.Cleanup(func() { c.KillMachinesOf(name) })
 	c.OK("vm", "start", name, "--host", host)
-	Until(c.T, name+" boots", func() bool { return c.Serial(name) != "" })
+	first := ""
+	if bytes.Equal(s, guest.Busy) {
+		first = guest.BusyFilled
+	}
+	Until(c.T, name+" boots", func() bool { said := c.Serial(name); return said != "" && strings.Contains(said, first) })
 }
 
 // KillMachinesOf kills a VM's QEMU processes, which would outlive the cluster.
