@@ -210,7 +210,7 @@ func (s *Store) openSegment() error {
 	s.pruneDrops()
 	s.pruneGaps()
 	s.group = nil
-	g.state, g.gen, g.opening, g.tail, g.written, g.markRecords, g.stuck = segOpen, s.lsn+1, s.opening, 0, 0, 0, false
+	g.state, g.gen, g.opening, g.tail, g.written, g.markRecords, g.retry = segOpen, s.lsn+1, s.opening, 0, 0, 0, backoff{}
 	s.open = g
 	return s.writeHead()
 }

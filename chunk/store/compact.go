@@ -20,7 +20,7 @@ import (
 //     points to the segment, and releaseDead frees it.
 //
 // A block with a wrong checksum is copied unchanged (flagBad). It stays unreadable until a good
-// replica replaces it.
+// replica replaces it. A segment that cannot be read completely is tried again later (backoff.go).
 
 const (
 	// windowBlocks is large enough for the largest batch.
@@ -37,7 +37,7 @@ type compaction struct {
 	victim  *segment
 	at      uint32 // next block of the victim to examine
 	reading bool
-	blocked bool       // no space to copy to, until a segment is freed or the next tick
+	blocked bool       // no space to copy to or a failed read, until a segment is freed or the next tick
 	idle    bool       // compaction would free nothing; reset by any change
 	staged  uint64     // LSN of the last copy; the next window waits for it
 	list    []*segment // the next victims, best first, ≤ shortlist
@@ -140,7 +140,7 @@ func (c *compaction) pick(tick bool) *segment {
 	}
 	for len(c.list) > 0 {
 		g := c.list[0]
-		if !g.movable() {
+		if !g.movable() || g.retry.waits(s.stepped) {
 			c.list = c.list[1:]
 			continue
 		}
@@ -159,7 +159,7 @@ func (c *compaction) pick(tick bool) *segment {
 
 // movable reports whether a segment can be compacted.
 func (g *segment) movable() bool {
-	return g.state == segClosed && !g.stuck && g.written == g.tail && uint64(g.live)+g.marks > 0
+	return g.state == segClosed && g.written == g.tail && uint64(g.live)+g.marks > 0
 }
 
 // maxWeight returns the weight from which moving a segment is not worthwhile, because the copies
@@ -182,7 +182,7 @@ func (c *compaction) buildShortlist() {
 		if g.state != segFree {
 			used += uint64(g.tail)
 		}
-		if !g.movable() || !oldest && g.weight() >= most {
+		if !g.movable() || g.retry.waits(s.stepped) || !oldest && g.weight() >= most {
 			continue
 		}
 		switch g.score = g.yield(s.lsn); {
@@ -242,7 +242,8 @@ func (c *compaction) finishWindow(buf []byte, readErr error) error {
 	switch {
 	case c.s.stopped():
 	case readErr != nil:
-		c.victim.stuck = true
+		c.victim.retry.failed(c.s.stepped)
+		c.blocked = true // the next victim would probably fail too
 	default:
 		if err := c.copy(buf); err != errNoRoom {
 			return err
@@ -292,7 +293,9 @@ func (c *compaction) copy(buf []byte) error {
 	c.at += pos
 	c.staged = s.lsn
 	if c.at >= g.tail {
-		g.stuck = uint64(g.live)+g.marks > 0
+		if uint64(g.live)+g.marks > 0 {
+			g.retry.failed(s.stepped)
+		}
 		c.end()
 	}
 	return nil

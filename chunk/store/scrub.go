@@ -13,12 +13,12 @@ import (
 
 // This file implements scrubbing, one segment at a time:
 //
-//  1. A window is read with direct I/O, as the rate limit allows. If that fails, it is read
-//     block by block, and unreadable blocks are treated as zeros.
+//  1. A window is read with direct I/O, as the rate limit allows. If that fails, the pass
+//     waits and tries again. After about half a minute it reads the window block by block.
 //  2. Every batch and every data block is verified against its checksum. A corrupt block that
 //     the index does not point to is ignored.
-//  3. A corrupt data block is recorded. Gateways request those of their volumes
-//     (wire.Damaged) and repair them from a good replica.
+//  3. A corrupt or unreadable data block is recorded, until a pass finds it intact. Gateways
+//     request those of their volumes (wire.Damaged) and repair them from a good replica.
 //  4. A corrupt batch has lost records that now exist only in the index. Its content is
 //     appended again (scrub_rewrite.go) and the gap is recorded as known, so that the next
 //     Open does not report it as damage.
@@ -30,6 +30,8 @@ const (
 	maxBad = 1 << 16
 	// scrubBurst limits the credit that accumulates during a pause between steps.
 	scrubBurst = time.Second
+	// lastPause is the longest pause before a window counts as unreadable.
+	lastPause = 16 * time.Second
 	// maxPace, in bytes per second, exceeds the throughput of any disk. Multiplied by a second in
 	// nanoseconds, it does not overflow.
 	maxPace = 4 << 30
@@ -45,7 +47,7 @@ type Scrub struct {
 	BadBlocks    uint64 // corrupt live data blocks
 	BadHeads     uint64 // batches with damaged records, which are rewritten
 	Repaired     uint64 // superblock copies rewritten
-	NotRewritten uint64 // damaged batches not rewritten for lack of space; retried next pass
+	NotRewritten uint64 // damaged batches not rewritten, for lack of space or because of unreadable data; retried next pass
 	Passes       uint64 // completed since the store was opened
 
 	// Deprecated: Use NotRewritten.
@@ -92,6 +94,8 @@ type scrubber struct {
 	sealing bool   // the open segment was closed for this pass
 	least   uint32 // blocks that the next window needs
 	pacer   pacer
+	retry   backoff // since the last window that could be read
+	partial uint64  // first LSN of a gap of which a block was not rewritten; 0 if there is none
 }
 
 // StartScrub starts a pass at segment from (0 for a full pass), limited to bytesPerSecond. If a
@@ -112,7 +116,7 @@ func (s *Store) StartScrub(from uint32, bytesPerSecond int64) error {
 	}
 	passes := c.Passes
 	c.Scrub = Scrub{Running: true, Segment: from, Segments: uint32(len(s.segs)), Passes: passes}
-	c.seg, c.sealing, c.credit = nil, false, 0
+	c.seg, c.sealing, c.credit, c.retry, c.partial = nil, false, 0, backoff{}, 0
 	return nil
 }
 
@@ -188,7 +192,7 @@ func (c *scrubber) step(s *Store, now time.Duration, out *outbox) error {
 
 // advance continues the pass while there is credit.
 func (c *scrubber) advance(s *Store, out *outbox) error {
-	if c.busy || s.closed || !c.Running {
+	if c.busy || s.closed || !c.Running || c.retry.waits(s.stepped) {
 		return nil
 	}
 	if c.rewrite != nil {
@@ -249,22 +253,29 @@ func (c *scrubber) readWindow(s *Store, n uint32, out *outbox) {
 	c.ReadBytes += uint64(n) * blockBytes
 	c.seg.pins.Add(1)
 	buf, off := c.buf[:n*blockBytes], offset(s.locate(c.seg, c.at))
+	lastTry := c.retry.pause >= lastPause
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: off, Bufs: [][]byte{buf}, Done: func(err error) {
-		if err != nil {
+		if err != nil && lastTry {
 			s.readEach(buf, off)
 			return
 		}
-		s.scrubbed(buf)
+		s.scrubbed(scrubWindow{data: buf}, err)
 	}})
+}
+
+// scrubWindow is the result of reading a window.
+type scrubWindow struct {
+	data       []byte
+	unreadable []uint64 // disk blocks; data has zeros in their place
 }
 
 // readEach reads a window block by block, after reading it at once has failed.
 func (s *Store) readEach(buf []byte, off int64) {
-	b := buf
+	w, b := scrubWindow{data: buf}, buf
 	var next func()
 	next = func() {
 		if len(b) == 0 {
-			s.scrubbed(buf)
+			s.scrubbed(w, nil)
 			return
 		}
 		block, at := b[:blockBytes], off+int64(len(buf)-len(b))
@@ -272,6 +283,7 @@ func (s *Store) readEach(buf []byte, off int64) {
 		s.disk.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: at, Bufs: [][]byte{block}, Done: func(err error) {
 			if err != nil {
 				clear(block)
+				w.unreadable = append(w.unreadable, uint64(at/blockBytes))
 			}
 			next()
 		}})
@@ -279,8 +291,8 @@ func (s *Store) readEach(buf []byte, off int64) {
 	next()
 }
 
-// scrubbed verifies a window that has been read.
-func (s *Store) scrubbed(buf []byte) {
+// scrubbed verifies a window that has been read, or schedules the next try.
+func (s *Store) scrubbed(w scrubWindow, readErr error) {
 	var out outbox
 	s.mu.Lock()
 	c := &s.scrub
@@ -288,8 +300,13 @@ func (s *Store) scrubbed(buf []byte) {
 	c.busy = false
 	g.pins.Add(-1)
 	c.pacer.end(s)
-	if s.failed == nil && !s.closed && g.gen == c.gen && g.state == segClosed {
-		err := c.verifyWindow(s, buf)
+	if readErr != nil {
+		c.retry.failed(s.stepped)
+	} else if len(w.unreadable) == 0 {
+		c.retry = backoff{}
+	}
+	if readErr == nil && s.failed == nil && !s.closed && g.gen == c.gen && g.state == segClosed {
+		err := c.verifyWindow(s, w)
 		if err == nil && c.rewrite == nil {
 			err = c.advance(s, &out)
 		}
@@ -304,15 +321,15 @@ func (s *Store) scrubbed(buf []byte) {
 
 // verifyWindow checks the batches of a window. It stops at the first one that is incomplete or
 // damaged, which starts the next window.
-func (c *scrubber) verifyWindow(s *Store, buf []byte) error {
-	blocks := uint32(len(buf) / blockBytes)
+func (c *scrubber) verifyWindow(s *Store, w scrubWindow) error {
+	blocks := uint32(len(w.data) / blockBytes)
 	for pos := uint32(0); pos < blocks; {
-		b := buf[pos*blockBytes:]
+		b := w.data[pos*blockBytes:]
 		h, ok := c.batch(s, b, pos)
 		switch {
 		case ok && pos+1+uint32(h.blocks) <= blocks:
 		case pos == 0 && blocks == min(windowBlocks, c.seg.tail-c.at): // damaged, or it claims to extend beyond the segment
-			c.lost(s, buf)
+			c.lost(s, w)
 			return nil
 		default:
 			if c.at, c.least = c.at+pos, windowBlocks; ok {
@@ -352,7 +369,9 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 				continue
 			}
 			if r.holds(i, b[(1+data+i)*blockBytes:(2+data+i)*blockBytes]) {
-				c.Blocks++
+				if c.Blocks++; len(c.bad) > 0 && c.bad[k].loc == first+uint64(data+i) {
+					delete(c.bad, k)
+				}
 				continue
 			}
 			if err := c.note(s, k, kindData, first+uint64(data+i)); err != nil {

@@ -15,13 +15,17 @@ import (
 // records the gap as known in a new head. That head follows the appended records in the log, so if
 // it survives a crash, they do too. The head also repeats everything other than blocks that the
 // lost records may have held: epochs, drops, freed segments and checkpoints.
+//
+// A block that could not be read may be intact, so it stays where it is. The gap then stays unknown:
+// otherwise the next Open would take the block for a hole. A later pass finishes the rewrite, once the
+// block can be read or has been repaired.
 type rewrite struct {
 	seg     *segment
 	gen     uint64
 	first   uint64 // first disk block of the damaged batch
 	end     uint64 // first disk block after it
 	gap     gap
-	data    []byte // [first, end)
+	window  scrubWindow // [first, end)
 	chunks  []*chunk
 	page    uint32 // number of the next page of chunks[0]
 	starved int    // steps without free space
@@ -34,8 +38,8 @@ const (
 
 // lost starts a rewrite of the range from the current position to the segment's next intact batch.
 // Known gaps are skipped.
-func (c *scrubber) lost(s *Store, buf []byte) {
-	n, next := uint32(1), uint64(0)
+func (c *scrubber) lost(s *Store, w scrubWindow) {
+	buf, n, next := w.data, uint32(1), uint64(0)
 	for ; n < uint32(len(buf)/blockBytes); n++ {
 		if h, ok := c.batch(s, buf[n*blockBytes:], n); ok {
 			next = h.lsn
@@ -61,7 +65,7 @@ func (c *scrubber) lost(s *Store, buf []byte) {
 		}
 	}
 	c.BadHeads++
-	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, data: append([]byte(nil), buf[:n*blockBytes]...)}
+	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, window: scrubWindow{slices.Clone(buf[:n*blockBytes]), w.unreadable}}
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		r.chunks = append(r.chunks, s.vols[id].order...)
 	}
@@ -94,6 +98,10 @@ func (r *rewrite) step(s *Store) error {
 	if len(r.chunks) > 0 {
 		return nil
 	}
+	if s.scrub.partial == r.gap.from { // possibly because of an earlier window of the same gap
+		r.giveUp(s)
+		return nil
+	}
 	if !s.roomFor(0, reserveSystem) {
 		return r.wait(s)
 	}
@@ -108,10 +116,15 @@ func (r *rewrite) step(s *Store) error {
 // wait counts a step without free space, and gives up after rewriteTries.
 func (r *rewrite) wait(s *Store) error {
 	if r.starved++; r.starved > rewriteTries {
-		s.scrub.NotRewritten++
-		s.scrub.rewrite = nil
+		r.giveUp(s)
 	}
 	return nil
+}
+
+// giveUp leaves the gap to the next pass.
+func (r *rewrite) giveUp(s *Store) {
+	s.scrub.NotRewritten++
+	s.scrub.rewrite, s.scrub.partial = nil, r.gap.from
 }
 
 // rewritePage appends the entries of a page that point into the range. It returns false if there is
@@ -157,10 +170,15 @@ func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry) er
 	if err != nil {
 		return err
 	}
-	d := r.data[(e.loc-r.first)*blockBytes : (e.loc-r.first+1)*blockBytes]
+	d := r.window.data[(e.loc-r.first)*blockBytes : (e.loc-r.first+1)*blockBytes]
 	w := run{kind: kindData, block: b, n: 1, version: e.version, sums: []uint32{e.sum}, tags: tagsIf(tag), data: d}
 	if ch.holds(b, &e, tag, d) {
 		return s.appendRun(ch, w)
+	}
+	k := badKey{ch.v.id, ch.id, ch.layer, b}
+	if slices.Contains(r.window.unreadable, e.loc) {
+		s.scrub.partial = r.gap.from
+		return s.scrub.note(s, k, e.kind, e.loc)
 	}
 	w.flags = flagBad
 	if err := s.appendRun(ch, w); err != nil {
@@ -170,5 +188,5 @@ func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry) er
 	if err != nil {
 		return err
 	}
-	return s.scrub.note(s, badKey{ch.v.id, ch.id, ch.layer, b}, now.kind, now.loc)
+	return s.scrub.note(s, k, now.kind, now.loc)
 }

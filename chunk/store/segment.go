@@ -46,7 +46,7 @@ type segment struct {
 	score       float64 // from the last scan for compaction victims
 
 	pins  atomic.Int32 // reads in flight
-	stuck bool         // compaction could not read it
+	retry backoff      // of compaction, if it could not read all of it
 	used  bool         // free, and not discarded since it was written
 	stale bool         // during recovery: not part of the log, but not empty
 }

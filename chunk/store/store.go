@@ -199,6 +199,7 @@ type Store struct {
 	raise      formatUpgrade
 	defrag     defragmenter
 
+	stepped    time.Duration // the time of the last Step
 	time       timing
 	turns      turns
 	committing deadline // see guestsCommit
@@ -438,6 +439,7 @@ func (s *Store) Resting() bool {
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {
+	s.stepped = now
 	if err := s.forget(2000); err != nil {
 		return err
 	}

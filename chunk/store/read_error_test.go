@@ -1,0 +1,180 @@
+package store
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// sickStore is a store whose disk can fail reads, with a clock that the test advances.
+type sickStore struct {
+	*Store
+	mem    *disk.Mem
+	faulty *disk.Faulty
+	clock  time.Duration
+}
+
+func openSick(t *testing.T, d *disk.Mem) *sickStore {
+	f := disk.NewFaulty(d, nil, 1)
+	return &sickStore{Store: open(t, f, testBoot), mem: d, faulty: f}
+}
+
+// failReads fails the reads that overlap a range of bytes or, if to is 0, all reads.
+func (s *sickStore) failReads(from, to int64) {
+	s.faulty.SetRules(disk.Rules{{Kind: disk.Read, First: 1, Last: 1 << 60, From: from, To: to, Effect: disk.Fails, Errno: syscall.EIO}})
+}
+
+func (s *sickStore) wait(d time.Duration) {
+	for end := s.clock + d; s.clock < end; s.clock += 100 * time.Millisecond {
+		s.Step(s.clock)
+	}
+}
+
+func (s *sickStore) startScrub(t *testing.T) {
+	t.Helper()
+	if err := s.StartScrub(0, 1<<30); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (s *sickStore) finishScrub(t *testing.T) Scrub {
+	t.Helper()
+	for end := s.clock + time.Hour; s.ScrubStatus().Running; s.wait(time.Second) {
+		if s.clock > end {
+			t.Fatalf("the scrub has no end: %+v", s.ScrubStatus())
+		}
+	}
+	return s.ScrubStatus()
+}
+
+// wantIntact checks the running store, and what it finds on its disk after a power loss.
+func (s *sickStore) wantIntact(t *testing.T, m model, epoch ids.Epoch) {
+	t.Helper()
+	verify(t, s.Store, m, epoch, "after the read errors")
+	mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1, Epoch: epoch}))
+	again := open(t, s.mem.Crash(2, 0), "boot-2")
+	if note := again.Usage().Note; note != "" {
+		t.Fatal(note)
+	}
+	verify(t, again, m, epoch, "after a restart")
+}
+
+func TestScrubWaitsForReadErrorsToPass(t *testing.T) {
+	d, p := sample(t, 31)
+	s := openSick(t, d.Crash(1, 100))
+	s.startScrub(t)
+	s.failReads(0, 0)
+	s.wait(3 * time.Second)
+	s.faulty.SetRules(nil)
+	if st := s.finishScrub(t); st.Blocks == 0 || st.BadBlocks+st.BadHeads+st.NotRewritten > 0 {
+		t.Errorf("%+v", st)
+	}
+	s.wantIntact(t, p.m, p.epoch)
+}
+
+func TestScrubReportsLastingReadErrorsAndDestroysNothing(t *testing.T) {
+	d, p := sample(t, 31)
+	s := openSick(t, d.Crash(1, 100))
+	s.startScrub(t)
+	s.failReads(offset(logStart), testSize)
+	if st := s.finishScrub(t); st.BadBlocks == 0 || st.NotRewritten == 0 || len(s.BadBlocks()) == 0 {
+		t.Errorf("%+v", st)
+	}
+	s.faulty.SetRules(nil)
+	s.wantIntact(t, p.m, p.epoch)
+	s.startScrub(t)
+	if st := s.finishScrub(t); st.BadBlocks+st.NotRewritten > 0 || len(s.BadBlocks()) > 0 {
+		t.Errorf("%d blocks still count as bad: %+v", len(s.BadBlocks()), st)
+	}
+}
+
+// Damaged records span several windows, and the first has a block that cannot be read. Recording the gap as
+// known would turn that block into a hole at the next start.
+func TestScrubKeepsGapWithUnreadableBlockUnknown(t *testing.T) {
+	const segment, batch = 4 * windowBlocks * blockBytes, 50
+	d := disk.NewMem(logStart*blockBytes + 12*segment)
+	if err := Make(d, Format{ID: testID, Incarnation: 1, Cluster: "c", SegmentBytes: segment}); err != nil {
+		t.Fatal(err)
+	}
+	s := openSick(t, d)
+	for b := ids.Block(0); b < 2*windowBlocks; b += batch {
+		mustOK(t, ask(s.Store, put(1, b, batch, ids.MakeVersion(1, 1), uint64(b))))
+		mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1}))
+	}
+	first := offset(s.find(1, 0))
+	for at := first - blockBytes; at < first+(windowBlocks+batch)*blockBytes; at += blockBytes {
+		b := make([]byte, blockBytes)
+		if err := disk.ReadAt(d, b, at); err != nil {
+			t.Fatal(err)
+		} else if _, isBatch := parseBatch(b); isBatch {
+			d.Flip(at, 1)
+		}
+	}
+	s.failReads(first, first+1)
+	s.startScrub(t)
+	if st := s.finishScrub(t); st.BadHeads < 2 || st.BadBlocks != 1 || st.NotRewritten == 0 {
+		t.Fatalf("%+v", st)
+	}
+	mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1}))
+	if again := open(t, d.Crash(1, 0), "boot-2"); again.Usage().Note == "" {
+		t.Fatal("the store reports no damage, although it has lost the record of a block")
+	}
+
+	s.faulty.SetRules(nil)
+	s.startScrub(t)
+	if st := s.finishScrub(t); st.BadBlocks+st.NotRewritten > 0 {
+		t.Fatalf("%+v", st)
+	}
+	mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1}))
+	again := open(t, d.Crash(1, 0), "boot-2")
+	r := mustOK(t, ask(again, readOf(1, 0, 1, 0)))
+	if why := compare(state{wire.EntryData, ids.MakeVersion(1, 1), 0}, r.Entries[0], r.Data); why != "" || again.Usage().Note != "" {
+		t.Fatalf("block 0 %s; %s", why, again.Usage().Note)
+	}
+}
+
+// A full store is overwritten while compaction gets errors or wrong data. Writes resume once the disk works.
+func TestCompactionResumesAfterReadErrors(t *testing.T) {
+	for _, rule := range []string{"read fails EIO", "read flips 3"} {
+		t.Run(rule, func(t *testing.T) {
+			rules, err := disk.ParseRules(rule)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s, replies := openSick(t, formatMem(t)), newInbox()
+			blocks, sent := uint64(s.capacity*9/10), uint64(0)
+			// write sends one overwrite, and reports whether the store has accepted it.
+			write := func() bool {
+				sent++
+				q := put(1, ids.Block(sent*7919%blocks), 1, ids.MakeVersion(1, sent), sent)
+				if sent > blocks {
+					q = put(1, ids.Block(sent*sent*31%100003%blocks), 1, ids.MakeVersion(1, sent), sent)
+				}
+				q.ID = sent
+				s.Submit([]*wire.Request{&q}, replies)
+				s.wait(100 * time.Millisecond)
+				return replies.got[sent] != nil
+			}
+			for range blocks {
+				write()
+			}
+			s.faulty.SetRules(rules)
+			for write() {
+				if sent > 20*blocks {
+					t.Fatal("writes do not depend on compaction")
+				}
+			}
+			s.wait(5 * time.Second)
+			s.faulty.SetRules(nil)
+			s.wait(backoffMax)
+			if replies.got[sent] == nil {
+				t.Fatal("the write still waits")
+			}
+			mustOK(t, replies.got[sent])
+		})
+	}
+}
