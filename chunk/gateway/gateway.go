@@ -174,6 +174,9 @@ func (g *Gateway) keep(ctx context.Context, at *pb.Attach) (*Volume, error) {
 // take attaches a volume for loan l or, if l is nil, to keep it.
 func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, error) {
 	name := at.Volume
+	if at.Client == "" { // an external client names the epoch that it knows
+		g.fenceIfSuperseded(ctx, name)
+	}
 	for {
 		g.mu.Lock()
 		if g.closed {

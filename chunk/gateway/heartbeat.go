@@ -5,6 +5,7 @@ package gateway
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -110,7 +111,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	for _, l := range rep.Refused {
 		if v := byID[ids.VolumeID(l.VolumeId)]; v != nil && uint32(v.epoch) == l.Epoch {
 			delete(byID, v.id)
-			g.fenced(v, "metadata has assigned the volume to another writer")
+			g.fenced(v, superseded)
 		}
 	}
 	behind := g.applyUpdates(rep.Volumes, byID)
@@ -185,6 +186,23 @@ func (v *Volume) extend() {
 	}
 	if v.extended.Swap(int64(until)) != int64(until) {
 		v.step(&volume.Lease{Until: until})
+	}
+}
+
+const superseded = "metadata has assigned the volume to another writer"
+
+// fenceIfSuperseded ends a volume that was taken over or detached by force since the last heartbeat.
+// An attach would otherwise report success for it. Without an answer from metadata, the volume stays.
+func (g *Gateway) fenceIfSuperseded(ctx context.Context, name string) {
+	v, err := g.Volume(name)
+	if err != nil || v.State() == volume.Ended {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	now, err := g.lookUp(ctx, fmt.Sprintf("id:%d", v.id))
+	if err == nil && (now.GetEpoch() != uint32(v.epoch) || now.GetHolderSession() != g.session) {
+		g.fenced(v, superseded)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // grantor grants leases and records when it did.
@@ -94,5 +95,27 @@ func TestCloseBoundsTheReleaseOfLeases(t *testing.T) {
 	r.must(r.g.Close(t.Context()))
 	if !bounded {
 		t.Error("the leases were not released within a time limit")
+	}
+}
+
+// The rig's heartbeats never refuse a lease, so each attach here comes before the gateway is told.
+func TestAttachDoesNotReturnASupersededVolume(t *testing.T) {
+	r := newRig(t, "", state.Format)
+	old := r.attach()
+	r.write(old, 1, 7)
+	if r.attach() != old {
+		t.Fatal("a repeated attach has started a new epoch")
+	}
+	r.meta.ok(&pb.Command{Op: &pb.Command_ForceDetach{ForceDetach: &pb.ForceDetach{VolumeId: uint64(old.id), Epoch: uint32(old.epoch)}}})
+	v := r.attach()
+	if now := r.volume(); v == old || now.HolderHost != "h1" || now.Epoch != uint32(v.epoch) {
+		t.Fatalf("after a forced detach, the attach returns epoch %d, and the metadata has %v", v.epoch, now)
+	}
+	r.expect(v, 1, 7)
+
+	r.meta.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h2", DataAddr: "h2:1"}}}})
+	r.meta.ok(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "h2", Session: "other", Takeover: true}}})
+	if _, err := r.g.Attach(r.patience(), "v", false); status.Of(err) != status.Held {
+		t.Fatalf("after a takeover, the attach returns %v", err)
 	}
 }
