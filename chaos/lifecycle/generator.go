@@ -150,6 +150,9 @@ func (g *generator) nextFor(first, second string, prepared bool) Step {
 
 // steer looks for a volume that suits the second operation, and queues the one that it needs next.
 func (g *generator) steer(first, second *operation) {
+	if (second.name == "shrink" || second.after == "shrink") && g.queueShrink(first, second) {
+		return
+	}
 	op, args := second, second.draw(g)
 	if args == nil {
 		return
@@ -161,6 +164,22 @@ func (g *generator) steer(first, second *operation) {
 	}
 	g.prepare(op, args)
 	g.queue = append(g.queue, Step{Op: op.name, Args: args})
+}
+
+// queueShrink shrinks a volume that has had the first operation, and then queues the second. The volume
+// grows first, because an earlier shrink or its snapshots often leave nothing to cut off.
+func (g *generator) queueShrink(first, second *operation) bool {
+	id := g.volume(func(id string, v *volume) bool {
+		return v.shrunkFrom == 0 && slices.Contains(g.coverage.history[id], first.name)
+	})
+	if id == "" {
+		return false
+	}
+	g.queue = append(g.queue, Step{Op: "grow", Args: []string{id, "192M"}}, Step{Op: "shrink", Args: []string{id, "128M"}})
+	if second.name != "shrink" {
+		g.queue = append(g.queue, Step{Op: second.name, Args: []string{id}})
+	}
+	return true
 }
 
 // affords counts a machine event or a slow command against the round's limits.
