@@ -160,9 +160,9 @@ var flagNames = map[string]nameLister{"host": hostNames, "to": hostNames, "volum
 
 // addCompletion registers completion functions for cmd and all commands below it.
 func addCompletion(c *command.Cluster, cmd *cobra.Command) {
+	own := cmd.LocalNonPersistentFlags() // each call builds a new flag set
 	for flag, of := range flagNames {
-		// LocalNonPersistentFlags would take an eighth of the program's start-up time.
-		if f := cmd.Flags().Lookup(flag); f != nil && f.Value.Type() == "string" {
+		if f := own.Lookup(flag); f != nil && f.Value.Type() == "string" {
 			command.Must(cmd.RegisterFlagCompletionFunc(flag, complete(c, -1, of)))
 		}
 	}
