@@ -439,11 +439,11 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		must(t, ctx, c, create(fmt.Sprintf("v%d", i)))
 	}
 	tr.agree()
-	before, stopped := volumes(t, ctx, c), tr.nodes[1]
+	before, stopped := volumes(t, ctx, c), tr.nodes[1].fsm
 	for i := range 3 {
 		tr.stop(i)
 	}
-	applied, hash := stopped.fsm.at()
+	applied, hash := stopped.at()
 	tr.start(1)
 	// Only until there is a leader, whose own entries change the hash.
 	if at, now := tr.nodes[1].fsm.at(); at != applied || now != hash {

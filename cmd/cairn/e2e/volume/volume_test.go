@@ -91,6 +91,11 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 	n.OK("volume", "rm", "w", "--keep", "1s") // purged automatically
 	testkit.Until(t, "the removed volume's space comes back", func() bool { p := df(); return p.Live == 0 && len(p.Volumes) == 0 })
 	n.Fails("no deleted volume", "volume", "undelete", "w")
+}
+
+func TestVolumeRemovedNowCannotBeUndeleted(t *testing.T) {
+	t.Parallel()
+	n := testkit.Shared(t)
 	n.OK("volume", "create", "w", "--size", "1G")
 	n.OK("volume", "rm", "w", "--now")
 	n.Fails("no deleted volume", "volume", "undelete", "w")
