@@ -16,11 +16,19 @@ type sickStore struct {
 	mem    *disk.Mem
 	faulty *disk.Faulty
 	clock  time.Duration
+	timers []func() // they all fire at the next step
 }
 
+func (s *sickStore) Now() time.Duration              { return s.clock }
+func (s *sickStore) After(_ time.Duration, f func()) { s.timers = append(s.timers, f) }
+
 func openSick(t *testing.T, d *disk.Mem) *sickStore {
-	f := disk.NewFaulty(d, nil, 1)
-	return &sickStore{Store: open(t, f, testBoot), mem: d, faulty: f}
+	s := &sickStore{mem: d, faulty: disk.NewFaulty(d, nil, 1), clock: time.Hour}
+	var err error
+	if s.Store, err = Open(Config{Disk: s.faulty, BootID: testBoot, Clock: s}); err != nil {
+		t.Fatal(err)
+	}
+	return s
 }
 
 // failReads fails the reads that overlap a range of bytes or, if to is 0, all reads.
@@ -30,6 +38,11 @@ func (s *sickStore) failReads(from, to int64) {
 
 func (s *sickStore) wait(d time.Duration) {
 	for end := s.clock + d; s.clock < end; s.clock += 100 * time.Millisecond {
+		timers := s.timers
+		s.timers = nil
+		for _, fire := range timers {
+			fire()
+		}
 		s.Step(s.clock)
 	}
 }
@@ -92,19 +105,76 @@ func TestScrubReportsLastingReadErrorsAndDestroysNothing(t *testing.T) {
 	}
 }
 
-// Damaged records span several windows, and the first has a block that cannot be read. Recording the gap as
-// known would turn that block into a hole at the next start.
-func TestScrubKeepsGapWithUnreadableBlockUnknown(t *testing.T) {
-	const segment, batch = 4 * windowBlocks * blockBytes, 50
-	d := disk.NewMem(logStart*blockBytes + 12*segment)
+// manyWindowsMem has segments of several windows.
+func manyWindowsMem(t *testing.T) *disk.Mem {
+	const segment = 4 * windowBlocks * blockBytes
+	d := disk.NewMem(logStart*blockBytes + 24*segment)
 	if err := Make(d, Format{ID: testID, Incarnation: 1, Cluster: "c", SegmentBytes: segment}); err != nil {
 		t.Fatal(err)
 	}
-	s := openSick(t, d)
-	for b := ids.Block(0); b < 2*windowBlocks; b += batch {
-		mustOK(t, ask(s.Store, put(1, b, batch, ids.MakeVersion(1, 1), uint64(b))))
+	return d
+}
+
+// writeBatches writes the first blocks of chunk 1, in batches of the given size.
+func (s *sickStore) writeBatches(t *testing.T, blocks, size ids.Block) {
+	for b := ids.Block(0); b < blocks; b += size {
+		mustOK(t, ask(s.Store, put(1, b, int(size), ids.MakeVersion(1, 1), uint64(b))))
 		mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1}))
 	}
+}
+
+// While guests commit, the scrub reads small windows, which end before the bad block of a large batch.
+func TestScrubPassesABadBlockBesideCommits(t *testing.T) {
+	s, replies := openSick(t, manyWindowsMem(t)), newInbox()
+	s.writeBatches(t, 256, 256)
+	s.failReads(offset(s.find(1, 200)), offset(s.find(1, 200))+1)
+	s.startScrub(t)
+	for n := uint64(2); s.ScrubStatus().Running; n++ {
+		if n > 1000 {
+			t.Fatalf("the scrub has no end: %+v", s.ScrubStatus())
+		}
+		q := put(2, 0, 1, ids.MakeVersion(1, n), n)
+		s.Submit([]*wire.Request{&q, {Kind: wire.Flush, Volume: 1}}, replies)
+		s.wait(500 * time.Millisecond)
+	}
+	if st := s.ScrubStatus(); st.BadBlocks != 1 {
+		t.Errorf("%+v", st)
+	}
+}
+
+func TestScrubFindsDamageNextToAKnownGap(t *testing.T) {
+	s := openSick(t, manyWindowsMem(t))
+	s.writeBatches(t, 200, 10)
+	from := offset(s.find(1, 50) - 1) // the records of a batch
+	for wantBad, to := range []int64{from + 1, offset(s.find(1, 60)) + 1} {
+		s.failReads(from, to)
+		s.startScrub(t)
+		if st := s.finishScrub(t); st.BadHeads != 1 || len(s.BadBlocks()) != wantBad {
+			t.Fatalf("%d bad blocks, want %d: %+v", len(s.BadBlocks()), wantBad, st)
+		}
+	}
+}
+
+func TestScrubRewritesTheUnreadableSuperblock(t *testing.T) {
+	s := openSick(t, formatMem(t))
+	s.mem.Flip(blockBytes+100, 1)
+	s.failReads(blockBytes, blockBytes+1)
+	s.startScrub(t)
+	if st := s.finishScrub(t); st.Repaired != 1 {
+		t.Errorf("%+v", st)
+	}
+	if _, bad, err := readSuper(s.mem); bad >= 0 || err != nil {
+		t.Errorf("copy %d is still damaged: %v", bad, err)
+	}
+}
+
+// Damaged records span several windows, and the first has a block that cannot be read. Recording the gap as
+// known would turn that block into a hole at the next start.
+func TestScrubKeepsGapWithUnreadableBlockUnknown(t *testing.T) {
+	const batch = 50
+	d := manyWindowsMem(t)
+	s := openSick(t, d)
+	s.writeBatches(t, 2*windowBlocks, batch)
 	first := offset(s.find(1, 0))
 	for at := first - blockBytes; at < first+(windowBlocks+batch)*blockBytes; at += blockBytes {
 		b := make([]byte, blockBytes)

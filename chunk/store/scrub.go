@@ -238,7 +238,14 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 	}
 	c.busy = true
 	b, was := make([]byte, 2*blockBytes), s.super
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) { s.scrubbedSuper(b, was, err) }})
+	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Bufs: [][]byte{b}, Done: func(err error) {
+		if err != nil {
+			b = disk.Aligned(len(b))
+			s.readEach(b, 0, func(scrubWindow) { s.scrubbedSuper(b, was) })
+			return
+		}
+		s.scrubbedSuper(b, was)
+	}})
 	return false, nil
 }
 
@@ -256,7 +263,7 @@ func (c *scrubber) readWindow(s *Store, n uint32, out *outbox) {
 	lastTry := c.retry.pause >= lastPause
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: off, Bufs: [][]byte{buf}, Done: func(err error) {
 		if err != nil && lastTry {
-			s.readEach(buf, off)
+			s.readEach(buf, off, func(w scrubWindow) { s.scrubbed(w, nil) })
 			return
 		}
 		s.scrubbed(scrubWindow{data: buf}, err)
@@ -270,12 +277,12 @@ type scrubWindow struct {
 }
 
 // readEach reads a window block by block, after reading it at once has failed.
-func (s *Store) readEach(buf []byte, off int64) {
+func (s *Store) readEach(buf []byte, off int64, then func(scrubWindow)) {
 	w, b := scrubWindow{data: buf}, buf
 	var next func()
 	next = func() {
 		if len(b) == 0 {
-			s.scrubbed(w, nil)
+			then(w)
 			return
 		}
 		block, at := b[:blockBytes], off+int64(len(buf)-len(b))
@@ -302,6 +309,7 @@ func (s *Store) scrubbed(w scrubWindow, readErr error) {
 	c.pacer.end(s)
 	if readErr != nil {
 		c.retry.failed(s.stepped)
+		c.least = uint32(len(w.data) / blockBytes) // a smaller window could succeed, and reset the pause
 	} else if len(w.unreadable) == 0 {
 		c.retry = backoff{}
 	}
@@ -421,7 +429,7 @@ func (c *scrubber) poisoned(ch *chunk, block ids.Block, n uint32, e entry) {
 
 // scrubbedSuper ends a pass and rewrites a damaged copy of the superblock. It skips that if the
 // superblock has changed since the read, or is changing, because both copies are then rewritten anyway.
-func (s *Store) scrubbedSuper(b []byte, was super, err error) {
+func (s *Store) scrubbedSuper(b []byte, was super) {
 	var out outbox
 	s.mu.Lock()
 	c := &s.scrub
@@ -431,7 +439,7 @@ func (s *Store) scrubbedSuper(b []byte, was super, err error) {
 	if s.failed == nil && !s.closed && !s.raise.busy && s.super == was {
 		good := s.super.encode()
 		for i := range int64(2) {
-			if err == nil && slices.Equal(b[i*blockBytes:(i+1)*blockBytes], good) {
+			if slices.Equal(b[i*blockBytes:(i+1)*blockBytes], good) {
 				continue
 			}
 			c.Repaired++

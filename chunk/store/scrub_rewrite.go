@@ -59,12 +59,18 @@ func (c *scrubber) lost(s *Store, w scrubWindow) {
 	if lost.to > 0 && lost.to < lost.from {
 		return // no LSN is missing, so these blocks were never a batch
 	}
-	for _, known := range s.gaps {
-		if known.gen == lost.gen && known.from == lost.from {
-			return
+	known := uint64(0) // the end of a known gap with the same start; damage may have spread beyond it
+	for _, o := range s.gaps {
+		if o.gen == lost.gen && o.from == lost.from {
+			known = max(known, o.to)
 		}
 	}
-	c.BadHeads++
+	if lost.to > 0 && lost.to <= known {
+		return
+	}
+	if lost.to > 0 || known == 0 {
+		c.BadHeads++
+	}
 	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, window: scrubWindow{slices.Clone(buf[:n*blockBytes]), w.unreadable}}
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		r.chunks = append(r.chunks, s.vols[id].order...)
