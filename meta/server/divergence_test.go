@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // divergedTrio returns an idle cluster in which the node that is offset places after the leader has
@@ -216,4 +218,16 @@ func TestRestoreSettlesStatesWithoutMajority(t *testing.T) {
 	st.restore(file, 0, 1, 2)
 	st.oneCluster("v")
 	st.agree()
+}
+
+func TestDivergedStateIsNotSavedInTheSpaceForItsRepair(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t, func(_ int, c *Config) { c.free = func(string) (uint64, error) { return freeReserve + 1, nil } })
+	s := tr.nodes[tr.leader()]
+	if err := s.saveOwnState(); !errors.Is(err, status.NoSpace) {
+		t.Errorf("saving the state: %v", err)
+	}
+	if left, err := filepath.Glob(s.dir.file(divergedFile) + "*"); len(left) > 0 || err != nil {
+		t.Errorf("it has left %v, %v", left, err)
+	}
 }

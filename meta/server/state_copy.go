@@ -112,7 +112,10 @@ func (s *Server) saveOwnState() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(s.writeBackup(f, sn, s.raft.Load().CurrentTerm()), f.Sync(), f.Close(), s.room(freeReserve)); err != nil {
+	written := s.writeBackup(f, sn, s.raft.Load().CurrentTerm())
+	size, err := f.Seek(0, io.SeekCurrent)
+	// The repair matters more than this file, and needs about its size twice: as a snapshot, and as a state.
+	if err := errors.Join(written, err, f.Sync(), f.Close(), s.room(freeReserve+2*uint64(size))); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return linux.Rename(f.Name(), name)

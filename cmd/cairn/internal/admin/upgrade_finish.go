@@ -36,7 +36,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, 
 		s.Say("there is no unfinished upgrade: the cluster uses state version %d", used)
 		return used, nil
 	}
-	if err := u.checkAllUpgraded(newest.Version); err != nil && !force {
+	if err := u.checkMayFinish(newest.Version, force); err != nil {
 		return 0, err
 	}
 	if err := s.Meta.FinishUpgrade(ctx); err != nil {
@@ -46,11 +46,14 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, 
 	return newest.Knows, nil
 }
 
-// checkAllUpgraded fails unless the metadata nodes agree, and every host is known to work with a
-// version. Otherwise the cluster may need the rollback.
-func (u *upgrader) checkAllUpgraded(version string) error {
+// checkMayFinish fails unless the metadata nodes agree and, without force, every host is known to work
+// with a version. Otherwise the cluster may need the rollback.
+func (u *upgrader) checkMayFinish(version string, force bool) error {
 	if what := u.cluster.Divergence(); what != "" {
 		return status.Errorf(status.Conflict, "%s: follow the advice of `cairn status` first; nothing was changed", what)
+	}
+	if force {
+		return nil
 	}
 	for _, h := range u.cluster.Hosts {
 		switch {

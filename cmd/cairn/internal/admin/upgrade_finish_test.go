@@ -14,7 +14,7 @@ func TestUpgradeIsNotFinishedWhileStatesDiffer(t *testing.T) {
 		for _, hash := range hashes {
 			u.cluster.Meta = append(u.cluster.Meta, health.MetaNode{Addr: "10.0.0.1:7100", Applied: 9, StateHash: string(hash)})
 		}
-		if err := u.checkAllUpgraded(""); !errors.Is(err, want) {
+		if err, forced := u.checkMayFinish("", false), u.checkMayFinish("", true); !errors.Is(err, want) || !errors.Is(forced, want) {
 			t.Errorf("with the hashes %s: %v", hashes, err)
 		}
 	}
