@@ -8,6 +8,8 @@
 export CGO_ENABLED := 0
 # This lets the binary, the tests and the linters share the build cache, also between clones.
 export GOFLAGS += -trimpath
+# An ordinary user's path lacks programs that the tests need, such as mkfs.ext4.
+export PATH := $(PATH):/usr/sbin:/sbin
 # With less garbage collection, the compiler and the linters need a sixth less CPU time.
 LESS_GC := GOGC=400 GOMEMLIMIT=2GiB
 CAIRN := bin/cairn

@@ -17,6 +17,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // The daemons that tests start must neither query this machine's drives nor report their health.
@@ -37,11 +39,20 @@ func Missing(t testing.TB, format string, args ...any) {
 	t.Skipf("needs %s", what)
 }
 
-// Root skips the test unless it runs as root.
+// Root skips the test unless it runs as root, and may administer mounts and networks. In an ordinary
+// container, root may not.
 func Root(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		Missing(t, "root privileges")
+	}
+	const needed = 1<<unix.CAP_SYS_ADMIN | 1<<unix.CAP_NET_ADMIN
+	var has [2]unix.CapUserData
+	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &has[0]); err != nil {
+		t.Fatal(err)
+	}
+	if has[0].Effective&needed != needed {
+		Missing(t, "the capabilities CAP_SYS_ADMIN and CAP_NET_ADMIN")
 	}
 }
 

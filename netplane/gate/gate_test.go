@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/features"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -161,8 +162,14 @@ func arp(mac net.HardwareAddr, from string) []byte {
 	return append(append(a, netip.MustParseAddr(from).AsSlice()...), make([]byte, 10)...)
 }
 
-// ways lists the mechanisms for attaching a program to a tap.
-var ways = map[string]func(int, direction, *ebpf.Program) error{"tcx": attachTCX, "clsact": attachClsact}
+// ways lists this kernel's mechanisms for attaching a program to a tap. TCX came with Linux 6.6.
+var ways = map[string]func(int, direction, *ebpf.Program) error{"clsact": attachClsact}
+
+func init() {
+	if version, err := features.LinuxVersionCode(); err != nil || version >= 6<<16|6<<8 {
+		ways["tcx"] = attachTCX
+	}
+}
 
 func TestFirewallDropsSpoofedPackets(t *testing.T) {
 	me, other := macs[0], macs[1]
