@@ -96,7 +96,7 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 func TestVolumeRemovedNowCannotBeUndeleted(t *testing.T) {
 	t.Parallel()
 	n := testkit.Shared(t)
-	n.OK("volume", "create", "w", "--size", "1G")
+	n.OK("volume", "create", "w", "--size", "64M")
 	n.OK("volume", "rm", "w", "--now")
 	n.Fails("no deleted volume", "volume", "undelete", "w")
 }
