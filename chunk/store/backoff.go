@@ -2,7 +2,7 @@ package store
 
 import "time"
 
-// A read that fails, or returns wrong data, may succeed later: disks, cables and controllers recover.
+// A read that fails may succeed later: disks, cables and controllers recover.
 // A failing read can also block its disk for seconds, so the pauses between tries grow.
 const (
 	backoffMin = time.Second
