@@ -11,7 +11,8 @@ import (
 // and waits for it:
 //
 //  1. Sync, in case a scrub has repaired a superblock. Then read the second superblock. If it
-//     is damaged, it is written first, so that an intact copy exists at all times.
+//     is damaged, it is written first, so that an intact copy exists at all times. If it is
+//     unreadable, it may be the only intact one, so the upgrade waits until the first one is.
 //  2. Write one superblock with the new format. Sync.
 //  3. Write the other one. Sync.
 //
@@ -62,12 +63,27 @@ func (s *Store) raiseFormat(out *outbox) {
 			s.failSuper(err)
 		}
 		s.disk.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: blockBytes, Bufs: [][]byte{second}, Done: func(err error) {
-			if err == nil {
-				_, err = decodeSuper(second)
+			if err != nil {
+				checkDisk(s.disk, 0, func(err error) { s.raiseWithoutSecond(format, err) })
+				return
 			}
+			_, err = decodeSuper(second)
 			s.raiseOn(format, s.newSupers(format, err != nil))
 		}})
 	}})
+}
+
+// raiseWithoutSecond continues the upgrade if the other superblock is intact, and otherwise leaves it to
+// the next request or tick.
+func (s *Store) raiseWithoutSecond(format uint32, diskErr error) {
+	if diskErr == nil {
+		s.raiseOn(format, s.newSupers(format, true))
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.raise.busy = false
+	s.cond.Broadcast()
 }
 
 // newSupers returns the operations that write both superblocks with the new format.

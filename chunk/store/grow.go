@@ -73,7 +73,7 @@ func Grow(d disk.Disk) (before, after int64, err error) {
 		}
 	}
 	for n := p.segments; n < q.segments; n++ {
-		if err := disk.WriteAt(d, zeros[:2*blockBytes], offset(p.segmentStart(n))); err != nil {
+		if err := p.clearStart(d, n); err != nil {
 			return before, before, status.Errorf(status.IO, "zero the new segments: %w", err)
 		}
 	}

@@ -46,13 +46,13 @@ func (s *Store) Grow(stop func() error) (before, after int64, err error) {
 	if before = p.segmentBytes(); err != nil || p == q {
 		return before, before, err
 	}
-	larger, blank := newStore(s.cfg, q), disk.Aligned(2*blockBytes)
+	larger, blank := newStore(s.cfg, q), disk.Aligned(startBlocks*blockBytes)
 	for _, g := range larger.segs[p.segments:] {
 		if err := stop(); err != nil {
 			return before, before, err
 		}
 		// Direct, because a guest's next flush would have to wait for all buffered writes.
-		if err := s.directIO(disk.Write, blank, offset(larger.base(g))); err != nil {
+		if err := directIO(s.disk, disk.Write, blank, offset(larger.base(g))); err != nil {
 			return before, before, status.Errorf(status.Of(err), "zero the new segments: %w", err)
 		}
 	}
@@ -102,7 +102,12 @@ func (s *Store) writeSupers(q *super) error {
 		return err
 	}
 	second, order := disk.Aligned(blockBytes), []int64{0, 1}
-	unread := s.directIO(disk.Read, second, blockBytes)
+	unread := directIO(s.disk, disk.Read, second, blockBytes)
+	if unread != nil { // it may be the only intact copy
+		if err := awaitCheck(s.disk); err != nil {
+			return status.Errorf(status.IO, "read the superblock: %w", err)
+		}
+	}
 	if _, err := decodeSuper(second); err != nil || unread != nil {
 		slices.Reverse(order)
 	}
@@ -144,8 +149,8 @@ func (s *Store) syncLog() error {
 }
 
 // directIO reads or writes past the page cache, and waits.
-func (s *Store) directIO(kind disk.Kind, b []byte, off int64) error {
+func directIO(d disk.Disk, kind disk.Kind, b []byte, off int64) error {
 	done := make(chan error, 1)
-	s.disk.Submit(&disk.Op{Kind: kind, Direct: true, Off: off, Bufs: [][]byte{b}, Done: func(err error) { done <- err }})
+	d.Submit(&disk.Op{Kind: kind, Direct: true, Off: off, Bufs: [][]byte{b}, Done: func(err error) { done <- err }})
 	return <-done
 }

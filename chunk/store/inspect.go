@@ -4,6 +4,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -130,11 +131,11 @@ func recoverReadOnly(d disk.Disk, p *super) (*Store, *recovery, error) {
 	c := &recovery{w: newWindow(s.disk), cut: 1<<64 - 1}
 	c.uses = s.findUses(&c.w)
 	if err := s.survey(c); err != nil {
-		return nil, nil, err
+		return nil, nil, cmp.Or(c.w.err, err)
 	}
 	err := s.replay(c)
 	s.checkUnreadableEnd(c)
-	return s, c, err
+	return s, c, cmp.Or(c.w.err, err)
 }
 
 // Peek performs read requests on the disk of a store that is not running, without modifying it.
@@ -269,11 +270,13 @@ func (r *Report) batch(s *Store, c *recovery, sr *SegmentReport, g *segment, at 
 				}
 				continue // no longer live
 			}
-			b := c.w.block(loc, s.locate(g, s.super.segBlocks))
+			b := c.w.expect(loc, s.locate(g, s.super.segBlocks), func(b []byte) bool { return rec.holds(i, b) })
 			switch {
-			case b == nil:
+			case c.w.err != nil:
+				return c.w.err
+			case c.w.unreadable[loc]:
 				r.damage("volume %d, chunk %d, layer %d, block %d: the disk cannot read it (segment %d)", k.v, k.c, k.l, k.b, g.n)
-			case !rec.holds(i, b):
+			case b == nil:
 				r.damage("volume %d, chunk %d, layer %d, block %d: its checksum is wrong (segment %d)", k.v, k.c, k.l, k.b, g.n)
 			default:
 				r.BlocksVerified++

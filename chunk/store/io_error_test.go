@@ -294,6 +294,7 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 // their sites.
 func failedLabelCalls(t *testing.T) []string {
 	d := &tracer{Mem: formatMem(t), pages: newMemPages(), fail: 1}
+	d.Flip(blockBytes, 1) // the other superblock
 	if _, err := ReadLabel(d); status.Of(err) != status.IO {
 		t.Fatalf("a label that cannot be read: %v", err)
 	}

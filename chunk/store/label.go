@@ -58,20 +58,44 @@ func DecodeLabel(head []byte) (Label, error) {
 
 // ReadLabel is DecodeLabel for an open disk.
 func ReadLabel(d disk.Disk) (Label, error) {
-	head, err := ReadHead(func(b []byte, off int64) error { return disk.ReadAt(d, b, off) })
+	head, err := ReadHead(readerOf(d))
 	if err != nil {
 		return Label{}, err
 	}
 	return DecodeLabel(head)
 }
 
-// ReadHead reads the input of DecodeLabel. Only the superblocks must be readable. A bad sector
+func readerOf(d disk.Disk) func(b []byte, off int64) error {
+	return func(b []byte, off int64) error { return disk.ReadAt(d, b, off) }
+}
+
+// readSupers reads both superblocks into b. One that is unreadable is left zero if the other one is
+// intact. Otherwise the result is an error, because the disk may well hold a store.
+func readSupers(b []byte, readAt func(b []byte, off int64) error) error {
+	var failed error
+	intact := false
+	for off := int64(0); off < 2*blockBytes; off += blockBytes {
+		block := b[off : off+blockBytes]
+		if err := readAt(block, off); err != nil {
+			failed = err
+			clear(block)
+		} else if _, err := decodeSuper(block); err == nil {
+			intact = true
+		}
+	}
+	if failed != nil && !intact {
+		return status.Errorf(status.IO, "read the superblock: %w", failed)
+	}
+	return nil
+}
+
+// ReadHead reads the input of DecodeLabel. Only one superblock must be readable. A bad sector
 // after them counts as a missing copy of the cluster ID and does not prevent the store from
 // opening.
 func ReadHead(readAt func(b []byte, off int64) error) ([]byte, error) {
 	head := make([]byte, LabelBytes)
-	if err := readAt(head[:2*blockBytes], 0); err != nil {
-		return nil, status.Errorf(status.IO, "read the superblock: %w", err)
+	if err := readSupers(head, readAt); err != nil {
+		return nil, err
 	}
 	for off := int64(uuidBlock * blockBytes); off < LabelBytes; off += blockBytes {
 		if b := head[off : off+blockBytes]; readAt(b, off) != nil {

@@ -33,6 +33,9 @@ import (
 // Damage means that lost records may have included the newest version of any block, or a sealed
 // epoch. The store cannot tell which, so it takes a new incarnation. Gateways then treat it as out
 // of sync and compare it block by block with a good replica before they read from it.
+//
+// A failed read is not damage. Each step that cannot be undone comes after checkReads, so an Open
+// that fails for a read has lost nothing, and can be repeated.
 
 var errDone = errors.New("done")
 
@@ -62,23 +65,12 @@ type recovery struct {
 func (s *Store) recover() error {
 	c := &recovery{w: newWindow(s.disk), cut: 1<<64 - 1}
 	defer c.w.release()
-	c.uses = s.findUses(&c.w)
-	if err := s.recoverStage(c); err != nil {
+	if err := s.readLog(c); err != nil {
 		return err
 	}
-	if err := s.persistUnsynced(c); err != nil {
+	if err := s.clearJunk(); err != nil {
 		return err
 	}
-	if err := s.survey(c); err != nil {
-		return err
-	}
-	if err := s.restore(c); err != nil {
-		return err
-	}
-	if err := s.replay(c); err != nil {
-		return err
-	}
-	s.checkUnreadableEnd(c)
 	if err := s.endRun(c.cut - 1); err != nil {
 		return err
 	}
@@ -103,6 +95,45 @@ func (s *Store) recover() error {
 		return err
 	}
 	return s.replenish()
+}
+
+// readLog takes steps 1 to 4.
+func (s *Store) readLog(c *recovery) error {
+	if err := s.persist(disk.Extent{Len: offset(logStart)}); err != nil { // these blocks have no marks
+		return err
+	}
+	c.uses = s.findUses(&c.w)
+	if err := s.recoverStage(c); err != nil {
+		return err
+	}
+	if err := s.persistUnsynced(c); err != nil {
+		return err
+	}
+	s.readRuns(&c.w)
+	err := s.survey(c)
+	if err := cmp.Or(s.checkReads(c), err); err != nil {
+		return err
+	}
+	if err := s.restore(c); err != nil {
+		return err
+	}
+	if err := s.replay(c); err != nil {
+		return err
+	}
+	s.checkUnreadableEnd(c)
+	return s.checkReads(c)
+}
+
+// checkReads returns an error unless recovery may act on what it has read so far.
+func (s *Store) checkReads(c *recovery) error {
+	if c.w.err != nil || len(c.w.unreadable) == 0 || s.cfg.Unreadable == nil {
+		return c.w.err
+	}
+	var offsets []int64
+	for _, at := range slices.Sorted(maps.Keys(c.w.unreadable)) {
+		offsets = append(offsets, offset(at))
+	}
+	return s.cfg.Unreadable(offsets)
 }
 
 // survey determines chain, bound and cut.

@@ -62,15 +62,15 @@ func decodeRuns(b []byte, mark uint64) (r Runs, seq uint64, ok bool) {
 
 // readRuns loads the newer of the two copies. If neither is readable the store has no runs, and the
 // metadata distrusts it if it has a mark for it.
-func (s *Store) readRuns() {
-	b := make([]byte, blockBytes)
-	for i := range int64(2) {
-		if disk.ReadAt(s.disk, b, (runsBlock+i)*blockBytes) != nil {
-			continue
-		}
-		if r, seq, ok := decodeRuns(b, s.super.mark()); ok && seq > s.runSeq {
-			s.run, s.runSeq = r, seq
-		}
+func (s *Store) readRuns(w *window) {
+	for i := range uint64(2) {
+		w.expect(runsBlock+i, runsBlock+2, func(b []byte) bool {
+			r, seq, ok := decodeRuns(b, s.super.mark())
+			if ok && seq > s.runSeq {
+				s.run, s.runSeq = r, seq
+			}
+			return ok
+		})
 	}
 }
 
@@ -89,7 +89,6 @@ func (s *Store) writeRuns(r Runs) error {
 // endRun ends the last run during Open. It runs before Open writes to the log, and is synced
 // together with the recovered log.
 func (s *Store) endRun(found uint64) error {
-	s.readRuns()
 	r := s.run
 	if r.active() {
 		r.End = found

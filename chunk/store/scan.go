@@ -4,7 +4,6 @@ package store
 
 import (
 	"bytes"
-	"cmp"
 	"math"
 	"slices"
 	"sort"
@@ -30,8 +29,11 @@ type window struct {
 	count uint64
 	hops  bool // the next read is far from the last
 
+	failedFrom, failedTo uint64 // the blocks of the last large read that failed, which are read singly
+
 	holes      []disk.Hole
-	unreadable []uint64        // blocks whose last read failed
+	unreadable map[uint64]bool // not tried again, so that all steps of a recovery see the same log
+	err        error           // the disk fails as a whole; nothing is read any more
 	whole      map[use][]found // cache of fully scanned uses; recovery scans the last ones three times
 	ahead      map[use][]found // see scanAhead
 }
@@ -44,7 +46,7 @@ type found struct {
 }
 
 func newWindow(d disk.Disk) window {
-	w := window{d: d, whole: map[use][]found{}}
+	w := window{d: d, unreadable: map[uint64]bool{}, whole: map[use][]found{}}
 	if sparse, ok := d.(disk.Sparse); ok {
 		w.holes = sparse.Holes()
 	}
@@ -75,6 +77,9 @@ func (w *window) release() {
 // block returns one block, or nil if it is unreadable. It reads ahead up to, but not including,
 // end.
 func (w *window) block(at, end uint64) []byte {
+	if w.err != nil || w.unreadable[at] {
+		return nil
+	}
 	if at < w.first || at >= w.first+w.count {
 		data := w.data(at)
 		if data == 0 {
@@ -87,18 +92,32 @@ func (w *window) block(at, end uint64) []byte {
 		if w.hops {
 			w.count = min(w.count, hopWindow/blockBytes)
 		}
+		if at >= w.failedFrom && at < w.failedTo {
+			w.count = 1
+		}
 		b := w.buf[:w.count*blockBytes]
 		if now, ok := w.d.(disk.Immediate); (!ok || !now.ReadNow(b, offset(at))) && disk.ReadAt(w.d, b, offset(at)) != nil {
-			w.count = 1
-			if disk.ReadAt(w.d, w.buf[:blockBytes], offset(at)) != nil {
-				w.count, w.unreadable = 0, append(w.unreadable, at)
-				return nil // recovery treats it as missing
+			if w.count > 1 {
+				w.failedFrom, w.failedTo = at, at+w.count
 			}
+			w.count = 0
+			return w.reread(at, func([]byte) bool { return true })
 		}
-		w.unreadable = slices.DeleteFunc(w.unreadable, func(b uint64) bool { return b >= at && b < at+w.count })
 	}
 	i := (at - w.first) * blockBytes
 	return w.buf[i : i+blockBytes]
+}
+
+// expect is like block, but also returns nil if the disk does not have a block that good accepts.
+func (w *window) expect(at, end uint64, good func([]byte) bool) []byte {
+	b := w.block(at, end)
+	if b == nil || good(b) {
+		return b
+	}
+	if w.data(at) == 0 {
+		return nil
+	}
+	return w.reread(at, good)
 }
 
 // use is one use of a segment, from being opened to being freed, as recovery found it. headed
@@ -138,78 +157,19 @@ type volumeLayers struct {
 	packed []byte // instead of last and marks, if the list is long
 }
 
-// valid parses the block at offset at of a segment, and reports whether it is a batch of this
-// store.
-func (s *Store) valid(w *window, g *segment, at uint32) (batchHead, []byte, bool) {
-	b := w.block(s.locate(g, at), s.locate(g, s.super.segBlocks))
-	if b == nil {
-		return batchHead{}, nil, false
-	}
-	h, ok := s.batchAt(b, g, at)
-	if !ok {
-		return batchHead{}, nil, false
-	}
-	return h, b, true
+// valid parses the block at offset at of a segment, where a batch of this store is expected.
+func (s *Store) valid(w *window, g *segment, at uint32) (h batchHead, b []byte, ok bool) {
+	b = w.expect(s.locate(g, at), s.locate(g, s.super.segBlocks), func(b []byte) bool {
+		h, ok = s.batchAt(b, g, at)
+		return ok
+	})
+	return h, b, ok
 }
 
-// batchAt is valid for a block that has been read.
+// batchAt is valid for a block that has been read, or is nil.
 func (s *Store) batchAt(b []byte, g *segment, at uint32) (batchHead, bool) {
 	h, ok := parseBatch(b)
 	return h, ok && h.mark == s.super.mark() && h.at == s.locate(g, at) && at+1+uint32(h.blocks) <= s.super.segBlocks
-}
-
-// prefetchHeads is the number of segments whose first blocks are read concurrently. A disk has up to
-// 16,384 segments per TiB, and the host's guests wait while it opens.
-const prefetchHeads = 128
-
-// prefetch starts the reads of findUses for some segments.
-func (s *Store) prefetch(w *window, segs []*segment) {
-	d, ok := w.d.(disk.Prefetcher)
-	for _, g := range segs {
-		if ok && w.data(s.base(g)) > 0 {
-			d.Prefetch(offset(s.base(g)), 2*blockBytes)
-		}
-	}
-}
-
-// findUses examines the first block of every segment. If that is neither empty nor a head, it
-// searches the rest of the segment for batches.
-func (s *Store) findUses(w *window) []use {
-	var uses []use
-	for i, g := range s.segs {
-		if i%prefetchHeads == 0 {
-			s.prefetch(w, s.segs[i:min(i+prefetchHeads, len(s.segs))])
-		}
-		w.count = 0
-		b := w.block(s.base(g), s.locate(g, 2))
-		second := w.block(s.locate(g, 1), s.locate(g, 2))
-		g.stale = b == nil || second == nil || !empty(b) || !empty(second)
-		h, _, ok := s.valid(w, g, 0)
-		if ok && h.flags&flagHead != 0 && h.gen == h.lsn {
-			uses = append(uses, use{seg: g, gen: h.gen, opening: h.opening, headed: true})
-			continue
-		}
-		if !g.stale {
-			continue
-		}
-		seen := map[use]bool{}
-		for at := uint32(1); at < s.super.segBlocks; at++ {
-			if h, _, ok := s.valid(w, g, at); ok {
-				seen[use{seg: g, gen: h.gen, opening: h.opening}] = true
-			}
-		}
-		var newest use
-		for u := range seen {
-			if u.gen > newest.gen {
-				newest = u
-			}
-		}
-		if newest.gen > 0 {
-			uses = append(uses, newest)
-		}
-	}
-	slices.SortFunc(uses, func(a, b use) int { return cmp.Compare(a.gen, b.gen) })
-	return uses
 }
 
 // zeros is the content of unused blocks.
@@ -262,9 +222,13 @@ const wholeUses = 4
 func (s *Store) scanDisk(w *window, u use, f func(h *batchHead, at uint32, b []byte) error) error {
 	w.count = 0
 	defer func() { w.hops = false }()
-	lsn := uint64(0)
-	for at := uint32(0); at < s.super.segBlocks; {
-		h, b, ok := s.valid(w, u.seg, at)
+	var lsn uint64
+	for at, next := uint32(0), uint32(0); at < s.super.segBlocks && w.err == nil; {
+		b := w.block(s.locate(u.seg, at), s.locate(u.seg, s.super.segBlocks))
+		h, ok := s.batchAt(b, u.seg, at)
+		if !ok && at == next {
+			h, b, ok = s.valid(w, u.seg, at)
+		}
 		if !ok || h.gen != u.gen || h.opening != u.opening || h.lsn <= lsn {
 			w.hops = false // search block by block
 			at++
@@ -281,8 +245,9 @@ func (s *Store) scanDisk(w *window, u use, f func(h *batchHead, at uint32, b []b
 			return nil
 		}
 		at += 1 + uint32(h.blocks)
+		next = at
 	}
-	return nil
+	return w.err
 }
 
 // readHead decodes a use's head. It returns nil if any part is missing.
@@ -375,8 +340,7 @@ func (s *Store) intactData(w *window, g *segment, at uint32, b []byte, h *batchH
 			return nil
 		}
 		for i := range r.count {
-			b := w.block(s.locate(g, at+1+data+i), s.locate(g, s.super.segBlocks))
-			ok = ok && b != nil && r.holds(i, b)
+			ok = ok && w.expect(s.locate(g, at+1+data+i), s.locate(g, s.super.segBlocks), func(b []byte) bool { return r.holds(i, b) }) != nil
 		}
 		return nil
 	})

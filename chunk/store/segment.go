@@ -49,6 +49,7 @@ type segment struct {
 	retry backoff      // of compaction, if it could not read all of it
 	used  bool         // free, and not discarded since it was written
 	stale bool         // during recovery: not part of the log, but not empty
+	junk  bool         // during recovery: stale, and no batch of this store was found in it
 }
 
 // segOf returns the segment that holds a block of the disk.

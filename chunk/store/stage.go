@@ -52,6 +52,9 @@ func (s *Store) recoverStage(c *recovery) error {
 		c.stageLost = stage.FirstUnwritten() != nil
 		return nil
 	}
+	if err := s.checkReads(c); err != nil { // the leftovers could overwrite a later opening's log
+		return err
+	}
 	if err := stage.Restore(); err != nil {
 		return status.Errorf(status.IO, "write what the last process left in the staging area: %w", err)
 	}

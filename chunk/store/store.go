@@ -5,7 +5,7 @@
 // A [Store] implements the requests of proto/wire on a disk.Disk: fencing by epoch, the rule that
 // the highest version of a block wins, flushes, recovery and compaction. It has no goroutines,
 // sockets or clock of its own. The caller drives it with [Store.Submit] and [Store.Step]. It knows
-// nothing about other replicas, and never retries after a disk error.
+// nothing about other replicas, and never retries a write or a sync.
 //
 // layout.go describes the on-disk format, and submit.go the path of a request. An "opening" is the
 // period from one call of [Open] to the end of that process's use of the store. A "mark" in the
@@ -52,6 +52,11 @@ type Config struct {
 	// error. The disk may have lost the end of the log, and only an external record can tell the
 	// next Open how long the log was.
 	SyncFailed func(Position) error
+
+	// Unreadable, if set, is called when Open cannot read some blocks of a disk that otherwise works. It
+	// gets the byte offsets of all those found so far, in ascending order. If it returns an error, Open
+	// fails with it and has given up nothing. Otherwise the blocks count as damaged, which is permanent.
+	Unreadable func(offsets []int64) error
 
 	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 512 MiB
 	SummaryPages    int64 // size of an index that gets summaries (summaries.go); 0 selects 16,384
@@ -246,8 +251,8 @@ func readSuper(d disk.Disk) (p *super, bad int64, err error) {
 		return nil, -1, status.Errorf(status.NotFound, "the disk of %d bytes is too small to hold a store", d.Size())
 	}
 	b := make([]byte, 2*blockBytes)
-	if err := disk.ReadAt(d, b, 0); err != nil {
-		return nil, -1, status.Errorf(status.IO, "read the superblock: %w", err)
+	if err := readSupers(b, readerOf(d)); err != nil {
+		return nil, -1, err
 	}
 	p, err = decodeSuper(b[:blockBytes])
 	q, err2 := decodeSuper(b[blockBytes:])

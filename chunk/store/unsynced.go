@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -28,8 +29,7 @@ type unsynced struct {
 	opening uint32
 }
 
-// persistUnsynced lists the unsynced batches and ensures that Open's sync covers them. It does the
-// same for the blocks before the log, such as the superblocks, which have no marks.
+// persistUnsynced lists the unsynced batches and ensures that Open's sync covers them.
 func (s *Store) persistUnsynced(c *recovery) error {
 	durable := uint64(0)
 	for i, u := range slices.Backward(c.uses) {
@@ -48,15 +48,20 @@ func (s *Store) persistUnsynced(c *recovery) error {
 	c.unsynced = slices.DeleteFunc(c.unsynced, func(b unsynced) bool { return b.lsn <= durable })
 	slices.SortFunc(c.unsynced, func(a, b unsynced) int { return cmp.Compare(a.lsn, b.lsn) })
 
-	extents := []disk.Extent{{Len: offset(logStart)}}
+	var extents []disk.Extent
 	for _, b := range c.unsynced {
 		e := disk.Extent{Off: offset(s.locate(b.seg, b.at)), Len: offset(b.blocks)}
-		if last := &extents[len(extents)-1]; last.Off+last.Len == e.Off {
-			last.Len += e.Len
+		if n := len(extents); n > 0 && extents[n-1].Off+extents[n-1].Len == e.Off {
+			extents[n-1].Len += e.Len
 		} else {
 			extents = append(extents, e)
 		}
 	}
+	return s.persist(extents...)
+}
+
+// persist ensures that Open's sync covers what reads of the extents return.
+func (s *Store) persist(extents ...disk.Extent) error {
 	if d, ok := s.disk.(disk.Prefetcher); ok { // they are read piece by piece, here and in survey
 		for _, e := range extents {
 			d.Prefetch(e.Off, e.Len)
@@ -90,7 +95,10 @@ func (s *Store) checkUnreadableEnd(c *recovery) {
 		return
 	}
 	last := c.chain[len(c.chain)-1].seg
-	for _, loc := range slices.Clone(c.w.unreadable) {
+	for _, loc := range slices.Sorted(maps.Keys(c.w.unreadable)) {
+		if loc < logStart {
+			continue
+		}
 		g := s.segOf(loc)
 		at := uint32(loc - s.base(g))
 		var lost bool
@@ -99,7 +107,7 @@ func (s *Store) checkUnreadableEnd(c *recovery) {
 			lost = at == g.tail || ok && h.lsn == c.cut && at > g.tail && at <= g.tail+uint32(h.blocks)
 		} else { // the next segment, which is started only when the last one is full
 			started := slices.ContainsFunc(c.uses, func(u use) bool { return u.seg == g && u.gen >= c.cut })
-			lost = started || g.state == segFree && at == 0 && last.tail+1 >= s.super.segBlocks
+			lost = started || g.state == segFree && at == 0 && s.super.full(last.tail)
 		}
 		if lost {
 			c.damage = fmt.Sprintf("the log may continue in block %d of segment %d, which cannot be read", at, g.n)
