@@ -19,8 +19,9 @@ import (
 //  4. Once the copies are written, continue with the next window. After the last one nothing
 //     points to the segment, and releaseDead frees it.
 //
-// A block with a wrong checksum is copied unchanged (flagBad). It stays unreadable until a good
-// replica replaces it. A segment that cannot be read completely is tried again later (backoff.go).
+// A block with a wrong checksum is copied unchanged (flagBad), once the disk has confirmed that content
+// (reread.go). It stays unreadable until a good replica replaces it. A segment that cannot be read
+// completely is tried again later (backoff.go).
 
 const (
 	// windowBlocks is large enough for the largest batch.
@@ -30,13 +31,18 @@ const (
 	maxDrops = 4096
 )
 
-var errNoRoom = errors.New("no free space for compaction")
+var (
+	errNoRoom      = errors.New("no free space for compaction")
+	errUnconfirmed = errors.New("a checksum is wrong, in data that was read only once")
+)
 
 type compaction struct {
 	s       *Store
 	victim  *segment
 	at      uint32 // next block of the victim to examine
 	reading bool
+	once    bool       // the window's read is not confirmed
+	doubts  bool       // the next one must be
 	blocked bool       // no space to copy to or a failed read, until a segment is freed or the next tick
 	idle    bool       // compaction would free nothing; reset by any change
 	staged  uint64     // LSN of the last copy; the next window waits for it
@@ -47,7 +53,7 @@ type compaction struct {
 	wide    bool       // the store uses over 1.5 times the space of its live data
 	buf     []byte
 	budget  int    // blocks that may be read before the next tick, unless space is low
-	next    uint32 // blocks of the batch at at, if the last window held only its start
+	next    uint32 // blocks that the next window needs, for its first batch or to repeat the last one
 	pacer   pacer
 }
 
@@ -106,8 +112,8 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	}
 	c.reading = true
 	buf := c.buf[:n*blockBytes]
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: offset(s.locate(c.victim, c.at)), Bufs: [][]byte{buf},
-		Done: func(err error) { c.windowRead(buf, err) }})
+	c.once, c.doubts = !c.doubts, false
+	out.ops = append(out.ops, readOp(s.disk, buf, offset(s.locate(c.victim, c.at)), !c.once, func(err error) { c.windowRead(buf, err) }))
 	return nil
 }
 
@@ -245,7 +251,12 @@ func (c *compaction) finishWindow(buf []byte, readErr error) error {
 		c.victim.retry.failed(c.s.stepped)
 		c.blocked = true // the next victim would probably fail too
 	default:
-		if err := c.copy(buf); err != errNoRoom {
+		err := c.copy(buf)
+		if err == errUnconfirmed { // the blocks that it has copied are no longer live
+			c.doubts, c.next, c.staged = true, uint32(len(buf)/blockBytes), c.s.lsn
+			return nil
+		}
+		if err != errNoRoom {
 			return err
 		}
 		c.blocked = true // its content is more fragmented than estimated
@@ -336,6 +347,9 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 			if ok && r.kind == kindData && !r.holds(i+n, part(i+n, 1)) {
 				if n > 0 {
 					break
+				}
+				if c.once {
+					return errUnconfirmed
 				}
 				if err := c.move(ch, r, i, 1, flagBad, part(i, 1)); err != nil {
 					return err

@@ -15,8 +15,9 @@ import (
 //
 //  1. A window is read with direct I/O, as the rate limit allows. If that fails, the pass
 //     waits and tries again. After about half a minute it reads the window block by block.
-//  2. Every batch and every data block is verified against its checksum. A corrupt block that
-//     the index does not point to is ignored.
+//  2. Every batch and every data block is verified against its checksum. From the first mismatch
+//     on, the disk must confirm the window (reread.go), or else the read counts as failed. A
+//     corrupt block that the index does not point to is ignored.
 //  3. A corrupt or unreadable data block is recorded, until a pass finds it intact. Gateways
 //     request those of their volumes (wire.Damaged) and repair them from a good replica.
 //  4. A corrupt batch has lost records that now exist only in the index. Its content is
@@ -93,6 +94,7 @@ type scrubber struct {
 	bad     map[badKey]badEntry
 	sealing bool   // the open segment was closed for this pass
 	least   uint32 // blocks that the next window needs
+	doubts  bool   // the next window must be confirmed
 	pacer   pacer
 	retry   backoff // since the last window that could be read
 	partial uint64  // first LSN of a gap of which a block was not rewritten; 0 if there is none
@@ -260,23 +262,24 @@ func (c *scrubber) readWindow(s *Store, n uint32, out *outbox) {
 	c.ReadBytes += uint64(n) * blockBytes
 	c.seg.pins.Add(1)
 	buf, off := c.buf[:n*blockBytes], offset(s.locate(c.seg, c.at))
-	lastTry := c.retry.pause >= lastPause
-	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Off: off, Bufs: [][]byte{buf}, Done: func(err error) {
+	lastTry, confirm := c.retry.pause >= lastPause, c.doubts
+	out.ops = append(out.ops, readOp(s.disk, buf, off, confirm, func(err error) {
 		if err != nil && lastTry {
 			s.readEach(buf, off, func(w scrubWindow) { s.scrubbed(w, nil) })
 			return
 		}
-		s.scrubbed(scrubWindow{data: buf}, err)
-	}})
+		s.scrubbed(scrubWindow{data: buf, once: !confirm}, err)
+	}))
 }
 
 // scrubWindow is the result of reading a window.
 type scrubWindow struct {
 	data       []byte
 	unreadable []uint64 // disk blocks; data has zeros in their place
+	once       bool     // the read is not confirmed
 }
 
-// readEach reads a window block by block, after reading it at once has failed.
+// readEach reads and confirms a window block by block, after reading it at once has failed.
 func (s *Store) readEach(buf []byte, off int64, then func(scrubWindow)) {
 	w, b := scrubWindow{data: buf}, buf
 	var next func()
@@ -287,13 +290,13 @@ func (s *Store) readEach(buf []byte, off int64, then func(scrubWindow)) {
 		}
 		block, at := b[:blockBytes], off+int64(len(buf)-len(b))
 		b = b[blockBytes:]
-		s.disk.Submit(&disk.Op{Kind: disk.Read, Direct: true, Off: at, Bufs: [][]byte{block}, Done: func(err error) {
+		s.disk.Submit(readOp(s.disk, block, at, true, func(err error) {
 			if err != nil {
 				clear(block)
 				w.unreadable = append(w.unreadable, uint64(at/blockBytes))
 			}
 			next()
-		}})
+		}))
 	}
 	next()
 }
@@ -331,21 +334,26 @@ func (s *Store) scrubbed(w scrubWindow, readErr error) {
 // damaged, which starts the next window.
 func (c *scrubber) verifyWindow(s *Store, w scrubWindow) error {
 	blocks := uint32(len(w.data) / blockBytes)
+	c.doubts = false
 	for pos := uint32(0); pos < blocks; {
 		b := w.data[pos*blockBytes:]
 		h, ok := c.batch(s, b, pos)
 		switch {
 		case ok && pos+1+uint32(h.blocks) <= blocks:
-		case pos == 0 && blocks == min(windowBlocks, c.seg.tail-c.at): // damaged, or it claims to extend beyond the segment
+		case (ok || !w.once) && pos == 0 && blocks == min(windowBlocks, c.seg.tail-c.at): // damaged, or it claims to extend beyond the segment
 			c.lost(s, w)
 			return nil
 		default:
-			if c.at, c.least = c.at+pos, windowBlocks; ok {
+			if c.at, c.least, c.doubts = c.at+pos, windowBlocks, !ok; ok {
 				c.least = 1 + uint32(h.blocks)
 			}
 			return nil
 		}
-		if err := c.blocks(s, b, &h, pos); err != nil {
+		verified := c.Blocks
+		if err := c.blocks(s, b, &h, pos, w.once); err == errUnconfirmed {
+			c.at, c.least, c.doubts, c.Blocks = c.at+pos, 1+uint32(h.blocks), true, verified
+			return nil
+		} else if err != nil {
 			return err
 		}
 		c.lsn = h.lsn
@@ -362,7 +370,7 @@ func (c *scrubber) batch(s *Store, b []byte, pos uint32) (batchHead, bool) {
 }
 
 // blocks verifies the data of a batch against its checksums.
-func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
+func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once bool) error {
 	first := s.locate(c.seg, c.at+pos+1)
 	return eachRecord(b, h, func(r *record, data uint32) error {
 		if r.kind != kindData && r.kind != kindPoison {
@@ -381,6 +389,9 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32) error {
 					delete(c.bad, k)
 				}
 				continue
+			}
+			if once {
+				return errUnconfirmed
 			}
 			if err := c.note(s, k, kindData, first+uint64(data+i)); err != nil {
 				return err

@@ -71,7 +71,7 @@ func (c *scrubber) lost(s *Store, w scrubWindow) {
 	if lost.to > 0 || known == 0 {
 		c.BadHeads++
 	}
-	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, window: scrubWindow{slices.Clone(buf[:n*blockBytes]), w.unreadable}}
+	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, window: scrubWindow{data: slices.Clone(buf[:n*blockBytes]), unreadable: w.unreadable}}
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		r.chunks = append(r.chunks, s.vols[id].order...)
 	}
