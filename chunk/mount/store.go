@@ -74,7 +74,8 @@ type Store struct {
 }
 
 // Open opens the store that Probe found and checks it against its record. Calls for the same Dir
-// must not overlap.
+// must not overlap. If the disk cannot read parts of the store, call it again from time to time
+// (unreadable.go).
 func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	s := &Store{cfg: cfg}
 	var undo []func() error
@@ -123,9 +124,10 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err := s.loadScrub(); err != nil {
 		return nil, err
 	}
+	await := awaitUnreadable(storeAt{id, cfg.Path})
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
-			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance})
+			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: await})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
