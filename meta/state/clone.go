@@ -87,7 +87,7 @@ func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
 	if err := a.legacyQuota(tenant, l.SizeBytes, a.toCopy(v)); err != nil {
 		return nil, err
 	}
-	v.Id = next(a.kv, "volume")
+	v.Id, v.DataLoss = next(a.kv, "volume"), inheritedLoss(o, l)
 	put(a.kv, key(tVolume, v.Id), v)
 	a.kv.Set(key(tName, v.Name), put64(v.Id))
 	a.kv.Set(key(tOrigin, o.Id, v.Id), []byte{})

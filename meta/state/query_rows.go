@@ -62,7 +62,7 @@ func VolumeRows(deleted bool, holder string) *Rows {
 		decode(row, v)
 		return v.DeletedUnixNs > 0 == deleted && (holder == "" || v.HolderHost == holder)
 	}, complete: func(kv KV, row []byte) []byte {
-		if v.Origin == nil {
+		if v.Origin == nil && v.Recovered == nil {
 			return row
 		}
 		return encode(WithOriginKeys(kv, v))

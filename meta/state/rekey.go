@@ -53,9 +53,13 @@ func originKeys(kv KV, v *pb.Volume) (names []string) {
 	return names
 }
 
-// WithOriginKeys sets OriginKeys of a volume that is part of a reply.
+// WithOriginKeys completes a volume that is part of a reply with what follows from its ancestors:
+// OriginKeys, and DataLoss while the state version does not store that.
 func WithOriginKeys(kv KV, v *pb.Volume) *pb.Volume {
 	v.OriginKeys = originKeys(kv, v)
+	if FormatOf(kv) < dataLossFormat {
+		v.DataLoss = derivedLoss(kv, v)
+	}
 	return v
 }
 

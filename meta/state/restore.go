@@ -165,6 +165,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 		if err != nil {
 			return nil, err
 		}
+		a.recordSurveyedLoss(v, op.AcceptLoss)
 		a.skipLayers(v)
 		a.doubtKeys(v)
 		a.event("volume %s: trusted after a restore of the metadata", v.Name)

@@ -67,7 +67,8 @@ var migrations = [Format + 1][]func(*apply){
 
 	// The next release. Each release has its own version, even without new features: a lower version
 	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
-	8: nil,
+	//   - Volumes: an accepted data loss stays recorded, also in clones.
+	8: {(*apply).storeDerivedLosses},
 }
 
 // The first state versions of the features about which other packages ask.

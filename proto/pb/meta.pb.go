@@ -193,7 +193,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74, 0}
 }
 
 type StoreUsage_Condition int32
@@ -245,7 +245,7 @@ func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreUsage_Condition.Descriptor instead.
 func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103, 0}
 }
 
 type Store struct {
@@ -893,6 +893,7 @@ type Volume struct {
 	Unfinished      bool                   `protobuf:"varint,1621,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                                   // it was created for an import or a restore that has not completed
 	TailKeptUnixNs  int64                  `protobuf:"varint,1622,opt,name=tail_kept_unix_ns,json=tailKeptUnixNs,proto3" json:"tail_kept_unix_ns,omitempty"` // until then, only an administrator can make its shrink final
 	OwnQos          *Qos                   `protobuf:"bytes,1623,opt,name=own_qos,json=ownQos,proto3" json:"own_qos,omitempty"`                              // only in replies, if its tenant's limits have lowered qos: what is set on the volume itself
+	DataLoss        *DataLoss              `protobuf:"bytes,2000,opt,name=data_loss,json=dataLoss,proto3" json:"data_loss,omitempty"`                        // the last loss that was accepted for it, or for the snapshot that it was cloned from
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1340,6 +1341,13 @@ func (x *Volume) GetOwnQos() *Qos {
 	return nil
 }
 
+func (x *Volume) GetDataLoss() *DataLoss {
+	if x != nil {
+		return x.DataLoss
+	}
+	return nil
+}
+
 // VolumeHealth is a volume's state as the metadata leader assesses it (package meta/leader).
 type VolumeHealth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1487,6 +1495,67 @@ func (x *Recovered) GetLoss() string {
 	return ""
 }
 
+// An accepted loss may have changed the contents of a volume, including those of its frozen layers.
+type DataLoss struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UnixNs        int64                  `protobuf:"varint,1,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`
+	BelowLayer    uint32                 `protobuf:"varint,2,opt,name=below_layer,json=belowLayer,proto3" json:"below_layer,omitempty"` // it affects the snapshots with lower layer ids
+	Derived       bool                   `protobuf:"varint,3,opt,name=derived,proto3" json:"derived,omitempty"`                         // only in replies before state version 8: it follows from Volume.recovered, and is forgotten with that
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLoss) Reset() {
+	*x = DataLoss{}
+	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLoss) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLoss) ProtoMessage() {}
+
+func (x *DataLoss) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLoss.ProtoReflect.Descriptor instead.
+func (*DataLoss) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DataLoss) GetUnixNs() int64 {
+	if x != nil {
+		return x.UnixNs
+	}
+	return 0
+}
+
+func (x *DataLoss) GetBelowLayer() uint32 {
+	if x != nil {
+		return x.BelowLayer
+	}
+	return 0
+}
+
+func (x *DataLoss) GetDerived() bool {
+	if x != nil {
+		return x.Derived
+	}
+	return false
+}
+
 // Qos holds the limits and reservations that a volume's gateway enforces. 0 means none.
 type Qos struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
@@ -1501,7 +1570,7 @@ type Qos struct {
 
 func (x *Qos) Reset() {
 	*x = Qos{}
-	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	mi := &file_proto_pb_meta_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1582,7 @@ func (x *Qos) String() string {
 func (*Qos) ProtoMessage() {}
 
 func (x *Qos) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[8]
+	mi := &file_proto_pb_meta_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1595,7 @@ func (x *Qos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Qos.ProtoReflect.Descriptor instead.
 func (*Qos) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Qos) GetIopsMax() uint64 {
@@ -1593,7 +1662,7 @@ type Tenant struct {
 
 func (x *Tenant) Reset() {
 	*x = Tenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[9]
+	mi := &file_proto_pb_meta_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1674,7 @@ func (x *Tenant) String() string {
 func (*Tenant) ProtoMessage() {}
 
 func (x *Tenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[9]
+	mi := &file_proto_pb_meta_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1687,7 @@ func (x *Tenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
 func (*Tenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Tenant) GetName() string {
@@ -1769,7 +1838,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_proto_pb_meta_proto_msgTypes[10]
+	mi := &file_proto_pb_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1850,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[10]
+	mi := &file_proto_pb_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1863,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Pool) GetLogicalBytes() uint64 {
@@ -1855,7 +1924,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[11]
+	mi := &file_proto_pb_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +1936,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[11]
+	mi := &file_proto_pb_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +1949,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JoinToken) GetSecretSha256() []byte {
@@ -1979,7 +2048,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[12]
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1991,7 +2060,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[12]
+	mi := &file_proto_pb_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2004,7 +2073,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VM) GetName() string {
@@ -2264,7 +2333,7 @@ type SATADevice struct {
 
 func (x *SATADevice) Reset() {
 	*x = SATADevice{}
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2276,7 +2345,7 @@ func (x *SATADevice) String() string {
 func (*SATADevice) ProtoMessage() {}
 
 func (x *SATADevice) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[13]
+	mi := &file_proto_pb_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2289,7 +2358,7 @@ func (x *SATADevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SATADevice.ProtoReflect.Descriptor instead.
 func (*SATADevice) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SATADevice) GetPort() uint32 {
@@ -2324,7 +2393,7 @@ type SeedChange struct {
 
 func (x *SeedChange) Reset() {
 	*x = SeedChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2405,7 @@ func (x *SeedChange) String() string {
 func (*SeedChange) ProtoMessage() {}
 
 func (x *SeedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[14]
+	mi := &file_proto_pb_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2418,7 @@ func (x *SeedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeedChange.ProtoReflect.Descriptor instead.
 func (*SeedChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SeedChange) GetHostname() string {
@@ -2382,7 +2451,7 @@ type VMSnapshot struct {
 
 func (x *VMSnapshot) Reset() {
 	*x = VMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2394,7 +2463,7 @@ func (x *VMSnapshot) String() string {
 func (*VMSnapshot) ProtoMessage() {}
 
 func (x *VMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[15]
+	mi := &file_proto_pb_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2407,7 +2476,7 @@ func (x *VMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshot.ProtoReflect.Descriptor instead.
 func (*VMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VMSnapshot) GetName() string {
@@ -2466,7 +2535,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2547,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[16]
+	mi := &file_proto_pb_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2560,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VMVolume) GetName() string {
@@ -2543,7 +2612,7 @@ type DeletedVM struct {
 
 func (x *DeletedVM) Reset() {
 	*x = DeletedVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2624,7 @@ func (x *DeletedVM) String() string {
 func (*DeletedVM) ProtoMessage() {}
 
 func (x *DeletedVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[17]
+	mi := &file_proto_pb_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2637,7 @@ func (x *DeletedVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedVM.ProtoReflect.Descriptor instead.
 func (*DeletedVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeletedVM) GetVm() *VM {
@@ -2620,7 +2689,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2701,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[18]
+	mi := &file_proto_pb_meta_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2714,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2707,7 +2776,7 @@ type Noticed struct {
 
 func (x *Noticed) Reset() {
 	*x = Noticed{}
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2788,7 @@ func (x *Noticed) String() string {
 func (*Noticed) ProtoMessage() {}
 
 func (x *Noticed) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[19]
+	mi := &file_proto_pb_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2801,7 @@ func (x *Noticed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Noticed.ProtoReflect.Descriptor instead.
 func (*Noticed) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Noticed) GetWhat() isNoticed_What {
@@ -2817,7 +2886,7 @@ type AuditTrouble struct {
 
 func (x *AuditTrouble) Reset() {
 	*x = AuditTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2898,7 @@ func (x *AuditTrouble) String() string {
 func (*AuditTrouble) ProtoMessage() {}
 
 func (x *AuditTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[20]
+	mi := &file_proto_pb_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2911,7 @@ func (x *AuditTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditTrouble.ProtoReflect.Descriptor instead.
 func (*AuditTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuditTrouble) GetProblem() string {
@@ -2871,7 +2940,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +2952,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[21]
+	mi := &file_proto_pb_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +2965,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -2923,7 +2992,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3004,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[22]
+	mi := &file_proto_pb_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3017,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -3072,7 +3141,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3084,7 +3153,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[23]
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3097,7 +3166,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{23}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Command) GetSession() string {
@@ -4482,7 +4551,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4563,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4576,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -4530,7 +4599,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4611,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4624,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -4593,7 +4662,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4605,7 +4674,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4618,7 +4687,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -4648,7 +4717,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4660,7 +4729,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4673,7 +4742,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -4711,7 +4780,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4792,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4805,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -4780,7 +4849,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +4861,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +4874,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -4849,7 +4918,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +4930,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +4943,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -4908,7 +4977,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +4989,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +5002,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -4956,7 +5025,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5037,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5050,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetHost) GetHost() string {
@@ -5016,7 +5085,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5028,7 +5097,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5041,7 +5110,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -5067,7 +5136,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5148,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5161,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -5146,7 +5215,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5158,7 +5227,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5171,7 +5240,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -5193,7 +5262,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5205,7 +5274,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5218,7 +5287,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Note) GetWhat() string {
@@ -5267,7 +5336,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5348,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5361,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -5405,7 +5474,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5486,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5499,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -5458,7 +5527,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5539,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5552,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -5510,7 +5579,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5591,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5604,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -5562,7 +5631,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +5643,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +5656,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -5642,7 +5711,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5654,7 +5723,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5667,7 +5736,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -5695,7 +5764,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5776,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5789,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -5748,7 +5817,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +5829,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +5842,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -5806,7 +5875,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5818,7 +5887,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5831,7 +5900,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -5894,7 +5963,7 @@ type ShareImage struct {
 
 func (x *ShareImage) Reset() {
 	*x = ShareImage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5906,7 +5975,7 @@ func (x *ShareImage) String() string {
 func (*ShareImage) ProtoMessage() {}
 
 func (x *ShareImage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5919,7 +5988,7 @@ func (x *ShareImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareImage.ProtoReflect.Descriptor instead.
 func (*ShareImage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ShareImage) GetVolume() string {
@@ -5949,7 +6018,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5961,7 +6030,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5974,7 +6043,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -6014,7 +6083,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +6095,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +6108,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -6103,7 +6172,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6115,7 +6184,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6128,7 +6197,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -6155,7 +6224,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6236,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6249,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -6211,7 +6280,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6223,7 +6292,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6236,7 +6305,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -6323,13 +6392,14 @@ type TrustVolume struct {
 	Header        *Header                `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	Found         *FoundVolume           `protobuf:"bytes,720,opt,name=found,proto3" json:"found,omitempty"`
 	AcceptHeader  bool                   `protobuf:"varint,1700,opt,name=accept_header,json=acceptHeader,proto3" json:"accept_header,omitempty"` // do only this: believe its encryption headers as they are on the stores
+	AcceptLoss    bool                   `protobuf:"varint,2000,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`       // the survey has given up data
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6341,7 +6411,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6354,7 +6424,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -6385,6 +6455,13 @@ func (x *TrustVolume) GetAcceptHeader() bool {
 	return false
 }
 
+func (x *TrustVolume) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
+}
+
 // FoundVolume is a restored volume as found on its stores (chunk/survey); from state version 7 on.
 type FoundVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6402,7 +6479,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6414,7 +6491,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6427,7 +6504,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -6500,7 +6577,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6512,7 +6589,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6525,7 +6602,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -6566,7 +6643,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6578,7 +6655,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6591,7 +6668,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -6610,7 +6687,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6699,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6712,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -6649,7 +6726,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6661,7 +6738,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6674,7 +6751,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -6702,7 +6779,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6714,7 +6791,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6727,7 +6804,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -6759,7 +6836,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6771,7 +6848,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6784,7 +6861,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -6820,7 +6897,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +6909,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +6922,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -6881,7 +6958,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6893,7 +6970,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6906,7 +6983,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -6940,7 +7017,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +7029,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +7042,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -6994,7 +7071,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7006,7 +7083,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7019,7 +7096,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -7110,7 +7187,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7122,7 +7199,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7135,7 +7212,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -7162,7 +7239,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7174,7 +7251,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7187,7 +7264,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -7214,7 +7291,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7226,7 +7303,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7239,7 +7316,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -7270,7 +7347,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7282,7 +7359,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7295,7 +7372,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -7343,7 +7420,7 @@ type SetRetention struct {
 
 func (x *SetRetention) Reset() {
 	*x = SetRetention{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7355,7 +7432,7 @@ func (x *SetRetention) String() string {
 func (*SetRetention) ProtoMessage() {}
 
 func (x *SetRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7368,7 +7445,7 @@ func (x *SetRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetention.ProtoReflect.Descriptor instead.
 func (*SetRetention) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetRetention) GetMinimumSeconds() int64 {
@@ -7400,7 +7477,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7412,7 +7489,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7425,7 +7502,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Attach) GetVolume() string {
@@ -7530,7 +7607,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7619,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7555,7 +7632,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -7592,7 +7669,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7604,7 +7681,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7617,7 +7694,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -7701,7 +7778,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7713,7 +7790,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7726,7 +7803,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -7793,7 +7870,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7805,7 +7882,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7818,7 +7895,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -7878,7 +7955,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7890,7 +7967,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7903,7 +7980,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -7952,7 +8029,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7964,7 +8041,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7977,7 +8054,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -8006,7 +8083,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8018,7 +8095,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8031,7 +8108,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -8067,7 +8144,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8079,7 +8156,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8092,7 +8169,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -8125,7 +8202,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8137,7 +8214,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8150,7 +8227,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -8211,7 +8288,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8223,7 +8300,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8236,7 +8313,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -8297,7 +8374,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8309,7 +8386,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8322,7 +8399,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -8392,7 +8469,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8404,7 +8481,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8417,7 +8494,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -8438,7 +8515,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8450,7 +8527,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8463,7 +8540,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -8500,7 +8577,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8512,7 +8589,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8525,7 +8602,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -8562,7 +8639,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8574,7 +8651,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8587,7 +8664,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -8632,7 +8709,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8644,7 +8721,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8657,7 +8734,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -8699,7 +8776,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8711,7 +8788,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8724,7 +8801,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -8754,7 +8831,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8766,7 +8843,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8779,7 +8856,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -8826,7 +8903,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8838,7 +8915,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8851,7 +8928,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -8907,7 +8984,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8919,7 +8996,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8932,7 +9009,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -8977,7 +9054,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8989,7 +9066,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9002,7 +9079,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -9156,7 +9233,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9168,7 +9245,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9181,7 +9258,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -9253,7 +9330,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9265,7 +9342,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9278,7 +9355,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -9764,7 +9841,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9776,7 +9853,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9789,7 +9866,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -9816,7 +9893,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9828,7 +9905,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9841,7 +9918,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -9862,7 +9939,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9874,7 +9951,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9887,7 +9964,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -9923,7 +10000,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9935,7 +10012,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9948,7 +10025,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -10020,7 +10097,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10032,7 +10109,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10045,7 +10122,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -10339,7 +10416,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10351,7 +10428,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10364,7 +10441,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -10396,7 +10473,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10408,7 +10485,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10421,7 +10498,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -10463,7 +10540,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10475,7 +10552,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10488,7 +10565,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -10518,7 +10595,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10530,7 +10607,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10543,7 +10620,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -10599,7 +10676,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10611,7 +10688,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10624,7 +10701,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -10761,7 +10838,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10773,7 +10850,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10786,7 +10863,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -10853,7 +10930,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10865,7 +10942,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10878,7 +10955,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -10941,7 +11018,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10953,7 +11030,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10966,7 +11043,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -11003,7 +11080,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11015,7 +11092,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11028,7 +11105,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -11085,7 +11162,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11097,7 +11174,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11110,7 +11187,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -11249,7 +11326,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11261,7 +11338,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11274,7 +11351,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -11296,7 +11373,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11308,7 +11385,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11321,7 +11398,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -11382,7 +11459,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11394,7 +11471,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11407,7 +11484,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -11576,7 +11653,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11588,7 +11665,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11601,7 +11678,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -11679,7 +11756,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11691,7 +11768,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11704,7 +11781,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *NodeReply) GetId() string {
@@ -11997,7 +12074,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12009,7 +12086,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12022,7 +12099,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Work) GetWhat() string {
@@ -12091,7 +12168,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12103,7 +12180,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12116,7 +12193,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -12147,7 +12224,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12159,7 +12236,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12172,7 +12249,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -12326,7 +12403,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12338,7 +12415,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12351,7 +12428,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -12395,7 +12472,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12407,7 +12484,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12420,7 +12497,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -12462,7 +12539,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12474,7 +12551,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12487,7 +12564,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -12522,7 +12599,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12534,7 +12611,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12547,7 +12624,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -12579,7 +12656,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12591,7 +12668,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12604,7 +12681,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 type ElectRequest struct {
@@ -12616,7 +12693,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12628,7 +12705,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12641,7 +12718,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -12663,7 +12740,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12675,7 +12752,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12688,7 +12765,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -12728,7 +12805,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12740,7 +12817,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12753,7 +12830,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -12775,7 +12852,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12787,7 +12864,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12800,7 +12877,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -12901,7 +12978,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xec\x0f\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\x9e\x10\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -12977,7 +13054,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"unfinished\x18\xd5\f \x01(\bR\n" +
 	"unfinished\x12*\n" +
 	"\x11tail_kept_unix_ns\x18\xd6\f \x01(\x03R\x0etailKeptUnixNs\x12'\n" +
-	"\aown_qos\x18\xd7\f \x01(\v2\r.cairn.v1.QosR\x06ownQos\x1a7\n" +
+	"\aown_qos\x18\xd7\f \x01(\v2\r.cairn.v1.QosR\x06ownQos\x120\n" +
+	"\tdata_loss\x18\xd0\x0f \x01(\v2\x12.cairn.v1.DataLossR\bdataLoss\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x02\n" +
@@ -13005,7 +13083,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12\x12\n" +
-	"\x04loss\x18\x04 \x01(\tR\x04loss\"\xb8\x01\n" +
+	"\x04loss\x18\x04 \x01(\tR\x04loss\"^\n" +
+	"\bDataLoss\x12\x17\n" +
+	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x1f\n" +
+	"\vbelow_layer\x18\x02 \x01(\rR\n" +
+	"belowLayer\x12\x18\n" +
+	"\aderived\x18\x03 \x01(\bR\aderived\"\xb8\x01\n" +
 	"\x03Qos\x12\x19\n" +
 	"\biops_max\x18\x01 \x01(\x04R\aiopsMax\x12/\n" +
 	"\x14bytes_per_second_max\x18\x02 \x01(\x04R\x11bytesPerSecondMax\x12\x19\n" +
@@ -13447,12 +13530,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0f_snapshot_quotaB\v\n" +
 	"\t_vm_quotaB\v\n" +
 	"\t_iops_maxB\x17\n" +
-	"\x15_bytes_per_second_max\"\xb5\x01\n" +
+	"\x15_bytes_per_second_max\"\xdd\x01\n" +
 	"\vTrustVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12.\n" +
 	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderB\x04\xe8\xf0\x1b\x06R\x06header\x122\n" +
 	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeB\x04\xe8\xf0\x1b\aR\x05found\x12*\n" +
-	"\raccept_header\x18\xa4\r \x01(\bB\x04\xe8\xf0\x1b\aR\facceptHeader\"\x8f\x02\n" +
+	"\raccept_header\x18\xa4\r \x01(\bB\x04\xe8\xf0\x1b\aR\facceptHeader\x12&\n" +
+	"\vaccept_loss\x18\xd0\x0f \x01(\bB\x04\xf0\xf0\x1b\bR\n" +
+	"acceptLoss\"\x8f\x02\n" +
 	"\vFoundVolume\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x06layers\x18\x02 \x03(\v2\x0f.cairn.v1.LayerR\x06layers\x12\x1d\n" +
@@ -14091,7 +14176,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Cause)(0),      // 1: cairn.v1.VolumeHealth.Cause
@@ -14105,495 +14190,497 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Volume)(nil),               // 9: cairn.v1.Volume
 	(*VolumeHealth)(nil),         // 10: cairn.v1.VolumeHealth
 	(*Recovered)(nil),            // 11: cairn.v1.Recovered
-	(*Qos)(nil),                  // 12: cairn.v1.Qos
-	(*Tenant)(nil),               // 13: cairn.v1.Tenant
-	(*Pool)(nil),                 // 14: cairn.v1.Pool
-	(*JoinToken)(nil),            // 15: cairn.v1.JoinToken
-	(*VM)(nil),                   // 16: cairn.v1.VM
-	(*SATADevice)(nil),           // 17: cairn.v1.SATADevice
-	(*SeedChange)(nil),           // 18: cairn.v1.SeedChange
-	(*VMSnapshot)(nil),           // 19: cairn.v1.VMSnapshot
-	(*VMVolume)(nil),             // 20: cairn.v1.VMVolume
-	(*DeletedVM)(nil),            // 21: cairn.v1.DeletedVM
-	(*Event)(nil),                // 22: cairn.v1.Event
-	(*Noticed)(nil),              // 23: cairn.v1.Noticed
-	(*AuditTrouble)(nil),         // 24: cairn.v1.AuditTrouble
-	(*AuditEnds)(nil),            // 25: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),             // 26: cairn.v1.AuditEnd
-	(*Command)(nil),              // 27: cairn.v1.Command
-	(*LoseWitnesses)(nil),        // 28: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),        // 29: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),           // 30: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),             // 31: cairn.v1.LoseHost
-	(*LendVolume)(nil),           // 32: cairn.v1.LendVolume
-	(*MaintainHost)(nil),         // 33: cairn.v1.MaintainHost
-	(*RetireStore)(nil),          // 34: cairn.v1.RetireStore
-	(*RemoveStore)(nil),          // 35: cairn.v1.RemoveStore
-	(*SetHost)(nil),              // 36: cairn.v1.SetHost
-	(*RemoveHost)(nil),           // 37: cairn.v1.RemoveHost
-	(*MakeToken)(nil),            // 38: cairn.v1.MakeToken
-	(*RevokeToken)(nil),          // 39: cairn.v1.RevokeToken
-	(*Note)(nil),                 // 40: cairn.v1.Note
-	(*Housekeeping)(nil),         // 41: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),           // 42: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),       // 43: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),          // 44: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),         // 45: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),           // 46: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),            // 47: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),        // 48: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),         // 49: cairn.v1.UpdateVolume
-	(*ShareImage)(nil),           // 50: cairn.v1.ShareImage
-	(*BeginRekey)(nil),           // 51: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 52: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 53: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 54: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 55: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 56: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 57: cairn.v1.FoundVolume
-	(*Header)(nil),               // 58: cairn.v1.Header
-	(*InitCluster)(nil),          // 59: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 60: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 61: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 62: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 63: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 64: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 65: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 66: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 67: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 68: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 69: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 70: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 71: cairn.v1.DeleteVolume
-	(*SetRetention)(nil),         // 72: cairn.v1.SetRetention
-	(*Attach)(nil),               // 73: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 74: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 75: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 76: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 77: cairn.v1.ChunkMove
-	(*MoveChunks)(nil),           // 78: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 79: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 80: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 81: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 82: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 83: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 84: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 85: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 86: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 87: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 88: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 89: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 90: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 91: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 92: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 93: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 94: cairn.v1.Result
-	(*MemberResult)(nil),         // 95: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 96: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 97: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 98: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 99: cairn.v1.Events
-	(*PlaceVM)(nil),              // 100: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 101: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 102: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 103: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 104: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 105: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 106: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 107: cairn.v1.StoreState
-	(*HostState)(nil),            // 108: cairn.v1.HostState
-	(*Lease)(nil),                // 109: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 110: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 111: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 112: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 113: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 114: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 115: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 116: cairn.v1.NodeReply
-	(*Work)(nil),                 // 117: cairn.v1.Work
-	(*WatchRequest)(nil),         // 118: cairn.v1.WatchRequest
-	(*Change)(nil),               // 119: cairn.v1.Change
-	(*WatchReply)(nil),           // 120: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 121: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 122: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 123: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 124: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 125: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 126: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 127: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 128: cairn.v1.BackupPiece
-	nil,                          // 129: cairn.v1.Host.LabelsEntry
-	nil,                          // 130: cairn.v1.Host.WrapsEntry
-	nil,                          // 131: cairn.v1.Volume.TagsEntry
-	nil,                          // 132: cairn.v1.VM.RolesEntry
-	nil,                          // 133: cairn.v1.VM.TransportsEntry
-	nil,                          // 134: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 135: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 136: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 137: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 138: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 139: cairn.v1.Disk
-	(*HostPromise)(nil),          // 140: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 141: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 142: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 143: cairn.v1.Layer
-	(*Origin)(nil),               // 144: cairn.v1.Origin
-	(*VMNeeds)(nil),              // 145: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 146: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 147: cairn.v1.NIC
-	(*VMHardware)(nil),           // 148: cairn.v1.VMHardware
-	(*TaskAttempt)(nil),          // 149: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 150: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 151: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 152: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 153: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 154: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 155: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 156: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 157: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 158: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 159: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 160: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 161: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 162: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 163: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 164: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 165: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 166: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 167: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 168: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 169: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 170: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 171: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 172: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 173: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 174: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 175: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 176: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 177: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 178: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 179: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 180: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 181: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 182: cairn.v1.Join
-	(*KeyChange)(nil),            // 183: cairn.v1.KeyChange
-	(*Trust)(nil),                // 184: cairn.v1.Trust
-	(*Cut)(nil),                  // 185: cairn.v1.Cut
-	(*Grant)(nil),                // 186: cairn.v1.Grant
-	(*Task)(nil),                 // 187: cairn.v1.Task
-	(*Protection)(nil),           // 188: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 189: cairn.v1.ProtectionPolicy
-	(*Reason)(nil),               // 190: cairn.v1.Reason
-	(*LayersOf)(nil),             // 191: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 192: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 193: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 194: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 195: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 196: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 197: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 198: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 199: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 200: cairn.v1.Network
-	(*Repository)(nil),           // 201: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 202: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 203: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 204: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 205: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 206: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 207: cairn.v1.RunningVM
-	(*VolumeWishes)(nil),         // 208: cairn.v1.VolumeWishes
-	(*JoinRequest)(nil),          // 209: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 210: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 211: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 212: cairn.v1.ChangeKeyReply
+	(*DataLoss)(nil),             // 12: cairn.v1.DataLoss
+	(*Qos)(nil),                  // 13: cairn.v1.Qos
+	(*Tenant)(nil),               // 14: cairn.v1.Tenant
+	(*Pool)(nil),                 // 15: cairn.v1.Pool
+	(*JoinToken)(nil),            // 16: cairn.v1.JoinToken
+	(*VM)(nil),                   // 17: cairn.v1.VM
+	(*SATADevice)(nil),           // 18: cairn.v1.SATADevice
+	(*SeedChange)(nil),           // 19: cairn.v1.SeedChange
+	(*VMSnapshot)(nil),           // 20: cairn.v1.VMSnapshot
+	(*VMVolume)(nil),             // 21: cairn.v1.VMVolume
+	(*DeletedVM)(nil),            // 22: cairn.v1.DeletedVM
+	(*Event)(nil),                // 23: cairn.v1.Event
+	(*Noticed)(nil),              // 24: cairn.v1.Noticed
+	(*AuditTrouble)(nil),         // 25: cairn.v1.AuditTrouble
+	(*AuditEnds)(nil),            // 26: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 27: cairn.v1.AuditEnd
+	(*Command)(nil),              // 28: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 29: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 30: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 31: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 32: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 33: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 34: cairn.v1.MaintainHost
+	(*RetireStore)(nil),          // 35: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 36: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 37: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 38: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 39: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 40: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 41: cairn.v1.Note
+	(*Housekeeping)(nil),         // 42: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 43: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 44: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 45: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 46: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 47: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 48: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 49: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 50: cairn.v1.UpdateVolume
+	(*ShareImage)(nil),           // 51: cairn.v1.ShareImage
+	(*BeginRekey)(nil),           // 52: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 53: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 54: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 55: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 56: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 57: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 58: cairn.v1.FoundVolume
+	(*Header)(nil),               // 59: cairn.v1.Header
+	(*InitCluster)(nil),          // 60: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 61: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 62: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 63: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 64: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 65: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 66: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 67: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 68: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 69: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 70: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 71: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 72: cairn.v1.DeleteVolume
+	(*SetRetention)(nil),         // 73: cairn.v1.SetRetention
+	(*Attach)(nil),               // 74: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 75: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 76: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 77: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 78: cairn.v1.ChunkMove
+	(*MoveChunks)(nil),           // 79: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 80: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 81: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 82: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 83: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 84: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 85: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 86: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 87: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 88: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 89: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 90: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 91: cairn.v1.DeleteVMSnapshot
+	(*RollbackVM)(nil),           // 92: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 93: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 94: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 95: cairn.v1.Result
+	(*MemberResult)(nil),         // 96: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 97: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 98: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 99: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 100: cairn.v1.Events
+	(*PlaceVM)(nil),              // 101: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 102: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 103: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 104: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 105: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 106: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 107: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 108: cairn.v1.StoreState
+	(*HostState)(nil),            // 109: cairn.v1.HostState
+	(*Lease)(nil),                // 110: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 111: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 112: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 113: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 114: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 115: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 116: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 117: cairn.v1.NodeReply
+	(*Work)(nil),                 // 118: cairn.v1.Work
+	(*WatchRequest)(nil),         // 119: cairn.v1.WatchRequest
+	(*Change)(nil),               // 120: cairn.v1.Change
+	(*WatchReply)(nil),           // 121: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 122: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 123: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 124: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 125: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 126: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 127: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 128: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 129: cairn.v1.BackupPiece
+	nil,                          // 130: cairn.v1.Host.LabelsEntry
+	nil,                          // 131: cairn.v1.Host.WrapsEntry
+	nil,                          // 132: cairn.v1.Volume.TagsEntry
+	nil,                          // 133: cairn.v1.VM.RolesEntry
+	nil,                          // 134: cairn.v1.VM.TransportsEntry
+	nil,                          // 135: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 136: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 137: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 138: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 139: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 140: cairn.v1.Disk
+	(*HostPromise)(nil),          // 141: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 142: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 143: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 144: cairn.v1.Layer
+	(*Origin)(nil),               // 145: cairn.v1.Origin
+	(*VMNeeds)(nil),              // 146: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 147: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 148: cairn.v1.NIC
+	(*VMHardware)(nil),           // 149: cairn.v1.VMHardware
+	(*TaskAttempt)(nil),          // 150: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 151: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 152: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 153: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 154: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 155: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 156: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 157: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 158: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 159: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 160: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 161: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 162: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 163: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 164: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 165: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 166: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 167: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 168: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 169: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 170: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 171: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 172: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 173: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 174: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 175: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 176: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 177: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 178: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 179: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 180: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 181: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 182: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 183: cairn.v1.Join
+	(*KeyChange)(nil),            // 184: cairn.v1.KeyChange
+	(*Trust)(nil),                // 185: cairn.v1.Trust
+	(*Cut)(nil),                  // 186: cairn.v1.Cut
+	(*Grant)(nil),                // 187: cairn.v1.Grant
+	(*Task)(nil),                 // 188: cairn.v1.Task
+	(*Protection)(nil),           // 189: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 190: cairn.v1.ProtectionPolicy
+	(*Reason)(nil),               // 191: cairn.v1.Reason
+	(*LayersOf)(nil),             // 192: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 193: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 194: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 195: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 196: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 197: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 198: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 199: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 200: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 201: cairn.v1.Network
+	(*Repository)(nil),           // 202: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 203: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 204: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 205: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 206: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 207: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 208: cairn.v1.RunningVM
+	(*VolumeWishes)(nil),         // 209: cairn.v1.VolumeWishes
+	(*JoinRequest)(nil),          // 210: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 211: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 212: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 213: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	139, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	129, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	140, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	130, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	141, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	142, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	140, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	130, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	141, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	131, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	142, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	143, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	8,   // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	6,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	131, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	12,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	143, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	144, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	132, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	13,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	144, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	145, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	11,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	10,  // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	12,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
-	1,   // 16: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	145, // 17: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	146, // 18: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	147, // 19: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	132, // 20: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	18,  // 21: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	133, // 22: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	148, // 23: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	17,  // 24: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	16,  // 25: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	20,  // 26: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	16,  // 27: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	20,  // 28: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	23,  // 29: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	25,  // 30: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	26,  // 31: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	26,  // 32: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	149, // 33: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	150, // 34: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	60,  // 35: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	61,  // 36: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	63,  // 37: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	67,  // 38: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	69,  // 39: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	70,  // 40: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	71,  // 41: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	73,  // 42: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	80,  // 43: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	82,  // 44: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	85,  // 45: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	86,  // 46: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	87,  // 47: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	59,  // 48: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	36,  // 49: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	37,  // 50: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	38,  // 51: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	39,  // 52: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	40,  // 53: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	41,  // 54: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	43,  // 55: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	44,  // 56: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	45,  // 57: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	46,  // 58: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	49,  // 59: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	50,  // 60: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	55,  // 61: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	72,  // 62: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	56,  // 63: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	48,  // 64: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	78,  // 65: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	79,  // 66: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	76,  // 67: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	151, // 68: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	152, // 69: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	153, // 70: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	154, // 71: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	155, // 72: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	156, // 73: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	157, // 74: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	158, // 75: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	83,  // 76: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	159, // 77: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	160, // 78: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	34,  // 79: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	35,  // 80: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	66,  // 81: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	161, // 82: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	68,  // 83: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	75,  // 84: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	32,  // 85: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	81,  // 86: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	33,  // 87: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	54,  // 88: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	162, // 89: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	163, // 90: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	164, // 91: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	165, // 92: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	166, // 93: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	167, // 94: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	30,  // 95: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	31,  // 96: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	29,  // 97: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	28,  // 98: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	51,  // 99: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	52,  // 100: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	62,  // 101: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	168, // 102: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	169, // 103: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	170, // 104: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	171, // 105: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	172, // 106: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	173, // 107: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	89,  // 108: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	90,  // 109: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	91,  // 110: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	92,  // 111: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	88,  // 112: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	174, // 113: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	175, // 114: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	176, // 115: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	177, // 116: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	178, // 117: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	179, // 118: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	180, // 119: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	181, // 120: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	23,  // 121: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	65,  // 122: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	42,  // 123: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	182, // 124: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	183, // 125: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	184, // 126: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	47,  // 127: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	134, // 128: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	12,  // 129: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	135, // 130: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	53,  // 131: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	58,  // 132: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	57,  // 133: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	143, // 134: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	7,   // 135: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	5,   // 136: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	4,   // 137: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	64,  // 138: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	65,  // 139: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	136, // 140: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	12,  // 141: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	67,  // 142: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	137, // 143: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	149, // 144: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	74,  // 145: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	7,   // 146: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	142, // 147: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	76,  // 148: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	159, // 149: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	2,   // 150: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	77,  // 151: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	142, // 152: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	142, // 153: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	7,   // 154: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	7,   // 155: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	7,   // 156: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	7,   // 157: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	142, // 158: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 159: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	16,  // 160: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	152, // 161: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	185, // 162: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	154, // 163: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	67,  // 164: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	49,  // 165: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	86,  // 166: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	9,   // 167: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	7,   // 168: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	95,  // 169: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	16,  // 170: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	9,   // 171: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	186, // 172: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	187, // 173: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	19,  // 174: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	21,  // 175: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	188, // 176: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	189, // 177: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	190, // 178: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	98,  // 179: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	99,  // 180: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	100, // 181: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	191, // 182: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	192, // 183: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	97,  // 184: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	93,  // 185: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	193, // 186: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	194, // 187: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	195, // 188: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	196, // 189: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	149, // 190: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	186, // 191: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	9,   // 192: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	7,   // 193: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	108, // 194: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	16,  // 195: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	22,  // 196: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	116, // 197: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	13,  // 198: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	14,  // 199: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	15,  // 200: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	197, // 201: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	47,  // 202: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	198, // 203: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	105, // 204: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	199, // 205: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	104, // 206: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	102, // 207: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	184, // 208: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	186, // 209: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	200, // 210: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	19,  // 211: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	21,  // 212: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	187, // 213: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	201, // 214: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	202, // 215: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	203, // 216: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	204, // 217: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	138, // 218: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	7,   // 219: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	9,   // 220: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	7,   // 221: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	139, // 222: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	205, // 223: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	3,   // 224: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	4,   // 225: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	106, // 226: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	5,   // 227: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	107, // 228: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	109, // 229: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	109, // 230: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	106, // 231: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	206, // 232: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	110, // 233: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	149, // 234: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	112, // 235: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	207, // 236: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	113, // 237: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	109, // 238: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	9,   // 239: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	16,  // 240: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	208, // 241: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	184, // 242: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	186, // 243: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	109, // 244: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	149, // 245: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	6,   // 246: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	116, // 247: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	116, // 248: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	24,  // 249: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	117, // 250: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	121, // 251: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	119, // 252: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	116, // 253: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	149, // 254: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	27,  // 255: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	96,  // 256: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	96,  // 257: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	111, // 258: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	115, // 259: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	118, // 260: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	122, // 261: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	123, // 262: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	124, // 263: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	125, // 264: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	209, // 265: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	210, // 266: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	127, // 267: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	94,  // 268: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	101, // 269: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	103, // 270: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	114, // 271: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	116, // 272: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	120, // 273: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	126, // 274: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	126, // 275: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	126, // 276: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	126, // 277: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	211, // 278: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	212, // 279: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	128, // 280: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	268, // [268:281] is the sub-list for method output_type
-	255, // [255:268] is the sub-list for method input_type
-	255, // [255:255] is the sub-list for extension type_name
-	255, // [255:255] is the sub-list for extension extendee
-	0,   // [0:255] is the sub-list for field type_name
+	13,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
+	12,  // 16: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
+	1,   // 17: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	146, // 18: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	147, // 19: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	148, // 20: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	133, // 21: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	19,  // 22: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	134, // 23: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	149, // 24: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	18,  // 25: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	17,  // 26: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	21,  // 27: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	17,  // 28: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	21,  // 29: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	24,  // 30: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	26,  // 31: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	27,  // 32: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	27,  // 33: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	150, // 34: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	151, // 35: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	61,  // 36: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	62,  // 37: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	64,  // 38: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	68,  // 39: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	70,  // 40: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	71,  // 41: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	72,  // 42: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	74,  // 43: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	81,  // 44: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	83,  // 45: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	86,  // 46: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	87,  // 47: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	88,  // 48: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	60,  // 49: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	37,  // 50: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	38,  // 51: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	39,  // 52: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	40,  // 53: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	41,  // 54: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	42,  // 55: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	44,  // 56: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	45,  // 57: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	46,  // 58: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	47,  // 59: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	50,  // 60: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	51,  // 61: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	56,  // 62: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	73,  // 63: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	57,  // 64: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	49,  // 65: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	79,  // 66: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	80,  // 67: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	77,  // 68: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	152, // 69: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	153, // 70: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	154, // 71: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	155, // 72: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	156, // 73: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	157, // 74: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	158, // 75: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	159, // 76: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	84,  // 77: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	160, // 78: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	161, // 79: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	35,  // 80: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	36,  // 81: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	67,  // 82: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	162, // 83: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	69,  // 84: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	76,  // 85: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	33,  // 86: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	82,  // 87: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	34,  // 88: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	55,  // 89: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	163, // 90: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	164, // 91: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	165, // 92: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	166, // 93: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	167, // 94: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	168, // 95: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	31,  // 96: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	32,  // 97: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	30,  // 98: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	29,  // 99: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	52,  // 100: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	53,  // 101: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	63,  // 102: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	169, // 103: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	170, // 104: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	171, // 105: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	172, // 106: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	173, // 107: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	174, // 108: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	90,  // 109: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	91,  // 110: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	92,  // 111: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	93,  // 112: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	89,  // 113: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	175, // 114: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	176, // 115: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	177, // 116: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	178, // 117: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	179, // 118: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	180, // 119: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	181, // 120: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	182, // 121: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	24,  // 122: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	66,  // 123: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	43,  // 124: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	183, // 125: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	184, // 126: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	185, // 127: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	48,  // 128: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	135, // 129: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	13,  // 130: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	136, // 131: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	54,  // 132: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	59,  // 133: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	58,  // 134: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	144, // 135: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	7,   // 136: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	5,   // 137: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	4,   // 138: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	65,  // 139: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	66,  // 140: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	137, // 141: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	13,  // 142: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	68,  // 143: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	138, // 144: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	150, // 145: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	75,  // 146: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	7,   // 147: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	143, // 148: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	77,  // 149: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	160, // 150: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	2,   // 151: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	78,  // 152: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	143, // 153: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	143, // 154: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	7,   // 155: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	7,   // 156: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	7,   // 157: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	7,   // 158: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	143, // 159: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	85,  // 160: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	17,  // 161: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	153, // 162: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	186, // 163: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	155, // 164: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	68,  // 165: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	50,  // 166: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	87,  // 167: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	9,   // 168: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	7,   // 169: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	96,  // 170: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	17,  // 171: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	9,   // 172: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	187, // 173: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	188, // 174: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	20,  // 175: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	22,  // 176: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	189, // 177: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	190, // 178: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	191, // 179: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	99,  // 180: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	100, // 181: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	101, // 182: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	192, // 183: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	193, // 184: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	98,  // 185: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	94,  // 186: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	194, // 187: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	195, // 188: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	196, // 189: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	197, // 190: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	150, // 191: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	187, // 192: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	9,   // 193: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	7,   // 194: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	109, // 195: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	17,  // 196: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	23,  // 197: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	117, // 198: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	14,  // 199: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	15,  // 200: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	16,  // 201: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	198, // 202: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	48,  // 203: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	199, // 204: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	106, // 205: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	200, // 206: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	105, // 207: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	103, // 208: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	185, // 209: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	187, // 210: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	201, // 211: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	20,  // 212: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	22,  // 213: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	188, // 214: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	202, // 215: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	203, // 216: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	204, // 217: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	205, // 218: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	139, // 219: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	7,   // 220: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	9,   // 221: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	7,   // 222: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	140, // 223: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	206, // 224: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	3,   // 225: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	4,   // 226: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	107, // 227: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	5,   // 228: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	108, // 229: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	110, // 230: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	110, // 231: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	107, // 232: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	207, // 233: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	111, // 234: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	150, // 235: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	113, // 236: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	208, // 237: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	114, // 238: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	110, // 239: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	9,   // 240: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	17,  // 241: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	209, // 242: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	185, // 243: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	187, // 244: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	110, // 245: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	150, // 246: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	6,   // 247: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	117, // 248: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	117, // 249: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	25,  // 250: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	118, // 251: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	122, // 252: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	120, // 253: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	117, // 254: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	150, // 255: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	28,  // 256: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	97,  // 257: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	97,  // 258: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	112, // 259: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	116, // 260: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	119, // 261: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	123, // 262: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	124, // 263: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	125, // 264: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	126, // 265: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	210, // 266: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	211, // 267: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	128, // 268: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	95,  // 269: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	102, // 270: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	104, // 271: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	115, // 272: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	117, // 273: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	121, // 274: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	127, // 275: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	127, // 276: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	127, // 277: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	127, // 278: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	212, // 279: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	213, // 280: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	129, // 281: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	269, // [269:282] is the sub-list for method output_type
+	256, // [256:269] is the sub-list for method input_type
+	256, // [256:256] is the sub-list for extension type_name
+	256, // [256:256] is the sub-list for extension extendee
+	0,   // [0:256] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -14614,14 +14701,14 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_policy_proto_init()
 	file_proto_pb_hardware_proto_init()
 	file_proto_pb_version_proto_init()
-	file_proto_pb_meta_proto_msgTypes[9].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[19].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[10].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[20].OneofWrappers = []any{
 		(*Noticed_SilentHost)(nil),
 		(*Noticed_BackHost)(nil),
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[23].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[24].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -14709,10 +14796,10 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_ReportRun)(nil),
 		(*Command_SchedulePolicy)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[37].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[45].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[51].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[92].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[38].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[46].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[93].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -14739,8 +14826,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Policies)(nil),
 		(*QueryRequest_SharedImages)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[102].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[115].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[103].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[116].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -14756,7 +14843,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   135,
+			NumMessages:   136,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,83 @@
+// This file records accepted data losses. A recovery, or a survey that gives up data, may change
+// frozen layers. Whoever has read a snapshot before can then no longer build on it, and its clones
+// have changed too. The record stays when the volume is trusted.
+
+package state
+
+import "github.com/cairnstore/cairn/proto/pb"
+
+// dataLossFormat is the first state version that stores Volume.data_loss.
+const dataLossFormat = 8
+
+// LossAffects reports whether an accepted loss may have changed the snapshot l of v.
+func LossAffects(v *pb.Volume, l *pb.Layer) bool {
+	if v.DataLoss == nil && v.Recovered != nil { // a leader of an earlier release derives no loss
+		return l.CreatedUnixNs <= v.Recovered.UnixNs
+	}
+	return l.Id < v.DataLoss.GetBelowLayer()
+}
+
+// Restores returns how many restores of the metadata a volume has been through. Each one forgets the
+// losses that were accepted after its backup.
+func Restores(v *pb.Volume) uint64 { return v.Revision / idGap }
+
+// recordLoss marks a volume, its clones, and all their snapshots. The caller stores v.
+func (a *apply) recordLoss(v *pb.Volume) {
+	if FormatOf(a.kv) < dataLossFormat {
+		return
+	}
+	v.DataLoss = &pb.DataLoss{UnixNs: a.now, BelowLayer: v.Top}
+	for _, c := range a.cloneVolumes(v) {
+		a.recordLoss(c)
+		put(a.kv, key(tVolume, c.Id), c)
+	}
+}
+
+// recordSurveyedLoss records the loss of a restored volume that is being opened. A clone that was
+// marked while it was closed did not yet have the snapshots that its survey has found.
+func (a *apply) recordSurveyedLoss(v *pb.Volume, accepted bool) {
+	if accepted {
+		a.recordLoss(v)
+	} else if v.DataLoss.GetUnixNs() > v.RestoredUnixNs {
+		v.DataLoss.BelowLayer = v.Top
+	}
+}
+
+// inheritedLoss returns the loss of a new clone of the snapshot l of v, or nil.
+func inheritedLoss(v *pb.Volume, l *pb.Layer) *pb.DataLoss {
+	if l.Id >= v.DataLoss.GetBelowLayer() {
+		return nil
+	}
+	return &pb.DataLoss{UnixNs: v.DataLoss.UnixNs}
+}
+
+// derivedLoss returns the loss that follows from the recoveries of a volume and its ancestors that
+// have not been trusted yet, or nil. Earlier state versions record nothing else.
+func derivedLoss(kv KV, v *pb.Volume) *pb.DataLoss {
+	at := v.GetRecovered().GetUnixNs()
+	if o := v.GetOrigin(); o != nil {
+		if parent := derivedLoss(kv, VolumeByID(kv, o.VolumeId)); o.Layer < parent.GetBelowLayer() {
+			at = max(at, parent.UnixNs)
+		}
+	}
+	if at == 0 {
+		return nil
+	}
+	loss := &pb.DataLoss{UnixNs: at, Derived: true}
+	for _, l := range v.Layers {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.CreatedUnixNs <= at {
+			loss.BelowLayer = max(loss.BelowLayer, l.Id+1)
+		}
+	}
+	return loss
+}
+
+// storeDerivedLosses is the migration to dataLossFormat.
+func (a *apply) storeDerivedLosses() {
+	for _, v := range volumesThat(a.kv, func(v *pb.Volume) bool { return v.Recovered != nil || v.Origin != nil }) {
+		if v.DataLoss = derivedLoss(a.kv, v); v.DataLoss != nil {
+			v.DataLoss.Derived = false
+			put(a.kv, key(tVolume, v.Id), v)
+		}
+	}
+}
