@@ -33,7 +33,8 @@ type backupRun struct {
 // Create completes backup x, which Begin has recorded. It reads the dirty pieces from the snapshot
 // and takes all others from base, or treats them as zeros if base is nil. It continues where an
 // earlier call or attempt has stopped. step receives the number of bytes processed, and 0 for other
-// progress.
+// progress. If from has a method Unchanged(context.Context) error, the backup is published only if
+// that succeeds after the last read.
 func (r *Repo) Create(ctx context.Context, x, base *Index, dirty Dirty, from io.ReaderAt, step func(int64)) error {
 	b := &backupRun{r: r, x: x, from: from, step: step, condemned: condemned{}}
 	if r.Format() == CurrentFormat {
@@ -126,7 +127,7 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 // sameSource reports whether two attempts copy the same data in the same way. The content of a
 // document may differ between attempts.
 func (x *Index) sameSource(y *Index) bool {
-	return x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.SizeBytes == y.SizeBytes && x.Base == y.Base && x.Rewrite == y.Rewrite && !isDocument(x.Volume)
+	return x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.Restores == y.Restores && x.SizeBytes == y.SizeBytes && x.Base == y.Base && x.Rewrite == y.Rewrite && !isDocument(x.Volume)
 }
 
 // plan starts x as a copy of base in which the dirty pieces are yet to be read. It keeps the chunks
@@ -350,6 +351,11 @@ func (b *backupRun) publish(ctx context.Context) error {
 	r, x := b.r, b.x
 	if err := r.secureDependencies(ctx, x, x.LockedUntilUnix, b.now, b.step); err != nil {
 		return err
+	}
+	if source, ok := b.from.(interface{ Unchanged(context.Context) error }); ok {
+		if err := source.Unchanged(ctx); err != nil {
+			return err
+		}
 	}
 	full := *x
 	full.Done, full.Left = nil, nil

@@ -103,6 +103,7 @@ type Index struct {
 	ClusterUUID string          `json:"clusterId,omitempty"` // the volume's cluster
 	Settings    *VolumeSettings `json:"settings,omitempty"`
 	Deferred    bool            `json:"deferred,omitempty"` // the user took the snapshot in advance, for a later command to copy
+	Restores    uint64          `json:"restores,omitempty"` // of the cluster's metadata, since the volume was created
 
 	Task     uint64   `json:"task,omitempty"`    // of the volume's cluster; 0 for a command that holds the volume's lock
 	Attempt  uint64   `json:"attempt,omitempty"` // of the task; Begin chooses it if there is no task

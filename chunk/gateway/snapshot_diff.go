@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -35,7 +36,7 @@ func (g *Gateway) Diff(ctx context.Context, name, from, to string, emit func([]*
 	if err != nil {
 		return err
 	}
-	emit = v.whileSnapshotsExist(ctx, d.ends, emit)
+	emit = v.whileComparable(ctx, d.ends, from, emit)
 	type asked struct {
 		part
 		listing *listing // nil: an origin is visible in the chunk
@@ -75,9 +76,10 @@ func (g *Gateway) Diff(ctx context.Context, name, from, to string, emit func([]*
 	return emit(d.ranges)
 }
 
-// whileSnapshotsExist makes emit fail once one of the snapshots has been deleted. A merge may then
-// have moved blocks out of the layers that were listed.
-func (v *Volume) whileSnapshotsExist(ctx context.Context, snapshots []*pb.Layer, emit func([]*pb.Range) error) func([]*pb.Range) error {
+// whileComparable makes emit fail once one of the snapshots has been deleted. A merge may then
+// have moved blocks out of the layers that were listed. It also fails if an accepted loss affects
+// the snapshot from, because the caller may have read other data from it.
+func (v *Volume) whileComparable(ctx context.Context, snapshots []*pb.Layer, from string, emit func([]*pb.Range) error) func([]*pb.Range) error {
 	return func(ranges []*pb.Range) error {
 		now, err := v.recorded(ctx)
 		if err != nil {
@@ -86,6 +88,9 @@ func (v *Volume) whileSnapshotsExist(ctx context.Context, snapshots []*pb.Layer,
 		for _, s := range snapshots {
 			if !slices.ContainsFunc(now.Layers, func(l *pb.Layer) bool { return l.Id == s.Id && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT }) {
 				return status.Errorf(status.Conflict, "snapshot %s of volume %s was deleted while its changes were being listed; retry with another snapshot", s.Name, v.name)
+			}
+			if s.Name == from && state.LossAffects(now, s) {
+				return status.Errorf(status.Corrupt, "snapshot %s of volume %s may have changed in an accepted data loss, so the changes since it are unknown; copy all data, or start from a later snapshot", s.Name, v.name)
 			}
 		}
 		return emit(ranges)

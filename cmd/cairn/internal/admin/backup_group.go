@@ -109,7 +109,7 @@ func (s BackupService) resume(ctx context.Context, repo *backup.Repo, of []backu
 			continue
 		}
 		x := withID(o.Running, xs[0].ID)
-		if base := withID(o.Complete, x.Base); x.Base != "" && (r.Full || base == nil || snapshotOf(o.v, base) == nil) {
+		if base := withID(o.Complete, x.Base); x.Base != "" && (r.Full || base == nil || intactSnapshotOf(o.v, base) == nil) {
 			x.Base, x.Chunks, x.Done = "", nil, nil
 		}
 		s.Say("resuming backup %s, which holds the data as of %s (%s done)", x.Name(), x.Created().Format(time.RFC3339), units.Count(len(x.Done), "chunk"))
@@ -143,7 +143,7 @@ func incompleteParts(of []backupSource, id string) (xs []*backup.Index) {
 			continue
 		}
 		x := withID(o.Running, id)
-		if x == nil || snapshotOf(o.v, x) == nil {
+		if x == nil || intactSnapshotOf(o.v, x) == nil {
 			return nil
 		}
 		xs = append(xs, x)

@@ -41,7 +41,7 @@ type SnapshotBackup struct {
 }
 
 // CopySnapshot backs up a snapshot, incrementally from the newest backup in the repository whose
-// snapshot still exists. If it is repeated, it resumes, or returns the complete backup. It deletes
+// snapshot is intact. If it is repeated, it resumes, or returns the complete backup. It deletes
 // no snapshot.
 func (s BackupService) CopySnapshot(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (x *backup.Index, err error) {
 	if s.run != nil { // attempts fence each other, and a dead host must not leave a lock behind
@@ -100,17 +100,19 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	switch {
 	case was != nil && (was.VolumeID != o.v.Id || was.ClusterUUID != o.cluster || l != nil && snapshotOf(o.v, was) != l):
 		return nil, false, status.Errorf(status.Exists, "the repository already has a backup %s of other data: run the backup again", was.Name())
-	case done != nil && (l == nil || s.run == nil):
+	case done != nil && (l == nil || s.run == nil || state.LossAffects(o.v, l)):
 		return done, true, nil
 	case l == nil:
 		return nil, false, errSnapshotGone(o.v, r.Snapshot)
+	case state.LossAffects(o.v, l):
+		return nil, false, errSnapshotChanged(o.v, r.Snapshot)
 	}
 	rewrite := r.Rewrite || was != nil && was.Rewrite
 	x = o.newIndex(r.ID, l, r.Full || rewrite)
 	x.Rewrite, x.Policy, x.Sequence, x.Tiers, x.VM = rewrite, r.Policy, r.Sequence, r.Tiers, r.VM
 	if was != nil { // its progress is kept only with the same name and base
 		x.Volume = was.Volume
-		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && snapshotOf(o.v, base) != nil {
+		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && intactSnapshotOf(o.v, base) != nil {
 			x.Base = was.Base
 		}
 	}
@@ -135,12 +137,12 @@ func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
 }
 
 // newIndex returns the index of a new backup of the snapshot l. Unless full is set, its base is the
-// newest earlier backup whose snapshot still exists.
+// newest earlier backup whose snapshot is intact.
 func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index {
 	x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: l.Name, CutUnixNs: l.CreatedUnixNs, SizeBytes: l.SizeBytes,
-		ClusterUUID: o.cluster, Settings: settingsOf(o.v)}
+		ClusterUUID: o.cluster, Settings: settingsOf(o.v), Restores: state.Restores(o.v)}
 	for _, older := range o.Complete {
-		if base := snapshotOf(o.v, older); !full && base != nil && base.Id < l.Id {
+		if base := intactSnapshotOf(o.v, older); !full && base != nil && base.Id < l.Id {
 			x.Base = older.ID
 		}
 	}
@@ -194,7 +196,7 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 	}
 	bar := s.Progress("backing up "+x.Name(), dirty.Bytes())
 	err = s.Volumes().withDevice(ctx, ids.SnapshotName(o.v.Name, x.Snapshot), func(dev Reader) error {
-		return repo.Create(ctx, x, base, dirty, dev, func(n int64) {
+		return repo.Create(ctx, x, base, dirty, watchedSnapshot{dev, s.Session, x}, func(n int64) {
 			if n == 0 && repo.Immutable() && s.run != nil {
 				s.run.heartbeat() // extending locks is progress too
 			}

@@ -420,6 +420,7 @@ type Snapshot struct {
 	Holds     []string `json:"holds,omitempty"` // who keeps it from being deleted
 
 	Description string `json:"description,omitempty"` // for a Kubernetes VolumeSnapshot: NAMESPACE/NAME
+	DataLoss    string `json:"dataLoss,omitempty"`    // when a loss was accepted that may have changed it
 }
 
 // SnapshotsOf returns the snapshots of v. clones is the result of SnapshotService.Clones.
@@ -434,7 +435,7 @@ func SnapshotsOf(v *pb.Volume, clones map[SnapshotKey][]string) []Snapshot {
 			continue
 		}
 		w := Snapshot{Volume: v.Name, Name: l.Name, Layer: l.Id, SizeBytes: l.SizeBytes, Created: units.Time(l.CreatedUnixNs), Clones: []string{},
-			Owner: state.OwnerOf(l), Holds: l.Holds, Description: l.Description}
+			Owner: state.OwnerOf(l), Holds: l.Holds, Description: l.Description, DataLoss: lossTime(v, l)}
 		for p := l; p.HasParent && w.Parent == ""; {
 			p = byID[p.Parent]
 			w.Parent = p.Name

@@ -21,11 +21,17 @@ func (s VolumeService) RecoverWithout(ctx context.Context, name, token string, s
 		}
 		r.Without = append(r.Without, st.Id)
 	}
+	snapshots, clones, err := s.dependents(ctx, name)
+	if err != nil {
+		return nil, err
+	}
 	rep, err := s.Recover(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	return new(viewRecovery(name, rep)), nil
+	w := viewRecovery(name, rep)
+	w.Snapshots, w.Clones = snapshots, clones
+	return &w, nil
 }
 
 // Recovery is the JSON output of `cairn volume recover`.
@@ -41,6 +47,8 @@ type Recovery struct {
 	LostBytes uint64            `json:"lostBytes"`
 	Lost      []Range           `json:"lost"` // the first lost ranges
 	Loss      string            `json:"loss"`
+	Snapshots []string          `json:"snapshots"` // that the loss may affect, as VOLUME@NAME
+	Clones    []string          `json:"clones"`    // that it may affect, at any depth
 }
 
 // RecoveryReplica is a replica that a recovery has examined.

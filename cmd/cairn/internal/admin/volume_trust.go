@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -46,6 +47,9 @@ func (s VolumeService) Trust(ctx context.Context, v *pb.Volume, force bool) erro
 // Trust opens a volume in the state that its stores have. For a clone, it opens the parents first.
 func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
 	if v.RestoredUnixNs == 0 {
+		if err := checkLossIsKept(v); err != nil {
+			return err
+		}
 		return t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
 	}
 	return t.open(ctx, v.Id, t.Parents)
@@ -94,12 +98,12 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 		if err != nil || v.RestoredUnixNs == 0 {
 			return err
 		}
-		res, err := t.survey(ctx, survey.Input{Volume: v, Chunks: chunks, BackupEpoch: state.BackupEpoch(v), Parents: parents, Force: t.Force})
+		res, forced, err := t.survey(ctx, survey.Input{Volume: v, Chunks: chunks, BackupEpoch: state.BackupEpoch(v), Parents: parents})
 		if err != nil {
 			return err
 		}
 		if err = t.checkUpgraded(ctx, v); err == nil {
-			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found})
+			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found, AcceptLoss: forced})
 		}
 		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 { // the backup matches the stores
 			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
@@ -111,6 +115,9 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 		}
 		if err == nil {
 			t.report(v, res)
+		}
+		if err == nil && forced {
+			t.reportLoss(ctx, v)
 		}
 		return err
 	}
@@ -147,16 +154,28 @@ func (t *Truster) report(v *pb.Volume, res *survey.Result) {
 	}
 }
 
+// reportLoss names what --force may have changed besides the volume itself.
+func (t *Truster) reportLoss(ctx context.Context, v *pb.Volume) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	snapshots, clones, err := t.Session.Volumes().dependents(ctx, byID(v.Id))
+	if err != nil {
+		t.Session.Say("warning: volume %s may have lost data, and its snapshots and clones cannot be listed: %v", v.Name, err)
+	} else if all := slices.Concat(snapshots, clones); len(all) > 0 {
+		t.Session.Say("warning: volume %s may have lost data, and so may its snapshots and clones: %s", v.Name, strings.Join(all, ", "))
+	}
+}
+
 // survey completes the input with the state of the volume's parent and of all stores, and
-// reconciles it.
-func (t *Truster) survey(ctx context.Context, in survey.Input) (_ *survey.Result, err error) {
+// reconciles it. forced reports that this succeeded only by giving up data.
+func (t *Truster) survey(ctx context.Context, in survey.Input) (res *survey.Result, forced bool, err error) {
 	v := in.Volume
 	if in.OriginGone, err = t.originGone(ctx, v); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	hosts, err := t.hosts(ctx)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards err
@@ -178,12 +197,16 @@ func (t *Truster) survey(ctx context.Context, in survey.Input) (_ *survey.Result
 		}
 	}
 	if wg.Wait(); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if in.Header, err = t.Session.Volumes().findHeader(ctx, v, hosts, in.Stores); err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	return survey.Reconcile(in)
+	if res, err = survey.Reconcile(in); err != nil && t.Force {
+		in.Force = true
+		res, err = survey.Reconcile(in)
+	}
+	return res, in.Force, err
 }
 
 func (t *Truster) hosts(ctx context.Context) ([]*pb.HostState, error) {

@@ -26,6 +26,10 @@ type restoredCluster struct {
 	asked   atomic.Int32
 	tooSoon atomic.Bool // the volume was opened under that version
 	opened  atomic.Bool
+
+	chunks       []*pb.Chunk
+	force        bool
+	acceptedLoss atomic.Bool
 }
 
 func (c *restoredCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
@@ -34,7 +38,7 @@ func (c *restoredCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.Quer
 		stores := []*pb.StoreState{{Store: &pb.Store{Id: make([]byte, len(ids.StoreID{}))}}}
 		return &pb.QueryReply{Hosts: []*pb.HostState{{Up: true, Host: &pb.Host{Name: "host-1", ControlAddr: c.addr}, Stores: stores}}}, nil
 	case !q.GetCluster():
-		return &pb.QueryReply{Volumes: []*pb.Volume{c.volume}}, nil
+		return &pb.QueryReply{Volumes: []*pb.Volume{c.volume}, Chunks: c.chunks}, nil
 	case c.asked.Add(1) <= c.oldFor:
 		return &pb.QueryReply{Nodes: []*pb.NodeReply{{Format: state.FoundFormat, FormatInUse: state.FoundFormat - 1}}}, nil
 	}
@@ -44,6 +48,7 @@ func (c *restoredCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.Quer
 func (c *restoredCluster) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if cmd.GetTrustVolume() != nil {
 		c.opened.Store(true)
+		c.acceptedLoss.Store(cmd.GetTrustVolume().AcceptLoss)
 		c.tooSoon.Store(c.oldFor > 0 && c.asked.Load() <= c.oldFor)
 	}
 	return &pb.Result{}, nil
@@ -78,7 +83,7 @@ func (c *restoredCluster) trust(t *testing.T) (said string) {
 	m := metaclient.New(metaclient.Config{Addrs: []string{c.addr}})
 	defer func() { _ = m.Close() }()
 	s := &Session{Meta: m, Say: func(format string, args ...any) { said += fmt.Sprintf(format+"\n", args...) }}
-	if err := s.Volumes().Trust(t.Context(), c.volume, false); err != nil || !c.opened.Load() {
+	if err := s.Volumes().Trust(t.Context(), c.volume, c.force); err != nil || !c.opened.Load() {
 		t.Fatalf("the volume is not opened: %v\n%s", err, said)
 	}
 	return said

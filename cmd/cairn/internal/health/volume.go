@@ -100,6 +100,7 @@ type Volume struct {
 	wasPlain       bool // it held data before it was encrypted
 
 	Recovered *Recovered `json:"recovered,omitempty"` // until `cairn volume trust`
+	DataLoss  string     `json:"dataLoss,omitempty"`  // when a loss was last accepted for it, or for the snapshot that it was cloned from
 
 	lost        uint64               `json:"-"`                // chunks without an in-sync replica, according to its gateway
 	errorCount  uint64               `json:"-"`                // client requests that failed
@@ -129,6 +130,9 @@ func (w *Volume) Admin(v *pb.Volume) {
 	if r := v.Recovered; r != nil {
 		w.Recovered = &Recovered{units.Time(r.UnixNs), r.Who, r.Token, r.Loss}
 	}
+	if v.DataLoss != nil {
+		w.DataLoss = units.Time(v.DataLoss.UnixNs)
+	}
 	if w.Closed {
 		w.State += ", closed"
 	}
@@ -153,6 +157,9 @@ func (w *Volume) AdminRows() (rows [][]string) {
 	}
 	if r := w.Recovered; r != nil {
 		rows = append(rows, []string{"recovered", fmt.Sprintf("%s by %s, report %s: %s", r.Time, r.Who, r.Token, r.Loss)})
+	}
+	if w.DataLoss != "" {
+		rows = append(rows, []string{"possible data loss", "accepted " + w.DataLoss})
 	}
 	if w.Shrunk > 0 {
 		rows = append(rows, []string{"shrunk from", fmt.Sprintf("%s; undo-shrink until %s", ids.FormatSize(w.Shrunk), w.UndoTill)})

@@ -109,7 +109,11 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 			}
 			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES", "OWNER", "HOLDS")
 			return l.End(s.Snapshots().Each(ctx, volume, func(w admin.Snapshot) {
-				l.Add(w, ids.SnapshotName(w.Volume, w.Name), ids.FormatSize(w.SizeBytes), w.Created, units.Dash(w.Parent), units.Dash(strings.Join(w.Clones, ",")),
+				taken := w.Created
+				if w.DataLoss != "" {
+					taken += " (possible data loss)"
+				}
+				l.Add(w, ids.SnapshotName(w.Volume, w.Name), ids.FormatSize(w.SizeBytes), taken, units.Dash(w.Parent), units.Dash(strings.Join(w.Clones, ",")),
 					units.Dash(w.Owner), units.Dash(strings.Join(w.Holds, ",")))
 			}))
 		}),

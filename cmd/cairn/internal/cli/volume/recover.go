@@ -66,6 +66,12 @@ func recoveryRows(w *admin.Recovery) (rows [][]string) {
 	if len(w.Lost) > 0 {
 		rows = append(rows, []string{"lost bytes", formatRanges(w.Lost)})
 	}
+	if len(w.Snapshots) > 0 {
+		rows = append(rows, []string{"affected snapshots", strings.Join(w.Snapshots, ", ")})
+	}
+	if len(w.Clones) > 0 {
+		rows = append(rows, []string{"affected clones", strings.Join(w.Clones, ", ")})
+	}
 	return rows
 }
 
@@ -86,7 +92,8 @@ then in sync again. Start as many hosts as you can first: data that only an unre
 is not used, and is overwritten when that replica returns.
 
 The event log records who accepted which loss. "cairn volume show" reports the loss until you run
-"cairn volume trust".`,
+"cairn volume trust". The volume's snapshots and clones may have lost data too. They stay marked,
+and their next backups read all data.`,
 		Example: "  cairn volume recover db\n" +
 			"  cairn volume recover db --accept 1f0c9a53d2e47b86\n" +
 			"  cairn volume recover db --without 3fa9c01b   # that disk is permanently lost",

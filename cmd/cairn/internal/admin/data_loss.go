@@ -1,0 +1,94 @@
+// This file finds what relied on the data that a volume may have lost.
+
+package admin
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// dependents returns the snapshots and clones that a loss in a volume would affect, including those
+// of its clones.
+func (s VolumeService) dependents(ctx context.Context, name string) (snapshots, clones []string, err error) {
+	byParent := map[uint64][]*pb.Volume{}
+	v, err := s.Meta.Volume(ctx, name)
+	if err == nil {
+		err = s.Each(ctx, AllVolumes(), func(c *pb.Volume) error {
+			if o := c.Origin; o != nil {
+				byParent[o.VolumeId] = append(byParent[o.VolumeId], c)
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	snapshots, clones = []string{}, []string{}
+	for family := []*pb.Volume{v}; len(family) > 0; family = family[1:] {
+		for _, snapshot := range SnapshotsOf(family[0], nil) {
+			snapshots = append(snapshots, ids.SnapshotName(snapshot.Volume, snapshot.Name))
+		}
+		for _, c := range byParent[family[0].Id] {
+			family, clones = append(family, c), append(clones, c.Name)
+		}
+	}
+	return snapshots, clones, nil
+}
+
+// lossTime returns when a loss that affects the snapshot l of v was accepted, or "".
+func lossTime(v *pb.Volume, l *pb.Layer) string {
+	if !state.LossAffects(v, l) {
+		return ""
+	}
+	return units.Time(max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs()))
+}
+
+// checkLossIsKept refuses to clear a recovery while it is the only record that snapshots may have
+// changed.
+func checkLossIsKept(v *pb.Volume) error {
+	affected := func(l *pb.Layer) bool {
+		return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && state.LossAffects(v, l)
+	}
+	if v.Recovered == nil || v.DataLoss != nil && !v.DataLoss.Derived || !slices.ContainsFunc(v.Layers, affected) {
+		return nil
+	}
+	return status.Errorf(status.Unsupported, "volume %s keeps its warning, because backups would otherwise build on snapshots that its recovery may have changed: "+
+		"upgrade every machine and run `cairn upgrade finish`, or delete the snapshots from before the recovery", v.Name)
+}
+
+// intactSnapshotOf is snapshotOf if the snapshot is known to hold what the backup has read from it.
+func intactSnapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
+	if l := snapshotOf(v, x); l != nil && !state.LossAffects(v, l) && x.Restores == state.Restores(v) {
+		return l
+	}
+	return nil
+}
+
+// errSnapshotChanged has the kind of errSnapshotGone: the data of that moment no longer exists.
+func errSnapshotChanged(v *pb.Volume, snapshot string) error {
+	return status.Errorf(status.NotFound, "snapshot %s of volume %s may have lost data before its backup was complete: run the backup again", snapshot, v.Name)
+}
+
+// watchedSnapshot is the source of the backup x. A loss that is accepted while it is being read
+// fails the backup.
+type watchedSnapshot struct {
+	Reader
+	s *Session
+	x *backup.Index
+}
+
+// Unchanged is called by backup.Repo.Create.
+func (w watchedSnapshot) Unchanged(ctx context.Context) error {
+	v, err := w.s.Meta.Volume(ctx, byID(w.x.VolumeID))
+	if err == nil && snapshotOf(v, w.x) != intactSnapshotOf(v, w.x) {
+		return errSnapshotChanged(v, w.x.Snapshot)
+	}
+	return err
+}
