@@ -12,9 +12,15 @@ import (
 )
 
 // Exports offers the attached volumes to an NBD server.
-func (g *Gateway) Exports() volume.Exports { return exports{g} }
+func (g *Gateway) Exports() volume.Exports { return exports{g: g} }
 
-type exports struct{ g *Gateway }
+// RetryingExports is Exports for a server that retries a failed request on a newly opened target.
+func (g *Gateway) RetryingExports() volume.Exports { return exports{g: g, reopens: true} }
+
+type exports struct {
+	g       *Gateway
+	reopens bool // an open after a failure is not that of a new client
+}
 
 // asExport converts a result without wrapping a nil *Volume in a non-nil interface.
 func asExport(v *Volume, err error) (volume.Target, error) {
@@ -63,11 +69,15 @@ func (x exports) Open(name string) (volume.Target, error) {
 	if err != nil {
 		return nil, err
 	}
-	if v, is := o.(*Volume); is && v.State() == volume.Ended {
+	v, is := o.(*Volume)
+	if !is {
+		return o, nil
+	}
+	if v.State() == volume.Ended {
 		if again := x.g.regain(v); again != nil {
-			return again, nil
+			return x.forSurvivor(again), nil
 		}
 		return nil, status.Errorf(status.Fenced, "volume %s is no longer attached on host %s: %s", name, x.g.cfg.Host, v.Info().Why)
 	}
-	return o, nil
+	return x.forSurvivor(v), nil
 }

@@ -41,6 +41,11 @@ func (g *Gateway) AttachFor(ctx context.Context, name, client string, afterEpoch
 	if err == nil && v.outside.client != client {
 		err = status.Errorf(status.Unsupported, "volume %s cannot be served to other machines yet; upgrade every machine, then run `cairn upgrade finish`", name)
 	}
+	if err == nil && afterEpoch == 0 {
+		g.NewClient(name)
+	} else if err == nil && afterEpoch < uint32(v.epoch) {
+		g.survivors.byName.Store(name, externalSurvivor)
+	}
 	return v, err
 }
 

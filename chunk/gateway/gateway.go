@@ -55,6 +55,7 @@ type Config struct {
 	Vault     *vault.Vault                       // unwraps the keys of encrypted volumes; may be nil
 	Local     func(ids.StoreID) client.Submitter // returns a store of this process, or nil; may be nil
 	Usage     func() []*pb.StoreUsage            // for the heartbeat; may be nil
+	StageLost func() bool                        // whether a store of this host lost its staging area when the previous process ended; may be nil
 	LeaseCap  func() time.Duration               // latest end of any lease, on CLOCK_BOOTTIME; may be nil
 	FillRenew func(*pb.RenewRequest)             // adds this host's other reports to a heartbeat; must not block; may be nil
 	OnRenewed func(*pb.RenewReply)               // receives each heartbeat reply; must not block; may be nil
@@ -92,6 +93,7 @@ type Gateway struct {
 	sealed    sealedEpochs
 	views     keptViews
 	pending   pendingVolumes
+	survivors survivors
 	watch     client.Watch  // pings all links
 	kick      chan struct{} // requests an immediate renewal
 	asleep    atomic.Bool   // the tick loop is ticking at the idle rate
@@ -286,6 +288,7 @@ func (g *Gateway) forget(v *Volume) {
 	g.mu.Lock()
 	if g.volumes[v.name] == v {
 		delete(g.volumes, v.name)
+		g.survivors.byName.Delete(v.name)
 		g.ordered = nil
 	}
 	g.mu.Unlock()

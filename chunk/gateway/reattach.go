@@ -48,6 +48,7 @@ func (g *Gateway) Recover(ctx context.Context) {
 	g.showAgain(ctx, &wg)
 	for _, v := range rep.Volumes {
 		if g.holds(v) {
+			g.survivors.inherit(v)
 			wg.Go(func() { g.reattach(ctx, v) })
 		}
 	}
@@ -172,6 +173,7 @@ func (g *Gateway) detachPending(ctx context.Context, name string) error {
 		return err
 	}
 	defer g.cfg.Retries.Wake()
+	g.survivors.byName.Delete(name)
 	return g.giveBack(ctx, v)
 }
 

@@ -163,6 +163,23 @@ func (e *Engine) beginReconcile(members []*replica) {
 	}
 }
 
+// MayHaveLostWrites reports whether the attach has found a chunk all of whose replicas had lost
+// power. Writes that an earlier epoch acknowledged, but did not flush, may then be missing.
+func (e *Engine) MayHaveLostWrites() bool { return e.noneIntact }
+
+// noteLostWrites must precede the first Settle, which makes the members intact again.
+func (e *Engine) noteLostWrites() {
+	for _, l := range e.layoutsInUse() {
+		some, whole := false, false
+		for pos, r := range l.replicas {
+			if l.backfills[pos] == nil && e.attach.has[r] != nil {
+				some, whole = true, whole || r.intact
+			}
+		}
+		e.noneIntact = e.noneIntact || some && !whole
+	}
+}
+
 // wholePage is the maximum number of entries per reply when a chunk is listed in full.
 const wholePage = 1024
 
@@ -330,6 +347,7 @@ func (e *Engine) nextTransfers() {
 // durable version. If one member logged that version before all were durable, the next attach would
 // not see what the others lack.
 func (e *Engine) flushAttach() {
+	e.noteLostWrites()
 	e.attach.phase = attachFlush
 	e.tellLayers()
 	e.askAll(wire.Request{Kind: wire.Flush, Durable: e.attach.durable}, attachFlush, func() {

@@ -163,6 +163,7 @@ type Engine struct {
 	charges        charges
 	empties        emptySearch
 	attach         *attach
+	noneIntact     bool      // see MayHaveLostWrites
 	recovery       *recovery // nil unless Config.Recover is set
 	full           fullState
 	relocations    relocations

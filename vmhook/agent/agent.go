@@ -62,6 +62,8 @@ type Config struct {
 	// status.Fenced if the VM has left this host: another host may have written to the disks, so
 	// the guest must not continue.
 	Here func(ctx context.Context, vm string) error
+	// OnStartDisk, if not nil, is called for each volume of a VM that starts, before anything opens it.
+	OnStartDisk func(volume string)
 	// RenewSeed, if not nil, is called before a VM with a stale seed starts. The volume is attached.
 	RenewSeed func(ctx context.Context, vm, volume string)
 	// Epoch, if not nil, returns the epoch in which this host has a volume attached, or 0 if it has
@@ -243,6 +245,9 @@ func (a *Agent) start(ctx context.Context, v *pb.VM, e *vm) (*machine.Machine, e
 			return fail(fmt.Errorf("VM %s: attach volume %s: %w", e.name, name, err))
 		}
 		attached++
+		if a.cfg.OnStartDisk != nil {
+			a.cfg.OnStartDisk(name)
+		}
 		d := diskOf(v, name, uri)
 		d.Epoch = a.epoch(name)
 		switch d.Kind {

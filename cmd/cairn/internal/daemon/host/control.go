@@ -64,6 +64,7 @@ func (c *control) AttachVolume(ctx context.Context, r *pb.AttachVolumeRequest) (
 	if err != nil {
 		return &pb.AttachVolumeReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
+	c.h.gw.NewClient(v.Name())
 	return &pb.AttachVolumeReply{Uri: c.h.uri(v.Name()), Epoch: uint32(v.Info().Epoch)}, nil
 }
 

@@ -32,6 +32,16 @@ func (n *scrubNews) stageNews(lost bool) string {
 	return "it has lost its staging area in a crash, and with it any writes that were not flushed: keep the files " + mount.StageDir + "/cairn-stage-* across restarts"
 }
 
+// stageLost reports whether a store was opened without the staging area that it needed.
+func (h *Host) stageLost() bool {
+	for _, s := range h.stores {
+		if s.StageLost() {
+			return true
+		}
+	}
+	return false
+}
+
 // news returns a message if the store has failed or a scrub has found bad blocks, and "" if there
 // is nothing new. A scrub can take days, so it is reported at its first finding, and again at its
 // end if it found more.

@@ -327,7 +327,7 @@ func (h *Host) startGateway() error {
 	if h.guard != nil {
 		leaseCap = h.guard.LeaseCap
 	}
-	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
+	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, StageLost: h.stageLost, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.volumeClosed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"), Alone: true, Retries: h.retries, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()
@@ -354,7 +354,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	living, end := context.WithCancel(context.Background())
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
-	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
+	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, Here: h.hasVM, OnStartDisk: h.gw.NewClient, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, Listen: h.listenMemory, Dial: h.dialMemory,
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.RequireVMIsolation, Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.

@@ -27,7 +27,7 @@ func (h *Host) serveNBD() error {
 	}
 	h.nbd = nbdserver.New(sc)
 	held, maxHeld := h.nbd.Budget()
-	h.vhost = vhost.New(vhost.Config{Exports: sc.Exports, Held: held, MaxHeld: maxHeld, Log: h.log})
+	h.vhost = vhost.New(vhost.Config{Exports: h.gw.RetryingExports(), Held: held, MaxHeld: maxHeld, Log: h.log})
 	h.cleanups = append(h.cleanups, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), closeWait)
 		defer cancel()

@@ -1,0 +1,110 @@
+package gateway
+
+import (
+	"testing"
+
+	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// crashed returns a rig whose volume has been reattached after its process was killed.
+func crashed(t *testing.T, keepsWrites, stageLost bool) *rig {
+	r := newRig(t, "", 7)
+	r.write(r.attach(), 0, 1)
+	if r.stop(); keepsWrites {
+		r.boots--
+	} else {
+		r.mem = r.mem.Crash(1, 0)
+	}
+	r.start()
+	r.g.cfg.StageLost = func() bool { return stageLost }
+	r.g.Recover(r.patience())
+	return r
+}
+
+func (r *rig) connect(x volume.Exports) volume.Target {
+	r.t.Helper()
+	target, err := x.Open("v")
+	r.must(err)
+	return target
+}
+
+func (r *rig) expectAnswer(target volume.Target, op volume.Op, want status.Kind) {
+	r.t.Helper()
+	w := make(waiter, 1)
+	op.User = w
+	target.Submit([]*volume.Op{&op})
+	select {
+	case got := <-w:
+		if got != want {
+			r.t.Errorf("operation %d with FUA %v: %v, want %v", op.Kind, op.FUA, got, want)
+		}
+	case <-r.patience().Done():
+		r.t.Fatalf("no answer to operation %d", op.Kind)
+	}
+}
+
+var flushOp = volume.Op{Kind: volume.OpFlush}
+
+func TestSurvivorsFlushFailsAfterLostWrites(t *testing.T) {
+	r := crashed(t, false, true)
+	r.attach() // as the adoption of a VM does
+	first, second := r.connect(r.g.Exports()), r.connect(r.g.Exports())
+	write := volume.Op{Kind: volume.OpWrite, Len: ids.BlockSize, Data: filled(2)}
+	r.expectAnswer(first, write, status.OK)
+	r.expectAnswer(first, flushOp, status.IO)
+	r.expectAnswer(first, flushOp, status.IO)
+	write.FUA = true
+	r.expectAnswer(second, write, status.IO)
+	r.expectAnswer(r.connect(r.g.Exports()), flushOp, status.OK)
+}
+
+func TestSurvivorCannotRetryOnNewTarget(t *testing.T) {
+	r := crashed(t, false, true)
+	for range 2 {
+		r.expectAnswer(r.connect(r.g.RetryingExports()), flushOp, status.IO)
+	}
+	r.g.NewClient("v")
+	r.expectAnswer(r.connect(r.g.RetryingExports()), flushOp, status.OK)
+}
+
+func TestFlushAfterOrdinaryCrash(t *testing.T) {
+	for name, x := range map[string]struct{ keepsWrites, stageLost, newClient bool }{
+		"kill":                       {keepsWrites: true},
+		"another store's stage lost": {keepsWrites: true, stageLost: true},
+		"reboot":                     {},
+		"new client":                 {stageLost: true, newClient: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := crashed(t, x.keepsWrites, x.stageLost)
+			if x.newClient {
+				r.g.NewClient("v")
+			}
+			r.expectAnswer(r.connect(r.g.Exports()), flushOp, status.OK)
+		})
+	}
+}
+
+// An external client outlives even a reboot.
+func TestExternalSurvivorsFlushFails(t *testing.T) {
+	for _, x := range []struct{ reattached, survives bool }{{true, true}, {false, true}, {true, false}} {
+		r := newRig(t, "", 7)
+		v, err := r.g.AttachFor(r.patience(), "v", "laptop", 0, false)
+		r.must(err)
+		r.write(v, 0, 1)
+		r.restart()
+		if x.reattached {
+			r.g.Recover(r.patience())
+		} else { // as on another host
+			close(r.g.recovered)
+		}
+		after, want := uint32(0), status.OK
+		if x.survives {
+			after, want = r.volume().Epoch, status.IO
+		}
+		_, err = r.g.AttachFor(r.patience(), "v", "laptop", after, false)
+		r.must(err)
+		r.expectAnswer(r.connect(r.g.Exports()), flushOp, want)
+	}
+}
