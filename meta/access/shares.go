@@ -31,7 +31,7 @@ var (
 const (
 	callWeight    = 2       // a query makes the leader confirm its term with the other nodes
 	commandWeight = 8       // every metadata node writes it to disk
-	bytesPerCall  = 8 << 10 // each this many bytes of a reply count as another call
+	bytesPerCall  = 8 << 10 // each this many bytes of a command or a reply count as another call
 )
 
 // LeadsTrailer is set in the leader's response to Meta/Node, even if the call is denied, as it is for
@@ -57,7 +57,7 @@ func (a account) unary(ctx context.Context, req any, call func() (any, error)) (
 	rate, weight := &shares.Rate, callWeight
 	switch req.(type) {
 	case *pb.Command, *pb.JoinRequest:
-		weight = commandWeight
+		weight = commandWeight + sizeOf(req)/bytesPerCall
 	case *pb.NodeRequest: // a client abandons a call that waits its turn, unless the node answers this quickly
 		rate, weight = &shares.Probes, 1
 	}

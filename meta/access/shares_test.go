@@ -85,6 +85,21 @@ func TestLargeRepliesCountMore(t *testing.T) {
 	})
 }
 
+func TestLargeCommandsCountMore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var shares keyring.Shares
+		began, large := time.Now(), &pb.Command{Who: strings.Repeat("x", (100-commandWeight)*bytesPerCall)}
+		for range 20 {
+			if _, err := callerOf(&shares, "tenant/acme/ann").unary(t.Context(), large, func() (any, error) { return &pb.Result{}, nil }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took.Round(time.Second) != 5*time.Second {
+			t.Errorf("twice the burst took %v of virtual time", took)
+		}
+	})
+}
+
 func TestRetriesBeyondTheRateArePaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var shares keyring.Shares
