@@ -43,6 +43,14 @@ func refusalFromText(kind status.Kind, text string) *pb.Reason {
 	return nil
 }
 
+var metadataDiskText = regexp.MustCompile(`^(the metadata leader \S+|a majority of the metadata nodes) has (only \d+ MiB free on the metadata disk|\d+ MiB left on the disk of its metadata)`)
+
+// MetadataDiskFull reports whether a leader has refused a command for lack of space on the metadata
+// nodes' disks, rather than in a pool or quota.
+func MetadataDiskFull(err error) bool {
+	return status.Of(err) == status.NoSpace && metadataDiskText.MatchString(err.Error())
+}
+
 func conditionFromText(state string) pb.StoreUsage_Condition {
 	switch word, _, _ := strings.Cut(state, ":"); word {
 	case "ok":
