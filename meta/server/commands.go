@@ -2,8 +2,6 @@ package server
 
 import (
 	"context"
-	"math"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -20,10 +18,9 @@ import (
 // This file implements the RPCs Do (check → prepare → commit → finish) and Renew. Reads are
 // in query.go.
 
+// Encoded sizes of commands.
 const (
-	maxCommand      = 1 << 20  // encoded size; raft's log and Badger's values allow more
-	freeReserve     = 64 << 20 // with less free space, only commands that keep volumes running are accepted
-	freeLastReserve = 16 << 20 // with less free space, no command is accepted (disk_space.go)
+	maxCommand = 1 << 20 // raft's log and Badger's values allow more
 )
 
 // Do implements pb.MetaServer.
@@ -64,8 +61,9 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n := proto.Size(cmd); n > maxCommand {
-		return nil, status.Errorf(status.TooBig, "a metadata command of %d bytes is over the limit of %d: split it", n, maxCommand)
+	size := proto.Size(cmd)
+	if size > maxCommand {
+		return nil, status.Errorf(status.TooBig, "a metadata command of %d bytes is over the limit of %d: split it", size, maxCommand)
 	}
 	if err := s.checkFree(cmd); err != nil {
 		return nil, err
@@ -155,44 +153,6 @@ func (s *Server) stampAndCommit(cmd *pb.Command) (*pb.Result, error) {
 		s.tasksChanged(cmd, res)
 	}
 	return res, err
-}
-
-// checkFree refuses commands when disk space is low. Exclusions, detaches and deletions have a
-// lower threshold, because without them guests would stall or no space could be freed.
-func (s *Server) checkFree(cmd *pb.Command) error {
-	free, err := s.cfg.free(s.cfg.Dir)
-	if err != nil {
-		return status.Errorf(status.IO, "the metadata leader cannot determine its free space: %w", err)
-	}
-	where := "the metadata leader " + nameOf(s.id)
-	if others := s.quorumFree.Load(); others < free { // a commit needs space on a majority
-		free, where = others, "a majority of the metadata nodes"
-	}
-	reserve := uint64(freeReserve)
-	switch cmd.Op.(type) {
-	case nil, *pb.Command_Housekeeping, *pb.Command_PurgeVolume, *pb.Command_DroppedCopies, *pb.Command_ChangeMembers, *pb.Command_Detach, *pb.Command_DeleteVolume, *pb.Command_CancelTask, *pb.Command_OpenSession:
-		reserve = freeLastReserve
-	}
-	if free < reserve {
-		return status.Errorf(status.NoSpace, "%s has only %d MiB free on the metadata disk, and reserves %d MiB: free some space there", where, free>>20, reserve>>20)
-	}
-	return nil
-}
-
-// peerFree records the free space that at least a majority of the voters has.
-func (s *Server) peerFree(replies []*pb.NodeReply) {
-	var free []uint64
-	for _, r := range replies {
-		if r.Role == "voter" {
-			free = append(free, r.FreeBytes)
-		}
-	}
-	slices.Sort(free)
-	if n := len(free); n > 0 && free[n-1-n/2] > 0 { // 0: a node did not respond, or does not know
-		s.quorumFree.Store(free[n-1-n/2])
-	} else {
-		s.quorumFree.Store(math.MaxUint64)
-	}
 }
 
 // prepare waits until a command may be committed, and makes sure that its reply will fit into a

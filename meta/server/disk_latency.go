@@ -3,6 +3,7 @@ package server
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -31,6 +32,8 @@ const (
 
 // diskMeter measures the writes of raft's main loop, which are sequential.
 type diskMeter struct {
+	failed atomic.Bool // the last write to the log has failed
+
 	mu    sync.Mutex       // guards both below
 	last  [3]time.Duration // newest first
 	began time.Time        // start of the write in progress; zero if there is none
@@ -83,7 +86,9 @@ func (l meteredLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft
 
 // StoreLogs implements raft.LogStore.
 func (l meteredLog) StoreLogs(entries []*raft.Log) error {
-	return l.meter.measure(func() error { return l.LogStore.StoreLogs(entries) })
+	err := l.meter.measure(func() error { return l.LogStore.StoreLogs(entries) })
+	l.meter.failed.Store(err != nil)
+	return err
 }
 
 // IsMonotonic implements raft.MonotonicLogStore.
@@ -139,10 +144,11 @@ func (s *Server) diskPatience() time.Duration {
 // while it writes.
 func (s *Server) enqueueWait() time.Duration { return enqueueTimeout + 2*s.disk.latency(1) }
 
-// watchDisk adapts the election timeout to the disks' latency, and resigns if this leader's disk is
-// slow.
+// watchDisk adapts the election timeout to the disks' latency, and gives up the leadership if this
+// node's disk is slow, full or failing.
 func (s *Server) watchDisk() {
 	var resigned time.Time
+	led := time.Now() // when a leader was last known
 	for linux.Sleep(s.ctx, s.cfg.tick) == nil {
 		r := s.raft.Load()
 		c := r.ReloadableConfig()
@@ -152,6 +158,10 @@ func (s *Server) watchDisk() {
 				s.log.Warn("cannot adapt the election timeout to the disk latency", "err", err)
 			}
 		}
+		if _, id := r.LeaderWithID(); id != "" {
+			led = time.Now()
+		}
+		s.stepAside(time.Since(led))
 		if term := r.CurrentTerm(); s.leadsIn(term) && time.Since(resigned) > resignEvery && s.hasFasterSuccessors() {
 			s.log.Warn("resigning as metadata leader: this node's disk is slow", "dir", s.dir.path, "write_latency", s.disk.latency(2))
 			resigned = time.Now()

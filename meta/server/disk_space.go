@@ -44,8 +44,9 @@ func (s *Server) room(least uint64) error {
 
 func (s *Server) roomToStore() error { return s.room(freeLeast) }
 
-// full reports whether commits are blocked by a lack of space, on this node or on too many others.
-func (s *Server) full() bool { return s.roomToStore() != nil || s.quorumFree.Load() < freeLeast }
+// peersFull reports whether commits hang because too many other nodes lack space. A lack of space on
+// this node makes them fail instead.
+func (s *Server) peersFull() bool { return s.quorumFree.Load() < freeLeast }
 
 // preallocate allocates blocks for the files that are written next.
 func (s *Server) preallocate() error {

@@ -78,7 +78,7 @@ func (t *transport) resignedIn(term uint64) bool {
 
 func (t *transport) abstains() bool {
 	r := t.resignation.Load()
-	return r != nil && time.Now().Before(r.until)
+	return t.yields.Load() || r != nil && time.Now().Before(r.until)
 }
 
 // AppendEntriesPipeline implements raft.Transport.

@@ -46,6 +46,7 @@ type transport struct {
 
 	disk        atomic.Pointer[slowDisk]    // nil until raft runs
 	resignation atomic.Pointer[resignation] // the latest; nil if none
+	yields      atomic.Bool                 // other nodes should lead, so this one does not campaign
 
 	out  chan raft.RPC // to raft's main loop
 	stop chan struct{}

@@ -84,7 +84,8 @@ type Server struct {
 	backups, longReads share.Pool
 	auditEnds          atomic.Pointer[pb.AuditEnds] // the last checkpoint recorded by this node
 	counters           counters
-	quorumFree         atomic.Uint64 // free bytes that at least a majority of the nodes has
+	quorumFree         atomic.Uint64 // free bytes of the peers that a commit needs
+	successorsFree     atomic.Uint64 // free bytes of a majority without this node; 0 if there is none
 	kick               chan struct{} // wakes the VM queue
 	kickTasks          chan struct{} // wakes the assignment of tasks
 

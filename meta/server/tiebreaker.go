@@ -47,6 +47,9 @@ func (t *tiebreak) next(self *pb.NodeReply, others []*pb.NodeReply, complete boo
 		return nil
 	}
 	for _, n := range others {
+		if reserveKept(n.FreeBytes) < reserveKept(self.FreeBytes) { // it would resign again, or refuse commands
+			continue
+		}
 		slow := int64(n.WriteMs) >= state.SlowWrite.Milliseconds() // it would resign again
 		needed := !complete && n.ReachesVoters                     // the missing node's host can reach only n
 		if n.State == "follower" && !n.Tiebreaker && (n.ReachesVoters || !complete) && (needed || !slow && t.hold == 0) {

@@ -61,7 +61,7 @@ const hungTicks = 20
 func (s *Server) watchdog() {
 	for linux.Sleep(s.ctx, s.cfg.tick) == nil {
 		r := s.raft.Load()
-		if s.flight.tick() >= hungTicks+int(s.diskPatience()/s.cfg.tick) && r.State() == raft.Leader && !s.full() {
+		if s.flight.tick() >= hungTicks+int(s.diskPatience()/s.cfg.tick) && r.State() == raft.Leader && !s.peersFull() {
 			s.fail(status.Errorf(status.IO, "a metadata command has hung for %v on the leader: check the disk of %s", hungTicks*s.cfg.tick, s.dir.path))
 			return
 		}
