@@ -145,6 +145,19 @@ func (d *nodeDir) record() record {
 	return d.rec
 }
 
+// removeUnfinished removes the large temporary files that a crash may have left. It must run before
+// the node writes any.
+func (d *nodeDir) removeUnfinished() error {
+	names, err := fs.Glob(os.DirFS(d.path), "snapshots/*.tmp")
+	for _, name := range append(names, "raft.db.new", divergedFile+".new") {
+		err = errors.Join(err, os.RemoveAll(d.file(name)))
+	}
+	if err != nil {
+		return fmt.Errorf("removing unfinished metadata files: %w", err)
+	}
+	return nil
+}
+
 func (d *nodeDir) close() error { return unlock(d.lock) }
 
 // lockFile takes an exclusive lock on path. what names the locked resource in the error.

@@ -149,6 +149,9 @@ func begin(cfg Config) (_ *Server, err error) {
 	if s.grants, err = grantor.Open(s.dir.file("refused.json")); err != nil {
 		return nil, err
 	}
+	if err = s.dir.removeUnfinished(); err != nil {
+		return nil, err
+	}
 	if err = s.room(freeOpen); err != nil {
 		return nil, err
 	}

@@ -83,12 +83,17 @@ func (s *checksummedSnaps) Create(v raft.SnapshotVersion, index, term uint64, c 
 	if err != nil {
 		return nil, err
 	}
-	// Raft renames the directory when the snapshot is complete. Until then its name ends in ".tmp".
-	data, err := os.OpenFile(filepath.Join(s.dir, sink.ID()+".tmp", "state.bin"), os.O_RDWR, 0)
+	data, err := os.OpenFile(filepath.Join(s.unfinished(sink), "state.bin"), os.O_RDWR, 0)
 	if err != nil {
-		return nil, errors.Join(err, sink.Cancel())
+		return nil, errors.Join(err, sink.Cancel(), os.RemoveAll(s.unfinished(sink)))
 	}
 	return &checksummedSink{SnapshotSink: sink, s: s, data: data}, nil
+}
+
+// unfinished returns the directory of a snapshot that is being written. Raft renames it when the
+// snapshot is complete, and may leave it behind if a write fails.
+func (s *checksummedSnaps) unfinished(sink raft.SnapshotSink) string {
+	return filepath.Join(s.dir, sink.ID()+".tmp")
 }
 
 // syncPiece is the most unsynced snapshot data. A commit's sync on the same file system may have to
@@ -119,7 +124,7 @@ func (k *checksummedSink) Cancel() error {
 		return nil
 	}
 	k.ended = true
-	return errors.Join(k.SnapshotSink.Cancel(), k.data.Close())
+	return errors.Join(k.SnapshotSink.Cancel(), k.data.Close(), os.RemoveAll(k.s.unfinished(k)))
 }
 
 // Close implements io.Closer. It completes the snapshot and then writes its checksum.
@@ -129,7 +134,7 @@ func (k *checksummedSink) Close() error {
 	}
 	k.ended = true
 	if err := errors.Join(k.SnapshotSink.Close(), k.data.Close()); err != nil {
-		return err
+		return errors.Join(err, os.RemoveAll(k.s.unfinished(k)))
 	}
 	sum, err := k.s.sum(k.ID())
 	if errors.Is(err, os.ErrNotExist) {
