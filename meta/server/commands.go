@@ -20,7 +20,8 @@ import (
 
 // Encoded sizes of commands.
 const (
-	maxCommand = 1 << 20 // raft's log and Badger's values allow more
+	maxCommand   = 1 << 20  // raft's log and Badger's values allow more
+	largeCommand = 16 << 10 // a larger one must pass checkLarge
 )
 
 // Do implements pb.MetaServer.
@@ -99,6 +100,9 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err == nil {
 		err = s.prepare(ctx, cmd, p)
 	}
+	if err == nil && size > largeCommand {
+		err = s.checkLarge(t, cmd)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -125,6 +129,25 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		}
 	}
 	return res, s.finish(ctx, t, cmd, p, res)
+}
+
+// checkLarge keeps a large command out of the log if the state machine would refuse it, or if the
+// log is growing faster than it is trimmed. It applies the command to a scratch copy of the state,
+// which is a linearizable read.
+func (s *Server) checkLarge(t *term, cmd *pb.Command) error {
+	if s.logOverfull() {
+		return status.Errorf(status.Unavailable, "the metadata leader accepts no large commands until it has trimmed its log: retry")
+	}
+	if err := s.verifyTerm(t); err != nil {
+		return err
+	}
+	trial := proto.CloneOf(cmd)
+	s.fsm.clock.stamp(trial, s.cfg.clock(), s.cfg.boot())
+	var res *pb.Result
+	if err := s.fsm.read(func(kv state.KV) { res = state.Apply(state.NewOverlay(kv), trial) }); err != nil {
+		return err
+	}
+	return reason.FromReply(res)
 }
 
 // hostOfMachine returns the host that runs the VM which a command binds or redefines, or "".

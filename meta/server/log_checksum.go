@@ -176,6 +176,9 @@ type checksummedVote struct{ raft.StableStore }
 
 var _ raft.StableStore = checksummedVote{}
 
+// voteKeys are all keys that raft stores.
+var voteKeys = []string{"CurrentTerm", "LastVoteTerm", "LastVoteCand"}
+
 func voteKey(key []byte) []byte { return append([]byte("sealed:"), key...) }
 
 // Set implements raft.StableStore.
@@ -218,7 +221,7 @@ func (s checksummedVote) GetUint64(key []byte) (uint64, error) {
 
 // check verifies the stored term and vote.
 func (s checksummedVote) check() error {
-	for _, key := range []string{"CurrentTerm", "LastVoteTerm", "LastVoteCand"} {
+	for _, key := range voteKeys {
 		if _, err := s.Get([]byte(key)); err != nil && err.Error() != raftboltdb.ErrKeyNotFound.Error() {
 			return err // raft also recognizes "not found" by its text
 		}

@@ -30,12 +30,16 @@ import (
 // reads through that cache. Raft would then acknowledge entries, or repeat a vote, that a reboot
 // undoes. A failed sync therefore stops the node, and every open drops the file's cached pages.
 type logFile struct {
-	*raftboltdb.BoltStore
-	log *slog.Logger
+	name string
+	log  *slog.Logger
 
-	write sync.Mutex // held while bbolt writes or a hole is filled, so that a hole stays a hole until it is filled
-	file  *os.File   // second descriptor of the same file
-	size  int64      // at the last check; guarded by write
+	write sync.Mutex   // held while bbolt writes or a hole is filled, so that a hole stays a hole until it is filled
+	size  atomic.Int64 // after the last write
+
+	// Either lock is enough to use bolt and file. Replacing them (log_rewrite.go) takes write, then swap.
+	swap sync.RWMutex
+	bolt *raftboltdb.BoltStore
+	file *os.File // second descriptor of the same file
 
 	sync   func() error          // syncs file, which reports every failed write-back, including bbolt's
 	failed atomic.Pointer[error] // the error of a failed sync; nothing is written afterwards
@@ -55,29 +59,40 @@ func openLogFile(name string, log *slog.Logger) (*logFile, error) {
 	if err := linux.Reload(name); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	bolt, err := raftboltdb.New(raftboltdb.Options{Path: name, BoltOptions: &bbolt.Options{Timeout: time.Second}})
+	if err := linux.SyncName(name); err != nil { // the previous process may have died just after it replaced the file
+		return nil, err
+	}
+	bolt, file, err := openBolt(name)
 	if err != nil {
 		return nil, err
 	}
-	file, err := os.OpenFile(name, os.O_RDWR, 0)
-	if err != nil {
-		return nil, errors.Join(err, bolt.Close())
-	}
-	f := &logFile{BoltStore: bolt, log: log, file: file, grown: make(chan struct{}, 1), stop: make(chan struct{})}
-	f.sync, f.fatal = func() error { return unix.Fdatasync(int(file.Fd())) }, func(error) {}
-	f.grown <- struct{}{}
+	f := &logFile{name: name, log: log, bolt: bolt, file: file, grown: make(chan struct{}, 1), stop: make(chan struct{})}
+	f.sync, f.fatal = func() error { return unix.Fdatasync(int(f.file.Fd())) }, func(error) {}
+	f.noteSize()
 	f.wg.Go(f.keepFull)
 	return f, nil
+}
+
+func openBolt(name string) (*raftboltdb.BoltStore, *os.File, error) {
+	bolt, err := raftboltdb.New(raftboltdb.Options{Path: name, BoltOptions: &bbolt.Options{Timeout: time.Second}})
+	if err != nil {
+		return nil, nil, err
+	}
+	file, err := os.OpenFile(name, os.O_RDWR, 0)
+	if err != nil {
+		return nil, nil, errors.Join(err, bolt.Close())
+	}
+	return bolt, file, nil
 }
 
 // Close stops filling holes and closes the file.
 func (f *logFile) Close() error {
 	close(f.stop)
 	f.wg.Wait()
-	return errors.Join(f.file.Close(), f.BoltStore.Close())
+	return errors.Join(f.file.Close(), f.bolt.Close())
 }
 
-// writing runs a bbolt write under the lock, and wakes the hole filler if the file has grown.
+// writing runs a bbolt write under the lock.
 func (f *logFile) writing(do func() error) error {
 	f.write.Lock()
 	defer f.write.Unlock()
@@ -91,20 +106,31 @@ func (f *logFile) writing(do func() error) error {
 		f.fatal(failed)
 		return failed
 	}
-	if st, e := f.file.Stat(); e == nil && st.Size() != f.size {
-		f.size = st.Size()
+	f.noteSize()
+	return err
+}
+
+// noteSize records the file's size, and wakes the hole filler if it has changed.
+func (f *logFile) noteSize() {
+	if st, err := f.file.Stat(); err == nil && f.size.Swap(st.Size()) != st.Size() {
 		select {
 		case f.grown <- struct{}{}:
 		default:
 		}
 	}
-	return err
 }
 
 // checkSync syncs the file, and remembers a failure.
 func (f *logFile) checkSync() {
-	if err := f.sync(); err != nil {
-		err = status.Errorf(status.IO, "the metadata log %s could not be synced (%w): check its disk, then start the node again", f.file.Name(), err)
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	f.noteSync(f.sync())
+}
+
+// noteSync remembers the error of a sync, if any.
+func (f *logFile) noteSync(err error) {
+	if err != nil {
+		err = status.Errorf(status.IO, "the metadata log %s could not be synced (%w): check its disk, then start the node again", f.name, err)
 		f.failed.Store(&err)
 	}
 }
@@ -122,7 +148,37 @@ func (f *logFile) Get(key []byte) ([]byte, error) {
 	if err := f.err(); err != nil {
 		return nil, err
 	}
-	return f.BoltStore.Get(key)
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	return f.bolt.Get(key)
+}
+
+// GetUint64 implements raft.StableStore.
+func (f *logFile) GetUint64(key []byte) (uint64, error) {
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	return f.bolt.GetUint64(key)
+}
+
+// FirstIndex implements raft.LogStore.
+func (f *logFile) FirstIndex() (uint64, error) {
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	return f.bolt.FirstIndex()
+}
+
+// LastIndex implements raft.LogStore.
+func (f *logFile) LastIndex() (uint64, error) {
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	return f.bolt.LastIndex()
+}
+
+// GetLog implements raft.LogStore.
+func (f *logFile) GetLog(index uint64, l *raft.Log) error {
+	f.swap.RLock()
+	defer f.swap.RUnlock()
+	return f.bolt.GetLog(index, l)
 }
 
 // StoreLog implements raft.LogStore.
@@ -130,22 +186,22 @@ func (f *logFile) StoreLog(l *raft.Log) error { return f.StoreLogs([]*raft.Log{l
 
 // StoreLogs implements raft.LogStore.
 func (f *logFile) StoreLogs(logs []*raft.Log) error {
-	return f.writing(func() error { return f.BoltStore.StoreLogs(logs) })
+	return f.writing(func() error { return f.bolt.StoreLogs(logs) })
 }
 
 // DeleteRange implements raft.LogStore.
 func (f *logFile) DeleteRange(lo, hi uint64) error {
-	return f.writing(func() error { return f.BoltStore.DeleteRange(lo, hi) })
+	return f.writing(func() error { return f.bolt.DeleteRange(lo, hi) })
 }
 
 // Set implements raft.StableStore.
 func (f *logFile) Set(key, val []byte) error {
-	return f.writing(func() error { return f.BoltStore.Set(key, val) })
+	return f.writing(func() error { return f.bolt.Set(key, val) })
 }
 
 // SetUint64 implements raft.StableStore.
 func (f *logFile) SetUint64(key []byte, val uint64) error {
-	return f.writing(func() error { return f.BoltStore.SetUint64(key, val) })
+	return f.writing(func() error { return f.bolt.SetUint64(key, val) })
 }
 
 // holePiece is the amount filled and synced in one step. A commit's sync waits for at most that

@@ -95,6 +95,7 @@ func (s *Server) start() error {
 		s.runSteps()
 		s.wg.Go(s.compare)
 		s.wg.Go(s.scrubLog)
+		s.wg.Go(s.boundLog)
 		s.wg.Go(s.keepTrust)
 		s.wg.Go(s.keepClusterFiles)
 	}

@@ -86,6 +86,7 @@ type Server struct {
 	counters           counters
 	quorumFree         atomic.Uint64 // free bytes of the peers that a commit needs
 	successorsFree     atomic.Uint64 // free bytes of a majority without this node; 0 if there is none
+	logLimit           atomic.Int64  // size at which raft.db is trimmed (log_trim.go)
 	kick               chan struct{} // wakes the VM queue
 	kickTasks          chan struct{} // wakes the assignment of tasks
 
@@ -134,6 +135,7 @@ func begin(cfg Config) (_ *Server, err error) {
 		kickTasks: make(chan struct{}, 1), changing: make(chan struct{}, 1)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.quorumFree.Store(math.MaxUint64)
+	s.logLimit.Store(minLogLimit)
 	for _, p := range cfg.Peers {
 		s.addrs[raft.ServerID(p.ID)] = p
 	}
