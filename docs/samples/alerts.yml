@@ -34,7 +34,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Metadata node {{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space.
-          description: Below 64 MiB it refuses to create anything, and below 16 MiB it refuses all changes. It resumes when space is freed.
+          description: Below 64 MiB it steps aside. If a majority is that full, nothing can be created, and below 16 MiB nothing changed. It resumes when space is freed.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnmetadiskfull
       - alert: CairnHostDown
         expr: max(cairn_hosts{state="down"}) > 0

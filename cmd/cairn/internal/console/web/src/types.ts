@@ -783,12 +783,14 @@ export interface Recovered {
 
 export interface Recovery {
   chunks: number;
+  clones: string[];
   copies: RecoveryReplica[];
   droppedBlocks: number;
   loss: string;
   lost: Range[];
   lostBytes: number;
   recovered: boolean;
+  snapshots: string[];
   token: string;
   uncertain: Range[];
   unlikeBlocks: number;
@@ -917,6 +919,7 @@ export interface SlowRequest {
 export interface Snapshot {
   clones: string[];
   created: string;
+  dataLoss?: string;
   description?: string;
   holds?: string[];
   layer: number;
@@ -1218,6 +1221,7 @@ export interface Volume {
   client?: string;
   closed?: boolean;
   created: string;
+  dataLoss?: string;
   deleted?: string;
   encryptedWith?: string;
   epoch: number;
