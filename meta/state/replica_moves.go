@@ -274,7 +274,7 @@ func Leaving(kv KV, v *pb.Volume) *pb.Volume {
 // MemberMarker returns a function that sets the marks of Leaving in the volume itself. It reads each
 // store once, however many volumes it is called for.
 func MemberMarker(kv KV) func(*pb.Volume) {
-	type marks struct{ leaving, kept bool }
+	type marks struct{ leaving, kept, lossAccepted bool }
 	byStore := map[string]marks{}
 	return func(v *pb.Volume) {
 		v.Metered = metered(kv, v)
@@ -286,9 +286,10 @@ func MemberMarker(kv KV) func(*pb.Volume) {
 				h := HostByName(kv, s.GetHost())
 				k.leaving = s.GetRetired() || h.GetDrained()
 				k.kept = !k.leaving && Away(h)
+				k.lossAccepted = s.GetRetired() && s.GetLossAccepted()
 				byStore[string(m.Store)] = k
 			}
-			m.Leaving, m.Kept = k.leaving, k.kept
+			m.Leaving, m.Kept, m.LossAccepted = k.leaving, k.kept, k.lossAccepted
 		}
 	}
 }

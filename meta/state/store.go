@@ -34,6 +34,9 @@ func (a *apply) retireStore(op *pb.RetireStore) (*pb.Result, error) {
 	if s == nil {
 		return nil, status.Errorf(status.NotFound, "there is no store %x: `cairn store ls` lists them", op.Store)
 	}
+	if op.AcceptLoss {
+		return a.acceptStoreLoss(s)
+	}
 	if op.Retired && len(op.Successor) > 0 {
 		return a.replaceStore(s, op.Successor)
 	}
@@ -41,11 +44,28 @@ func (a *apply) retireStore(op *pb.RetireStore) (*pb.Result, error) {
 		return &pb.Result{}, nil
 	}
 	s.Retired, s.Successor = op.Retired, nil
+	if FormatOf(a.kv) >= 8 {
+		s.LossAccepted = false
+	}
 	a.setStore(s.Id, s)
 	if s.Retired {
 		a.event("store %x on host %s retired: its replicas will move to other stores", s.Id[:4], s.Host)
 	} else {
 		a.event("store %x on host %s is in service again", s.Id[:4], s.Host)
+	}
+	return &pb.Result{}, nil
+}
+
+// acceptStoreLoss retires a store, and lets its replicas move without the blocks that it cannot read.
+// A replacement keeps its successor.
+func (a *apply) acceptStoreLoss(s *pb.Store) (*pb.Result, error) {
+	if a.notAdmin {
+		return nil, status.Errorf(status.Permission, "only an administrator can accept the loss of data on store %x", s.Id[:4])
+	}
+	if !s.Retired || !s.LossAccepted {
+		s.Retired, s.LossAccepted = true, true
+		a.setStore(s.Id, s)
+		a.event("store %x on host %s retired, and the loss of the blocks that no replica can read is accepted", s.Id[:4], s.Host)
 	}
 	return &pb.Result{}, nil
 }
@@ -121,6 +141,9 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	s.Retired = old.GetRetired() // set by an administrator, not by the host
 	if FormatOf(a.kv) >= 7 {
 		s.Disk, s.Successor = old.GetDisk(), old.GetSuccessor()
+	}
+	if FormatOf(a.kv) >= 8 {
+		s.LossAccepted = old.GetLossAccepted()
 	}
 	a.setStore(s.Id, s)
 	switch {

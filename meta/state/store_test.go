@@ -47,6 +47,32 @@ func TestRetireStore(t *testing.T) {
 	}
 }
 
+// An accepted loss reaches the store's members, outlasts a restart, and ends with the retirement.
+func TestAcceptLossOfAStore(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	c.ok(create("v"))
+	v := c.ok(attach("v", "host-1", false)).Volume
+	v = c.ok(allocate(v, v.Epoch, 0)).Volume
+	id := v.Members[0].Store
+	retire := func(op *pb.RetireStore, notAdmin bool) *pb.Command {
+		return &pb.Command{NotAdmin: notAdmin, Op: &pb.Command_RetireStore{RetireStore: op}}
+	}
+	accepted := func() bool { return Leaving(c.kv, v).Members[0].LossAccepted }
+	c.refused(status.Permission, "only an administrator", retire(&pb.RetireStore{Store: id, Retired: true, AcceptLoss: true}, true))
+	c.ok(retire(&pb.RetireStore{Store: id, Retired: true, AcceptLoss: true}, false))
+	again := StoreByID(c.kv, id)
+	again.LossAccepted, again.Life = false, again.Life+1
+	c.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: again}}})
+	if ms := Leaving(c.kv, v).Members; !accepted() || !ms[0].Leaving || ms[1].LossAccepted {
+		t.Fatalf("members: %v", ms)
+	}
+	c.ok(retire(&pb.RetireStore{Store: id}, false))
+	if c.ok(retire(&pb.RetireStore{Store: id, Retired: true}, false)); accepted() {
+		t.Error("the loss is accepted for the next drain too")
+	}
+}
+
 // A retired store takes new chunks as a last resort, so that a guest's write does not fail for lack
 // of space. With thick volumes its capacity counts for that too, and a thick volume's own chunks
 // always have space.

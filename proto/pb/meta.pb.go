@@ -259,9 +259,10 @@ type Store struct {
 	// that registers without a higher number is an older image; one that registers from another host
 	// may be. 0 means not reported.
 	Life          uint64 `protobuf:"varint,90,opt,name=life,proto3" json:"life,omitempty"`
-	Class         string `protobuf:"bytes,80,opt,name=class,proto3" json:"class,omitempty"`           // fast or slow; "": fast
-	Disk          *Disk  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"`           // set by DescribeStore
-	Successor     []byte `protobuf:"bytes,1111,opt,name=successor,proto3" json:"successor,omitempty"` // of a retired store: the preferred target for its replicas
+	Class         string `protobuf:"bytes,80,opt,name=class,proto3" json:"class,omitempty"`                                      // fast or slow; "": fast
+	Disk          *Disk  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"`                                      // set by DescribeStore
+	Successor     []byte `protobuf:"bytes,1111,opt,name=successor,proto3" json:"successor,omitempty"`                            // of a retired store: the preferred target for its replicas
+	LossAccepted  bool   `protobuf:"varint,2000,opt,name=loss_accepted,json=lossAccepted,proto3" json:"loss_accepted,omitempty"` // of a retired store: its replicas may move without the blocks that it cannot read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +358,13 @@ func (x *Store) GetSuccessor() []byte {
 		return x.Successor
 	}
 	return nil
+}
+
+func (x *Store) GetLossAccepted() bool {
+	if x != nil {
+		return x.LossAccepted
+	}
+	return false
 }
 
 type Host struct {
@@ -562,14 +570,15 @@ type Member struct {
 	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	DataAddr      string                 `protobuf:"bytes,4,opt,name=data_addr,json=dataAddr,proto3" json:"data_addr,omitempty"`
 	InSync        bool                   `protobuf:"varint,5,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
-	Floor         uint64                 `protobuf:"varint,6,opt,name=floor,proto3" json:"floor,omitempty"`                                 // version known durable when it was excluded
-	OutUnixNs     int64                  `protobuf:"varint,40,opt,name=out_unix_ns,json=outUnixNs,proto3" json:"out_unix_ns,omitempty"`     // since when it is out of sync; 0 if in sync or unknown
-	OutClockNs    int64                  `protobuf:"varint,131,opt,name=out_clock_ns,json=outClockNs,proto3" json:"out_clock_ns,omitempty"` // the same in cluster time
-	Kept          bool                   `protobuf:"varint,190,opt,name=kept,proto3" json:"kept,omitempty"`                                 // its host is in maintenance, so its replicas are not rebuilt elsewhere
-	Leaving       bool                   `protobuf:"varint,20,opt,name=leaving,proto3" json:"leaving,omitempty"`                            // its store is retired or its host is drained, so its chunks must move
-	Older         bool                   `protobuf:"varint,122,opt,name=older,proto3" json:"older,omitempty"`                               // out of sync, and its store may have been restored from an older image
-	Mark          *ReplicaMark           `protobuf:"bytes,720,opt,name=mark,proto3" json:"mark,omitempty"`                                  // a store whose log ends before it is out of sync
-	MergeFrom     uint32                 `protobuf:"varint,820,opt,name=merge_from,json=mergeFrom,proto3" json:"merge_from,omitempty"`      // out of sync: the first layer created since, from which on merges do not wait for it; 0 if unknown
+	Floor         uint64                 `protobuf:"varint,6,opt,name=floor,proto3" json:"floor,omitempty"`                                      // version known durable when it was excluded
+	OutUnixNs     int64                  `protobuf:"varint,40,opt,name=out_unix_ns,json=outUnixNs,proto3" json:"out_unix_ns,omitempty"`          // since when it is out of sync; 0 if in sync or unknown
+	OutClockNs    int64                  `protobuf:"varint,131,opt,name=out_clock_ns,json=outClockNs,proto3" json:"out_clock_ns,omitempty"`      // the same in cluster time
+	Kept          bool                   `protobuf:"varint,190,opt,name=kept,proto3" json:"kept,omitempty"`                                      // its host is in maintenance, so its replicas are not rebuilt elsewhere
+	Leaving       bool                   `protobuf:"varint,20,opt,name=leaving,proto3" json:"leaving,omitempty"`                                 // its store is retired or its host is drained, so its chunks must move
+	Older         bool                   `protobuf:"varint,122,opt,name=older,proto3" json:"older,omitempty"`                                    // out of sync, and its store may have been restored from an older image
+	Mark          *ReplicaMark           `protobuf:"bytes,720,opt,name=mark,proto3" json:"mark,omitempty"`                                       // a store whose log ends before it is out of sync
+	MergeFrom     uint32                 `protobuf:"varint,820,opt,name=merge_from,json=mergeFrom,proto3" json:"merge_from,omitempty"`           // out of sync: the first layer created since, from which on merges do not wait for it; 0 if unknown
+	LossAccepted  bool                   `protobuf:"varint,2000,opt,name=loss_accepted,json=lossAccepted,proto3" json:"loss_accepted,omitempty"` // only in replies: that of its store
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -693,6 +702,13 @@ func (x *Member) GetMergeFrom() uint32 {
 		return x.MergeFrom
 	}
 	return 0
+}
+
+func (x *Member) GetLossAccepted() bool {
+	if x != nil {
+		return x.LossAccepted
+	}
+	return false
 }
 
 type Chunk struct {
@@ -4912,6 +4928,7 @@ type RetireStore struct {
 	Store         []byte                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
 	Retired       bool                   `protobuf:"varint,2,opt,name=retired,proto3" json:"retired,omitempty"`
 	Successor     []byte                 `protobuf:"bytes,1110,opt,name=successor,proto3" json:"successor,omitempty"`
+	AcceptLoss    bool                   `protobuf:"varint,2000,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"` // retire it, and set Store.loss_accepted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4965,6 +4982,13 @@ func (x *RetireStore) GetSuccessor() []byte {
 		return x.Successor
 	}
 	return nil
+}
+
+func (x *RetireStore) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
 }
 
 // RemoveStore removes a retired store that has no replicas left.
@@ -12912,7 +12936,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\x88\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -12922,7 +12946,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04life\x18Z \x01(\x04R\x04life\x12\x14\n" +
 	"\x05class\x18P \x01(\tR\x05class\x12)\n" +
 	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskB\x04\xf0\xf0\x1b\aR\x04disk\x12#\n" +
-	"\tsuccessor\x18\xd7\b \x01(\fB\x04\xf0\xf0\x1b\aR\tsuccessor\"\xd7\x06\n" +
+	"\tsuccessor\x18\xd7\b \x01(\fB\x04\xf0\xf0\x1b\aR\tsuccessor\x12*\n" +
+	"\rloss_accepted\x18\xd0\x0f \x01(\bB\x04\xf0\xf0\x1b\bR\flossAccepted\"\xd7\x06\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -12952,7 +12977,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"WrapsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9a\x03\n" +
 	"\x06Member\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -12968,7 +12993,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05older\x18z \x01(\bR\x05older\x12*\n" +
 	"\x04mark\x18\xd0\x05 \x01(\v2\x15.cairn.v1.ReplicaMarkR\x04mark\x12\x1e\n" +
 	"\n" +
-	"merge_from\x18\xb4\x06 \x01(\rR\tmergeFrom\"\x9e\x01\n" +
+	"merge_from\x18\xb4\x06 \x01(\rR\tmergeFrom\x12$\n" +
+	"\rloss_accepted\x18\xd0\x0f \x01(\bR\flossAccepted\"\x9e\x01\n" +
 	"\x05Chunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12*\n" +
@@ -13390,11 +13416,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aseconds\x18\x02 \x01(\x03R\aseconds\x12\x19\n" +
 	"\bkeep_vms\x18\x03 \x01(\bR\akeepVms\x12&\n" +
 	"\vrestart_vms\x18\xcc\b \x01(\bB\x04\xe8\xf0\x1b\aR\n" +
-	"restartVms\"b\n" +
+	"restartVms\"\x8a\x01\n" +
 	"\vRetireStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x18\n" +
 	"\aretired\x18\x02 \x01(\bR\aretired\x12#\n" +
-	"\tsuccessor\x18\xd6\b \x01(\fB\x04\xe8\xf0\x1b\aR\tsuccessor\"#\n" +
+	"\tsuccessor\x18\xd6\b \x01(\fB\x04\xe8\xf0\x1b\aR\tsuccessor\x12&\n" +
+	"\vaccept_loss\x18\xd0\x0f \x01(\bB\x04\xe8\xf0\x1b\bR\n" +
+	"acceptLoss\"#\n" +
 	"\vRemoveStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\"_\n" +
 	"\aSetHost\x12\x12\n" +

@@ -175,6 +175,9 @@ const (
 	// FlagYielding marks the reply to a Write or Install that may have been delayed in favour of another
 	// volume. Its latency says nothing about the store's health.
 	FlagYielding = FlagMore
+	// FlagUnreadable marks a Corrupt reply to a Read that the disk has failed. The data may be intact.
+	// Stores that predate the flag do not distinguish that from a wrong checksum.
+	FlagUnreadable = FlagRepair
 	// FlagFrozen marks a Read or List of immutable layers, which needs no seal and is not fenced.
 	// Reply.Incarnation identifies the store's contents. For a Read, Reply.Count64 is the replica's
 	// generation: a number that no later replica of the chunk on this store has while the

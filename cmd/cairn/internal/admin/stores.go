@@ -248,6 +248,19 @@ func (s StoreService) ReplicaCount(ctx context.Context, id []byte) (n int, err e
 	return n, err
 }
 
+// AcceptLoss drains a store without the blocks that it cannot read.
+func (s StoreService) AcceptLoss(ctx context.Context, name string) error {
+	st, err := s.Find(ctx, name)
+	if err != nil {
+		return err
+	}
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: st.Id, Retired: true, AcceptLoss: true}}}); err != nil {
+		return err
+	}
+	s.Say("store %x is draining; blocks that no replica can read will return I/O errors until they are overwritten", st.Id[:4])
+	return nil
+}
+
 // Retire takes a store out of service, or with undo returns it to service.
 func (s StoreService) Retire(ctx context.Context, name string, undo bool) error {
 	st, err := s.Find(ctx, name)

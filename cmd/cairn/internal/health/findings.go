@@ -161,7 +161,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 				sev = Critical
 			}
 			out = append(out, Finding{Severity: sev, What: fmt.Sprintf("metadata node %s has %s left on its disk", name, ids.FormatSize(m.FreeBytes)),
-				Means: "below 64 MiB it refuses to create objects, and below 16 MiB it refuses all changes", Next: "free space on that disk; the node resumes automatically"})
+				Means: "it leads only if no majority has more room; below 64 MiB it then refuses to create objects, and below 16 MiB all changes", Next: "free space on that disk; the node resumes automatically"})
 		}
 	}
 	if len(older) > 0 {
@@ -332,6 +332,12 @@ func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Fin
 		if v.Replicas == 1 || good < 2 {
 			f.Severity, f.Means = Critical, "no other replica is available: reading these blocks returns an I/O error; the rest of the volume is intact"
 			f.Next = "overwriting the blocks repairs them: restore the volume, or the guest's affected files, from a backup; `cairn store show " + m.Store[:8] + "` lists them"
+		}
+		if slices.ContainsFunc(w.Hosts, func(h Host) bool {
+			return slices.ContainsFunc(h.Stores, func(s Store) bool { return s.ID == m.Store && (s.Retired || h.Drained) })
+		}) {
+			f.Next += "; if the disk keeps failing these reads and no replica can provide the blocks, the drain waits: `cairn store drain " +
+				m.Store[:8] + " --accept-loss` gives them up"
 		}
 		out = append(out, f)
 	}

@@ -181,7 +181,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 }
 
 func storeRetireCommand(c *command.Cluster) *cobra.Command {
-	var undo bool
+	var undo, acceptLoss bool
 	cmd := &cobra.Command{
 		Use: "retire STORE", Short: "Drain a store: move its replicas to other stores", Args: cobra.ExactArgs(1),
 		Long: `Take a store out of service. It gets no new chunks, and the gateways move its replicas to other
@@ -190,13 +190,21 @@ stores. Run "cairn store rm" when "cairn store show" reports that no replicas ar
 Replicas that fit nowhere else stay on the store. New chunks that fit nowhere else are still placed
 on it, so that guests can write. The command warns you if this applies.
 
+A replica also stays while the disk fails to read a block that no other replica can provide.
+With --accept-loss it moves, and that block returns an I/O error until it is overwritten.
+
 To return the store to service, run "cairn store resume".`,
 		Example: "  cairn store retire 63978029\n  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			if acceptLoss {
+				return s.Stores().AcceptLoss(ctx, args[0])
+			}
 			return s.Stores().Retire(ctx, args[0], undo)
 		}),
 	}
 	cmd.Flags().BoolVar(&undo, "undo", false, "return the store to service")
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "give up the blocks that no replica can read; needs the admin role")
+	cmd.MarkFlagsMutuallyExclusive("undo", "accept-loss")
 	return cmd
 }
 
