@@ -1,6 +1,7 @@
 package store
 
 import (
+	"math"
 	"slices"
 	"sync/atomic"
 
@@ -300,12 +301,15 @@ func (r *read) gotRun(err error) {
 	}
 }
 
-// finishRead verifies the data and replies. An unreadable block is reported like a corrupt one,
+// finishRead verifies the data and replies. An unreadable block has the status of a corrupt one,
 // because both are repaired from another replica.
 func (s *Store) finishRead(r *read, out *outbox) {
 	rep := &wire.Reply{Kind: wire.Read, ID: r.id, Data: r.buf}
 	if e := r.failed.Load(); e != nil {
 		rep = r.corrupt(0, (*e).Error())
+		if rep.Flags = wire.FlagUnreadable; len(r.ents) == 1 { // a gateway repeats a longer read in halves
+			s.foundBad(r, 0)
+		}
 	}
 	for i := range r.ents {
 		e := &r.ents[i]
@@ -319,6 +323,7 @@ func (s *Store) finishRead(r *read, out *outbox) {
 		if rep.Status == status.OK && wire.SealedSum(r.vol, r.chunk, r.layerOf(i), b, e.version, data, r.tag(i)) != e.sum {
 			s.badSums.Add(1)
 			rep = r.corrupt(i, "its checksum is wrong")
+			s.foundBad(r, i)
 		}
 	}
 	if rep.Status == status.OK && r.flags&wire.FlagEntries != 0 {
@@ -327,6 +332,19 @@ func (s *Store) finishRead(r *read, out *outbox) {
 		rep.Incarnation, rep.Count64 = s.incarnation, r.generation
 	}
 	out.reply(r.c, rep)
+}
+
+// foundBad adds a block to those that scrubs have found. A pass still counts it as its own finding.
+func (s *Store) foundBad(r *read, i int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c, k := &s.scrub, badKey{r.vol, r.chunk, r.layerOf(i), r.block + ids.Block(i)}
+	if old, known := c.bad[k]; known && old.entry == r.ents[i] {
+		return
+	}
+	if c.remember(k, r.ents[i]); c.bad[k].entry == r.ents[i] {
+		c.bad[k] = badEntry{r.ents[i], math.MaxUint64}
+	}
 }
 
 // withEntries adds each block's index entry to rep.

@@ -4,6 +4,8 @@
 package volume
 
 import (
+	"time"
+
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -229,6 +231,9 @@ func (e *Engine) startUnallocated(c *chunk, p piece) {
 		e.chunks.add(index)
 		e.alloc.wanted = append(e.alloc.wanted, index)
 	}
+	if len(e.alloc.pieces) == 0 {
+		e.alloc.since = e.now
+	}
 	e.alloc.pieces[index] = append(e.alloc.pieces[index], p)
 }
 
@@ -268,6 +273,7 @@ type allocState struct {
 	wanted []ids.ChunkIndex
 	pieces map[ids.ChunkIndex][]piece // pieces waiting for each chunk
 	call   *MetaCall
+	since  time.Duration // when a chunk was last allocated, or the first piece began to wait
 }
 
 // allocMax is the maximum number of chunks in one Allocate command.
@@ -296,6 +302,7 @@ func (e *Engine) allocated(ev *MetaDone) {
 	e.applyUpdate()
 	switch k := status.Of(ev.Err); k {
 	case status.OK:
+		e.alloc.since = e.now
 	case status.Unavailable, status.Unknown, status.Timeout, status.Shutdown, status.Conflict:
 		e.holdMeta(k)
 		for _, i := range a.Indices {

@@ -15,6 +15,7 @@ import (
 // member of the volume, but only for the chunks that it holds so far.
 //
 //	wait → copy versions below from, while new writes also go to the target →
+//	the replica that it replaces has no last copy of a block (replica_drop.go) →
 //	required → all writes answered → layers announced → flush →
 //	metadata commits the new replica in place of the old one
 //
@@ -38,6 +39,9 @@ type backfill struct {
 	over     bool        // committed or abandoned
 	tries    int         // failed attempts
 	after    time.Duration
+
+	poisoned     bool // the target was sent poison
+	readFailures int  // attempts that ended because a source's disk failed a read
 }
 
 type backfillPhase uint8
@@ -51,9 +55,8 @@ const (
 )
 
 const (
-	backfillsAtOnce = 8  // per volume
-	backfillsPerEnd = 2  // per store, as target or source
-	maxPlaces       = 16 // positions per chunk: the bits of job.need
+	backfillsAtOnce = 8 // per volume
+	backfillsPerEnd = 2 // per store, as target or source
 )
 
 // takes reports whether a write with version v is sent to the target.
@@ -142,10 +145,29 @@ func (e *Engine) beginBackfill(f *backfill) bool {
 	f.source.backfilling++
 	try := f.tries
 	live := func() bool { return !f.over && f.phase == backfillCopy && f.tries == try }
-	e.compareChunk(&catchUp{r: f.r, from: from, live: live, copied: func(uint64) {},
-		fail: func(why string) { e.failBackfill(f, why) },
-		done: func() { e.requireBackfill(f) }}, f.c, sources)
+	k := &catchUp{r: f.r, from: from, live: live, copied: func(uint64) {}, readFailures: &f.readFailures, poisoned: &f.poisoned,
+		waits: func(s *replica) bool { return f.readFailures < rereads || s == f.replaces && !s.lossAccepted },
+		fail:  func(why string) { e.failBackfill(f, why) }}
+	k.done = func() { e.backfillCopied(f, *k) }
+	e.compareChunk(k, f.c, sources)
 	return true
+}
+
+// backfillCopied ends the copy phase, once the replica that is to be removed is known to be redundant.
+// One that does not serve cannot be checked. If the new replica lacks a block, it gets the grace period
+// to return.
+func (e *Engine) backfillCopied(f *backfill, k catchUp) {
+	k.done = func() { e.requireBackfill(f) }
+	switch r := f.replaces; {
+	case r == nil || !f.c.heldBy(r):
+		k.done()
+	case r.readable():
+		e.checkDrop(&dropCheck{catchUp: k, c: f.c, leaving: r, justSent: true})
+	case f.poisoned && !r.lossAccepted && (r.inSync || e.now-r.outSince < e.cfg.Grace):
+		k.fail(r.name() + " may have the last copy of a block, and does not serve")
+	default:
+		k.done()
+	}
 }
 
 // endCopy releases the backfill slots that the copy phase held on the target and the source.
@@ -213,7 +235,7 @@ func (e *Engine) failBackfill(f *backfill, why string) {
 	}
 	f.endCopy()
 	f.phase, f.required = backfillWait, false
-	f.after = e.now + min(joinBackoff<<min(f.tries, 8), joinBackoffMax)
+	f.after = e.now + max(min(joinBackoff<<min(f.tries, 8), joinBackoffMax), rereadPause(f.readFailures-1))
 	f.tries++
 	e.relocations.why = why
 	e.releasePos(f.c, f.pos)
@@ -363,7 +385,7 @@ func (e *Engine) placeIn(c *chunk, r *replica) int {
 			return pos
 		}
 	}
-	if len(c.replicas) >= maxPlaces {
+	if len(c.replicas) >= maxReplicas {
 		return -1
 	}
 	c.replicas, c.backfills = append(c.replicas, r), append(c.backfills, nil)

@@ -11,13 +11,24 @@ import (
 // version. Joins and backfills share it. It records no progress: digests show what the target
 // already has, so after an interruption only the rest is copied.
 type catchUp struct {
-	r      *replica
-	placed bool        // a full store accepts some of the data beyond its capacity
-	from   ids.Version // below this version the source's state wins, even if it is older or a hole
-	live   func() bool // reports whether the catch-up is still wanted
-	fail   func(why string)
-	copied func(bytes uint64)
-	done   func() // called when a chunk is identical
+	r            *replica
+	placed       bool        // a full store accepts some of the data beyond its capacity
+	from         ids.Version // below this version the source's state wins, even if it is older or a hole
+	live         func() bool // reports whether the catch-up is still wanted
+	fail         func(why string)
+	copied       func(bytes uint64)
+	done         func()                     // called when a chunk is identical
+	waits        func(source *replica) bool // see transfer
+	readFailures *int                       // counts the failures that failed disk reads have caused; may be nil
+	poisoned     *bool                      // set when poison is copied; may be nil
+}
+
+// failed ends the catch-up after a transfer has failed.
+func (k *catchUp) failed(f *failure) {
+	if unreadable(f.rep) && k.readFailures != nil {
+		*k.readFailures++
+	}
+	k.fail(f.r.name() + ": " + f.rep.Err().Error())
 }
 
 // pair sends the same request to the target and to source s, and calls then with both replies. The
@@ -80,7 +91,7 @@ func (e *Engine) copyRanges(k *catchUp, c *chunk, sources []*replica, ranges []i
 // copyEntries transfers some entries of a chunk, and calls then unless the catch-up fails.
 func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire.Entry, then func()) {
 	t := &transfer{from: sources, to: []*replica{k.r}, limit: k.from, paced: true, placed: k.placed, runs: runs(es),
-		live: k.live,
+		live: k.live, waits: k.waits,
 		hope: func() bool {
 			for pos, o := range c.replicas {
 				if c.backfills[pos] == nil && o.inSync && !slices.Contains(sources, o) {
@@ -89,11 +100,15 @@ func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire
 			}
 			return false
 		}}
+	if k.poisoned != nil {
+		*k.poisoned = *k.poisoned || slices.ContainsFunc(es, func(en wire.Entry) bool { return en.Kind == wire.EntryPoison })
+		t.lost = func(wire.Entry) { *k.poisoned = true }
+	}
 	t.ended = func(f *failure) {
 		e.stats.CopiedBytes += t.bytes
 		k.copied(t.bytes)
 		if f != nil {
-			k.fail(f.rep.Err().Error())
+			k.failed(f)
 			return
 		}
 		then()

@@ -377,6 +377,7 @@ func (e *Engine) tick() {
 	e.autoFlush()
 	e.watchLag()
 	e.planRelocations()
+	e.stepSurplus()
 	e.askDamage()
 	e.compareNext()
 }

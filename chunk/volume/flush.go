@@ -20,6 +20,7 @@ type flushState struct {
 	target    ids.Version       // the round makes everything up to this version durable
 	legs      []leg             // timings of this round, by replica index
 	dirty     uint64            // bytes completed since the last round began
+	covers    uint64            // dirty when this round began
 	lastAt    time.Duration
 }
 
@@ -46,7 +47,7 @@ func (e *Engine) startFlush() {
 		f.now = nil
 		return
 	}
-	f.running, f.dirty = true, 0
+	f.running, f.covers, f.dirty = true, f.dirty, 0
 	e.beginRound()
 }
 
@@ -85,6 +86,9 @@ func (e *Engine) sendFlushes() {
 			f.legs[r.index].answered(e.now-f.legs[r.index].sent, rep.Took, r.local)
 			switch rep.Status {
 			case status.OK:
+				if e.flushAwaited() && r.backfilling == 0 { // otherwise it also writes out the copied data
+					r.flushLag.add(f.legs[r.index].took()-f.writeback(), func() (time.Duration, bool) { return e.peerFlushLatency(r) })
+				}
 				delete(f.need, r)
 				e.roundDone()
 			case status.Unavailable:

@@ -44,6 +44,7 @@ type Info struct {
 	Lost      int    // chunks without an in-sync replica; only a recovery restores them
 
 	Leased time.Duration // end of the read lease, on the engine's clock
+	Oldest time.Duration // for how long the oldest request has waited for a store or a chunk
 
 	// Deprecated: Use Durable.
 	Floor ids.Version
@@ -82,6 +83,13 @@ func (e *Engine) Info() Info {
 	}
 	if e.crypt.unnamed {
 		in.Why = cmp.Or(in.Why, WhyUnnamed)
+	}
+	var waits string
+	if e.state != Ended {
+		in.Oldest, waits = e.oldestWait()
+	}
+	if in.Full == 0 && !slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.inSync && !r.readable() }) { // these explain a wait better
+		in.Why = cmp.Or(in.Why, waits)
 	}
 	if slices.ContainsFunc(e.replicas, func(r *replica) bool { return !r.inSync && !r.foreign && !r.gone }) {
 		for _, l := range e.layoutsInUse() {

@@ -227,6 +227,7 @@ func (e *Engine) settleJoin(r *replica, jn *join) {
 func (e *Engine) added(r *replica) {
 	dead := r.join != nil && r.join.dead
 	r.inSync, r.intact, r.join, r.joinTries, r.mergeFrom = true, true, nil, 0, 0
+	r.readFailures = 0
 	e.stats.Joined++
 	if dead || !r.up || !r.sealed {
 		e.exclude(r, r.why)
@@ -254,7 +255,8 @@ func (e *Engine) abortJoin(r *replica, why string) {
 
 // joinCatchUp returns the catchUp that copies chunks for a join.
 func (e *Engine) joinCatchUp(r *replica, jn *join) *catchUp {
-	return &catchUp{r: r, placed: true, from: jn.from,
+	return &catchUp{r: r, placed: true, from: jn.from, readFailures: &r.readFailures,
+		waits:  func(*replica) bool { return r.readFailures < rereads },
 		live:   func() bool { return r.join == jn && jn.phase == joinCopy },
 		fail:   func(why string) { e.abortJoin(r, why) },
 		copied: func(n uint64) { r.joinedBytes += n },

@@ -85,7 +85,7 @@ func (r *replica) stopsMerges() bool { return !r.gone && (r.inSync && !r.readabl
 // compares replicas, which a merge would disturb. One that has not started waits for the merge,
 // unless the volume is short of a member.
 func (e *Engine) quiet() bool {
-	return e.state == Serving && e.member.call == nil && !slices.ContainsFunc(e.replicas, (*replica).stopsMerges) &&
+	return e.state == Serving && e.member.call == nil && !slices.ContainsFunc(e.replicas, (*replica).stopsMerges) && !e.checkingSurplus() &&
 		!slices.ContainsFunc(e.relocations.backfills, func(f *backfill) bool {
 			return f.phase != backfillWait || f.r.readable() && e.now >= f.after && slices.ContainsFunc(e.replicas, (*replica).absent)
 		})

@@ -17,6 +17,7 @@ import (
 // a metadata commit makes the move take effect.
 type relocations struct {
 	backfills []*backfill      // all backfills, including planned ones; ≤ backfillsPlanned
+	surplus   []*surplus       // removals from chunks with too many replicas; ≤ relocationsAtOnce
 	hints     []*pb.ChunkWish  // placement hints not planned yet; ≤ hintsMax
 	plan      []*pb.ChunkMove  // moves to request with the next command
 	unclear   []ids.ChunkIndex // chunks whose state must be fetched again
@@ -48,11 +49,25 @@ func (e *Engine) noteVolume(v *pb.Volume) {
 			if v.Revision == e.revision { // the reply to an exclusion does not carry it
 				r.mergeFrom = ids.LayerID(m.MergeFrom)
 			}
+			if r.lossAccepted != m.LossAccepted {
+				r.lossAccepted = m.LossAccepted
+				e.relocations.retryNow()
+			}
 			if r.leaving != m.Leaving || r.kept != m.Kept {
 				r.kept = m.Kept
 				r.leaving, e.relocations.rescan, e.relocations.next, e.relocations.wait = m.Leaving, true, e.now, 0
 			}
 		}
+	}
+}
+
+// retryNow ends the pauses after failed attempts.
+func (m *relocations) retryNow() {
+	for _, f := range m.backfills {
+		f.after = 0
+	}
+	for _, s := range m.surplus {
+		s.after = 0
 	}
 }
 
@@ -170,7 +185,7 @@ func (e *Engine) useful(f *backfill) bool {
 	if f.replaces == nil {
 		return f.c.count() < e.copies
 	}
-	return f.c.heldBy(f.replaces) && (f.hinted || f.replaces.leaving || !f.replaces.inSync)
+	return f.c.heldBy(f.replaces) && (f.hinted && f.readFailures < rereads || f.replaces.leaving || !f.replaces.inSync)
 }
 
 // planChunk returns the next move for a chunk, or nil.
@@ -184,7 +199,7 @@ func (e *Engine) planChunk(c *chunk) *pb.ChunkMove {
 	}
 	switch n := c.count(); {
 	case n > e.copies && !c.backfilling():
-		if r := e.spare(c); r != nil {
+		if r := e.spare(c); r != nil && e.mayDropSurplus(c, r) {
 			mv.From, mv.Step = r.store[:], pb.ChunkMove_DONE
 			return mv
 		}
@@ -204,7 +219,7 @@ func (e *Engine) planChunk(c *chunk) *pb.ChunkMove {
 
 // hasFreePosition reports whether a chunk has a position for one more replica.
 func (e *Engine) hasFreePosition(c *chunk) bool {
-	return len(c.replicas) < maxPlaces || len(c.jobs) == 0 && slices.Contains(c.replicas, e.vacant)
+	return len(c.replicas) < maxReplicas || len(c.jobs) == 0 && slices.Contains(c.replicas, e.vacant)
 }
 
 // spare chooses the replica to remove from a chunk that has too many. It prefers one that is out of
@@ -344,7 +359,7 @@ func (e *Engine) dropMembers(ms []*pb.Member) {
 func (e *Engine) readmit(r *replica, m *pb.Member) {
 	r.gone, r.inSync, r.leaving, r.kept, r.host, r.addr = false, m.InSync, m.Leaving, m.Kept, m.Host, m.DataAddr
 	r.incarnation, r.outSince, r.joinAfter, r.joinTries = ids.Incarnation(m.Incarnation), e.now, 0, 0
-	r.mergeFrom = ids.LayerID(m.MergeFrom)
+	r.mergeFrom, r.lossAccepted = ids.LayerID(m.MergeFrom), m.LossAccepted
 	e.out.Links = append(e.out.Links, LinkAction{r.index, true})
 }
 

@@ -20,7 +20,6 @@ type replica struct {
 	index       int
 	store       ids.StoreID
 	host, addr  string
-	repairing   int // damaged blocks found by a scrub that are being repaired, ≤ damageBatch
 	incarnation ids.Incarnation
 	local       bool // on this gateway's host
 
@@ -55,8 +54,17 @@ type replica struct {
 	gone        bool          // no longer a member; its index stays
 	outSince    time.Duration // since when this engine knows it to be out of sync
 	backfilling int           // backfills to or from it
-	latency     latencyWindow
 	space       space
+	damage      damage
+
+	lossAccepted bool // an administrator lets its chunks move without the blocks that it cannot read
+	readFailures int  // joins that ended because a source's disk failed a read, since the last success
+
+	lastCopyReads int           // outstanding reads of transfers that have no other source
+	lastCopyAt    time.Duration // when the first was sent, or the last answered
+
+	oldestWrite, oldestRead queueHead
+	writeLag, flushLag      lagCount
 
 	slots     []slot
 	free      []uint32
@@ -120,7 +128,7 @@ func (e *Engine) addMembers(ms []*pb.Member) {
 		}
 		r := &replica{index: len(e.replicas), store: id, host: m.Host, addr: m.DataAddr, local: m.Host == e.cfg.Host,
 			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now, mark: markOf(m),
-			mergeFrom: ids.LayerID(m.MergeFrom)}
+			mergeFrom: ids.LayerID(m.MergeFrom), lossAccepted: m.LossAccepted}
 		e.replicas = append(e.replicas, r)
 		e.byStore[id] = r
 		e.out.Links = append(e.out.Links, LinkAction{r.index, true})
@@ -185,7 +193,7 @@ func (e *Engine) replies(ev *Replies) {
 		e.noteRoom(r, rep)
 		r.advance(rep)
 		if s.job != nil && rep.Flags&wire.FlagYielding == 0 {
-			r.latency.add(e.now - s.at)
+			r.writeLag.add(e.now-s.at, func() (time.Duration, bool) { return s.job.peerLatency(s.pos) })
 		}
 		if rep.Status == status.Fenced { // do not free the slot first: end must find and fail its operation
 			e.overtaken(r, rep.Epoch)
@@ -427,12 +435,13 @@ func (e *Engine) lost(ev *Lost) {
 	}
 }
 
-// watchStalls excludes a replica that has made no progress for cfg.Stall while another has. If all
-// replicas are stalled, or this process was paused, the fault is probably local, and the timer
-// restarts when one of them makes progress. Replicas without outstanding requests are pinged early
-// enough to show that they are alive.
+// watchStalls excludes a replica that is late (deadline.go), or has been silent for cfg.Stall while
+// another has replied. If all replicas are silent, or this process was paused, the fault is probably
+// local, and the timer restarts when one of them makes progress. Replicas without outstanding requests
+// are pinged early enough to show that they are alive.
 func (e *Engine) watchStalls() {
-	slept := e.now-e.lastTick > e.cfg.Stall/2
+	lastTick := e.lastTick
+	slept := e.now-lastTick > e.cfg.Stall/2
 	e.lastTick = e.now
 	if slept {
 		e.stillUntil = e.now
@@ -440,7 +449,7 @@ func (e *Engine) watchStalls() {
 	suspects, moving, lively := false, false, false
 	for _, r := range e.replicas {
 		if r.foreign {
-			if r.up && e.waited(r) >= e.cfg.Stall {
+			if r.up && max(e.waited(r), e.lateness(r, lastTick)) >= e.cfg.Stall {
 				e.bounce(r, "no response")
 			}
 			continue
@@ -457,8 +466,11 @@ func (e *Engine) watchStalls() {
 		e.stillUntil = e.now
 	}
 	for _, r := range e.replicas {
-		if r.up && !r.foreign && e.waited(r) >= e.cfg.Stall {
-			e.stalled(r)
+		if !r.up || r.foreign {
+			continue
+		}
+		if waited := max(e.waited(r), e.lateness(r, lastTick)); waited >= e.cfg.Stall {
+			e.stalled(r, waited)
 		}
 	}
 }
@@ -481,9 +493,12 @@ func (e *Engine) ping(r *replica) {
 }
 
 // stalled handles a replica that makes no progress while others do.
-func (e *Engine) stalled(r *replica) {
+func (e *Engine) stalled(r *replica, waited time.Duration) {
 	since := e.now - e.stillUntil // how long the others have been making progress
 	why := fmt.Sprintf("no response for %v", e.cfg.Stall)
+	if e.waited(r) < e.cfg.Stall {
+		why = "a request is overdue, which other replicas have answered"
+	}
 	switch {
 	case e.state == Attaching: // an attach has its own timeout for sealing
 		if r.inSync && (e.attach.phase > attachExclude || r.pinging) {
@@ -495,7 +510,7 @@ func (e *Engine) stalled(r *replica) {
 	case !r.inSync:
 	case e.mayExclude([]*replica{r}):
 		e.exclude(r, why)
-	case e.waited(r) >= 2*e.cfg.Stall && since >= 2*e.cfg.Stall:
+	case waited >= 2*e.cfg.Stall && since >= 2*e.cfg.Stall:
 		e.bounce(r, why+", and too few other replicas to continue without it")
 	}
 }

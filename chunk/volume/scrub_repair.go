@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -8,38 +9,92 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// Blocks that a store's scrub has found damaged are repaired without waiting for a read to hit
-// them. The engine polls its in-sync replicas and overwrites each damaged block from another
-// replica, under its existing version. A block that is damaged on all replicas is left alone: reads
-// return an error until it is overwritten.
+// Blocks that a store has found damaged, in a scrub or a read, are repaired without waiting for another
+// read. The engine polls its in-sync replicas and overwrites each damaged block from a replica that can
+// read it, under its existing version. That may be the same replica, if its disk has recovered. A block
+// that is damaged on all replicas is left alone: reads return an error until it is overwritten.
 const (
 	damageEvery = 10 * time.Second
-	// damageBatch is the maximum number of concurrent repairs per replica.
+	// damageBatch is the maximum number of concurrent repairs per replica. So many failures end a round.
 	damageBatch = 32
+	// damagePauseMax limits the pause after rounds that repair nothing. A failing read can block its
+	// disk for seconds.
+	damagePauseMax = 10 * time.Minute
 	// For every volumesPerSlowdown volumes on a gateway, each volume polls less often, up to a
 	// factor of maxCheckSlowdown. These polls are the main cost of an idle volume.
 	volumesPerSlowdown, maxCheckSlowdown = 50, 5
 )
 
+// damage is the repair of one replica's damaged blocks. Each round works through the store's list.
+type damage struct {
+	queue    []wire.Entry
+	active   int // ≤ damageBatch
+	repaired int // in this round
+	failed   int // in this round
+	skip     int // blocks of the list that earlier rounds failed to repair; the next begins behind them
+	listed   int // length of the last list
+	pause    time.Duration
+	after    time.Duration // until then, only a longer list begins a round
+}
+
 // askDamage requests the list of damaged blocks from every readable replica.
 func (e *Engine) askDamage() {
-	if e.state != Serving || e.now < e.damageAt || len(e.replicas) < 2 {
+	if e.state != Serving || e.now < e.damageAt {
 		return
 	}
 	e.damageAt = e.now + damageEvery*e.checkSlowdown
 	for _, r := range e.replicas {
-		if !r.readable() || r.repairing > 0 {
+		if !r.readable() || r.damage.active > 0 {
 			continue
 		}
-		e.call(r, &wire.Request{Kind: wire.Damaged, Count: damageBatch}, func(rep *wire.Reply) {
-			if rep.Status != status.OK || !r.readable() { // older store versions lack this request; reads still repair them
-				return
-			}
-			for _, en := range rep.Entries {
-				e.healBlock(r, en)
+		e.call(r, &wire.Request{Kind: wire.Damaged}, func(rep *wire.Reply) {
+			if rep.Status == status.OK && r.readable() && r.damage.active == 0 { // older store versions lack this request; reads still repair them
+				e.beginRepairs(r, rep.Entries)
 			}
 		})
 	}
+}
+
+func (e *Engine) beginRepairs(r *replica, list []wire.Entry) {
+	d := &r.damage
+	switch {
+	case len(list) == 0:
+		*d = damage{}
+	case len(list) > d.listed || e.now >= d.after:
+		d.skip %= len(list)
+		d.queue, d.listed, d.repaired, d.failed = slices.Concat(list[d.skip:], list[:d.skip]), len(list), 0, 0
+		e.continueRepairs(r)
+	}
+}
+
+// continueRepairs starts with one block at a time, because each may keep a failing disk busy for seconds.
+func (e *Engine) continueRepairs(r *replica) {
+	d := &r.damage
+	for len(d.queue) > 0 && d.active <= d.repaired && d.active+d.failed < damageBatch && r.readable() && e.state == Serving {
+		bad := d.queue[0]
+		d.queue = d.queue[1:]
+		d.active++
+		e.healBlock(r, bad)
+	}
+}
+
+// healed accounts for the end of one block's repair.
+func (e *Engine) healed(r *replica, ok bool) {
+	d := &r.damage
+	if d.active--; ok {
+		d.repaired++
+		e.stats.Repaired++
+	} else {
+		d.failed++
+		d.skip++
+	}
+	if e.continueRepairs(r); d.active > 0 {
+		return
+	}
+	if d.pause = min(max(2*d.pause, damageEvery/2), damagePauseMax); d.repaired > 0 {
+		d.pause = 0
+	}
+	d.queue, d.after = nil, e.now+d.pause
 }
 
 // healSource is a place that may have a good copy of a block.
@@ -68,13 +123,12 @@ func (e *Engine) healBlock(r *replica, bad wire.Entry) {
 			}
 		}
 	}
-	r.repairing++
-	e.healFrom(r, bad, sources)
+	e.healFrom(r, bad, append(sources, healSource{r, bad.Layer}))
 }
 
 func (e *Engine) healFrom(r *replica, bad wire.Entry, sources []healSource) {
 	if len(sources) == 0 {
-		r.repairing--
+		e.healed(r, false)
 		return
 	}
 	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagRaw, Chunk: bad.Chunk, Layer: sources[0].layer, Block: bad.Block, Count: 1}
@@ -93,11 +147,6 @@ func (e *Engine) healFrom(r *replica, bad wire.Entry, sources []healSource) {
 			en.Sum = wire.SealedSum(e.volume, en.Chunk, en.Layer, en.Block, en.Version, data, en.Tag)
 		}
 		fix := &wire.Request{Kind: wire.Install, Flags: wire.FlagRepair | wire.FlagPlaced, Chunk: bad.Chunk, Layer: bad.Layer, Entries: []wire.Entry{en}, Data: data, Limit: en.Version + 1}
-		e.call(r, fix, func(rep *wire.Reply) {
-			r.repairing--
-			if rep.Status == status.OK {
-				e.stats.Repaired++
-			}
-		})
+		e.call(r, fix, func(rep *wire.Reply) { e.healed(r, rep.Status == status.OK) })
 	})
 }

@@ -38,7 +38,29 @@ func TestScrubFindingsAreRepaired(t *testing.T) {
 			}
 		}
 		for _, r := range w.e.replicas {
-			w.until("at rest", func() bool { return r.repairing == 0 })
+			w.until("at rest", func() bool { return r.damage.active == 0 })
+		}
+	}
+}
+
+// One round repairs all blocks, and later rounds get past those that no replica has.
+func TestDamageIsRepairedWithoutPauses(t *testing.T) {
+	const blocks = 6 * damageBatch
+	for _, hopeless := range []int{0, damageBatch + 1} {
+		w := filled(t, 1, blocks)
+		for b := range blocks {
+			for i, s := range w.stores {
+				if s.tells = true; i == 0 || b < hopeless {
+					s.bad[w.key(uint64(b))] = true
+				}
+			}
+		}
+		w.e.damageAt = w.now
+		if hopeless > 0 {
+			w.settleFor(damageEvery)
+		}
+		if w.settleFor(damageEvery / 2); len(w.stores[0].bad) != hopeless {
+			w.fail("%d blocks are still damaged, and %d have no good copy", len(w.stores[0].bad), hopeless)
 		}
 	}
 }

@@ -27,6 +27,8 @@ func (l *leg) answered(d time.Duration, tookUs uint64, local bool) {
 	}
 }
 
+func (l *leg) took() time.Duration { return time.Duration(l.timeUs) * time.Microsecond }
+
 // cause is what an operation waited for last: its last piece, or a flush round. At most one of legs
 // and round is set.
 type cause struct {
@@ -130,7 +132,7 @@ func (x *slowEntry) fill(e *Engine, op *Op, k status.Kind, total time.Duration) 
 		}
 		g := Leg{Replica: e.cause.replicas[i].index, Answered: l.timeUs != 0, Time: e.now - l.sent}
 		if g.Answered {
-			g.Time, g.Store = time.Duration(l.timeUs)*time.Microsecond, time.Duration(l.tookUs)*time.Microsecond
+			g.Time, g.Store = l.took(), time.Duration(l.tookUs)*time.Microsecond
 			last = max(last, l.sent+g.Time)
 		}
 		first = min(first, l.sent)

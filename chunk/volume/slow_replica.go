@@ -7,28 +7,43 @@ import (
 	"time"
 )
 
-// A replica that replies much later than its peers slows down every write, yet never trips the
-// stall limit. It is excluded after lagWindows consecutive slow windows, provided that enough other
-// replicas remain.
+// A replica that replies much later than its peers slows down every write or flush, yet misses no
+// deadline. It is excluded after lagWindows consecutive slow windows, provided that enough other
+// replicas remain. Windows without a request do not count.
 const (
 	lagWindow  = time.Second
 	lagWindows = 10
-	lagSamples = 16                    // minimum number of replies for a window to count
-	lagFactor  = 8                     // slow means this many times the latency of the fastest peer
+	lagFactor  = 8                     // slow means this many times the latency of the peers that would remain
 	lagLeast   = 50 * time.Millisecond // and at least this latency
 	lagRest    = time.Minute           // delay before the excluded replica may join again
 )
 
-// latencyWindow accumulates a replica's write latency in the current window.
-type latencyWindow struct {
-	n    int
-	took time.Duration
-	slow int // consecutive windows in which the replica was slow
+// lagCount counts a replica's replies to one kind of request. A window is slow if most of them were.
+type lagCount struct {
+	replies, slow int           // in the current window
+	windows       int           // consecutive slow windows
+	took, peer    time.Duration // latencies of the last slow request
 }
 
-func (p *latencyWindow) add(d time.Duration) {
-	p.n++
-	p.took += d
+// add counts a reply. peers is called only if the latency may be too high.
+func (c *lagCount) add(took time.Duration, peers func() (time.Duration, bool)) {
+	if c.replies++; took < lagLeast {
+		return
+	}
+	if peer, ok := peers(); ok && took >= lagFactor*peer {
+		c.slow, c.took, c.peer = c.slow+1, took, peer
+	}
+}
+
+// endWindow reports whether the replica has been slow for long enough.
+func (c *lagCount) endWindow() bool {
+	if 2*c.slow > c.replies {
+		c.windows++
+	} else if c.replies > 0 {
+		c.windows = 0
+	}
+	c.replies, c.slow = 0, 0
+	return c.windows >= lagWindows
 }
 
 // lagState holds the start of the current window.
@@ -40,30 +55,18 @@ func (e *Engine) watchLag() {
 		return
 	}
 	e.lag.at = e.now
-	best := time.Duration(-1)
 	for _, r := range e.replicas {
-		if r.readable() && r.latency.n >= lagSamples {
-			if mean := r.latency.took / time.Duration(r.latency.n); best < 0 || mean < best {
-				best = mean
-			}
-		}
+		e.judgeLag(r, "write", &r.writeLag)
+		e.judgeLag(r, "flush", &r.flushLag)
 	}
-	for _, r := range e.replicas {
-		p := r.latency
-		r.latency = latencyWindow{slow: p.slow}
-		switch {
-		case !r.readable():
-			r.latency.slow = 0
-		case p.n < lagSamples: // too few samples
-		case p.took/time.Duration(p.n) < max(best*lagFactor, lagLeast):
-			r.latency.slow = 0
-		default:
-			r.latency.slow++
-		}
-		if r.latency.slow >= lagWindows && e.state == Serving && e.mayExclude([]*replica{r}) {
-			r.latency.slow = 0
-			r.joinAfter = e.now + lagRest
-			e.exclude(r, fmt.Sprintf("write latency is %v, compared with %v on the fastest replica", p.took/time.Duration(p.n), best))
-		}
+}
+
+func (e *Engine) judgeLag(r *replica, kind string, c *lagCount) {
+	if !r.readable() {
+		*c = lagCount{}
+	} else if c.endWindow() && e.state == Serving && e.mayExclude([]*replica{r}) {
+		r.joinAfter = e.now + lagRest
+		e.exclude(r, fmt.Sprintf("%s latency is %v, compared with %v on the other replicas", kind, c.took, c.peer))
+		*c = lagCount{}
 	}
 }

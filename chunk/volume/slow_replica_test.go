@@ -3,47 +3,32 @@ package volume
 import (
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// A replica that replies far more slowly than its peers for ten seconds is excluded. One that is
-// only slightly slower is not.
+// A replica that replies far more slowly than its peers is excluded, at any rate of requests. One that
+// is only slightly slower is not, nor is one that says that it has yielded to another volume.
 func TestSlowReplicaIsExcluded(t *testing.T) {
+	const ms = time.Millisecond
 	for _, c := range []struct {
-		took time.Duration
-		out  bool
-	}{{500 * time.Millisecond, true}, {40 * time.Millisecond, false}} {
-		w := filled(t, 1, 4)
-		w.until("idle", w.idle)
-		for range 12 {
-			for _, r := range w.e.replicas {
-				took := 2 * time.Millisecond
-				if r.index == 2 {
-					took = c.took
-				}
-				for range lagSamples {
-					r.latency.add(took)
-				}
+		kind          wire.Kind
+		took, pause   time.Duration
+		yielding, out bool
+	}{
+		{wire.Write, 500 * ms, 0, false, true}, {wire.Flush, 250 * ms, 0, false, true}, {wire.Flush, 250 * ms, 3 * time.Second, false, true},
+		{wire.Write, 40 * ms, 0, false, false}, {wire.Flush, 40 * ms, 0, false, false}, {wire.Write, 500 * ms, 0, true, false},
+	} {
+		x := withLatency(filled(t, 1, 4), func(i int, q *wire.Request) time.Duration {
+			if i == 2 && q.Kind == c.kind {
+				return c.took
 			}
-			w.e.out, w.e.now = &w.out, w.e.now+lagWindow
-			w.now = max(w.now, w.e.now)
-			w.e.watchLag()
+			return 0
+		})
+		x.stores[2].yielding = c.yielding
+		x.run(13*max(c.pause, lagWindow), x.commits(c.pause, new(time.Duration)))
+		if out := !x.vol.Members[2].InSync; out != c.out || !x.vol.Members[0].InSync || !x.vol.Members[1].InSync {
+			x.fail("%+v: excluded: %v", c, out)
 		}
-		if r := w.e.replicas[2]; r.excluding != c.out {
-			t.Errorf("answers in %v: excluding %v", c.took, r.excluding)
-		}
-	}
-}
-
-func TestLatencyOfAYieldingStoreIsNotCounted(t *testing.T) {
-	w := filled(t, 1, 4)
-	w.until("idle", w.idle)
-	w.stores[2].yielding = true
-	for _, r := range w.e.replicas {
-		r.latency = latencyWindow{}
-	}
-	w.write(0, 9)
-	w.until("idle", w.idle)
-	if others, yielding := w.e.replicas[0].latency.n, w.e.replicas[2].latency.n; others == 0 || yielding != 0 {
-		t.Errorf("%d samples of the yielding store, and %d of another", yielding, others)
 	}
 }

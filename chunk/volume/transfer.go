@@ -1,6 +1,8 @@
 package volume
 
 import (
+	"time"
+
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -10,7 +12,8 @@ import (
 // joins and repairs. Each entry gives the state that a block had at its source when it was listed.
 // Data is read in runs, and a run with a bad block is bisected until the bad blocks are isolated. A
 // block that is bad at every source is installed as poison: it then returns an error on all
-// replicas until it is overwritten, instead of blocking the transfer forever.
+// replicas until it is overwritten, instead of blocking the transfer forever. A source whose disk only
+// failed the read keeps its data, which the comparison copies later, or the check before its removal.
 //
 //	0 ≤ active ≤ transferWindow
 type transfer struct {
@@ -19,11 +22,13 @@ type transfer struct {
 	limit  ids.Version // only versions below it are installed; a source's newer state is skipped
 	runs   [][]wire.Entry
 	active int
-	bytes  uint64           // data bytes sent to each target
-	live   func() bool      // reports whether the transfer is still wanted
-	hope   func() bool      // reports whether a replica other than the sources may yet supply a good block; may be nil
-	lost   func(wire.Entry) // called for each block that is bad at every source; may be nil
-	ended  func(f *failure) // called once, with nil on success
+	bytes  uint64              // data bytes sent to each target
+	live   func() bool         // reports whether the transfer is still wanted
+	hope   func() bool         // reports whether a replica other than the sources may yet supply a good block; may be nil
+	waits  func(*replica) bool // reports whether a failed disk read on that source ends the transfer, if no other has the block; may be nil
+	rescue *replica            // if set, only blocks that no earlier source can read are installed, and only from this one
+	lost   func(wire.Entry)    // called for each block that is bad at every source; may be nil
+	ended  func(f *failure)    // called once, with nil on success
 	over   bool
 	paced  bool // yields to client I/O
 	placed bool // accepted even by a full store, because the writes were sent before
@@ -44,7 +49,25 @@ const (
 	// sourceTries is how often a bad block is read from each source, since data can also be damaged
 	// in transit.
 	sourceTries = 2
+	// rereads is how often a join or a backfill starts again because a source's disk failed a read,
+	// which takes about half a minute. Then it installs poison, so that one bad sector does not keep the
+	// other blocks from being replicated.
+	rereads = 10
 )
+
+// rereadPause returns the delay after a number of failures that failed reads may have caused. Such a
+// read can block its disk for seconds.
+func rereadPause(tries int) time.Duration {
+	if tries >= rereads {
+		return time.Minute
+	}
+	return min(joinBackoff<<max(tries, 0), joinBackoffMax)
+}
+
+// unreadable reports whether a reply says that the disk failed a read, so that the data may be intact.
+func unreadable(rep *wire.Reply) bool {
+	return rep.Kind == wire.Read && rep.Status == status.Corrupt && rep.Flags&wire.FlagUnreadable != 0
+}
 
 // runs splits the sorted entries of one chunk into runs that a single request can read or, if they
 // have no data, install.
@@ -90,7 +113,7 @@ func (e *Engine) runTransfer(t *transfer) {
 		}
 		t.active++
 		if run[0].Kind == wire.EntryData {
-			e.fetch(t, run, 0)
+			e.fetch(t, run, 0, nil)
 		} else {
 			e.install(t, run, nil)
 		}
@@ -117,12 +140,22 @@ func (e *Engine) failTransfer(t *transfer, r *replica, rep *wire.Reply) {
 	}
 }
 
-// fetch reads a run from a source. Each retry uses the next source.
-func (e *Engine) fetch(t *transfer, run []wire.Entry, try int) {
+// fetch reads a run from a source. Each retry uses the next source. awaited is an earlier try's failure
+// that the transfer must not pass over, or nil.
+func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure) {
 	first, n := run[0], len(run)
 	s := t.from[try%len(t.from)]
 	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagRaw, Chunk: first.Chunk, Layer: first.Layer, Block: first.Block, Count: uint32(n)}
+	last := t.paced && (len(t.from) == 1 || s == t.rescue)
+	if last {
+		if s.lastCopyReads++; s.lastCopyReads == 1 {
+			s.lastCopyAt = e.now
+		}
+	}
 	e.call(s, q, func(rep *wire.Reply) {
+		if last {
+			s.lastCopyReads, s.lastCopyAt = s.lastCopyReads-1, e.now
+		}
 		if t.over || !t.live() {
 			t.over = true // otherwise the transfer would report success without this run
 			e.runDone(t)
@@ -132,7 +165,12 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int) {
 		if k == status.OK && !e.complete(q, run, rep) {
 			k = status.Corrupt
 		}
+		if unreadable(rep) && t.waits != nil && t.waits(s) {
+			awaited = &failure{s, rep}
+		}
 		switch {
+		case k == status.OK && t.rescue != nil && s != t.rescue:
+			e.install(t, nil, nil)
 		case k == status.OK:
 			e.installRead(t, run, rep)
 		case k != status.Corrupt && k != status.Poison:
@@ -143,7 +181,12 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int) {
 			t.runs = append(t.runs, run[:n/2:n/2], run[n/2:])
 			e.runTransfer(t)
 		case try+1 < sourceTries*len(t.from):
-			e.fetch(t, run, try+1)
+			e.fetch(t, run, try+1, awaited)
+		case awaited != nil:
+			e.runDone(t)
+			e.failTransfer(t, awaited.r, awaited.rep)
+		case t.rescue != nil: // the block is lost already
+			e.install(t, nil, nil)
 		case t.hope != nil && t.hope():
 			e.runDone(t)
 			e.failTransfer(t, s, &wire.Reply{Kind: wire.Read, Status: status.Corrupt, Detail: "a block is corrupt, and a replica that may have it intact is unavailable"})
@@ -208,6 +251,9 @@ func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 		}
 		if t.placed {
 			q.Flags = wire.FlagPlaced
+		}
+		if t.rescue != nil { // a single block, since runs are read only from the first source
+			q.Limit = es[0].Version + 1
 		}
 		e.call(r, q, func(rep *wire.Reply) {
 			left--

@@ -37,6 +37,7 @@ type memStore struct {
 	tight   bool // no space for new blocks, but for overwrites after a snapshot
 	old     bool // its version keeps no tags
 	mute    bool // it does not report its free space, like older versions
+	failing bool // its disk fails all reads
 	gen     uint64
 	session uint64 // the connection that sealed last; requests on earlier ones are refused
 	held    []func()
@@ -150,7 +151,7 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		s.install(q, r)
 	case wire.Damaged:
 		for _, k := range slices.SortedFunc(maps.Keys(s.bad), compareKeys) {
-			if s.tells {
+			if s.tells && (q.Count == 0 || len(r.Entries) < int(q.Count)) {
 				r.Entries = append(r.Entries, s.blocks[k].en)
 			}
 		}
@@ -316,6 +317,10 @@ func (s *memStore) read(q *wire.Request, r *wire.Reply) {
 	}
 	for i := range q.Count {
 		k, b := lookup(s.blocks, q.Chunk, q.Block+ids.Block(i), q.Layer, q.Chain)
+		if s.failing && q.Flags&wire.FlagNoData == 0 && b.en.Kind == wire.EntryData {
+			r.Status, r.Flags, r.Entries = status.Corrupt, r.Flags|wire.FlagUnreadable, nil
+			return
+		}
 		if q.Flags&wire.FlagNoData == 0 && (s.bad[k] || b.en.Kind == wire.EntryPoison) {
 			r.Status, r.Block, r.Entries = status.Corrupt, k.block, nil
 			if !s.bad[k] {

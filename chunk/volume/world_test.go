@@ -53,6 +53,7 @@ type world struct {
 	prunes  int
 	copies  uint32           // replicas per chunk
 	leaving map[int]bool     // members that are being drained
+	givenUp map[int]bool     // members whose loss is accepted
 	waited  map[int]bool     // members whose host is in maintenance
 	left    map[int]bool     // former members
 	spare   []int            // stores that are not members
@@ -157,7 +158,8 @@ func (w *world) known() *pb.Volume {
 	}
 	for i, m := range w.vol.Members {
 		if !w.left[i] {
-			v.Members = append(v.Members, &pb.Member{Store: m.Store, Incarnation: m.Incarnation, Host: m.Host, InSync: m.InSync, Leaving: w.leaving[i], Kept: w.waited[i]})
+			v.Members = append(v.Members, &pb.Member{Store: m.Store, Incarnation: m.Incarnation, Host: m.Host, InSync: m.InSync, Leaving: w.leaving[i], Kept: w.waited[i],
+				LossAccepted: w.givenUp[i]})
 		}
 	}
 	return v

@@ -33,7 +33,7 @@ func hostMetrics(h *Host) metrics.Collect {
 		for _, v := range h.gw.Volumes() {
 			name, in := v.Name(), v.Info()
 			good, members := inSync(in)
-			emit(metrics.VolServing.Of(metrics.Yes(in.State == volume.Serving), name))
+			emit(metrics.VolServing.Of(metrics.Yes(in.State == volume.Serving && in.Why == ""), name))
 			emit(metrics.VolInSync.Of(float64(good), name))
 			emit(metrics.VolMembers.Of(float64(members), name))
 			emit(metrics.VolExcluded.Of(float64(in.Stats.Excluded), name))
@@ -41,6 +41,7 @@ func hostMetrics(h *Host) metrics.Collect {
 			emit(metrics.VolRepaired.Of(float64(in.Stats.Repaired), name))
 			emit(metrics.VolStale.Of(float64(in.Stats.Stale), name))
 			emit(metrics.VolStall.Of(in.Stats.MaxWriteStall.Seconds(), name))
+			emit(metrics.VolOldest.Of(in.Oldest.Seconds(), name))
 			h.nbdMetrics(emit, name)
 		}
 		if h.guard != nil {

@@ -184,6 +184,7 @@ var (
 	VolRepaired = counter("volume_repaired_blocks_total", "Bad blocks repaired from a good replica since the attach.", "volume")
 	VolStale    = counter("volume_stale_blocks_total", "Blocks that a replica had silently lost, found by comparing replicas since the attach.", "volume")
 	VolStall    = gauge("volume_max_write_stall_seconds", "Longest write latency since the attach.", "volume")
+	VolOldest   = gauge("volume_oldest_request_seconds", "Time for which the oldest request has waited for a store or for the allocation of a chunk.", "volume")
 	NbdOps      = counter("nbd_requests_total", "Completed NBD requests.", "volume", "op")
 	NbdFailed   = counter("nbd_requests_failed_total", "NBD requests that failed.", "volume", "op")
 	NbdBytes    = counter("nbd_bytes_total", "Bytes of NBD requests.", "volume", "op")

@@ -1,0 +1,233 @@
+// This file gives a deadline to the requests that clients wait for. A store with a hung disk is not
+// silent: it answers from its caches and its staging area. So each request is also compared with the
+// same request on other replicas. If all of them are slow, none is late.
+
+package volume
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+const (
+	// peerFactor times the latency of the other replicas is added to a request's deadline.
+	peerFactor = 4
+	// writebackRate, in bytes per second, gives a flush the time to write out what it covers.
+	writebackRate = 128 << 20
+	// failedReadTakes is how long a disk and the kernel may try before they report a read error.
+	failedReadTakes = time.Minute
+	// reportWaitAfter is how long a client may wait before the volume counts as not serving.
+	reportWaitAfter = 10 * time.Second
+)
+
+// queueHead is the oldest write or read that clients wait for on one replica. Its time runs from when
+// it became the oldest, because a deep queue builds up on whichever replica is the slowest, however
+// slightly. Replies to later requests do not extend it.
+type queueHead struct {
+	index  int // of its slot
+	tag    uint32
+	since  time.Duration
+	tried  uint16        // bit i: the chunk's replica i could not answer the read
+	probed bool          // the read was also sent to another replica
+	peer   time.Duration // which took this long; 0 until it has replied
+}
+
+// slot returns the head's request, or nil if it has been answered.
+func (h *queueHead) slot(r *replica) *slot {
+	if h.index < len(r.slots) && r.slots[h.index].used && r.slots[h.index].tag == h.tag {
+		return &r.slots[h.index]
+	}
+	return nil
+}
+
+// find makes the oldest request that matches the head, and returns it. It runs at each tick, so an
+// earlier head was answered after lastTick.
+func (h *queueHead) find(r *replica, lastTick time.Duration, matches func(*slot) bool) (oldest *slot) {
+	index := 0
+	for i := range r.slots {
+		if s := &r.slots[i]; s.used && matches(s) && (oldest == nil || s.at < oldest.at) {
+			oldest, index = s, i
+		}
+	}
+	if oldest != nil && oldest != h.slot(r) {
+		*h = queueHead{index: index, tag: oldest.tag, since: max(oldest.at, lastTick)}
+	}
+	return oldest
+}
+
+// pending is a request that a client waits for.
+type pending struct {
+	waited   time.Duration
+	peer     time.Duration // latency of the same request on the replicas that would remain
+	compared bool          // they have answered it
+}
+
+// lateness returns how late r's latest request is, on the scale of cfg.Stall. A store that replies at
+// all has half of cfg.Stall longer than a silent one. If the peers are slow too, or only a copy waits for
+// its only source, r is pinged, so that it does not count as silent while it waits for its disk.
+func (e *Engine) lateness(r *replica, lastTick time.Duration) (late time.Duration) {
+	if !r.up || r.busy == 0 {
+		return 0
+	}
+	grace := e.cfg.Stall / 2
+	excused := r.lastCopyReads > 0 && e.now-r.lastCopyAt < failedReadTakes
+	clientWaits, peersSlow := false, false
+	for _, p := range [...]pending{e.pendingWrite(r, lastTick), e.pendingFlush(r), e.pendingRead(r, lastTick)} {
+		if p.compared {
+			late = max(late, p.waited-peerFactor*p.peer-grace)
+		}
+		if p.waited >= grace {
+			clientWaits, peersSlow = true, peersSlow || !p.compared || peerFactor*p.peer >= grace
+		}
+	}
+	if clientWaits {
+		excused = peersSlow && e.mayExclude([]*replica{r})
+	}
+	if excused && r.readable() && e.now-r.lastReply >= grace {
+		e.ping(r)
+	}
+	return late
+}
+
+func (e *Engine) pendingWrite(r *replica, lastTick time.Duration) (p pending) {
+	h := &r.oldestWrite
+	if s := h.find(r, lastTick, func(s *slot) bool { return s.job != nil && s.job.awaits(s.pos) }); s != nil {
+		p.waited = e.now - h.since
+		p.peer, p.compared = s.job.peerLatency(s.pos)
+	}
+	return p
+}
+
+func (j *job) awaits(pos int) bool { return !j.done && (j.need&^j.have)&(1<<pos) != 0 }
+
+// peerLatency returns the time within which the other replicas have accepted a write. It reports
+// false if they are too few to continue without the one at pos.
+func (j *job) peerLatency(pos int) (took time.Duration, ok bool) {
+	n := 0
+	for i, r := range j.c.replicas {
+		if i != pos && j.have&(1<<i) != 0 && j.c.backfills[i] == nil && r.readable() {
+			n, took = n+1, max(took, j.legs[i].took())
+		}
+	}
+	return took, n > 0 && n >= MinInSync(j.c.count())
+}
+
+// pendingFlush gives a round that only the engine waits for no deadline while the store replies.
+func (e *Engine) pendingFlush(r *replica) (p pending) {
+	f := &e.flush
+	if !f.running || !f.need[r] {
+		return p
+	}
+	if p.waited = e.now - f.legs[r.index].sent; p.waited >= e.cfg.Stall/2 {
+		p.peer, p.compared = e.peerFlushLatency(r)
+		p.peer += f.writeback() / peerFactor
+	}
+	if p.compared && !e.flushAwaited() && p.waited >= peerFactor*p.peer+e.cfg.Stall {
+		return pending{}
+	}
+	return p
+}
+
+// flushAwaited reports whether a client or a snapshot waits for the running round.
+func (e *Engine) flushAwaited() bool {
+	return len(e.flush.now)+len(e.flush.next) > 0 || e.freeze != nil
+}
+
+func (f *flushState) writeback() time.Duration {
+	return time.Duration(f.covers/(writebackRate/1000)) * time.Millisecond
+}
+
+// peerFlushLatency is peerLatency for the running flush round.
+func (e *Engine) peerFlushLatency(r *replica) (took time.Duration, ok bool) {
+	f := &e.flush
+	for i := range f.legs {
+		if i != r.index {
+			took = max(took, f.legs[i].took())
+		}
+	}
+	return took, e.enough([]*replica{r}, func(o *replica) bool {
+		_, pending := f.need[o]
+		return o.readable() && !pending
+	})
+}
+
+// pendingRead sends a read that takes long to another replica too, only to learn its latency there. An
+// origin's store needs no such comparison, because reconnecting to it excludes nothing.
+func (e *Engine) pendingRead(r *replica, lastTick time.Duration) pending {
+	h := &r.oldestRead
+	s := h.find(r, lastTick, func(s *slot) bool { return s.read != nil || r.foreign })
+	if s == nil {
+		return pending{}
+	}
+	if !r.foreign && !h.probed && e.now-h.since >= e.cfg.Stall/2 {
+		e.probeRead(r, s.read)
+	}
+	return pending{e.now - h.since, h.peer, r.foreign || h.peer > 0}
+}
+
+func (e *Engine) probeRead(r *replica, rd *read) {
+	h, was, sent := &r.oldestRead, r.oldestRead, e.now
+	for pos, o := range rd.c.replicas {
+		if o == r || !o.readable() || !rd.c.retainedBy(o) || (rd.bad|h.tried)&(1<<pos) != 0 {
+			continue
+		}
+		h.probed = true
+		q := &wire.Request{Kind: wire.Read, Flags: rd.req.Flags | wire.FlagEntries, Chunk: rd.req.Chunk, Layer: rd.req.Layer,
+			Chain: rd.req.Chain, Block: rd.first, Count: rd.count}
+		e.call(o, q, func(rep *wire.Reply) {
+			switch {
+			case h.index != was.index || h.tag != was.tag:
+			case rep.Status == status.OK:
+				h.peer = max(e.now-sent, 1)
+			case rep.Status == status.Unavailable:
+				h.probed = false
+			default:
+				h.probed, h.tried = false, h.tried|1<<pos
+			}
+		})
+		return
+	}
+}
+
+// oldestWait returns for how long the oldest request has waited for a store or for a chunk. It
+// describes a wait that is long enough to report.
+func (e *Engine) oldestWait() (age time.Duration, why string) {
+	note := func(since time.Duration, kind string, r *replica) {
+		if e.now-since <= age {
+			return
+		}
+		if age = e.now - since; age >= reportWaitAfter {
+			whom := "the metadata service"
+			if r != nil {
+				whom = r.name()
+			}
+			why = fmt.Sprintf("a %s has waited more than %v for %s", kind, reportWaitAfter, whom)
+		}
+	}
+	if j := e.inFlight.root.next; !e.inFlight.empty() {
+		for pos, r := range j.c.replicas {
+			if j.awaits(pos) {
+				note(j.startedAt, "write", r)
+			}
+		}
+	}
+	for _, r := range e.replicas {
+		if _, pending := e.flush.need[r]; pending && e.flush.running && e.flushAwaited() {
+			note(e.flush.lastAt, "flush", r)
+		}
+		if s := r.oldestRead.slot(r); s != nil && s.read != nil && s.read.job == nil {
+			note(s.read.at, "read", r) // which a reconnect does not reset
+		} else if s != nil {
+			note(s.at, "read", r)
+		}
+	}
+	if len(e.alloc.pieces) > 0 {
+		note(e.alloc.since, "write to a new chunk", nil)
+	}
+	return age, why
+}
+
+func (r *replica) name() string { return "store " + r.store.Short() + " on " + r.host }

@@ -1,0 +1,152 @@
+// This file has the check that precedes the removal of an in-sync replica of a chunk, whether it
+// moves or is one too many. Being in sync does not mean being readable: the replicas that stay may
+// have poison or damage where the one that leaves has the last good copy of a block.
+
+package volume
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// dropCheck reads each block of the leaving replica from those that stay. A block that none of them
+// can read is copied to the heir. If the leaving replica's disk fails that read, the check fails,
+// unless an administrator has accepted the loss.
+type dropCheck struct {
+	catchUp  // r is the heir
+	c        *chunk
+	leaving  *replica
+	justSent bool // the heir's data was verified when it was written, so only what it lacks is read
+}
+
+// checkDrop runs a check. The caller must flush the heir afterwards.
+func (e *Engine) checkDrop(k *dropCheck) {
+	sources := e.sources(k.c, k.from)
+	if !slices.Contains(sources, k.leaving) || !k.justSent && !slices.Contains(sources, k.r) {
+		k.fail(fmt.Sprintf("%s or %s is not ready for a comparison", k.leaving.name(), k.r.name()))
+		return
+	}
+	sources = slices.DeleteFunc(sources, func(s *replica) bool { return s == k.leaving || s == k.r })
+	sources = slices.Concat([]*replica{k.r}, sources, []*replica{k.leaving})
+	q := wire.Request{Kind: wire.Digest, Chunk: k.c.id, Count: e.perChunk, Limit: k.from}
+	e.pair(&k.catchUp, k.c, k.leaving, q, func(heir, leaving *wire.Reply) {
+		if !k.justSent {
+			heir = &wire.Reply{}
+		}
+		e.checkRanges(k, sources, e.differingRanges([]*wire.Reply{heir, leaving}))
+	})
+}
+
+func (e *Engine) checkRanges(k *dropCheck, sources []*replica, ranges []int) {
+	if len(ranges) == 0 {
+		k.done()
+		return
+	}
+	first := uint32(ranges[0]) * wire.DigestBlocks
+	q := wire.Request{Kind: wire.List, Chunk: k.c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
+	e.pair(&k.catchUp, k.c, k.leaving, q, func(heir, leaving *wire.Reply) {
+		has := byPlace(heir.Entries)
+		unsure := slices.DeleteFunc(leaving.Entries, func(en wire.Entry) bool {
+			mine := has[place{en.Layer, en.Block}]
+			switch {
+			case en.Kind != wire.EntryData || en.Version >= k.from || mine.Version > en.Version:
+				return true
+			case mine.Version < en.Version: // a lost write, unless a merge has moved the block on only one of them
+				return len(e.layers.merges) > 0
+			}
+			return k.justSent && mine.Kind == wire.EntryData
+		})
+		t := &transfer{from: sources, to: []*replica{k.r}, rescue: k.leaving, limit: k.from, paced: true, placed: true, runs: runs(unsure),
+			live: k.live, waits: func(s *replica) bool { return s == k.leaving && k.waits(s) }}
+		t.ended = func(f *failure) {
+			if f != nil {
+				k.failed(f)
+				return
+			}
+			e.checkRanges(k, sources, ranges[1:])
+		}
+		e.unlessCut(&k.catchUp, k.c, func() { e.runTransfer(t) })
+	})
+}
+
+// surplus is the planned removal of a replica from a chunk that has too many.
+type surplus struct {
+	c       *chunk
+	r       *replica
+	heir    *replica // nil until the check begins
+	checked bool
+	tries   int
+	after   time.Duration
+}
+
+// mayDropSurplus reports whether r's replica of c may be removed now, and otherwise queues its check.
+func (e *Engine) mayDropSurplus(c *chunk, r *replica) bool {
+	m := &e.relocations
+	i := slices.IndexFunc(m.surplus, func(s *surplus) bool { return s.c == c && s.r == r })
+	if i < 0 && r.inSync && len(m.surplus) < relocationsAtOnce {
+		m.surplus = append(m.surplus, &surplus{c: c, r: r})
+	}
+	return !r.inSync || i >= 0 && m.surplus[i].checked
+}
+
+// checkingSurplus reports whether a check is running. A merge would disturb it.
+func (e *Engine) checkingSurplus() bool {
+	return slices.ContainsFunc(e.relocations.surplus, func(s *surplus) bool { return s.heir != nil && !s.checked })
+}
+
+// stepSurplus forgets the removals that are done or outdated, and starts the next check.
+func (e *Engine) stepSurplus() {
+	m := &e.relocations
+	m.surplus = slices.DeleteFunc(m.surplus, func(s *surplus) bool {
+		return s.c.count() <= e.copies || e.spare(s.c) != s.r || s.heir != nil && !s.heir.readable()
+	})
+	if e.state != Serving || e.reclaim != nil || e.checkingSurplus() {
+		return
+	}
+	for _, s := range m.surplus {
+		if !s.checked && e.now >= s.after && s.c.giving == 0 && e.checkSurplus(s) {
+			return
+		}
+	}
+}
+
+// checkSurplus begins a check, unless the replicas have not accepted all earlier writes yet.
+func (e *Engine) checkSurplus(s *surplus) bool {
+	from := min(e.inFlight.lowest(), ids.MakeVersion(e.epoch, e.counter+1))
+	sources := e.sources(s.c, from)
+	i := slices.IndexFunc(sources, func(r *replica) bool { return r != s.r })
+	if i < 0 || !slices.Contains(sources, s.r) {
+		return false
+	}
+	s.heir = sources[i]
+	try := s.tries
+	k := &dropCheck{c: s.c, leaving: s.r, catchUp: catchUp{r: s.heir, from: from}}
+	k.live = func() bool { return s.tries == try && slices.Contains(e.relocations.surplus, s) }
+	k.waits = func(r *replica) bool { return s.tries < rereads || !r.lossAccepted }
+	k.fail = func(why string) {
+		s.heir, s.after, e.relocations.why = nil, e.now+rereadPause(s.tries), why
+		s.tries++
+	}
+	k.done = func() {
+		e.call(k.r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, func(rep *wire.Reply) {
+			if rep.Status != status.OK && rep.Status != status.Unavailable {
+				k.r.doubt = k.r.inSync && rep.Status != status.Shutdown
+				e.replicaFailed(k.r, rep)
+			}
+			if rep.Status != status.OK {
+				k.fail(rep.Detail)
+				return
+			}
+			s.checked = true
+			e.stats.RepairSteps++
+			e.stepSurplus()
+		})
+	}
+	e.checkDrop(k)
+	return true
+}

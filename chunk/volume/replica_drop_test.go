@@ -1,0 +1,170 @@
+package volume
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// drainable returns a volume with four written blocks on n stores, and a spare store.
+func drainable(t *testing.T, seed uint64, n int) *world {
+	w := newWorld(t, seed)
+	w.addStores(n)
+	w.serving()
+	for b := range 4 {
+		w.write(uint64(b), byte(4-b))
+	}
+	w.until("filled", w.idle)
+	w.stores, w.spare = append(w.stores, newMemStore(n)), []int{n}
+	return w
+}
+
+func (w *world) drainStore(i int) {
+	w.leaving[i] = true
+	w.step(&Refresh{Volume: w.known()})
+}
+
+func (w *world) poison(i int, block uint64) {
+	b := w.stores[i].blocks[w.key(block)]
+	b.en.Kind, b.en.Sum, b.data = wire.EntryPoison, 0, nil
+	w.stores[i].blocks[w.key(block)] = b
+}
+
+func TestMoveWaitsForReadErrorsToPass(t *testing.T) {
+	for seed := range uint64(10) {
+		w := drainable(t, seed, 1)
+		w.stores[0].failing = true
+		w.drainStore(0)
+		if w.settleFor(3 * time.Minute); w.left[0] {
+			w.fail("the only copy was given up")
+		}
+		w.stores[0].failing = false
+		w.until("moved", func() bool { return w.left[0] })
+		for b := range 4 {
+			w.must(uint64(b), byte(4-b))
+		}
+	}
+}
+
+func TestMoveGivesUpBlocksOnceTheirLossIsAccepted(t *testing.T) {
+	w := drainable(t, 1, 1)
+	w.stores[0].failing = true
+	w.drainStore(0)
+	w.settleFor(3 * time.Minute)
+	w.givenUp = map[int]bool{0: true}
+	w.step(&Refresh{Volume: w.known()})
+	if w.settleFor(5 * time.Second); !w.left[0] || w.stores[1].blocks[w.key(2)].en.Kind != wire.EntryPoison {
+		w.fail("the move has not ended with poison")
+	}
+}
+
+// A block with a wrong checksum on all replicas is lost already.
+func TestMoveCompletesDespiteLostBlock(t *testing.T) {
+	w := drainable(t, 1, 1)
+	w.stores[0].bad[w.key(2)] = true
+	w.drainStore(0)
+	w.until("moved", func() bool { return w.left[0] })
+	w.must(1, 3)
+}
+
+func TestMoveKeepsLastGoodCopy(t *testing.T) {
+	for seed := range uint64(20) {
+		w := drainable(t, seed, 2)
+		w.e.compareAt = never
+		w.poison(0, 2) // the local replica is the first source
+		w.drainStore(1)
+		w.until("moved", func() bool { return w.left[1] })
+		w.must(2, 2)
+	}
+}
+
+func TestFewerReplicasKeepLastGoodCopy(t *testing.T) {
+	for seed := range uint64(20) {
+		w := drainable(t, seed, 2)
+		w.e.compareAt = never
+		w.poison(0, 1)
+		w.stores[0].bad[w.key(2)] = true
+		w.stores[1].failing, w.copies = true, 1
+		w.step(&Refresh{Volume: w.known()})
+		if w.settleFor(10 * time.Second); w.left[1] {
+			w.fail("the only copy was given up")
+		}
+		w.stores[1].failing = false
+		w.until("removed", func() bool { return w.left[1] })
+		if b := w.stores[0].durable[w.key(1)]; b.en.Kind != wire.EntryData {
+			w.fail("the replica that stays has %+v on its disk", b.en)
+		}
+		w.must(1, 3)
+		w.must(2, 2)
+	}
+}
+
+func TestMoveAwaitsAbsentLastCopy(t *testing.T) {
+	w := drainable(t, 1, 2)
+	w.e.compareAt = never
+	w.poison(0, 2)
+	w.fall(1)
+	w.drainStore(1)
+	if w.settleFor(20 * time.Second); w.left[1] {
+		w.fail("the only copy was given up")
+	}
+	w.fall(1)
+	w.until("moved", func() bool { return w.left[1] })
+	w.must(2, 2)
+}
+
+func TestFewerReplicasKeepWriteThatTheOthersLost(t *testing.T) {
+	w := drainable(t, 1, 2)
+	w.e.compareAt, w.copies = never, 1
+	delete(w.stores[0].blocks, w.key(2))
+	w.step(&Refresh{Volume: w.known()})
+	w.until("removed", func() bool { return w.left[1] })
+	w.must(2, 2)
+}
+
+// A real disk tries for seconds before it fails a read.
+func TestMoveOutlastsSlowReadErrors(t *testing.T) {
+	x := withLatency(drainable(t, 1, 1), func(i int, q *wire.Request) time.Duration {
+		if i == 0 && q.Kind == wire.Read {
+			return 7 * time.Second
+		}
+		return 0
+	})
+	x.stores[0].failing, x.givenUp = true, map[int]bool{0: true}
+	x.drainStore(0)
+	if x.run(20*time.Minute, func() bool { return !x.left[0] }); !x.left[0] {
+		x.fail("the move has no end")
+	}
+}
+
+// A join outlasts a source's read errors. If they stay, it ends all the same.
+func TestJoinRetriesFailedReads(t *testing.T) {
+	for lasts, want := range map[time.Duration]wire.EntryKind{20 * time.Second: wire.EntryData, time.Minute: wire.EntryPoison} {
+		w := drainable(t, 1, 2)
+		w.e.compareAt = never
+		w.fall(1)
+		w.write(2, 50)
+		w.until("written", w.idle)
+		w.stores[0].failing = true
+		w.fall(1)
+		w.settleFor(lasts)
+		w.stores[0].failing = false
+		w.until("in sync", w.allInSync)
+		if got := w.stores[1].blocks[w.key(2)].en.Kind; got != want {
+			w.fail("after read errors for %v, the joiner has an entry of kind %d", lasts, got)
+		}
+	}
+}
+
+// A chunk that always has writes in flight cannot reuse the positions of the replicas that have left.
+func TestBusyChunkHasNoMorePositionsThanItsJobs(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.write(1, 9)
+	c := w.e.chunks.at(0)
+	for w.e.placeIn(c, w.e.vacant) >= 0 {
+	}
+	if len(c.replicas) > len(c.jobs[0].legs) {
+		t.Errorf("%d positions", len(c.replicas))
+	}
+}
