@@ -1,5 +1,5 @@
 // This file decides when a store opens without the blocks that its disk cannot read. That may lose data
-// for good, so Open fails until the same blocks have stayed unreadable in all attempts for a while.
+// permanently, so Open fails until the same blocks have stayed unreadable in all attempts for a while.
 
 package mount
 

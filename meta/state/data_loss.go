@@ -1,5 +1,5 @@
 // This file records accepted data losses. A recovery, or a survey that gives up data, may change
-// frozen layers. Whoever has read a snapshot before can then no longer build on it, and its clones
+// frozen layers. An affected snapshot is then not a valid base for a backup or diff, and its clones
 // have changed too. The record stays when the volume is trusted.
 
 package state
