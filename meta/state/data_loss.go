@@ -6,7 +6,7 @@ package state
 
 import "github.com/cairnstore/cairn/proto/pb"
 
-// dataLossFormat is the first state version that stores Volume.data_loss.
+// dataLossFormat is the first state version that stores Volume.data_loss and Store.loss_accepted.
 const dataLossFormat = 8
 
 // LossAffects reports whether an accepted loss may have changed the snapshot l of v.
@@ -70,6 +70,16 @@ func derivedLoss(kv KV, v *pb.Volume) *pb.DataLoss {
 		}
 	}
 	return loss
+}
+
+// dropEarlyAcceptance clears Store.loss_accepted where a host's registration has stored it.
+func (a *apply) dropEarlyAcceptance() {
+	for _, s := range Stores(a.kv) {
+		if s.LossAccepted {
+			s.LossAccepted = false
+			a.setStore(s.Id, s)
+		}
+	}
 }
 
 // storeDerivedLosses is the migration to dataLossFormat.

@@ -89,3 +89,13 @@ func TestForcedTrustMarksSnapshotsAndClones(t *testing.T) {
 	c.ok(c.trust("k", &pb.FoundVolume{Layers: layers, LastLayer: 2}))
 	c.expectMarked("v", "v@s", "k", "k@s", "k@found", "kk", "kk@s")
 }
+
+// In the fixture, v of withClones was recovered, got the snapshot "later", and was trusted. The
+// loss of one store was accepted.
+func TestLossesOfStateVersion8(t *testing.T) {
+	c := clusterFrom(t, "testdata/data-loss-state8.txt")
+	c.expectMarked("v", "v@s", "k", "k@s", "kk", "kk@s")
+	if ms := Leaving(c.kv, c.volume("other")).Members; !ms[0].LossAccepted || ms[1].LossAccepted {
+		t.Errorf("only the loss of the first store was accepted, and the members are %v", ms)
+	}
+}

@@ -286,7 +286,7 @@ func MemberMarker(kv KV) func(*pb.Volume) {
 				h := HostByName(kv, s.GetHost())
 				k.leaving = s.GetRetired() || h.GetDrained()
 				k.kept = !k.leaving && Away(h)
-				k.lossAccepted = s.GetRetired() && s.GetLossAccepted()
+				k.lossAccepted = s.GetRetired() && s.GetLossAccepted() && FormatOf(kv) >= dataLossFormat
 				byStore[string(m.Store)] = k
 			}
 			m.Leaving, m.Kept, m.LossAccepted = k.leaving, k.kept, k.lossAccepted

@@ -44,7 +44,7 @@ func (a *apply) retireStore(op *pb.RetireStore) (*pb.Result, error) {
 		return &pb.Result{}, nil
 	}
 	s.Retired, s.Successor = op.Retired, nil
-	if FormatOf(a.kv) >= 8 {
+	if FormatOf(a.kv) >= dataLossFormat {
 		s.LossAccepted = false
 	}
 	a.setStore(s.Id, s)
@@ -142,7 +142,7 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	if FormatOf(a.kv) >= 7 {
 		s.Disk, s.Successor = old.GetDisk(), old.GetSuccessor()
 	}
-	if FormatOf(a.kv) >= 8 {
+	if FormatOf(a.kv) >= dataLossFormat {
 		s.LossAccepted = old.GetLossAccepted()
 	}
 	a.setStore(s.Id, s)

@@ -203,3 +203,22 @@ func TestResyncOfEarlierIncarnationIsRefused(t *testing.T) {
 		t.Fatalf("result %v, member %v; want a conflict and a member that is out of sync", res, m)
 	}
 }
+
+// Before its state version, a host could store the field with its registration.
+func TestHostCannotAcceptALossBeforeTheUpgrade(t *testing.T) {
+	c := newCluster(t)
+	c.raise(dataLossFormat - 1)
+	c.ok(create("v"))
+	v := c.ok(attach("v", "host-1", false)).Volume
+	v = c.ok(allocate(v, v.Epoch, 0)).Volume
+	s := StoreByID(c.kv, v.Members[0].Store)
+	s.LossAccepted = true
+	c.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: s}}})
+	c.ok(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: s.Id, Retired: true}}})
+	for _, version := range []uint32{dataLossFormat - 1, dataLossFormat} {
+		c.raise(version)
+		if c.ok(attach("v", "host-1", true)).Volume.Members[0].LossAccepted {
+			t.Errorf("the loss is accepted at state version %d", version)
+		}
+	}
+}

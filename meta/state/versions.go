@@ -68,7 +68,8 @@ var migrations = [Format + 1][]func(*apply){
 	// The next release. Each release has its own version, even without new features: a lower version
 	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
 	//   - Volumes: an accepted data loss stays recorded, also in clones.
-	8: {(*apply).storeDerivedLosses},
+	//   - Stores: an administrator can accept the loss of unreadable blocks.
+	8: {(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance},
 }
 
 // The first state versions of the features about which other packages ask.
