@@ -73,7 +73,7 @@ func (c *comparison) compare(test string, trials []trial) {
 		}
 		for i, theirs := range r.replay(c.t, steps) {
 			if tr := trials[i]; mustAgree(r.Release, tr, theirs) {
-				if c.count++; theirs.Hash != tr.ours.Hash || theirs.Status != tr.status || tr.ours.Admitted && !theirs.Admitted {
+				if c.count++; theirs.Panic != "" || theirs.Hash != tr.ours.Hash || theirs.Status != tr.status || tr.ours.Admitted && !theirs.Admitted {
 					c.report(r.Release, test, tr, theirs)
 				}
 			}
@@ -99,7 +99,9 @@ var unsent = map[string]uint32{
 // that only the owner logs, and about the states that follow from them.
 func mustAgree(r release.Release, tr trial, theirs Outcome) bool {
 	switch {
-	case theirs.Panic != "", !theirs.Admitted && !tr.ours.Admitted:
+	case !theirs.Admitted && !tr.ours.Admitted:
+		return false
+	case theirs.Panic != "" && tr.status != 0: // a malformed command, which this version refuses
 		return false
 	case r == release.First && tr.restores: // only the first leader after a later release's restore sends it
 		return false
@@ -132,5 +134,5 @@ func describe(o, other Outcome) string {
 		}
 	}
 	slices.Sort(lines)
-	return fmt.Sprintf("%v %s (admitted: %v)%s", status.Kind(o.Status), o.Detail, o.Admitted, strings.Join(lines, ""))
+	return fmt.Sprintf("%v %s (admitted: %v)%s", status.Kind(o.Status), o.Detail+o.Panic, o.Admitted, strings.Join(lines, ""))
 }
