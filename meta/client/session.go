@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/internal/reason"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -40,23 +41,13 @@ func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	wanted := mapApart(cmd)
 	res, err := c.commit(ctx, cmd)
-	if guestWaitsFor(cmd) && (status.Of(err) == status.IO || reason.MetadataDiskFull(err)) {
+	if state.GuestWaitsFor(cmd) && (status.Of(err) == status.IO || reason.MetadataDiskFull(err)) { // the latter from a leader of an earlier release
 		return nil, status.New(status.Unavailable, err.Error())
 	}
 	if err != nil || !wanted || !res.MapApart {
 		return res, err
 	}
 	return c.withMap(ctx, res, cmd.GetAttach() != nil)
-}
-
-// guestWaitsFor reports whether a gateway would pass the failure of a command on to a guest's write.
-// Trouble with the metadata's own disk must be Unavailable for these, so that the gateway retries.
-func guestWaitsFor(cmd *pb.Command) bool {
-	switch cmd.Op.(type) {
-	case *pb.Command_Allocate, *pb.Command_ChargeChunks, *pb.Command_BeginRekey, *pb.Command_RecordKeys:
-		return true
-	}
-	return false
 }
 
 func (c *Client) commit(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -44,16 +45,9 @@ func reserveFor(cmd *pb.Command) uint64 {
 	return freeReserve
 }
 
-// guestWaitsFor reports whether a gateway would pass the refusal of a command on to a guest's write.
-// meta/client has the same list, for leaders of earlier releases.
+// guestWaitsFor adds to state.GuestWaitsFor the session that a host needs for those commands.
 func guestWaitsFor(cmd *pb.Command) bool {
-	switch cmd.Op.(type) {
-	case *pb.Command_Allocate, *pb.Command_ChargeChunks, *pb.Command_BeginRekey, *pb.Command_RecordKeys:
-		return true
-	case *pb.Command_OpenSession:
-		return strings.HasPrefix(cmd.Owner, "host/")
-	}
-	return false
+	return state.GuestWaitsFor(cmd) || cmd.GetOpenSession() != nil && strings.HasPrefix(cmd.Owner, "host/")
 }
 
 // checkFree refuses a command if disk space is low. The refusal is Unavailable, which clients of
