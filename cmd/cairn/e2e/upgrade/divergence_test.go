@@ -1,6 +1,7 @@
 package upgrade_test
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 // mixedNodes is three metadata nodes of different releases, at the second release's state version.
@@ -22,11 +24,12 @@ type mixedNodes struct {
 	*testkit.Cluster
 	second, third string   // the releases' programs
 	names         []string // the first leader comes first
+	version       uint32   // of the state
 }
 
-// startMixedNodes starts all nodes with the second release, and requires authentication.
-func startMixedNodes(t *testing.T) *mixedNodes {
-	m := &mixedNodes{Cluster: testkit.NewMachines(t),
+// startMixedNodes starts all nodes and some hosts with the second release, and requires authentication.
+func startMixedNodes(t *testing.T, hosts int) *mixedNodes {
+	m := &mixedNodes{Cluster: testkit.NewMachines(t), version: 6,
 		second: testkit.ReleasedProgram(t, release.Second), third: testkit.ReleasedProgram(t, release.Third)}
 	m.Program = m.second
 	for n := 1; n <= 3; n++ {
@@ -34,6 +37,7 @@ func startMixedNodes(t *testing.T) *mixedNodes {
 		m.names = append(m.names, fmt.Sprint("meta-", n))
 		m.Start(m.names[n-1])
 	}
+	m.StartAll("host", hosts)
 	m.Program = testkit.Binary(t)
 	m.awaitOneState()
 	m.OK("secure")
@@ -60,7 +64,7 @@ func (m *mixedNodes) awaitOneState() {
 		}
 		nodes := testkit.Decode[[]health.MetaNode](m.T, r.Out)
 		return len(nodes) == 3 && !slices.ContainsFunc(nodes, func(n health.MetaNode) bool {
-			return n.State != "follower" && !n.Leader || n.Uses != 6 || n.Applied != nodes[0].Applied || n.StateHash != nodes[0].StateHash
+			return n.State != "follower" && !n.Leader || n.Uses != m.version || n.Applied != nodes[0].Applied || n.StateHash != nodes[0].StateHash
 		})
 	})
 }
@@ -78,9 +82,13 @@ func (m *mixedNodes) firstLeads() bool {
 
 // finding returns what `cairn status` says about a node's divergence.
 func (m *mixedNodes) finding(name string) health.Finding {
+	return m.findingThatSays(name + " has diverged")
+}
+
+func (m *mixedNodes) findingThatSays(what string) health.Finding {
 	if r := m.Cairn("status", "-o", "json"); r.Out != "" {
 		for _, f := range testkit.Decode[struct{ Evidence []health.Finding }](m.T, r.Out).Evidence {
-			if strings.Contains(f.What, name+" has diverged") {
+			if strings.Contains(f.What, what) {
 				return f
 			}
 		}
@@ -121,7 +129,7 @@ func (m *mixedNodes) follow(name string, f health.Finding) {
 func TestLongUpgradeRepairsNodeThatDivergedAndExited(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	m := startMixedNodes(t)
+	m := startMixedNodes(t, 0)
 	victim := m.names[2]
 	m.diverge(victim, testkit.Binary(t), m.third)
 	var f health.Finding
@@ -137,7 +145,7 @@ func TestLongUpgradeRepairsNodeThatDivergedAndExited(t *testing.T) {
 func TestLongDivergedNodeCopiesStateFromEarlierReleases(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	m := startMixedNodes(t)
+	m := startMixedNodes(t, 0)
 	first, next := m.names[0], m.names[1]
 	m.follow(first, m.diverge(first, m.third, m.third))
 
@@ -153,4 +161,63 @@ func TestLongDivergedNodeCopiesStateFromEarlierReleases(t *testing.T) {
 	m.awaitOneState()
 	rebuild(next, testkit.Binary(t))
 	testkit.WantText(t, m.Cairn("events"), first+" has diverged", next+" has diverged")
+}
+
+// One node is down, so that the other two have no majority.
+func TestLongRestoreEndsDivergenceWithoutMajority(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	m := startMixedNodes(t, 1)
+	m.OK("volume", "create", "db", "--size", "8M", "--replicas", "1")
+	m.WriteTo("db", 1)
+	m.OK("snapshot", "create", "db@before")
+	m.install(m.names[1], m.third)
+	m.awaitOneState()
+	testkit.Until(t, m.names[0]+" leads", m.firstLeads)
+	m.Stop(m.names[2], syscall.SIGKILL)
+	var f health.Finding
+	testkit.Until(t, "status reports different states", func() bool {
+		if m.Leader() == m.names[0] {
+			testkit.Run(t, m.third, "volume", "retention", "--minimum", "3d", "--meta", m.MetaAddrs())
+		} else {
+			m.install(m.names[1], m.third) // forces an election
+		}
+		f = m.findingThatSays("have different states after the same command")
+		return f.What != ""
+	})
+	if f.Severity != health.Critical || !strings.Contains(f.Next, "install this version on every machine") {
+		t.Fatalf("the finding is %+v", f)
+	}
+	m.WriteTo("db", 2)
+
+	backup := m.Beside("leader.meta")
+	m.Stop("host-1", syscall.SIGTERM)
+	m.OK("meta", "backup", backup)
+	for _, name := range m.names {
+		m.Stop(name, syscall.SIGTERM)
+	}
+	for _, name := range m.names {
+		dir := filepath.Join(m.Dir, name)
+		m.Must(os.Rename(dir, dir+".old"))
+		testkit.Tool(t, m.Program, "meta", "restore", backup, "--config", dir+".toml")
+	}
+	for _, name := range m.names {
+		m.Start(name)
+	}
+	m.install("host-1", m.second)
+	testkit.WantText(t, m.Cairn("volume", "trust", "--all"), "host host-1 runs an earlier release: install this version")
+	m.install("host-1", m.Program)
+	m.OK("volume", "trust", "--all")
+
+	m.version = state.Format
+	m.awaitOneState()
+	if f := m.findingThatSays("different states"); f.What != "" {
+		t.Errorf("status still reports %+v", f)
+	}
+	for name, val := range map[string]byte{"db": 2, "db@before": 1} {
+		if !bytes.HasPrefix(m.Image(name), bytes.Repeat([]byte{val}, 64<<10)) {
+			t.Errorf("%s has lost its data", name)
+		}
+	}
+	m.WriteTo("db", 3)
 }

@@ -251,6 +251,9 @@ func (t *Truster) surveyStore(ctx context.Context, h *pb.Host, st *survey.Store,
 		case k == status.Permission:
 			return err
 		case err != nil:
+			if k == status.Unsupported {
+				err = fmt.Errorf("host %s runs an earlier release: install this version there, restart the host, and run this command again", h.Name)
+			}
 			t.Session.Say("cannot query store %s: %v", st.ID.Short(), err)
 			t.silent.Store(st.ID, true)
 			st.Silent, st.Has = true, nil

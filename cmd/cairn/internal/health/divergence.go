@@ -80,6 +80,7 @@ func statesDiffer(a, b MetaNode) Finding {
 		What:  fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", a.Name, b.Name, a.Applied),
 		Means: "one of the two is wrong, and no majority shows which",
 		Next: "start any metadata node that is down, so that a majority can decide; if all are up and this persists, plan an outage: stop all hosts and fencing agents, " +
-			"save the leader's state with `cairn meta backup FILE`, and stop all metadata nodes; on each, install this version, move its directory away and run " +
+			"save the leader's state with `cairn meta backup FILE`, and stop all metadata nodes; install this version on every machine; " +
+			"on each metadata node, move its directory away and run " +
 			"`cairn meta restore FILE --config CONFIG`; then start all daemons and run `cairn volume trust --all`"}
 }

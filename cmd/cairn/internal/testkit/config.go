@@ -6,19 +6,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-
-	"github.com/cairnstore/cairn/docs/samples"
 )
 
-// Configure writes the configuration of daemon n from a sample, with extra lines, and returns its
-// path.
+// Configure writes the configuration of daemon n from a sample of the cluster's program, with extra
+// lines, and returns its path.
 func (c *Cluster) Configure(sample string, n int, more ...string) string {
 	c.T.Helper()
-	b, err := samples.Files.ReadFile(sample)
-	if err != nil {
-		c.T.Fatal(err)
-	}
-	text := string(b)
+	text := Tool(c.T, c.Program, "config", "sample", sample) + "\n"
 	kind, id := "meta", fmt.Sprintf("meta-%d", n)
 	if sample == "host.toml" {
 		kind, id = "host", fmt.Sprintf("host-%d", n)
