@@ -47,7 +47,8 @@ func reserveFor(cmd *pb.Command) uint64 {
 
 // guestWaitsFor adds to state.GuestWaitsFor the session that a host needs for those commands.
 func guestWaitsFor(cmd *pb.Command) bool {
-	return state.GuestWaitsFor(cmd) || cmd.GetOpenSession() != nil && strings.HasPrefix(cmd.Owner, "host/")
+	_, opens := cmd.Op.(*pb.Command_OpenSession)
+	return state.GuestWaitsFor(cmd) || opens && strings.HasPrefix(cmd.Owner, "host/")
 }
 
 // checkFree refuses a command if disk space is low. The refusal is Unavailable, which clients of
