@@ -198,16 +198,14 @@ func newerQEMU(t *testing.T) string {
 
 // migrateAfterHotplug moves guests twice, so that a target must describe itself too.
 func migrateAfterHotplug(t *testing.T, qemu string) {
-	if runtime.NumCPU() < 2 {
-		testenv.Missing(t, "a second CPU, without which a guest has no slot for a second vCPU")
-	}
+	cpus := min(2, runtime.NumCPU()) // a guest has no more slots for vCPUs than its host has CPUs
 	for name, hw := range map[string]*pb.VMHardware{"earlier layout": nil, "fixed layout": {Uuid: testUUID, CpuModel: "Nehalem", Queues: 3}} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t)
 			s := b.spec(hw, allSlots[:3], 0)
 			s.Disks[1].Kind, s.Disks[2].Kind = Seed, CDROM
 			m := b.boot(s)
-			b.must(errors.Join(m.AddCPUs(b.ctx, 2), m.Plug(b.ctx, b.disk("d3", 3, Plain)), m.PlugNIC(b.ctx, b.nic(natCard(1)))))
+			b.must(errors.Join(m.AddCPUs(b.ctx, cpus), m.Plug(b.ctx, b.disk("d3", 3, Plain)), m.PlugNIC(b.ctx, b.nic(natCard(1)))))
 			b.must(os.Truncate(filepath.Join(filepath.Dir(b.base.Dir), "disk"), 2<<20))
 			b.must(m.Grow(b.ctx, 0, 2<<20))
 			want := b.addresses(m)

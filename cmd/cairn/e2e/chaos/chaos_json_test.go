@@ -2,10 +2,12 @@ package chaos_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/report"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -34,9 +36,17 @@ func TestChaosSimAndReplayPrintJSON(t *testing.T) {
 
 func TestChaosCheckPrintsJSON(t *testing.T) {
 	t.Parallel()
-	r := testkit.Run(t, "nbdkit", "-U", "-", "memory", "16M", "--run", testkit.Binary(t)+` chaos check --uri "$uri" --for 1s --report '' -o json`)
-	var got report.Report
-	if err := json.Unmarshal([]byte(r.Out), &got); err != nil || r.Status != testkit.ExitOK || got.Verdict != report.Passed {
-		t.Fatalf("status %d, %v: %s\n%s", r.Status, err, r.Out, r.Err)
+	for window := time.Second; ; window *= 2 {
+		check := fmt.Sprintf(`%s chaos check --uri "$uri" --for %v --report '' -o json`, testkit.Binary(t), window)
+		r := testkit.Run(t, "nbdkit", "-U", "-", "memory", "16M", "--run", check)
+		var got report.Report
+		err := json.Unmarshal([]byte(r.Out), &got)
+		if got.Verdict == report.Void && got.Operations < got.NeedOperations && window < 30*time.Second {
+			continue
+		}
+		if err != nil || r.Status != testkit.ExitOK || got.Verdict != report.Passed {
+			t.Fatalf("status %d, %v: %s\n%s", r.Status, err, r.Out, r.Err)
+		}
+		return
 	}
 }
