@@ -66,7 +66,7 @@ func TryLimits(uid int) error {
 }
 
 func set(group, name string, value any) error {
-	return os.WriteFile(filepath.Join(group, name), fmt.Append(nil, value), 0)
+	return os.WriteFile(filepath.Join(group, name), fmt.Append(nil, value), 0o600)
 }
 
 func limit(root string, uid int, l Limits) (groups []string, err error) {

@@ -30,11 +30,7 @@ func TestLimitWritesCgroupV1AndV2(t *testing.T) {
 			t.Errorf("version %s: %v, %v", version, groups, err)
 		}
 		for name, text := range want {
-			path := filepath.Join(root, name)
-			if err := os.Chmod(path, 0o600); err != nil {
-				t.Error(err)
-			}
-			if got, err := os.ReadFile(path); err != nil || string(got) != text {
+			if got, err := os.ReadFile(filepath.Join(root, name)); err != nil || string(got) != text {
 				t.Errorf("version %s: %s is %q, %v; want %q", version, name, got, err, text)
 			}
 		}
