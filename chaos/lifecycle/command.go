@@ -237,7 +237,7 @@ func (r *round) conclude(ctx context.Context, c *command, cause string, possible
 	var candidates []*model
 	for _, e := range possible {
 		if candidates = append(candidates, r.model.with(e)); r.late != nil {
-			candidates = append(candidates, r.model.with(r.late, e))
+			candidates = append(candidates, r.model.withLate(r.late, e))
 		}
 	}
 	var mismatch error

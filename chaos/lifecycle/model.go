@@ -163,6 +163,16 @@ func (m *model) with(effects ...effect) *model {
 	return out
 }
 
+// withLate returns a copy of the model after e and an abandoned command. A late removal comes last,
+// because e may need that volume.
+func (m *model) withLate(late, e effect) *model {
+	out := m.with(late)
+	if len(out.volumes) < len(m.volumes) {
+		return m.with(e, late)
+	}
+	return out.with(e)
+}
+
 // add makes a new volume.
 func (m *model) add(name string, from image, replicas int, keys ...string) *volume {
 	v := &volume{image: from.copy(), name: name, replicas: replicas, keys: keys, snapshots: map[string]snapshot{}}

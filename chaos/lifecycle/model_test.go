@@ -55,6 +55,15 @@ func TestWritesDuringASnapshot(t *testing.T) {
 	}
 }
 
+func TestLateRemovalFollowsACommandThatUsesTheVolume(t *testing.T) {
+	before := newModel()
+	before.add("v", image{chunkBytes, contents{0: {1}}}, 3, "")
+	after := before.withLate(func(m *model) { delete(m.volumes, "v") }, func(m *model) { m.backups["b"] = backup{image: m.volumes["v"].copy()} })
+	if len(after.volumes) > 0 || len(after.backups) != 1 {
+		t.Errorf("the model has %v and %v", after.volumes, after.backups)
+	}
+}
+
 func TestPairsNeedOneVolumeAndAFirstStepThatWasDone(t *testing.T) {
 	c := newCoverage()
 	c.add(operationNamed("rekey"), []string{"a"}, done)
