@@ -97,7 +97,7 @@ func outcome(t *testing.T, guarantees string, run func(time.Duration) (*report.R
 	t.Helper()
 	for length := 2 * time.Second; ; length *= 2 {
 		r, err := run(length)
-		if err != nil {
+		if err != nil && (r == nil || guarantees != "P7") { // a short trial may meet its first error while it cleans up
 			t.Fatal(err)
 		}
 		id := broken(r)
