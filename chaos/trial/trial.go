@@ -104,9 +104,15 @@ func Run(ctx context.Context, cfg Config) (*report.Report, error) {
 		}
 	}
 	t.rep.Judge()
-	if t.rep.Verdict != report.Failed { // after a failure, keep the data for analysis
-		return t.rep, t.clear(ctx)
+	if t.rep.Verdict == report.Failed || len(t.rep.Rounds) == 0 { // after a failure, keep the data for analysis
+		return t.rep, nil
 	}
+	err := t.clear(ctx)
+	if err == nil || ctx.Err() != nil {
+		return t.rep, err
+	}
+	t.blame(t.rep.Rounds[len(t.rep.Rounds)-1], fmt.Errorf("cannot zero the test area afterwards: %w", err))
+	t.rep.Judge()
 	return t.rep, nil
 }
 

@@ -1,6 +1,7 @@
 package trial_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -77,7 +78,7 @@ func (l *faultyDisk) do(op *volume.Op) status.Kind {
 		case l.now("lost writes", op.Kind, volume.OpWrite):
 		case l.now("torn writes", op.Kind, volume.OpWrite):
 			copy(b[:len(b)/2], op.Data)
-		case l.now("errors", op.Kind, volume.OpWrite):
+		case l.now("errors", op.Kind, volume.OpWrite), l.lie == "errors in the cleanup" && bytes.Equal(op.Data, make([]byte, 64<<10)):
 			return status.IO
 		case l.now("misplaced writes", op.Kind, volume.OpWrite):
 			copy(l.data[(op.Off+64<<10)%uint64(len(l.data)-len(b)):], op.Data)
@@ -97,7 +98,7 @@ func outcome(t *testing.T, guarantees string, run func(time.Duration) (*report.R
 	t.Helper()
 	for length := 2 * time.Second; ; length *= 2 {
 		r, err := run(length)
-		if err != nil && (r == nil || guarantees != "P7") { // a short trial may meet its first error while it cleans up
+		if err != nil {
 			t.Fatal(err)
 		}
 		id := broken(r)
@@ -119,7 +120,7 @@ func newFaultyDisk(lie string, size int) *faultyDisk {
 
 // Every bug is detected and attributed to the right guarantee. A correct server passes.
 func TestRunDetectsServerBugs(t *testing.T) {
-	for lie, guarantees := range map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7"} {
+	for lie, guarantees := range map[string]string{"": "", "lost writes": "P1", "old reads": "P1", "torn writes": "P3", "misplaced writes": "P1 P3", "errors": "P7", "errors in the cleanup": "P7"} {
 		t.Run(lie, func(t *testing.T) {
 			t.Parallel()
 			outcome(t, guarantees, func(length time.Duration) (*report.Report, error) {
