@@ -113,7 +113,7 @@ func (s *survey) checkReached() error {
 	member := slices.ContainsFunc(s.Stores, func(st *Store) bool { return st.Silent && s.member(st) != nil })
 	switch {
 	case member && !known:
-		return s.refuse("none of its replicas can be reached: there is no response from %s; start these hosts", strings.Join(silent, ", "))
+		return s.refuse("none of its replicas can be reached: there is no response from %s; start or upgrade these hosts", strings.Join(silent, ", "))
 	case s.Force:
 	case member || len(silent) >= int(v.Replicas):
 		return s.refuseForSilentStores()
