@@ -1,4 +1,4 @@
-// This file schedules a store's scrubs and saves their progress across restarts.
+// This file schedules a store's scrubs and saves their progress, and the store's bad blocks, across restarts.
 
 package mount
 
@@ -27,31 +27,40 @@ type ScrubState struct {
 	Pace     int64  `json:"bytesPerSecond"`
 }
 
-// loadScrub reads the saved scrub state.
-func (s *Store) loadScrub() error {
+// scrubFile is the content of scrub-N.json.
+type scrubFile struct {
+	ScrubState
+	Bad []byte `json:"badBlocks,omitempty"` // see store.Store.EncodeBad
+}
+
+// loadScrub reads the saved scrub state, and returns the bad blocks.
+func (s *Store) loadScrub() (bad []byte, _ error) {
 	b, err := os.ReadFile(s.cfg.sideFile("scrub") + ".json")
 	if errors.Is(err, os.ErrNotExist) {
 		s.scrub.Started = time.Now().UnixNano() // the first scrub is due one interval from now
-		return nil
+		return nil, nil
 	}
-	if err != nil {
-		return err
+	var f scrubFile
+	if err != nil || json.Unmarshal(b, &f) != nil { // a damaged file makes a scrub due
+		return nil, err
 	}
-	if json.Unmarshal(b, &s.scrub) != nil {
-		s.scrub = ScrubState{} // start over
-	}
-	return nil
+	s.scrub = f.ScrubState
+	return f.Bad, nil
 }
 
 func (s *Store) saveScrub() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.scrubbed = time.Now()
-	b, err := json.Marshal(s.scrub)
-	if err != nil || s.scrub == (ScrubState{}) {
+	changes := s.BadChanges()
+	b, err := json.Marshal(scrubFile{s.scrub, s.EncodeBad()})
+	if err != nil || s.scrub == (ScrubState{}) && changes == 0 {
 		return err
 	}
-	return linux.Replace(s.cfg.sideFile("scrub")+".json", b)
+	if err = linux.Replace(s.cfg.sideFile("scrub")+".json", b); err == nil {
+		s.badSaved = changes
+	}
+	return err
 }
 
 // ScrubAge returns the time since the last complete pass ended. Before the first pass has ended, it
@@ -105,7 +114,7 @@ func (s *Store) Scrubbed() (store.Scrub, ScrubState) {
 func (s *Store) stepScrub() error {
 	now, st := s.Scrubbed()
 	s.mu.Lock()
-	save := s.scrubbed.IsZero() || now.Running && time.Since(s.scrubbed) >= scrubSaveEvery
+	save := s.scrubbed.IsZero() || time.Since(s.scrubbed) >= scrubSaveEvery && (now.Running || s.BadChanges() != s.badSaved)
 	s.mu.Unlock()
 	switch {
 	case save:

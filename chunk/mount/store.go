@@ -71,6 +71,7 @@ type Store struct {
 	mu       sync.Mutex // guards the fields below
 	scrub    ScrubState
 	scrubbed time.Time // when scrub was last saved
+	badSaved uint64    // BadChanges at that time
 }
 
 // Open opens the store that Probe found and checks it against its record. Calls for the same Dir
@@ -121,13 +122,14 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	undo = append(undo, s.record.close)
-	if err := s.loadScrub(); err != nil {
+	bad, err := s.loadScrub()
+	if err != nil {
 		return nil, err
 	}
 	await := awaitUnreadable(storeAt{id, cfg.Path})
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
-			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: await})
+			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: await, KnownBad: bad})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"math"
 	"slices"
 	"sync/atomic"
 
@@ -334,17 +333,11 @@ func (s *Store) finishRead(r *read, out *outbox) {
 	out.reply(r.c, rep)
 }
 
-// foundBad adds a block to those that scrubs have found. A pass still counts it as its own finding.
+// foundBad adds a block to those that are known to be bad.
 func (s *Store) foundBad(r *read, i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c, k := &s.scrub, badKey{r.vol, r.chunk, r.layerOf(i), r.block + ids.Block(i)}
-	if old, known := c.bad[k]; known && old.entry == r.ents[i] {
-		return
-	}
-	if c.remember(k, r.ents[i]); c.bad[k].entry == r.ents[i] {
-		c.bad[k] = badEntry{r.ents[i], math.MaxUint64}
-	}
+	s.bad.add(badKey{r.vol, r.chunk, r.layerOf(i), r.block + ids.Block(i)}, r.ents[i])
 }
 
 // withEntries adds each block's index entry to rep.

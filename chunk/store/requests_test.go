@@ -370,7 +370,7 @@ func TestPoisonIsReportedUntilOverwritten(t *testing.T) {
 		d = d.Crash(1, 100)
 		s = open(t, d, testBoot)
 	}
-	s.scrub.bad = nil // as after a start that did not replay this part of the log
+	s.bad = badList{} // as after a start that did not replay this part of the log
 	scrub(t, s, 0)
 	if got := s.BadBlocks(); !slices.Equal(got, want) {
 		t.Fatalf("bad after a scrub: %+v", got)

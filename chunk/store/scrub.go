@@ -1,14 +1,12 @@
 package store
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // This file implements scrubbing, one segment at a time:
@@ -18,8 +16,7 @@ import (
 //  2. Every batch and every data block is verified against its checksum. From the first mismatch
 //     on, the disk must confirm the window (reread.go), or else the read counts as failed. A
 //     corrupt block that the index does not point to is ignored.
-//  3. A corrupt or unreadable data block is recorded, until a pass finds it intact. Gateways
-//     request those of their volumes (wire.Damaged) and repair them from a good replica.
+//  3. A corrupt or unreadable data block is recorded (bad_blocks.go), until a pass finds it intact.
 //  4. A corrupt batch has lost records that now exist only in the index. Its content is
 //     appended again (scrub_rewrite.go) and the gap is recorded as known, so that the next
 //     Open does not report it as damage.
@@ -27,8 +24,6 @@ import (
 // At the end of a pass both copies of the superblock are read, and a damaged one is rewritten.
 
 const (
-	// maxBad limits the bad blocks that are remembered. Further ones are only counted.
-	maxBad = 1 << 16
 	// scrubBurst limits the credit that accumulates during a pause between steps.
 	scrubBurst = time.Second
 	// lastPause is the longest pause before a window counts as unreadable.
@@ -55,29 +50,6 @@ type Scrub struct {
 	Unrescued uint64 `json:"-"`
 }
 
-// Bad is a live block that cannot be read: its data is corrupt, or it has no intact replica left
-// (poison).
-type Bad struct {
-	Volume  ids.VolumeID
-	Chunk   ids.ChunkID
-	Layer   ids.LayerID
-	Block   ids.Block
-	Version ids.Version
-}
-
-type badKey struct {
-	v ids.VolumeID
-	c ids.ChunkID
-	l ids.LayerID
-	b ids.Block
-}
-
-// badEntry is the index entry of a bad block, and the pass that found it.
-type badEntry struct {
-	entry
-	pass uint64 // number of passes completed before
-}
-
 // scrubber is the state of a pass.
 type scrubber struct {
 	Scrub
@@ -91,7 +63,6 @@ type scrubber struct {
 	lsn     uint64 // last intact batch before at
 	buf     []byte
 	rewrite *rewrite
-	bad     map[badKey]badEntry
 	sealing bool   // the open segment was closed for this pass
 	least   uint32 // blocks that the next window needs
 	doubts  bool   // the next window must be confirmed
@@ -129,57 +100,6 @@ func (s *Store) ScrubStatus() Scrub {
 	st := s.scrub.Scrub
 	st.Unrescued = st.NotRewritten
 	return st
-}
-
-// BadBlocks lists the live blocks that are known to be bad.
-func (s *Store) BadBlocks() []Bad {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var out []Bad
-	for k, e := range s.scrub.bad {
-		if s.stillBad(k, e.entry) {
-			out = append(out, Bad{k.v, k.c, k.l, k.b, e.version})
-		}
-	}
-	slices.SortFunc(out, func(a, b Bad) int {
-		return cmp.Or(cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.Chunk, b.Chunk), cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Block, b.Block))
-	})
-	return out
-}
-
-// stillBad reports whether the index still points to the bad entry. If not, the block was
-// overwritten, repaired or dropped, and stillBad forgets it.
-func (s *Store) stillBad(k badKey, e entry) bool {
-	if c := s.chunkOf(k.v, k.c, k.l); c != nil {
-		if now, err := s.idx.get(c, k.b); err == nil && now == e {
-			return true
-		}
-	}
-	delete(s.scrub.bad, k)
-	return false
-}
-
-// damaged handles a gateway's request for the bad blocks of its volume.
-func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
-	for k, e := range s.scrub.bad {
-		if k.v == q.Volume && e.kind == kindData && s.stillBad(k, e.entry) { // poison cannot be repaired from any replica
-			tag, err := s.idx.tag(s.chunkOf(k.v, k.c, k.l), k.b)
-			if err != nil {
-				continue // a read of the block will report the error
-			}
-			rep.Entries = append(rep.Entries, wire.Entry{Chunk: k.c, Layer: k.l, Block: k.b, Version: e.version, Kind: wire.EntryData, Sum: e.sum, Tag: tag})
-		}
-	}
-	slices.SortFunc(rep.Entries, func(a, b wire.Entry) int {
-		return cmp.Or(cmp.Compare(a.Chunk, b.Chunk), cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Block, b.Block))
-	})
-	n := wire.MaxEntries
-	if q.Count > 0 {
-		n = min(n, int(q.Count))
-	}
-	if len(rep.Entries) > n {
-		rep.Entries, rep.Flags = rep.Entries[:n], rep.Flags|wire.FlagMore
-	}
 }
 
 // step runs on each tick and advances as far as the rate limit allows.
@@ -385,8 +305,8 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once boo
 				continue
 			}
 			if r.holds(i, b[(1+data+i)*blockBytes:(2+data+i)*blockBytes]) {
-				if c.Blocks++; len(c.bad) > 0 && c.bad[k].loc == first+uint64(data+i) {
-					delete(c.bad, k)
+				if c.Blocks++; len(s.bad.known) > 0 && s.bad.known[k].loc == first+uint64(data+i) {
+					s.bad.forget(k)
 				}
 				continue
 			}
@@ -412,30 +332,13 @@ func (c *scrubber) note(s *Store, k badKey, of kind, loc uint64) error {
 		return err
 	}
 	if of == kindData {
-		if old, ok := c.bad[k]; !ok || old.version != e.version || old.pass != c.Passes {
+		if old, ok := s.bad.known[k]; !ok || old.version != e.version || old.pass != c.Passes {
 			c.BadBlocks++ // not counted again if this pass later finds its rewritten copy
 			s.badSums.Add(1)
 		}
 	}
-	c.remember(k, e)
+	s.bad.set(k, badEntry{e, c.Passes})
 	return nil
-}
-
-func (c *scrubber) remember(k badKey, e entry) {
-	if c.bad == nil {
-		c.bad = map[badKey]badEntry{}
-	}
-	if _, ok := c.bad[k]; ok || len(c.bad) < maxBad {
-		c.bad[k] = badEntry{e, c.Passes}
-	}
-}
-
-// poisoned records blocks that have no intact replica. They count as bad until they are
-// overwritten. After a restart, the next scrub finds them again.
-func (c *scrubber) poisoned(ch *chunk, block ids.Block, n uint32, e entry) {
-	for i := range n {
-		c.remember(badKey{ch.v.id, ch.id, ch.layer, block + ids.Block(i)}, e)
-	}
 }
 
 // scrubbedSuper ends a pass and rewrites a damaged copy of the superblock. It skips that if the

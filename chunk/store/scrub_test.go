@@ -275,6 +275,9 @@ func TestCompactedCorruptBlockDoesNotCutLog(t *testing.T) {
 	if err != nil || s.segOf(s.find(1, bad)) == first {
 		t.Fatalf("the bad block is not moved: %v", err)
 	}
+	if known := s.BadBlocks(); len(known) != 1 || known[0].Block != bad {
+		t.Errorf("after compaction has moved it, the bad blocks are %v", known)
+	}
 	mustOK(t, ask(s, put(2, 0, 5, ids.MakeVersion(1, 3), 7)))
 	mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
 	s = open(t, d.Crash(1, 0), "boot-2")

@@ -112,8 +112,8 @@ func (s *Store) uncountBlocks(p *page, first, n uint32) {
 // kinds, loc is the batch.
 func (s *Store) index(c *chunk, r *record, loc uint64) error {
 	c.v.high = max(c.v.high, ids.Version(r.version))
-	if r.kind == kindPoison {
-		s.scrub.poisoned(c, ids.Block(r.block), r.count, entry{version: ids.Version(r.version), loc: loc, kind: r.kind})
+	if r.kind == kindPoison || r.kind == kindData && r.flags&flagBad != 0 {
+		s.bad.addRecord(c, r, loc)
 	}
 	for i := uint32(0); i < r.count; {
 		w := r.changeAt(i, loc)

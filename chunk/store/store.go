@@ -47,6 +47,7 @@ type Config struct {
 	Pages      Pages       // if nil, the whole index stays in memory and there are no checkpoints
 	Run        uint64      // random name for a new run; 0 if this opening is not registered in the metadata
 	Clock      Clock       // if nil, writes take no turns, and background work does not rest
+	KnownBad   []byte      // a result of EncodeBad from an earlier opening, if any
 
 	// SyncFailed, if set, is called when a sync of the log fails, before any request sees the
 	// error. The disk may have lost the end of the log, and only an external record can tell the
@@ -201,6 +202,7 @@ type Store struct {
 	reading    int        // scattered reads in flight
 	compact    compaction
 	scrub      scrubber
+	bad        badList
 	raise      formatUpgrade
 	defrag     defragmenter
 
@@ -338,6 +340,8 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.recallBad(cfg.KnownBad)
+	s.cfg.KnownBad = nil
 	s.idx.serving = true
 	return s, nil
 }
