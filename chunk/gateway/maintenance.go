@@ -14,8 +14,8 @@ import (
 )
 
 // This file implements maintenance sessions, which repair detached volumes: they resync members,
-// rebuild replicas and merge deleted layers. A session is an ordinary attach without an export, and
-// any other attach ends it. The metadata leader decides which volumes need one.
+// rebuild replicas, rewrite damaged blocks and merge deleted layers. A session is an ordinary attach
+// without an export, and any other attach ends it. The metadata leader decides which volumes need one.
 //
 // A repair may be impossible for a long time, for example while no store can take a replica. Its
 // session then stays, so that it continues as soon as it can, but does not hold up other volumes.
@@ -131,11 +131,11 @@ func (g *Gateway) repair(ctx context.Context, name string, s *repairSession) err
 		case <-time.After(maintainLook):
 			in := v.Info()
 			merging := in.Merging && in.MergeWhy == ""
-			if in.State == volume.Serving && in.Repairing == "" && !merging {
+			if in.State == volume.Serving && in.Repairing == "" && !in.Healing && !merging {
 				return g.endMaintenance(v)
 			}
-			if in.Stats.RepairSteps != done || merging && in.State == volume.Serving {
-				done = in.Stats.RepairSteps
+			if steps := in.Stats.RepairSteps + in.Stats.Repaired; steps != done || merging && in.State == volume.Serving {
+				done = steps
 				g.mu.Lock()
 				s.advanced = linux.SinceBoot()
 				g.mu.Unlock()

@@ -27,6 +27,7 @@ const (
 
 // damage is the repair of one replica's damaged blocks. Each round works through the store's list.
 type damage struct {
+	asked    bool // for the list, and there is no reply yet
 	queue    []wire.Entry
 	active   int // ≤ damageBatch
 	repaired int // in this round
@@ -47,12 +48,19 @@ func (e *Engine) askDamage() {
 		if !r.readable() || r.damage.active > 0 {
 			continue
 		}
+		r.damage.asked = true
 		e.call(r, &wire.Request{Kind: wire.Damaged}, func(rep *wire.Reply) {
+			r.damage.asked = false
 			if rep.Status == status.OK && r.readable() && r.damage.active == 0 { // older store versions lack this request; reads still repair them
 				e.beginRepairs(r, rep.Entries)
 			}
 		})
 	}
+}
+
+// healing reports whether damaged blocks are being repaired, or the stores have yet to list them.
+func (e *Engine) healing() bool {
+	return e.now >= e.damageAt || slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.readable() && (r.damage.asked || r.damage.active > 0) })
 }
 
 func (e *Engine) beginRepairs(r *replica, list []wire.Entry) {
@@ -92,7 +100,7 @@ func (e *Engine) healed(r *replica, ok bool) {
 		return
 	}
 	if d.pause = min(max(2*d.pause, damageEvery/2), damagePauseMax); d.repaired > 0 {
-		d.pause = 0
+		d.pause, e.damageAt = 0, e.now // a list has a limited length, so there may be more
 	}
 	d.queue, d.after = nil, e.now+d.pause
 }

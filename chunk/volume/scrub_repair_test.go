@@ -64,3 +64,17 @@ func TestDamageIsRepairedWithoutPauses(t *testing.T) {
 		}
 	}
 }
+
+// A maintenance session ends when Healing is false, so that must not be before the repairs are done.
+func TestHealingLastsUntilDamageIsRepaired(t *testing.T) {
+	w := filled(t, 1, 3*damageBatch)
+	w.stores[0].tells = true
+	for b := range uint64(3 * damageBatch) {
+		w.stores[0].bad[w.key(b)] = true
+	}
+	w.e.damageAt = 0 // as after an attach
+	w.until("healed", func() bool { return !w.e.Info().Healing })
+	if n := len(w.stores[0].bad); n > 0 {
+		w.fail("%d blocks are still damaged", n)
+	}
+}

@@ -61,6 +61,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 			}
 		}
 		up := func(host string) bool { _, up := t.host(host, now); return up }
+		t.maintenance.noteDamage(req.Host, req.Usage)
 		rep.Maintain, rep.Part, rep.Rekey = t.maintenance.find(kv, req.Host, int(req.RepairsActive), now, func(v *pb.Volume) bool { return t.leases.held(v, now) > 0 }, t.relocations.wanted, up)
 		rep.Unclaimed = t.unclaimed.find(kv, req, held, t.cfg.Today(now))
 		if state.FormatOf(kv) >= 2 { // before version 2, the resulting moves would be refused

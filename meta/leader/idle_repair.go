@@ -17,6 +17,8 @@ type maintenance struct {
 	after map[string]uint64 // by host, the last volume examined; a shared position could skip the same volumes each time
 	asked map[uint64]repairRequest
 	queue map[string][]uint64 // by host, the volumes that wait for a session there, so that each gets a turn
+
+	damaged map[string][]uint64 // by host, the volumes with blocks that its stores cannot read, sorted
 }
 
 // repairRequest records that a host was asked to repair a volume.
@@ -24,6 +26,23 @@ type repairRequest struct {
 	host string
 	at   time.Duration
 	keys bool // the request was only to verify keys or finish a rekey
+
+	tries int // consecutive requests for the volume before this one
+}
+
+// noteDamage takes a host's damaged volumes from its heartbeat.
+func (m *maintenance) noteDamage(host string, stores []*pb.StoreUsage) {
+	var volumes []uint64
+	for _, u := range stores {
+		volumes = append(volumes, u.DamagedVolumes...)
+	}
+	slices.Sort(volumes)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.damaged == nil {
+		m.damaged = map[string][]uint64{}
+	}
+	m.damaged[host] = volumes
 }
 
 // has reports whether a host was recently asked to repair a volume.
@@ -38,6 +57,8 @@ const (
 	maintainLooked = 64 // volumes examined per heartbeat
 	maintainAsked  = 2  // repairs that a host runs at once, and other work assigned per heartbeat
 	maintainAgain  = 30 * time.Second
+	// A block may have no good copy, so the time between tries to repair damage doubles, up to about an hour.
+	damageDoublings = 7
 )
 
 // chore is the kind of work that a host is asked to do on a detached volume.
@@ -89,7 +110,11 @@ func (m *maintenance) find(kv state.KV, host string, active int, now time.Durati
 			continue
 		}
 		if c := m.due(kv, v, host, now, held, hinted, up); c == choreRepair || c == choreVerify {
-			repair, m.asked[v.Id] = append(repair, v.Name), repairRequest{host: host, at: now, keys: c == choreVerify}
+			next := repairRequest{host: host, at: now, keys: c == choreVerify}
+			if last, ok := m.asked[v.Id]; ok {
+				next.tries = last.tries + 1
+			}
+			repair, m.asked[v.Id] = append(repair, v.Name), next
 		}
 	}
 	m.queue[host] = queue
@@ -107,9 +132,13 @@ func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Durat
 	repairs := open && mayRepair(kv, v, host, up) && (state.NeedsMaintenance(kv, v) || hinted(v.Id) || behindInMerges(v))
 	verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
 	rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
+	_, damaged := slices.BinarySearch(m.damaged[host], v.Id)
+	heals := open && damaged && v.RestoredUnixNs == 0 && hasGood(v, host)
+	repairs = repairs || heals && (!ok || now-last.at >= maintainAgain<<min(last.tries, damageDoublings))
 	switch {
 	case !open || !parts && !repairs && !verifies && !rekeys:
-		if ok && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
+		_, pausing := slices.BinarySearch(m.damaged[last.host], v.Id)
+		if ok && !pausing && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
 			delete(m.asked, v.Id)
 		}
 		return noChore

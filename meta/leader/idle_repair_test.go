@@ -161,3 +161,33 @@ func TestMaintenanceGivesEveryVolumeATurn(t *testing.T) {
 		t.Errorf("only %d of %d volumes got a turn", len(asked), volumes)
 	}
 }
+
+// A detached volume with damaged blocks is repaired by the host that has them. If the damage stays,
+// the tries become rarer, whatever other hosts report.
+func TestMaintenanceRepairsDamageOfDetachedVolume(t *testing.T) {
+	kv, _ := detachedOn(t, 2)
+	var m maintenance
+	var now time.Duration
+	during := func(d time.Duration, damaged ...uint64) (asked []string) {
+		m.noteDamage("h2", []*pb.StoreUsage{{}, {DamagedVolumes: damaged}})
+		for began := now; now < began+d; now += 2 * time.Second {
+			for _, host := range []string{"h1", "h2"} {
+				repair, _, _ := m.find(kv, host, 0, now, nil, func(uint64) bool { return false }, func(string) bool { return true })
+				for _, name := range repair {
+					asked = append(asked, fmt.Sprint(host, " ", name, " ", now-began))
+				}
+			}
+		}
+		return asked
+	}
+	id := state.VolumeByName(kv, "v1").Id
+	want := []string{"h2 v1 0s", "h2 v1 30s", "h2 v1 1m30s", "h2 v1 3m30s"}
+	for range 2 {
+		if got := during(5*time.Minute, id); !slices.Equal(got, want) {
+			t.Errorf("with damage: %q, want %q", got, want)
+		}
+		if got := during(time.Minute); got != nil {
+			t.Errorf("without damage: %q", got)
+		}
+	}
+}

@@ -327,7 +327,7 @@ func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Fin
 			Next: "the gateway repairs them from a good replica within a minute; a block without one stays damaged " +
 				"until it is overwritten. If this recurs, retire the disk: `cairn store drain " + m.Store[:8] + "`"}
 		if f.What += w.storeDisk(m.Store).on(); v.Holder == "" {
-			f.Next = "they are repaired when the volume is attached: `cairn volume attach " + v.Name + "`"
+			f.Next = "a host repairs them in the background, and tries again at growing intervals; to try at once, run `cairn volume attach " + v.Name + "`"
 		}
 		if v.Replicas == 1 || good < 2 {
 			f.Severity, f.Means = Critical, "no other replica is available: reading these blocks returns an I/O error; the rest of the volume is intact"

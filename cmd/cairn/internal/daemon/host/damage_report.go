@@ -68,7 +68,7 @@ func (n *scrubNews) news(stopped string, sc store.Scrub) string {
 	if sc.Running {
 		so = " so far"
 	}
-	return fmt.Sprintf("a scrub has found %s%s: they are repaired from other replicas while their volumes are attached", units.Count(int(sc.BadBlocks), "damaged block"), so)
+	return fmt.Sprintf("a scrub has found %s%s: they are repaired from other replicas", units.Count(int(sc.BadBlocks), "damaged block"), so)
 }
 
 // stopped returns why a store has failed, or "" if it has not.
