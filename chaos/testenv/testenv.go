@@ -21,9 +21,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The daemons that tests start must neither query this machine's drives nor report their health.
+// The daemons that tests start must neither query this machine's drives nor report their health,
+// and commands must not reach the developer's own cluster.
 func init() {
-	if err := os.Setenv("CAIRN_SMARTCTL", ""); err != nil {
+	if err := errors.Join(os.Setenv("CAIRN_SMARTCTL", ""), os.Unsetenv("CAIRN_META"), os.Unsetenv("CAIRN_DIR")); err != nil {
 		panic(err)
 	}
 }

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -47,6 +49,30 @@ func TestVMCreateRefusesInvalidDefinitions(t *testing.T) {
 		cmd.SetArgs(append([]string{"vm", "create", "web", "--volume", "v"}, strings.Fields(args)...))
 		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", args, err)
+		}
+	}
+}
+
+// A variable in the environment must not send a command to another cluster than the one that it names.
+func TestDirFlagBeatsMetaVariable(t *testing.T) {
+	dir, empty := t.TempDir(), t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"version": 1, "meta": [{"api": "127.0.0.1:1"}]}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ variable, args, want string }{
+		{"127.0.0.1:2", "--dir " + dir, ""},
+		{"127.0.0.1:1", "--dir " + dir, "127.0.0.1:1"},
+		{"127.0.0.1:2", "--dir " + empty, "127.0.0.1:2"},
+		{"127.0.0.1:2", "--meta 127.0.0.1:3 --dir " + dir, "127.0.0.1:3"},
+		{"127.0.0.1:2", "", "127.0.0.1:2"},
+	} {
+		t.Setenv("CAIRN_META", c.variable)
+		t.Setenv("CAIRN_DIR", dir)
+		root, got := RootCommand(), "not run"
+		root.AddCommand(&cobra.Command{Use: "probe", Run: func(cmd *cobra.Command, _ []string) { got = cmd.Flag("meta").Value.String() }})
+		root.SetArgs(strings.Fields("probe " + c.args))
+		if err := root.Execute(); err != nil || got != c.want {
+			t.Errorf("%+v: --meta is %q, %v", c, got, err)
 		}
 	}
 }

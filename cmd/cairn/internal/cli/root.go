@@ -74,6 +74,11 @@ Get started:
 	f := root.PersistentFlags()
 	f.StringVar(&c.Dir, "dir", os.Getenv("CAIRN_DIR"), "directory of a local cluster (CAIRN_DIR; default "+local.DefaultDir()+")")
 	f.StringVar(&c.Meta, "meta", os.Getenv("CAIRN_META"), "metadata nodes of a remote cluster, host:port[,host:port…] (CAIRN_META)")
+	root.PersistentPreRun = func(*cobra.Command, []string) {
+		if f.Changed("dir") && !f.Changed("meta") {
+			c.PreferDir()
+		}
+	}
 	addCommands(c, root)
 	root.SetHelpFunc(printHelp)
 	command.Walk(root, respellExamples)

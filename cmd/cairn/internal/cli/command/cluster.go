@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/user"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -44,6 +45,17 @@ func (c *Cluster) LocalDir() string {
 		return local.DefaultDir()
 	}
 	return admin.AtHome(c.Dir)
+}
+
+// PreferDir drops Meta if Dir holds a cluster with other addresses.
+func (c *Cluster) PreferDir() {
+	if c.Meta == "" || c.Dir == "" {
+		return
+	}
+	l, err := local.Open(c.LocalDir())
+	if err == nil && !slices.ContainsFunc(l.MetaAddrs(), func(addr string) bool { return strings.Contains(c.Meta, addr) }) {
+		c.Meta = ""
+	}
 }
 
 // Addrs returns the addresses of the cluster's metadata nodes.
