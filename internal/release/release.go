@@ -16,13 +16,14 @@ import (
 type Release struct {
 	Commit       string
 	StateVersion uint32 // the newest version of the metadata state that it knows
+	Toolchain    string // metadata commands use parsers of the standard library, which a newer Go may change
 }
 
 // The releases, for tests of what only one of them does.
 var (
-	First  = Release{"28b529c", 5}
-	Second = Release{"978e5665", 6}
-	Third  = Release{"42b81ef5", 7}
+	First  = Release{"28b529c", 5, "go1.26.8"}
+	Second = Release{"978e5665", 6, "go1.26.8"}
+	Third  = Release{"42b81ef5", 7, "go1.26.8"}
 )
 
 // All lists the releases, oldest first.
@@ -50,14 +51,19 @@ func (r Release) Program() (string, error) {
 		return exec.LookPath(filepath.Join(dir, name))
 	}
 	return cached(name, func(file string) error {
-		source, err := r.Source()
-		if err != nil {
-			return err
-		}
-		cmd := exec.Command("go", "build", "-C", source, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", file, "./cmd/cairn")
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		return run(cmd)
+		return r.Build(file, "./cmd/cairn")
 	})
+}
+
+// Build runs `go build` with these arguments in the release's source, and writes the program to file.
+func (r Release) Build(file string, args ...string) error {
+	source, err := r.Source()
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command("go", append([]string{"build", "-C", source, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", file}, args...)...)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOTOOLCHAIN="+r.Toolchain)
+	return run(cmd)
 }
 
 // cached returns the path of a file or directory in the cache. If it is missing, one process

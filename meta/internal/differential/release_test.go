@@ -27,14 +27,12 @@ type replayer struct {
 }
 
 func startReplayer(t *testing.T, r release.Release) *replayer {
-	source, err := r.Source()
+	program := filepath.Join(t.TempDir(), "replayer")
+	err := r.Build(program, overlay(t, map[string]string{"meta/internal/differential/step.go": "step.go", "meta/replayer/main.go": "testdata/replayer/main.go"}), "./meta/replayer")
 	if errors.Is(err, release.ErrNoHistory) {
 		testenv.Missing(t, "the git history: %v", err)
 	}
 	check(t, err)
-	program := filepath.Join(t.TempDir(), "replayer")
-	run(t, exec.Command("go", "build", "-C", source, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", program,
-		overlay(t, map[string]string{"meta/internal/differential/step.go": "step.go", "meta/replayer/main.go": "testdata/replayer/main.go"}), "./meta/replayer"))
 	cmd := exec.Command(program)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
