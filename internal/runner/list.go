@@ -27,6 +27,7 @@ type list struct {
 
 type tier struct {
 	Jobs, Minutes    int
+	SuiteMinutes     int `toml:"suite_minutes"`
 	Timeout          string
 	Env              []string
 	Resume, Optional bool

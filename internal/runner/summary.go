@@ -69,6 +69,9 @@ func summarize(out io.Writer, results []*result, took time.Duration, t tier) err
 		if len(r.failed) > 0 {
 			printList(out, fmt.Sprintf("Failed in %s (see %s):", r.Name, r.logFile()), r.failed)
 		}
+		if t.SuiteMinutes > 0 && r.wall.Minutes() > float64(t.SuiteMinutes) {
+			fmt.Fprintf(out, "\n%s took more than %d minutes. If it did so on two idle cores, split it.\n", r.Name, t.SuiteMinutes)
+		}
 	}
 	fmt.Fprintf(out, "\nThe run took %v.", took.Round(time.Second))
 	if t.Minutes > 0 && took.Minutes() > float64(t.Minutes) {
