@@ -199,6 +199,9 @@ func newerQEMU(t *testing.T) string {
 // migrateAfterHotplug moves guests twice, so that a target must describe itself too.
 func migrateAfterHotplug(t *testing.T, qemu string) {
 	cpus := min(2, runtime.NumCPU()) // a guest has no more slots for vCPUs than its host has CPUs
+	if cpus == 1 {
+		t.Log("this machine has one CPU, so no vCPU is added")
+	}
 	for name, hw := range map[string]*pb.VMHardware{"earlier layout": nil, "fixed layout": {Uuid: testUUID, CpuModel: "Nehalem", Queues: 3}} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t)
