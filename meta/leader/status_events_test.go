@@ -106,3 +106,13 @@ func TestStatusEventsWaitForFirstHeartbeats(t *testing.T) {
 		t.Errorf("told %v", got)
 	}
 }
+
+// Segments with garbage can take more space than the capacity for live data.
+func TestCensusLeavesOutGarbage(t *testing.T) {
+	var c Census
+	c.countHost(&pb.HostState{Up: true, Stores: []*pb.StoreState{
+		{Up: true, Store: &pb.Store{CapacityBytes: 100}, Usage: &pb.StoreUsage{UsedBytes: 130, LiveBytes: 68, RoomBytes: new(uint64(32))}}}})
+	if c.UsedBytes != 68 || c.CapacityBytes != 100 {
+		t.Errorf("%d of %d bytes are used", c.UsedBytes, c.CapacityBytes)
+	}
+}

@@ -198,6 +198,12 @@ var storeCases = []findingCase{
 		}
 		w.Hosts[0].Stores[0].Used, w.Hosts[0].Stores[0].State, w.Hosts[0].Stores[0].condition = 0, "down", pb.StoreUsage_UNSPECIFIED
 	}, Warning, []string{"the pool is 86 % full: 172 GiB of 200 GiB"}},
+	{"a pool whose segments hold much garbage", func(w *Cluster) {
+		for i := range w.Hosts {
+			s := &w.Hosts[i].Stores[0]
+			s.Used, s.Live, s.Room = 130<<30, 76<<30, proto.Uint64(24<<30)
+		}
+	}, Notice, []string{"the pool is 76 % full: 228 GiB of 300 GiB"}},
 	{"a pool at 95 %", func(w *Cluster) {
 		for i := range w.Hosts {
 			w.Hosts[i].Stores[0].Used = 95 << 30

@@ -74,6 +74,9 @@ func spaceHealth(w *Cluster) (out []Finding) {
 			if s.Retired || s.Capacity == 0 || !s.works() { // the space of an offline store cannot be used
 				continue
 			}
+			if s.Room != nil { // the capacity is that for live data; compaction reclaims the rest
+				s.Used = s.Live
+			}
 			used, live, capacity, rate = used+s.Used, live+s.Live, capacity+s.Capacity, rate+s.FillRate
 			over := time.Duration(s.WatchedMs) * time.Millisecond
 			watched = max(watched, over)

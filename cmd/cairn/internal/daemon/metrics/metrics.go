@@ -143,7 +143,7 @@ var (
 	ClusterHealth   = gauge("volumes_by_health", "Volumes that are healthy, degraded or unavailable, as in `cairn volume ls`; from the leader only.", "health")
 	ClusterHosts    = gauge("hosts", "Hosts that are up, down, or down for maintenance; from the leader only.", "state")
 	ClusterStores   = gauge("stores", "Stores in service, by health; from the leader only.", "state")
-	ClusterUsed     = gauge("pool_used_bytes", "Used space on the stores that are in service and up; from the leader only.")
+	ClusterUsed     = gauge("pool_used_bytes", "Live data on the stores that are in service and up; from the leader only.")
 	ClusterCapacity = gauge("pool_capacity_bytes", "Capacity of the stores that are in service and up; from the leader only.")
 	ClusterFill     = gauge("pool_fill_bytes_per_second", "Growth of the pool's usage over the last half hour; negative if it shrinks; from the leader only.")
 	ClusterToFull   = gauge("pool_full_in_seconds", "Time until the pool is full at that rate; +Inf if usage is not growing; from the leader only.")
