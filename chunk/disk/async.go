@@ -39,6 +39,7 @@ func (d *File) offerToLoop(op *Op) bool {
 	}
 	a.waiting.Add(op)
 	a.inFlight++
+	d.begin(op, op.submitted)
 	return true
 }
 
@@ -59,6 +60,7 @@ func (d *File) submitAsync(l *loop.Loop) {
 			a.pause = time.Now().Add(asyncPause)
 		}
 		if err != nil {
+			d.end(op)
 			d.enqueue(op)
 			d.endAsync()
 		}
@@ -77,6 +79,9 @@ func (d *File) asyncIO(op *Op) loop.IO {
 func (d *File) completeAsync(op *Op, n int, err error) {
 	short := err == nil && op.Kind == Write && n < len(op.Bufs[0])
 	took := now() - op.submitted // op may be reused once Done is called
+	d.mu.Lock()
+	d.end(op)
+	d.mu.Unlock()
 	if !short {
 		op.Done(wrapError(op, err))
 	}

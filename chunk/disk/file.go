@@ -55,6 +55,7 @@ type File struct {
 	queue  [lanes]fifo.Queue[*Op]
 	busy   [lanes]int // operations in progress
 	async  async
+	begun  []begunOp
 	took   Latency
 	closed bool
 }
@@ -358,6 +359,7 @@ func (d *File) work(crew int) {
 func (d *File) perform(lane int) (*Op, error) {
 	op, keep := d.queue[lane].Take(), d.keep
 	d.busy[lane]++
+	d.begin(op, now())
 	if _, more := d.ready(crewOf[lane]); more {
 		d.crews[crewOf[lane]].idle.Signal()
 	}
@@ -368,6 +370,7 @@ func (d *File) perform(lane int) (*Op, error) {
 	if counted != nil {
 		counted.Add(took)
 	}
+	d.end(op)
 	d.busy[lane]--
 	return op, err
 }
