@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -23,6 +24,10 @@ import (
 //
 // Crash consistency: seen-N is renamed last and atomically, so a store never loses its record. It
 // may lose its pages and its scrub position, which only costs time.
+
+// numbering guards the names of side files, because the stores of a directory open concurrently.
+// Nothing waits for a store's disk while it is held.
+var numbering sync.Mutex
 
 // sideFiles returns the paths for one number, with the record last.
 func sideFiles(dir string, n int) []string {
@@ -55,12 +60,25 @@ func sightings(dir string) (map[int]sighting, error) {
 
 // Recorded returns the stores that have side files in a host's directory.
 func Recorded(dir string) (map[ids.StoreID]bool, error) {
+	numbering.Lock()
+	defer numbering.Unlock()
 	all, err := sightings(dir)
 	out := map[ids.StoreID]bool{}
 	for _, s := range all {
 		out[s.store] = true
 	}
 	return out, err
+}
+
+// claimSideFiles gives a store's side files their number and opens its record, whose file then keeps
+// other stores from using that number.
+func claimSideFiles(cfg *Config, id ids.StoreID) (*record, error) {
+	numbering.Lock()
+	defer numbering.Unlock()
+	if err := takeSideFiles(cfg.Dir, id, cfg.Number); err != nil {
+		return nil, err
+	}
+	return openRecord(cfg.sideFile("seen"))
 }
 
 // takeSideFiles renames a store's side files to number n. No open store may have that number or
@@ -86,6 +104,9 @@ func takeSideFiles(dir string, id ids.StoreID, n int) error {
 		}
 	}
 	if other, taken := all[n]; taken && other.store != id {
+		for hasRecordFile(dir, unused) { // of a new store that is being opened
+			unused++
+		}
 		if err := renameSideFiles(dir, n, unused); err != nil {
 			return err
 		}
@@ -99,9 +120,16 @@ func takeSideFiles(dir string, id ids.StoreID, n int) error {
 	return nil
 }
 
+func hasRecordFile(dir string, n int) bool {
+	_, err := os.Lstat(sideFiles(dir, n)[2])
+	return err == nil
+}
+
 // Renumber gives a store's side files the number of its position, which changes when another store is
 // removed. All stores of the directory must be closed.
 func Renumber(dir string, id ids.StoreID, position int) error {
+	numbering.Lock()
+	defer numbering.Unlock()
 	return takeSideFiles(dir, id, position)
 }
 
@@ -130,6 +158,8 @@ func removeSideFiles(dir string, n int) error {
 // Prune removes the side files and the staging area of every store for which keep returns false. keep must return true
 // for open stores.
 func Prune(dir string, keep func(ids.StoreID) bool) error {
+	numbering.Lock()
+	defer numbering.Unlock()
 	all, err := sightings(dir)
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		if !keep(all[n].store) {

@@ -46,6 +46,8 @@ type Config struct {
 	Fill       store.Fill // likewise
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; nil if the rules are fixed
+
+	OnDisk func(*disk.File) // gets the disk before Open reads it, to see whether it responds; may be nil
 }
 
 func (c *Config) sideFile(name string) string {
@@ -74,9 +76,9 @@ type Store struct {
 	badSaved uint64    // BadChanges at that time
 }
 
-// Open opens the store that Probe found and checks it against its record. Calls for the same Dir
-// must not overlap. If the disk cannot read parts of the store, call it again from time to time
-// (unreadable.go).
+// Open opens the store that Probe found and checks it against its record. Concurrent calls for the same
+// Dir must have different numbers and ids. If the disk cannot read parts of the store, call it again from
+// time to time (unreadable.go).
 func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	s := &Store{cfg: cfg}
 	var undo []func() error
@@ -91,6 +93,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	s.disk, s.file = f, f
 	undo = append(undo, func() error { return errors.Join(s.disk.Close(), s.staging.Close(false)) })
+	if cfg.OnDisk != nil {
+		cfg.OnDisk(f)
+	}
 	label, err := store.ReadLabel(f)
 	if err != nil {
 		return nil, err
@@ -111,17 +116,14 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	stage := s.wrapDisk(id)
-	if err := takeSideFiles(cfg.Dir, id, cfg.Number); err != nil {
+	if s.record, err = claimSideFiles(&cfg, id); err != nil {
 		return nil, err
 	}
+	undo = append(undo, s.record.close)
 	if s.pages, err = OpenPages(cfg.sideFile("pages")); err != nil {
 		return nil, err
 	}
 	undo = append(undo, s.pages.Close)
-	if s.record, err = openRecord(cfg.sideFile("seen")); err != nil {
-		return nil, err
-	}
-	undo = append(undo, s.record.close)
 	bad, err := s.loadScrub()
 	if err != nil {
 		return nil, err
@@ -189,6 +191,9 @@ func (s *Store) Size() int64 { return s.disk.Size() }
 
 // Latency returns the latency of the store's file or device since it was opened.
 func (s *Store) Latency() disk.Latency { return s.file.Latency() }
+
+// OldestOperation returns how long the store's file or device has been working on its oldest operation.
+func (s *Store) OldestOperation() time.Duration { return s.file.Oldest() }
 
 // Older returns why the store may be an older copy of itself, or "" if it is trusted.
 func (s *Store) Older() string { return s.older }
