@@ -133,7 +133,7 @@ func (t *Term) pictureWithStores(kv state.KV, now time.Duration) *Picture {
 			return v != nil && t.heatOf(v.Id, now) != nil
 		})
 	}
-	p.Stores = slices.DeleteFunc(t.storeViews(kv, &pb.Volume{}, now), func(s StoreView) bool { return s.Drained })
+	p.Stores = slices.DeleteFunc(t.storeViews(kv, &pb.Volume{}, now), func(s StoreView) bool { return s.Drained || s.SlowIO })
 	t.relocations.used(p.Stores)
 	t.forgetUses(kv, now)
 	p.Sample = func() []VolumeView {

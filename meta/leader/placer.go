@@ -52,6 +52,7 @@ type StoreView struct {
 	UsedBytes     uint64 // as of the last heartbeat
 	Slow          bool   // its class
 	Drained       bool   // its host is drained or it is retired; use only as a last resort
+	SlowIO        bool   // its disk often takes seconds; likewise
 }
 
 // Picture is the cluster as placement sees it. The Picture and everything that it returns are

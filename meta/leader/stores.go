@@ -156,7 +156,7 @@ func (t *Term) storeViews(kv state.KV, v *pb.Volume, now time.Duration) []StoreV
 		}
 		b, up := t.host(st.Host, now)
 		u, sup := storeUp(b, up, st.Id)
-		view := StoreView{ID: id, Host: st.Host, Domain: state.Label(h, v.Domain), Up: sup,
+		view := StoreView{ID: id, Host: st.Host, Domain: state.Label(h, v.Domain), Up: sup, SlowIO: u.GetSlowIo(),
 			Member: m != nil, InSync: m.GetInSync(), CapacityBytes: st.CapacityBytes, UsedBytes: inUse(u), Slow: state.ClassOf(st) == state.ClassSlow, Drained: state.TakesNothing(h) || st.Retired}
 		if c := u.GetCapacityBytes(); c > 0 {
 			view.CapacityBytes = c

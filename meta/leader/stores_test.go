@@ -70,6 +70,8 @@ func TestFullStoreCountsAsUp(t *testing.T) {
 		{&pb.StoreUsage{State: "ok", CapacityBytes: size, LiveBytes: 80 << 30, RoomBytes: proto.Uint64(0)}, true, 95 << 30},
 		{&pb.StoreUsage{State: "no room: the file system under the store is full", CapacityBytes: size, LiveBytes: 10 << 30}, true, 95 << 30},
 		{&pb.StoreUsage{State: "failed: i/o error", CapacityBytes: size}, false, 0},
+		{&pb.StoreUsage{State: "hung: for 30 s", Condition: pb.StoreUsage_HUNG, CapacityBytes: size}, false, 0},
+		{&pb.StoreUsage{State: "ok", SlowIo: true, CapacityBytes: size}, true, 0},
 		{nil, false, 0},
 	} {
 		b := &beat{usage: map[string]*pb.StoreUsage{"s": c.u}}

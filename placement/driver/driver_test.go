@@ -75,3 +75,19 @@ func TestSeedDependsOnRequest(t *testing.T) {
 		}
 	}
 }
+
+// A store with a slow disk gets no chunks while others can take them, even on the writer's host. If all are
+// slow, chunks are still placed.
+func TestPlaceChunksAvoidsSlowDisks(t *testing.T) {
+	req := leader.ChunkRequest{Count: 8, Replicas: 3, ChunkBytes: 64 << 20, PreferHost: "host-1", Stores: stores()}
+	for i := range req.Stores {
+		req.Stores[i].SlowIO = true
+		got, err := New().PlaceChunks(req)
+		if err != nil || len(got) != req.Count {
+			t.Fatalf("with %d slow stores: %v, %v", i+1, got, err)
+		}
+		if i == 0 && slices.Contains(slices.Concat(got...), req.Stores[0].ID) {
+			t.Errorf("the only slow store has chunks: %v", got)
+		}
+	}
+}

@@ -203,6 +203,7 @@ const (
 	StoreUsage_OK          StoreUsage_Condition = 1
 	StoreUsage_NO_SPACE    StoreUsage_Condition = 2 // it works, but an underlying file system is full
 	StoreUsage_FAILED      StoreUsage_Condition = 3
+	StoreUsage_HUNG        StoreUsage_Condition = 4 // its disk has stopped completing operations
 )
 
 // Enum value maps for StoreUsage_Condition.
@@ -212,12 +213,14 @@ var (
 		1: "OK",
 		2: "NO_SPACE",
 		3: "FAILED",
+		4: "HUNG",
 	}
 	StoreUsage_Condition_value = map[string]int32{
 		"UNSPECIFIED": 0,
 		"OK":          1,
 		"NO_SPACE":    2,
 		"FAILED":      3,
+		"HUNG":        4,
 	}
 )
 
@@ -10681,7 +10684,7 @@ type StoreUsage struct {
 	CapacityBytes  uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"` // advertised
 	UsedBytes      uint64                 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // segments not free
 	LiveBytes      uint64                 `protobuf:"varint,4,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`             // live blocks
-	State          string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`                                       // ok, failed: why
+	State          string                 `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`                                       // ok, failed: why, hung: why
 	Run            uint64                 `protobuf:"varint,120,opt,name=run,proto3" json:"run,omitempty"`                                        // the store's run, and the durable LSN in it; 0 if not reported
 	Lsn            uint64                 `protobuf:"varint,121,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	RoomBytes      *uint64                `protobuf:"varint,140,opt,name=room_bytes,json=roomBytes,proto3,oneof" json:"room_bytes,omitempty"`                 // space for new blocks; overwriting existing blocks needs none
@@ -10694,6 +10697,7 @@ type StoreUsage struct {
 	RoomMemory     bool                   `protobuf:"varint,1142,opt,name=room_memory,json=roomMemory,proto3" json:"room_memory,omitempty"`    // the host's memory_limit is the limit
 	TableFull      bool                   `protobuf:"varint,1143,opt,name=table_full,json=tableFull,proto3" json:"table_full,omitempty"`       // it takes no further volumes
 	Condition      StoreUsage_Condition   `protobuf:"varint,1900,opt,name=condition,proto3,enum=cairn.v1.StoreUsage_Condition" json:"condition,omitempty"`
+	SlowIo         bool                   `protobuf:"varint,2100,opt,name=slow_io,json=slowIo,proto3" json:"slow_io,omitempty"` // its disk works, but often takes seconds; state stays ok, or an older leader would take it for down
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -10845,6 +10849,13 @@ func (x *StoreUsage) GetCondition() StoreUsage_Condition {
 		return x.Condition
 	}
 	return StoreUsage_UNSPECIFIED
+}
+
+func (x *StoreUsage) GetSlowIo() bool {
+	if x != nil {
+		return x.SlowIo
+	}
+	return false
 }
 
 type StoreState struct {
@@ -13939,7 +13950,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x96\x05\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xba\x05\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -13964,13 +13975,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"roomMemory\x12\x1e\n" +
 	"\n" +
 	"table_full\x18\xf7\b \x01(\bR\ttableFull\x12=\n" +
-	"\tcondition\x18\xec\x0e \x01(\x0e2\x1e.cairn.v1.StoreUsage.ConditionR\tcondition\">\n" +
+	"\tcondition\x18\xec\x0e \x01(\x0e2\x1e.cairn.v1.StoreUsage.ConditionR\tcondition\x12\x18\n" +
+	"\aslow_io\x18\xb4\x10 \x01(\bR\x06slowIo\"H\n" +
 	"\tCondition\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x06\n" +
 	"\x02OK\x10\x01\x12\f\n" +
 	"\bNO_SPACE\x10\x02\x12\n" +
 	"\n" +
-	"\x06FAILED\x10\x03B\r\n" +
+	"\x06FAILED\x10\x03\x12\b\n" +
+	"\x04HUNG\x10\x04B\r\n" +
 	"\v_room_bytes\"\x82\x02\n" +
 	"\n" +
 	"StoreState\x12%\n" +

@@ -117,7 +117,7 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 		rep = &pb.StoreReply{Incarnation: st.Incarnation, Life: st.Life, Usage: &pb.StoreUsage{CapacityBytes: st.CapacityBytes, State: "not reached: " + away.Error()}}
 	}
 	d := &StoreDetail{ID: fmt.Sprintf("%x", st.Id), Host: st.Host, Disk: health.DiskOf(known), Drives: health.ViewDrives(known.Usage), Kind: rep.Kind, Incarnation: rep.Incarnation, Openings: rep.Life, Size: rep.SizeBytes,
-		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: rep.Usage.GetState(), Note: rep.Note,
+		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: health.StateOf(rep.Usage), Note: rep.Note,
 		Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
 	d.Path = cmp.Or(rep.Path, d.Path) // an older host reports only this
 	names := map[uint64]string{}      // the volumes that have data on the store

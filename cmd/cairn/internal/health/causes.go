@@ -43,7 +43,7 @@ func (c causes) of(v *Volume) (cause string) {
 			switch a, offline := c.away[m.Store]; {
 			case c.down[m.Host]:
 				return "hosts/" + m.Host
-			case offline && !a.full:
+			case offline && !a.serves(), a.slow && !m.InSync:
 				return "stores/" + m.Store
 			case !m.InSync:
 				cause = cmp.Or(cause, "hosts/"+m.Host)

@@ -83,7 +83,7 @@ func (w *Cluster) Short() (names []string, in string) {
 	return names, in
 }
 
-// offlineStores returns the stores that are unreachable or full, by id.
+// offlineStores returns the stores that are unreachable, full or slow, by id.
 func (w *Cluster) offlineStores(now time.Time) map[string]offlineStore {
 	out := map[string]offlineStore{}
 	for _, h := range w.Hosts {
@@ -102,6 +102,8 @@ func (w *Cluster) offlineStores(now time.Time) map[string]offlineStore {
 				out[s.ID] = offlineStore{why: s.State}
 			case s.Room != nil && *s.Room == 0:
 				out[s.ID] = offlineStore{full: true}
+			case s.slowIO:
+				out[s.ID] = offlineStore{slow: true}
 			}
 		}
 	}
@@ -332,6 +334,7 @@ type Store struct {
 	below       bool   `json:"-"` // Room is limited by the underlying file system
 	memory      bool   `json:"-"` // or by the host's memory_limit
 	tableFull   bool   `json:"-"` // it takes no further volumes
+	slowIO      bool   `json:"-"` // its disk often takes seconds
 	raw, usable uint64 `json:"-"` // 0 if not reported
 }
 
@@ -348,7 +351,7 @@ func ViewHost(h *pb.HostState) Host {
 	}
 	for _, st := range h.Stores {
 		v := Store{ID: fmt.Sprintf("%x", st.Store.Id), Host: st.Store.Host, Incarnation: st.Store.Incarnation, Class: state.ClassOf(st.Store),
-			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: st.Usage.GetState(),
+			Capacity: st.Store.CapacityBytes, Used: st.Usage.GetUsedBytes(), Live: st.Usage.GetLiveBytes(), State: StateOf(st.Usage), slowIO: st.Usage.GetSlowIo(),
 			below: st.Usage.GetRoomBelow(), tableFull: st.Usage.GetTableFull(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
 		if st.Usage != nil {
 			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes

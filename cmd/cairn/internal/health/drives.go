@@ -1,4 +1,4 @@
-// This file describes the drives under stores, and reports those that are about to fail.
+// This file describes the drives under stores, and reports those that are slow or about to fail.
 
 package health
 
@@ -124,6 +124,26 @@ func driveHealth(s Store) (out []Finding) {
 			Means: "if it fails, its volumes continue on their other replicas, if they have any", Next: replaceAdvice(s.ID)})
 	}
 	return out
+}
+
+const checkDiskAdvice = "check the host's kernel log, and the disk's cable and controller"
+
+// StateOf describes the state that a host reports for a store. u may be nil.
+func StateOf(u *pb.StoreUsage) string {
+	if u.GetSlowIo() && u.Condition == pb.StoreUsage_OK {
+		return "slow"
+	}
+	return u.GetState()
+}
+
+// slowHealth reports a store that works, but whose disk is slow.
+func slowHealth(s Store) []Finding {
+	if !s.slowIO {
+		return nil
+	}
+	return []Finding{{Severity: Warning, What: fmt.Sprintf("store %s on host %s is slow: its disk often takes more than a second%s", s.ID[:8], s.Host, s.on()),
+		Means: "guests may wait for it, and it receives new chunks only if no other store can", Cause: "stores/" + s.ID,
+		Next: checkDiskAdvice + ", and what else uses the disk; if it stays slow, " + replaceAdvice(s.ID)}}
 }
 
 func replaceAdvice(store string) string {

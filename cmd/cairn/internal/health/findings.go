@@ -254,7 +254,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		case !s.works(): // spaceHealth reports full stores
 			out = append(out, about("stores/"+s.ID, storeHealth(w, h, s))...)
 		default:
-			out = append(out, about("stores/"+s.ID, driveHealth(s)...)...)
+			out = append(out, about("stores/"+s.ID, append(slowHealth(s), driveHealth(s)...)...)...)
 		}
 	}
 	return out
@@ -266,6 +266,9 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 	if s.State == "down" {
 		f.What = fmt.Sprintf("store %s: host %s is up but has not opened it", s.ID[:8], h.Name)
 		f.Next = "connect or mount its disk, and the host opens it; if the disk is lost, " + f.Next
+	}
+	if s.condition == pb.StoreUsage_HUNG {
+		f.Next = checkDiskAdvice + "; the store returns to service when its disk responds. Otherwise " + f.Next
 	}
 	f.What += s.on()
 	oldest := int64(0)
@@ -314,7 +317,7 @@ func retiredHealth(w *Cluster, h Host, s Store) []Finding {
 func damageHealth(w *Cluster, v Volume, away map[string]offlineStore) (out []Finding) {
 	good := 0 // replicas that can serve as a source for repair
 	for _, m := range v.Members {
-		if a, gone := away[m.Store]; m.InSync && (!gone || a.full) {
+		if a, gone := away[m.Store]; m.InSync && (!gone || a.serves()) {
 			good++
 		}
 	}
@@ -524,14 +527,18 @@ func whenFull(room uint64, perSecond int64, watched time.Duration) string {
 	return fmt.Sprintf("at the rate of the last %v (%s/s) it will be full in %v", watched.Round(time.Minute), ids.FormatSize(uint64(perSecond)), max(time.Minute, left.Round(time.Minute)))
 }
 
-// offlineStore describes a store that is unreachable or full.
+// offlineStore describes a store that is unreachable, full or slow.
 type offlineStore struct {
 	why    string
 	unixNs int64 // since when; 0 if unknown
 	full   bool  // reachable, but without space for new data
+	slow   bool  // reachable, but its disk often takes seconds
 
 	expected bool // its host is in maintenance
 }
+
+// serves reports whether the store still answers requests.
+func (a offlineStore) serves() bool { return a.full || a.slow }
 
 // closedHealth reports a volume that cannot be used without an administrator's decision. If
 // hopeless is true, no other finding about the volume is relevant.
@@ -555,7 +562,7 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 	oldest, expected := int64(0), true
 	for _, m := range v.Members {
 		a, gone := away[m.Store]
-		if gone = gone && !a.full; m.InSync && !gone {
+		if gone = gone && !a.serves(); m.InSync && !gone {
 			continue
 		}
 		name := fmt.Sprintf("%s on %s", m.Store[:min(8, len(m.Store))], m.Host)
@@ -570,6 +577,8 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 			name += ": resyncing"
 		case a.full:
 			name += ": full, while the other replicas have space"
+		case a.slow:
+			name += ": its disk is slow"
 		case v.Holder != "":
 			name += ": healthy, but unreachable from " + v.Holder
 			unreached = append(unreached, m.Host)

@@ -159,6 +159,21 @@ var storeCases = []findingCase{
 		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
 		w.Volumes[0].Members[1].InSync, w.Volumes[0].Members[1].OutUnixNs = false, now.UnixNano()
 	}, Warning, []string{"store 22222222", "since " + units.Time(now.UnixNano())}},
+	{"a hung store", func(w *Cluster) {
+		s := &w.Hosts[1].Stores[0]
+		s.State, s.condition, s.Disk = "hung: for 30 s", pb.StoreUsage_HUNG, Disk{"/dev/sdb", "M", "S1"}
+	}, Warning, []string{"store 22222222 on host host-2: hung", "serial S1", "kernel log"}},
+	{"a replica on a hung store", func(w *Cluster) {
+		s := &w.Hosts[1].Stores[0]
+		s.State, s.condition, w.Volumes[0].Members[1].InSync = "hung: for 30 s", pb.StoreUsage_HUNG, false
+	}, Warning, []string{"22222222 on host-2: hung", "resync when their stores are back"}},
+	{"a slow store", func(w *Cluster) {
+		s := &w.Hosts[1].Stores[0]
+		s.Host, s.slowIO, s.Disk = "host-2", true, Disk{"/dev/sdb", "M", "S1"}
+	}, Warning, []string{"store 22222222 on host host-2 is slow", "serial S1"}},
+	{"a replica on a slow store", func(w *Cluster) {
+		w.Hosts[1].Stores[0].slowIO, w.Volumes[0].Members[1].InSync = true, false
+	}, Warning, []string{"22222222 on host-2: its disk is slow", "resync when their stores are back"}},
 	{"a store that its host has not open", func(w *Cluster) {
 		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "down", pb.StoreUsage_UNSPECIFIED
 	}, Warning, []string{"store 22222222: host host-2 is up but has not opened it"}},

@@ -23,7 +23,7 @@ func (w *Cluster) Without(host string, now time.Time) []Without {
 		for _, m := range v.Members {
 			a, gone := away[m.Store]
 			here = here || m.Host == host
-			if m.Host == host || !m.InSync || gone && !a.full {
+			if m.Host == host || !m.InSync || gone && !a.serves() {
 				missing++
 			}
 		}
