@@ -2,10 +2,12 @@ package config
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
@@ -28,6 +30,26 @@ func (c *Host) Inventory() (*mount.Inventory, error) {
 	return mount.LoadInventory(c.Dir, c.StorePaths())
 }
 
+// probeWait limits the wait for disks, which may hang.
+const probeWait = 10 * time.Second
+
+// probeStores probes all disks at once. It returns a function for each that waits for the result.
+func (c *Host) probeStores() (results []func() (mount.Disk, error)) {
+	for _, s := range c.Stores {
+		var d mount.Disk
+		var err error
+		ctx, done := context.WithTimeout(context.Background(), probeWait)
+		go func() { defer done(); d, err = mount.Probe(s.Path) }()
+		results = append(results, func() (mount.Disk, error) {
+			if <-ctx.Done(); ctx.Err() == context.DeadlineExceeded {
+				return mount.Disk{}, mount.Refuse(status.Unavailable, "the disk does not respond", "check the kernel log, the cable and the controller")
+			}
+			return d, err
+		})
+	}
+	return results
+}
+
 // DiskProblems lists each disk that the host could not use on this machine, with the reason. It
 // changes nothing, and the host may be running.
 func (c *Host) DiskProblems() (out []string) {
@@ -37,8 +59,9 @@ func (c *Host) DiskProblems() (out []string) {
 	}
 	stores := map[ids.StoreID]string{} // the first path of each store id
 	left := map[uint64]uint64{}        // free space of each file system after the stores that are still to be created
+	probes := c.probeStores()
 	for i, s := range c.Stores {
-		d, err := mount.Probe(s.Path)
+		d, err := probes[i]()
 		if err == nil && d.Content == mount.NoDevice {
 			out = append(out, fmt.Sprintf("it has no device %s (%s)", s.Path, d.Detail))
 			continue

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -29,7 +30,8 @@ import (
 //     connects to the metadata service.
 //  5. register: see store_registration.go.
 //
-// A disk that fails at any stage does not stop the host. The failure is reported and retried.
+// A disk that fails at any stage does not stop the host. The failure is reported and retried. Nor
+// does one that hangs: see disk_calls.go.
 
 const (
 	probeEvery    = time.Second // for a disk that is not in use; a change triggers an immediate attempt
@@ -48,6 +50,10 @@ type hostDisk struct {
 	store    *hostStore // nil while not open
 	inUse    bool
 
+	probing *diskCall[mount.Disk] // these three are nil once their results have been taken
+	opening *opening
+	closing *closing
+
 	claimed   time.Time // start of the wait to see whether another host with this store is running
 	duplicate error     // set if it is; final until the disk changes
 	retry     time.Duration
@@ -62,6 +68,8 @@ type disks struct {
 	numbered  int                                            // the highest number for side files so far
 	fromTable func(table config.Store, stores int) *hostDisk // stores share the memory for indexes
 	inventory *mount.Inventory
+	steps     context.Context // of the stores' background work
+	endSteps  context.CancelFunc
 }
 
 func (ds *disks) with(ctx context.Context, f func() error) error {
@@ -100,6 +108,7 @@ func (h *Host) loadDisks() error {
 	if h.disks.inventory, err = h.cfg.Inventory(); err != nil {
 		return err
 	}
+	h.disks.steps, h.disks.endSteps = context.WithCancel(context.Background())
 	h.cleanups = append(h.cleanups, h.closeStores)
 	h.saveInventory() // persist entries that were derived from positions, before the positions change
 	return nil
@@ -114,13 +123,37 @@ func (h *Host) saveInventory() {
 }
 
 // probe examines a disk that is not open, and reports whether it has changed.
-func (d *hostDisk) probe() bool {
-	found, err := mount.Probe(d.cfg.Path)
+func (h *Host) probe(d *hostDisk) bool {
+	if d.opening != nil { // of the store that the last probe found
+		return false
+	}
+	found, err := d.found, errNoResponse
+	if !d.waits() {
+		if err := h.awaitDrop(d); err != nil {
+			h.log.Warn("a store did not close cleanly", "path", d.cfg.Path, "err", err)
+		}
+		if d.probing == nil {
+			d.probing = callProbe(d.cfg.Path)
+		}
+		if c := d.probing; h.timing.awaitProbe(c) {
+			found, err, d.probing = c.value, c.err, nil
+		}
+	}
 	changed := found != d.found || (err == nil) != (d.probeErr == nil)
 	if d.found, d.probeErr = found, err; changed {
 		d.claimed, d.duplicate, d.retry = time.Time{}, nil, 0
 	}
 	return changed
+}
+
+// waits reports whether the disk still owes the result of a call that the host has stopped waiting for.
+func (d *hostDisk) waits() bool {
+	return d.probing.pending() && d.probing.late || d.opening != nil && d.opening.pending() && d.opening.late || d.closing != nil && d.closing.pending()
+}
+
+// holds reports whether the disk has a store open, or is opening it.
+func (d *hostDisk) holds(id ids.StoreID) bool {
+	return d.store != nil && d.store.ID() == id || d.opening != nil && d.opening.id == id
 }
 
 // byPrecedence orders the disks. Stores at their recorded paths come first, so that a copy on
@@ -139,20 +172,33 @@ func (ds *disks) byPrecedence() []*hostDisk {
 	return slices.SortedStableFunc(slices.Values(ds.all()), func(a, b *hostDisk) int { return rank(a) - rank(b) })
 }
 
-// openKnown opens the stores that this host has used before. It does not need the metadata service.
-func (h *Host) openKnown() error {
+// openKnown opens the stores that this host has used before, all at once. It does not need the
+// metadata service. It waits for them, because the gateway would exclude the replicas of a store that
+// is missing, but not for a disk that stalls.
+func (h *Host) openKnown(ctx context.Context) error {
 	recorded, err := mount.Recorded(h.cfg.Dir)
 	if err != nil {
 		return err
 	}
 	for _, d := range h.disks.all() {
-		d.probe()
+		d.probing = callProbe(d.cfg.Path)
+	}
+	for _, d := range h.disks.all() {
+		h.probe(d)
 	}
 	for _, d := range h.disks.byPrecedence() {
 		if recorded[d.found.Label.ID] && h.checkDisk(d) == nil {
-			if err := h.open(d); err != nil {
-				h.report(d, err)
-			}
+			h.beginOpen(d)
+		}
+	}
+	for _, d := range h.disks.all() {
+		if d.opening == nil {
+			continue
+		}
+		if err := h.open(ctx, d); ctx.Err() != nil {
+			return ctx.Err()
+		} else if err != nil {
+			h.report(d, err)
 		}
 	}
 	return nil
@@ -161,14 +207,16 @@ func (h *Host) openKnown() error {
 // useDisks makes the first attempt to use every disk.
 func (h *Host) useDisks(ctx context.Context, c *clusterView) error {
 	for _, d := range h.disks.byPrecedence() {
-		if d.problem.Load() == nil {
+		if d.problem.Load() == nil || d.opening != nil { // it may have opened while the host registered
 			h.report(d, h.use(ctx, c, d))
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
-	err := mount.Prune(h.cfg.Dir, func(id ids.StoreID) bool { return c.stores[id] != nil || h.localStore(id) != nil })
+	err := mount.Prune(h.cfg.Dir, func(id ids.StoreID) bool {
+		return c.stores[id] != nil || slices.ContainsFunc(h.disks.all(), func(d *hostDisk) bool { return d.holds(id) || d.closing != nil })
+	})
 	if err != nil {
 		h.log.Warn("cannot delete the index pages of removed stores", "err", err)
 	}
@@ -182,8 +230,8 @@ func (h *Host) checkDisk(d *hostDisk) error {
 		return err
 	}
 	for _, o := range h.disks.all() {
-		if o != d && o.store != nil && o.store.ID() == d.found.Label.ID {
-			return mount.Twice(o.store.ID(), o.cfg.Path)
+		if o != d && o.holds(d.found.Label.ID) {
+			return mount.Twice(d.found.Label.ID, o.cfg.Path)
 		}
 	}
 	return nil
@@ -191,9 +239,10 @@ func (h *Host) checkDisk(d *hostDisk) error {
 
 // use takes a probed disk through the remaining stages.
 func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error) {
+	admitted := false // its store may go on opening
 	defer func() {
-		if err != nil && d.store != nil {
-			err, d.store = errors.Join(err, d.store.Close()), nil
+		if err != nil && (d.store != nil || d.opening != nil && !admitted) {
+			err = errors.Join(err, h.drop(d))
 		}
 	}()
 	if err := h.checkDisk(d); err != nil {
@@ -210,16 +259,12 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 	if err := h.admit(c, d); err != nil {
 		return err
 	}
-	if err := h.open(d); err != nil {
+	admitted = true
+	if err := h.open(ctx, d); err != nil {
 		return err
 	}
-	if c.uuid != "" {
-		if err := d.store.SetClusterUUID(c.uuid); err != nil { // not fatal: the metadata identifies the store by its own id
-			h.log.Warn("cannot write the cluster's id to a store", "path", d.cfg.Path, "err", err)
-		}
-	}
-	h.enableFeatures(d.store)
-	if err := registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{d.store}, h.log); err != nil {
+	s := d.store
+	if err := h.onStore(ctx, s, func(ctx context.Context) error { return h.enroll(ctx, s, c.uuid) }); err != nil {
 		return err
 	}
 	h.disks.inventory.Set(d.cfg.Path, mount.Entry{Store: d.store.ID().String(), Replaces: h.disks.inventory.Get(d.cfg.Path).Replaces})
@@ -227,6 +272,17 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 	d.inUse = true
 	h.serveStore(d.store)
 	return nil
+}
+
+// enroll writes the cluster's id, if it has one, to an open store, and registers the store.
+func (h *Host) enroll(ctx context.Context, s *hostStore, uuid string) error {
+	if uuid != "" {
+		if err := s.SetClusterUUID(uuid); err != nil { // not fatal: the metadata identifies the store by its own id
+			h.log.Warn("cannot write the cluster's id to a store", "path", s.Path(), "err", err)
+		}
+	}
+	h.enableFeatures(s)
+	return registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{s}, h.log)
 }
 
 // create formats a store at path, which is the disk's path or the target of that symlink. It
@@ -242,33 +298,8 @@ func (h *Host) create(d *hostDisk, path string) error {
 		return err
 	}
 	h.log.Info("created a store", "store", id.Short(), "path", d.cfg.Path)
-	d.probe()
+	h.probe(d)
 	return d.probeErr
-}
-
-// open opens the probed store, unless it is already open.
-func (h *Host) open(d *hostDisk) error {
-	if d.store != nil {
-		return nil
-	}
-	cfg := d.cfg
-	cfg.IndexBytes = h.limitedCache(cfg.IndexBytes, len(h.disks.all()))
-	s, err := mount.Open(cfg, d.found.Label.ID)
-	if err != nil {
-		return err
-	}
-	if note := s.Usage().Note; note != "" {
-		h.log.Warn("a store is damaged", "store", s.ID().Short(), "what", note)
-	}
-	if s.StageLost() {
-		h.log.Warn("a store has lost its staging area in a crash, and with it any writes that were not flushed: keep the files "+mount.StageDir+"/cairn-stage-* across restarts",
-			"store", s.ID().Short())
-	}
-	if err := s.Unstaged(); err != nil {
-		h.log.Warn("a store has no staging area, so each write waits for its disk: make room in "+mount.StageDir+" and restart the host", "store", s.ID().Short(), "err", err)
-	}
-	d.store = &hostStore{Store: s, class: d.table.Class, drives: drive.Under(d.cfg.Path), device: drive.DeviceOf(d.cfg.Path)}
-	return nil
 }
 
 // report publishes the outcome of an attempt, and schedules the next one.
@@ -290,7 +321,7 @@ func (h *Host) report(d *hostDisk, err error) {
 	if known := (*mount.Problem)(nil); errors.As(err, &known) {
 		p.Why, p.Remedy = known.Why, known.Remedy
 	}
-	if d.found.Device {
+	if d.found.Device || d.probing != nil && strings.HasPrefix(d.cfg.Path, "/dev/") {
 		p.Disk = drive.Describe(d.cfg.Path, drive.Under(d.cfg.Path))
 	}
 	p.Store, _ = hex.DecodeString(e.Store) // only for display
@@ -298,7 +329,7 @@ func (h *Host) report(d *hostDisk, err error) {
 		return
 	}
 	h.log.Error("a disk is not in use", "path", d.cfg.Path, "err", err)
-	if d.found.Content == mount.OneStore {
+	if d.found.Content == mount.OneStore && !d.waits() {
 		e.RefusedStore, e.Refusal = d.found.Label.ID.String(), err.Error()
 		h.disks.inventory.Set(d.cfg.Path, e)
 		h.saveInventory()
@@ -329,7 +360,7 @@ func (h *Host) retryDisks(ctx context.Context) {
 // retryDisk retries a disk if it has changed or its backoff has elapsed. It fails only when ctx
 // ends.
 func (h *Host) retryDisk(ctx context.Context, d *hostDisk) error {
-	if d.inUse || !slices.Contains(h.disks.all(), d) || !d.probe() && time.Now().Before(d.retryAt) {
+	if d.inUse || !slices.Contains(h.disks.all(), d) || d.waits() || !h.probe(d) && time.Now().Before(d.retryAt) {
 		return nil
 	}
 	c, err := h.viewCluster(ctx)
@@ -355,7 +386,7 @@ func (h *Host) labelStores(ctx context.Context) {
 			for _, s := range h.stores {
 				if stopped(s) == "" {
 					h.enableFeatures(s)
-					err = errors.Join(err, s.SetClusterUUID(c.uuid))
+					err = errors.Join(err, h.onStore(ctx, s, func(context.Context) error { return s.SetClusterUUID(c.uuid) }))
 				}
 			}
 			done = err == nil

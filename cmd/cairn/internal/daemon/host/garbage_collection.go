@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/gc"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -47,6 +48,10 @@ func collectStore(ctx context.Context, meta metadata, s *hostStore) error {
 			select {
 			case p := <-got:
 				do = r.Dropped([]*wire.Reply{p})
+			case <-time.After(gcRetry):
+				if s.pace() == paceHung { // the other stores are waiting for their turn
+					return errNoResponse
+				}
 			case <-ctx.Done():
 				return ctx.Err()
 			}

@@ -69,6 +69,8 @@ type Host struct {
 	meta                *metaclient.Client
 	uuid                atomic.Pointer[string] // the cluster's id; nil until it has one
 	disks               disks
+	timing              diskTiming
+	paceChanged         chan struct{} // signals that a store's pace has changed
 	inUse               storeList
 	chunks              *chunkserver.Server
 	gw                  *gateway.Gateway
@@ -111,11 +113,15 @@ type Host struct {
 
 // Start starts a host. It returns once the host is registered and serving; the volumes that it held
 // before are reattached in the background.
-func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, err error) {
+func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (*Host, error) {
+	return startTimed(ctx, cfg, log, usualTiming)
+}
+
+func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing diskTiming) (h *Host, err error) {
 	debug.SetGCPercent(GCPercent)
 	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), introducing: make(chan struct{}, 1), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
-	h.external.h = h
+	h.external.h, h.timing, h.paceChanged = h, timing, make(chan struct{}, 1)
 	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
 	h.log.Info("starting")
 	defer func() {
@@ -153,7 +159,7 @@ func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (h *Host, er
 	if err := h.loadDisks(); err != nil {
 		return h, err
 	}
-	if err := h.openKnown(); err != nil {
+	if err := h.openKnown(ctx); err != nil {
 		return h, err
 	}
 	h.log.Info("stores open")
@@ -188,7 +194,6 @@ func (h *Host) serveChunks(l net.Listener) error {
 	}
 	h.chunks = chunkserver.New(sc)
 	h.cleanups = append(h.cleanups, h.closeChunks)
-	h.background(h.stepStores) // compaction and other background work
 	h.background(h.keepMemoryShared)
 	go h.served("chunk server", func() error { return h.chunks.Serve(l) })
 	return nil
@@ -387,6 +392,8 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
 	h.background(func(ctx context.Context) { h.meta.ReportKeyUse(ctx, h.log) })
 	h.background(h.reportDamage)
+	h.background(h.watchDelays)
+	h.background(h.reportDelays)
 	h.background(h.retryDisks)
 	h.background(h.labelStores)
 	h.background(h.watchDrives)
@@ -425,6 +432,10 @@ func (h *Host) collectGarbage(ctx context.Context) {
 		for _, s := range h.stores {
 			if stopped(s) != "" {
 				continue // reportDamage reports it
+			}
+			if s.pace() == paceHung {
+				again = true
+				continue
 			}
 			if err := collectStore(ctx, sameCluster{h.meta, h.clusterUUID}, s); err != nil && ctx.Err() == nil {
 				h.log.Warn("garbage collection failed", "store", s.ID().Short(), "err", err)

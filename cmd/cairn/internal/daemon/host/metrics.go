@@ -15,12 +15,15 @@ import (
 func hostMetrics(h *Host) metrics.Collect {
 	return func(emit func(prometheus.Metric)) {
 		for _, s := range h.stores {
-			u, id := s.Usage(), s.ID().Short()
+			u, reported, id := s.Usage(), h.usageOf(s), s.ID().Short()
 			emit(metrics.StoreCapacity.Of(float64(u.CapacityBytes), id))
 			emit(metrics.StoreUsed.Of(float64(u.UsedBytes), id))
 			emit(metrics.StoreLive.Of(float64(u.LiveBytes), id))
-			emit(metrics.StoreRoom.Of(float64(h.usageOf(s).GetRoomBytes()), id))
-			emit(metrics.StoreOK.Of(metrics.Yes(conditionOf(u) == pb.StoreUsage_OK), id))
+			emit(metrics.StoreRoom.Of(float64(reported.GetRoomBytes()), id))
+			emit(metrics.StoreOK.Of(metrics.Yes(reported.Condition == pb.StoreUsage_OK), id))
+			emit(metrics.StoreHung.Of(metrics.Yes(reported.Condition == pb.StoreUsage_HUNG), id))
+			emit(metrics.StoreSlow.Of(metrics.Yes(reported.SlowIo), id))
+			emit(metrics.StoreOldest.Of(s.OldestOperation().Seconds(), id))
 			s.diskMetrics(emit)
 			for f, v := range map[metrics.Family]float64{
 				metrics.StoreFull: float64(u.LiveBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),

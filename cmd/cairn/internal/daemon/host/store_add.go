@@ -153,7 +153,7 @@ func (a *addition) plan() (*hostDisk, error) {
 	if a.listed == nil && a.h.cfg.Reserves(a.Path) {
 		return nil, mount.Refuse(status.Invalid, "the host needs that name in its directory for its own files", "use a name such as store-2, or another directory")
 	}
-	found, err := mount.Probe(a.Path)
+	found, err := a.h.probePath(a.Path)
 	if err != nil {
 		return nil, err
 	}
@@ -242,7 +242,7 @@ func (a *addition) checkContent(d *hostDisk) error {
 // checkVacant refuses a path that holds a store of the cluster, or from which one is missing that the
 // request does not replace.
 func (a *addition) checkVacant(path string) error {
-	found, err := mount.Probe(path)
+	found, err := a.h.probePath(path)
 	if err != nil {
 		return err
 	}
@@ -275,9 +275,11 @@ func (a *addition) install(ctx context.Context, d *hostDisk) (err error) {
 	if err := h.cfg.SetStore(d.table.Path, &d.table); err != nil {
 		return err
 	}
-	if old := a.listed; old != nil && old.inUse { // it has failed, and its disk was swapped
-		h.withdraw(old.store)
-		h.closeWithdrawn(old.store)
+	if old := a.listed; old != nil {
+		if old.inUse { // it has failed, and its disk was swapped
+			h.withdraw(old.store)
+		}
+		h.closeUnneeded(old)
 	}
 	h.disks.replace(a.listed, d)
 	err = h.use(ctx, a.cluster, d)

@@ -46,7 +46,7 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
 	if err != nil {
 		return err
 	}
-	if d.probe(); d.probeErr != nil {
+	if h.probe(d); d.probeErr != nil {
 		return status.Errorf(status.Of(d.probeErr), "cannot format %s: %w", d.cfg.Path, d.probeErr)
 	}
 	path := d.cfg.Path

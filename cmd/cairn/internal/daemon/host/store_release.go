@@ -4,7 +4,6 @@ package host
 
 import (
 	"context"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -12,9 +11,6 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
-
-// releaseWait limits the wait for a store to close, because its disk may hang.
-const releaseWait = 5 * time.Second
 
 // ReleaseStore implements pb.HostControlServer.
 func (c *control) ReleaseStore(ctx context.Context, r *pb.StoreRef) (*pb.HostReply, error) {
@@ -58,7 +54,7 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 	h.disks.inventory.Set(d.cfg.Path, mount.Entry{})
 	h.saveInventory()
 	h.log.Info("released a store", "store", id.Short(), "path", d.cfg.Path)
-	if d.inUse && !h.closeWithdrawn(d.store) {
+	if !h.closeUnneeded(d) {
 		return nil // the next start deletes its side files
 	}
 	return mount.Prune(h.cfg.Dir, func(other ids.StoreID) bool { return other != id })
@@ -68,6 +64,7 @@ func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 func (h *Host) serveStore(s *hostStore) {
 	h.inUse.add(s)
 	h.shareMemory()
+	s.stepping.Do(func() { go h.stepStore(h.disks.steps, s) })
 	if h.chunks != nil { // the host is already serving
 		h.chunks.Add(s)
 		h.gw.RenewNow()
@@ -82,22 +79,10 @@ func (h *Host) withdraw(s *hostStore) {
 	h.gw.RenewNow()
 }
 
-// closeWithdrawn closes a store whose data is no longer needed, and reports whether that ended in
-// time.
-func (h *Host) closeWithdrawn(s *hostStore) bool {
-	closed := make(chan struct{})
-	go func() {
-		defer close(closed)
-		s.visitors.Lock() // never released
-		if err := s.Close(); err != nil {
-			h.log.Warn("a store that is no longer used did not close cleanly", "store", s.ID().Short(), "err", err)
-		}
-	}()
-	select {
-	case <-closed:
-		return true
-	case <-time.After(releaseWait):
-		h.log.Warn("a store that is no longer used has not closed yet; its disk may hang", "store", s.ID().Short())
-		return false
+// closeUnneeded closes the store of a disk that is no longer needed, and reports whether that ended in time.
+func (h *Host) closeUnneeded(d *hostDisk) bool {
+	if err := h.drop(d); err != nil {
+		h.log.Warn("a store that is no longer used did not close cleanly", "path", d.cfg.Path, "err", err)
 	}
+	return d.closing == nil
 }

@@ -15,6 +15,13 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 		out.DamagedVolumes = *damaged
 	}
 	out.RawBytes, out.UsableBytes, out.RoomMemory, out.TableFull = u.RawBytes, u.UsableBytes, u.RoomByMemory, u.TableFull
+	switch pace := s.pace(); {
+	case u.Failed:
+	case pace == paceHung:
+		out.State, out.Condition = hungState, pb.StoreUsage_HUNG
+	case pace == paceSlow:
+		out.SlowIo = true
+	}
 	mine := s.Below()
 	if mine == nil {
 		return out

@@ -15,11 +15,12 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // This file holds this host's open stores and drives their background work.
 
-// stepEvery is the interval of the stores' background work, unless all stores are idle.
+// stepEvery is the interval of a store's background work, unless it is idle.
 const stepEvery = 100 * time.Millisecond
 
 // hostStore is an open store with its storage class.
@@ -29,7 +30,11 @@ type hostStore struct {
 
 	damaged atomic.Pointer[[]uint64] // ids of volumes with unreadable blocks; nil before the first check
 
-	visitors sync.RWMutex // read-locked by Host.stores; locked permanently when the store is released
+	visitors sync.RWMutex // read-locked by Host.stores; locked permanently when the store is closed
+	stepping sync.Once    // starts stepStore
+
+	looks    lateLooks    // belongs to watchDelays
+	lastPace atomic.Int32 // a diskPace
 
 	device    drive.Device                     // that holds it
 	drives    []drive.Drive                    // as found when it was opened
@@ -92,37 +97,51 @@ func (h *Host) localStore(id ids.StoreID) client.Submitter {
 	return nil
 }
 
-// closeStores closes every store that is open, in use or not.
+// closeStores closes every store that is open, in use or not, all at once. It leaves behind those whose
+// disks hang, which is like a crash for them. Their disks stay locked until the kernel has ended this
+// process. Everything else is released, so that the next process can start before that.
 func (h *Host) closeStores() (err error) {
-	h.disks.turn <- struct{}{} // never released, so that nothing is opened afterwards
-	for _, d := range h.disks.all() {
-		if d.store != nil {
-			err = errors.Join(err, d.store.Close())
+	h.disks.endSteps()
+	select {
+	case h.disks.turn <- struct{}{}: // never released, so that nothing is opened afterwards
+	case <-time.After(h.timing.close):
+		return status.Errorf(status.Unavailable, "the stores were not closed, because a command is still waiting for a disk: check the kernel log; the next start recovers them")
+	}
+	all, closed := h.disks.all(), true
+	stores := make([]*hostStore, len(all))
+	for i, d := range all {
+		stores[i] = d.store
+		h.beginDrop(d)
+	}
+	for i, d := range all {
+		err = errors.Join(err, h.awaitDrop(d))
+		if d.closing != nil {
+			closed = false
+			h.inUse.remove(stores[i]) // it has no final position
 		}
 	}
 	// An older release takes a store for an older copy unless its side files match its position.
-	if h.disks.numbered > len(h.disks.all()) {
-		for i, d := range h.disks.all() {
-			if d.store != nil {
-				err = errors.Join(err, mount.Renumber(h.cfg.Dir, d.store.ID(), i+1))
+	if closed && h.disks.numbered > len(all) {
+		for i, s := range stores {
+			if s != nil {
+				err = errors.Join(err, mount.Renumber(h.cfg.Dir, s.ID(), i+1))
 			}
 		}
 	}
 	return err
 }
 
-// stepStores drives the stores' background work and records their positions.
-func (h *Host) stepStores(ctx context.Context) {
+// stepStore drives a store's background work, such as compaction, and records its position. It returns when
+// the store or the host closes.
+func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 	start := time.Now()
-	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil; {
-		every = volume.RestingTick
-		for _, s := range h.stores {
-			if err := s.Step(time.Since(start)); err != nil {
-				h.log.Warn("cannot record a store's position", "store", s.ID().Short(), "err", err)
-			}
-			if !s.Rests(time.Since(start)) {
-				every = stepEvery
-			}
+	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil && s.visitors.TryRLock(); {
+		if err := s.Step(time.Since(start)); err != nil {
+			h.log.Warn("cannot record a store's position", "store", s.ID().Short(), "err", err)
 		}
+		if every = stepEvery; s.Rests(time.Since(start)) {
+			every = volume.RestingTick
+		}
+		s.visitors.RUnlock()
 	}
 }

@@ -1,0 +1,102 @@
+package host
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// block makes the kernel hold up calls that open a file, by means of a lease: all of them with F_WRLCK,
+// and those for writing with F_RDLCK.
+func (s *site) block(path string, lease int) (release func()) {
+	f, err := os.Open(path)
+	s.must(err)
+	eventually(s.t, "the file has a lease", func() bool { // a child process of another test may have it open briefly
+		_, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, lease)
+		return err == nil
+	})
+	return func() {
+		_, _ = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK) // the kernel may have ended it
+		s.must(f.Close())
+	}
+}
+
+func (h *Host) usesPaths(paths ...string) bool {
+	var used []string
+	for _, s := range h.inUse.all() {
+		used = append(used, s.Path())
+	}
+	return slices.Equal(slices.Sorted(slices.Values(used)), paths)
+}
+
+// A host serves its healthy disk while one hangs in its probe and one while it is opened. They join when they
+// respond, and are not taken for older copies.
+func TestAHostStartsWithoutItsHungDisks(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	a, b, good := s.path("a"), s.path("b"), s.path("good")
+	h := s.host(s.config("host-1", 1, good))
+	s.write("host-1")
+	s.must(h.Close())
+	cfg := s.config("host-1", 1, a, b, good)
+	s.must(s.host(cfg).Close())
+
+	releaseA, releaseB := s.block(a, unix.F_WRLCK), s.block(b, unix.F_RDLCK)
+	timing := delayedAt("", nil)
+	timing.stall = time.Second
+	h, err := startTimed(t.Context(), cfg, slog.New(slog.DiscardHandler), timing)
+	s.must(err)
+	defer func() { s.must(h.Close()) }()
+	s.says(s.problems("host-1"), a+": the disk does not respond", b+": the disk does not respond")
+	releaseA() // before the kernel ends the lease, however slow this machine is
+	eventually(t, "all but one disk are in use", func() bool { return h.usesPaths(a, good) })
+	s.read("host-1")
+	releaseB()
+	eventually(t, "all disks are in use", func() bool { return h.usesPaths(a, b, good) && s.problems("host-1") == "" })
+	for _, st := range h.stores {
+		if st.Incarnation() != 1 {
+			t.Errorf("the store at %s is taken for an older copy", st.Path())
+		}
+	}
+}
+
+// A host stops although a store cannot close. Its successor serves the other disk, and cannot open that store
+// until it has closed.
+func TestAHungDiskDoesNotBlockTheSuccessor(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	bad, good := s.path("bad"), s.path("good")
+	first := s.host(s.config("host-1", 1, good))
+	s.write("host-1")
+	s.must(first.Close())
+	var age atomic.Int64
+	cfg := s.config("host-1", 1, bad, good)
+	old, err := startTimed(t.Context(), cfg, slog.New(slog.DiscardHandler), delayedAt(bad, &age))
+	s.must(err)
+	d := old.disks.all()[0]
+	stuck := d.store
+	stuck.visitors.RLock() // like a call that waits for the disk
+	age.Store(int64(time.Hour))
+	if err := old.Close(); !errors.Is(err, status.Unavailable) || !strings.Contains(err.Error(), bad) || strings.Contains(err.Error(), good) {
+		t.Fatalf("Close returned %v", err)
+	}
+
+	h := s.host(cfg)
+	s.says(s.problems("host-1"), bad, "is open in another process")
+	s.read("host-1")
+	s.must(h.disks.with(t.Context(), func() error { // the end of a process releases all its files together
+		stuck.visitors.RUnlock()
+		<-d.closing.done
+		return d.closing.err
+	}))
+	eventually(t, "both disks are in use", func() bool { return h.usesPaths(bad, good) })
+}

@@ -1,0 +1,92 @@
+// This file opens and closes the store of a disk.
+
+package host
+
+import (
+	"context"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// beginOpen starts to open the probed store.
+func (h *Host) beginOpen(d *hostDisk) {
+	o, cfg, class := &opening{id: d.found.Label.ID}, d.cfg, d.table.Class
+	cfg.IndexBytes, cfg.OnDisk = h.limitedCache(cfg.IndexBytes, len(h.disks.all())), o.file.Store
+	o.diskCall = callDisk(func() (*hostStore, error) {
+		s, err := mount.Open(cfg, o.id)
+		if err != nil {
+			return nil, err
+		}
+		h.warnAbout(s)
+		return &hostStore{Store: s, class: class, drives: drive.Under(cfg.Path), device: drive.DeviceOf(cfg.Path)}, nil
+	})
+	d.opening = o
+}
+
+// open opens the probed store, unless it is already open. If that takes too long, it returns an error, and
+// a later call takes the result.
+func (h *Host) open(ctx context.Context, d *hostDisk) error {
+	if d.store != nil {
+		return nil
+	}
+	if d.opening == nil {
+		h.beginOpen(d)
+	}
+	o, starting := d.opening, h.chunks == nil
+	switch {
+	case o.await(ctx, func(age time.Duration) bool { return o.waited() >= h.timing.stall || starting && age >= h.timing.start }):
+		d.store, d.opening = o.value, nil
+		return o.err
+	case !o.late:
+		return ctx.Err()
+	case o.waited() >= h.timing.stall:
+		return errNoResponse
+	}
+	return errStillOpening
+}
+
+// warnAbout logs what is wrong with a store that has just been opened.
+func (h *Host) warnAbout(s *mount.Store) {
+	if note := s.Usage().Note; note != "" {
+		h.log.Warn("a store is damaged", "store", s.ID().Short(), "what", note)
+	}
+	if s.StageLost() {
+		h.log.Warn("a store has lost its staging area in a crash, and with it any writes that were not flushed: keep the files "+mount.StageDir+"/cairn-stage-* across restarts",
+			"store", s.ID().Short())
+	}
+	if err := s.Unstaged(); err != nil {
+		h.log.Warn("a store has no staging area, so each write waits for its disk: make room in "+mount.StageDir+" and restart the host", "store", s.ID().Short(), "err", err)
+	}
+}
+
+// drop closes the store that a disk has open or is opening. If that takes too long, it returns an error,
+// and d.closing stays set.
+func (h *Host) drop(d *hostDisk) error {
+	h.beginDrop(d)
+	return h.awaitDrop(d)
+}
+
+func (h *Host) beginDrop(d *hostDisk) {
+	switch {
+	case d.store != nil:
+		d.closing = h.beginClose(d.store)
+	case d.opening != nil:
+		d.closing = d.opening.undo()
+	}
+	d.store, d.opening, d.inUse = nil, nil, false
+}
+
+func (h *Host) awaitDrop(d *hostDisk) error {
+	c := d.closing
+	if c == nil {
+		return nil
+	}
+	if !h.timing.awaitClose(c) {
+		return status.Errorf(status.Unavailable, "the store at %s has not closed, and stays locked until its disk responds: check the kernel log", d.cfg.Path)
+	}
+	d.closing = nil
+	return c.err
+}
