@@ -78,7 +78,7 @@ groups:
           description: Losing that replica loses data. Bring the other stores back.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnvolumeslastcopy
       - alert: CairnStoreFailed
-        expr: cairn_store_ok == 0
+        expr: cairn_store_ok == 0 unless cairn_store_hung == 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -86,6 +86,21 @@ groups:
           disk: &disk '{{ range printf "cairn_disk_info{store=%q}" $labels.store | query }}{{ .Labels.path }}, model {{ or .Labels.model "unknown" }}, serial {{ or .Labels.serial "unknown" }}{{ end }}'
           description: Free space, or replace the disk with `cairn store replace`.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorefailed
+      - alert: CairnStoreHung
+        expr: cairn_store_hung == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of store {{ $labels.store }} on {{ $labels.instance }} hangs.
+          disk: *disk
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorehung
+      - alert: CairnStoreSlow
+        expr: cairn_store_slow == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of store {{ $labels.store }} on {{ $labels.instance }} often takes more than a second.
+          disk: *disk
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstoreslow
       - alert: CairnDiskUnhealthy
         expr: cairn_disk_ok == 0
         labels: {severity: warning}

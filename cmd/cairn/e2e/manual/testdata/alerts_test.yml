@@ -109,6 +109,24 @@ tests:
           summary: 3 volumes are unavailable.,
           description: "Their reads or writes wait or fail. Run `cairn status` for their names and the reason."}}]
 
+  - name: a disk hangs, and is then slow
+    interval: 15s
+    input_series:
+      - {series: 'cairn_store_ok{instance="h1", store="s"}', values: '0x10 1x40'}
+      - {series: 'cairn_store_hung{instance="h1", store="s"}', values: '1x10 0x40'}
+      - {series: 'cairn_store_slow{instance="h1", store="s"}', values: '0x10 1x40'}
+      - {series: 'cairn_disk_info{instance="h1", store="s", path="/dev/sdb", model="M", serial="S1"}', values: '1x50'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: CairnStoreFailed}
+      - eval_time: 2m
+        alertname: CairnStoreHung
+        exp_alerts: [{exp_labels: {severity: critical, instance: h1, store: s}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorehung',
+          summary: The disk of store s on h1 hangs., disk: '/dev/sdb, model M, serial S1'}}]
+      - eval_time: 10m
+        alertname: CairnStoreSlow
+        exp_alerts: [{exp_labels: {severity: warning, instance: h1, store: s}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstoreslow',
+          summary: The disk of store s on h1 often takes more than a second., disk: '/dev/sdb, model M, serial S1'}}]
+
   - name: a scrub finds damaged blocks
     interval: 15s
     input_series:
