@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/resolve"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
@@ -141,7 +142,7 @@ func (s SecurityService) keylessConns(ctx context.Context) (out []keylessConn, e
 	if err != nil {
 		return nil, err
 	}
-	machines := machinesByIP(nodes, hosts)
+	machines := machinesByIP(ctx, nodes, hosts)
 	add := func(to string, plain []string) {
 		for _, p := range plain {
 			out = append(out, describeKeyless(p, to, machines))
@@ -161,14 +162,14 @@ func (s SecurityService) keylessConns(ctx context.Context) (out []keylessConn, e
 }
 
 // machinesByIP maps each IP address of the cluster's machines to a daemon's name.
-func machinesByIP(nodes []*pb.NodeReply, hosts []*pb.HostState) map[string]string {
+func machinesByIP(ctx context.Context, nodes []*pb.NodeReply, hosts []*pb.HostState) map[string]string {
 	out := map[string]string{}
 	add := func(name string, addrs ...string) {
 		for _, addr := range link.SplitAddrs(strings.Join(addrs, ",")) {
 			host, _, _ := net.SplitHostPort(addr)
-			ips, _ := net.LookupHost(host) // on failure, its connections are identified by address
+			ips, _ := resolve.Host(ctx, host) // on failure, its connections are identified by address
 			for _, ip := range ips {
-				out[ip] = name
+				out[ip.String()] = name
 			}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/resolve"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -37,7 +38,7 @@ func localHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
 			if err != nil {
 				return false
 			}
-			ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // a name that does not resolve is not local
+			ips, _ := resolve.Host(ctx, host) // a name that does not resolve is not local
 			return slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip.IsLoopback() || mine[ip.Unmap().WithZone("")] })
 		}) {
 			here = append(here, h.Host.Name)

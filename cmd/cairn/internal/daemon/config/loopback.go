@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/resolve"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 )
@@ -24,7 +25,7 @@ const resolveWait = 3 * time.Second
 type resolver func(ctx context.Context, name string) []netip.Addr
 
 func systemResolver(ctx context.Context, name string) []netip.Addr {
-	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // listening or dialing reports an unknown name
+	addrs, _ := resolve.Host(ctx, name) // listening or dialing reports an unknown name
 	return addrs
 }
 
@@ -48,7 +49,7 @@ func (c *Host) OnLoopback() []string {
 	return onLoopback(systemResolver, []listener{{"data", c.Data}, {"control", c.Control}, {"guard", c.Guard}}, c.Meta)
 }
 
-func onLoopback(resolve resolver, own []listener, peers []string) (problems []string) {
+func onLoopback(lookup resolver, own []listener, peers []string) (problems []string) {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveWait)
 	defer cancel()
 	keys := map[string][]string{} // by name
@@ -60,27 +61,18 @@ func onLoopback(resolve resolver, own []listener, peers []string) (problems []st
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(keys)) {
-		addr := listenAddr(resolve(ctx, name))
+		addr := resolve.Listening(lookup(ctx, name))
 		if !addr.IsLoopback() {
 			continue
 		}
 		for _, peer := range hostsOf(peers...) {
-			if at := listenAddr(resolve(ctx, peer)); at.IsValid() && !at.IsLoopback() {
+			if at := resolve.Listening(lookup(ctx, peer)); at.IsValid() && !at.IsLoopback() {
 				problems = append(problems, fmt.Sprintf("the name %s (%s) resolves to the loopback address %s here, which %s cannot reach: give it this machine's network address in /etc/hosts, or configure IP addresses", name, strings.Join(keys[name], ", "), addr, peer))
 				break
 			}
 		}
 	}
 	return problems
-}
-
-// listenAddr returns the address that a listener picks from a name's addresses: the first IPv4 one,
-// if any.
-func listenAddr(addrs []netip.Addr) netip.Addr {
-	if len(addrs) == 0 {
-		return netip.Addr{}
-	}
-	return addrs[max(0, slices.IndexFunc(addrs, func(a netip.Addr) bool { return a.Unmap().Is4() }))].Unmap()
 }
 
 // hostsOf returns the host parts of address lists.
