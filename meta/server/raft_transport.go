@@ -316,7 +316,7 @@ func (s *streams) hangUp() (err error) {
 func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	c, err := link.Dialer{Timeout: timeout}.Dial(ctx, string(addr))
+	c, err := link.DialControl(ctx, string(addr))
 	if err != nil {
 		return nil, err
 	}

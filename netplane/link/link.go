@@ -2,7 +2,7 @@
 // connections whose path has failed.
 //
 // It provides dialling and listening, socket options and optional TLS. Paths probes each address of
-// a peer for reachability, latency and MTU (paths.go), and a monitor closes connections whose data
+// a peer for reachability, latency and MTU (paths.go, mtu.go), and a monitor closes connections whose data
 // is no longer acknowledged (stall_monitor.go). The package does no framing and does not reconnect:
 // the owner of a closed connection dials again and gets another path.
 //
@@ -30,7 +30,7 @@ import (
 // connection (TCP_USER_TIMEOUT).
 const UserTimeoutMs = 1200
 
-// DefaultTimeout bounds a dial, TLS handshake included.
+// DefaultTimeout bounds a dial, with its TLS handshake and without the lookup of names.
 const DefaultTimeout = 2 * time.Second
 
 // stagger is the delay before the next candidate is tried in parallel with the running attempts. A
@@ -44,7 +44,7 @@ const maxTries = 12
 type Dialer struct {
 	LocalAddr netip.Addr    // source address; the zero value lets the kernel, or Paths, choose
 	TLS       *tls.Config   // nil: plain
-	Timeout   time.Duration // for the whole dial; 0: DefaultTimeout
+	Timeout   time.Duration // from the moment that the names are resolved; 0: DefaultTimeout
 	DSCP      int           // class of service, 0 to 63
 	Paths     *Paths        // probed state of the paths; nil: none
 	Prefer    uint64        // spreads dialers with different values over equally good paths
@@ -68,6 +68,8 @@ type candidate struct {
 	local netip.Addr
 	mss   int   // 0: the kernel's default
 	path  *path // nil: not probed
+
+	measured bool // mss follows from probes
 }
 
 // SplitAddrs returns the addresses of one peer.
@@ -105,14 +107,24 @@ const maxAddrs = 8
 // Dial connects to one of the addresses in addr. It starts with the best known path, and tries the
 // next ones in parallel if there is no prompt answer. Its errors are status.Unavailable.
 func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	resolved, err := resolveAll(ctx, addr) // a slow name server says nothing about the peer
+	if err != nil {
+		return nil, status.Errorf(status.Unavailable, "cannot connect to %s: %w", addr, err)
+	}
 	timeout := d.Timeout
 	if timeout <= 0 {
 		timeout = DefaultTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	c, err := d.race(ctx, d.candidates(addr))
+	ways := d.candidates(ctx, addr, resolved)
+	c, err := d.race(ctx, ways)
 	if err != nil {
+		if !errors.Is(ctx.Err(), context.Canceled) && !errors.Is(err, syscall.ECONNREFUSED) {
+			for _, w := range ways {
+				suspects.remove(ipOf(w.addr))
+			}
+		}
 		return nil, status.Errorf(status.Unavailable, "cannot connect to %s: %w", addr, err)
 	}
 	if d.TLS == nil {
@@ -134,15 +146,26 @@ func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return tc, nil
 }
 
-func (d Dialer) candidates(addr string) []candidate {
+// candidates returns the ways to a peer, best first: its probed paths, and then the rest of its resolved
+// addresses.
+func (d Dialer) candidates(ctx context.Context, addr string, resolved []string) (ways []candidate) {
 	if d.Paths != nil {
-		return d.Paths.order(addr, d.Prefer)
+		d.Paths.measure(ctx, addr)
+		ways = d.Paths.order(addr, d.Prefer)
 	}
-	var out []candidate
-	for _, a := range SplitAddrs(addr) {
-		out = append(out, candidate{addr: a, local: d.LocalAddr, mss: d.mss})
+	if len(ways) < 2 { // otherwise all its addresses are probed
+		for _, a := range resolved {
+			if len(ways) == 0 || ways[0].addr != a {
+				ways = append(ways, candidate{addr: a, local: d.LocalAddr, mss: d.mss})
+			}
+		}
 	}
-	return out
+	for i, w := range ways {
+		if !w.measured && suspects.has(ipOf(w.addr)) {
+			ways[i].mss = controlMSS
+		}
+	}
+	return ways
 }
 
 type attempt struct {

@@ -32,7 +32,11 @@ func Listen(c Config) (_ net.Listener, err error) {
 	}()
 	lc := net.ListenConfig{KeepAliveConfig: keepAlive()}
 	for _, addr := range SplitAddrs(c.Addr) {
-		l, err := lc.Listen(context.Background(), "tcp", addr)
+		var l net.Listener
+		resolved, err := resolveOne(context.Background(), addr)
+		if err == nil {
+			l, err = lc.Listen(context.Background(), "tcp", resolved[0])
+		}
 		if err != nil {
 			return nil, status.Errorf(status.Unavailable, "cannot listen on %s: %w", addr, err)
 		}
@@ -41,6 +45,9 @@ func Listen(c Config) (_ net.Listener, err error) {
 			continue
 		}
 		e, err := newEcho(l.Addr().(*net.TCPAddr).AddrPort())
+		if err != nil && addr == c.Addr {
+			continue // a single address works without probes, and its path is reported as not measured
+		}
 		if err != nil {
 			return nil, status.Errorf(status.Unavailable, "cannot answer probes on %s: %w", addr, err)
 		}

@@ -22,11 +22,13 @@ import (
 
 // Probing parameters. The load is small: a probe is 64 bytes, sent ten times per second on each
 // path of a peer with connections and twice per second on other paths, or less often if the total
-// would exceed maxRate.
+// would exceed maxRate. A peer's only path offers no choice, so only its MTU matters: it gets a small
+// and a large probe every 5 seconds, and more only while large ones are lost.
 const (
 	defaultEvery = 100 * time.Millisecond
 	maxRate      = 1000 // probes per second
 	idleEvery    = 5    // rounds between probes to a peer without connections
+	onlyEvery    = 50   // rounds between probes of a peer's only path
 	silentAfter  = 3    // unanswered probes after which a path is dead
 	doubtAfter   = 2    // unanswered probes after which a path is suspect
 	sizeEvery    = 10   // rounds between MTU probes
@@ -39,13 +41,9 @@ const (
 	hurtRounds = 2
 )
 
-// packetSizes lists the MTUs to probe: jumbo frames, Ethernet, a tunnel over Ethernet, and the IPv6
-// minimum.
-var packetSizes = []int{9000, 1500, 1400, 1280}
-
 const (
 	probeBytes = 64
-	maxProbe   = 9000
+	maxProbe   = 9216
 )
 
 // probeMagic starts a probe. The fields are big endian, and the reply repeats the same bytes:
@@ -66,7 +64,7 @@ type PathsConfig struct {
 	Names  []string      // display names of the paths, in the same order; may have fewer entries
 	Every  time.Duration // between probes of one path; 0: 100 ms
 	Log    *slog.Logger  // nil: no log
-	// Observe, if not nil, is called whenever a path fails or recovers.
+	// Observe, if not nil, is called whenever a path of a peer with several paths fails or recovers.
 	Observe func(PathState)
 }
 
@@ -96,6 +94,7 @@ type path struct {
 	name   string
 	remote netip.AddrPort
 	local  netip.Addr // zero: the kernel's choice
+	only   bool       // the peer has no other path
 	conns  atomic.Int64
 
 	dead  atomic.Bool // recent probes went unanswered
@@ -113,6 +112,11 @@ type path struct {
 	sizeMiss int           // rounds since the last reply to a probe of that size
 	hurtAt   time.Time     // when a connection last stalled
 	changed  time.Time     // when the path last failed or recovered
+
+	// for a peer's only path, and guarded likewise
+	measuring      chan struct{} // closed by the first reply to a new measurement; nil afterwards
+	measuringSince time.Time
+	repeat         int // measurements that are still to follow that one
 }
 
 // PathState is the reported state of a path.
@@ -123,7 +127,8 @@ type PathState struct {
 	Remote string        `json:"remote"` // host:port
 	Alive  bool          `json:"alive"`
 	RTT    time.Duration `json:"rttNs"`
-	Packet int           `json:"packetBytes"` // 0: not known
+	Packet int           `json:"packetBytes"`   // 0: not known
+	MTU    int           `json:"mtu,omitempty"` // the largest probe that this host can send; Packet is less if the path loses it
 	Conns  int           `json:"connections"`
 	Since  time.Time     `json:"since"`
 }
@@ -160,29 +165,16 @@ func (p *Paths) Watch(addrs string) {
 }
 
 // peer returns the state of a peer, creating it if needed. It returns nil for a peer that is not
-// probed: one with a single address, which leaves no choice, or one given by host name.
+// probed: one with several addresses of which some are host names, or one whose name is not resolved yet.
 func (p *Paths) peer(addrs string) *peer {
 	pr := p.peers[addrs]
+	if pr != nil && pr.paths[0].only && knownAddr(addrs) != pr.paths[0].remote { // its name has a new address
+		p.forget(addrs)
+		pr = nil
+	}
 	if pr == nil {
-		if len(p.peers) >= maxPeers {
+		if pr = p.newPeer(SplitAddrs(addrs)); pr == nil {
 			return nil
-		}
-		pr = &peer{}
-		list := SplitAddrs(addrs)
-		for i, a := range list {
-			ap, err := netip.ParseAddrPort(a)
-			if err != nil || len(list) == 1 || len(list) > maxAddrs {
-				return nil
-			}
-			p.last++
-			w := &path{id: p.last, name: fmt.Sprintf("path-%d", i), remote: ap, changed: time.Now()}
-			if i < len(p.cfg.Names) {
-				w.name = p.cfg.Names[i]
-			}
-			if i < len(p.cfg.Locals) && p.cfg.Locals[i].Is4() == ap.Addr().Is4() {
-				w.local = p.cfg.Locals[i]
-			}
-			pr.paths = append(pr.paths, w)
 		}
 		for _, w := range pr.paths {
 			p.byID[w.id] = w
@@ -193,7 +185,40 @@ func (p *Paths) peer(addrs string) *peer {
 	return pr
 }
 
-// order returns the candidates for a peer, best first. Responsive paths come before silent ones.
+func (p *Paths) newPeer(list []string) *peer {
+	if len(p.peers) >= maxPeers || len(list) > maxAddrs || len(list) > 1 && slices.ContainsFunc(list, hasName) {
+		return nil
+	}
+	pr := &peer{}
+	for i, a := range list {
+		ap := knownAddr(a)
+		if !ap.IsValid() {
+			return nil
+		}
+		p.last++
+		w := &path{id: p.last, name: "stable", remote: ap, only: len(list) == 1, changed: time.Now()}
+		if !w.only {
+			w.name = fmt.Sprintf("path-%d", i)
+			if i < len(p.cfg.Names) {
+				w.name = p.cfg.Names[i]
+			}
+			if i < len(p.cfg.Locals) && p.cfg.Locals[i].Is4() == ap.Addr().Is4() {
+				w.local = p.cfg.Locals[i]
+			}
+		}
+		pr.paths = append(pr.paths, w)
+	}
+	return pr
+}
+
+func (p *Paths) forget(addrs string) {
+	for _, w := range p.peers[addrs].paths {
+		delete(p.byID, w.id)
+	}
+	delete(p.peers, addrs)
+}
+
+// order returns the probed paths of a peer, best first. Responsive paths come before silent ones.
 // Planes come before the stable address, because each plane is one known path whose failure the
 // probes detect. Faster paths come next, and equally fast ones are rotated by prefer, so that a
 // volume's replicas use different paths.
@@ -203,14 +228,11 @@ func (p *Paths) order(addrs string, prefer uint64) []candidate {
 	var out []candidate
 	pr := p.peer(addrs)
 	if pr == nil {
-		for _, a := range SplitAddrs(addrs) {
-			out = append(out, candidate{addr: a})
-		}
-		return out
+		return nil
 	}
 	best := time.Duration(0)
 	for _, w := range pr.paths {
-		if w.known && !w.dead.Load() && (best == 0 || w.rtt < best) {
+		if w.alive() && (best == 0 || w.rtt < best) {
 			best = w.rtt
 		}
 	}
@@ -237,21 +259,12 @@ func (p *Paths) order(addrs string, prefer uint64) []candidate {
 	})
 	for _, i := range idx {
 		w := pr.paths[i]
-		out = append(out, candidate{addr: w.remote.String(), local: w.local, mss: w.mss(), path: w})
+		out = append(out, candidate{addr: w.remote.String(), local: w.local, mss: w.mss(), path: w, measured: w.alive()})
 	}
 	return out
 }
 
-// mss returns the TCP maximum segment size for the path, or 0 if the kernel's own value is right.
-func (w *path) mss() int {
-	if w.size == 0 || w.size >= w.sendable {
-		return 0
-	}
-	if w.remote.Addr().Is4() {
-		return w.size - 40
-	}
-	return w.size - 60
-}
+func (w *path) alive() bool { return w.known && !w.dead.Load() }
 
 func (w *path) doubtful() bool { return w != nil && w.doubt.Load() }
 
@@ -264,14 +277,17 @@ func (w *path) failed() {
 // recentlyStalled reports whether a connection stalled on the path recently.
 func (w *path) recentlyStalled() bool { return w.hurt.Load() || time.Since(w.hurtAt) < hurtFor }
 
-// States returns the state of all paths, sorted by peer.
+// States returns the state of the paths, sorted by peer. It omits a peer's only path while that is silent,
+// which proves nothing: older versions answer no probes there, and a firewall may admit only TCP.
 func (p *Paths) States() []PathState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var out []PathState
 	for addrs, pr := range p.peers {
 		for _, w := range pr.paths {
-			out = append(out, w.state(addrs))
+			if !w.only || w.alive() {
+				out = append(out, w.state(addrs))
+			}
 		}
 	}
 	slices.SortStableFunc(out, func(a, b PathState) int { return cmp.Compare(a.Peer, b.Peer) })
@@ -279,8 +295,8 @@ func (p *Paths) States() []PathState {
 }
 
 func (w *path) state(addrs string) PathState {
-	s := PathState{Peer: addrs, Name: w.name, Remote: w.remote.String(), Alive: w.known && !w.dead.Load(), RTT: w.rtt, Packet: w.size,
-		Conns: int(w.conns.Load()), Since: w.changed}
+	s := PathState{Peer: addrs, Name: w.name, Remote: w.remote.String(), Alive: w.alive(), RTT: w.rtt, Packet: w.size,
+		MTU: w.sendable, Conns: int(w.conns.Load()), Since: w.changed}
 	if w.local.IsValid() {
 		s.Local = w.local.String()
 	}
@@ -317,10 +333,7 @@ func (p *Paths) tick() (news []PathState) {
 			busy = busy || w.conns.Load() > 0
 		}
 		if !busy && time.Since(pr.used) > forgetAfter {
-			for _, w := range pr.paths {
-				delete(p.byID, w.id)
-			}
-			delete(p.peers, addrs)
+			p.forget(addrs)
 			continue
 		}
 		lively := false
@@ -332,10 +345,16 @@ func (p *Paths) tick() (news []PathState) {
 			if dead := w.missed >= silentAfter; dead != w.dead.Load() {
 				w.dead.Store(dead)
 				w.changed = time.Now()
-				news = append(news, w.state(addrs))
+				if !w.only { // see States
+					news = append(news, w.state(addrs))
+				}
 			}
 			due := every
-			if !busy {
+			switch {
+			case w.only && (w.sent == 0 || w.unsettled()):
+			case w.only:
+				due = max(due, onlyEvery)
+			case !busy:
 				due *= idleEvery
 			}
 			if (p.round+w.id)%due == 0 {
@@ -361,35 +380,7 @@ func (p *Paths) probe(w *path) {
 	binary.BigEndian.PutUint64(b[8:], w.id)
 	binary.BigEndian.PutUint64(b[16:], w.sent)
 	_, _ = sock.WriteToUDPAddrPort(b, w.remote)
-	if w.hurt.Swap(false) {
-		w.hurtAt = time.Now()
-		w.sizeMiss = max(w.sizeMiss, smallRounds-hurtRounds)
-		p.probeSizes(w, sock, b)
-	} else if w.sent%sizeEvery == 1 {
-		p.probeSizes(w, sock, b)
-	}
-	if w.size > 0 && w.missed <= 1 { // small probes get through
-		if w.sizeMiss++; w.sizeMiss > smallRounds {
-			i := slices.Index(packetSizes, w.size)
-			w.size, w.sizeMiss = packetSizes[min(i+1, len(packetSizes)-1)], smallRounds-hurtRounds
-			p.probeSizes(w, sock, b)
-		}
-	}
-}
-
-// probeSizes discovers the path MTU with packets that must not be fragmented (RFC 8899). Sizes that
-// the local link rejects are ruled out.
-func (p *Paths) probeSizes(w *path, sock *net.UDPConn, b []byte) {
-	head := 28
-	if !w.remote.Addr().Is4() {
-		head = 48
-	}
-	w.sendable = 0
-	for _, size := range packetSizes {
-		if _, err := sock.WriteToUDPAddrPort(b[:size-head], w.remote); err == nil && w.sendable == 0 {
-			w.sendable = size
-		}
-	}
+	w.probeMTU(sock, b)
 }
 
 // answered processes a probe reply.
@@ -405,13 +396,11 @@ func (p *Paths) answered(b []byte) {
 		return
 	}
 	w.missed, w.known = 0, true
-	head := 28
-	if !w.remote.Addr().Is4() {
-		head = 48
-	}
 	if len(b) > probeBytes {
-		if size := len(b) + head; size >= w.size {
-			w.size, w.sizeMiss = size, 0
+		if w.passed(len(b) + w.headers()); w.narrow() {
+			suspects.add(w.remote.Addr())
+		} else {
+			suspects.remove(w.remote.Addr())
 		}
 		return
 	}

@@ -18,7 +18,7 @@ var ownSource atomic.Pointer[netip.Prefix]
 // PreferSource makes this process connect from the first address of a listen address list, wherever
 // the kernel would choose another address of the same subnet.
 func PreferSource(listen string) {
-	own, err := net.ResolveTCPAddr("tcp", SplitAddrs(listen)[0])
+	own, err := resolveOne(context.Background(), SplitAddrs(listen)[0])
 	if err != nil { // listening reports it
 		return
 	}
@@ -29,7 +29,7 @@ func PreferSource(listen string) {
 			all = append(all, p)
 		}
 	}
-	ownSource.Store(sharedSubnet(own.AddrPort().Addr().Unmap(), all))
+	ownSource.Store(sharedSubnet(ipOf(own[0]).Unmap(), all))
 }
 
 // sharedSubnet returns own with its subnet, if another of the machine's addresses is in it.

@@ -164,7 +164,7 @@ func (c *Conn) check() error {
 	if c.still < limit {
 		return nil
 	}
-	c.way.path.failed()
+	c.way.stalled()
 	return status.Errorf(status.Timeout, "path to %v: nothing was acknowledged for %v", c.RemoteAddr(), time.Duration(c.still)*lookEvery)
 }
 

@@ -138,7 +138,7 @@ func inUse(addrs string) bool {
 
 // accepts reports whether a daemon of this machine listens on an address.
 func accepts(addrs string) bool {
-	conn, err := net.DialTimeout("tcp", link.SplitAddrs(addrs)[0], time.Second)
+	conn, err := link.Dialer{Timeout: time.Second}.Dial(context.Background(), link.SplitAddrs(addrs)[0])
 	return err == nil && conn.Close() == nil
 }
 
