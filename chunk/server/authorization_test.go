@@ -1,8 +1,12 @@
 package server
 
 import (
+	"errors"
+	"net"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -199,3 +203,34 @@ func TestWindowTotalIsLimited(t *testing.T) {
 		b.reply()
 	}
 }
+
+// A timeout points to the network or a hung peer. Neither end must send an administrator looking for a wrong key.
+func TestHandshakeTimeoutIsNoAuthenticationFailure(t *testing.T) {
+	r, err := keyring.Open(filepath.Join(t.TempDir(), "keys"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := r.Update(&pb.Trust{Number: 1, Mode: keyring.Require, Keys: []*pb.Identity{{Name: "host/a", Key: r.Key()}}}); err != nil {
+		t.Fatal(err)
+	}
+	s, addr, log := start(t, Config{Keys: r})
+	hung, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	nc := expired{connect(t, hung.Addr().String()).nc.(*net.TCPConn)}
+	if err := (&conn{s: s, nc: nc}).identify(); !errors.Is(err, os.ErrDeadlineExceeded) || strings.Contains(err.Error(), "authentication") {
+		t.Errorf("the accepting side: %v", err)
+	}
+	if _, err := r.DialData(t.Context(), nc, "host/a"); !errors.Is(err, os.ErrDeadlineExceeded) || strings.Contains(err.Error(), "cannot verify") {
+		t.Errorf("the dialling side: %v", err)
+	}
+	connect(t, addr).send(&wire.Request{Kind: wire.Ping, ID: 1})
+	log.want(t, "authentication failed")
+}
+
+// expired is a connection whose deadlines have always passed.
+type expired struct{ *net.TCPConn }
+
+func (c expired) SetDeadline(time.Time) error { return c.TCPConn.SetDeadline(time.Unix(1, 0)) }

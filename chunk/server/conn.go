@@ -105,8 +105,10 @@ func (c *conn) run() {
 func (c *conn) identify() error {
 	d, err := c.s.cfg.Keys.AcceptData(c.nc)
 	c.peer = d.Peer
-	if err != nil {
+	if errors.Is(err, status.Permission) {
 		return fmt.Errorf("authentication failed: %w", err)
+	} else if err != nil {
+		return fmt.Errorf("the handshake did not finish: %w", err)
 	}
 	c.end, c.may = d.End, rights{free: d.Free, grants: d.Grants}
 	if !d.Peer.Anybody && !d.Peer.Is("host") {

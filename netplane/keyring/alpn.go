@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"net"
 
 	"google.golang.org/grpc/credentials"
@@ -55,7 +54,7 @@ func (r *Ring) DialFor(ctx context.Context, c net.Conn, name, protocol string) (
 	}
 	t, err := r.dial(ctx, c, expectName(name), protocol)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot verify that %s is %s: %w", c.RemoteAddr(), name, err), c.Close())
+		return nil, errors.Join(dialError(c, name, err), c.Close())
 	}
 	if t.ConnectionState().NegotiatedProtocol != protocol {
 		return nil, errors.Join(status.Errorf(status.Unsupported, "%s does not serve volumes to other machines: it runs an older version of cairn", name), c.Close())

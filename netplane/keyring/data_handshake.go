@@ -70,7 +70,7 @@ func (r *Ring) DialData(ctx context.Context, c net.Conn, name string, grants ...
 	}
 	t, err := r.dial(ctx, c, expectName(name))
 	if err != nil {
-		return nil, fmt.Errorf("cannot verify that %s is %s: %w", c.RemoteAddr(), name, err)
+		return nil, dialError(c, name, err)
 	}
 	if err := showGrants(t, grants); err != nil {
 		return nil, fmt.Errorf("connection to %s failed after the TLS handshake: %w", name, err)

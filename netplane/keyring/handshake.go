@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/internal/resolve"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -151,9 +152,17 @@ func (r *Ring) Dial(ctx context.Context, c net.Conn, name string) (net.Conn, err
 	}
 	t, err := r.dial(ctx, c, expectName(name))
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot verify that %s is %s: %w", c.RemoteAddr(), name, err), c.Close())
+		return nil, errors.Join(dialError(c, name, err), c.Close())
 	}
 	return t, nil
+}
+
+// dialError explains a failed handshake with name. A timeout says nothing about the peer's key.
+func dialError(c net.Conn, name string, err error) error {
+	if n, is := errors.AsType[net.Error](err); is && n.Timeout() || errors.Is(err, status.Timeout) {
+		return fmt.Errorf("the handshake with %s at %s timed out: %w", name, c.RemoteAddr(), err)
+	}
+	return fmt.Errorf("cannot verify that %s is %s: %w", c.RemoteAddr(), name, err)
 }
 
 // expectName returns a check that the peer has the given name in the trust list.
@@ -210,10 +219,14 @@ func Asked(addrs []string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), askedWait)
 	defer cancel()
 	for _, a := range addrs {
-		d := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}} // no data is sent
-		if c, err := d.DialContext(ctx, "tcp", a); err == nil {
-			_ = c.Close() // nothing was written
-			return true
+		host, port, _ := net.SplitHostPort(a) // an invalid address does not resolve
+		ips, _ := resolve.Host(ctx, host)
+		for _, ip := range ips {
+			d := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}} // no data is sent
+			if c, err := d.DialContext(ctx, "tcp", net.JoinHostPort(ip.String(), port)); err == nil {
+				_ = c.Close() // nothing was written
+				return true
+			}
 		}
 	}
 	return false
