@@ -34,13 +34,19 @@ type world struct {
 
 func newWorldOf(t *testing.T, cfg Config) *world {
 	t.Helper()
+	return newWorldBy(t, cfg, (*Lab).StartCluster, converge)
+}
+
+// newWorldBy starts the cluster with start, and creates the volume when ready has returned.
+func newWorldBy(t *testing.T, cfg Config, start func(*Lab, context.Context, string) (*Cluster, error), ready func(*testing.T, *Lab)) *world {
+	t.Helper()
 	requireLab(t)
 	bin := testenv.Binary(t)
 	cfg.Dir, cfg.Bare = t.TempDir(), true
 	l, err := New(cfg)
 	must(t, err)
 	t.Cleanup(func() { must(t, l.Close()) })
-	c, err := l.StartCluster(t.Context(), bin)
+	c, err := start(l, t.Context(), bin)
 	must(t, err)
 	w := &world{t: t, Lab: l, c: c}
 	t.Cleanup(func() {
@@ -49,7 +55,7 @@ func newWorldOf(t *testing.T, cfg Config) *world {
 		}
 		must(t, c.Close())
 	})
-	converge(t, l)
+	ready(t, l)
 	w.cairn("volume", "create", volume, "--size", fmt.Sprint(volumeBytes), "--replicas", "3")
 	w.cairn("volume", "attach", volume, "--host", "host-1")
 	w.io = check.NewLoad(check.Config{Dial: check.NBD("nbd+unix:///"+volume+"?socket="+c.NBD(1), nil), Seed: 1, Blocks: 512, Depth: 8, Rate: 1500})

@@ -17,7 +17,8 @@ type hostReports struct {
 	clocks  map[string]int64               // by host: milliseconds by which its clock is ahead of this machine's
 
 	vms     []*pb.VM // the VM definitions at that time
-	network []string // problems of the storage network
+	network []string // problems of the storage network, except for mtus
+	mtus    []string // its MTU mismatches
 }
 
 // pollStatus requests the status of the gateway and the stores of each host that is up.
@@ -62,7 +63,7 @@ func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, 
 	if wg.Wait(); err != nil {
 		return nil, err
 	}
-	x.vms, x.network = rep.Vms, network.Problems
+	x.vms, x.network, x.mtus = rep.Vms, network.failures, network.mtus
 	return x, nil
 }
 

@@ -46,9 +46,23 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
+// headline returns the first line of the output, or "" if there are problems to list instead.
+func headline(w *admin.Network) string {
+	switch unmeasured := w.Unmeasured(); {
+	case len(w.Problems) > 0 || len(w.Silent) > 0:
+		return ""
+	case len(w.Hosts) < 2:
+		return "there are no paths between hosts to measure"
+	case len(unmeasured) > 0:
+		return "no problem is known, but some paths are not measured: " + units.Some(unmeasured) +
+			"\nA host answers probes unless it runs an older version, or a firewall blocks UDP to its data port."
+	}
+	return "the storage network is healthy"
+}
+
 func printNet(w *admin.Network) error {
-	if len(w.Problems) == 0 {
-		fmt.Println("the storage network is healthy")
+	if line := headline(w); line != "" {
+		fmt.Println(line)
 	}
 	for _, p := range w.Problems {
 		fmt.Println("! " + p)

@@ -34,3 +34,19 @@ func TestNetworkDiagram(t *testing.T) {
 		t.Errorf("%d links drawn", strings.Count(svg, "<line"))
 	}
 }
+
+func TestOnlyAMeasuredNetworkIsHealthy(t *testing.T) {
+	measured := []agent.HostReport{{Host: "a", Paths: []link.PathState{{Peer: "b:1", Name: "stable", Alive: true}}}, {Host: "b"}}
+	for want, w := range map[string]*admin.Network{
+		"the storage network is healthy": {Hosts: measured},
+		"":                               {Hosts: measured, Silent: []string{"c"}},
+		"there are no paths between hosts to measure":                          {Hosts: measured[1:]},
+		"no problem is known, but some paths are not measured: a to c, b to c": {Hosts: append(measured, agent.HostReport{Host: "c"})},
+	} {
+		w.Names = map[string]string{"b:1": "b"}
+		w.Diagnose()
+		if got, _, _ := strings.Cut(headline(w), "\n"); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -53,18 +53,20 @@ func (h *Host) startNetwork() (err error) {
 
 const (
 	peersEvery = 5 * time.Second
-	maxPeers   = 64 // the most peers that are probed without being dialed
+	// peersEverySingle applies to a host with a single address, which has no path to choose. A new host
+	// probes the others at once.
+	peersEverySingle = time.Minute
+	maxPeers         = 64 // the most peers that are probed without being dialed
 )
 
 // watchPeers probes the paths to other hosts in advance, so that a dial can pick the best path and
-// `cairn status` can show failed ones.
+// `cairn status` can show failed ones and wrong MTUs.
 func (h *Host) watchPeers(ctx context.Context) {
-	if len(link.SplitAddrs(h.cfg.Data)) < 2 {
-		return // there is only one path
+	longest := peersEvery
+	if len(link.SplitAddrs(h.cfg.Data)) == 1 {
+		longest = peersEverySingle
 	}
-	t := time.NewTicker(peersEvery)
-	defer t.Stop()
-	for {
+	for pause := time.Second; ; pause = min(2*pause, longest) { // hosts often start together
 		if rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}}); err == nil {
 			for i, o := range rep.Hosts {
 				if i < maxPeers && o.Host.Name != h.cfg.Name {
@@ -75,7 +77,7 @@ func (h *Host) watchPeers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-time.After(pause):
 		}
 	}
 }

@@ -566,6 +566,7 @@ export interface PathState {
   alive: boolean;
   connections: number;
   local: string;
+  mtu?: number;
   name: string;
   packetBytes: number;
   peer: string;
