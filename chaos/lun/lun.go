@@ -4,6 +4,8 @@
 //
 // The file system is ext4 on a loop device, backed by a sparse file in tmpfs. It needs root, mount
 // and mkfs.ext4.
+//
+// The package's tests also run stores on a loop device that loses power, hangs or fails reads.
 package lun
 
 import (

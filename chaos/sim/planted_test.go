@@ -86,6 +86,9 @@ func TestLongPlanted(t *testing.T) {
 		control := controls[f]
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
+			if f.pkg == "chaos/lun" { // its tests would be skipped, and so find nothing
+				testenv.Root(t)
+			}
 			if out, err := control(); err != nil {
 				t.Fatalf("%v fails without the bug: %v\n%s", f, err, out)
 			}
