@@ -242,7 +242,7 @@ func TestLongTieringMovesColdDataAndBringsItBack(t *testing.T) {
 // once during a drain. Another session finishes the work, and no data is lost.
 func TestLongTieringSurvivesKilledMaintenanceSession(t *testing.T) {
 	testenv.Long(t)
-	t.Setenv("CAIRN_DISK_RULES", "write slow 15ms") // keeps a move in progress long enough to be seen
+	t.Setenv("CAIRN_DISK_RULES", "write slow 100ms") // keeps a move in progress long enough to be seen, 8 MiB of staging area at a time
 	s := newTieredCluster(t)
 	kill := func() {
 		t.Helper()

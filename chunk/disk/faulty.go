@@ -42,14 +42,19 @@ func NewFaulty(under Disk, rules Rules, seed uint64) *Faulty {
 }
 
 // SetRules replaces the rules and resets their counters. Cached writes are flushed first, unless
-// the new rules also cache.
+// the new rules also cache. Hung operations start again under the new rules.
 func (f *Faulty) SetRules(rules Rules) {
 	if !slices.ContainsFunc(rules, Rule.caches) {
 		_ = f.cache.flush(f.under) // the next sync reports a failure
 	}
 	f.mu.Lock()
-	defer f.mu.Unlock()
 	f.rules, f.fit, f.hit = rules, make([]uint64, len(rules)), make([]uint64, len(rules))
+	held := f.held
+	f.held = nil
+	f.mu.Unlock()
+	for _, op := range held {
+		f.Submit(op)
+	}
 }
 
 // followEvery is the polling interval for new rules.
@@ -107,16 +112,24 @@ func (f *Faulty) ReadNow(b []byte, off int64) bool {
 }
 
 func (f *Faulty) hasRuleFor(k Kind) bool {
+	return f.hasRule(func(r Rule) bool { return r.Any || r.Kind == k })
+}
+
+func (f *Faulty) hasRule(matches func(Rule) bool) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.ContainsFunc(f.rules, func(r Rule) bool { return r.Any || r.Kind == k })
+	return slices.ContainsFunc(f.rules, matches)
 }
 
 // Submit starts op, subject to the rules.
 func (f *Faulty) Submit(op *Op) {
+	if op.Kind == Write && op.Durable && f.hasRule(func(r Rule) bool { return !r.Any && r.Kind == Sync }) {
+		f.writeAndSync(op)
+		return
+	}
 	r := f.decide(op)
 	switch {
-	case r == nil:
+	case r == nil, r.caches() && op.Durable:
 		f.pass(op, nil)
 	case r.Effect == Slow: // a delayed sync must not flush the cache early
 		f.after(r.Delay, func() {
@@ -128,6 +141,20 @@ func (f *Faulty) Submit(op *Op) {
 	default:
 		f.pass(op, r)
 	}
+}
+
+// writeAndSync performs a durable write in two steps, as the kernel does for a disk without FUA.
+func (f *Faulty) writeAndSync(op *Op) {
+	write := *op
+	write.Durable = false
+	write.Done = func(err error) {
+		if err != nil {
+			op.Done(err)
+			return
+		}
+		f.Submit(&Op{Kind: Sync, Done: op.Done})
+	}
+	f.Submit(&write)
 }
 
 // keep adds a write to the cache. If tears is set, the pages before or after a random boundary are
@@ -239,7 +266,7 @@ func (f *Faulty) misdirect(op *Op, n int64) {
 		off %= room + 1
 		off -= off % SectorBytes
 	}
-	f.under.Submit(&Op{Kind: op.Kind, Direct: op.Direct, Off: off, Bufs: op.Bufs, Done: op.Done})
+	f.under.Submit(&Op{Kind: op.Kind, Direct: op.Direct, Durable: op.Durable, Off: off, Bufs: op.Bufs, Done: op.Done})
 }
 
 // flip inverts one bit of the data read, or of a copy of the data to write.

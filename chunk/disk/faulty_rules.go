@@ -14,7 +14,7 @@ import (
 
 // Rules describe the faults that a Faulty disk injects. The text form has one rule per line, or
 // several separated by ';'. A '#' followed by a space starts a comment. The first rule that matches
-// an operation applies.
+// an operation applies. A durable write is never cached, and rules about syncs apply to it too.
 //
 //	rule   = kind [which] [where] effect
 //	kind   = read | write | sync | discard | allocate | any
@@ -26,7 +26,7 @@ import (
 //	       | flips N          inverts bit N of the data                (read, write)
 //	       | torn N           writes only the first N bytes, then EIO  (write)
 //	       | slow DURATION    is delayed by DURATION
-//	       | hangs            is delayed until the disk is closed
+//	       | hangs            is delayed until the rules change or the disk is closed
 //	       | cached           succeeds, but is performed only at the next sync, so
 //	                          killing the process acts like a power cut (write)
 //	       | tears            like cached, but a prefix or suffix is written immediately (write)

@@ -134,6 +134,37 @@ func TestFaultyDelayedEffects(t *testing.T) {
 	})
 }
 
+// A hang lasts for as long as the rules say so.
+func TestFaultyHangEndsWithItsRule(t *testing.T) {
+	f, m := faulty(t, "write hangs")
+	done := false
+	f.Submit(&Op{Kind: Write, Bufs: [][]byte{fill(512, 3)}, Done: func(err error) { done = err == nil }})
+	rules, err := ParseRules("any hangs")
+	if f.SetRules(rules); err != nil || done {
+		t.Fatalf("the write has ended under another rule that hangs: %v", err)
+	}
+	if f.SetRules(nil); !done || content(t, m, 0, 1)[0] != 3 {
+		t.Error("the write still hangs")
+	}
+}
+
+// A Stage replaces a sync with a durable write, which must meet the same faults.
+func TestFaultyDurableWriteCountsAsSync(t *testing.T) {
+	for rule, want := range map[string]struct{ fails, durable bool }{
+		"write cached":                   {false, true},
+		"write tears; sync #2 fails EIO": {false, true},
+		"sync fails EIO":                 {true, false},
+		"sync lost":                      {false, false},
+		"write fails EIO; sync lost":     {true, false},
+	} {
+		f, m := faulty(t, rule)
+		err := do(f, &Op{Kind: Write, Durable: true, Bufs: [][]byte{fill(4096, 3)}})
+		if durable := content(t, m.Crash(1, 0), 0, 1)[0] == 3; (err != nil) != want.fails || durable != want.durable {
+			t.Errorf("%s: error %v, durable: %v", rule, err, durable)
+		}
+	}
+}
+
 // Conditions select the operations that they describe.
 func TestFaultyConditions(t *testing.T) {
 	for rule, want := range map[string]string{

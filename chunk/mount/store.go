@@ -152,18 +152,18 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	return s, nil
 }
 
-// wrapDisk puts the staging area and the injected faults in front of the file. It returns nil if the
-// store has to do without a staging area.
+// wrapDisk puts the injected faults in front of the file, and the staging area in front of both, so that
+// it meets them as it would meet a disk's. It returns nil if the store has to do without a staging area.
 func (s *Store) wrapDisk(id ids.StoreID) (stage *disk.Stage) {
-	if s.staging, s.unstaged = OpenStageFile(s.cfg.Dir, id); s.unstaged == nil {
-		stage = s.staging.Stage(s.disk)
-		s.disk = stage
-	}
 	if s.cfg.Rules != nil {
 		faulty := disk.NewFaulty(s.disk, s.cfg.Rules, uint64(s.cfg.Number))
 		if s.disk = faulty; s.cfg.NextRules != nil {
 			faulty.Follow(s.cfg.NextRules)
 		}
+	}
+	if s.staging, s.unstaged = OpenStageFile(s.cfg.Dir, id); s.unstaged == nil {
+		stage = s.staging.Stage(s.disk)
+		s.disk = stage
 	}
 	return stage
 }
