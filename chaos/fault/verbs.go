@@ -38,6 +38,13 @@ const (
 	Idle     Verb = "idle"      // the clients pause
 )
 
+// These verbs need a Breaker too. The disks recover when the time is up, without a restart.
+const (
+	Hang       Verb = "hang"       // its disks complete nothing
+	SlowRead   Verb = "slow-read"  // its disks read slowly
+	Unreadable Verb = "unreadable" // its disks fail reads, but keep their data
+)
+
 // All is the target that hits all processes at once.
 const All = "all"
 
@@ -74,6 +81,9 @@ var usages = []Usage{
 	{Verb: Full, Lasts: true, Hosts: true, Means: "its disks have no space for writes", down: true},
 	{Verb: Slow, Lasts: true, Hosts: true, How: "20ms", Means: "add this latency to its disks", check: length},
 	{Verb: SlowSync, Lasts: true, Hosts: true, How: "300ms", Means: "add this latency to its disks' syncs", check: length},
+	{Verb: SlowRead, Lasts: true, Hosts: true, How: "100ms", Means: "add this latency to its disks' reads", check: length},
+	{Verb: Hang, Lasts: true, Hosts: true, How: "sync", Means: "its disks complete nothing until the time is up; `read`, `write`, `sync`: only those hang", down: true, check: oneOf("read", "write", "sync")},
+	{Verb: Unreadable, Lasts: true, Hosts: true, How: "0..64M", Means: "its disks fail all reads, or those in this range of bytes, and then work again", down: true, check: byteRange},
 	{Verb: Fail, Lasts: true, Hosts: true, How: "write", Means: "its disks fail `read`, `write` or `sync` with an I/O error; then its process restarts", down: true, check: oneOf("read", "write", "sync")},
 	{Verb: Flip, Lasts: true, Hosts: true, How: "1%", Means: "its disks flip one bit in this share of writes", check: share},
 	{Verb: Forget, Lasts: true, Hosts: true, How: "1%", Means: "its disks acknowledge but drop this share of writes", check: share},
@@ -126,6 +136,16 @@ func length(how string) bool {
 }
 
 func size(how string) bool { _, ok := Size(how); return ok }
+
+func byteRange(how string) bool { _, _, ok := Range(how); return ok }
+
+// Range parses a range of bytes that is not empty, such as 16M..32M. It excludes its end.
+func Range(how string) (from, to int64, ok bool) {
+	first, last, _ := strings.Cut(how, "..")
+	start, _, startOK := sizes.Parse(first)
+	to, ok = Size(last)
+	return int64(start), to, ok && startOK && int64(start) < to
+}
 
 // Share parses a percentage above 0 and up to 100, and returns it as a fraction.
 func Share(how string) (float64, bool) {

@@ -49,7 +49,7 @@ func (r *rig) Break(ctx context.Context, a fault.Action, name string) (undo func
 		return nil, r.wipe(ctx, name)
 	case fault.Rollback:
 		return r.rollback(name, a.How == "machine")
-	case fault.Full, fault.Slow, fault.SlowSync, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
+	case fault.Full, fault.Slow, fault.SlowSync, fault.SlowRead, fault.Hang, fault.Unreadable, fault.Fail, fault.Flip, fault.Forget, fault.Misplace:
 		return r.breakDisk(a, name)
 	}
 	return r.breakNetwork(a, name)
@@ -132,16 +132,7 @@ func (r *rig) skew(name, how string) error {
 // breakDisk injects a fault into a host's disks. Silent corruption may be permanent, so such disks
 // are replaced after the round has been checked.
 func (r *rig) breakDisk(a fault.Action, name string) (undo func() error, err error) {
-	rule := map[fault.Verb]string{
-		fault.Full:     "allocate fails ENOSPC",
-		fault.Slow:     "any slow " + cmp.Or(a.How, "20ms"),
-		fault.SlowSync: "sync slow " + cmp.Or(a.How, "300ms"),
-		fault.Fail:     cmp.Or(a.How, "write") + " fails EIO",
-		fault.Flip:     "write " + cmp.Or(a.How, "1%") + " flips 35000",
-		fault.Forget:   "write " + cmp.Or(a.How, "1%") + " lost",
-		fault.Misplace: "write " + cmp.Or(a.How, "1%") + " misdirected 256K",
-	}[a.Do]
-	if undo, err = r.disks.add(name, rule); err != nil {
+	if undo, err = r.disks.add(name, diskRuleOf(a)); err != nil {
 		return nil, err
 	}
 	switch a.Do {
@@ -152,6 +143,26 @@ func (r *rig) breakDisk(a fault.Action, name string) (undo func() error, err err
 		undo = func() error { return errors.Join(healthy(), r.KillAtOnce(name)) }
 	}
 	return undo, nil
+}
+
+// diskRuleOf returns a disk fault in the syntax of disk.Rules.
+func diskRuleOf(a fault.Action) string {
+	where := ""
+	if from, to, ok := fault.Range(a.How); ok {
+		where = fmt.Sprintf("at %d..%d ", from, to)
+	}
+	return map[fault.Verb]string{
+		fault.Full:       "allocate fails ENOSPC",
+		fault.Slow:       "any slow " + cmp.Or(a.How, "20ms"),
+		fault.SlowSync:   "sync slow " + cmp.Or(a.How, "300ms"),
+		fault.SlowRead:   "read slow " + cmp.Or(a.How, "100ms"),
+		fault.Hang:       cmp.Or(a.How, "any") + " hangs",
+		fault.Unreadable: "read " + where + "fails EIO",
+		fault.Fail:       cmp.Or(a.How, "write") + " fails EIO",
+		fault.Flip:       "write " + cmp.Or(a.How, "1%") + " flips 35000",
+		fault.Forget:     "write " + cmp.Or(a.How, "1%") + " lost",
+		fault.Misplace:   "write " + cmp.Or(a.How, "1%") + " misdirected 256K",
+	}[a.Do]
 }
 
 // breakNetwork injects a fault into the paths between a node and the others.

@@ -169,7 +169,7 @@ func (p *play) credit(hosts int) {
 	add("P4", int(p.probed.Load()), "epochs in which the protocol guarantees of stores and metadata were checked")
 	add("P9", len(p.fleet), "VMs migrated, stopped and started, with no stray instance left on a host")
 	add("P5", hosts, "replicas read completely and compared")
-	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail), "disk corruptions and errors, with all stores scrubbed afterwards")
+	add("P6", sum(fault.Flip, fault.Forget, fault.Misplace, fault.Fail, fault.Unreadable), "disk corruptions and errors, with all stores scrubbed afterwards")
 	if _, fills := p.sc.Has("fill"); fills || p.rep.Fill != nil {
 		add("P7", p.x.Faults, "faults during which no client saw an error, other than for lack of space")
 	} else {

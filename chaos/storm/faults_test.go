@@ -1,0 +1,32 @@
+package storm
+
+import (
+	"reflect"
+	"testing"
+
+	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/chunk/disk"
+)
+
+// A host ignores rules that it cannot parse, so a wrong one would let a run pass without its fault.
+func TestSickDiskFaultsBecomeDiskRules(t *testing.T) {
+	for line, rule := range map[string]string{
+		"hang host 1s":                   "any hangs",
+		"hang host 1s sync":              "sync hangs",
+		"slow-read host 1s":              "read slow 100ms",
+		"slow-read host 1s 2s":           "read slow 2s",
+		"unreadable host 1s":             "read fails EIO",
+		"unreadable host 1s 0..64M":      "read at 0..64M fails EIO",
+		"unreadable host 1s 1.5MiB..1GB": "read at 1536K..1G fails EIO",
+	} {
+		s, err := fault.Parse("at 1s " + line)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text := diskRuleOf(fault.Action{Do: s.Rules[0].Do, How: s.Rules[0].How})
+		got, err := disk.ParseRules(text)
+		if want, wantErr := disk.ParseRules(rule); err != nil || wantErr != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%s became %q, want %q: %v, %v", line, text, rule, err, wantErr)
+		}
+	}
+}
