@@ -23,7 +23,8 @@ type Faulty struct {
 	fit   []uint64 // per rule: operations that matched its kind and range
 	hit   []uint64 // per rule: operations it was applied to
 	rng   *rand.Rand
-	held  []*Op // hung operations
+	held  []*Op                 // hung operations
+	since map[*Op]time.Duration // when each hung or delayed operation began
 	done  bool
 	slow  sync.WaitGroup
 	cache cache
@@ -36,7 +37,7 @@ var (
 
 // NewFaulty wraps under, and closes it on Close. seed determines which operations a P% rule hits.
 func NewFaulty(under Disk, rules Rules, seed uint64) *Faulty {
-	f := &Faulty{under: under, closed: make(chan struct{}), rng: rand.New(rand.NewPCG(seed, 7)), after: func(d time.Duration, do func()) { time.AfterFunc(d, do) }}
+	f := &Faulty{under: under, closed: make(chan struct{}), since: map[*Op]time.Duration{}, rng: rand.New(rand.NewPCG(seed, 7)), after: func(d time.Duration, do func()) { time.AfterFunc(d, do) }}
 	f.SetRules(rules)
 	return f
 }
@@ -49,12 +50,30 @@ func (f *Faulty) SetRules(rules Rules) {
 	}
 	f.mu.Lock()
 	f.rules, f.fit, f.hit = rules, make([]uint64, len(rules)), make([]uint64, len(rules))
-	held := f.held
-	f.held = nil
+	held := f.takeHeld()
 	f.mu.Unlock()
 	for _, op := range held {
 		f.Submit(op)
 	}
+}
+
+// takeHeld ends the hang of all operations and returns them. The caller must hold f.mu.
+func (f *Faulty) takeHeld() (held []*Op) {
+	held, f.held = f.held, nil
+	for _, op := range held {
+		delete(f.since, op)
+	}
+	return held
+}
+
+// Oldest returns the age of the oldest operation that a rule hangs or delays, or 0 if there is none.
+func (f *Faulty) Oldest() (age time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, at := range f.since {
+		age = max(age, now()-at)
+	}
+	return age
 }
 
 // followEvery is the polling interval for new rules.
@@ -94,8 +113,7 @@ func (f *Faulty) Close() error {
 		close(f.closed)
 	}
 	f.done = true
-	held := f.held
-	f.held = nil
+	held := f.takeHeld()
 	f.mu.Unlock()
 	for _, op := range held {
 		f.under.Submit(op)
@@ -133,6 +151,9 @@ func (f *Faulty) Submit(op *Op) {
 		f.pass(op, nil)
 	case r.Effect == Slow: // a delayed sync must not flush the cache early
 		f.after(r.Delay, func() {
+			f.mu.Lock()
+			delete(f.since, op)
+			f.mu.Unlock()
 			f.pass(op, nil)
 			f.slow.Done()
 		})
@@ -246,8 +267,9 @@ func (f *Faulty) decide(op *Op) *Rule {
 	case chosen.Effect == Hangs && f.done:
 		return nil
 	case chosen.Effect == Hangs:
-		f.held = append(f.held, op)
+		f.held, f.since[op] = append(f.held, op), now()
 	case chosen.Effect == Slow:
+		f.since[op] = now()
 		f.slow.Add(1)
 	}
 	return chosen

@@ -56,3 +56,26 @@ func TestInjectedFaultsLieBelowTheStagingArea(t *testing.T) {
 		t.Error("the store has not noticed that its disk fails writes")
 	}
 }
+
+// A host judges a disk by its oldest operation, so that must include one that a rule holds up.
+func TestInjectedHangHasAnAge(t *testing.T) {
+	dir, id := t.TempDir(), ids.NewStoreID()
+	cfg := Config{Path: filepath.Join(dir, "store"), SizeBytes: 16 << 20, Thin: true, Cluster: "c", Boot: "b", Dir: dir, Number: 1}
+	inject := followRules(t, &cfg)
+	must(t, Create(cfg, id))
+	s, err := Open(cfg, id)
+	must(t, err)
+	inject("any hangs")
+	done := make(chan error, 1)
+	s.disk.Submit(&disk.Op{Kind: disk.Read, Bufs: [][]byte{disk.Aligned(disk.Align)}, Done: func(err error) { done <- err }})
+	inject("any hangs; sync lost") // time passes
+	if s.OldestOperation() == 0 {
+		t.Error("a hung read has no age")
+	}
+	inject("")
+	must(t, <-done)
+	must(t, s.Close())
+	if age := s.OldestOperation(); age != 0 {
+		t.Errorf("an operation is %v old after the hang", age)
+	}
+}

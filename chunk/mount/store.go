@@ -60,8 +60,9 @@ type Store struct {
 	cfg      Config
 	kind     string
 	disk     disk.Disk
-	file     *disk.File // disk, without the staging area and injected faults
-	staging  *StageFile // nil if unstaged is set
+	file     *disk.File   // disk, without the staging area and injected faults
+	faulty   *disk.Faulty // nil unless faults are injected
+	staging  *StageFile   // nil if unstaged is set
 	unstaged error
 	pages    *Pages
 	record   *record
@@ -156,9 +157,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 // it meets them as it would meet a disk's. It returns nil if the store has to do without a staging area.
 func (s *Store) wrapDisk(id ids.StoreID) (stage *disk.Stage) {
 	if s.cfg.Rules != nil {
-		faulty := disk.NewFaulty(s.disk, s.cfg.Rules, uint64(s.cfg.Number))
-		if s.disk = faulty; s.cfg.NextRules != nil {
-			faulty.Follow(s.cfg.NextRules)
+		s.faulty = disk.NewFaulty(s.disk, s.cfg.Rules, uint64(s.cfg.Number))
+		if s.disk = s.faulty; s.cfg.NextRules != nil {
+			s.faulty.Follow(s.cfg.NextRules)
 		}
 	}
 	if s.staging, s.unstaged = OpenStageFile(s.cfg.Dir, id); s.unstaged == nil {
@@ -193,7 +194,12 @@ func (s *Store) Size() int64 { return s.disk.Size() }
 func (s *Store) Latency() disk.Latency { return s.file.Latency() }
 
 // OldestOperation returns how long the store's file or device has been working on its oldest operation.
-func (s *Store) OldestOperation() time.Duration { return s.file.Oldest() }
+func (s *Store) OldestOperation() time.Duration {
+	if s.faulty != nil {
+		return max(s.file.Oldest(), s.faulty.Oldest())
+	}
+	return s.file.Oldest()
+}
 
 // Older returns why the store may be an older copy of itself, or "" if it is trusted.
 func (s *Store) Older() string { return s.older }
