@@ -25,6 +25,7 @@ type read struct {
 	left       atomic.Int32
 	flags      uint16
 	into       bool       // buf belongs to the caller and is valid only during its Submit
+	repeated   bool       // after a wrong checksum (reread.go)
 	loan       *wire.Loan // of the caller's buf
 	vol        ids.VolumeID
 	chunk      ids.ChunkID
@@ -303,6 +304,10 @@ func (r *read) gotRun(err error) {
 // finishRead verifies the data and replies. An unreadable block has the status of a corrupt one,
 // because both are repaired from another replica.
 func (s *Store) finishRead(r *read, out *outbox) {
+	if r.needsConfirming() {
+		r.repeat()
+		return
+	}
 	rep := &wire.Reply{Kind: wire.Read, ID: r.id, Data: r.buf}
 	if e := r.failed.Load(); e != nil {
 		rep = r.corrupt(0, (*e).Error())
