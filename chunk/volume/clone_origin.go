@@ -354,7 +354,7 @@ func holesOf(es []wire.Entry) (out []run) {
 
 // beginViews fills the holes of a read from the origins. The read's data is in rd.buf.
 func (e *Engine) beginViews(rd *read, holes []run) {
-	rd.until = e.counter
+	rd.until, rd.since = e.counter, e.now
 	rd.views = 1 // held until all views have been started
 	e.viewing = append(e.viewing, rd)
 	index := ids.ChunkIndex(rd.piece.off / (uint64(e.perChunk) * ids.BlockSize))

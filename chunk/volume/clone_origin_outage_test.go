@@ -2,6 +2,7 @@ package volume
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -34,5 +35,29 @@ func TestCloneReadWaitsForOriginStore(t *testing.T) {
 		if !bytes.Equal(op.Data, want[:ids.BlockSize]) {
 			w.fail("%v: the read returns other data than the snapshot has", k)
 		}
+	}
+}
+
+// No member of the clone is missing, so only the wait shows the problem.
+func TestWaitForOriginIsReported(t *testing.T) {
+	o, w, _ := cloned(t, 1)
+	for _, s := range o.stores {
+		s.tamper = func(q *wire.Request, r *wire.Reply) {
+			if q.Kind == wire.Read {
+				*r = wire.Reply{Kind: q.Kind, ID: q.ID, Status: status.Unavailable}
+			}
+		}
+	}
+	w.do(&Op{Kind: OpRead, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, w.ok("read"))
+	if w.settleFor(reportWaitAfter / 2); w.e.Info().Why != "" {
+		w.fail("the read has only begun to wait")
+	}
+	w.settleFor(reportWaitAfter)
+	if in := w.e.Info(); !strings.HasPrefix(in.Why, "a read has waited") || in.Oldest < reportWaitAfter {
+		w.fail("the oldest request has waited for %v, and the reason is %q", in.Oldest, in.Why)
+	}
+	o.stores[2].tamper = nil
+	if w.until("read", w.idle); w.e.Info().Why != "" {
+		w.fail("the read is still reported")
 	}
 }

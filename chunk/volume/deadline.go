@@ -195,37 +195,36 @@ func (e *Engine) probeRead(r *replica, rd *read) {
 // oldestWait returns for how long the oldest request has waited for a store or for a chunk. It
 // describes a wait that is long enough to report.
 func (e *Engine) oldestWait() (age time.Duration, why string) {
-	note := func(since time.Duration, kind string, r *replica) {
+	note := func(since time.Duration, kind string, whom func() string) {
 		if e.now-since <= age {
 			return
 		}
 		if age = e.now - since; age >= reportWaitAfter {
-			whom := "the metadata service"
-			if r != nil {
-				whom = r.name()
-			}
-			why = fmt.Sprintf("a %s has waited more than %v for %s", kind, reportWaitAfter, whom)
+			why = fmt.Sprintf("a %s has waited more than %v for %s", kind, reportWaitAfter, whom())
 		}
 	}
 	if j := e.inFlight.root.next; !e.inFlight.empty() {
 		for pos, r := range j.c.replicas {
 			if j.awaits(pos) {
-				note(j.startedAt, "write", r)
+				note(j.startedAt, "write", r.name)
 			}
 		}
 	}
 	for _, r := range e.replicas {
 		if _, pending := e.flush.need[r]; pending && e.flush.running && e.flushAwaited() {
-			note(e.flush.lastAt, "flush", r)
+			note(e.flush.lastAt, "flush", r.name)
 		}
 		if s := r.oldestRead.slot(r); s != nil && s.read != nil && s.read.job == nil {
-			note(s.read.at, "read", r) // which a reconnect does not reset
+			note(s.read.at, "read", r.name) // which a reconnect does not reset
 		} else if s != nil {
-			note(s.at, "read", r)
+			note(s.at, "read", r.name)
 		}
 	}
+	if len(e.viewing) > 0 { // it may be waiting for a connection, and then has no slot
+		note(e.viewing[0].since, "read", func() string { return "the stores of the clone's parent" })
+	}
 	if len(e.alloc.pieces) > 0 {
-		note(e.alloc.since, "write to a new chunk", nil)
+		note(e.alloc.since, "write to a new chunk", func() string { return "the metadata service" })
 	}
 	return age, why
 }

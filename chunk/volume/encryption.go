@@ -396,7 +396,7 @@ func (e *Engine) layersOf(op *Op) (head ids.LayerID, chain []ids.LayerID) {
 // origin.
 func (e *Engine) viewHeader(p piece) {
 	rd := e.newRead()
-	rd.op, rd.piece, rd.until, rd.views = p.op, p, e.counter, 1
+	rd.op, rd.piece, rd.until, rd.views, rd.since = p.op, p, e.counter, 1, e.now
 	rd.first, rd.count = e.blocks(p)
 	rd.buf = make([]byte, int(rd.count)*ids.BlockSize)
 	e.viewing = append(e.viewing, rd)

@@ -25,8 +25,9 @@ type read struct {
 	at        time.Duration
 
 	// State of a clone's read that continues in its origins (clone_origin.go).
-	buf    []byte // whole blocks
-	views  int    // outstanding views, plus one while they are being started
+	since  time.Duration // when it began to wait for them
+	buf    []byte        // whole blocks
+	views  int           // outstanding views, plus one while they are being started
 	failed status.Kind
 	shown  bool // an origin supplied data
 	again  bool // the clone was flattened meanwhile, so the read is repeated
