@@ -156,7 +156,8 @@ func (h simHeader) over() bool {
 // ends.
 func (h simHeader) wait(begin func(done func())) {
 	var wake func()
-	for done := false; !done && !h.over(); {
+	done := false // not a loop variable, of which each iteration has its own
+	for !done && !h.over() {
 		h.a.g.w.await(headerWait, func(answer func()) {
 			first := wake == nil
 			if wake = answer; first {
