@@ -60,6 +60,9 @@ func (a *attachment) step(ev volume.Event) {
 	if a.dead {
 		return
 	}
+	if sick := a.g.w.sick; sick != nil {
+		sick.submitted(a, ev)
+	}
 	out := a.takeOut()
 	a.e.Step(a.g.now(), ev, out)
 	a.after(out)
@@ -108,6 +111,9 @@ func (a *attachment) bind(out *volume.Out) []outbox {
 		s := &out.Sends[i]
 		a.g.w.secrets.leaves(a, s.Req)
 		a.g.w.check.sentToCharged(s.Req)
+		if sick := a.g.w.sick; sick != nil {
+			sick.sent(a, s)
+		}
 		p := a.peers[s.Replica]
 		if (p.link == nil && p.local == nil) || s.Gen <= p.base {
 			continue
@@ -147,6 +153,9 @@ func (a *attachment) perform(out *volume.Out, boxes []outbox) {
 		l.List.User.(*backup).listed(l)
 	}
 	for _, d := range out.Done {
+		if sick := a.g.w.sick; sick != nil {
+			sick.answered(d.Op)
+		}
 		then, ok := d.Op.User.(func(status.Kind))
 		switch {
 		case d.Op.Header:

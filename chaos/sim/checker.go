@@ -164,6 +164,7 @@ func (c *checker) refused(o *op, k status.Kind) {
 		c.w.stats.Unknown++
 	case k == status.NoSpace && (o.Kind == volume.OpWrite || o.Kind == volume.OpZero && (o.Off|o.Len)%ids.BlockSize != 0) && c.mayLackRoom(o): // zeroing part of a block writes data
 	case (k == status.IO || k == status.Poison || k == status.Corrupt) && c.w.shape.rot:
+	case k == status.IO && c.w.sick != nil && c.w.sick.mayFail(o):
 	case k == status.IO && c.noHealthyReplica(o): // P5: wait or EIO
 	default:
 		c.w.violate("P7", "%s failed: %s", o, k)
@@ -543,7 +544,8 @@ func (c *checker) same(x, y wire.Entry) bool {
 	if x.Layer != y.Layer { // one replica has moved the block to another layer, and the checksum covers the layer
 		x.Layer, x.Sum = y.Layer, y.Sum
 	}
-	return x == y || poison && c.w.shape.rot && x.Block == y.Block && x.Version == y.Version
+	unrepaired := c.w.shape.rot || c.w.shape.sick && !c.w.faults.over
+	return x == y || poison && unrepaired && x.Block == y.Block && x.Version == y.Version
 }
 
 // seen returns the entries of a store that are visible in the volume and in each of its snapshots.

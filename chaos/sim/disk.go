@@ -26,6 +26,7 @@ type faultyDisk struct {
 	failNext  bool          // the next write or sync fails with EIO
 	failFor   time.Duration // delay from that failure to the restart of the process
 	rot       Kind          // corruption to apply to the next write, or ""
+	sick      sickness
 }
 
 var (
@@ -41,14 +42,15 @@ func (d *faultyDisk) Close() error { return nil }
 
 // ReadNow implements disk.Immediate.
 func (d *faultyDisk) ReadNow(b []byte, off int64) bool {
-	return (d.now || d.immediate && d.hungUntil <= d.w.now && d.slow == 0) && d.mem.ReadNow(b, off)
+	cached := d.immediate && (d.hungUntil <= d.w.now || d.suffers(hangUncached)) && d.slow+d.delay(disk.Read) == 0
+	return (d.now || cached) && !d.misreads(off, int64(len(b))) && d.mem.ReadNow(b, off)
 }
 
 // Submit implements disk.Disk. A sync takes effect either on submission or on completion, so it may
 // or may not cover writes in between.
 func (d *faultyDisk) Submit(op *disk.Op) {
 	if d.now {
-		d.mem.Submit(op)
+		op.Done(d.apply(op))
 		return
 	}
 	if op.Kind == disk.Sync && d.w.chance(2) && !d.failNext {
@@ -57,6 +59,9 @@ func (d *faultyDisk) Submit(op *disk.Op) {
 	d.pending = append(d.pending, op)
 	lane := &d.lanes[op.Kind]
 	if op.Kind == disk.Write && d.node.staging.used { // concurrent writes complete in any order
+		lane = new(time.Duration)
+	}
+	if op.Kind == disk.Read && d.suffers(slowReads) { // slow reads overlap
 		lane = new(time.Duration)
 	}
 	*lane = max(*lane, d.w.now, d.hungUntil) + d.latency(op.Kind)
@@ -68,7 +73,7 @@ func (d *faultyDisk) latency(k disk.Kind) time.Duration {
 	if k == disk.Sync {
 		lo, hi = 100*time.Microsecond, 2*time.Millisecond
 	}
-	return d.w.span(lo, hi) + d.slow
+	return d.w.span(lo, hi) + d.slow + d.delay(k)
 }
 
 // complete finishes op after a delay, or later if the disk hangs by then.
@@ -130,9 +135,16 @@ func length(op *disk.Op) int64 {
 
 // apply performs op on the underlying memory disk.
 func (d *faultyDisk) apply(op *disk.Op) (err error) {
+	if op.Kind == disk.Discard && d.sick.ignoresDiscards {
+		d.w.reached["discard ignored"]++
+		return nil
+	}
 	o := *op
 	o.Done = func(e error) { err = e }
 	d.mem.Submit(&o)
+	if err == nil && op.Kind == disk.Read && d.misreads(op.Off, length(op)) {
+		return d.misread(op)
+	}
 	return err
 }
 

@@ -48,6 +48,9 @@ import (
 //   - The metadata is not restored (MetaRestore) in runs with corruption, VMs or resizes, because
 //     the backup has its own VMs and its own volume size.
 //   - Runs with tasks lack the faults in notWithTasks.
+//   - In runs with sick disks, a block is corrupted permanently only on one disk, and only while it has
+//     another replica in sync, which is not given up for being offline. All other faults of such
+//     disks pass.
 type Kind string
 
 // The fault kinds. Their values appear in replay files.
@@ -180,6 +183,7 @@ type shape struct {
 	// No seed draws these; only tests set them.
 	quota      bool          // the volume's tenant has a physical quota
 	tasks      bool          // the run has tasks; it cannot have VMs or corruption too
+	sick       bool          // the run has sick disks; it cannot have VMs, tasks or rot too
 	snapshots  int           // at a time; 0: fewSnapshots
 	largeDisks bool          // twice the usual size
 	fewLayers  bool          // one host limits the volume to wire.FewLayers layers
@@ -302,7 +306,7 @@ func (s shape) takesOut(k Kind) bool {
 	switch k {
 	case KillGate, PauseGate:
 		return s.local
-	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Rotate, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore:
+	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Rotate, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore, startScrub:
 		return false
 	}
 	return !isRot(k)

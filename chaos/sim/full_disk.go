@@ -21,6 +21,8 @@ type ballast struct {
 	count  uint32 // blocks in the next write
 	full   bool
 	over   bool
+
+	churning int // the life of the store in which an overwrite is pending, or 0
 }
 
 const (
@@ -55,12 +57,7 @@ func (b *ballast) more() {
 		return
 	}
 	b.count = cmp.Or(b.count, ballastWrite)
-	const per = 1 << 12 // blocks per chunk
-	q := &wire.Request{Kind: wire.Write, Volume: b.volume, Chunk: ids.ChunkID(1 + b.next/per), Block: ids.Block(b.next % per), Count: b.count,
-		Version: 1, Epoch: ids.MaxEpoch, Data: make([]byte, b.count*ids.BlockSize)}
-	for i := range q.Count {
-		q.Sums = append(q.Sums, wire.BlockSum(q.Volume, q.Chunk, 0, q.Block+ids.Block(i), 1, q.Data[:ids.BlockSize]))
-	}
+	q := b.write(b.next, b.count, 1)
 	life := b.n.life
 	b.n.store.Submit([]*wire.Request{q}, sinkFunc(func(rs []*wire.Reply) {
 		w.after(0, func() {
@@ -77,6 +74,29 @@ func (b *ballast) more() {
 			b.more()
 		})
 	}))
+}
+
+func (b *ballast) write(first uint64, count uint32, v ids.Version) *wire.Request {
+	const per = 1 << 12 // blocks per chunk
+	q := &wire.Request{Kind: wire.Write, Volume: b.volume, Chunk: ids.ChunkID(1 + first/per), Block: ids.Block(first % per), Count: count,
+		Version: v, Epoch: ids.MaxEpoch, Data: make([]byte, count*ids.BlockSize)}
+	for i := range q.Count {
+		q.Sums = append(q.Sums, wire.BlockSum(q.Volume, q.Chunk, 0, q.Block+ids.Block(i), v, q.Data[:ids.BlockSize]))
+	}
+	return q
+}
+
+// churn overwrites a part of the ballast, unless the last such write is pending. That uses up free
+// segments, which only compaction brings back.
+func (b *ballast) churn() {
+	const count = 16
+	w := b.n.w
+	if b.over || !b.n.up() || b.next <= count || b.churning == b.n.life {
+		return
+	}
+	b.churning = b.n.life
+	q := b.write(w.rng.Uint64N(b.next-count), count, ids.Version(w.tick()))
+	b.n.store.Submit([]*wire.Request{q}, sinkFunc(func([]*wire.Reply) { b.churning = 0 }))
 }
 
 // unfair reports whether this store must resync while another replica is offline. Without space for

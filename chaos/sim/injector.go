@@ -73,6 +73,9 @@ func newWorld(cfg Config) *world {
 	if w.shape.tasks {
 		w.tasks = newTasks(w)
 	}
+	if w.shape.sick {
+		w.sick = newSickRun(w)
+	}
 	return w
 }
 
@@ -90,6 +93,9 @@ func (in *injector) begun(n int) {
 	for !in.healed && in.next < len(in.plan) && in.plan[in.next].At <= n {
 		f := in.plan[in.next]
 		in.next++
+		if in.w.sick != nil {
+			f = in.w.sick.aim(f)
+		}
 		if !in.w.cfg.unfair && !in.fair(f) {
 			continue
 		}
@@ -123,7 +129,7 @@ func (in *injector) quiet() bool {
 	}
 	for _, n := range w.nodes {
 		m := w.meta.member(n)
-		if !n.up() || n.pausedUntil > w.now || n.disk.hungUntil > w.now || n.store.Usage().State != "ok" || n.lostAt != 0 || n.gone || m != nil && !m.InSync {
+		if !n.up() || n.pausedUntil > w.now || !n.disk.sound() || n.store.Usage().State != "ok" || n.lostAt != 0 || n.gone || m != nil && !m.InSync {
 			return false
 		}
 	}
@@ -145,6 +151,8 @@ func (in *injector) fair(f Fault) bool {
 		n := in.w.nodes[f.Host]
 		im := n.imageOf(f)
 		return in.w.shape.replicas > 1 && in.quiet() && len(in.w.livingClones()) == 0 && in.w.vms == nil && im != nil && (f.clean() || n.marked(im))
+	case f.Kind == corruptBlock:
+		return in.w.sick.mayCorrupt(f)
 	case isRot(f.Kind):
 		return in.w.shape.rot
 	case in.w.shape.takesOut(f.Kind) && slices.ContainsFunc(in.w.nodes, func(n *node) bool { return n.gone }):
@@ -181,6 +189,7 @@ func (in *injector) heal() {
 	in.healed = true
 	for _, n := range in.w.nodes {
 		n.disk.failNext = false
+		n.disk.sick.until = 0
 	}
 }
 
@@ -234,7 +243,7 @@ func (in *injector) do(f Fault) {
 	case HandOver:
 		w.operator.handOver(g)
 	default:
-		if !in.operate(f, n) {
+		if !in.operate(f, n) && (w.sick == nil || !w.sick.inject(f, n)) {
 			in.process(f)
 		}
 	}
@@ -490,6 +499,9 @@ func (in *injector) copies(f Fault) int {
 	least := 2
 	if w.shape.rot {
 		least = 3
+	}
+	if w.shape.sick {
+		least = 1
 	}
 	most := min(in.places(), 5)
 	if w.shape.replicas < least || most < least {

@@ -15,6 +15,9 @@
 //	world.go           the event queue and the state hash
 //	disk.go            a disk: chunk/disk.Mem with latency, hangs, errors and corruption
 //	disk_image.go      disks restored from old images
+//	sick_disk.go       disks that fail reads, hang or are slow for a while
+//	sick_run.go        injecting those faults
+//	sick_checks.go     the invariants of runs with sick disks
 //	full_disk.go       stores without free space
 //	store_node.go      a chunk server process with its connections and its store
 //	gc.go              the stores' garbage collection
@@ -149,6 +152,9 @@ func (w *world) play() {
 		w.operator.drain(n, false)
 	}
 	w.tasks.finish()
+	if w.sick != nil {
+		w.sick.awaitRepairs()
+	}
 	w.converge("healed")
 	w.faults.over = true
 	w.everythingRead()

@@ -61,6 +61,9 @@ func newNode(w *world, i int) *node {
 		n.id[b] = byte(0x10*(i+1) + b)
 	}
 	n.disk = &faultyDisk{w: w, node: n, immediate: w.chance(2)}
+	if w.shape.sick {
+		n.disk.sick = sickness{ignoresDiscards: w.chance(2), used: w.chance(2), badReadAt: -1}
+	}
 	n.format()
 	return n
 }
@@ -77,6 +80,9 @@ func (n *node) format() {
 		n.disk.mem = mems.Get().(*disk.Mem)
 	}
 	n.disk.mem.Clear()
+	if n.disk.sick.used {
+		n.disk.mem = usedDisk().Crash(0, 100)
+	}
 	n.pages = &savedPages{n: n, keys: map[string][]savedPage{}}
 	n.disk.now = true
 	err := store.Make(n.disk, store.Format{ID: n.id, Incarnation: ids.Incarnation(1000 * n.formats), Cluster: cluster,
@@ -96,7 +102,7 @@ func (n *node) open() (*store.Store, error) {
 	defer func() { n.disk.now = false }()
 	d, stage := n.stagedDisk()
 	s, err := store.Open(store.Config{Disk: d, Stage: stage, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Clock: storeClock{n, n.life}})
+		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Unreadable: unreadable, Clock: storeClock{n, n.life}})
 	if err == nil && n.index%2 == 0 { // the others have no summaries, and take no turns
 		s.UpgradeFinished()
 	}
@@ -128,6 +134,9 @@ func (n *node) start() {
 	s, err := n.open()
 	if err != nil {
 		n.w.note(n.name, "unreadable", func() string { return err.Error() })
+		if n.w.sick != nil && n.reopens() {
+			return
+		}
 		if !n.w.faults.rotten(n) {
 			n.w.violate("P3", "cannot reopen %s: %v", n.name, err)
 			return

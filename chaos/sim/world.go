@@ -34,6 +34,7 @@ type world struct {
 	vms      *vms     // nil in runs without VMs
 	secrets  *secrets // nil in runs without encryption
 	tasks    *tasks   // nil in runs without tasks
+	sick     *sickRun // nil in runs without sick disks
 
 	reached map[string]int // counts of rare situations, which tests require their runs to reach
 
