@@ -129,8 +129,17 @@ func (s *Store) mayPointTo(k badKey, e entry) bool {
 
 // damaged handles a gateway's request for the bad blocks of its volume.
 func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
-	for k, e := range s.bad.known {
-		if k.v == q.Volume && e.kind == kindData && s.stillBad(k, e.entry) { // poison cannot be repaired from any replica
+	var keys []badKey
+	for k := range s.bad.known {
+		if k.v == q.Volume {
+			keys = append(keys, k)
+		}
+	}
+	slices.SortFunc(keys, func(a, b badKey) int { // before the lookups, which load and evict index pages
+		return cmp.Or(cmp.Compare(a.c, b.c), cmp.Compare(a.l, b.l), cmp.Compare(a.b, b.b))
+	})
+	for _, k := range keys {
+		if e := s.bad.known[k]; e.kind == kindData && s.stillBad(k, e.entry) { // poison cannot be repaired from any replica
 			tag, err := s.idx.tag(s.chunkOf(k.v, k.c, k.l), k.b)
 			if err != nil {
 				continue // a read of the block will report the error
@@ -138,9 +147,6 @@ func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
 			rep.Entries = append(rep.Entries, wire.Entry{Chunk: k.c, Layer: k.l, Block: k.b, Version: e.version, Kind: wire.EntryData, Sum: e.sum, Tag: tag})
 		}
 	}
-	slices.SortFunc(rep.Entries, func(a, b wire.Entry) int {
-		return cmp.Or(cmp.Compare(a.Chunk, b.Chunk), cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Block, b.Block))
-	})
 	n := wire.MaxEntries
 	if q.Count > 0 {
 		n = min(n, int(q.Count))
