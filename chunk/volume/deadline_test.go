@@ -135,7 +135,7 @@ func TestDeepQueueMissesNoDeadline(t *testing.T) {
 	}
 }
 
-func TestLongWaitIsReported(t *testing.T) {
+func TestOverdueRequestIsReported(t *testing.T) {
 	for kind, submit := range map[string]func(*world) *Op{
 		"write": func(w *world) *Op { return w.write(1, 9) },
 		"read":  func(w *world) *Op { return w.read(1) },
