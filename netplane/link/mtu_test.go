@@ -12,7 +12,7 @@ import (
 
 // manualPaths returns a prober whose rounds the test runs.
 func manualPaths(t *testing.T) *Paths {
-	p := NewPaths(PathsConfig{Every: time.Hour})
+	p := NewPaths(PathsConfig{Every: time.Hour, Single: true})
 	t.Cleanup(func() {
 		if err := p.Close(); err != nil {
 			t.Error(err)

@@ -64,6 +64,7 @@ type PathsConfig struct {
 	Names  []string      // display names of the paths, in the same order; may have fewer entries
 	Every  time.Duration // between probes of one path; 0: 100 ms
 	Log    *slog.Logger  // nil: no log
+	Single bool          // also probe peers with a single address, for the MTU
 	// Observe, if not nil, is called whenever a path of a peer with several paths fails or recovers.
 	Observe func(PathState)
 }
@@ -186,7 +187,7 @@ func (p *Paths) peer(addrs string) *peer {
 }
 
 func (p *Paths) newPeer(list []string) *peer {
-	if len(p.peers) >= maxPeers || len(list) > maxAddrs || len(list) > 1 && slices.ContainsFunc(list, hasName) {
+	if len(p.peers) >= maxPeers || len(list) > maxAddrs || len(list) == 1 && !p.cfg.Single || len(list) > 1 && slices.ContainsFunc(list, hasName) {
 		return nil
 	}
 	pr := &peer{}

@@ -184,6 +184,9 @@ func TestPathsOrder(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+	if p.Watch("10.0.0.1:1"); len(p.peers) != 0 || p.order("10.0.0.1:1", 0) != nil {
+		t.Error("a peer with one address is probed")
+	}
 	const addrs = "10.0.0.1:1,10.1.0.1:1,10.2.0.1:1,10.3.0.1:1"
 	p.Watch(addrs)
 	ways := p.peers[addrs].paths

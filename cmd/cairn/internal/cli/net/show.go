@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -48,10 +49,11 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 
 // headline returns the first line of the output, or "" if there are problems to list instead.
 func headline(w *admin.Network) string {
+	remote := func(addr string) bool { return !config.IsLoopback(addr) }
 	switch unmeasured := w.Unmeasured(); {
 	case len(w.Problems) > 0 || len(w.Silent) > 0:
 		return ""
-	case len(w.Hosts) < 2:
+	case len(w.Hosts) < 2 || !slices.ContainsFunc(slices.Collect(maps.Keys(w.Names)), remote):
 		return "there are no paths between hosts to measure"
 	case len(unmeasured) > 0:
 		return "no problem is known, but some paths are not measured: " + units.Some(unmeasured) +

@@ -86,3 +86,10 @@ func hostsOf(lists ...string) (hosts []string) {
 	}
 	return hosts
 }
+
+// IsLoopback reports whether addr is a single loopback address with a port. No network lies between
+// hosts with such addresses, so they neither send nor answer probes.
+func IsLoopback(addr string) bool {
+	at, err := netip.ParseAddrPort(addr)
+	return err == nil && at.Addr().IsLoopback()
+}

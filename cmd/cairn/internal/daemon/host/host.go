@@ -163,7 +163,7 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 		return h, err
 	}
 	h.log.Info("stores open")
-	dataL, err := link.ListenPatiently(link.Config{Addr: cfg.Data, Echo: true, DSCP: cfg.Network.DSCP})
+	dataL, err := link.ListenPatiently(link.Config{Addr: cfg.Data, Echo: !config.IsLoopback(cfg.Data), DSCP: cfg.Network.DSCP})
 	if err != nil {
 		return h, err
 	}

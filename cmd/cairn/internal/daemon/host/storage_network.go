@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -26,7 +27,7 @@ func (h *Host) startNetwork() (err error) {
 		h.cleanups = append(h.cleanups, h.net.Close)
 	}
 	link.PreferSource(h.cfg.Data)
-	cfg := link.PathsConfig{Log: h.log, Names: n.Names}
+	cfg := link.PathsConfig{Log: h.log, Names: n.Names, Single: !config.IsLoopback(h.cfg.Data)}
 	if h.net != nil {
 		cfg.Observe = func(s link.PathState) {
 			was := "is up"
@@ -62,6 +63,9 @@ const (
 // watchPeers probes the paths to other hosts in advance, so that a dial can pick the best path and
 // `cairn status` can show failed ones and wrong MTUs.
 func (h *Host) watchPeers(ctx context.Context) {
+	if config.IsLoopback(h.cfg.Data) {
+		return
+	}
 	longest := peersEvery
 	if len(link.SplitAddrs(h.cfg.Data)) == 1 {
 		longest = peersEverySingle
