@@ -1,4 +1,4 @@
-// This file gives the store the time, for sharing the disk (turns.go and rests.go).
+// This file gives the store the time, for sharing the disk (turns.go, rests.go and copy_pressure.go).
 
 package store
 
@@ -48,6 +48,7 @@ func (s *Store) wake(alarm time.Duration) {
 	if s.time.alarm == alarm && !s.stopped() {
 		s.time.alarm = 0
 		s.readClock()
+		s.releaseCopies(&out)
 		if err := s.resumeHousekeeping(&out); err != nil {
 			s.fail(err, &out)
 		}

@@ -18,6 +18,8 @@ type syncWait struct {
 	c    *caller
 	rep  *wire.Reply
 	then func(*outbox) // called under the lock
+
+	until deadline // if set, rep is sent by then anyway (copy_pressure.go)
 }
 
 // flush replies once everything staged before it is durable. The request's durable version is

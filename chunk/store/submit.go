@@ -454,7 +454,7 @@ func (s *Store) change(c *caller, q *wire.Request, out *outbox) error {
 	}
 	s.compact.idle = false // the change may have made blocks dead
 	s.defrag.noteRequest(q)
-	s.afterAppends(c, &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}, out)
+	s.replyToChange(c, q, &wire.Reply{Kind: q.Kind, ID: q.ID, Flags: s.noteWrite(v, q)}, out)
 	return nil
 }
 

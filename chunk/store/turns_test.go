@@ -24,6 +24,10 @@ type timedStore struct {
 	taken    map[time.Duration]int
 	ctr      uint64
 	answered map[uint64]func(*wire.Reply)
+
+	writeBack bool          // writes go to a cache, and three quarters of their time is due at the next sync
+	dirty     time.Duration // what is due
+	syncDelay time.Duration // added to each sync, while the disk does other work
 }
 
 const burstPeriod = 100 * time.Millisecond
@@ -69,17 +73,22 @@ func (w *timedStore) Submit(op *disk.Op) {
 	}
 	w.idleAt = max(w.idleAt, w.now)
 	for _, b := range op.Bufs {
-		w.idleAt += 4 * time.Duration(len(b))
+		cost := 4 * time.Duration(len(b))
+		if w.writeBack && op.Kind == disk.Write {
+			w.dirty, cost = w.dirty+3*cost/4, cost/4
+		}
+		w.idleAt += cost
 		if n := w.idleAt / burstPeriod; w.burst > 0 && op.Kind == disk.Write {
 			if w.taken[n] += len(b); w.taken[n] > w.burst {
 				w.idleAt += burstPeriod
 			}
 		}
 	}
+	var delay time.Duration
 	if op.Kind == disk.Sync {
-		w.idleAt += time.Millisecond
+		w.idleAt, w.dirty, delay = w.idleAt+time.Millisecond+w.dirty, 0, w.syncDelay
 	}
-	w.After(w.idleAt-w.now, func() { w.Mem.Submit(op) })
+	w.After(w.idleAt+delay-w.now, func() { w.Mem.Submit(op) })
 }
 
 func (w *timedStore) Replies(rs []*wire.Reply) {
