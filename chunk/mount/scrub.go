@@ -135,6 +135,7 @@ func scrubRate(u store.Usage, at store.Scrub, period, elapsed time.Duration) int
 }
 
 // stepScrub resumes a pass that the previous process started, and starts a new one when it is due.
+// A wrong clock may have put the last one far into the future.
 func (s *Store) stepScrub() error {
 	now, st := s.Scrubbed()
 	s.mu.Lock()
@@ -148,7 +149,7 @@ func (s *Store) stepScrub() error {
 	case now.Running:
 	case st.Running:
 		return s.scrubFrom(st.Segment, max(st.Pace, 1<<20))
-	case s.cfg.ScrubPace > 0 && (s.ScrubDue() || time.Since(time.Unix(0, st.Started)) >= cmp.Or(s.cfg.ScrubPeriod, scrubEvery)) && s.Usage().LiveBytes > 0:
+	case s.cfg.ScrubPace > 0 && (s.ScrubDue() || time.Since(time.Unix(0, st.Started)).Abs() >= cmp.Or(s.cfg.ScrubPeriod, scrubEvery)) && s.Usage().LiveBytes > 0:
 		return s.scrubFrom(0, s.cfg.ScrubPace)
 	}
 	return nil

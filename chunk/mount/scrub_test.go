@@ -115,3 +115,18 @@ func TestScrubFindsTheBlocksThatWereNotListed(t *testing.T) {
 	}
 	must(t, s.Close())
 }
+
+func TestScrubIsDueAfterTheClockWasYearsAhead(t *testing.T) {
+	cfg, id := corruptedStore(t)
+	cfg.ScrubPace = 1 << 30
+	s, err := Open(cfg, id)
+	must(t, err)
+	s.scrub.Started = time.Now().AddDate(5, 0, 0).UnixNano()
+	for range 2 { // the first one saves the state
+		must(t, s.stepScrub())
+	}
+	if now, _ := s.Scrubbed(); !now.Running {
+		t.Error("no scrub has begun")
+	}
+	must(t, s.Close())
+}
