@@ -84,6 +84,8 @@ type view struct {
 	bad   map[ids.StoreID]bool
 	looks int // number of metadata queries made for this view
 	news  int // e.originUpdates at its last query
+
+	lookedAt time.Duration // its last query while it waited for a source to return
 }
 
 // maxLooks is the maximum number of times that a view asks metadata where its layers are.
@@ -404,7 +406,8 @@ func (e *Engine) ask(i ids.ChunkIndex, o *origin, oc *originChunk, v *view) {
 }
 
 // waitView parks a view that no source can serve now. If all sources have failed for it, metadata
-// is asked again where the layers are, up to maxLooks times.
+// is asked again where the layers are, up to maxLooks times. If one may return, it is asked from
+// time to time, because the origin may have been rebuilt elsewhere.
 func (e *Engine) waitView(i ids.ChunkIndex, v *view, hope bool) {
 	if !hope {
 		if v.looks >= maxLooks {
@@ -414,6 +417,9 @@ func (e *Engine) waitView(i ids.ChunkIndex, v *view, hope bool) {
 		v.looks++
 		v.bad = nil
 		v.news = e.originUpdates
+		e.requestRefresh()
+	} else if e.now-max(v.rd.since, v.lookedAt) >= reportWaitAfter {
+		v.lookedAt, v.bad = e.now, nil
 		e.requestRefresh()
 	}
 	e.stuckViews = append(e.stuckViews, stuckView{i, v, !hope})

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -60,4 +61,20 @@ func TestWaitForOriginIsReported(t *testing.T) {
 	if w.until("read", w.idle); w.e.Info().Why != "" {
 		w.fail("the read is still reported")
 	}
+}
+
+// The only source that the clone knows never returns, and the parent has other replicas by now.
+func TestWaitingCloneReadFindsNewSources(t *testing.T) {
+	_, w, want := cloned(t, 1)
+	rebuilt := w.origins
+	w.origins = func() []*pb.OriginState {
+		states := rebuilt()
+		states[0].Volume.Members = states[0].Volume.Members[:1]
+		return states
+	}
+	w.step(&Origins{States: w.originStates()})
+	w.fall(3)
+	w.settleFor(reportWaitAfter)
+	w.origins = rebuilt
+	w.reads(0, ids.BlockSize, want)
 }
