@@ -40,6 +40,7 @@ func (v *Volume) reload(ctx context.Context, call *volume.MetaCall) error {
 			v.grants.mayRead(rep)
 		}
 		if err == nil && len(rep.Origins) > 0 {
+			v.checkOrigins(rep.Origins)
 			v.step(&volume.Origins{States: rep.Origins, Call: call})
 		}
 		return err
@@ -47,10 +48,10 @@ func (v *Volume) reload(ctx context.Context, call *volume.MetaCall) error {
 	_, states, err := v.g.snapshotState(ctx, fmt.Sprintf("id:%d", v.id), v.snapshot, v.grants)
 	switch status.Of(err) {
 	case status.OK:
+		v.checkOrigins(states)
 		v.step(&volume.Origins{States: states, Call: call})
 	case status.NotFound:
-		v.step(&volume.Fence{Why: err.Error()})
-		v.g.keepView(v.name, nil)
+		v.endView(err.Error())
 		return nil
 	}
 	return err

@@ -61,6 +61,7 @@ type Config struct {
 	FillRenew func(*pb.RenewRequest)             // adds this host's other reports to a heartbeat; must not block; may be nil
 	OnRenewed func(*pb.RenewReply)               // receives each heartbeat reply; must not block; may be nil
 	Users     func(name string) int              // number of NBD clients that have an export open; may be nil
+	HasDevice func(name string) bool             // whether an export has a client of RetryingExports; may be nil
 	OnClosed  func(name string)                  // an export has ended, so its connections must be closed; may be nil
 	Resized   func(name string, size uint64)     // a volume has grown; may be nil
 	Stall     time.Duration                      // see volume.Config

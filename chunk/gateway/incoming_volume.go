@@ -120,11 +120,14 @@ func (x *arrival) Extents(off, n uint64) []volume.Extent {
 
 // Submit implements volume.Target.
 func (x *arrival) Submit(ops []*volume.Op) {
-	if v := x.arrived(); v != nil {
+	switch v := x.arrived(); {
+	case v == nil:
+		go x.through(append([]*volume.Op(nil), ops...))
+	case v.recoveries.count.Load() > 0: // the client connected before any of them
+		(&survivorTarget{Volume: v, reopens: true}).Submit(ops)
+	default:
 		v.Submit(ops)
-		return
 	}
-	go x.through(append([]*volume.Op(nil), ops...))
 }
 
 // through serves operations that arrive before the volume does. There are few, so it handles them

@@ -48,6 +48,11 @@ func (g *Gateway) NewClient(name string) {
 	}
 }
 
+// HasClients reports whether an NBD client or a vhost-user-blk device has a volume open.
+func (g *Gateway) HasClients(name string) bool {
+	return g.cfg.Users(name) > 0 || g.cfg.HasDevice != nil && g.cfg.HasDevice(name)
+}
+
 // noteAttach notes the clients that v takes over: those of old, its predecessor here or nil, and one that
 // keeps trying to reconnect. They are affected by a loss in any epoch since their own, and by one that was
 // accepted while they were trying.
@@ -72,7 +77,7 @@ func (g *Gateway) noteAttach(old, v *Volume) {
 // checkClientInformed refuses a handover while a connected client has yet to learn of a loss, because the
 // next host would not tell it.
 func (v *Volume) checkClientInformed() error {
-	if !v.lostWritesOf(v.g.survivors.of(v.name)) || v.g.cfg.Users(v.name) == 0 && !v.retrying.Load() {
+	if !v.lostWritesOf(v.g.survivors.of(v.name)) || !v.g.HasClients(v.name) {
 		return nil
 	}
 	return status.Errorf(status.Held, "volume %s cannot move, because its client may rely on writes that were lost in a crash: restart the client or its VM first", v.name)
@@ -96,19 +101,21 @@ func (v *Volume) lostWritesOf(who survival) bool {
 func (x exports) forSurvivor(v *Volume) volume.Target {
 	x.g.survivors.raise(v.name, noSurvivor)
 	x.g.survivors.passTo(v)
-	v.retrying.CompareAndSwap(false, x.reopens)
-	if who := x.g.survivors.of(v.name); who > noSurvivor {
-		return &survivorTarget{Volume: v, who: who, reopens: x.reopens}
+	recoveries := v.recoveries.count.Load()
+	if who := x.g.survivors.of(v.name); who > noSurvivor || v.clone {
+		return &survivorTarget{Volume: v, who: who, recoveries: recoveries, reopens: x.reopens}
 	}
 	return v
 }
 
-// survivorTarget is a volume as one connection of a possible survivor sees it.
+// survivorTarget is a volume as one connection of a possible survivor sees it. Any client of a clone may
+// come to outlive its parent's recovery.
 type survivorTarget struct {
 	*Volume
-	who     survival
-	reopens bool // see exports
-	first   sync.Once
+	who        survival
+	recoveries int32 // of the origins, when it connected
+	reopens    bool  // see exports
+	first      sync.Once
 }
 
 // Submit implements volume.Target. Only the answer to a flush can be judged, because the volume may
@@ -125,6 +132,15 @@ func (t *survivorTarget) Submit(ops []*volume.Op) {
 // lostWrites reports whether the client may rely on writes that are lost. The volume has served.
 func (t *survivorTarget) lostWrites() bool {
 	g, lost := t.g, t.lostWritesOf(t.who)
+	if t.recoveries != t.Volume.recoveries.count.Load() {
+		if !t.reopens {
+			g.survivors.swap(t.name, affectedSurvivor, noSurvivor)
+		}
+		return true
+	}
+	if t.who <= noSurvivor {
+		return false
+	}
 	t.first.Do(func() {
 		if lost {
 			g.log.Warn("failing a client's flushes, because acknowledged writes may have been lost in a crash: restart the client or its VM", "volume", t.name)

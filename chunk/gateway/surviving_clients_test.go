@@ -275,7 +275,7 @@ func TestHandOverWaitsForSurvivorsError(t *testing.T) {
 func TestHandOverWaitsForRestartOfRetryingSurvivor(t *testing.T) {
 	r := crashed(t, false, true)
 	r.attach()
-	r.connect(r.g.RetryingExports())
+	r.g.cfg.HasDevice = func(string) bool { return true } // it is idle, and has not reopened the volume
 	to := Target{Host: "other", Session: "other"}
 	if err := r.g.HandOver(r.patience(), []string{"v"}, to); status.Of(err) != status.Held {
 		t.Fatalf("the handover: %v", err)

@@ -54,7 +54,7 @@ type Volume struct {
 	leased   atomic.Int64  // end of the metadata lease, on CLOCK_BOOTTIME
 	extended atomic.Int64  // the lease end last given to the engine
 
-	retrying   atomic.Bool   // it was opened through RetryingExports, whose clients Config.Users does not count
+	recoveries originRecoveries
 	noneIntact atomic.Bool   // the engine's MayHaveLostWrites
 	copyOffset atomic.Uint64 // see CopyOffset
 	flattens   atomic.Int32  // in progress for commands; the metadata knows those of tasks
@@ -82,6 +82,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 		clone: vol.Origin != nil, outside: outside{client: vol.Client, began: linux.SinceBoot(), told: vol.Unleased},
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
 	v.lossAt = time.Unix(0, max(vol.DataLoss.GetUnixNs(), vol.Recovered.GetUnixNs()))
+	v.recoveries.add(cfg.Origins)
 	v.lossEpoch = ids.Epoch(vol.UnflushedLostEpoch)
 	v.outside.unleased.Store(vol.Client != "")
 	v.ctx, v.cancel = context.WithCancel(g.ctx)
@@ -304,6 +305,14 @@ func (v *Volume) refresh(ctx context.Context) error {
 		}
 	}
 	v.step(news)
+	if loss := vol.DataLoss.GetUnixNs(); loss != v.recoveries.loss.Load() { // `volume trust` will erase the record of a recovery
+		origins, err := v.g.origins(ctx, vol, v.grants)
+		if err != nil {
+			return err
+		}
+		v.checkOrigins(origins)
+		v.recoveries.loss.Store(loss)
+	}
 	return nil
 }
 

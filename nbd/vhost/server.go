@@ -105,6 +105,13 @@ func (s *Server) Stats(export string) (x Stats) {
 	return x
 }
 
+// Has reports whether an export has a device, connected or not.
+func (s *Server) Has(export string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.devices[export]) > 0
+}
+
 // Failed returns the number of operations that volumes have failed. While it is unchanged, so are
 // the Errors of all exports.
 func (s *Server) Failed() uint64 { return s.failed.Load() }

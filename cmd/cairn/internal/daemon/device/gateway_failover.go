@@ -64,7 +64,7 @@ type gateways struct {
 	lost  time.Time              // since when it is unreachable; zero if it is reachable
 	tried []string               // hosts that have failed to serve the volume since then
 	fresh bool                   // the volume was never attached before; set by first
-	since uint32                 // the epoch of the first attach that succeeded
+	since uint32                 // the epoch of the first attach that succeeded, or that this process continued
 	slow  int                    // consecutive attaches that timed out; at most attachBackoffs
 }
 
@@ -85,6 +85,7 @@ func (g *gateways) first(ctx context.Context, force bool) (*client.Client, error
 	}
 	g.fresh = v.Epoch == 0 && v.Origin == nil
 	if v.Client == g.client && v.HolderHost != "" { // left over from an earlier process of this service
+		g.since = v.Epoch
 		return g.next(ctx)
 	}
 	return g.anyHost(ctx, v, &pb.AttachVolumeRequest{Volume: g.volume, Client: g.client})

@@ -64,7 +64,9 @@ func (c *control) AttachVolume(ctx context.Context, r *pb.AttachVolumeRequest) (
 	if err != nil {
 		return &pb.AttachVolumeReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
-	c.h.gw.NewClient(v.Name())
+	if !c.h.gw.HasClients(v.Name()) { // one that is connected must still learn of a loss
+		c.h.gw.NewClient(v.Name())
+	}
 	return &pb.AttachVolumeReply{Uri: c.h.uri(v.Name()), Epoch: uint32(v.Info().Epoch)}, nil
 }
 

@@ -356,6 +356,7 @@ func (h *Host) startGateway() error {
 	}
 	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, StageLost: h.stageLost, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.volumeClosed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"),
+		HasDevice: func(name string) bool { return h.vhost.Has(name) },
 		Survivors: filepath.Join(h.cfg.Dir, "survivors.json"), Alone: true, Retries: h.retries, Log: h.log})
 	h.keys.OnUnknown(h.gw.RenewNow)
 	return h.serveNBD()

@@ -1,0 +1,56 @@
+// This file notices that a volume was recovered while a clone or a view of its snapshot is attached
+// here. Their data may have changed under their clients.
+
+package gateway
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// originRecoveries tracks the recoveries of a volume's origins.
+type originRecoveries struct {
+	count atomic.Int32 // since the attach
+	loss  atomic.Int64 // the time of the volume's DataLoss when the origins were last checked
+
+	mu    sync.Mutex
+	known map[int64]bool // by their time
+}
+
+// add reports whether the origins show a recovery that was not known.
+func (r *originRecoveries) add(origins []*pb.OriginState) (found bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, o := range origins {
+		if at := o.Volume.GetRecovered().GetUnixNs(); at != 0 && !r.known[at] {
+			if r.known == nil {
+				r.known = map[int64]bool{}
+			}
+			r.known[at], found = true, true
+		}
+	}
+	return found
+}
+
+// checkOrigins must precede the engine's use of origins. After a recovery, a view ends, and the
+// flushes of a clone's present clients fail.
+func (v *Volume) checkOrigins(origins []*pb.OriginState) {
+	switch {
+	case !v.recoveries.add(origins):
+	case v.snapshot != "":
+		v.endView("its volume or a parent was recovered, which may have changed its data; attach it again")
+	default:
+		if v.recoveries.count.Add(1); v.g.HasClients(v.name) {
+			v.g.survivors.raise(v.name, affectedSurvivor)
+			v.g.log.Warn("failing a client's flushes, because its clone's parent was recovered: restart the client or its VM", "volume", v.name)
+		}
+	}
+}
+
+func (v *Volume) endView(why string) {
+	v.step(&volume.Fence{Why: why})
+	v.g.keepView(v.name, nil)
+}

@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	"testing"
+
+	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func cloneRig(t *testing.T) *rig {
+	r := newRig(t, "", state.Format)
+	r.g.Recover(r.patience())
+	r.write(r.attach(), 0, 1)
+	r.snapshot("s")
+	r.meta.ok(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "s", Name: "c"}}})
+	return r
+}
+
+func (r *rig) recoverParent() {
+	v := r.volume()
+	r.meta.ok(&pb.Command{ClockNs: 1, TimeUnixNs: 1, Op: &pb.Command_RecoverVolume{RecoverVolume: &pb.RecoverVolume{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Token: "t",
+		Copies: []*pb.StoreCopy{{Store: v.Members[0].Store, Incarnation: v.Members[0].Incarnation}}}}})
+	r.g.Changed(r.patience(), 0)
+}
+
+func TestClonesClientsLearnOfItsParentsRecovery(t *testing.T) {
+	r := cloneRig(t)
+	open := func(x volume.Exports) volume.Target {
+		target, err := x.Open("c")
+		r.must(err)
+		return target
+	}
+	r.g.Expect("c", 1<<20, nil)
+	migrated := open(r.g.Exports())
+	r.attachClone()
+	r.g.cfg.Users = func(string) int { return 1 }
+	client := open(r.g.Exports())
+	r.expectAnswer(client, flushOp, status.OK)
+	r.expectAnswer(migrated, flushOp, status.OK)
+
+	r.recoverParent()
+	r.expectAnswer(migrated, flushOp, status.IO)
+	r.expectAnswer(open(r.g.RetryingExports()), flushOp, status.IO)
+	r.expectAnswer(client, flushOp, status.IO)
+	r.expectAnswer(client, flushOp, status.IO)
+	r.g.Changed(r.patience(), 0)
+	r.expectAnswer(open(r.g.Exports()), flushOp, status.OK)
+}
+
+func TestRecoveryEndsTheViewsOfSnapshots(t *testing.T) {
+	r := cloneRig(t)
+	view, err := r.g.Show(r.patience(), "v@s")
+	r.must(err)
+	if r.recoverParent(); view.State() != volume.Ended {
+		t.Errorf("the view is %v", view.State())
+	}
+	view, err = r.g.Show(r.patience(), "v@s")
+	r.must(err)
+	r.g.Changed(r.patience(), 0)
+	r.expect(view, 0, 1)
+}
