@@ -45,6 +45,9 @@ func (v *Volume) flatten(ctx context.Context) error {
 		End: int64(size), Next: v.leftToFlatten(ctx, todo, size), Copy: v.copyUp,
 		Flush: func() error { return v.flush(ctx) }, Interval: flattenFlush,
 	}.Run(ctx)
+	if err == nil {
+		err = v.readBack(ctx, todo)
+	}
 	if ctx.Err() != nil {
 		return status.Errorf(status.Timeout, "clone %s is not flattened yet; run the command again to continue", v.name)
 	}
@@ -56,6 +59,17 @@ func (v *Volume) flatten(ctx context.Context) error {
 		return err
 	}
 	return v.refresh(ctx)
+}
+
+// readBack checks that the clone's disks can read the chunks, while the origin still has their data.
+func (v *Volume) readBack(ctx context.Context, chunks []ids.ChunkIndex) error {
+	for _, i := range chunks {
+		if l := v.list(volume.List{Index: i, ReadBack: true}).wait(ctx); l.Status != status.OK {
+			return status.Errorf(l.Status, "clone %s keeps its parent, because the chunk at offset %d cannot be read back (%s): see `cairn status`, and flatten it again once that is repaired",
+				v.name, uint64(i)*v.chunkBytes, l.Why)
+		}
+	}
+	return nil
 }
 
 // planFlatten returns the chunks to copy, and a size that covers everything the clone can still

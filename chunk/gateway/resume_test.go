@@ -55,6 +55,25 @@ func TestRepeatedFlattenSkipsWhatItHasCopied(t *testing.T) {
 	}
 }
 
+func TestFlattenKeepsTheParentUntilItsCopyIsReadable(t *testing.T) {
+	r := cloneRig(t)
+	c := r.attachClone()
+	var failed atomic.Int32
+	r.inject(faults{request: func(q *wire.Request) status.Kind {
+		if q.Kind == wire.Read && q.Volume == c.id && q.Flags&wire.FlagDirect != 0 && failed.Add(1) <= 10 {
+			return status.Corrupt
+		}
+		return status.OK
+	}, command: func(cmd *pb.Command) error {
+		if cmd.GetFlattenVolume() != nil && failed.Load() <= 10 {
+			t.Error("the parent is given up before the copy could be read")
+		}
+		return nil
+	}})
+	r.must(r.g.Flatten(r.patience(), "c", nil))
+	r.expect(c, 0, 1)
+}
+
 // The second half of a rekey reports why it cannot finish, works after a restart, and adds no key.
 func TestRekeyInHalves(t *testing.T) {
 	for _, first := range []string{"", "old"} {

@@ -171,12 +171,18 @@ func (e *Engine) backfillCopied(f *backfill, k catchUp) {
 	f.keeps, f.loses = false, false
 	k.done = func() { e.requireBackfill(f) }
 	check := &dropCheck{catchUp: k, c: f.c, leaving: f.replaces, justSent: true, loses: &f.loses, needed: func() { f.keeps = true; k.done() }}
+	others := 0
+	for _, r := range f.c.replicas {
+		if r != f.replaces && r.readable() && f.c.heldBy(r) {
+			others++
+		}
+	}
 	switch {
 	case f.replaces == nil || !f.c.heldBy(f.replaces):
 		k.done()
-	case slices.ContainsFunc(f.c.replicas, func(r *replica) bool { return r != f.replaces && r.readable() && f.c.heldBy(r) }):
+	case others > 1 || others == 1 && !f.replaces.readable():
 		e.checkDrop(check)
-	default: // the new replica will be the only one, so it is read back
+	default: // the new replica may get the only good copy of a block, so it is read back
 		check.justSent = false
 		e.flushHeir(&k, func() { e.checkDrop(check) })
 	}

@@ -245,3 +245,29 @@ func (e *Engine) checkSurplus(s *surplus) bool {
 	e.checkDrop(k)
 	return true
 }
+
+// readBack checks that each block of a chunk can be read from the disk of a replica. A flatten does
+// this before it gives up the origin's copy.
+func (e *Engine) readBack(ev *List, c *chunk) {
+	end := func(k status.Kind, why string) {
+		e.out.Listed = append(e.out.Listed, Listed{List: ev, Status: k, Why: why})
+	}
+	from := min(e.inFlight.lowest(), ids.MakeVersion(e.epoch, e.counter+1))
+	sources := e.sources(c, from)
+	if len(sources) == 0 {
+		end(status.Unavailable, "no in-sync replica is reachable")
+		return
+	}
+	k := &dropCheck{c: c, leaving: &replica{}, catchUp: catchUp{r: sources[0], from: from}}
+	k.live = func() bool { return e.state != Ended }
+	k.fail = func(why string) { end(status.Unavailable, why) }
+	k.needed = func() { k.fail("no replica can read one of its blocks") }
+	k.done = func() {
+		if c.retainedBy(k.r) {
+			end(status.OK, "")
+		} else {
+			k.fail("its replica has moved")
+		}
+	}
+	e.checkStaying(k, sources, 0)
+}

@@ -81,6 +81,21 @@ func TestMoveKeepsLastGoodCopy(t *testing.T) {
 	}
 }
 
+func TestMoveToSickDiskKeepsLastGoodCopy(t *testing.T) {
+	w := drainable(t, 1, 2)
+	w.e.compareAt = never
+	w.stores[0].bad[w.key(2)] = true
+	s, spoiled := w.stores[2], false
+	s.tamper = func(q *wire.Request, _ *wire.Reply) {
+		if _, has := s.blocks[w.key(2)]; has && q.Kind == wire.Install && !spoiled {
+			s.bad[w.key(2)], spoiled = true, true
+		}
+	}
+	w.drainStore(1)
+	w.until("moved", func() bool { return w.left[1] })
+	w.must(2, 2)
+}
+
 func TestFewerReplicasKeepLastGoodCopy(t *testing.T) {
 	for seed := range uint64(20) {
 		w := drainable(t, seed, 2)

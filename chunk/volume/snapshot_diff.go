@@ -56,6 +56,8 @@ type List struct {
 	Chain  []ids.LayerID // the layers that a read consults, newest first; they decide which blocks are zero
 	Below  ids.Version   // list only blocks with an older version; 0: all
 	User   any           // for the caller's use
+
+	ReadBack bool // list nothing, but fail unless the disks can read every block of the chunk
 }
 
 func (*List) event() {}
@@ -93,6 +95,8 @@ func (e *Engine) beginList(ev *List) {
 		e.out.Listed = append(e.out.Listed, Listed{List: ev, Status: status.Unavailable, Why: "the volume is " + e.state.String()})
 	case c == nil || c.id == 0:
 		e.out.Listed = append(e.out.Listed, Listed{List: ev})
+	case ev.ReadBack:
+		e.readBack(ev, c)
 	default:
 		e.listMore(&listing{ev: ev, c: c, entries: map[ids.Block]wire.Entry{}})
 	}
