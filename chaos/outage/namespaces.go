@@ -3,6 +3,7 @@
 package outage
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -34,7 +35,11 @@ func reboot(dir, id string) error {
 	if string(now) == id+"\n" {
 		return nil // the rewritten file is already mounted
 	}
-	if err := unix.Mount(file, bootID, "", unix.MS_BIND, ""); err != nil {
+	err = unix.Mount(file, bootID, "", unix.MS_BIND, "")
+	if errors.Is(err, unix.ENOENT) && unix.Unmount(bootID, unix.MNT_DETACH) == nil { // the deleted file of an earlier outage
+		err = unix.Mount(file, bootID, "", unix.MS_BIND, "")
+	}
+	if err != nil {
 		return fmt.Errorf("cannot mount the new boot ID on %s: %w", bootID, err)
 	}
 	return nil
