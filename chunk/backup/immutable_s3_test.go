@@ -93,8 +93,7 @@ func TestLongImmutableBackupsOnS3(t *testing.T) {
 	if until, err := r.RenewLock(ctx, locked); err != nil || time.Until(until) < 3*day-time.Hour {
 		t.Errorf("renewed until %v, %v", until, err)
 	}
-	before, err := b.Now(ctx)
-	ok(t, err)
+	before := time.Now() // the server has this clock, but its Date header is up to two seconds old
 
 	for range 2 {
 		if ransack(t, b) == 0 {
