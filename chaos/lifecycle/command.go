@@ -31,6 +31,7 @@ type command struct {
 	resumes  bool
 	finished func(context.Context) bool // excuses a refusal: an earlier run has removed the command's subject
 	service  *service                   // if it starts daemons
+	said     string                     // the standard error of its last run
 
 	before *command // runs first, must be refused, and is not counted as a step
 	hint   string   // of such a command: what its refusal must mention
@@ -140,6 +141,7 @@ func (r *round) executeTwice(ctx context.Context, op *operation, c *command, pla
 	if err != nil {
 		return err
 	}
+	c.said = res.err
 	if err := inOrder(ctx, c.cleanup, r.settle); err != nil {
 		return err
 	}

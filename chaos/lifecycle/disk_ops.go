@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/BurntSushi/toml"
 )
@@ -94,7 +95,7 @@ func planReplaceStore(r *round, d *daemon) *command {
 
 func planRemoveStore(r *round, d *daemon) *command {
 	c := r.changeDisks(d, d.disks[1:])
-	setup := c.setup
+	setup, cleanup := c.setup, c.cleanup
 	c.setup = func(ctx context.Context) error {
 		if err := setup(ctx); err != nil {
 			return err
@@ -103,7 +104,31 @@ func planRemoveStore(r *round, d *daemon) *command {
 		c.args = []string{"store", "rm", id}
 		return err
 	}
+	c.cleanup = func(ctx context.Context) error {
+		if strings.Contains(c.said, "the store rejoins empty") {
+			if err := r.removeRejoined(ctx, d); err != nil {
+				return err
+			}
+		}
+		return cleanup(ctx)
+	}
 	return when(len(d.disks) > 1, c)
+}
+
+// removeRejoined follows a removal while a fault had the host down. The manual says that the store
+// then returns with its host.
+func (r *round) removeRejoined(ctx context.Context, d *daemon) error {
+	if err := r.eventually(ctx, func() error { return r.checkDisks(ctx, d, d.disks) }); err != nil {
+		return err
+	}
+	if err := r.settle(ctx); err != nil {
+		return err
+	}
+	id, err := r.emptyStore(ctx, d, d.disks[0])
+	if err == nil {
+		_, err = r.insist(ctx, "store", "rm", id)
+	}
+	return err
 }
 
 func planGrowStore(r *round, d *daemon) *command {
