@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/nbd/client"
 )
 
 // cutPower kills three machines and removes their staging areas, which their stores take for a power loss.
@@ -50,6 +52,33 @@ func TestVolumesServeAfterPowerCutWithOneMachineOff(t *testing.T) {
 		uri := c.OK("volume", "attach", v, "--host", "host-1")
 		testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "read -P 7 0 64k", "-c", "write -P 8 0 4k", "-c", "flush", uri)
 	}
+}
+
+// The host's process is killed and loses its staging area, and a client outlives it.
+func TestRepeatedAttachHidesNoLoss(t *testing.T) {
+	t.Parallel()
+	c := testkit.NewMachines(t)
+	c.StartAll("meta", 3)
+	c.StartAll("host", 3)
+	c.OK("volume", "create", "v", "--size", "64M")
+	c.WriteTo("v", 7)
+	c.InSync("v")
+	uri := c.OK("volume", "attach", "v", "--host", "host-1")
+	cutPower(c)
+	c.StartAll("meta", 3)
+	c.StartAll("host", 3)
+	var first *client.Client
+	testkit.Until(t, "the client has reconnected", func() bool {
+		var err error
+		first, err = client.Dial(t.Context(), uri, nil)
+		return err == nil
+	})
+	c.OK("volume", "attach", "v", "--host", "host-1")
+	second, err := client.Dial(t.Context(), uri, nil)
+	if c.Must(err); second.Flush() == nil {
+		t.Error("a flush on the client's second connection succeeds")
+	}
+	c.Must(errors.Join(first.Close(), second.Close()))
 }
 
 // An attach that times out says what it waits for, and does not blame the host that was asked.

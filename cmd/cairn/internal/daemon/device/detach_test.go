@@ -68,3 +68,24 @@ func TestDetachFollowsFailover(t *testing.T) {
 		}
 	}
 }
+
+// A failover must name an epoch of the client, or the new gateway cannot tell which losses concern it.
+func TestContinuedAttachmentKnowsItsEpoch(t *testing.T) {
+	r := newRig(t, 1)
+	loginDir := r.login("laptop")
+	login, err := admin.OpenLogin(loginDir)
+	must(t, err)
+	meta := connect(login)
+	defer meta.Close()
+	must(t, r.CreateVolume(t.Context(), "v", 16<<20, 1))
+	dir := shortDir(t)
+	r.start(NodeConfig{Config: Config{Dir: dir}, Login: loginDir}).attach("v")
+	v, err := meta.Volume(t.Context(), "v")
+	must(t, err)
+	g := &gateways{meta: meta, volume: v.Name, client: v.Client}
+	c, err := g.first(t.Context(), false)
+	must(t, err)
+	if must(t, c.Close()); g.since != v.Epoch {
+		t.Errorf("a failover would name epoch %d, want %d", g.since, v.Epoch)
+	}
+}
