@@ -36,13 +36,19 @@ func (l *listing) send() {
 }
 
 // wait returns the result. A healthy chunk briefly has no replica to ask when it is new on its
-// stores or its only replica is moving, so Unavailable is retried for up to detachWait.
+// stores or its only replica is moving, so Unavailable is retried for up to detachWait. A read-back
+// backs off, to spare a sick disk.
 func (l *listing) wait(ctx context.Context) volume.Listed {
-	for began := linux.SinceBoot(); ; l.send() {
+	var giveUp time.Duration
+	for pause := relistPause; ; l.send() {
 		select {
 		case answer := <-l.done:
-			if answer.Status != status.Unavailable || linux.SinceBoot() > began+detachWait || linux.Sleep(ctx, relistPause) != nil {
+			giveUp = cmp.Or(giveUp, linux.SinceBoot()+detachWait)
+			if answer.Status != status.Unavailable || linux.SinceBoot() > giveUp || linux.Sleep(ctx, pause) != nil {
 				return answer
+			}
+			if l.ask.ReadBack {
+				pause *= 2
 			}
 		case <-l.v.ended:
 			return volume.Listed{Status: status.Unavailable, Why: "the volume was detached meanwhile; retry"}

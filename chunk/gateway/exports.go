@@ -66,6 +66,9 @@ func (x exports) open(name string) (volume.Target, error) {
 		if v != nil && v.State() != volume.Ended { // opening a view does not make it kept
 			return v, nil
 		}
+		if v != nil && v.recoveries.count.Load() > 0 { // a client that reconnects would mix old data with new
+			return nil, status.Errorf(status.Fenced, "snapshot %s is no longer attached on host %s: %s", name, x.g.cfg.Host, v.Info().Why)
+		}
 		ctx, cancel := context.WithTimeout(x.g.ctx, openWait)
 		defer cancel()
 		return asExport(x.g.Show(ctx, name))

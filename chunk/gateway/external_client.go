@@ -51,9 +51,10 @@ func (g *Gateway) AttachFor(ctx context.Context, name, client string, afterEpoch
 }
 
 // ClientSince tells a volume in which epoch its external client was first served, or 0 if that is unknown.
-// The client's flushes fail if a later epoch, on any host, has given up unflushed writes.
+// The client's flushes fail if a later epoch, on any host, has given up unflushed writes, or if an origin has
+// been recovered since.
 func (v *Volume) ClientSince(epoch uint32) {
-	if epoch > 0 && epoch < uint32(v.lossEpoch) {
+	if epoch > 0 && (epoch < uint32(v.lossEpoch) || epoch <= v.recoveries.epoch) {
 		v.g.survivors.raise(v.name, affectedSurvivor)
 	}
 }

@@ -64,10 +64,14 @@ func (v *Volume) flatten(ctx context.Context) error {
 // readBack checks that the clone's disks can read the chunks, while the origin still has their data.
 func (v *Volume) readBack(ctx context.Context, chunks []ids.ChunkIndex) error {
 	for _, i := range chunks {
+		if _, done := v.checked.Load(i); done {
+			continue
+		}
 		if l := v.list(volume.List{Index: i, ReadBack: true}).wait(ctx); l.Status != status.OK {
-			return status.Errorf(l.Status, "clone %s keeps its parent, because the chunk at offset %d cannot be read back (%s): see `cairn status`, and flatten it again once that is repaired",
+			return status.Errorf(l.Status, "clone %s keeps its parent, because the chunk at offset %d cannot be read back (%s): see `cairn status`, repair the disk or overwrite the lost blocks, and flatten it again",
 				v.name, uint64(i)*v.chunkBytes, l.Why)
 		}
+		v.checked.Store(i, true)
 	}
 	return nil
 }

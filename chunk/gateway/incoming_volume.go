@@ -124,7 +124,7 @@ func (x *arrival) Submit(ops []*volume.Op) {
 	case v == nil:
 		go x.through(append([]*volume.Op(nil), ops...))
 	case v.recoveries.count.Load() > 0: // the client connected before any of them
-		(&survivorTarget{Volume: v, reopens: true}).Submit(ops)
+		(&survivorTarget{Volume: v}).Submit(ops)
 	default:
 		v.Submit(ops)
 	}

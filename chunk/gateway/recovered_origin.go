@@ -4,6 +4,7 @@
 package gateway
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 
@@ -16,6 +17,9 @@ type originRecoveries struct {
 	count atomic.Int32 // since the attach
 	loss  atomic.Int64 // the time of the volume's DataLoss when the origins were last checked
 
+	latest atomic.Int64 // the time of the last one, also from before the attach
+	epoch  uint32       // the volume's epoch at the last one before the attach
+
 	mu    sync.Mutex
 	known map[int64]bool // by their time
 }
@@ -25,11 +29,12 @@ func (r *originRecoveries) add(origins []*pb.OriginState) (found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range origins {
-		if at := o.Volume.GetRecovered().GetUnixNs(); at != 0 && !r.known[at] {
+		if at := cmp.Or(o.Volume.GetRecovered().GetUnixNs(), o.Volume.GetDataLoss().GetRecoveredUnixNs()); at != 0 && !r.known[at] {
 			if r.known == nil {
 				r.known = map[int64]bool{}
 			}
 			r.known[at], found = true, true
+			r.latest.Store(max(at, r.latest.Load()))
 		}
 	}
 	return found
@@ -41,12 +46,14 @@ func (v *Volume) checkOrigins(origins []*pb.OriginState) {
 	switch {
 	case !v.recoveries.add(origins):
 	case v.snapshot != "":
+		v.recoveries.count.Add(1)
 		v.endView("its volume or a parent was recovered, which may have changed its data; attach it again")
 	default:
 		if v.recoveries.count.Add(1); v.g.HasClients(v.name) {
 			v.g.survivors.raise(v.name, affectedSurvivor)
 			v.g.log.Warn("failing a client's flushes, because its clone's parent was recovered: restart the client or its VM", "volume", v.name)
 		}
+		v.g.survivors.passTo(v)
 	}
 }
 

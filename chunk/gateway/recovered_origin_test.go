@@ -19,19 +19,27 @@ func cloneRig(t *testing.T) *rig {
 }
 
 func (r *rig) recoverParent() {
+	r.recoverParentUnnoticed()
+	r.g.Changed(r.patience(), 0)
+}
+
+// recoverParentUnnoticed also trusts the parent, which erases Volume.Recovered.
+func (r *rig) recoverParentUnnoticed() {
 	v := r.volume()
 	r.meta.ok(&pb.Command{ClockNs: 1, TimeUnixNs: 1, Op: &pb.Command_RecoverVolume{RecoverVolume: &pb.RecoverVolume{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Token: "t",
 		Copies: []*pb.StoreCopy{{Store: v.Members[0].Store, Incarnation: v.Members[0].Incarnation}}}}})
-	r.g.Changed(r.patience(), 0)
+	r.meta.ok(&pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: &pb.TrustVolume{Volume: "v"}}})
+}
+
+func (r *rig) openClone(x volume.Exports) volume.Target {
+	target, err := x.Open("c")
+	r.must(err)
+	return target
 }
 
 func TestClonesClientsLearnOfItsParentsRecovery(t *testing.T) {
 	r := cloneRig(t)
-	open := func(x volume.Exports) volume.Target {
-		target, err := x.Open("c")
-		r.must(err)
-		return target
-	}
+	open := r.openClone
 	r.g.Expect("c", 1<<20, nil)
 	migrated := open(r.g.Exports())
 	r.attachClone()
@@ -40,11 +48,15 @@ func TestClonesClientsLearnOfItsParentsRecovery(t *testing.T) {
 	r.expectAnswer(client, flushOp, status.OK)
 	r.expectAnswer(migrated, flushOp, status.OK)
 
+	device := true
+	r.g.cfg.HasDevice = func(string) bool { return device }
 	r.recoverParent()
 	r.expectAnswer(migrated, flushOp, status.IO)
+	r.expectAnswer(client, flushOp, status.IO)
+	r.expectAnswer(client, flushOp, status.IO)
 	r.expectAnswer(open(r.g.RetryingExports()), flushOp, status.IO)
-	r.expectAnswer(client, flushOp, status.IO)
-	r.expectAnswer(client, flushOp, status.IO)
+	device = false
+	r.expectAnswer(migrated, flushOp, status.IO)
 	r.g.Changed(r.patience(), 0)
 	r.expectAnswer(open(r.g.Exports()), flushOp, status.OK)
 }
@@ -56,8 +68,33 @@ func TestRecoveryEndsTheViewsOfSnapshots(t *testing.T) {
 	if r.recoverParent(); view.State() != volume.Ended {
 		t.Errorf("the view is %v", view.State())
 	}
+	if _, err := r.g.Exports().Open("v@s"); status.Of(err) != status.Fenced {
+		t.Errorf("a client that reconnects: %v", err)
+	}
 	view, err = r.g.Show(r.patience(), "v@s")
 	r.must(err)
 	r.g.Changed(r.patience(), 0)
 	r.expect(view, 0, 1)
+}
+
+func TestClonesClientLearnsOfARecoveryDuringARestart(t *testing.T) {
+	r := cloneRig(t)
+	r.attachClone()
+	r.expectAnswer(r.openClone(r.g.Exports()), flushOp, status.OK)
+	r.recoverParentUnnoticed()
+	for _, want := range []status.Kind{status.IO, status.OK} {
+		r.killAndRecover()
+		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, want)
+	}
+}
+
+func TestClonesClientLearnsOfARecoveryDuringAFailover(t *testing.T) {
+	for later, want := range []status.Kind{status.IO, status.OK} {
+		r := cloneRig(t)
+		before := r.attachClone()
+		r.recoverParentUnnoticed()
+		r.killAndRecover()
+		r.attachClone().ClientSince(uint32(before.epoch) + uint32(later))
+		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, want)
+	}
 }

@@ -74,6 +74,22 @@ func TestFlattenKeepsTheParentUntilItsCopyIsReadable(t *testing.T) {
 	r.expect(c, 0, 1)
 }
 
+func TestRepeatedFlattenSkipsWhatItHasReadBack(t *testing.T) {
+	r := cloneRig(t)
+	c := r.attachClone()
+	r.must(c.copyUp(r.patience(), 0, 1<<20))
+	todo, _, err := c.planFlatten(r.patience())
+	r.must(err)
+	r.must(c.readBack(r.patience(), todo))
+	r.inject(faults{request: func(q *wire.Request) status.Kind {
+		if q.Kind == wire.Read && q.Volume == c.id && q.Flags&wire.FlagDirect != 0 {
+			t.Error("a chunk is read back twice")
+		}
+		return status.OK
+	}})
+	r.must(r.g.Flatten(r.patience(), "c", nil))
+}
+
 // The second half of a rekey reports why it cannot finish, works after a restart, and adds no key.
 func TestRekeyInHalves(t *testing.T) {
 	for _, first := range []string{"", "old"} {

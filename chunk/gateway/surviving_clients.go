@@ -50,24 +50,26 @@ func (g *Gateway) NewClient(name string) {
 
 // HasClients reports whether an NBD client or a vhost-user-blk device has a volume open.
 func (g *Gateway) HasClients(name string) bool {
-	return g.cfg.Users(name) > 0 || g.cfg.HasDevice != nil && g.cfg.HasDevice(name)
+	return g.cfg.Users(name) > 0 || g.hasDevice(name)
 }
 
+func (g *Gateway) hasDevice(name string) bool { return g.cfg.HasDevice != nil && g.cfg.HasDevice(name) }
+
 // noteAttach notes the clients that v takes over: those of old, its predecessor here or nil, and one that
-// keeps trying to reconnect. They are affected by a loss in any epoch since their own, and by one that was
-// accepted while they were trying.
+// keeps trying to reconnect. They are affected by a loss or an origin's recovery since their epoch, and by
+// a loss that was accepted while they were trying.
 func (g *Gateway) noteAttach(old, v *Volume) {
 	s := &g.survivors
 	since, reconnects := s.reconnecting(v.name)
 	last := s.epochOf(v)
-	if reconnects && last > 0 {
+	if reconnects && last.Epoch > 0 {
 		s.raise(v.name, runningSurvivor)
 	} else if old != nil && old.id == v.id && (reconnects || old.epoch+1 == v.epoch) {
 		s.swap(v.name, noSurvivor, runningSurvivor)
 	}
 	if reconnects && v.lossAt.After(since) {
 		s.raise(v.name, affectedSurvivor)
-	} else if last > 0 && last < v.lossEpoch {
+	} else if last.Epoch > 0 && (last.Epoch < v.lossEpoch || last.Recovery < v.recoveries.latest.Load()) {
 		s.swap(v.name, runningSurvivor, affectedSurvivor)
 	}
 	s.passTo(v)
@@ -132,8 +134,9 @@ func (t *survivorTarget) Submit(ops []*volume.Op) {
 // lostWrites reports whether the client may rely on writes that are lost. The volume has served.
 func (t *survivorTarget) lostWrites() bool {
 	g, lost := t.g, t.lostWritesOf(t.who)
+	retried := func() bool { return t.reopens || g.hasDevice(t.name) } // on a new target, which must fail too
 	if t.recoveries != t.Volume.recoveries.count.Load() {
-		if !t.reopens {
+		if !retried() {
 			g.survivors.swap(t.name, affectedSurvivor, noSurvivor)
 		}
 		return true
@@ -145,7 +148,7 @@ func (t *survivorTarget) lostWrites() bool {
 		if lost {
 			g.log.Warn("failing a client's flushes, because acknowledged writes may have been lost in a crash: restart the client or its VM", "volume", t.name)
 		}
-		if !lost || !t.reopens {
+		if !lost || !retried() {
 			g.survivors.update(t.name, func(who survival) survival { return min(who, noSurvivor) })
 			g.survivors.passTo(t.Volume)
 		}

@@ -49,6 +49,8 @@ type survivorFile struct {
 type clientEpoch struct {
 	Volume ids.VolumeID `json:"volume"`
 	Epoch  ids.Epoch    `json:"epoch"`
+
+	Recovery int64 `json:"recovery,omitempty"` // the time of the last recovery of an origin that the epoch knew
 }
 
 // refusals is a series of refused opens of one name, less than reconnectGap apart.
@@ -109,14 +111,14 @@ func (s *survivors) update(name string, next func(survival) survival) {
 	s.saveIf(who != was)
 }
 
-// epochOf returns the clientEpoch of v's volume, or 0.
-func (s *survivors) epochOf(v *Volume) ids.Epoch {
+// epochOf returns the clientEpoch of v's volume, or the zero value.
+func (s *survivors) epochOf(v *Volume) clientEpoch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c := s.epochs[v.name]; c.Volume == v.id {
-		return c.Epoch
+		return c
 	}
-	return 0
+	return clientEpoch{}
 }
 
 // passTo notes that the clients of a volume, if it has any, are now those of v.
@@ -124,7 +126,7 @@ func (s *survivors) passTo(v *Volume) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was, who := s.epochs[v.name], s.byName[v.name]
-	if s.epochs[v.name] = (clientEpoch{v.id, v.epoch}); who == noClient || who == localSurvivor {
+	if s.epochs[v.name] = (clientEpoch{v.id, v.epoch, v.recoveries.latest.Load()}); who == noClient || who == localSurvivor {
 		delete(s.epochs, v.name)
 	}
 	s.saveIf(s.epochs[v.name] != was)

@@ -57,6 +57,7 @@ type Volume struct {
 	recoveries originRecoveries
 	noneIntact atomic.Bool   // the engine's MayHaveLostWrites
 	copyOffset atomic.Uint64 // see CopyOffset
+	checked    sync.Map      // the indexes of chunks that a flatten has read back
 	flattens   atomic.Int32  // in progress for commands; the metadata knows those of tasks
 
 	preparing sync.RWMutex // read-locked while a snapshot is prepared; locked by endDeferral
@@ -83,6 +84,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
 	v.lossAt = time.Unix(0, max(vol.DataLoss.GetUnixNs(), vol.Recovered.GetUnixNs()))
 	v.recoveries.add(cfg.Origins)
+	v.recoveries.epoch = vol.DataLoss.GetParentRecoveredEpoch()
 	v.lossEpoch = ids.Epoch(vol.UnflushedLostEpoch)
 	v.outside.unleased.Store(vol.Client != "")
 	v.ctx, v.cancel = context.WithCancel(g.ctx)
@@ -305,7 +307,7 @@ func (v *Volume) refresh(ctx context.Context) error {
 		}
 	}
 	v.step(news)
-	if loss := vol.DataLoss.GetUnixNs(); loss != v.recoveries.loss.Load() { // `volume trust` will erase the record of a recovery
+	if loss := vol.DataLoss.GetUnixNs(); loss != v.recoveries.loss.Load() {
 		origins, err := v.g.origins(ctx, vol, v.grants)
 		if err != nil {
 			return err

@@ -27,13 +27,25 @@ func LossAffects(v *pb.Volume, l *pb.Layer) bool {
 func Restores(v *pb.Volume) uint64 { return v.Revision / idGap }
 
 // recordLoss marks a volume, its clones, and all their snapshots. The caller stores v.
-func (a *apply) recordLoss(v *pb.Volume) {
+func (a *apply) recordLoss(v *pb.Volume) { a.markLoss(v, false) }
+
+// recordRecovery is recordLoss for a loss that changes data without a read error, so that clients must be told.
+func (a *apply) recordRecovery(v *pb.Volume) {
+	if a.markLoss(v, true); FormatOf(a.kv) >= dataLossFormat {
+		v.DataLoss.RecoveredUnixNs = a.now
+	}
+}
+
+func (a *apply) markLoss(v *pb.Volume, recovered bool) {
 	if FormatOf(a.kv) < dataLossFormat {
 		return
 	}
-	v.DataLoss = &pb.DataLoss{UnixNs: a.now, BelowLayer: v.Top}
+	v.DataLoss = &pb.DataLoss{UnixNs: a.now, BelowLayer: v.Top,
+		RecoveredUnixNs: v.DataLoss.GetRecoveredUnixNs(), ParentRecoveredEpoch: v.DataLoss.GetParentRecoveredEpoch()}
 	for _, c := range a.cloneVolumes(v) {
-		a.recordLoss(c)
+		if a.markLoss(c, recovered); recovered {
+			c.DataLoss.ParentRecoveredEpoch = c.Epoch
+		}
 		put(a.kv, key(tVolume, c.Id), c)
 	}
 }
@@ -50,7 +62,7 @@ func isNewLoss(v *pb.Volume, flushed uint64) bool {
 func (a *apply) recordLostFlush(v *pb.Volume) {
 	const loss = "flushed writes were lost: the volume resumed from disks that ignore flushes or were restored from an image; check their write caches"
 	v.Recovered = &pb.Recovered{UnixNs: a.now, Who: "an attach after a power cut", Token: "none", Loss: loss}
-	a.recordLoss(v)
+	a.recordRecovery(v)
 	a.event("volume %s: %s", v.Name, loss)
 }
 

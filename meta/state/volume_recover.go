@@ -100,7 +100,7 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 	v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved, v.Maintenance = "", "", 0, false, false
 	v.Recovered = &pb.Recovered{UnixNs: a.now, Who: op.Who, Token: op.Token, Loss: op.Loss}
 	dropKeyChecks(v)
-	a.recordLoss(v)
+	a.recordRecovery(v)
 	m.keep()
 	a.who = op.Who
 	a.event("volume %s: %d out-of-sync replicas recovered, based on report %s: %s", v.Name, len(op.Copies), op.Token, op.Loss)

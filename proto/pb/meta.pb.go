@@ -1780,12 +1780,14 @@ func (x *Recovered) GetLoss() string {
 
 // An accepted loss may have changed the contents of a volume, including those of its frozen layers.
 type DataLoss struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	UnixNs        int64                  `protobuf:"varint,1,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`
-	BelowLayer    uint32                 `protobuf:"varint,2,opt,name=below_layer,json=belowLayer,proto3" json:"below_layer,omitempty"` // it affects the snapshots with lower layer ids
-	Derived       bool                   `protobuf:"varint,3,opt,name=derived,proto3" json:"derived,omitempty"`                         // only in replies before state version 8: it follows from Volume.recovered, and is forgotten with that
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state                protoimpl.MessageState `protogen:"open.v1"`
+	UnixNs               int64                  `protobuf:"varint,1,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`
+	BelowLayer           uint32                 `protobuf:"varint,2,opt,name=below_layer,json=belowLayer,proto3" json:"below_layer,omitempty"`                                 // it affects the snapshots with lower layer ids
+	Derived              bool                   `protobuf:"varint,3,opt,name=derived,proto3" json:"derived,omitempty"`                                                         // only in replies before state version 8: it follows from Volume.recovered, and is forgotten with that
+	RecoveredUnixNs      int64                  `protobuf:"varint,4,opt,name=recovered_unix_ns,json=recoveredUnixNs,proto3" json:"recovered_unix_ns,omitempty"`                // of the volume's last recovery; unlike Volume.recovered, it stays when the volume is trusted
+	ParentRecoveredEpoch uint32                 `protobuf:"varint,5,opt,name=parent_recovered_epoch,json=parentRecoveredEpoch,proto3" json:"parent_recovered_epoch,omitempty"` // the volume's epoch when one of its origins was last recovered
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *DataLoss) Reset() {
@@ -1837,6 +1839,20 @@ func (x *DataLoss) GetDerived() bool {
 		return x.Derived
 	}
 	return false
+}
+
+func (x *DataLoss) GetRecoveredUnixNs() int64 {
+	if x != nil {
+		return x.RecoveredUnixNs
+	}
+	return 0
+}
+
+func (x *DataLoss) GetParentRecoveredEpoch() uint32 {
+	if x != nil {
+		return x.ParentRecoveredEpoch
+	}
+	return 0
 }
 
 // Qos holds the limits and reservations that a volume's gateway enforces. 0 means none.
@@ -13906,12 +13922,14 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x10\n" +
 	"\x03who\x18\x02 \x01(\tR\x03who\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12\x12\n" +
-	"\x04loss\x18\x04 \x01(\tR\x04loss\"^\n" +
+	"\x04loss\x18\x04 \x01(\tR\x04loss\"\xc0\x01\n" +
 	"\bDataLoss\x12\x17\n" +
 	"\aunix_ns\x18\x01 \x01(\x03R\x06unixNs\x12\x1f\n" +
 	"\vbelow_layer\x18\x02 \x01(\rR\n" +
 	"belowLayer\x12\x18\n" +
-	"\aderived\x18\x03 \x01(\bR\aderived\"\xb8\x01\n" +
+	"\aderived\x18\x03 \x01(\bR\aderived\x12*\n" +
+	"\x11recovered_unix_ns\x18\x04 \x01(\x03R\x0frecoveredUnixNs\x124\n" +
+	"\x16parent_recovered_epoch\x18\x05 \x01(\rR\x14parentRecoveredEpoch\"\xb8\x01\n" +
 	"\x03Qos\x12\x19\n" +
 	"\biops_max\x18\x01 \x01(\x04R\aiopsMax\x12/\n" +
 	"\x14bytes_per_second_max\x18\x02 \x01(\x04R\x11bytesPerSecondMax\x12\x19\n" +
