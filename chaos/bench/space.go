@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -24,6 +25,7 @@ const (
 	spaceVolumes            = 2
 	spacePiece, spaceChunk  = 1 << 20, 64 << 20
 	spaceTarget             = 0.9
+	spaceRecheck            = time.Second // a writer that has found no space looks again after this time
 )
 
 var spaceOrders = []string{"sequential", "touched", "random", "grown"}
@@ -105,7 +107,7 @@ func fillCluster(ctx context.Context, cfg Config, dir, order string) (_ spaceRun
 			return spaceRun{}, err
 		}
 	}
-	if err := f.measure(ctx); err != nil {
+	if err := errors.Join(f.measure(ctx), linux.Sleep(ctx, spaceRecheck)); err != nil {
 		return spaceRun{}, err
 	}
 	err = f.fill(ctx)
