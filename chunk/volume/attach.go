@@ -31,6 +31,8 @@ type attach struct {
 	transfers []*transfer // not started yet
 	bounced   []*replica  // members that were reconnected because they were late
 	sick      []*replica  // sealed members that this attempt goes on without
+
+	timeouts map[*replica]int // reconnects of members that it waits for
 }
 
 type attachPhase uint8
@@ -56,7 +58,7 @@ type blockKey struct {
 func (e *Engine) beginAttach() {
 	e.state = Attaching
 	e.alloc.pieces = map[ids.ChunkIndex][]piece{}
-	e.attach = &attach{started: e.now}
+	e.attach = &attach{started: e.now, timeouts: map[*replica]int{}}
 }
 
 // stepAttach advances the attach as far as possible.

@@ -5,6 +5,7 @@ package volume
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 )
@@ -73,11 +74,18 @@ func (e *Engine) goOnWithout(why string, sick ...*replica) {
 	}
 }
 
+const attachDoublings = 3
+
 // attachStalled handles a member that does not answer. A new connection may help, but not twice: a
-// repeated seal succeeds without the disk.
-func (e *Engine) attachStalled(r *replica, why string) {
+// repeated seal succeeds without the disk. A member that the attach waits for gets twice as long on each
+// new connection, because each restarts the attach, which an overloaded host would never finish.
+func (e *Engine) attachStalled(r *replica, waited time.Duration, why string) {
 	switch a := e.attach; {
 	case a.phase <= attachExclude || e.mayWaitFor(r):
+		if waited < e.cfg.Stall<<min(a.timeouts[r], attachDoublings) {
+			return
+		}
+		a.timeouts[r]++
 	case slices.Contains(a.bounced, r):
 		e.goOnWithout(why, r)
 		return

@@ -193,6 +193,17 @@ func TestAttachJoinAndMoveOnSlowDisks(t *testing.T) {
 	}
 }
 
+// An overloaded machine is late with its pings too.
+func TestAttachOnOverloadedHosts(t *testing.T) {
+	for n := 1; n <= 3; n++ {
+		x := withLatency(drainable(t, 1, n), func(int, *wire.Request) time.Duration { return 3 * time.Second })
+		x.attach()
+		if x.run(time.Minute, func() bool { return x.e.State() != Serving }); x.e.State() != Serving || x.e.stats.Excluded > 0 {
+			x.fail("%d replicas: the attach keeps starting again, or excludes one", n)
+		}
+	}
+}
+
 // A repeated seal needs no disk.
 func TestAttachGoesOnWithoutDiskThatHangsAfterTheSeal(t *testing.T) {
 	for _, hangs := range []wire.Kind{wire.Newer, wire.Read, wire.Flush, wire.Settle} {

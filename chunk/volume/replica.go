@@ -520,7 +520,7 @@ func (e *Engine) stalled(r *replica, waited time.Duration) {
 	switch {
 	case e.state == Attaching: // an attach has its own timeout for sealing
 		if r.inSync && (e.attach.phase > attachExclude || r.pinging) {
-			e.attachStalled(r, why)
+			e.attachStalled(r, waited, why)
 		}
 	case since < e.cfg.Stall:
 	case r.join != nil:
