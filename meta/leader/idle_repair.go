@@ -194,15 +194,14 @@ func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Durat
 		repairs = r.Rebuilds || r.Resyncs
 	}
 	verifies := open && v.KeysUnverified && v.RestoredUnixNs == 0 && hasGood(v, host)
-	_, damaged := slices.BinarySearch(m.damaged[host], v.Id)
-	heals := kept && damaged && v.RestoredUnixNs == 0 && hasGood(v, host)
+	heals := kept && v.RestoredUnixNs == 0 && m.mayHeal(kv, v, host, f.up)
 	repairs = repairs || heals && (!ok || now-last.at >= maintainAgain<<min(last.tries, damageDoublings))
 	switch {
 	case !parts && !repairs && !verifies && !rekeys:
 		if was, tried := m.tried[v.Id]; tried && was.revision != v.Revision {
 			delete(m.tried, v.Id)
 		}
-		_, pausing := slices.BinarySearch(m.damaged[last.host], v.Id)
+		pausing := ok && m.mayHeal(kv, v, last.host, f.up)
 		if ok && !pausing && (now-last.at >= maintainAgain || last.keys && !v.KeysUnverified && !v.Rekeying) {
 			delete(m.asked, v.Id)
 		}
@@ -219,6 +218,15 @@ func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Durat
 		return choreRepair
 	}
 	return choreVerify
+}
+
+// mayHeal reports whether a volume has damage that a host may repair: its own, or that of a host that is
+// given no work. The caller holds m.mu.
+func (m *maintenance) mayHeal(kv state.KV, v *pb.Volume, host string, up func(string) bool) bool {
+	return slices.ContainsFunc(v.Members, func(on *pb.Member) bool {
+		_, damaged := slices.BinarySearch(m.damaged[on.Host], v.Id)
+		return damaged && on.InSync && (on.Host == host || up(on.Host) && state.TakesNothing(state.HostByName(kv, on.Host)))
+	})
 }
 
 // mergeBacklog is the number of deleted snapshots for which a detached volume is attached to merge

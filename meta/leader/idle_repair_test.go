@@ -199,7 +199,7 @@ func TestMaintenanceGivesEveryVolumeATurn(t *testing.T) {
 // A detached volume with damaged blocks is repaired by the host that has them. If the damage stays,
 // the tries become rarer, whatever other hosts report.
 func TestMaintenanceRepairsDamageOfDetachedVolume(t *testing.T) {
-	kv, _ := detachedOn(t, 2)
+	kv, do := detachedOn(t, 2)
 	var m maintenance
 	var now time.Duration
 	during := func(d time.Duration, damaged ...uint64) (asked []string) {
@@ -223,5 +223,10 @@ func TestMaintenanceRepairsDamageOfDetachedVolume(t *testing.T) {
 		if got := during(time.Minute); got != nil {
 			t.Errorf("without damage: %q", got)
 		}
+	}
+	do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: "h2", Seconds: 600}}})
+	want = []string{"h1 v1 0s", "h1 v1 30s", "h1 v1 1m30s", "h1 v1 3m30s"}
+	if got := during(5*time.Minute, id); !slices.Equal(got, want) {
+		t.Errorf("with damage on a host in maintenance: %q, want %q", got, want)
 	}
 }
