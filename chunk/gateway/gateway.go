@@ -414,7 +414,7 @@ func (v *Volume) flushForClose(ctx context.Context) error {
 		return fmt.Errorf("volume %s was not flushed, which does not imply data loss: %w", v.name, err)
 	}
 	if v.State() != volume.Ended {
-		v.g.survivors.swap(v.name, noSurvivor, noClient)
+		v.g.survivors.noteFlushed(v)
 	}
 	return nil
 }

@@ -78,13 +78,22 @@ func TestRecoveryEndsTheViewsOfSnapshots(t *testing.T) {
 }
 
 func TestClonesClientLearnsOfARecoveryDuringARestart(t *testing.T) {
-	r := cloneRig(t)
-	r.attachClone()
-	r.expectAnswer(r.openClone(r.g.Exports()), flushOp, status.OK)
-	r.recoverParentUnnoticed()
-	for _, want := range []status.Kind{status.IO, status.OK} {
+	for _, clean := range []bool{false, true} {
+		r := cloneRig(t)
+		r.attachClone()
+		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, status.OK)
+		if clean {
+			r.must(r.g.Close(r.patience()))
+			r.killAndRecover() // the client stays idle through two restarts
+		}
+		r.stop()
+		r.recoverParentUnnoticed()
+		r.boots--
+		r.start()
+		r.g.Recover(r.patience())
+		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, status.IO)
 		r.killAndRecover()
-		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, want)
+		r.expectAnswer(r.openClone(r.g.Exports()), flushOp, status.OK)
 	}
 }
 

@@ -67,9 +67,10 @@ func (g *Gateway) noteAttach(old, v *Volume) {
 	} else if old != nil && old.id == v.id && (reconnects || old.epoch+1 == v.epoch) {
 		s.swap(v.name, noSurvivor, runningSurvivor)
 	}
-	if reconnects && v.lossAt.After(since) {
+	originChanged := last.Volume == v.id && last.Recovery < v.recoveries.latest.Load()
+	if reconnects && v.lossAt.After(since) || originChanged && s.of(v.name) > noSurvivor {
 		s.raise(v.name, affectedSurvivor)
-	} else if last.Epoch > 0 && (last.Epoch < v.lossEpoch || last.Recovery < v.recoveries.latest.Load()) {
+	} else if last.Epoch > 0 && last.Epoch < v.lossEpoch {
 		s.swap(v.name, runningSurvivor, affectedSurvivor)
 	}
 	s.passTo(v)

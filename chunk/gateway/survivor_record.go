@@ -126,10 +126,29 @@ func (s *survivors) passTo(v *Volume) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was, who := s.epochs[v.name], s.byName[v.name]
-	if s.epochs[v.name] = (clientEpoch{v.id, v.epoch, v.recoveries.latest.Load()}); who == noClient || who == localSurvivor {
+	switch {
+	case who == localSurvivor && was.Volume == v.id && was.Epoch == 0: // see noteFlushed
+	case who == noClient || who == localSurvivor:
 		delete(s.epochs, v.name)
+	default:
+		s.epochs[v.name] = clientEpoch{v.id, v.epoch, v.recoveries.latest.Load()}
 	}
 	s.saveIf(s.epochs[v.name] != was)
+}
+
+// noteFlushed notes that a shutdown has left v's clients no writes to lose. The recovery of an origin
+// still concerns them, so a clone keeps a clientEpoch with epoch 0.
+func (s *survivors) noteFlushed(v *Volume) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byName[v.name] != noSurvivor {
+		return
+	}
+	delete(s.byName, v.name)
+	if delete(s.epochs, v.name); v.clone {
+		s.epochs[v.name] = clientEpoch{v.id, 0, v.recoveries.latest.Load()}
+	}
+	s.saveIf(true)
 }
 
 // saveIf is called with mu held.
