@@ -198,6 +198,10 @@ func TestApplyKeepsUnchangedSessions(t *testing.T) {
 	grown.Cables[0].Key = ""
 	grown.Nodes = append(grown.Nodes, topology.Node{Name: "spine-2", Spine: true, ASN: 4200001002, Addrs: []netip.Addr{ip("10.255.1.2")}})
 	grown.Cables = append(grown.Cables, topology.Cable{Host: "host-1", HostLink: "s2", Spine: "spine-2", SpineLink: "h1", Ends: []topology.End{{Host: ip("10.102.1.1"), Spine: ip("10.102.1.0")}}})
+	// BIRD converts a session's start from its monotonic clock at each query, so the result jitters. A
+	// restart would move it by the whole pause.
+	const pause = 200 * time.Millisecond
+	time.Sleep(pause)
 	check(t, d.Apply(grown))
 	after, err := d.Status()
 	check(t, err)
@@ -206,7 +210,10 @@ func TestApplyKeepsUnchangedSessions(t *testing.T) {
 	}
 	for _, s := range before.Sessions {
 		for _, n := range after.Sessions {
-			if n.Name == s.Name && n.Since != s.Since {
+			was, err := time.Parse(time.TimeOnly, s.Since)
+			check(t, err)
+			is, err := time.Parse(time.TimeOnly, n.Since)
+			if check(t, err); n.Name == s.Name && is.Sub(was).Abs() > pause/2 {
 				t.Errorf("session %+v became %+v", s, n)
 			}
 		}
