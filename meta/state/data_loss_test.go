@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -111,5 +113,14 @@ func TestLossesOfStateVersion8(t *testing.T) {
 	c.expectMarked("v", "v@s", "k", "k@s", "kk", "kk@s")
 	if ms := Leaving(c.kv, c.volume("other")).Members; !ms[0].LossAccepted || ms[1].LossAccepted {
 		t.Errorf("only the loss of the first store was accepted, and the members are %v", ms)
+	}
+}
+
+// The record is that of a volume that was recovered at 1 s, and whose parent was recovered at 2 s, in epoch 3.
+func TestRecoveriesOfStateVersion8(t *testing.T) {
+	const stored = "\x08\x80\xa8\xd6\xb9\x07\x10\x01\x20\x80\x94\xeb\xdc\x03\x28\x03"
+	got, want := &pb.DataLoss{}, &pb.DataLoss{UnixNs: 2e9, BelowLayer: 1, RecoveredUnixNs: 1e9, ParentRecoveredEpoch: 3}
+	if err := proto.Unmarshal([]byte(stored), got); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
 }
