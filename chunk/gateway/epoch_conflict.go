@@ -48,7 +48,7 @@ func (g *Gateway) Serve(ctx context.Context, v *Volume, l *Loan) (*Volume, error
 		if err == nil || !g.refusedOnly(ctx, v) {
 			return v, err
 		}
-		again, err := g.take(ctx, &pb.Attach{Volume: v.name, Task: l.attempt()}, l)
+		again, err := g.take(ctx, &pb.Attach{Volume: v.name, Again: true, Task: l.attempt()}, l)
 		if err != nil {
 			return v, err
 		}
@@ -67,7 +67,7 @@ func (g *Gateway) regain(v *Volume) *Volume {
 	if !kept || !g.refusedOnly(ctx, v) {
 		return nil
 	}
-	again, err := g.Attach(ctx, v.name, false)
+	again, err := g.keep(ctx, &pb.Attach{Volume: v.name, Again: true})
 	if err != nil {
 		g.log.Warn("cannot reattach volume with a higher epoch", "volume", v.name, "err", err)
 		return nil

@@ -226,7 +226,7 @@ func (g *Gateway) take(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, er
 
 func (g *Gateway) attach(ctx context.Context, at *pb.Attach, l *Loan) (*Volume, error) {
 	name := at.Volume
-	v, err := g.becomeWriter(ctx, &pb.Attach{Volume: name, Takeover: at.Takeover, PredecessorGone: g.cfg.Alone, Borrow: l != nil, Client: at.Client, AfterEpoch: at.AfterEpoch, Task: at.Task}, nil)
+	v, err := g.becomeWriter(ctx, &pb.Attach{Volume: name, Takeover: at.Takeover, PredecessorGone: g.cfg.Alone, Borrow: l != nil, Client: at.Client, AfterEpoch: at.AfterEpoch, Again: at.Again, Task: at.Task}, nil)
 	if err != nil {
 		return nil, err
 	}

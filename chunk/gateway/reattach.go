@@ -79,7 +79,7 @@ func (g *Gateway) reattach(ctx context.Context, held *pb.Volume) {
 		if held.Borrowed && g.cfg.Alone && held.HolderSession != g.session {
 			return g.giveBack(ctx, held)
 		}
-		_, err = g.Attach(ctx, held.Name, false)
+		_, err = g.keep(ctx, &pb.Attach{Volume: held.Name, Again: true})
 		return err
 	})
 	if repeat == nil {

@@ -18,6 +18,9 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	if op.Host == "" || op.Session == "" || len(op.Host) > maxTextBytes || len(op.Session) > maxTextBytes {
 		return nil, status.Errorf(status.Invalid, "attaching volume %s requires a host and a session", v.Name)
 	}
+	if op.Again && (v.HolderHost != op.Host || v.Maintenance) {
+		return nil, status.Errorf(status.Fenced, "volume %s is no longer attached on host %s", v.Name, op.Host)
+	}
 	if op.Recover {
 		if err := mayRecover(v, op); err != nil {
 			return nil, err

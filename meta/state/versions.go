@@ -68,7 +68,7 @@ var migrations = [Format + 1][]func(*apply){
 	// The next release. Each release has its own version, even without new features: a lower version
 	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
 	//   - Volumes: an accepted data loss stays recorded, also in clones. So does the epoch that gave up
-	//     unflushed writes.
+	//     unflushed writes. A host's reattach cannot undo a detach.
 	//   - Stores: an administrator can accept the loss of unreadable blocks. Until then, a rebuild keeps
 	//     the replica that may have them. Outages are recorded, and start rebuilds in every volume.
 	//   - Repairs: also of deleted volumes, and by a stand-in for a silent holder. A maintenance can be

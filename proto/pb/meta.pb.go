@@ -7941,6 +7941,7 @@ type Attach struct {
 	AfterEpoch      uint32                 `protobuf:"varint,301,opt,name=after_epoch,json=afterEpoch,proto3" json:"after_epoch,omitempty"`              // if > 0, only if that client still holds the volume in this epoch (gateway failover)
 	StandIn         bool                   `protobuf:"varint,2100,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`                      // with maintenance: the holder has been silent for replace_after; set by the leader
 	Task            *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                             // the task that borrows it; required for a volume that a task owns
+	Again           bool                   `protobuf:"varint,2101,opt,name=again,proto3" json:"again,omitempty"`                                         // only if the host still holds the volume; otherwise a detach would be undone
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -8071,6 +8072,13 @@ func (x *Attach) GetTask() *TaskAttempt {
 		return x.Task
 	}
 	return nil
+}
+
+func (x *Attach) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
 }
 
 // StoreCopy identifies a volume's replicas on one incarnation of a store.
@@ -14479,7 +14487,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"7\n" +
 	"\fSetRetention\x12'\n" +
-	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\xde\x03\n" +
+	"\x0fminimum_seconds\x18\x01 \x01(\x03R\x0eminimumSeconds\"\xfb\x03\n" +
 	"\x06Attach\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -14496,7 +14504,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vafter_epoch\x18\xad\x02 \x01(\rB\x04\xf0\xf0\x1b\x06R\n" +
 	"afterEpoch\x12 \n" +
 	"\bstand_in\x18\xb4\x10 \x01(\bB\x04\xf0\xf0\x1b\bR\astandIn\x120\n" +
-	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptB\x04\xe8\xf0\x1b\aR\x04task\"C\n" +
+	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptB\x04\xe8\xf0\x1b\aR\x04task\x12\x1b\n" +
+	"\x05again\x18\xb5\x10 \x01(\bB\x04\xf0\xf0\x1b\bR\x05again\"C\n" +
 	"\tStoreCopy\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xa2\x02\n" +
