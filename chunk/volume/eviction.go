@@ -20,13 +20,12 @@ import (
 )
 
 const (
-	evictionsPerStore = 2                // the space that they free serves the other chunks too
-	evictionsMax      = 256              // per volume, including the refused ones
-	evictionRefused   = time.Second      // how long a refusal holds
-	evictionDrop      = 3 * time.Second  // time for a store to drop a replica that has moved
-	evictionPatience  = 20 * time.Second // a write waits this long for a move
-	evictionLimit     = 2 * time.Minute  // or this long, if the move has begun
-	evictionSpared    = 8 * time.Second  // or this long, if the store can be excluded; with spacePatience, below a kernel client's timeout
+	evictionsPerStore = 2               // the space that they free serves the other chunks too
+	evictionsMax      = 256             // per volume, including the refused ones
+	evictionRefused   = time.Second     // how long a refusal holds
+	evictionDrop      = 3 * time.Second // time for a store to drop a replica that has moved
+	evictionLimit     = 2 * time.Minute // a write waits this long for moves that keep failing
+	evictionSpared    = 8 * time.Second // or this long, if the store can be excluded; with spacePatience, below a kernel client's timeout
 )
 
 // eviction is a request to move a chunk's replica off a full store.
@@ -54,28 +53,31 @@ func (e *Engine) awaitsMove(j *job, r *replica, dispensable bool) bool {
 		return false
 	}
 	j.fullAt = cmp.Or(j.fullAt, e.now)
-	moving := 0
+	moving, unhindered := 0, e.now < r.space.freedBy
 	for _, f := range e.relocations.backfills {
 		if f.replaces == r && !f.stalled() {
 			moving++
+			unhindered = unhindered || f.tries == 0
 		}
 	}
 	freeing := moving > 0 || e.now < r.space.freedBy
-	if waited := e.now - j.fullAt; waited >= evictionLimit || waited >= evictionPatience && !freeing || waited >= evictionSpared && dispensable {
+	asking := slices.ContainsFunc(e.full.evictions, func(x *eviction) bool { return x.r == r && x.phase != evictionAnswered })
+	if waited := e.now - j.fullAt; waited >= evictionLimit && !asking && !unhindered || waited >= evictionSpared && dispensable {
 		return false
 	}
 	for _, x := range e.full.evictions {
 		switch {
 		case x.r != r:
-		case x.phase != evictionAnswered && e.now-x.at >= evictionPatience: // metadata is unavailable
-			return false
 		case x.c == j.c:
 			return x.phase != evictionAnswered || freeing
 		case x.phase != evictionAnswered:
 			moving++
 		}
 	}
-	if j.c.replacing(r) || !e.hasFreePosition(j.c) {
+	switch {
+	case j.c.replacing(r):
+		return freeing || !dispensable // read errors may pass
+	case !e.hasFreePosition(j.c):
 		return freeing
 	}
 	if moving < evictionsPerStore && len(e.full.evictions) < evictionsMax {

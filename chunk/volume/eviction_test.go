@@ -103,16 +103,31 @@ func TestMoveToFullStoreIsCancelled(t *testing.T) {
 	})
 }
 
+// Only the leader knows whether a store can take the chunk.
+func TestWriteToFullStoreWaitsForMetadata(t *testing.T) {
+	for spares, want := range map[int]status.Kind{0: status.NoSpace, 3: status.OK} {
+		w, got := filledUp(t, 1), status.Unknown
+		w.withSpares(spares)
+		var held []*MetaCall
+		w.hold = func(m *MetaCall) bool { held = append(held, m); return true }
+		w.do(&Op{Kind: OpWrite, Off: 5 * ids.BlockSize, Len: ids.BlockSize, Data: bytes.Repeat([]byte{99}, ids.BlockSize)}, func(k status.Kind) { got = k })
+		w.settleFor(evictionLimit + time.Second)
+		w.until("reported", func() bool { return w.idle() || w.e.Info().Why != "" })
+		if w.idle() {
+			w.fail("without metadata, the write was answered %v", got)
+		}
+		w.hold = nil
+		for _, m := range held {
+			w.toEngine(func() { w.meta(m) })
+		}
+		if w.until("answered", w.idle); got != want {
+			w.fail("with %d spare stores, the write was answered %v", spares, got)
+		}
+	}
+}
+
 func TestWaitForMoveIsBounded(t *testing.T) {
 	w := filledUp(t, 1)
-	w.hold = func(*MetaCall) bool { return true }
-	if got, took := w.writeNew(5); got != status.NoSpace || took < evictionPatience || took > evictionPatience+time.Second {
-		w.fail("without metadata: %v after %v", got, took)
-	}
-	if got, took := w.writeNew(6); got != status.NoSpace || took > time.Second {
-		w.fail("the next write: %v after %v", got, took)
-	}
-	w = filledUp(t, 1)
 	w.stores[0].full, w.stores[1].full = false, false
 	w.withSpares(1)
 	w.keep = target(wire.Install)
