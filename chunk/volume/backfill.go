@@ -171,16 +171,11 @@ func (e *Engine) backfillCopied(f *backfill, k catchUp) {
 	f.keeps, f.loses = false, false
 	k.done = func() { e.requireBackfill(f) }
 	check := &dropCheck{catchUp: k, c: f.c, leaving: f.replaces, justSent: true, loses: &f.loses, needed: func() { f.keeps = true; k.done() }}
-	others := 0
-	for _, r := range f.c.replicas {
-		if r != f.replaces && r.readable() && f.c.heldBy(r) {
-			others++
-		}
-	}
+	serves := func(r *replica) bool { return r.readable() && f.c.heldBy(r) }
 	switch {
 	case f.replaces == nil || !f.c.heldBy(f.replaces):
 		k.done()
-	case others > 1 || others == 1 && !f.replaces.readable():
+	case !f.replaces.readable() && slices.ContainsFunc(f.c.replicas, serves): // the copy has read the replicas that stay
 		e.checkDrop(check)
 	default: // the new replica may get the only good copy of a block, so it is read back
 		check.justSent = false

@@ -372,7 +372,7 @@ func (e *Engine) repair(rd *read, rep *wire.Reply) {
 			Data: data, Limit: en.Version + 1}
 		e.call(r, q, func(rep *wire.Reply) {
 			if rep.Status == status.OK {
-				e.stats.Repaired++
+				e.noteRepair(r)
 			}
 		})
 	}

@@ -60,6 +60,7 @@ type replica struct {
 	outages     outages
 	space       space
 	damage      damage
+	unflushed   bool // it has repaired blocks that may not be durable
 
 	lossAccepted bool // an administrator lets its chunks move without the blocks that it cannot read
 	readFailures int  // joins that ended because a source's disk failed a read, since the last success

@@ -185,12 +185,21 @@ func TestSurplusLeavesTheHostThatHasTwo(t *testing.T) {
 }
 
 // The new disk damages a block as it is written.
-func TestMoveReadsBackTheOnlyReplica(t *testing.T) {
-	w := drainable(t, 1, 1)
-	s := w.stores[1]
+func TestMoveReadsBackTheOnlyReplica(t *testing.T) { testMoveReadsBack(t, 1) }
+
+// The replicas that stay are in sync, but cannot read that block either.
+func TestMoveReadsBackBesideOtherReplicas(t *testing.T) { testMoveReadsBack(t, 3) }
+
+func testMoveReadsBack(t *testing.T, replicas int) {
+	w := drainable(t, 1, replicas)
+	w.e.damageAt = 1 << 60 // no scrub has found the damage
+	for _, s := range w.stores[1:replicas] {
+		s.bad[w.key(2)] = true
+	}
+	s, damaged := w.stores[replicas], false
 	s.tamper = func(q *wire.Request, _ *wire.Reply) {
-		if q.Kind == wire.Install && len(q.Entries) > 1 {
-			s.bad[w.key(2)] = true
+		if q.Kind == wire.Install && !damaged && slices.ContainsFunc(q.Entries, func(en wire.Entry) bool { return en.Block == 2 }) {
+			s.bad[w.key(2)], damaged = true, true
 		} else if q.Kind == wire.Read && q.Flags&(wire.FlagRaw|wire.FlagDirect) == wire.FlagRaw {
 			t.Error("the page cache may have answered the check")
 		}
@@ -298,5 +307,21 @@ func TestRemovalReportsAcceptedLoss(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// The guest writes nothing, so none of its flushes reaches the stores.
+func TestRepairOfIdleVolumeBecomesDurable(t *testing.T) {
+	w := drainable(t, 1, 2)
+	w.flush()
+	w.until("flushed", w.idle)
+	s, k := w.stores[0], w.key(2)
+	w.poison(0, 2)
+	s.durable[k] = s.blocks[k]
+	for range 20 {
+		w.must(2, 2)
+	}
+	if w.settleFor(3 * damageEvery); s.durable[k].en.Kind != wire.EntryData {
+		w.fail("a power cut would undo the repair, after which the block is of kind %d", s.blocks[k].en.Kind)
 	}
 }

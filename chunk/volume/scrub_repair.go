@@ -48,6 +48,7 @@ func (e *Engine) askDamage() {
 		if !r.readable() || r.damage.active > 0 {
 			continue
 		}
+		e.flushRepairs(r)
 		r.damage.asked = true
 		e.call(r, &wire.Request{Kind: wire.Damaged}, func(rep *wire.Reply) {
 			r.damage.asked = false
@@ -55,6 +56,20 @@ func (e *Engine) askDamage() {
 				e.beginRepairs(r, rep.Entries)
 			}
 		})
+	}
+}
+
+// noteRepair counts a block that r has accepted in place of a damaged one.
+func (e *Engine) noteRepair(r *replica) {
+	e.stats.Repaired++
+	r.unflushed = true
+}
+
+// flushRepairs makes r's repairs durable. No other flush does so while the guest writes nothing.
+func (e *Engine) flushRepairs(r *replica) {
+	if r.unflushed {
+		r.unflushed = false
+		e.flushHeir(&catchUp{r: r, live: func() bool { return true }, fail: func(string) { r.unflushed = true }}, func() {})
 	}
 }
 
@@ -99,7 +114,7 @@ func (e *Engine) healed(r *replica, result status.Kind) {
 	switch d.active--; result {
 	case status.OK:
 		d.repaired++
-		e.stats.Repaired++
+		e.noteRepair(r)
 	case status.Poison:
 		d.skip++
 	default:
