@@ -19,7 +19,7 @@ import (
 )
 
 // restartStages lists the stages of a restart. Each ends with a line in the host's log, except the
-// last, which ends when the write completes.
+// last, which ends when the write completes. The stores are opened beside the two stages that follow.
 var restartStages = []struct{ name, logs string }{
 	{"old process exits, new one starts", "starting"},
 	{"stores are opened", `"stores open"`},
@@ -146,8 +146,9 @@ func (s *cairnSide) write(ctx context.Context, sizeBytes uint64, more func(n int
 }
 
 // stagesIn returns the stage durations of the last start in a host's log, or nil if a stage is
-// missing.
+// missing. Each stage gets the time since the stage that ended before it.
 func stagesIn(log string, began, answered time.Time) (ms []float64) {
+	var ends []time.Duration
 	for _, stage := range restartStages {
 		at := answered
 		if stage.logs != "" {
@@ -158,7 +159,16 @@ func stagesIn(log string, began, answered time.Time) (ms []float64) {
 				return nil
 			}
 		}
-		ms, began = append(ms, max(at.Sub(began).Seconds()*1000, 0)), at
+		ends = append(ends, max(min(at.Sub(began), answered.Sub(began)), 0))
+	}
+	for i, end := range ends {
+		var previous time.Duration
+		for j, other := range ends {
+			if other < end || other == end && j < i {
+				previous = max(previous, other)
+			}
+		}
+		ms = append(ms, (end-previous).Seconds()*1000)
 	}
 	return ms
 }

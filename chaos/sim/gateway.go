@@ -107,7 +107,7 @@ func (g *gateway) start() {
 	if g.up || g.dead {
 		return
 	}
-	if g.local && slices.ContainsFunc(g.stores(), func(n *node) bool { return !n.up() && !n.missing() }) { // a shared process starts its stores first
+	if g.local && slices.ContainsFunc(g.stores(), func(n *node) bool { return !n.up() && !n.missing() }) { // to a volume, a store that opens later is like a remote one that is down
 		life := g.life
 		g.w.after(time.Millisecond, func() {
 			if g.life == life {

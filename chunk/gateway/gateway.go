@@ -55,7 +55,7 @@ type Config struct {
 	Keys      *keyring.Ring                      // authenticates those connections; nil: plaintext
 	Vault     *vault.Vault                       // unwraps the keys of encrypted volumes; may be nil
 	Local     func(ids.StoreID) client.Submitter // returns a store of this process, or nil; may be nil
-	Usage     func() []*pb.StoreUsage            // for the heartbeat; may be nil
+	Usage     func() []*pb.StoreUsage            // for the heartbeat, which waits for it; may be nil
 	StageLost func() bool                        // whether a store of this host lost its staging area when the previous process ended; may be nil
 	LeaseCap  func() time.Duration               // latest end of any lease, on CLOCK_BOOTTIME; may be nil
 	FillRenew func(*pb.RenewRequest)             // adds this host's other reports to a heartbeat; must not block; may be nil
@@ -73,6 +73,10 @@ type Config struct {
 	Alone     bool                               // the caller has proof that this host's previous gateway process is dead
 	Retries   *retry.Set                         // lists the attaches that are being retried; nil: a private set
 	Log       *slog.Logger                       // nil: slog.Default
+
+	// Opening returns a channel that is closed when Local may have more stores, or nil if none is being
+	// opened. It may be nil.
+	Opening func() <-chan struct{}
 
 	// Deprecated: Use FillRenew.
 	Say func(*pb.RenewRequest)

@@ -19,6 +19,7 @@ import (
 type peer struct {
 	v       *Volume
 	replica int
+	awaited bool // its store may still be opened in this process; owned by the link worker
 
 	// guarded by v.mu
 	local client.Submitter // the store, if it is in this process
@@ -120,8 +121,14 @@ type linkWorker struct {
 
 	mu      sync.Mutex // guards the fields below; taken after Volume.mu
 	cond    *sync.Cond
-	queue   []volume.LinkAction
+	queue   []linkJob
 	stopped bool
+}
+
+// linkJob is an action of the engine, or a further attempt to open an awaited link.
+type linkJob struct {
+	volume.LinkAction
+	ifAwaited bool
 }
 
 func newLinkWorker(v *Volume) *linkWorker {
@@ -132,13 +139,25 @@ func newLinkWorker(v *Volume) *linkWorker {
 }
 
 func (w *linkWorker) add(links []volume.LinkAction) {
-	if len(links) == 0 {
-		return
+	for _, l := range links {
+		w.push(linkJob{LinkAction: l})
 	}
+}
+
+func (w *linkWorker) push(j linkJob) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.queue = append(w.queue, links...)
+	w.queue = append(w.queue, j)
 	w.cond.Signal()
+}
+
+// openAfter opens a replica's link when changed is closed, unless the engine has closed it meanwhile.
+func (w *linkWorker) openAfter(changed <-chan struct{}, replica int) {
+	select {
+	case <-changed:
+		w.push(linkJob{volume.LinkAction{Replica: replica, Open: true}, true})
+	case <-w.done:
+	}
 }
 
 func (w *linkWorker) run() {
@@ -156,6 +175,10 @@ func (w *linkWorker) run() {
 		w.queue = w.queue[1:]
 		w.mu.Unlock()
 		p := w.v.peer(l.Replica)
+		if l.ifAwaited && !p.awaited {
+			continue
+		}
+		p.awaited = false
 		p.close()
 		if l.Open {
 			p.open()
@@ -197,12 +220,20 @@ func (p *peer) open() {
 	r := v.engine.Replica(p.replica)
 	p.base = p.last
 	h := &handler{p: p, base: p.base}
+	var opening <-chan struct{}
+	if v.g.cfg.Opening != nil && r.Host == v.g.cfg.Host {
+		opening = v.g.cfg.Opening() // before Local, so that no store is missed
+	}
 	var sub client.Submitter
 	if v.g.cfg.Local != nil {
 		sub = v.g.cfg.Local(r.Store)
 	}
 	p.local, p.addr, p.host = sub, r.Addr, r.Host
 	v.mu.Unlock()
+	if p.awaited = sub == nil && opening != nil; p.awaited { // the chunk server would call it missing, which costs a resync
+		go v.links.openAfter(opening, p.replica)
+		return
+	}
 	var l client.Link
 	if sub != nil {
 		l = client.Local(sub, h)

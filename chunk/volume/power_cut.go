@@ -29,6 +29,13 @@ func (e *Engine) noteOutages(members []*pb.Member) {
 	}
 }
 
+// staysDown reports whether the leader's record that r is down can be trusted. It is outdated if this
+// process has just started, and is still opening the store.
+func (e *Engine) staysDown(r *replica) bool {
+	opening := r.local && !r.lost && !r.excluding && e.attach != nil && e.now-e.attach.started < powerCutWait
+	return r.down && !opening
+}
+
 // countInSync counts the committed in-sync replicas that match.
 func (l *layout) countInSync(match func(*replica) bool) (n int) {
 	for pos, r := range l.replicas {
@@ -45,7 +52,7 @@ func (l *layout) countInSync(match func(*replica) bool) (n int) {
 func (e *Engine) stillAwaited(layouts []*layout, present func(*replica) bool) (awaited *layout) {
 	for _, l := range layouts {
 		switch n := l.countInSync(present); {
-		case n > 0 && l.countInSync(func(r *replica) bool { return !present(r) && !r.down }) == 0:
+		case n > 0 && l.countInSync(func(r *replica) bool { return !present(r) && !e.staysDown(r) }) == 0:
 		case n < l.minInSync(e.copies):
 			e.giveUpAt = 0
 			return l

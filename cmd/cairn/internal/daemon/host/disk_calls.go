@@ -18,17 +18,18 @@ import (
 // diskTiming says how a host times its disks.
 type diskTiming struct {
 	stall      time.Duration // the host stops waiting for a call when one disk operation has taken so long
-	startStall time.Duration // the same at a restart, for which guests wait
+	startStall time.Duration // the same while the host starts or stops
+	announce   time.Duration // see diskStart.announced
 	create     time.Duration // a command waits so long for a disk to be erased or formatted
-	start      time.Duration // the start waits so long for a store whose disk responds; the fencing agent stops the guests after 30 s
-	close      time.Duration // and so long does a close
+	start      time.Duration // a store whose disk responds is reported as late if it takes so long to open at the start
+	close      time.Duration // the host waits so long for such a store to close
 	look       time.Duration // between two looks of watchDelays
 	oldest     func(*mount.Store) time.Duration
 	sync       func(*hostStore) time.Duration
 }
 
 var usualTiming = diskTiming{stall: 10 * time.Second, startStall: 3 * time.Second, create: 30 * time.Second, start: 10 * time.Second, close: 20 * time.Second,
-	look: time.Second, oldest: (*mount.Store).OldestOperation, sync: func(s *hostStore) time.Duration { return s.file.SyncTime() }}
+	announce: time.Second, look: time.Second, oldest: (*mount.Store).OldestOperation, sync: func(s *hostStore) time.Duration { return s.file.SyncTime() }}
 
 const callPoll = 100 * time.Millisecond
 
@@ -94,9 +95,6 @@ func (c *diskCall[T]) await(ctx context.Context, overdue func(age time.Duration)
 func callProbe(path string) *diskCall[mount.Disk] {
 	return callDisk(func() (mount.Disk, error) { return mount.Probe(path) })
 }
-
-// starting reports whether the gateway has yet to start.
-func (h *Host) starting() bool { return h.chunks == nil }
 
 // stall returns how long to wait for one operation of a disk that is not in use.
 func (h *Host) stall() time.Duration {

@@ -182,7 +182,7 @@ func TestGrowingIsIndependentOfOtherDiskCommands(t *testing.T) {
 func TestStopWaitsBrieflyForRequestsToAStalledDisk(t *testing.T) {
 	for age, want := range map[time.Duration]time.Duration{0: closeWait, time.Minute: 2 * stalledWait} {
 		synctest.Test(t, func(t *testing.T) {
-			h, began := &Host{timing: usualTiming}, time.Now()
+			h, began := &Host{timing: usualTiming, start: &diskStart{}}, time.Now()
 			h.timing.oldest = func(*mount.Store) time.Duration { return age }
 			h.inUse.add(&hostStore{})
 			stuck := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }

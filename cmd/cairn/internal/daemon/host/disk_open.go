@@ -38,7 +38,7 @@ func (h *Host) open(ctx context.Context, d *hostDisk) error {
 	}
 	o := d.opening
 	switch {
-	case o.await(ctx, func(age time.Duration) bool { return o.waited() >= h.stall() || h.starting() && age >= h.timing.start }):
+	case o.await(ctx, func(time.Duration) bool { return h.overdue(o) }):
 		d.store, d.opening = o.value, nil
 		if errors.Is(o.err, status.Held) && h.disks.inventory.Get(d.cfg.Path).Store == o.id.String() {
 			return errStillHeld
@@ -48,6 +48,11 @@ func (h *Host) open(ctx context.Context, d *hostDisk) error {
 		return ctx.Err()
 	}
 	return h.whyLate(o)
+}
+
+// overdue reports whether the host should stop waiting for a store to open.
+func (h *Host) overdue(o *opening) bool {
+	return o.waited() >= h.stall() || h.starting() && time.Since(o.began) >= h.timing.start
 }
 
 // whyLate returns the problem of a store that the host has stopped waiting for.

@@ -27,7 +27,7 @@ import (
 //  3. admit: check that the store belongs to this cluster and that no running host has it
 //     (membership.go).
 //  4. open: recover its log. A store that the host has used before is opened while the host
-//     connects to the metadata service.
+//     connects to the metadata service (disk_start.go).
 //  5. register: see store_registration.go.
 //
 // A disk that fails at any stage does not stop the host. The failure is reported and retried. Nor
@@ -52,9 +52,10 @@ type hostDisk struct {
 	store    *hostStore // nil while not open
 	inUse    bool
 
-	probing *diskCall[mount.Disk] // these three are nil once their results have been taken
-	opening *opening
-	closing *closing
+	probing   *diskCall[mount.Disk] // these four are nil once their results have been taken
+	opening   *opening
+	enrolling *diskCall[struct{}] // only at the start
+	closing   *closing
 
 	claimed   time.Time // start of the wait to see whether another host with this store is running
 	duplicate error     // set if it is; final until the disk changes
@@ -175,7 +176,7 @@ func (ds *disks) byPrecedence() []*hostDisk {
 		switch {
 		case d.found.Content != mount.OneStore:
 			return 2
-		case ds.inventory.Get(d.cfg.Path).Store != d.found.Label.ID.String():
+		case !ds.atRecordedPath(d):
 			return 1
 		}
 		return 0
@@ -183,60 +184,9 @@ func (ds *disks) byPrecedence() []*hostDisk {
 	return slices.SortedStableFunc(slices.Values(ds.all()), func(a, b *hostDisk) int { return rank(a) - rank(b) })
 }
 
-// openKnown opens the stores that this host has used before, all at once. It does not need the
-// metadata service. It waits for them, because the gateway would exclude the replicas of a store that
-// is missing, but not for a disk that stalls.
-func (h *Host) openKnown(ctx context.Context) error {
-	recorded, err := mount.Recorded(h.cfg.Dir)
-	if err != nil {
-		return err
-	}
-	for _, d := range h.disks.all() {
-		d.probing = callProbe(d.cfg.Path)
-	}
-	for _, d := range h.disks.all() {
-		h.probe(d)
-	}
-	for _, d := range h.disks.byPrecedence() {
-		if recorded[d.found.Label.ID] && h.checkDisk(d) == nil {
-			h.beginOpen(d)
-		}
-	}
-	for _, d := range h.disks.all() {
-		if d.opening == nil {
-			continue
-		}
-		if err := h.open(ctx, d); ctx.Err() != nil {
-			return ctx.Err()
-		} else if err != nil {
-			h.report(d, err)
-		}
-	}
-	return nil
-}
-
-// useDisks makes the first attempt to use every disk.
-func (h *Host) useDisks(ctx context.Context, c *clusterView) error {
-	for _, d := range h.disks.byPrecedence() {
-		for _, st := range c.hosts[h.cfg.Name].GetStores() {
-			if hex.EncodeToString(st.Store.Id) == h.disks.inventory.Get(d.cfg.Path).Store {
-				d.recorded = st.Store.Disk
-			}
-		}
-		if d.problem.Load() == nil || d.opening != nil || d.hung.Load() != nil { // it may have responded while the host registered
-			h.report(d, h.use(ctx, c, d))
-		}
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-	}
-	err := mount.Prune(h.cfg.Dir, func(id ids.StoreID) bool {
-		return c.stores[id] != nil || slices.ContainsFunc(h.disks.all(), func(d *hostDisk) bool { return d.holds(id) || d.closing != nil })
-	})
-	if err != nil {
-		h.log.Warn("cannot delete the index pages of removed stores", "err", err)
-	}
-	return nil
+// atRecordedPath reports whether a probed disk holds the store that the host last had there.
+func (ds *disks) atRecordedPath(d *hostDisk) bool {
+	return ds.inventory.Get(d.cfg.Path).Store == d.found.Label.ID.String()
 }
 
 // checkDisk returns the problems of a probed disk that can be detected without the metadata
@@ -254,7 +204,15 @@ func (h *Host) checkDisk(d *hostDisk) error {
 }
 
 // use takes a probed disk through the remaining stages.
-func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error) {
+func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) error {
+	if err := h.admitAndOpen(ctx, c, d); err != nil {
+		return err
+	}
+	return h.enrolled(d, h.enrollInTime(ctx, d.store, c.uuid))
+}
+
+// admitAndOpen takes a probed disk through stages 2 to 4.
+func (h *Host) admitAndOpen(ctx context.Context, c *clusterView, d *hostDisk) (err error) {
 	admitted := false // its store may go on opening
 	defer func() {
 		if err != nil && (d.store != nil || d.opening != nil && !admitted) {
@@ -277,12 +235,18 @@ func (h *Host) use(ctx context.Context, c *clusterView, d *hostDisk) (err error)
 	}
 	admitted = true
 	d.cfg.LossAccepted = c.stores[d.found.Label.ID].GetStore().GetLossAccepted()
-	if err := h.open(ctx, d); err != nil {
-		return err
-	}
-	s := d.store
-	if err := h.onStore(ctx, s, func(ctx context.Context) error { return h.enroll(ctx, s, c.uuid) }); err != nil {
-		return err
+	return h.open(ctx, d)
+}
+
+// enrollInTime is enroll with a deadline for the disk. It does not need the turn.
+func (h *Host) enrollInTime(ctx context.Context, s *hostStore, uuid string) error {
+	return h.onStore(ctx, s, func(ctx context.Context) error { return h.enroll(ctx, s, uuid) })
+}
+
+// enrolled serves or closes a disk's store, according to the result of enroll.
+func (h *Host) enrolled(d *hostDisk, err error) error {
+	if err != nil {
+		return errors.Join(err, h.drop(d))
 	}
 	h.disks.inventory.Set(d.cfg.Path, mount.Entry{Store: d.store.ID().String(), Replaces: h.disks.inventory.Get(d.cfg.Path).Replaces})
 	h.disks.inventory.SetRemoved(d.store.ID(), false)
@@ -342,11 +306,7 @@ func (h *Host) report(d *hostDisk, err error) {
 	}
 	d.retryAt = time.Now().Add(d.retry)
 	e := h.disks.inventory.Get(d.cfg.Path)
-	p := &pb.DiskProblem{Path: d.cfg.Path, Why: err.Error(), SinceUnixNs: cmp.Or(old.GetSinceUnixNs(), time.Now().UnixNano()),
-		Remedy: "the host keeps trying; if the disk is damaged, replace it and run " + mount.FormatCommand(h.cfg.Name, d.cfg.Path, false)}
-	if known := (*mount.Problem)(nil); errors.As(err, &known) {
-		p.Why, p.Remedy = known.Why, known.Remedy
-	}
+	p := problemOf(h.cfg.Name, d.cfg.Path, err, cmp.Or(old.GetSinceUnixNs(), time.Now().UnixNano()))
 	if d.found.Device || d.probing != nil && strings.HasPrefix(d.cfg.Path, "/dev/") {
 		p.Disk = drive.Describe(d.cfg.Path, drive.Under(d.cfg.Path))
 	}
@@ -368,11 +328,22 @@ func (h *Host) report(d *hostDisk, err error) {
 	}
 }
 
+func problemOf(host, path string, err error, sinceUnixNs int64) *pb.DiskProblem {
+	p := &pb.DiskProblem{Path: path, Why: err.Error(), SinceUnixNs: sinceUnixNs,
+		Remedy: "the host keeps trying; if the disk is damaged, replace it and run " + mount.FormatCommand(host, path, false)}
+	if known := (*mount.Problem)(nil); errors.As(err, &known) {
+		p.Why, p.Remedy = known.Why, known.Remedy
+	}
+	return p
+}
+
 // diskProblems returns the disk problems that `cairn status` shows.
 func (h *Host) diskProblems() (out []*pb.DiskProblem) {
 	for _, d := range h.disks.all() {
 		if p := d.problem.Load(); p != nil {
 			out = append(out, p)
+		} else if h.starting() && !slices.ContainsFunc(h.inUse.all(), func(s *hostStore) bool { return s.Path() == d.cfg.Path }) {
+			out = append(out, problemOf(h.cfg.Name, d.cfg.Path, errStillOpening, h.start.began.UnixNano()))
 		}
 	}
 	return out

@@ -47,6 +47,9 @@ func (h *Host) findHeader(ctx context.Context, name string) (best *pb.Header, er
 	if err != nil || v == nil {
 		return nil, err
 	}
+	if err := h.start.await(ctx); err != nil {
+		return nil, err
+	}
 	for _, s := range h.stores {
 		found, err := lookForHeader(ctx, s, v, named)
 		switch {

@@ -74,6 +74,7 @@ type Host struct {
 	restores            *restores.Filter
 	uuid                atomic.Pointer[string] // the cluster's id; nil until it has one
 	disks               disks
+	start               *diskStart
 	timing              diskTiming
 	paceChanged         chan struct{} // signals that a store's pace has changed
 	inUse               storeList
@@ -116,8 +117,8 @@ type Host struct {
 	together bool // other hosts are stopping too; set by Close
 }
 
-// Start starts a host. It returns once the host is registered and serving; the volumes that it held
-// before are reattached in the background.
+// Start starts a host. It returns once the host is registered and each store is in use or reported. The
+// volumes that it held before are reattached in the background, and may be served earlier.
 func Start(ctx context.Context, cfg *config.Host, log *slog.Logger) (*Host, error) {
 	return startTimed(ctx, cfg, log, usualTiming)
 }
@@ -126,7 +127,7 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 	debug.SetGCPercent(GCPercent)
 	h = &Host{cfg: cfg, vault: vault.New(cfg.Wraps), log: log.With("host", cfg.Name), adopted: make(chan struct{}), introducing: make(chan struct{}, 1), began: linux.SinceBoot(), gone: make(chan struct{}, 1), migrations: newMigrations()}
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
-	h.external.h, h.timing, h.paceChanged = h, timing, make(chan struct{}, 1)
+	h.external.h, h.timing, h.start, h.paceChanged = h, timing, newDiskStart(), make(chan struct{}, 1)
 	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
 	h.log.Info("starting")
 	defer func() {
@@ -163,36 +164,49 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 	}
 	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.MetaAddrs(), Who: cfg.Name, Keys: h.keys, DialOptions: h.restores.DialOptions()})
 	h.cleanups = append(h.cleanups, h.meta.Close, h.markStoresAtExit)
-	met := h.connectEarly(ctx)
+	met, connected := h.connectEarly(ctx)
 	if err := h.loadDisks(); err != nil {
 		return h, err
 	}
-	if err := h.openKnown(ctx); err != nil {
+	if err := h.disks.with(ctx, func() error { return h.serve(ctx, met, connected) }); err != nil {
 		return h, err
 	}
 	h.log.Info("stores open")
-	dataL, err := link.ListenPatiently(link.Config{Addr: cfg.Data, Echo: !config.IsLoopback(cfg.Data), DSCP: cfg.Network.DSCP})
+	return h, h.startMonitoring(ctx)
+}
+
+// serve registers the host, starts its servers and then gives them the stores. met and connected are the
+// results of connectEarly.
+func (h *Host) serve(ctx context.Context, met func() error, connected <-chan struct{}) error {
+	defer h.start.announce()
+	if err := h.openKnown(ctx, connected); err != nil {
+		return err
+	}
+	dataL, err := link.ListenPatiently(link.Config{Addr: h.cfg.Data, Echo: !config.IsLoopback(h.cfg.Data), DSCP: h.cfg.Network.DSCP})
 	if err != nil {
-		return h, err
+		return err
 	}
+	h.cleanups = append(h.cleanups, dataL.Close)
 	if err := h.join(ctx); err != nil {
-		return h, errors.Join(err, dataL.Close())
+		return err
 	}
-	if err := h.register(ctx, met); err != nil { // must precede serving any store
-		return h, errors.Join(err, dataL.Close())
+	c, err := h.register(ctx, met) // must precede serving any store
+	if err != nil {
+		return err
 	}
 	h.log.Info("registered")
-	if err := config.KeepHostName(cfg.Dir, cfg.Name); err != nil {
-		return h, errors.Join(err, dataL.Close())
+	if err := config.KeepHostName(h.cfg.Dir, h.cfg.Name); err != nil {
+		return err
 	}
-	if err := h.serveChunks(dataL); err != nil {
-		return h, err
-	}
+	h.serveChunks(dataL)
 	if err := h.startGateway(); err != nil {
-		return h, err
+		return err
 	}
 	h.background(h.keepDevices)
-	return h, h.serveControl(ctx)
+	if err := h.serveControl(); err != nil {
+		return err
+	}
+	return h.useDisks(ctx, c)
 }
 
 // lockDir locks the host's directory. It waits briefly, because a killed process releases the lock a moment
@@ -206,16 +220,11 @@ func lockDir(ctx context.Context, dir string) (*os.File, error) {
 	}
 }
 
-func (h *Host) serveChunks(l net.Listener) error {
-	sc := chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log, AllBytes: h.requestBytes()}
-	for _, s := range h.stores {
-		sc.Stores = append(sc.Stores, s)
-	}
-	h.chunks = chunkserver.New(sc)
+func (h *Host) serveChunks(l net.Listener) {
+	h.chunks = chunkserver.New(chunkserver.Config{Cluster: h.cfg.Cluster, Keys: h.keys, Log: h.log, AllBytes: h.requestBytes()})
 	h.cleanups = append(h.cleanups, h.closeChunks)
 	h.background(h.keepMemoryShared)
-	go h.served("chunk server", func() error { return h.chunks.Serve(l) })
-	return nil
+	go h.served("chunk server", func() error { <-h.start.announced; return h.chunks.Serve(l) })
 }
 
 // closeChunks stops the chunk server. If other hosts are stopping too, it first gives their
@@ -258,41 +267,43 @@ func (h *Host) join(ctx context.Context) error {
 }
 
 // connectEarly connects to the metadata service while the stores are being opened, unless the host
-// must join first. The returned function waits for the connection.
-func (h *Host) connectEarly(ctx context.Context) func() error {
+// must join first. met waits for the connection. ended is closed when no attempt is under way.
+func (h *Host) connectEarly(ctx context.Context) (met func() error, ended <-chan struct{}) {
+	done := make(chan struct{})
 	if keyring.IsTicket(h.cfg.JoinToken) && !h.keys.Listed() {
-		return func() error { return h.meta.Open(ctx) }
+		close(done)
+		return func() error { return h.meta.Open(ctx) }, done
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	met := sync.OnceValue(func() error { return h.meta.Open(ctx) })
+	met = sync.OnceValue(func() error { defer close(done); return h.meta.Open(ctx) })
 	go met()
-	h.cleanups = append(h.cleanups, func() error { cancel(); _ = met(); return nil }) // Start has already reported the error
-	return met
+	h.cleanups = append(h.cleanups, func() error { cancel(); <-done; return nil }) // Start has already reported the error
+	return met, done
 }
 
-// register registers this host and its stores with the metadata service.
-func (h *Host) register(ctx context.Context, met func() error) error {
+// register registers this host with the metadata service.
+func (h *Host) register(ctx context.Context, met func() error) (*clusterView, error) {
 	defer time.AfterFunc(10*time.Second, func() {
 		h.log.Warn("the metadata service has not admitted this host yet; check that it is up. A new host needs a join_token")
 	}).Stop()
 	if err := met(); err != nil {
-		return err
+		return nil, err
 	}
 	c, err := h.viewCluster(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if c, err = h.claimName(ctx, c); err != nil {
-		return err
+		return nil, err
 	}
 	h.platform.Store(c.hosts[h.cfg.Name].GetHost().GetPlatform()) // until watchPlatform has probed
 	if err := h.introduce(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	if err := h.restores.Save(); err != nil { // a full system disk must not keep the stores offline
 		h.log.Warn("cannot record that the metadata was restored; will retry", "err", err)
 	}
-	return h.useDisks(ctx, c)
+	return c, nil
 }
 
 // introduce registers this host's addresses, resources and keys. It is called again when they
@@ -354,7 +365,7 @@ func (h *Host) startGateway() error {
 	if h.guard != nil {
 		leaseCap = h.guard.LeaseCap
 	}
-	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Usage: h.usage, StageLost: h.stageLost, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
+	h.gw = gateway.New(gateway.Config{LeaseCap: leaseCap, Host: h.cfg.Name, Cluster: h.cfg.Cluster, Meta: h.meta, Local: h.localStore, Opening: h.start.nextChange, Usage: h.usage, StageLost: h.stageLost, Resized: h.resized, FillRenew: h.fillHeartbeat, OnRenewed: h.heard, Dialer: link.Dialer{Paths: h.paths, DSCP: h.cfg.Network.DSCP}, Keys: h.keys, Vault: h.vault,
 		OnClosed: h.volumeClosed, Users: func(name string) int { return h.nbd.Conns(name) }, Grace: h.cfg.ReplaceWait, Views: filepath.Join(h.cfg.Dir, "views.json"),
 		HasDevice: func(name string) bool { return h.vhost.Has(name) },
 		Survivors: filepath.Join(h.cfg.Dir, "survivors.json"), Alone: true, Retries: h.retries, Log: h.log})
@@ -362,8 +373,9 @@ func (h *Host) startGateway() error {
 	return h.serveNBD()
 }
 
-// usage returns the stores' usage for the heartbeat.
+// usage returns the stores' usage for heartbeats and `cairn status`, which wait until the host is announced.
 func (h *Host) usage() []*pb.StoreUsage {
+	<-h.start.announced
 	var out []*pb.StoreUsage
 	for _, s := range h.stores {
 		out = append(out, h.usageOf(s))
@@ -374,7 +386,8 @@ func (h *Host) usage() []*pb.StoreUsage {
 // maxCalls limits the concurrent calls on one connection to the control service.
 const maxCalls = 1024
 
-func (h *Host) serveControl(ctx context.Context) error {
+// serveControl starts the control service, and takes over the volumes and VMs of the previous process.
+func (h *Host) serveControl() error {
 	l, err := link.ListenPatiently(link.Config{Addr: h.cfg.Control})
 	if err != nil {
 		return err
@@ -394,20 +407,12 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.cleanups = append(h.cleanups, func() error { h.vms.Close(); return nil }, func() error { h.grpc.Stop(); return nil })
 	go h.served("control service", func() error { return h.grpc.Serve(l) })
 	h.background(h.gw.Recover)
-	if h.cfg.Metrics != "" {
-		m, err := metrics.Serve(h.cfg.Metrics, hostMetrics(h), h.keys, h.log)
-		if err != nil {
-			return err
-		}
-		h.cleanups = append(h.cleanups, m.Close)
-	}
 	h.background(h.retryGate)
 	h.background(h.adopt)
 	h.background(h.releaseLeftoverDisks)
 	h.background(h.keepVMDirs)
 	h.background(h.keeper.Run)
 	h.background(h.observeHardware)
-	h.background(h.collectGarbage)
 	h.background(h.watchPeers)
 	h.background(h.keepRoster)
 	h.background(h.saveMetaAddrs)
@@ -415,6 +420,19 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.reportIOErrors)
 	h.background(func(ctx context.Context) { h.meta.KeepKey(ctx, h.log) })
 	h.background(func(ctx context.Context) { h.meta.ReportKeyUse(ctx, h.log) })
+	return nil
+}
+
+// startMonitoring starts the work for which no guest waits.
+func (h *Host) startMonitoring(ctx context.Context) error {
+	if h.cfg.Metrics != "" {
+		m, err := metrics.Serve(h.cfg.Metrics, hostMetrics(h), h.keys, h.log)
+		if err != nil {
+			return err
+		}
+		h.cleanups = append(h.cleanups, m.Close)
+	}
+	h.background(h.collectGarbage)
 	h.background(h.reportDamage)
 	h.background(h.watchDelays)
 	h.background(h.compareSyncs)
@@ -425,7 +443,7 @@ func (h *Host) serveControl(ctx context.Context) error {
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
 	h.background(h.worker.run)
-	h.startPlatformWatch(ctx) // last, so that volumes do not wait for QEMU
+	h.startPlatformWatch(ctx) // last, because it may wait for QEMU
 	return nil
 }
 

@@ -39,12 +39,12 @@ func (h *Host) prepareStores() {
 // closeGateway completes the clients' requests and flushes the volumes.
 func (h *Host) closeGateway() error { return h.drain(h.nbd.Close, h.gw.Close) }
 
-// drain runs steps that wait for requests. If a disk has stalled, each gets little time: the guests of all
+// drain runs steps that wait for requests. If a disk has stalled or is not open yet, each gets little time: the guests of all
 // other disks are blocked meanwhile, and clients repeat their requests with the next process.
 func (h *Host) drain(steps ...func(context.Context) error) (err error) {
 	end := time.Now().Add(closeWait)
 	for _, step := range steps {
-		if slices.ContainsFunc(h.inUse.all(), func(s *hostStore) bool { return h.timing.oldest(s.Store) >= h.timing.startStall }) {
+		if h.starting() || slices.ContainsFunc(h.inUse.all(), func(s *hostStore) bool { return h.timing.oldest(s.Store) >= h.timing.startStall }) {
 			end = time.Now().Add(stalledWait)
 		}
 		ctx, cancel := context.WithDeadline(context.Background(), end)

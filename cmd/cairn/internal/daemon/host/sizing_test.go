@@ -47,7 +47,7 @@ func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
 	cfg := s.config("host-1", 1, s.path("disk"), s.path("huge"))
 	cfg.FillPercent, cfg.Stores[0].Size, cfg.Stores[1].Size = 85, "128G", "32T"
 	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
-	h := &Host{cfg: cfg, timing: usualTiming, log: slog.New(slog.DiscardHandler)}
+	h := &Host{cfg: cfg, timing: usualTiming, start: newDiskStart(), log: slog.New(slog.DiscardHandler)}
 	s.must(h.loadDisks())
 	d, huge := h.disks.all()[0], h.disks.all()[1]
 	err := h.create(huge, huge.cfg.Path)

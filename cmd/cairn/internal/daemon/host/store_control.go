@@ -16,10 +16,13 @@ import (
 const shownBad = 1000
 
 // store finds a store of this host.
-func (c *control) store(id []byte) (*hostStore, error) {
+func (c *control) store(ctx context.Context, id []byte) (*hostStore, error) {
 	want, err := ids.StoreIDFromBytes(id)
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "%w", err)
+	}
+	if err := c.h.start.await(ctx); err != nil {
+		return nil, err
 	}
 	for _, s := range c.h.stores {
 		if s.ID() == want {
@@ -30,8 +33,8 @@ func (c *control) store(id []byte) (*hostStore, error) {
 }
 
 // ShowStore implements pb.HostControlServer.
-func (c *control) ShowStore(_ context.Context, r *pb.StoreRef) (*pb.StoreReply, error) {
-	s, err := c.store(r.Store)
+func (c *control) ShowStore(ctx context.Context, r *pb.StoreRef) (*pb.StoreReply, error) {
+	s, err := c.store(ctx, r.Store)
 	if err != nil {
 		return &pb.StoreReply{Status: uint32(status.Of(err)), Detail: err.Error()}, nil
 	}
@@ -55,8 +58,8 @@ func (c *control) ShowStore(_ context.Context, r *pb.StoreRef) (*pb.StoreReply, 
 }
 
 // ScrubStore implements pb.HostControlServer.
-func (c *control) ScrubStore(_ context.Context, r *pb.ScrubStoreRequest) (*pb.HostReply, error) {
-	s, err := c.store(r.Store)
+func (c *control) ScrubStore(ctx context.Context, r *pb.ScrubStoreRequest) (*pb.HostReply, error) {
+	s, err := c.store(ctx, r.Store)
 	if err == nil && s.Usage().Failed {
 		err = status.Errorf(status.IO, "the store has failed (%s) and can no longer be read", s.Usage().State)
 	}
@@ -69,7 +72,7 @@ func (c *control) ScrubStore(_ context.Context, r *pb.ScrubStoreRequest) (*pb.Ho
 // GrowStore implements pb.HostControlServer.
 func (c *control) GrowStore(ctx context.Context, r *pb.GrowStoreRequest) (*pb.GrowStoreReply, error) {
 	var before, after int64
-	s, err := c.store(r.Store)
+	s, err := c.store(ctx, r.Store)
 	if err == nil {
 		err = c.h.onStore(ctx, s, func(ctx context.Context) error {
 			return s.growing.with(ctx, func() (err error) {

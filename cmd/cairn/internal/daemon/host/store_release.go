@@ -70,11 +70,9 @@ func (h *Host) serveStore(s *hostStore) {
 	h.inUse.add(s)
 	h.shareMemory()
 	s.stepping.Do(func() { go h.stepStore(h.disks.steps, s) })
-	if h.chunks != nil { // the host is already serving
-		h.chunks.Add(s)
-		h.gw.RenewNow()
-		h.wakeGC()
-	}
+	h.chunks.Add(s)
+	h.gw.RenewNow()
+	h.wakeGC()
 }
 
 // withdraw undoes serveStore.

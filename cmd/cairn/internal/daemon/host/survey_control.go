@@ -23,6 +23,9 @@ func (c *control) SurveyVolume(ctx context.Context, r *pb.SurveyRequest) (*pb.Su
 }
 
 func (h *Host) survey(ctx context.Context, r *pb.SurveyRequest) (*pb.SurveyReply, error) {
+	if err := h.start.await(ctx); err != nil {
+		return nil, err
+	}
 	for _, s := range h.stores {
 		if s.is(r.Store) && r.BlocksOfChunk != 0 {
 			versions, err := s.SurveyBlocks(ids.VolumeID(r.VolumeId), ids.ChunkID(r.BlocksOfChunk), ids.LayerID(r.BlocksOfLayer))

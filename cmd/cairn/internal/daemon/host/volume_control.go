@@ -41,6 +41,9 @@ func (c *control) RecoverVolume(ctx context.Context, r *pb.RecoverVolumeRequest)
 		}
 		how.Without = append(how.Without, id)
 	}
+	if err := c.h.start.await(ctx); err != nil {
+		return nil, err
+	}
 	rep, err := c.h.gw.RecoverCopies(ctx, r.Volume, how)
 	if err != nil {
 		why := err.Error()
