@@ -91,13 +91,16 @@ func (b *ballast) write(first uint64, count uint32, v ids.Version) *wire.Request
 func (b *ballast) churn() {
 	const count = 16
 	w := b.n.w
-	if b.over || !b.n.up() || b.next <= count || b.churning == b.n.life {
+	if b.over || !b.n.up() || b.next <= count || b.waits() {
 		return
 	}
 	b.churning = b.n.life
 	q := b.write(w.rng.Uint64N(b.next-count), count, ids.Version(w.tick()))
 	b.n.store.Submit([]*wire.Request{q}, sinkFunc(func([]*wire.Reply) { b.churning = 0 }))
 }
+
+// waits reports whether the store has yet to answer the last overwrite.
+func (b *ballast) waits() bool { return b.n.up() && b.churning == b.n.life }
 
 // unfair reports whether this store must resync while another replica is offline. Without space for
 // the resync, writes would have to wait for the other replica.

@@ -90,6 +90,17 @@ func (s *sickRun) watch() {
 	}
 }
 
+// checkOverwrites runs after the faults have ended. It checks that crowded stores answer the overwrites
+// that waited for compaction. The volume would not show that, because it continues without such a store.
+func (s *sickRun) checkOverwrites() {
+	w := s.w
+	for _, b := range w.faults.ballasts {
+		if w.failed == nil && b.waits() && !w.runUntil(w.now+recoverWithin, func() bool { return !b.waits() }) {
+			w.violate("P7", "%s has not answered an overwrite, although its disk has worked for %v: %s", b.n.name, recoverWithin, w.picture())
+		}
+	}
+}
+
 // reportsTrouble reports whether chunk/gateway would list a volume as troubled in its heartbeat.
 func reportsTrouble(in volume.Info) bool {
 	return in.State != volume.Serving || in.Why != "" || in.Full > 0 ||

@@ -105,6 +105,9 @@ func (s *sickRun) corrupt(f Fault, n *node) {
 func (s *sickRun) churn() {
 	for _, b := range s.w.faults.ballasts {
 		if b.n.disk.suffers(failReads, failRange, garbleReads) {
+			if b.waits() {
+				s.w.reached["overwrite waits"]++
+			}
 			b.churn()
 		}
 	}

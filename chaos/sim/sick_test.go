@@ -42,6 +42,17 @@ func sickSystemDisks(seed uint64) Config {
 	return cfg
 }
 
+// sickCrowdedDisk is a short run with one episode, on a crowded store. In longer runs, a later restart
+// mostly clears what a sick disk has left behind in its store's memory.
+func sickCrowdedDisk(seed uint64) Config {
+	cfg := sickDisks(seed)
+	episode := drawEpisode(rand.New(rand.NewPCG(seed, 6)), *cfg.shape, 100)
+	sick := episode[slices.IndexFunc(episode, func(f Fault) bool { return slices.Contains(sickKinds, f.Kind) })]
+	cfg.Steps, cfg.Faults = 300, append(episode, Fault{At: sick.At - 5, Kind: FullDisk, Host: sick.Host})
+	slices.SortStableFunc(cfg.Faults, func(a, b Fault) int { return a.At - b.At })
+	return cfg
+}
+
 // drawEpisode draws a sick disk and its companions, which mostly concern the same store.
 func drawEpisode(r *rand.Rand, s shape, at int) []Fault {
 	host := r.IntN(s.hosts)
@@ -76,6 +87,20 @@ func TestSickDisks(t *testing.T) {
 func TestSickSystemDisks(t *testing.T) {
 	if runShaped(t, 3, sickSystemDisks, func(*Result) {})["index pages not saved"] == 0 {
 		t.Error("no system disk has refused a write")
+	}
+}
+
+func TestSickCrowdedDisk(t *testing.T) { testSickCrowdedDisk(t, 12) }
+
+func TestLongSickCrowdedDisk(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	testSickCrowdedDisk(t, 100)
+}
+
+func testSickCrowdedDisk(t *testing.T, seeds int) {
+	if runShaped(t, seeds, sickCrowdedDisk, func(*Result) {})["overwrite waits"] == 0 {
+		t.Error("no overwrite has waited for compaction")
 	}
 }
 

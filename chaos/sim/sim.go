@@ -156,6 +156,9 @@ func (w *world) play() {
 		return
 	}
 	w.faults.heal()
+	if w.sick != nil {
+		w.sick.checkOverwrites()
+	}
 	w.withoutRoom()
 	for _, n := range w.nodes {
 		w.operator.drain(n, false)
