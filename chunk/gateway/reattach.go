@@ -80,6 +80,11 @@ func (g *Gateway) reattach(ctx context.Context, held *pb.Volume) {
 			return g.giveBack(ctx, held)
 		}
 		_, err = g.keep(ctx, &pb.Attach{Volume: held.Name, Again: true})
+		if status.Of(err) == status.Fenced { // it may have been detached since it was read
+			if now, err := g.heldNow(ctx, id); now == nil {
+				return err
+			}
+		}
 		return err
 	})
 	if repeat == nil {

@@ -21,5 +21,7 @@ func TestRestartDoesNotUndoAForcedDetach(t *testing.T) {
 	if r.g.Recover(r.patience()); r.volume().HolderHost != "" {
 		t.Fatalf("the volume is attached again: %v", r.volume())
 	}
-	r.until("the host gives the volume up", func() bool { return !r.g.Keeps("v") })
+	if r.g.Keeps("v") {
+		t.Errorf("the attach is being retried: %v", r.g.whyPending("v"))
+	}
 }
