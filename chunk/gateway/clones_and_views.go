@@ -51,7 +51,8 @@ func (v *Volume) reload(ctx context.Context, call *volume.MetaCall) error {
 		v.checkOrigins(states)
 		v.step(&volume.Origins{States: states, Call: call})
 	case status.NotFound:
-		v.endView(err.Error())
+		v.step(&volume.Fence{Why: err.Error()})
+		v.g.forgetView(v.name)
 		return nil
 	}
 	return err
@@ -80,11 +81,15 @@ func (g *Gateway) snapshotState(ctx context.Context, name, snapshot string, may 
 }
 
 // Show returns a read-only view of the snapshot VOLUME@SNAPSHOT. Any gateway can serve any
-// snapshot, because a view needs no attach in metadata.
+// snapshot, because a view needs no attach in metadata. It also opens a view that a recovery has closed.
 func (g *Gateway) Show(ctx context.Context, name string) (*Volume, error) {
-	v, err := g.show(ctx, name, nil)
+	return g.showAndKeep(ctx, name, anyRecovery)
+}
+
+func (g *Gateway) showAndKeep(ctx context.Context, name string, known int64) (*Volume, error) {
+	v, err := g.show(ctx, name, nil, known)
 	if err == nil {
-		g.keepView(name, v)
+		g.keepView(v)
 	}
 	return v, err
 }
@@ -106,21 +111,25 @@ func (g *Gateway) CheckView(ctx context.Context, name string) error {
 	return err
 }
 
-// show opens a view for loan l or, if l is nil, to keep it.
-func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, error) {
+// show opens a view for loan l or, if l is nil, to keep it. It returns status.Fenced if an origin
+// was recovered after the time known.
+func (g *Gateway) show(ctx context.Context, name string, l *Loan, known int64) (*Volume, error) {
 	if err := g.CheckView(ctx, name); err != nil {
 		return nil, err
 	}
 	g.mu.Lock()
 	v, n, closed := g.shown[name], len(g.shown), g.closed
 	there := v != nil && v.State() != volume.Ended
-	if there {
+	recovered := there && v.recoveries.atAttach > known
+	if there && !recovered {
 		v.claim(l, v)
 	}
 	g.mu.Unlock()
 	switch {
 	case closed:
 		return nil, status.Errorf(status.Shutdown, "host %s is shutting down", g.cfg.Host)
+	case recovered:
+		return nil, g.errRecovered(name)
 	case there:
 		return v, nil
 	case v == nil && n >= maxShown:
@@ -135,6 +144,9 @@ func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, erro
 	if err != nil {
 		return nil, err
 	}
+	if lastRecovery(states) > known {
+		return nil, g.errRecovered(name)
+	}
 	face := &pb.Volume{Id: of.Id, Name: name, SizeBytes: states[0].SizeBytes, ChunkBytes: of.ChunkBytes}
 	fresh, err := newVolume(g, face, volume.Config{Origins: states, ReadOnly: true}, snapshot, may)
 	if err != nil {
@@ -145,7 +157,7 @@ func (g *Gateway) show(ctx context.Context, name string, l *Loan) (*Volume, erro
 	if old != nil && old.State() != volume.Ended || g.closed { // a concurrent call won, or the gateway has closed
 		g.mu.Unlock()
 		fresh.close()
-		return g.show(ctx, name, l)
+		return g.show(ctx, name, l, known)
 	}
 	fresh.claim(l, fresh)
 	g.shown[name] = fresh
@@ -165,10 +177,13 @@ func (g *Gateway) Shown() []*Volume {
 
 // Hide closes the view of a snapshot. It returns status.NotFound if there is none.
 func (g *Gateway) Hide(name string) error {
-	g.keepView(name, nil)
+	kept := g.forgetView(name)
 	g.mu.Lock()
 	v := g.shown[name]
 	g.mu.Unlock()
+	if v == nil && kept { // it was not opened again after a restart
+		return nil
+	}
 	if v == nil {
 		return status.Errorf(status.NotFound, "host %s has no attached snapshot %s", g.cfg.Host, name)
 	}

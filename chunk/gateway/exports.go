@@ -67,11 +67,11 @@ func (x exports) open(name string) (volume.Target, error) {
 			return v, nil
 		}
 		if v != nil && v.recoveries.count.Load() > 0 { // a client that reconnects would mix old data with new
-			return nil, status.Errorf(status.Fenced, "snapshot %s is no longer attached on host %s: %s", name, x.g.cfg.Host, v.Info().Why)
+			return nil, x.g.errRecovered(name)
 		}
 		ctx, cancel := context.WithTimeout(x.g.ctx, openWait)
 		defer cancel()
-		return asExport(x.g.Show(ctx, name))
+		return asExport(x.g.showAndKeep(ctx, name, x.g.views.knownRecovery(name)))
 	}
 	if err := x.g.whyPending(name); err != nil {
 		return nil, status.Errorf(status.Unavailable, "host %s has not yet reattached volume %s and keeps trying: %v", x.g.cfg.Host, name, err)

@@ -17,6 +17,9 @@ const (
 	flattenFlush = 5 * time.Second
 	// flattenPoll is the interval at which a flatten checks whether a shrink has become final.
 	flattenPoll = 100 * time.Millisecond
+	// readBackExpiry is how long a read-back may make no progress before a repeated flatten starts it over.
+	// With a limit on each chunk's age instead, a large clone that needs many attempts would never finish.
+	readBackExpiry = time.Hour
 )
 
 // Flatten copies into a clone all data that it reads from its origin, and then removes the
@@ -63,6 +66,9 @@ func (v *Volume) flatten(ctx context.Context) error {
 
 // readBack checks that the clone's disks can read the chunks, while the origin still has their data.
 func (v *Volume) readBack(ctx context.Context, chunks []ids.ChunkIndex) error {
+	if linux.SinceBoot()-time.Duration(v.checkedAt.Load()) > readBackExpiry {
+		v.checked.Clear()
+	}
 	for _, i := range chunks {
 		if _, done := v.checked.Load(i); done {
 			continue
@@ -72,6 +78,7 @@ func (v *Volume) readBack(ctx context.Context, chunks []ids.ChunkIndex) error {
 				v.name, uint64(i)*v.chunkBytes, l.Why)
 		}
 		v.checked.Store(i, true)
+		v.checkedAt.Store(int64(linux.SinceBoot()))
 	}
 	return nil
 }

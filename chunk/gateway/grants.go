@@ -93,8 +93,8 @@ func (g *Gateway) regrant(vs []*Volume) {
 		for _, v := range vs {
 			if err := v.reload(g.ctx, nil); err != nil && g.ctx.Err() == nil {
 				g.log.Warn("cannot refresh the read grants for a volume's parents", "volume", v.name, "err", err)
-			} else if g.views.grants(v.name) != nil {
-				g.keepView(v.name, v)
+			} else {
+				g.keepGrants(v)
 			}
 		}
 	})

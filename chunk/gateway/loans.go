@@ -91,7 +91,7 @@ func (g *Gateway) BorrowFor(ctx context.Context, name, by string, task *pb.TaskA
 	}
 	var err error
 	if ids.IsSnapshot(name) {
-		_, err = g.show(ctx, name, l)
+		_, err = g.show(ctx, name, l, anyRecovery)
 	} else {
 		_, err = g.take(ctx, &pb.Attach{Volume: name, Task: task}, l)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // originRecoveries tracks the recoveries of a volume's origins.
@@ -17,11 +18,24 @@ type originRecoveries struct {
 	count atomic.Int32 // since the attach
 	loss  atomic.Int64 // the time of the volume's DataLoss when the origins were last checked
 
-	latest atomic.Int64 // the time of the last one, also from before the attach
-	epoch  uint32       // the volume's epoch at the last one before the attach
+	latest   atomic.Int64 // the time of the last one, also from before the attach
+	atAttach int64        // the time of the last one before the attach
+	epoch    uint32       // the volume's epoch at the last one before the attach
 
 	mu    sync.Mutex
 	known map[int64]bool // by their time
+}
+
+// recoveredAt returns the time of a volume's last recovery, or 0.
+func recoveredAt(v *pb.Volume) int64 {
+	return cmp.Or(v.GetRecovered().GetUnixNs(), v.GetDataLoss().GetRecoveredUnixNs())
+}
+
+func lastRecovery(origins []*pb.OriginState) (at int64) {
+	for _, o := range origins {
+		at = max(at, recoveredAt(o.Volume))
+	}
+	return at
 }
 
 // add reports whether the origins show a recovery that was not known.
@@ -29,7 +43,7 @@ func (r *originRecoveries) add(origins []*pb.OriginState) (found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range origins {
-		if at := cmp.Or(o.Volume.GetRecovered().GetUnixNs(), o.Volume.GetDataLoss().GetRecoveredUnixNs()); at != 0 && !r.known[at] {
+		if at := recoveredAt(o.Volume); at != 0 && !r.known[at] {
 			if r.known == nil {
 				r.known = map[int64]bool{}
 			}
@@ -47,7 +61,7 @@ func (v *Volume) checkOrigins(origins []*pb.OriginState) {
 	case !v.recoveries.add(origins):
 	case v.snapshot != "":
 		v.recoveries.count.Add(1)
-		v.endView("its volume or a parent was recovered, which may have changed its data; attach it again")
+		v.step(&volume.Fence{Why: "its volume or a parent was recovered, which may have changed its data; attach it again"})
 	default:
 		if v.recoveries.count.Add(1); v.g.HasClients(v.name) {
 			v.g.survivors.raise(v.name, affectedSurvivor)
@@ -57,7 +71,7 @@ func (v *Volume) checkOrigins(origins []*pb.OriginState) {
 	}
 }
 
-func (v *Volume) endView(why string) {
-	v.step(&volume.Fence{Why: why})
-	v.g.keepView(v.name, nil)
+// errRecovered refuses a view to a client that may have read it before a recovery.
+func (g *Gateway) errRecovered(name string) error {
+	return status.Errorf(status.Fenced, "snapshot %s is no longer attached on host %s, because a recovery of its volume or a parent may have changed its data: stop its clients, and attach it there again with `cairn volume attach %[1]s`", name, g.cfg.Host)
 }

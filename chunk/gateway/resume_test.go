@@ -90,6 +90,29 @@ func TestRepeatedFlattenSkipsWhatItHasReadBack(t *testing.T) {
 	r.must(r.g.Flatten(r.patience(), "c", nil))
 }
 
+func TestRepeatedFlattenReadsBackAgainAfterALongPause(t *testing.T) {
+	r := cloneRig(t)
+	c := r.attachClone()
+	r.must(c.copyUp(r.patience(), 0, 1<<20))
+	todo, _, err := c.planFlatten(r.patience())
+	r.must(err)
+	r.must(c.readBack(r.patience(), todo))
+	if c.checkedAt.Load() == 0 {
+		t.Error("the progress has no time")
+	}
+	c.checkedAt.Add(-int64(2 * readBackExpiry))
+	var read atomic.Bool
+	r.inject(faults{request: func(q *wire.Request) status.Kind {
+		if q.Kind == wire.Read && q.Volume == c.id && q.Flags&wire.FlagDirect != 0 {
+			read.Store(true)
+		}
+		return status.OK
+	}})
+	if r.must(r.g.Flatten(r.patience(), "c", nil)); !read.Load() {
+		t.Error("the parent is given up on an old read-back")
+	}
+}
+
 // The second half of a rekey reports why it cannot finish, works after a restart, and adds no key.
 func TestRekeyInHalves(t *testing.T) {
 	for _, first := range []string{"", "old"} {

@@ -105,7 +105,7 @@ func (r *rig) start(names ...string) {
 		keys = append(keys, r.keys[name])
 	}
 	p := &process{memMeta: r.meta, store: s, dead: make(chan struct{})}
-	p.g = withoutHeartbeat(Config{Host: "h1", Meta: p, Alone: true, Survivors: filepath.Join(r.dir, fmt.Sprint("boot", r.boots)), Vault: vault.New(keys), Local: func(id ids.StoreID) client.Submitter { return map[ids.StoreID]client.Submitter{rigStore: p}[id] }, Log: slog.New(slog.DiscardHandler)})
+	p.g = withoutHeartbeat(Config{Host: "h1", Meta: p, Alone: true, Views: filepath.Join(r.dir, "views.json"), Survivors: filepath.Join(r.dir, fmt.Sprint("boot", r.boots)), Vault: vault.New(keys), Local: func(id ids.StoreID) client.Submitter { return map[ids.StoreID]client.Submitter{rigStore: p}[id] }, Log: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {

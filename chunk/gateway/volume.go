@@ -58,6 +58,7 @@ type Volume struct {
 	noneIntact atomic.Bool   // the engine's MayHaveLostWrites
 	copyOffset atomic.Uint64 // see CopyOffset
 	checked    sync.Map      // the indexes of chunks that a flatten has read back
+	checkedAt  atomic.Int64  // when the last one was added, since boot
 	flattens   atomic.Int32  // in progress for commands; the metadata knows those of tasks
 
 	preparing sync.RWMutex // read-locked while a snapshot is prepared; locked by endDeferral
@@ -84,6 +85,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
 	v.lossAt = time.Unix(0, max(vol.DataLoss.GetUnixNs(), vol.Recovered.GetUnixNs()))
 	v.recoveries.add(cfg.Origins)
+	v.recoveries.atAttach = lastRecovery(cfg.Origins)
 	v.recoveries.epoch = vol.DataLoss.GetParentRecoveredEpoch()
 	v.lossEpoch = ids.Epoch(vol.UnflushedLostEpoch)
 	v.outside.unleased.Store(vol.Client != "")
