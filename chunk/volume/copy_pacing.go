@@ -47,7 +47,7 @@ func (e *Engine) takeCopy(t *transfer, n int) bool {
 	var both [2]*replica
 	ends := both[:0] // the source and the target, of which a transfer may lack one
 	if e.cfg.Paces != nil {
-		ends = append(append(ends, t.from[:min(len(t.from), 1)]...), t.to...)
+		ends = slices.Compact(append(append(ends, t.from[:min(len(t.from), 1)]...), t.to...)) // a read-back has one store at both
 	}
 	if len(ends) > 0 {
 		minimum, ok := e.cfg.Paces.MayCopy(e.now, ends[0].store, ends[len(ends)-1].store)

@@ -57,7 +57,7 @@ func (e *Engine) awaitsMove(j *job, r *replica, dispensable bool) bool {
 	for _, f := range e.relocations.backfills {
 		if f.replaces == r && !f.stalled() {
 			moving++
-			unhindered = unhindered || f.tries == 0
+			unhindered = unhindered || f.tries == 0 && (f.r.readable() || !f.r.met && !f.r.lost) // a new member has yet to connect
 		}
 	}
 	freeing := moving > 0 || e.now < r.space.freedBy
@@ -134,10 +134,17 @@ func (e *Engine) evictionsAnswered(k status.Kind) {
 	}
 }
 
-// expireEvictions forgets old answers, and requests for stores that have space again.
+// expireEvictions forgets old answers, and requests for stores that have space again. An answer
+// stays while its chunk awaits another, because a write may need both refusals to fail.
 func (e *Engine) expireEvictions() {
+	var open []*chunk
+	for _, x := range e.full.evictions {
+		if x.phase != evictionAnswered {
+			open = append(open, x.c)
+		}
+	}
 	e.full.evictions = slices.DeleteFunc(e.full.evictions, func(x *eviction) bool {
-		return x.phase == evictionAnswered && e.now-x.at >= evictionRefused ||
+		return x.phase == evictionAnswered && e.now-x.at >= evictionRefused && !slices.Contains(open, x.c) ||
 			x.phase == evictionDue && (x.r.space.room <= e.plenty() || !x.c.heldBy(x.r))
 	})
 }

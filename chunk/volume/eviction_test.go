@@ -135,3 +135,22 @@ func TestWaitForMoveIsBounded(t *testing.T) {
 		w.fail("with a move that hangs: %v after %v", got, took)
 	}
 }
+
+// The refusals for two full stores come in separate commands, each slower than a refusal holds.
+func TestSlowRefusalsAddUp(t *testing.T) {
+	w, got := filledUp(t, 1), status.Unknown
+	w.stores[0].full = false
+	var held []*MetaCall
+	w.hold = func(m *MetaCall) bool { held = append(held, m); return true }
+	w.do(&Op{Kind: OpWrite, Off: 5 * ids.BlockSize, Len: ids.BlockSize, Data: bytes.Repeat([]byte{99}, ids.BlockSize)}, func(k status.Kind) { got = k })
+	for range 10 {
+		w.settleFor(3 * evictionRefused)
+		for _, m := range held {
+			w.toEngine(func() { w.meta(m) })
+		}
+		held = nil
+	}
+	if got != status.NoSpace {
+		w.fail("the write was answered %v", got)
+	}
+}

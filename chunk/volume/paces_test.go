@@ -91,3 +91,13 @@ func TestCopyWaitsForItsStoresAndChargesBoth(t *testing.T) {
 		w.fail("the charges are %v", p.charged)
 	}
 }
+
+func TestMoveIsChargedForOneWriteAndOneReadBack(t *testing.T) {
+	w := drainable(t, 1, 1)
+	p := w.setPaces(time.Hour)
+	w.drainStore(0)
+	w.until("moved", func() bool { return w.left[0] })
+	if from, to := p.charged[w.stores[0].id], p.charged[w.stores[1].id]; from == 0 || to != 2*from {
+		w.fail("the source was charged %d bytes, and the target %d", from, to)
+	}
+}
