@@ -124,6 +124,9 @@ func (h *Host) useDisks(ctx context.Context, c *clusterView) (err error) {
 			}
 		}
 	}
+	if len(h.start.known) > 0 { // nobody depends on a new host yet
+		defer time.AfterFunc(h.timing.startStall, h.start.announce).Stop()
+	}
 	if err := h.useKnown(ctx); err != nil {
 		return err
 	}
@@ -155,20 +158,20 @@ func (h *Host) useDisks(ctx context.Context, c *clusterView) (err error) {
 
 // useKnown returns when every known store is in use, has failed or is overdue.
 func (h *Host) useKnown(ctx context.Context) error {
-	began, used := time.Now(), 0
-	for announceAfter := h.timing.startStall; ; {
+	var usedAt time.Time
+	for used := 0; ; {
 		done := h.openProbed()
 		for _, d := range h.disks.all() {
 			done = h.advance(ctx, d) && done
 		}
 		if n := len(h.inUse.all()); n > used {
-			used, announceAfter = n, min(time.Since(began)+h.timing.announce, h.timing.startStall)
+			used, usedAt = n, time.Now()
 			h.start.signal(make(chan struct{}))
 		}
 		if done {
 			return ctx.Err()
 		}
-		if time.Since(began) >= announceAfter {
+		if used > 0 && time.Since(usedAt) >= h.timing.announce {
 			h.start.announce()
 		}
 		if err := linux.Sleep(ctx, startPoll); err != nil {
