@@ -89,3 +89,22 @@ func TestContinuedAttachmentKnowsItsEpoch(t *testing.T) {
 		t.Errorf("a failover would name epoch %d, want %d", g.since, v.Epoch)
 	}
 }
+
+// The kernel would mix the blocks that it has cached with those from after the recovery.
+func TestSnapshotDoesNotReconnectAfterRecovery(t *testing.T) {
+	r := newRig(t, 1)
+	login, err := admin.OpenLogin(r.login("laptop"))
+	must(t, err)
+	meta := connect(login)
+	defer meta.Close()
+	must(t, r.CreateVolume(t.Context(), "v", 16<<20, 1))
+	g, host := &gateways{meta: meta, volume: "v@s", recovered: -1}, "host-1" // it knows less than the metadata
+	g.at.Store(&host)
+	if _, err := g.snapshot(t.Context()); !isFinal(err) || status.Of(err) != status.Fenced {
+		t.Errorf("the reconnect returned %v", err)
+	}
+	loss := &pb.DataLoss{UnixNs: 2, RecoveredUnixNs: 1}
+	if own, inherited := lastRecovery(&pb.Volume{DataLoss: loss}), lastRecovery(&pb.Volume{DataLoss: loss, Origin: &pb.Origin{}}); own != 1 || inherited != 2 {
+		t.Errorf("the last recovery is %d, and %d for a clone", own, inherited)
+	}
+}

@@ -66,6 +66,8 @@ type gateways struct {
 	fresh bool                   // the volume was never attached before; set by first
 	since uint32                 // the epoch of the first attach that succeeded, or that this process continued
 	slow  int                    // consecutive attaches that timed out; at most attachBackoffs
+
+	recovered int64 // for a snapshot: lastRecovery when it was first opened
 }
 
 // first makes the initial attach for this client.
@@ -327,10 +329,24 @@ func (g *gateways) snapshot(ctx context.Context) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	if at := lastRecovery(v); g.at.Load() == nil {
+		g.recovered = at
+	} else if at > g.recovered {
+		return nil, final{status.Errorf(status.Fenced, "a recovery may have changed the data of snapshot %s: detach the device, and attach it again", g.volume)}
+	}
 	v.HolderHost = ""
 	c, err := g.anyHost(ctx, v, &pb.AttachVolumeRequest{Volume: g.volume})
 	g.tried = nil
 	return c, err
+}
+
+// lastRecovery returns when the data of a volume's snapshots may last have changed, or 0. A clone records
+// its parent's recovery only as a loss.
+func lastRecovery(v *pb.Volume) int64 {
+	if v.Origin != nil {
+		return v.GetDataLoss().GetUnixNs()
+	}
+	return v.GetDataLoss().GetRecoveredUnixNs()
 }
 
 // leave detaches the volume.
