@@ -23,6 +23,9 @@ import (
 // The newest state of a block is the correct one, because all replicas were sent the same writes
 // below the version. Later writes are ignored. Nothing is compared while a deleted layer is being
 // merged, since replicas may then hold a block under either layer.
+//
+// A pass does not go beyond a chunk that it could not compare. Between its attempts at that chunk it
+// makes detours, which go round all chunks and do not count for the pass.
 
 const (
 	// compareEvery is the pause between two chunks, unless the period needs a shorter one. At this rate a
@@ -32,6 +35,8 @@ const (
 	compareDetached = 20 * time.Millisecond
 	// compareCredit is how far the comparison may catch up, since ticks can be rarer than chunks.
 	compareCredit = time.Second
+	// compareDetour is the most chunks that are compared between two attempts at one that fails.
+	compareDetour = 16
 )
 
 // comparePosition is how far the comparison has come. Metadata keeps it for the next writer.
@@ -40,11 +45,24 @@ type comparePosition struct {
 	next   ids.ChunkIndex
 	saved  *pb.Comparison // what metadata has; may be nil
 	age    time.Duration  // in a maintenance session: of the last pass, until metadata has a newer one
+	detour detour
+}
+
+// detour is the state of a pass that is held up by a chunk. It is zero otherwise.
+type detour struct {
+	next    ids.ChunkIndex
+	left    int  // chunks until the next attempt
+	visited int  // chunks since the first attempt
+	futile  bool // an attempt has failed after all chunks had their turn
 }
 
 func (p *comparePosition) resume(v *pb.Volume) {
 	if p.heard(v.Comparison); v.Maintenance {
-		p.age = time.Duration(v.AttachedUnixNs - cmp.Or(p.saved.GetFinishedUnixNs(), v.CreatedUnixNs)).Abs()
+		since := v.CreatedUnixNs
+		if p.saved.GetPasses() > 0 {
+			since = p.saved.FinishedUnixNs
+		}
+		p.age = time.Duration(v.AttachedUnixNs - since).Abs()
 	}
 }
 
@@ -54,7 +72,7 @@ func (p *comparePosition) heard(c *pb.Comparison) {
 		p.age = 0
 	}
 	if p.saved = c; p.unsaved() < 0 {
-		p.passes, p.next = c.Passes, ids.ChunkIndex(c.Next)
+		p.passes, p.next, p.detour = c.Passes, ids.ChunkIndex(c.Next), detour{}
 	}
 }
 
@@ -81,10 +99,10 @@ func (e *Engine) passTime() time.Duration {
 }
 
 // compareDue reports whether this is a maintenance session that should stay until metadata has
-// recorded a complete pass.
+// recorded a complete pass. It does not stay for a chunk that keeps failing.
 func (e *Engine) compareDue() bool {
 	limit := e.passTime()
-	return limit > 0 && e.compared.age >= limit && len(e.replicas) > 1 && e.chunks.count > 0 && !e.reclaiming() &&
+	return limit > 0 && e.compared.age >= limit && len(e.replicas) > 1 && e.chunks.count > 0 && !e.reclaiming() && !e.compared.detour.futile &&
 		!slices.ContainsFunc(e.replicas, func(r *replica) bool { return !r.gone && !r.foreign && !r.readable() })
 }
 
@@ -101,12 +119,42 @@ func (e *Engine) comparePause() time.Duration {
 	return pause
 }
 
-// endCompare moves the position beyond the current chunk.
-func (e *Engine) endCompare() {
-	p, done := &e.compared, e.compare.c.index
-	e.compare, p.next = nil, done+1
-	if c := e.chunks.next(p.next); c == nil || c.index <= done {
-		p.passes, p.next = p.passes+1, 0
+// beginCompare picks the next chunk, if there is any.
+func (e *Engine) beginCompare() {
+	p := &e.compared
+	from, onDetour := p.next, p.detour.left > 0
+	if onDetour {
+		from = p.detour.next
+	}
+	c := e.chunks.next(from)
+	if c == nil {
+		return
+	}
+	e.compare = &comparing{c: c, limit: ids.MakeVersion(e.epoch, e.counter+1), onDetour: onDetour}
+	if !onDetour && c.index < p.next { // a shrink has removed the rest
+		p.passes, p.next, p.detour = p.passes+1, 0, detour{}
+	}
+}
+
+// endCompare ends the current chunk's turn. The position advances only if the chunk was compared.
+func (e *Engine) endCompare(compared bool) {
+	p, d, cp := &e.compared, &e.compared.detour, e.compare
+	e.compare = nil
+	switch {
+	case cp.onDetour:
+		d.next, d.left, d.visited = cp.c.index+1, d.left-1, d.visited+1
+	case compared:
+		p.next, p.detour = cp.c.index+1, detour{}
+		if c := e.chunks.next(p.next); c == nil || c.index <= cp.c.index {
+			p.passes, p.next = p.passes+1, 0
+		}
+	default:
+		if d.visited == 0 { // each writer starts elsewhere, since it may not stay for a whole round
+			const scatter = 2654435761 // a prime
+			indexes := uint64(e.Size())/ids.BlockSize/uint64(e.perChunk) + 1
+			d.next = ids.ChunkIndex(uint64(e.epoch) * scatter % indexes)
+		}
+		d.left, d.futile = min(compareDetour, e.chunks.count), d.visited >= e.chunks.count
 	}
 }
 
@@ -119,6 +167,8 @@ type comparing struct {
 	limit  ids.Version // all replicas must be identical below this version
 	among  []*replica  // nil until every replica has accepted all writes below limit
 	ranges []int       // numbers of the ranges that differ
+
+	onDetour bool
 }
 
 // compareNext starts comparing the next chunk when it is due, or continues to wait for its
@@ -131,16 +181,11 @@ func (e *Engine) compareNext() {
 	e.compareAt = cmp.Or(e.compareAt, e.now+e.comparePause())
 	if e.compare == nil && e.now >= e.compareAt {
 		e.compareAt = max(e.compareAt, e.now-compareCredit) + e.comparePause()
-		if c := e.chunks.next(e.compared.next); c != nil {
-			e.compare = &comparing{c: c, limit: ids.MakeVersion(e.epoch, e.counter+1)}
-			if c.index < e.compared.next { // a shrink has removed the rest
-				e.compared.passes, e.compared.next = e.compared.passes+1, 0
-			}
-		}
+		e.beginCompare()
 	}
 	cp := e.compare
 	if cp != nil && slices.ContainsFunc(cp.among, func(r *replica) bool { return !r.readable() }) {
-		e.endCompare()
+		e.endCompare(false)
 		return
 	}
 	if cp == nil || cp.among != nil {
@@ -153,7 +198,7 @@ func (e *Engine) compareNext() {
 		}
 	}
 	if among := e.sources(cp.c, cp.limit); readable < 2 {
-		e.endCompare()
+		e.endCompare(cp.c.count() < 2) // a single replica needs no comparison
 	} else if len(among) == readable {
 		cp.among = among
 		e.compareDigests(cp)
@@ -169,7 +214,7 @@ func (cp *comparing) ask(e *Engine, q wire.Request, then func(reps []*wire.Reply
 		case e.state != Serving || e.reclaiming():
 			e.compare = nil
 		case slices.ContainsFunc(reps, func(rep *wire.Reply) bool { return rep.Status != status.OK }):
-			e.endCompare()
+			e.endCompare(false)
 		default:
 			then(reps)
 		}
@@ -218,7 +263,7 @@ func digestOf(rep *wire.Reply, i int) uint64 {
 // compareRanges lists and repairs the differing ranges one at a time.
 func (e *Engine) compareRanges(cp *comparing) {
 	if len(cp.ranges) == 0 {
-		e.endCompare()
+		e.endCompare(true)
 		e.compareNext()
 		return
 	}
@@ -252,7 +297,7 @@ func (e *Engine) repairStale(cp *comparing, best map[place]wire.Entry, lists []m
 	t.ended = func(f *failure) {
 		if f != nil || !t.live() {
 			if e.compare == cp {
-				e.endCompare()
+				e.endCompare(false)
 			}
 			return
 		}

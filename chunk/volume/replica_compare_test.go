@@ -2,7 +2,10 @@ package volume
 
 import (
 	"testing"
+	"time"
 
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -71,5 +74,44 @@ func TestCompareCountsNoLossInAHalfMergedLayer(t *testing.T) {
 	w.until("compared", func() bool { w.step(&Tick{}); return w.idle() && w.e.compare == nil })
 	if s := w.stores[1]; w.e.Stale() != 1 || w.shows(s, s.blocks, 1)[2] != 90 {
 		w.fail("%d blocks counted as lost, and store 1 shows %v", w.e.Stale(), w.shows(s, s.blocks, 1))
+	}
+}
+
+// failDigests makes store 0 fail the digests of chunk 1, until w.keep is cleared.
+func (w *world) failDigests() {
+	w.keep = func(i int, q *wire.Request) bool {
+		if i != 0 || q.Kind != wire.Digest || q.Chunk != w.e.chunks.next(1).id {
+			return false
+		}
+		rep := w.stores[i].do(q)
+		rep.Status = status.Corrupt
+		w.toEngine(func() { w.step(&Replies{i, w.stores[i].gen, []*wire.Reply{rep}}) })
+		return true
+	}
+}
+
+func TestComparePassWaitsForAFailingChunk(t *testing.T) {
+	w := lostInLastChunk(t, func(*pb.Volume) {})
+	w.failDigests()
+	w.setPaces(4 * time.Second)
+	w.settleFor(4 * time.Second)
+	delete(w.stores[1].blocks, w.key(0)) // the pass is beyond this chunk
+	w.settleFor(4 * time.Second)
+	if c := w.e.Compared(); w.e.Stale() != 2 || c.GetPasses() != 0 || c.GetNext() != 1 {
+		w.fail("%d lost blocks were found, and the position is %v", w.e.Stale(), c)
+	}
+	w.keep = nil
+	if w.settleFor(4 * time.Second); w.e.Compared().GetPasses() == 0 {
+		w.fail("the position stays at %v", w.e.Compared())
+	}
+}
+
+func TestCompareSessionEndsDespiteAFailingChunk(t *testing.T) {
+	w := lostInLastChunk(t, func(*pb.Volume) {})
+	w.failDigests()
+	w.e.compared.resume(&pb.Volume{Maintenance: true, AttachedUnixNs: int64(time.Hour)})
+	w.setPaces(2 * time.Hour)
+	if w.settleFor(4 * time.Second); w.e.compareDue() || w.e.Stale() != 1 || w.e.Compared().GetPasses() != 0 {
+		w.fail("due: %v; %d lost blocks were found, and the position is %v", w.e.compareDue(), w.e.Stale(), w.e.Compared())
 	}
 }

@@ -20,6 +20,8 @@ const (
 	stepsPerPeriod = 1000
 	volumesAtOnce  = 64               // per command, and examined per heartbeat
 	compareGranted = 30 * time.Second // for how long a host may attach the volume that it is to compare
+	// triesPerPeriod is how often in a period a detached volume gets a session while its pass does not advance.
+	triesPerPeriod = 10
 )
 
 // paces is what the leader knows of the gateways' background work.
@@ -29,6 +31,13 @@ type paces struct {
 	compared map[uint64]*pb.Comparison // by volume, the positions that are not saved yet
 	awaited  []*pb.Comparison          // complete passes, for whose record maintenance sessions wait
 	savedAt  time.Duration
+	tried    map[uint64]compareTry // by volume, until the next try is due
+}
+
+// compareTry records that a host was asked to compare a detached volume.
+type compareTry struct {
+	at   time.Duration
+	from *pb.Comparison
 }
 
 type hostPace struct {
@@ -51,6 +60,7 @@ func (t *Term) pace(kv state.KV, req *pb.RenewRequest, rep *pb.RenewReply, held 
 	defer p.mu.Unlock()
 	if p.hosts == nil {
 		p.hosts, p.compared, p.savedAt = map[string]*hostPace{}, map[uint64]*pb.Comparison{}, now
+		p.tried = map[uint64]compareTry{}
 	}
 	h := cmp.Or(p.hosts[req.Host], &hostPace{scannedAt: now})
 	p.hosts[req.Host], h.at, h.copies = h, now, req.Pace.Copies
@@ -59,6 +69,7 @@ func (t *Term) pace(kv state.KV, req *pb.RenewRequest, rep *pb.RenewReply, held 
 	if len(rep.Maintain) == 0 && req.RepairsActive == 0 { // repairs come first
 		if v := t.nextToCompare(kv, req.Host, held, now); v != nil {
 			rep.Maintain, h.comparing, h.askedAt = []string{v.Name}, v.Id, now
+			p.tried[v.Id] = compareTry{now, v.Comparison}
 		}
 	}
 	rep.Paces.Others = p.copiesBeside(h, now)
@@ -92,6 +103,8 @@ func (p *paces) noteComparisons(reported []*pb.Comparison, held []*pb.Volume) {
 			p.awaited = append(p.awaited, c)
 		case state.ComparedFurther(c, v.Comparison) && state.ComparedFurther(c, p.compared[v.Id]):
 			p.compared[v.Id] = c
+		case v.Comparison == nil && p.compared[v.Id] == nil && v.Replicas > 1 && v.ChunkCount > 0:
+			p.compared[v.Id] = &pb.Comparison{VolumeId: v.Id} // the first pass has begun
 		}
 	}
 }
@@ -113,6 +126,7 @@ func (t *Term) SaveComparisons(now time.Duration) error {
 			due = append(due, p.compared[id])
 		}
 		clear(p.compared)
+		maps.DeleteFunc(p.tried, func(_ uint64, try compareTry) bool { return now-try.at >= period/triesPerPeriod })
 		p.savedAt = now
 	}
 	p.mu.Unlock()
@@ -135,7 +149,14 @@ func (t *Term) nextToCompare(kv state.KV, host string, held map[uint64]bool, now
 	vs := state.VolumesAfter(kv, h.after, volumesAtOnce)
 	for _, v := range vs {
 		h.after = v.Id
-		age := time.Duration(t.cfg.Today(now) - cmp.Or(v.Comparison.GetFinishedUnixNs(), v.CreatedUnixNs)).Abs()
+		if try, ok := t.paces.tried[v.Id]; ok && !state.ComparedFurther(v.Comparison, try.from) {
+			continue
+		}
+		since := v.CreatedUnixNs
+		if v.Comparison.GetPasses() > 0 {
+			since = v.Comparison.FinishedUnixNs
+		}
+		age := time.Duration(t.cfg.Today(now) - since).Abs()
 		if age >= period/2 && !t.paces.justAsked(v.Id, now) && t.mayCompare(v, host, now) {
 			return v
 		}

@@ -92,6 +92,31 @@ func TestDetachedVolumeIsComparedTwiceAPeriod(t *testing.T) {
 	expect(90*time.Hour, "abc", 1)
 }
 
+func TestComparisonThatDoesNotAdvanceIsRetriedLater(t *testing.T) {
+	r := pacedRig(t, 1)
+	r.detach()
+	r.reportPace('a', &pb.PaceReport{})
+	for i, c := range []struct{ hours, want int }{{90, 1}, {1, 0}, {1, 0}, {1, 0}, {15, 1}} {
+		r.stepPaces(time.Duration(c.hours) * time.Hour)
+		r.pass()
+		if got := r.reportPace('a', &pb.PaceReport{}).Maintain; len(got) != c.want {
+			t.Fatalf("step %d: host a is asked for %v", i, got)
+		}
+	}
+}
+
+func TestComparisonRecordsWhenItsFirstPassBegan(t *testing.T) {
+	r := pacedRig(t, 1)
+	r.reportPace('a', &pb.PaceReport{})
+	r.stepPaces(11 * time.Minute)
+	first := r.v().Comparison
+	r.reportPace('a', &pb.PaceReport{Comparisons: []*pb.Comparison{{VolumeId: r.v().Id, Next: 1}}})
+	r.stepPaces(11 * time.Minute)
+	if c := r.v().Comparison; first.GetFinishedUnixNs() == 0 || c.FinishedUnixNs != first.FinishedUnixNs || c.Passes != 0 || c.Next != 1 {
+		t.Errorf("the records are %v and %v", first, c)
+	}
+}
+
 // moveOffC takes one step in moving a chunk from host c to host d.
 func (r *healthRig) moveOffC(index uint32, step pb.ChunkMove_Step, wish bool) {
 	v, mv := r.v(), &pb.ChunkMove{Index: index, From: storeOf('c'), To: storeOf('d'), ToIncarnation: 1, Step: step, Wish: wish}

@@ -55,15 +55,16 @@ func ComparedFurther(a, b *pb.Comparison) bool {
 	return cmp.Or(cmp.Compare(a.GetPasses(), b.GetPasses()), cmp.Compare(a.GetNext(), b.GetNext())) > 0
 }
 
-// recordComparisons saves the positions that writers have reported. It raises no revision.
+// recordComparisons saves the positions that writers have reported. It raises no revision. A volume's
+// first record also gets the time, so that a first pass that never ends can become overdue.
 func (a *apply) recordComparisons(all []*pb.Comparison) (*pb.Result, error) {
 	for _, c := range all {
 		v := VolumeByID(a.kv, c.VolumeId)
-		if v == nil || !ComparedFurther(c, v.Comparison) {
+		if v == nil || v.Comparison != nil && !ComparedFurther(c, v.Comparison) {
 			continue
 		}
 		finished := v.Comparison.GetFinishedUnixNs()
-		if c.Passes > v.Comparison.GetPasses() {
+		if finished == 0 || c.Passes > v.Comparison.GetPasses() {
 			finished = a.now
 		}
 		v.Comparison = &pb.Comparison{Passes: c.Passes, Next: c.Next, FinishedUnixNs: finished}

@@ -29,7 +29,7 @@ type Comparison struct {
 	VolumeId       uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`                     // not set within a Volume
 	Passes         uint64                 `protobuf:"varint,2,opt,name=passes,proto3" json:"passes,omitempty"`                                         // complete passes
 	Next           uint32                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`                                             // the chunk index at which the current pass continues
-	FinishedUnixNs int64                  `protobuf:"varint,4,opt,name=finished_unix_ns,json=finishedUnixNs,proto3" json:"finished_unix_ns,omitempty"` // when the last complete pass was recorded; set by the state
+	FinishedUnixNs int64                  `protobuf:"varint,4,opt,name=finished_unix_ns,json=finishedUnixNs,proto3" json:"finished_unix_ns,omitempty"` // when the last complete pass was recorded, or else the first position; set by the state
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }

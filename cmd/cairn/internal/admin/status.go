@@ -93,6 +93,18 @@ func (s ClusterService) addDeleted(ctx context.Context, w *health.Cluster) error
 	})
 }
 
+// addComparePeriod adds the period of the replica comparison if that may be overdue.
+func (s ClusterService) addComparePeriod(ctx context.Context, w *health.Cluster, now time.Time) error {
+	if !w.ComparedLongAgo(now) {
+		return nil
+	}
+	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+	if err == nil {
+		w.ComparePeriod = time.Duration(ViewPolicy(ans.GetSettings()).ComparePeriodMs) * time.Millisecond
+	}
+	return err
+}
+
 // statusFrom builds the status from the given host reports, or polls the hosts if heard is nil.
 func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*health.Cluster, error) {
 	w := &health.Cluster{Problems: []string{}, Evidence: []health.Finding{}, Hosts: []health.Host{}, Tenants: []health.Tenant{}, Volumes: []health.Volume{}, Work: []health.Work{}}
@@ -163,7 +175,11 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 		x.NoteBad(v.Id, said)
 		w.Volumes = append(w.Volumes, x)
 	}
-	fs := append(health.Findings(w, time.Now()), networkFindings(heard)...)
+	now := time.Now()
+	if err := s.addComparePeriod(ctx, w, now); err != nil {
+		return nil, err
+	}
+	fs := append(health.Findings(w, now), networkFindings(heard)...)
 	slices.SortStableFunc(fs, func(a, b health.Finding) int { return health.Rank(b.Severity) - health.Rank(a.Severity) })
 	w.Find(fs...)
 	return w, nil

@@ -251,7 +251,8 @@ type Cluster struct {
 	Late time.Duration `json:"-"` // how long the oldest purge of a deleted volume is overdue
 	Mark *pb.PoolMark  `json:"-"` // the last usage threshold that the event log recorded for the pool
 
-	RebalancingOff bool `json:"-"` // set only if Crowded
+	RebalancingOff bool          `json:"-"` // set only if Crowded
+	ComparePeriod  time.Duration `json:"-"` // set only if ComparedLongAgo
 
 	domainCounts map[string]domainCount // cached by label while Findings runs
 }

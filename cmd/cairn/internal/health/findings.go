@@ -108,7 +108,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 			Next: "set `guard` in host.toml; `cairn up --processes` starts fencing agents automatically"})
 	}
 	out = append(out, about("stores", spaceHealth(w)...)...)
-	out = append(out, about("volumes", slices.Concat(replicaCountHealth(w), limitHealth(w), shrinkHealth(w), volumeFindings(w, now))...)...)
+	out = append(out, about("volumes", slices.Concat(replicaCountHealth(w), limitHealth(w), shrinkHealth(w), comparisonHealth(w, now), volumeFindings(w, now))...)...)
 	out = append(out, about("tasks", taskHealth(w, now)...)...)
 	out = append(out, about("policies", w.Protection.Findings()...)...)
 	for _, d := range w.DownVMs {

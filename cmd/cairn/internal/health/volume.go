@@ -96,6 +96,8 @@ type Volume struct {
 	counts state.SnapshotCounts
 	layers int
 
+	comparedUnixNs int64 // when the last pass of the comparison ended, or the first began; 0 if none is expected
+
 	tailNotRekeyed bool // a rekey skipped the part that a shrink cut off
 	wasPlain       bool // it held data before it was encrypted
 
@@ -116,6 +118,7 @@ type Volume struct {
 func (w *Volume) Admin(v *pb.Volume) {
 	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.RestoredUnixNs > 0
 	w.noteKeys(v)
+	w.noteComparison(v)
 	w.Client, w.Unleased = v.Client, v.Unleased
 	w.Health, w.HealthReason, w.assessed = v.Health.GetState(), v.Health.GetReason(), v.Health
 	if q := v.Qos; q != nil {
