@@ -131,7 +131,7 @@ func TestWaitForMoveIsBounded(t *testing.T) {
 	w.stores[0].full, w.stores[1].full = false, false
 	w.withSpares(1)
 	w.keep = target(wire.Install)
-	if got, took := w.writeNew(5); got != status.OK || took > evictionSpared+2*spacePatience {
+	if got, took := w.writeNew(5); got != status.OK || took >= evictionSpared+spacePatience {
 		w.fail("with a move that hangs: %v after %v", got, took)
 	}
 }

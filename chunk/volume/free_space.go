@@ -135,6 +135,9 @@ func (e *Engine) spaceChecked(s *spaceCheck) {
 	}
 	s.job.parked = true
 	dispensable := len(s.lacking) == 1 && e.mayExclude(s.lacking)
+	if r := s.lacking[0]; dispensable && !r.space.lacks { // the wait for a move counts towards spacePatience
+		r.space.lacks, r.space.since = true, e.now
+	}
 	stuck := slices.DeleteFunc(slices.Clone(s.lacking), func(r *replica) bool { return e.awaitsMove(s.job, r, dispensable) })
 	if len(stuck) > 1 || len(stuck) == 1 && !e.mayExclude(stuck) {
 		e.finish(s.job, status.NoSpace)
@@ -145,9 +148,6 @@ func (e *Engine) spaceChecked(s *spaceCheck) {
 		return
 	}
 	r := stuck[0]
-	if !r.space.lacks {
-		r.space.lacks, r.space.since = true, e.now
-	}
 	if e.now-r.space.since < spacePatience {
 		e.full.unsent = append(e.full.unsent, s.job)
 		return
