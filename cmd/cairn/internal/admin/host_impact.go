@@ -80,7 +80,7 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 
 // clearance is the result of the check before a maintenance.
 type clearance struct {
-	stops  string   // what stops working, or ""
+	stops  string   // why the host cannot be spared, or ""
 	doubt  string   // what may stop as well, or ""
 	spared []string // the hosts that count as down: this one, and those in maintenance
 	alone  bool     // the cluster has no other host
@@ -109,7 +109,10 @@ func (s HostService) checkSpare(ctx context.Context, name string) (c clearance, 
 	}
 	w.Meta = s.MetaNodes().List(ctx)
 	outage.NoQuorum, c.doubt = w.QuorumNeeds(name, c.spared), w.QuorumDoubt(name, c.spared)
-	if c.stops = outage.String(); c.stops != "" && len(missing) > 0 {
+	if c.stops = outage.String(); c.stops == "" && w.QuorumIsRedundant() { // with fewer voters, every host would always be refused
+		c.stops, c.doubt = c.doubt, ""
+	}
+	if c.stops != "" && len(missing) > 0 {
 		c.stops += " (" + units.Some(missing) + ")"
 	}
 	c.spared, c.alone = append(c.spared, name), len(w.Hosts) == 1

@@ -81,7 +81,8 @@ func (w *Cluster) nodeDown(away []string) func(MetaNode) bool {
 }
 
 // QuorumDoubt returns a warning if the quorum may depend on a host's machine, or "". A metadata node
-// that shares no address with a host may have its own machine, or just another address.
+// that shares no address with a host may have its own machine, or just another address. Only a
+// tiebreaker is known to have its own.
 func (w *Cluster) QuorumDoubt(host string, away []string) string {
 	hasNode := func(host string) bool {
 		return slices.ContainsFunc(w.Meta, func(n MetaNode) bool { return w.hostOf(n).Name == host })
@@ -89,17 +90,26 @@ func (w *Cluster) QuorumDoubt(host string, away []string) string {
 	var unknown []string
 	for _, m := range w.Machines() {
 		for _, n := range m.Meta {
-			if len(m.Hosts) == 0 && n.Role == "voter" && !w.nodeDown(nil)(n) {
+			if len(m.Hosts) == 0 && n.Role == "voter" && !n.Tiebreaker && !w.nodeDown(nil)(n) {
 				unknown = append(unknown, n.Name)
 			}
 		}
 	}
-	worst := unknown[:min(len(unknown), 1+len(slices.DeleteFunc(slices.Clone(away), hasNode)))] // one on each machine
-	if hasNode(host) || !w.losesQuorum(func(n MetaNode) bool { return slices.Contains(worst, n.Name) }, w.nodeDown(away)) {
+	suspects := slices.DeleteFunc(append([]string{host}, away...), hasNode)
+	worst := unknown[:min(len(unknown), len(suspects))] // one on each machine
+	if len(worst) == 0 {
 		return ""
 	}
-	return "the quorum may be lost if the machine of host " + host + " also runs one of these metadata nodes, whose addresses match no host: " + units.Some(unknown)
+	stops := func(n MetaNode) bool { return w.hostOf(n).Name == host || !hasNode(host) && n.Name == worst[0] }
+	down := func(n MetaNode) bool { return w.nodeDown(away)(n) || !stops(n) && slices.Contains(worst, n.Name) }
+	if !w.losesQuorum(stops, down) {
+		return ""
+	}
+	return "the quorum may be lost, because metadata nodes whose addresses match no host (" + units.Some(unknown) + ") may share a machine with " + units.Some(suspects)
 }
+
+// QuorumIsRedundant reports whether there are enough voters to do without one when all work.
+func (w *Cluster) QuorumIsRedundant() bool { return countVoters(w.Meta) >= 3 }
 
 // QuorumNeedsMachine reports whether the quorum depends on a machine even if all others work.
 func (w *Cluster) QuorumNeedsMachine(m Machine) bool {

@@ -42,6 +42,20 @@ func TestQuorumDoubtWithUnmatchedAddresses(t *testing.T) {
 	}
 }
 
+func TestQuorumDoubtAboutAnotherHost(t *testing.T) {
+	w, away := threeMachines(), []string{"h3"}
+	w.Meta[2].Addr = "m3:7100"
+	if w.QuorumDoubt("h1", nil) != "" || w.QuorumDoubt("h1", away) == "" {
+		t.Error("h1 runs m1, and is needed only if h3, which may run m3, is away")
+	}
+	if w.Meta[2].Tiebreaker = true; w.QuorumDoubt("h1", away) != "" || w.QuorumDoubt("h3", []string{"h1"}) != "" {
+		t.Error("a tiebreaker has its own machine")
+	}
+	if w.Meta[2].Tiebreaker, w.Meta[0].State = false, "unreachable"; w.QuorumDoubt("h1", away) != "" {
+		t.Error("the node of h1 is already down")
+	}
+}
+
 func TestFindingsPromiseOnlyWhatTheLeaderDoes(t *testing.T) {
 	for verdict, want := range map[pb.VolumeHealth_Repair]string{
 		pb.VolumeHealth_SCHEDULED: "after replace_after (2m0s)",
