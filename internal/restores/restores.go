@@ -1,4 +1,4 @@
-// Package restores keeps a host from obeying metadata nodes that a restore has left behind.
+// Package restores keeps hosts and clients from obeying metadata nodes that a restore has left behind.
 //
 // Such nodes have valid keys, and a majority of them can elect a leader while it cannot reach the
 // restored cluster. So the nodes of a restored cluster send their lineage with every reply, and a
@@ -30,7 +30,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// File is the name of the record in a host's directory.
+// File is the name of the record in the directory of a host or a login.
 const File = "restored.json"
 
 const (
@@ -67,10 +67,11 @@ type record struct {
 	Started  int64    `json:"started_unix_ns"`
 }
 
-// Filter knows the latest restore whose leader a host has reached. It is safe for concurrent use.
+// Filter knows the latest restore whose leader a host or client has reached. It is safe for concurrent use.
 type Filter struct {
-	path string
-	log  *slog.Logger
+	path   string // "" if there is no record
+	client bool   // not a host or its fencing agent
+	log    *slog.Logger
 
 	mu     sync.Mutex // guards the next two; never held during I/O
 	latest *pb.Lineage
@@ -98,7 +99,8 @@ func Open(dir string, log *slog.Logger) (*Filter, error) {
 	return f, nil
 }
 
-func (f *Filter) known() *pb.Lineage {
+// Known returns the latest restore, or nil if the filter knows of none.
+func (f *Filter) Known() *pb.Lineage {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.latest
@@ -108,7 +110,7 @@ func (f *Filter) known() *pb.Lineage {
 func (f *Filter) Save() error {
 	f.saving.Lock()
 	defer f.saving.Unlock()
-	l := f.known()
+	l := f.Known()
 	if l == f.saved {
 		return nil
 	}
@@ -131,31 +133,44 @@ func (f *Filter) admit(n *pb.NodeReply, name string) error {
 	if later && n.Leader {
 		f.latest = n.Lineage
 	}
-	ok := later || f.latest == nil || Related(f.latest, n.Lineage)
+	pending := n.Lineage != nil && len(n.Lineage.Founders) == 0 // it can only say what it waits for
+	ok := later || f.client && pending || f.latest == nil || Related(f.latest, n.Lineage)
 	warn := !ok && time.Since(f.warned) > warnEvery
 	if warn {
 		f.warned = time.Now()
 	}
 	f.mu.Unlock()
+	if later && n.Leader && f.client && f.path != "" {
+		if err := f.saveLogin(); err != nil {
+			f.log.Warn("cannot save the record of the last restore", "err", err)
+		}
+	}
 	if ok {
 		return nil
 	}
 	if warn {
+		forget := "restart this program"
+		if f.path != "" {
+			forget = "delete " + f.path + " and " + forget
+		}
 		f.log.Warn("ignoring a metadata node from before the last restore: stop it and move its directory away; "+
-			"to undo the restore instead, or if this node was restored later with a wrong clock, delete the record and restart this daemon", "node", name, "record", f.path)
+			"to undo the restore instead, or if this node was restored later with a wrong clock, "+forget, "node", name)
 	}
 	return grpcstatus.Error(codes.Unavailable, "the metadata node is from before the last restore")
 }
 
 // checkReply decides about a reply with the given header. A node of release 42b81ef5 states its
-// lineage only when it is asked.
+// lineage only when it is asked. A tenant may not ask, and accepts such a node.
 func (f *Filter) checkReply(ctx context.Context, conn *grpc.ClientConn, header metadata.MD) (err error) {
 	n := sender(header)
 	if n == nil {
-		if f.known() == nil {
+		if f.Known() == nil {
 			return nil
 		}
-		if n, err = pb.NewMetaClient(conn).Node(context.WithValue(ctx, unfiltered{}, true), &pb.NodeRequest{TermOnly: true}); err != nil {
+		n, err = pb.NewMetaClient(conn).Node(context.WithValue(ctx, unfiltered{}, true), &pb.NodeRequest{TermOnly: true})
+		if f.client && grpcstatus.Code(err) == codes.PermissionDenied {
+			return nil
+		} else if err != nil {
 			return err
 		}
 	}
@@ -176,7 +191,7 @@ func toNode(method string) bool {
 }
 
 func (f *Filter) call(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if !toNode(method) || ctx.Value(unfiltered{}) != nil {
+	if !toNode(method) || ctx.Value(unfiltered{}) != nil || f.client && method == pb.Meta_Node_FullMethodName {
 		return next(ctx, method, req, reply, conn, opts...)
 	}
 	var header metadata.MD

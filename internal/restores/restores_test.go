@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -22,9 +24,13 @@ type node struct {
 	pb.UnimplementedMetaServer
 	lineage       *pb.Lineage
 	states, leads bool
+	denies        bool // the caller is a tenant
 }
 
-func (n *node) Node(ctx context.Context, _ *pb.NodeRequest) (*pb.NodeReply, error) {
+func (n *node) Node(ctx context.Context, req *pb.NodeRequest) (*pb.NodeReply, error) {
+	if n.denies && req != nil {
+		return nil, grpcstatus.Error(codes.PermissionDenied, "denied")
+	}
 	if n.states {
 		return &pb.NodeReply{}, grpc.SetHeader(ctx, Header(n.lineage, n.leads))
 	}

@@ -16,6 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -32,7 +34,7 @@ import (
 //     ever restored. Nodes may record different majorities, but majorities always overlap.
 //   - A node with an empty log adopts the lineage of the cluster that it joins.
 //   - A node that meets the working cluster of a later restore stops permanently.
-//   - Until then, the hosts that know of that restore ignore it (internal/restores).
+//   - Until then, the hosts and clients that know of that restore ignore it (internal/restores).
 //
 // A digest of the backup would not be enough, because one backup may be restored twice.
 
@@ -67,9 +69,10 @@ func pending(l *pb.Lineage) bool { return l != nil && len(l.Founders) == 0 }
 // related reports whether two nodes share one history.
 func related(a, b *pb.Lineage) bool { return restores.Related(a, b) }
 
-// stateLineage puts the lineage of a restored node into the header of its reply.
+// stateLineage puts the lineage of a restored node into the header of its reply. A tenant, who may not
+// ask for it, is also told that the node was never restored.
 func (s *Server) stateLineage(ctx context.Context) {
-	if l := s.lineage.Load(); l != nil {
+	if l := s.lineage.Load(); l != nil || access.TenantOf(keyring.Caller(ctx)) != "" {
 		_ = grpc.SetHeader(ctx, restores.Header(l.proto(), s.leads())) // fails only if the caller has gone
 	}
 }

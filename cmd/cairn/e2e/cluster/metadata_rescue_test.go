@@ -106,3 +106,32 @@ func TestOtherProgramsRecogniseAStore(t *testing.T) {
 		}
 	}
 }
+
+func TestLoginsRememberARestore(t *testing.T) {
+	t.Parallel()
+	c := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--processes")
+	c.OK("tenant", "set", "acme", "--cpus", "1")
+	users := []testkit.User{c.LoggedIn("ann", "--role", "operator"), c.LoggedIn("bob", "--tenant", "acme")}
+	backup, old, dir := c.Beside("last.meta"), c.Dir+".old", filepath.Join(c.Dir, "meta-1")
+	c.OK("meta", "backup", backup)
+	c.Interrupt()
+	c.Must(os.Rename(dir, old))
+	testkit.Tool(t, c.Program, "meta", "restore", backup, "--config", filepath.Join(old, "config.toml"))
+	c = testkit.Up(t, c.Dir)
+	for _, u := range users {
+		u.Want("", "volume", "ls")
+	}
+	c.Interrupt()
+
+	c.Must(os.RemoveAll(dir))
+	c.Must(os.Rename(old, dir))
+	c.Must(os.Remove(filepath.Join(c.Dir, "host-1", "restored.json")))
+	c = testkit.Up(t, c.Dir)
+	for _, u := range users {
+		if r := u.As("volume", "ls"); r.Status == testkit.ExitOK || !strings.Contains(r.Err, "restored.json") {
+			t.Errorf("the old node was not ignored: %+v", r)
+		}
+	}
+	users[0].Want("", "login", c.OK("user", "add", "eve", "--role", "operator"))
+	users[0].Want("", "volume", "ls")
+}

@@ -7,10 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -20,7 +22,7 @@ import (
 
 // Login is a user's credential for a cluster. It is stored in the user's configuration directory:
 //
-//	CONFIG/cairn/logins/CLUSTER/{login.json,key.pem,trust.json}
+//	CONFIG/cairn/logins/CLUSTER/{login.json,key.pem,trust.json,restored.json}
 type Login struct {
 	Name    string        `json:"name"`
 	Cluster string        `json:"cluster"`
@@ -177,6 +179,14 @@ func (l *Login) Tenant() string {
 		return ""
 	}
 	return access.TenantOf(keyring.Peer{Name: PersonName(l.Name)})
+}
+
+// Restores returns a filter that remembers the cluster's last restore in the login, or in memory if l is nil.
+func (l *Login) Restores(log *slog.Logger) *restores.Filter {
+	if l == nil {
+		return restores.InMemory(nil, log)
+	}
+	return restores.OfLogin(l.dir, log)
 }
 
 // Forget removes the credential from this machine.

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -51,16 +52,17 @@ type clusterConn struct {
 // callerCache holds the connections of recent callers.
 type callerCache struct {
 	addrs     []string
-	list      *keyring.Ring // this node's trust list, which maps credentials to users
-	anonymous string        // credential for anonymous callers; it is in no trust list
-	mu        sync.Mutex    // guards the fields below
+	filter    *restores.Filter // shared, so that a new caller knows of the last restore
+	list      *keyring.Ring    // this node's trust list, which maps credentials to users
+	anonymous string           // credential for anonymous callers; it is in no trust list
+	mu        sync.Mutex       // guards the fields below
 	by        map[string]*clusterConn
 	closing   error
 }
 
-func newCallerCache(addrs []string, list *keyring.Ring) (*callerCache, error) {
+func newCallerCache(addrs []string, list *keyring.Ring, filter *restores.Filter) (*callerCache, error) {
 	anonymous, err := keyring.NewPortable()
-	return &callerCache{addrs: addrs, list: list, anonymous: anonymous, by: map[string]*clusterConn{}}, err
+	return &callerCache{addrs: addrs, filter: filter, list: list, anonymous: anonymous, by: map[string]*clusterConn{}}, err
 }
 
 // errNoLogin is returned as 401, on which the console shows its login page.
@@ -90,7 +92,7 @@ func (p *callerCache) acquire(word string) (who *caller, done func(), err error)
 	if p.by[word] == nil {
 		p.evict()
 		who.holder = who.owner()
-		who.meta = metaclient.New(metaclient.Config{Addrs: p.addrs, Who: "console", Keys: who.keys, GiveUp: giveUp})
+		who.meta = metaclient.New(metaclient.Config{Addrs: p.addrs, Who: "console", Keys: who.keys, GiveUp: giveUp, DialOptions: p.filter.DialOptions()})
 		p.by[word] = who.clusterConn
 	}
 	if t := p.list.Trust(); t.GetNumber() > who.keys.Number() {

@@ -22,6 +22,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/console"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -96,10 +97,11 @@ func New(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (*Server, e
 	s := &Server{cfg: cfg, keys: keys, log: log, tasks: newTasks(), rates: history.NewLog()}
 	s.sessions = openSessions(filepath.Join(cfg.Dir, sessionFile), cfg.SessionIdle, log)
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.meta = metaclient.New(metaclient.Config{Addrs: cfg.APIs(), Who: cfg.ID, Keys: keys})
+	filter := restores.InMemory(nil, log)
+	s.meta = metaclient.New(metaclient.Config{Addrs: cfg.APIs(), Who: cfg.ID, Keys: keys, DialOptions: filter.DialOptions()})
 	s.conns = &admin.ConnPool{Meta: s.meta}
 	var err error
-	s.callers, err = newCallerCache(cfg.APIs(), keys)
+	s.callers, err = newCallerCache(cfg.APIs(), keys, filter)
 	s.srv = &http.Server{ReadHeaderTimeout: headerWait, ReadTimeout: requestWait, WriteTimeout: readerWait, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		ConnContext: withConn, BaseContext: func(net.Listener) context.Context { return s.ctx }, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 	return s, err

@@ -19,7 +19,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -121,9 +120,13 @@ func (c *Cluster) SavedLogin() (*admin.Login, error) {
 func (c *Cluster) UsedLogin() *admin.Login { return c.login }
 
 // NewSession returns a session with the metadata nodes at addrs that reports to standard error. The
-// caller closes its Meta client.
-func NewSession(addrs []string, keys *keyring.Ring, GiveUp time.Duration) *admin.Session {
-	return &admin.Session{Meta: metaclient.New(metaclient.Config{Addrs: addrs, Keys: keys, Who: Who(), GiveUp: GiveUp}), Who: Who(), Say: Say, Progress: func(what string, total int64) admin.Progress { return NewBar(what, total) }}
+// caller closes its Meta client. login may be nil.
+func NewSession(addrs []string, login *admin.Login, GiveUp time.Duration) *admin.Session {
+	cfg := metaclient.Config{Addrs: addrs, Who: Who(), GiveUp: GiveUp, DialOptions: login.Restores(Log("text")).DialOptions()}
+	if login != nil {
+		cfg.Keys = login.Keys
+	}
+	return &admin.Session{Meta: metaclient.New(cfg), Who: Who(), Say: Say, Progress: func(what string, total int64) admin.Progress { return NewBar(what, total) }}
 }
 
 // Connect opens a session; the caller closes it.
@@ -133,7 +136,7 @@ func (c *Cluster) Connect() (*admin.Session, error) {
 			return nil, err
 		}
 		c.login = l
-		return NewSession(l.Meta, l.Keys, GiveUp), nil
+		return NewSession(l.Meta, l, GiveUp), nil
 	}
 	addrs, err := c.Addrs()
 	if err != nil {

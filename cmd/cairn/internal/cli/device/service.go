@@ -194,7 +194,7 @@ func serveNode(ctx context.Context, cfg device.NodeConfig) error {
 	}
 	cfg.Who = device.NodeUser(cfg.Node)
 	cfg.Connect = func(l *admin.Login) *metaclient.Client {
-		return metaclient.New(metaclient.Config{Addrs: l.Meta, Keys: l.Keys, Who: cfg.Who, GiveUp: command.GiveUp})
+		return metaclient.New(metaclient.Config{Addrs: l.Meta, Keys: l.Keys, Who: cfg.Who, GiveUp: command.GiveUp, DialOptions: l.Restores(cfg.Log).DialOptions()})
 	}
 	return device.RunNode(ctx, cfg, command.Starting(cfg.Log).Ready)
 }

@@ -13,12 +13,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/restores"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -53,7 +55,13 @@ func (a attemptID) proto() *pb.TaskAttempt { return &pb.TaskAttempt{Id: a.Task, 
 type workerOrder struct {
 	attemptID
 	Stop bool
-	Meta []string // addresses of the metadata nodes
+	Meta metaNodes
+}
+
+// metaNodes is what a host knows about the metadata nodes.
+type metaNodes struct {
+	Addrs   []string
+	Restore *pb.Lineage // the last one, or nil
 }
 
 // workerNews says that an attempt has ended.
@@ -136,7 +144,8 @@ func runWorker(in io.Reader, out io.Writer) error {
 // runOrder runs one attempt. If the host stops meanwhile, it hands the task back, so that another
 // host takes it at once.
 func runOrder(ctx context.Context, host string, ring *keyring.Ring, keys *vault.Vault, o workerOrder) error {
-	meta := metaclient.New(metaclient.Config{Addrs: o.Meta, Who: fmt.Sprintf("task %d", o.Task), Keys: ring, Task: o.proto()})
+	filter := restores.InMemory(o.Meta.Restore, slog.Default())
+	meta := metaclient.New(metaclient.Config{Addrs: o.Meta.Addrs, Who: fmt.Sprintf("task %d", o.Task), Keys: ring, Task: o.proto(), DialOptions: filter.DialOptions()})
 	err := admin.RunAttempt(ctx, meta, host, keys, o.proto())
 	if errors.Is(context.Cause(ctx), errHostStops) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), giveBackWait)

@@ -37,7 +37,7 @@ const (
 // and queues the task.
 type supervisor struct {
 	setup          workerSetup
-	meta           func() []string // addresses of the metadata nodes
+	meta           func() metaNodes
 	log            *slog.Logger
 	idle, stopWait time.Duration
 
@@ -50,7 +50,7 @@ type supervisor struct {
 	idleFrom time.Time
 }
 
-func newSupervisor(setup workerSetup, meta func() []string, log *slog.Logger) *supervisor {
+func newSupervisor(setup workerSetup, meta func() metaNodes, log *slog.Logger) *supervisor {
 	s := &supervisor{setup: setup, meta: meta, log: log, idle: workerIdle, stopWait: workerStopWait,
 		assigned: make(chan []*pb.TaskAttempt, 1), attempts: map[attemptID]time.Time{}}
 	s.publish()
@@ -283,7 +283,7 @@ func (p *workerProcess) end(patience time.Duration) {
 }
 
 // metaAddrs returns the addresses of the metadata nodes: those that are configured, and those that
-// the cluster has reported since.
-func (h *Host) metaAddrs() []string {
-	return config.Union(h.meta.Addresses(), h.cfg.Meta)
+// the cluster has reported since. The last restore tells the worker which of them to ignore.
+func (h *Host) metaAddrs() metaNodes {
+	return metaNodes{config.Union(h.meta.Addresses(), h.cfg.Meta), h.restores.Known()}
 }

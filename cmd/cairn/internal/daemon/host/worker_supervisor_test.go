@@ -35,7 +35,7 @@ func newWorkerRig(t *testing.T, idle, stopWait time.Duration) *workerRig {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = silent.Close() })
-	s := newSupervisor(workerSetup{Host: ring.Dir(), Identity: ring.Dir()}, func() []string { return []string{silent.Addr().String()} }, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	s := newSupervisor(workerSetup{Host: ring.Dir(), Identity: ring.Dir()}, func() metaNodes { return metaNodes{Addrs: []string{silent.Addr().String()}} }, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	s.idle, s.stopWait = idle, stopWait
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
