@@ -197,7 +197,10 @@ func TestBackfillIsDurableBeforeCommit(t *testing.T) {
 			w.keep = target(wire.Install)
 			w.until("copying", func() bool { return len(w.kept) > 0 })
 			copies := w.kept
-			w.kept, w.keep = nil, target(kind)
+			f := w.e.relocations.backfills[0]
+			w.kept, w.keep = nil, func(i int, q *wire.Request) bool { // lets the flush before the read-back pass
+				return target(kind)(i, q) && (kind != wire.Flush || f.required)
+			}
 			w.write(2, 90)
 			if kind == wire.Write {
 				w.until("held", func() bool { return len(w.kept) > 0 })

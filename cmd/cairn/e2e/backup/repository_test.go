@@ -119,7 +119,7 @@ func checkUnmountedShares(n *testkit.Cluster, registered, path string) {
 func checkSecretsStayWithListedHosts(n *testkit.Cluster) {
 	l, err := local.Open(n.Dir)
 	n.Must(err)
-	host := command.NewSession(l.MetaAddrs(), n.WithKey(n.Dir, "identity", "host-3"), command.GiveUp).Meta
+	host := command.NewSession(l.MetaAddrs(), &admin.Login{Keys: n.WithKey(n.Dir, "identity", "host-3")}, command.GiveUp).Meta
 	defer func() { n.Must(host.Close()) }()
 	ask := func(q *pb.RepositoryQuery, task *pb.TaskAttempt) ([]*pb.Repository, error) {
 		q.Name = "nas"
