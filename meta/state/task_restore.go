@@ -14,6 +14,9 @@ import (
 // is added, which tells two restores of one backup apart.
 const attemptGap = uint32(1) << 16
 
+// repeatDrillFormat is the state version from which a restore repeats a drill instead of failing it.
+const repeatDrillFormat = 8
+
 const pausedReason = "the metadata was restored from a backup; once you are sure that the original cluster no longer runs, use `cairn task resume`"
 
 // UnfinishedTag marks a volume that a task was still creating when a metadata backup was made.
@@ -34,6 +37,8 @@ func (a *apply) pauseTasks(random uint64) {
 	for _, t := range Tasks(a.kv) {
 		switch {
 		case TaskEnded(t):
+		case t.Id == Drilling(a.kv).GetId() && FormatOf(a.kv) >= repeatDrillFormat:
+			a.repeatDrill(t)
 		case len(t.OwnedVolumes)+len(t.OwnedVms) > 0:
 			a.abandonRestored(t)
 		case t.Policy != "":
@@ -49,6 +54,18 @@ func (a *apply) pauseTasks(random uint64) {
 			a.storeTask(t)
 		}
 	}
+}
+
+// repeatDrill cancels a drill, which removes its scratch volumes, and requests another. The
+// interruption says nothing about the backup, so the previous outcome stays.
+func (a *apply) repeatDrill(t *pb.Task) {
+	before := a.protectionOfTask(t.Id)
+	if a.abandonRun(t); before == nil {
+		return
+	}
+	r := a.protection(before.Policy, before.Subject)
+	r.Drill.Last, r.Drill.Requested = before.Drill.Last, true
+	a.putProtection(r)
 }
 
 // abandonRestored fails a task that was creating volumes, and keeps them. The task may have finished

@@ -13,9 +13,11 @@ import (
 )
 
 // newTaskCluster returns a cluster whose hosts run tasks, with the volume v (id 1) attached on host-1.
-func newTaskCluster(t *testing.T) *cluster {
+func newTaskCluster(t *testing.T) *cluster { return newTaskClusterAt(t, Format) }
+
+func newTaskClusterAt(t *testing.T, format uint32) *cluster {
 	c := newCluster(t)
-	c.raise(Format)
+	c.raise(format)
 	for _, h := range Hosts(c.kv) {
 		h.Features, h.KeepsTags, h.Cpus, h.MemoryBytes = []string{FeatureTasks}, true, 8, 1<<40
 		c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: h}}})
@@ -329,6 +331,23 @@ func TestRestorePausesTasks(t *testing.T) {
 		t.Errorf("resumed as attempt %d", at.Attempt)
 	}
 	n.taskIs(writer.Id, taskRunning)
+}
+
+func TestRestoreRepeatsADrill(t *testing.T) {
+	for format, repeats := range map[uint32]bool{TaskFormat: false, Format: true} {
+		c := newTaskClusterAt(t, format)
+		a, subject := &apply{kv: c.kv}, &pb.PolicySubject{VolumeId: 1}
+		spec := &pb.Task{Kind: "test", Summary: "a drill", Policy: "p", Scope: &pb.TaskScope{Creates: true}}
+		if err := a.startDrill(&pb.ProtectionPolicy{Name: "p"}, a.protection("p", subject), &pb.SchedulePolicy{Task: spec}); err != nil {
+			t.Fatal(err)
+		}
+		c.ok(sentBy(c.assignTask(Drilling(c.kv).Id, "host-2"), create("scratch")))
+		n := c.restored(77)
+		job, kept := Protections(n.kv, "p")[0].Drill, n.volume("scratch") != nil
+		if Drilling(n.kv) != nil || job.Requested != repeats || job.Last.GetFailed() == repeats || kept == repeats {
+			t.Errorf("version %d: the drill is {%v}; its volume is kept: %v", format, job, kept)
+		}
+	}
 }
 
 // An older node sees no operation in a task's command, and ignores Command.task.
