@@ -40,6 +40,7 @@ type suite struct {
 	Exec, Command         string
 	Flags, Env, Needs     []string
 	Repeat, Idle, Network bool
+	Shards                int
 
 	timeout string
 	tests   []test   // each must report a result
@@ -65,6 +66,7 @@ func readList() (*list, error) {
 		return nil, err
 	}
 	taken, names := map[test]bool{}, map[string]bool{}
+	var suites []*suite
 	for _, s := range l.Suites {
 		tier, ok := l.Tiers[s.Tier]
 		if !ok || names[s.Name] {
@@ -74,13 +76,40 @@ func readList() (*list, error) {
 		if err := s.take(all, taken, l.Indirect); err != nil {
 			return nil, fmt.Errorf("%s: suite %s: %w", listFile, s.Name, err)
 		}
+		suites = append(suites, s.shards()...)
 	}
+	l.Suites = suites
 	for _, t := range all {
 		if !taken[t] && !slices.Contains(l.Indirect, t.name) {
 			return nil, fmt.Errorf("%s: no suite runs %s", listFile, t)
 		}
 	}
 	return &l, nil
+}
+
+// shards deals a suite's tests to numbered suites, if it asks for that. Tests are selected by name, so
+// those of one name stay together.
+func (s *suite) shards() (shards []*suite) {
+	if s.Shards < 2 || len(s.tests) == 0 {
+		return []*suite{s}
+	}
+	var names []string
+	for _, t := range s.tests {
+		names = append(names, t.name)
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	for i := range min(s.Shards, len(names)) {
+		var own []string
+		for j := i; j < len(names); j += s.Shards {
+			own = append(own, names[j])
+		}
+		shard := *s
+		shard.Name, shard.Run = fmt.Sprintf("%s-%d", s.Name, i+1), exactly(own)
+		shard.tests = slices.DeleteFunc(slices.Clone(s.tests), func(t test) bool { return !slices.Contains(own, t.name) })
+		shards = append(shards, &shard)
+	}
+	return shards
 }
 
 // take gives a suite the tests that it matches and that no earlier suite has taken.

@@ -100,6 +100,11 @@ func TestSkipsAreListedAndFailUnderCI(t *testing.T) {
 	expect(t, "short", options{strict: true}, false, `go +FAILED`, `script +FAILED`, `provided +passed`)
 }
 
+func TestShardsRunEachTestOnce(t *testing.T) {
+	project(t, `{name="part", tier="short", packages=["..."], shards=2}`, "a TestA ", "a TestB t.Fail()", "a TestC ", "b TestA ")
+	expect(t, "short", options{}, false, `part-1 +passed`, `part-2 +FAILED`, "3 passed, 1 failed")
+}
+
 func TestRunResumesInAnotherClone(t *testing.T) {
 	project(t, `{name="one", tier="long", command="test ! -e .cache/fault"}, {name="two", tier="long", command="true"}`)
 	expect(t, "long", options{suite: "o*"}, true, "!two")

@@ -93,15 +93,26 @@ func awaitConsole(n *testkit.Cluster, vm, text string) {
 	}
 }
 
-// Both firmwares boot from both NIC models, with the network's DHCP server or with cairn's replies.
-func TestLongNetworkBoot(t *testing.T) {
+// bootCase is the settings of a NIC, and the program that it boots.
+type bootCase struct{ nic, want string }
+
+func TestLongNetworkBootWithBIOS(t *testing.T) {
+	networkBoot(t, "", []bootCase{{"ip=none", "bios"}, {"ip=none,model=e1000e", "bios"}, {"boot-file=tftp://10.0.5.1/own-bios,allow=udp:1024-65535@10.0.5.1", "own-bios"}})
+}
+
+func TestLongNetworkBootWithUEFI(t *testing.T) {
+	if _, err := os.Stat(testkit.OVMFDir); err != nil {
+		testenv.Missing(t, "UEFI firmware (%v)", err)
+	}
+	networkBoot(t, "uefi", []bootCase{{"ip=none", "uefi"}, {"ip=none,model=e1000e", "uefi"}, {"boot-file=tftp://10.0.5.1/own-uefi", "own-uefi"}})
+}
+
+// networkBoot boots a firmware from both NIC models, with the network's DHCP server or with cairn's replies.
+func networkBoot(t *testing.T, firmware string, cases []bootCase) {
 	testenv.Long(t)
 	t.Parallel()
 	testkit.NeedQEMU(t)
 	testenv.Programs(t, "dnsmasq")
-	if _, err := os.Stat(testkit.OVMFDir); err != nil {
-		testenv.Missing(t, "UEFI firmware (%v)", err)
-	}
 	if !inOwnNetwork(t) {
 		return
 	}
@@ -113,12 +124,9 @@ func TestLongNetworkBoot(t *testing.T) {
 	if r := n.Cairn("vm", "create", "m", "--volume", "v", "--nic", "network=lan", "--boot", "nic0"); r.Status != 0 || !strings.Contains(r.Err, "--boot-file") {
 		t.Errorf("no warning about a NIC that finds no boot server: %+v", r)
 	}
-	for _, c := range []struct{ firmware, nic, want string }{
-		{"", "ip=none", "bios"}, {"", "ip=none,model=e1000e", "bios"}, {"", "boot-file=tftp://10.0.5.1/own-bios,allow=udp:1024-65535@10.0.5.1", "own-bios"},
-		{"uefi", "ip=none", "uefi"}, {"uefi", "ip=none,model=e1000e", "uefi"}, {"uefi", "boot-file=tftp://10.0.5.1/own-uefi", "own-uefi"},
-	} {
+	for _, c := range cases {
 		n.OK("vm", "rm", "m", "--now")
-		n.OK("vm", "create", "m", "--volume", "v", "--memory", "128M", "--firmware", c.firmware, "--nic", "network=lan,"+c.nic, "--boot", "nic0")
+		n.OK("vm", "create", "m", "--volume", "v", "--memory", "128M", "--firmware", firmware, "--nic", "network=lan,"+c.nic, "--boot", "nic0")
 		n.OK("vm", "start", "m", "--host", "host-1")
 		awaitConsole(n, "m", "booted "+c.want)
 		t.Logf("booted with %+v", c)
