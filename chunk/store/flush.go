@@ -22,24 +22,38 @@ type syncWait struct {
 	until deadline // if set, rep is sent by then anyway (copy_pressure.go)
 }
 
-// flush replies once everything staged before it is durable. The request's durable version is
-// logged only with the next batch, because recovering a lower one merely causes extra work.
+// flush handles a Flush.
 func (s *Store) flush(c *caller, q *wire.Request, out *outbox) error {
-	v := s.vol(q.Volume)
-	if q.Durable > v.durable {
-		if v.durable == v.logged {
-			s.unlogged = append(s.unlogged, v)
-		}
-		v.durable = q.Durable
+	v, rep := s.vol(q.Volume), &wire.Reply{Kind: q.Kind, ID: q.ID}
+	if s.raiseDurable(v, q.Durable); q.Flags&wire.FlagNoSync != 0 {
+		out.reply(c, rep)
+		return nil
 	}
 	s.habit.flushed()
-	s.noteFlush(v)
-	s.durably(c, &wire.Reply{Kind: q.Kind, ID: q.ID}, out)
+	s.commit(c, v, rep, out)
 	return nil
 }
 
+// commit replies to a Flush, or to a Write with FlagDurable, once everything staged is durable.
+func (s *Store) commit(c *caller, v *vol, rep *wire.Reply, out *outbox) {
+	s.noteFlush(v)
+	s.durably(c, rep, out)
+}
+
+// raiseDurable takes a volume's durable version from its writer. It is logged only with the next batch,
+// because recovering a lower one merely causes extra work.
+func (s *Store) raiseDurable(v *vol, to ids.Version) {
+	if to > v.durable {
+		if v.durable == v.logged {
+			s.unlogged = append(s.unlogged, v)
+		}
+		v.durable = to
+	}
+}
+
 // flushPredictor detects workloads that flush after every write, such as a database log. The sync
-// then starts right after the write, while the reply and the flush are still in transit.
+// then starts right after the write, while the reply and the flush are still in transit. It serves writers that
+// do not send FlagDurable.
 type flushPredictor struct {
 	unflushed bool // a group was written since the last flush
 	streak    int  // consecutive groups followed by a flush, ≤ flushStreak
@@ -197,7 +211,7 @@ func (s *Store) seal(c *caller, q *wire.Request, out *outbox) error {
 		if s.run.active() {
 			rep.SetRuns(wire.Runs{Current: s.run.Last, Previous: s.previous.Last, PreviousEnd: s.previous.End})
 		}
-		if rep.Flags = wire.FlagTags | wire.FlagUnreadable; v.intact {
+		if rep.Flags = wire.FlagTags | wire.FlagUnreadable | wire.FlagDurable; v.intact {
 			rep.Flags |= wire.FlagIntact
 		}
 	}

@@ -182,6 +182,11 @@ const (
 	// FlagDirect makes a Read bypass the page cache, to show that the disk has the data. Stores that
 	// predate the flag ignore it.
 	FlagDirect = FlagIntact
+	// FlagDurable makes a Write also a Flush, with the durable version in Limit. The reply has the flag
+	// and the log position. Stores that support it set it in each Seal reply, and the others ignore it.
+	FlagDurable = FlagRaw
+	// FlagNoSync makes a Flush only deliver the durable version. Stores that predate the flag ignore it.
+	FlagNoSync = FlagNoData
 	// FlagFrozen marks a Read or List of immutable layers, which needs no seal and is not fenced.
 	// Reply.Incarnation identifies the store's contents. For a Read, Reply.Count64 is the replica's
 	// generation: a number that no later replica of the chunk on this store has while the
