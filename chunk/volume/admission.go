@@ -45,7 +45,8 @@ func (e *Engine) admitAll(op *Op) {
 func (e *Engine) admit(op *Op) {
 	if op.Kind == OpFlush {
 		e.stats.Flushes++
-		op.failed = status.OK
+		e.commits.flushed()
+		op.failed, op.stored = status.OK, false
 		e.flush.next = append(e.flush.next, op)
 		return
 	}
@@ -157,11 +158,10 @@ func (p piece) zeros() {
 //
 //   - A read is always sent at once. Its reply is delayed while a write that it may have seen is
 //     unacknowledged (answerRead).
-//   - A write may overtake another write, because versions impose the same order on all replicas.
-//   - A read-modify-write (merge) waits for all earlier writes to its blocks, and all later writes
-//     wait for it.
-//   - So do they for a write that waits for space. A client may resend that one, and must not see the
-//     first copy take effect after its later writes.
+//   - A write waits until the earlier writes to its blocks are issued. They may be reading a block that they
+//     cover in part, or waiting for space. A client may resend such a write, and must not see the first
+//     copy take effect after its later writes.
+//   - Issued writes may overtake each other, because versions impose the same order on all replicas.
 func (e *Engine) start(p piece) {
 	if e.state == Ended {
 		e.partDone(p.op, e.endedAs)
@@ -187,20 +187,22 @@ func (e *Engine) start(p piece) {
 	}
 	p.op.stored = true
 	j := e.newJob(c, p, first, count)
-	j.merging = !p.aligned() || p.op.Kind == OpCopy || p.op.Kind == OpRenew
+	j.merging = !p.aligned() || j.rewrites()
 	for _, o := range c.jobs {
-		if o != j && (o.merging || j.merging || o.parked) && o.overlaps(first, count) {
+		if o != j && o.overlaps(first, count) && j.waitsFor(o) {
 			o.waiters = append(o.waiters, waiter{job: j})
 			j.after++
-			j.parked = j.parked || o.parked
 		}
+	}
+	if j.merging {
+		e.prepareMerge(j)
 	}
 	if j.after == 0 {
 		e.begin(j)
 	}
 }
 
-// begin starts a job whose predecessors have all finished.
+// begin starts a job that waits for no other.
 func (e *Engine) begin(j *job) {
 	if j.merging {
 		e.merge(j)
@@ -249,11 +251,20 @@ func (e *Engine) partDone(op *Op, k status.Kind) {
 		return
 	}
 	switch {
-	case (op.Kind != OpRead && op.FUA || op.exposed) && op.failed == status.OK:
+	case (op.Kind != OpRead && op.FUA || op.exposed) && op.failed == status.OK && !(op.stored && e.clean()):
 		e.flush.next = append(e.flush.next, op)
-	case op.stored || op.failed != status.OK || op.Header: // a header operation reveals nothing to a writer without a lease
+	case op.failed != status.OK || op.Header: // a header operation reveals nothing to a writer without a lease
 		e.done(op, op.failed)
 	default:
+		e.doneFenced(op)
+	}
+}
+
+// doneFenced completes an operation once it is certain that no newer writer was serving when it was invoked.
+func (e *Engine) doneFenced(op *Op) {
+	if op.stored {
+		e.done(op, op.failed)
+	} else {
 		e.doneLeased(op)
 	}
 }

@@ -21,6 +21,7 @@
 //	issue         a piece gets space and a version          free_space.go, write.go
 //	accepted      replicas reply; the client is answered    write.go
 //	read, flush   the other two data paths                  read.go, read_confirm.go, flush.go
+//	commits       a write and its flush in one request      durable_write.go, announce.go
 //	replicas      connections, seals, resends, stalls       replica.go
 //	membership    exclusion before acknowledgement          membership.go
 //	attach        seal, reconcile, settle, serve            attach.go
@@ -161,6 +162,7 @@ type Engine struct {
 	attested      []*attestation // generations reported by sources that metadata has yet to confirm
 
 	flush          flushState
+	commits        commitPredictor
 	member         memberState
 	suspicions     uint64 // counts suspicions: a replica was suspected, or an attach continued without one
 	alloc          allocState
@@ -352,10 +354,10 @@ func (e *Engine) advance() {
 	}
 	e.stepAttach()
 	e.releaseHeld()
-	e.startConfirm()
 	e.stepCharges()
 	e.startAllocate()
 	e.startFlush()
+	e.startConfirm()
 	e.stepJoins()
 	e.stepBackfills()
 	e.startChange()
@@ -382,6 +384,7 @@ func (e *Engine) tick() {
 	e.retryStuck()
 	e.retryViews()
 	e.autoFlush()
+	e.announceInBackground()
 	e.watchLag()
 	e.planRelocations()
 	e.stepSurplus()
@@ -549,7 +552,7 @@ func (e *Engine) stepDetach() {
 	if e.state != Draining || e.hand != nil || e.flush.running || e.openJobs > 0 || len(e.unfinished()) > 0 || e.flush.wanted || e.dirty() || e.member.call != nil || e.alloc.call != nil {
 		return
 	}
-	if e.emptiesDelayDetach() {
+	if e.emptiesDelayDetach() || !e.finalVersionAnnounced() {
 		return
 	}
 	e.out.Meta = append(e.out.Meta, e.detachCall())

@@ -1,6 +1,9 @@
+// This file implements flush rounds, which go to the replicas that have unflushed writes.
+
 package volume
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -19,12 +22,52 @@ type flushState struct {
 	need      map[*replica]bool // false: not sent yet
 	target    ids.Version       // the round makes everything up to this version durable
 	legs      []leg             // timings of this round, by replica index
-	dirty     uint64            // bytes completed since the last round began
+	dirty     uint64            // bytes completed since the last round began, unless they are known to be durable
 	covers    uint64            // dirty when this round began
 	lastAt    time.Duration
+
+	writes uint64 // numbers the writes that were acknowledged before they were durable
+	last   *chunk // of the last of them
+}
+
+// durability is what one replica has made durable, in terms of flushState.writes.
+type durability struct{ written, flushed uint64 }
+
+func (r *replica) needsFlush() bool { return r.required() && r.disk.written > r.disk.flushed }
+
+// noteUnflushed records on which replicas a write that has just completed is not durable.
+func (e *Engine) noteUnflushed(j *job) {
+	f, unflushed := &e.flush, j.need&^j.synced
+	if unflushed == 0 {
+		e.advanceIfClean()
+		return
+	}
+	f.writes, f.last = f.writes+1, j.c
+	for pos, r := range j.c.replicas {
+		if unflushed&(1<<pos) != 0 {
+			r.disk.written = f.writes
+		}
+	}
+	f.dirty += uint64(j.count) * ids.BlockSize
+	f.wanted = f.wanted || f.dirty >= flushBytes
+}
+
+// advanceIfClean raises the durable version without a round, if every completed write is durable.
+func (e *Engine) advanceIfClean() {
+	if f := &e.flush; !f.running && (f.dirty == 0 || !slices.ContainsFunc(e.replicas, (*replica).needsFlush)) {
+		f.dirty, e.durable = 0, max(e.durable, e.completedUpTo())
+	}
+}
+
+// completedUpTo returns the version just below the lowest one in flight.
+func (e *Engine) completedUpTo() ids.Version {
+	return min(e.inFlight.lowest()-1, ids.MakeVersion(e.epoch, e.counter))
 }
 
 func (e *Engine) dirty() bool { return e.flush.dirty > 0 }
+
+// clean reports whether every completed write is durable.
+func (e *Engine) clean() bool { return !e.dirty() && !e.flush.running }
 
 func (e *Engine) autoFlush() {
 	if e.flush.dirty > 0 && e.now-e.flush.lastAt >= e.cfg.Flush {
@@ -42,7 +85,7 @@ func (e *Engine) startFlush() {
 	f.now, f.next, f.wanted = f.next, nil, false
 	if f.dirty == 0 {
 		for _, op := range f.now {
-			e.doneLeased(op)
+			e.doneFenced(op)
 		}
 		f.now = nil
 		return
@@ -51,14 +94,18 @@ func (e *Engine) startFlush() {
 	e.beginRound()
 }
 
+// beginRound chooses the round's replicas. They include all required replicas of one chunk, of which
+// a newer writer has sealed at least one, so the round is fenced as a write is. If no such chunk is
+// at hand, or the membership has changed, they are all required members.
 func (e *Engine) beginRound() {
 	f := &e.flush
+	all := f.stale || !e.keepsChunk(f.last) || !f.last.inSync()
 	f.stale, f.round, f.lastAt = false, f.round+1, e.now
-	f.target = min(e.inFlight.lowest()-1, ids.MakeVersion(e.epoch, e.counter))
+	f.target = e.completedUpTo()
 	f.need = map[*replica]bool{}
 	f.legs = append(f.legs[:0], make([]leg, len(e.replicas))...)
 	for _, r := range e.replicas {
-		if r.required() {
+		if r.needsFlush() || r.required() && (all || slices.Contains(f.last.replicas, r)) {
 			f.need[r] = false
 		}
 	}
@@ -77,8 +124,8 @@ func (e *Engine) sendFlushes() {
 			continue
 		}
 		f.need[r] = true
-		f.legs[r.index] = leg{sent: e.now}
-		round := f.round
+		f.legs[r.index], r.announced.version = leg{sent: e.now}, e.durable
+		round, writes := f.round, f.writes
 		e.call(r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, func(rep *wire.Reply) {
 			if !f.running || f.round != round {
 				return
@@ -89,18 +136,23 @@ func (e *Engine) sendFlushes() {
 				if e.flushAwaited() && r.backfilling == 0 { // otherwise it also writes out the copied data
 					r.flushLag.add(f.legs[r.index].took()-f.writeback(), func() (time.Duration, bool) { return e.peerFlushLatency(r) })
 				}
+				r.disk.flushed = max(r.disk.flushed, writes)
 				delete(f.need, r)
 				e.roundDone()
-			case status.Unavailable:
-				f.need[r] = false
 			default:
-				// A failed flush is never retried, because the data that it covered may be gone
-				// from the store's memory as well.
 				f.need[r] = false
-				r.doubt = r.inSync && rep.Status != status.Shutdown
-				e.replicaFailed(r, rep)
+				e.flushFailed(r, rep)
 			}
 		})
+	}
+}
+
+// flushFailed handles an error in reply to a Flush. A flush that a store has failed is never retried,
+// because the data that it covered may be gone from the store's memory as well.
+func (e *Engine) flushFailed(r *replica, rep *wire.Reply) {
+	if rep.Status != status.Unavailable {
+		r.doubt = r.inSync && rep.Status != status.Shutdown
+		e.replicaFailed(r, rep)
 	}
 }
 
@@ -120,6 +172,7 @@ func (e *Engine) roundDone() {
 		e.pace.Guest(e.now, e.now-f.lastAt)
 	}
 	e.durable = max(e.durable, f.target)
+	e.advanceIfClean()
 	e.flushed()
 }
 

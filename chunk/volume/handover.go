@@ -52,7 +52,7 @@ func (e *Engine) stepHandOver() {
 	e.waiting = opQueue{}
 	busy := len(e.unfinished()) > 0
 	e.waiting = waiting
-	if busy || e.charges.call != nil {
+	if busy || e.charges.call != nil || !e.finalVersionAnnounced() {
 		return
 	}
 	h.call = &MetaCall{HandOver: &pb.HandOver{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Host: h.host, Session: h.session}}

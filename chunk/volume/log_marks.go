@@ -29,7 +29,7 @@ func (r *replica) advance(rep *wire.Reply) {
 	if rep.Status == status.NotFound {
 		r.lastDrop = max(r.lastDrop, uint64(rep.Version))
 	}
-	if rep.Status == status.OK && r.sealed && (rep.Kind == wire.Flush || rep.Kind == wire.Settle || rep.Kind == wire.Merge || rep.Kind == wire.MergeDown) {
+	if rep.Status == status.OK && r.sealed && (isDurableWrite(rep) || rep.Kind == wire.Flush || rep.Kind == wire.Settle || rep.Kind == wire.Merge || rep.Kind == wire.MergeDown) {
 		r.mark.lsn = max(r.mark.lsn, rep.Count64)
 	}
 }
@@ -68,13 +68,10 @@ func (e *Engine) markRepair(r *replica) {
 		return
 	}
 	e.call(r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, func(rep *wire.Reply) {
-		switch rep.Status {
-		case status.OK:
+		if rep.Status == status.OK {
 			e.member.marksDue = true
-		case status.Unavailable:
-		default:
-			r.doubt = r.inSync && rep.Status != status.Shutdown
-			e.replicaFailed(r, rep)
+		} else {
+			e.flushFailed(r, rep)
 		}
 	})
 }

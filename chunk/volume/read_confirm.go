@@ -81,12 +81,8 @@ func (e *Engine) confirmable() bool {
 			}
 		}
 	}
-	end := e.size
-	if e.limit > 0 {
-		end = min(end, e.limit)
-	}
 	for c := range e.chunks.all() {
-		if !any || uint64(c.index)*uint64(e.perChunk)*ids.BlockSize >= end {
+		if !any || !e.keepsChunk(c) {
 			break
 		}
 		if c.id != 0 {
@@ -94,6 +90,12 @@ func (e *Engine) confirmable() bool {
 		}
 	}
 	return false
+}
+
+// keepsChunk reports whether no shrink can have removed c.
+func (e *Engine) keepsChunk(c *chunk) bool {
+	off := uint64(c.index) * uint64(e.perChunk) * ids.BlockSize
+	return off < e.size && (e.limit == 0 || off < e.limit) && e.chunks.at(c.index) == c
 }
 
 // unconfirmed ends a failed round. Its reads wait for the next round or for a lease.

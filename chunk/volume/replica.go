@@ -62,6 +62,10 @@ type replica struct {
 	damage      damage
 	unflushed   bool // it has repaired blocks that may not be durable
 
+	disk        durability
+	announced   announcement
+	syncsWrites bool // its cairn version supports wire.FlagDurable
+
 	lossAccepted bool // an administrator lets its chunks move without the blocks that it cannot read
 	readFailures int  // joins that ended because a source's disk failed a read, since the last success
 
@@ -99,6 +103,7 @@ type slot struct {
 	tag        uint32 // distinguishes this use of the slot from earlier ones
 	suspicions uint64 // e.suspicions when the request was sent
 	used       bool
+	noDisk     bool // its latency says nothing about the disk
 }
 
 func (r *replica) readable() bool { return r.inSync && r.up && r.sealed && !r.excluding }
@@ -210,8 +215,11 @@ func (e *Engine) replies(ev *Replies) {
 		e.noteRoom(r, rep)
 		r.advance(rep)
 		r.classifyFailure(rep)
+		if rep.Kind == wire.Seal {
+			r.syncsWrites, r.announced.version = rep.Flags&wire.FlagDurable != 0, rep.Durable
+		}
 		if s.job != nil && rep.Flags&wire.FlagYielding == 0 {
-			r.writeLag.add(e.now-s.at, func() (time.Duration, bool) { return s.job.peerLatency(s.pos, e.copies) })
+			e.noteWriteLatency(r, s, rep)
 		}
 		if rep.Status == status.Fenced { // do not free the slot first: end must find and fail its operation
 			e.overtaken(r, rep.Epoch)
@@ -237,6 +245,8 @@ func (e *Engine) answer(r *replica, s slot, rep *wire.Reply) {
 	case s.read != nil:
 		s.read.legs[s.pos].answered(e.now-s.at, rep.Took, r.local)
 		e.readReply(r, s.read, s.pos, rep)
+	case s.noDisk:
+		s.on(rep)
 	default:
 		e.noteLatency(r, rep.Kind, e.now-s.at)
 		s.on(rep)

@@ -6,6 +6,8 @@ package volume
 import (
 	"fmt"
 	"time"
+
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // A replica that replies much later than its peers slows down every write or flush, yet misses no
@@ -47,6 +49,15 @@ func (c *lagCount) endWindow() bool {
 	return c.windows >= lagWindows
 }
 
+// noteWriteLatency counts the reply to a write. A durable one is a flush too.
+func (e *Engine) noteWriteLatency(r *replica, s *slot, rep *wire.Reply) {
+	took, peers := e.now-s.at, func() (time.Duration, bool) { return s.job.peerLatency(s.pos, e.copies) }
+	if r.writeLag.add(took, peers); isDurableWrite(rep) {
+		r.flushLag.add(took, peers)
+		e.noteLatency(r, wire.Flush, took)
+	}
+}
+
 // lagState holds the start of the current window.
 type lagState struct{ at time.Duration }
 
@@ -57,8 +68,8 @@ func (e *Engine) watchLag() {
 	}
 	e.lag.at = e.now
 	for _, r := range e.replicas {
-		e.judgeLag(r, "write", &r.writeLag)
 		e.judgeLag(r, "flush", &r.flushLag)
+		e.judgeLag(r, "write", &r.writeLag)
 	}
 }
 

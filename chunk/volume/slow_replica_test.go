@@ -21,7 +21,7 @@ func TestSlowReplicaIsExcluded(t *testing.T) {
 		{wire.Write, 40 * ms, 0, false, false}, {wire.Flush, 40 * ms, 0, false, false}, {wire.Write, 500 * ms, 0, true, false},
 	} {
 		x := withLatency(filled(t, 1, 4), func(i int, q *wire.Request) time.Duration {
-			if i == 2 && q.Kind == c.kind {
+			if i == 2 && (q.Kind == wire.Write && c.kind == wire.Write || waitsForDisk(q) && c.kind == wire.Flush) {
 				return c.took
 			}
 			return 0

@@ -129,6 +129,9 @@ func request(q *wire.Request) string {
 	case wire.Newer:
 		return fmt.Sprintf("list what is newer than %s", q.Version)
 	case wire.Flush:
+		if q.Flags&wire.FlagNoSync != 0 {
+			return fmt.Sprintf("all have everything up to %s", q.Durable)
+		}
 		return fmt.Sprintf("flush; all have everything up to %s", q.Durable)
 	case wire.Settle:
 		return fmt.Sprintf("settle at %s", q.Durable)

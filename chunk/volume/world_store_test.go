@@ -14,7 +14,8 @@ import (
 // memStore is a reference store that implements the semantics of proto/wire on a map, with fault
 // injection.
 type memStore struct {
-	yielding bool // replies to writes have wire.FlagYielding
+	yielding    bool // replies to writes have wire.FlagYielding
+	syncsWrites bool // it supports wire.FlagDurable
 
 	tells          bool // it was scrubbed and reports its bad blocks
 	id             ids.StoreID
@@ -53,7 +54,7 @@ type memBlock struct {
 
 func newMemStore(i int) *memStore {
 	return &memStore{id: ids.StoreID{byte(i + 1)}, incarnation: 1, blocks: map[blockKey]memBlock{}, durable: map[blockKey]memBlock{},
-		bad: map[blockKey]bool{}, generations: map[ids.ChunkID]uint64{}, intact: true, page: 3, up: true}
+		bad: map[blockKey]bool{}, generations: map[ids.ChunkID]uint64{}, intact: true, page: 3, up: true, syncsWrites: true}
 }
 
 // loseVolatile simulates a power loss: each unflushed block keeps either its durable or its latest
@@ -119,6 +120,9 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		if !s.old {
 			r.Flags |= wire.FlagTags | wire.FlagUnreadable
 		}
+		if s.syncsWrites {
+			r.Flags |= wire.FlagDurable
+		}
 		for _, b := range s.blocks {
 			r.Version = max(r.Version, b.en.Version)
 		}
@@ -129,10 +133,15 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		r.Epoch = s.epoch
 	case wire.Flush, wire.Settle:
 		s.durableVersion = max(s.durableVersion, q.Durable)
-		s.durable = maps.Clone(s.blocks)
+		if q.Flags&wire.FlagNoSync == 0 {
+			s.durable = maps.Clone(s.blocks)
+		}
 		s.intact = s.intact || q.Kind == wire.Settle
 	case wire.Write, wire.Zero:
-		s.write(q, r)
+		if s.write(q, r); s.syncsWrites && q.Flags&wire.FlagDurable != 0 && r.Status == status.OK {
+			s.durable, s.durableVersion = maps.Clone(s.blocks), max(s.durableVersion, q.Limit)
+			r.Flags |= wire.FlagDurable
+		}
 	case wire.Read:
 		s.read(q, r)
 	case wire.Newer, wire.List:

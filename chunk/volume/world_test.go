@@ -87,6 +87,7 @@ func (w *world) addStores(n int) {
 	for i := range n {
 		s := newMemStore(i)
 		s.mute = w.seed%8 >= 6 && i > 0
+		s.syncsWrites = !s.mute
 		w.stores = append(w.stores, s)
 		w.vol.Members = append(w.vol.Members, &pb.Member{Store: s.id[:], Incarnation: 1, Host: fmt.Sprint("host-", i+1), InSync: true})
 	}

@@ -3,7 +3,6 @@
 package volume
 
 import (
-	"bytes"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -27,13 +26,19 @@ type job struct {
 	count      uint32
 	version    ids.Version
 	layer      ids.LayerID
-	merging    bool    // a read-modify-write that has not been issued yet
-	merged     []byte  // the whole blocks of a read-modify-write
-	payload    payload // set when a write is issued
-	after      int     // number of jobs that must finish before this one starts
-	edges      int     // edge reads outstanding
-	need, have uint16  // bit i: c.replicas[i] must accept, has accepted
-	sent       uint16  // bit i: a reply is outstanding
+	merging    bool        // a read-modify-write that has not been issued yet
+	merged     []byte      // the whole blocks of a read-modify-write
+	payload    payload     // set when a write is issued
+	after      int         // number of jobs that this one waits for
+	edges      int         // edge reads outstanding, plus one until all have been sent
+	shared     []ids.Block // partly covered blocks that earlier jobs touch, and that it has yet to get
+	inherited  bool        // its read found data in an origin
+	overtaken  bool        // a newer write to one of its blocks has completed
+	need, have uint16      // bit i: c.replicas[i] must accept, has accepted
+	sent       uint16      // bit i: a reply is outstanding
+	synced     uint16      // bit i: the write was durable there when it was accepted
+	durable    bool        // it asks for that (durable_write.go)
+	covers     uint64      // flushState.writes when it was issued
 	unanswered int
 	done       bool
 	placed     bool // the stores have space for it
@@ -121,79 +126,6 @@ func (e *Engine) newJob(c *chunk, p piece, first ids.Block, count uint32) *job {
 	return j
 }
 
-// merge performs a read-modify-write: it reads the partly covered blocks at the edges and then
-// issues the job. No overlapping write is in flight meanwhile.
-func (e *Engine) merge(j *job) {
-	j.merged = make([]byte, int(j.count)*ids.BlockSize)
-	chunkBytes := uint64(e.perChunk) * ids.BlockSize
-	begin := j.piece.off % chunkBytes
-	end := begin + j.piece.n
-	last := j.first + ids.Block(j.count) - 1
-	if j.op.Kind == OpCopy || j.op.Kind == OpRenew {
-		j.edges = 1
-		rd := e.newRead()
-		rd.op, rd.c, rd.first, rd.count, rd.job, rd.piece = j.op, j.c, j.first, j.count, j, j.piece
-		e.sendRead(rd)
-		return
-	}
-	var edges []ids.Block
-	if begin%ids.BlockSize != 0 || j.count == 1 {
-		edges = append(edges, j.first)
-	}
-	if end%ids.BlockSize != 0 && (last != j.first || len(edges) == 0) {
-		edges = append(edges, last)
-	}
-	j.edges = len(edges)
-	for _, b := range edges {
-		rd := e.newRead()
-		rd.op, rd.c, rd.first, rd.count, rd.job, rd.piece = j.op, j.c, b, 1, j, j.piece
-		e.sendRead(rd)
-	}
-}
-
-func allZero(b []byte) bool { return b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1]) }
-
-// edgeRead handles the result of reading one edge block for a merge.
-func (e *Engine) edgeRead(rd *read, data []byte, k status.Kind) {
-	j := rd.job
-	if k != status.OK {
-		if j.op.failed == status.OK {
-			j.op.failed = k
-		}
-	} else {
-		copy(j.merged[uint64(rd.first-j.first)*ids.BlockSize:], data)
-	}
-	if j.edges--; j.edges > 0 {
-		return
-	}
-	if j.op.failed != status.OK { // nothing was sent, so the job can safely fail
-		e.finish(j, j.op.failed)
-		return
-	}
-	if j.op.Kind == OpCopy {
-		if rd.shown && !allZero(j.merged) { // zeros need no copy: without the origin, a hole reads the same
-			e.issue(j)
-		} else {
-			e.finish(j, status.OK)
-		}
-		return
-	}
-	at := j.piece.off % (uint64(e.perChunk) * ids.BlockSize) % ids.BlockSize
-	if j.op.Kind == OpRenew {
-		if allZero(j.merged) { // trimmed since it was listed
-			j.merged = nil
-		}
-	} else if j.op.Kind == OpWrite {
-		copy(j.merged[at:], j.piece.data())
-	} else {
-		clear(j.merged[at : at+j.piece.n])
-		if allZero(j.merged) { // a zeroing takes no space
-			j.merged = nil
-		}
-	}
-	e.issue(j)
-}
-
 // issue assigns the job its version once there is space for it, and sends it to every writable
 // replica. The set of replicas that must accept the job is fixed here. It shrinks only through a
 // committed exclusion, and grows when a joiner becomes required.
@@ -211,6 +143,7 @@ func (e *Engine) issue(j *job) {
 	if !j.zero() {
 		e.setPayload(j)
 	}
+	j.durable, j.covers = e.writesDurably(j), e.flush.writes
 	e.inFlight.push(j)
 	for pos := range j.c.replicas {
 		if j.c.required(pos) {
@@ -218,6 +151,7 @@ func (e *Engine) issue(j *job) {
 		}
 		e.sendJob(j, pos)
 	}
+	e.releaseWaiters(j)
 	e.check(j) // no replica is required if every member is out of sync
 }
 
@@ -250,6 +184,8 @@ func (e *Engine) sendJob(j *job, pos int) {
 		}
 		if !j.c.required(pos) {
 			q.Flags = 0
+		} else if j.durable && r.inSync {
+			q.Flags, q.Limit = q.Flags|wire.FlagDurable, e.durable
 		}
 	}
 	j.sent |= bit
@@ -267,6 +203,7 @@ func (e *Engine) accepted(r *replica, j *job, pos int, rep *wire.Reply) {
 	switch rep.Status {
 	case status.OK:
 		j.have |= bit
+		j.noteSync(r, pos, rep)
 		if !j.done {
 			e.check(j)
 		}
@@ -307,10 +244,9 @@ func (e *Engine) check(j *job) {
 	must(j.version.Epoch() == e.epoch, "acknowledging a write that this epoch did not issue")
 	e.inFlight.remove(j)
 	e.deferral.blocks -= int64(j.count)
-	e.flush.dirty += uint64(j.count) * ids.BlockSize
-	if e.flush.dirty >= flushBytes {
-		e.flush.wanted = true
-	}
+	j.noteOvertaken()
+	e.noteUnflushed(j)
+	e.commits.acknowledged = true
 	e.stats.MaxWriteStall = max(e.stats.MaxWriteStall, e.now-j.startedAt)
 	e.pace.Guest(e.now, e.now-j.startedAt)
 	e.flushBeforeWriteReply(j)
