@@ -66,7 +66,7 @@ func interruptRekey(r *rig, how string, at int32) bool {
 		return step()
 	}
 	r.inject(faults{command: command, applied: command, request: func(q *wire.Request) status.Kind {
-		if how != "lost reply" && (q.Kind == wire.Write || q.Kind == wire.Flush) {
+		if how != "lost reply" && (q.Kind == wire.Write || q.Kind == wire.Flush && q.Flags&wire.FlagNoSync == 0) {
 			return status.Of(step())
 		}
 		return status.OK
@@ -138,15 +138,15 @@ func TestTheHeaderIsDurableBeforeItIsUsed(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
-		case q.Kind == wire.Flush:
+		case q.Kind == wire.Flush && q.Flags&wire.FlagNoSync == 0:
 			unflushed = 0
 		case q.Kind != wire.Write:
 		case unflushed > 0:
 			t.Errorf("block %d is written at version %v while a block of the header is not durable", q.Block, q.Version)
-		case q.Tags == nil:
-			unflushed++
-		default:
+		case q.Tags != nil:
 			encrypted++
+		case q.Flags&wire.FlagDurable == 0:
+			unflushed++
 		}
 		return status.OK
 	}})

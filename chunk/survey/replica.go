@@ -3,7 +3,7 @@
 // A replica can be deficient in two ways. One that stopped receiving writes has an older newest
 // version. One that was still being copied has the newest writes, but fewer entries. A store logs its
 // durable version lazily, so the last flushed writes are usually above it, and the stores of a volume
-// may differ by a flush.
+// may differ by the flushes of a second or two.
 
 package survey
 

@@ -1,6 +1,6 @@
 // This file tells the members the durable version. A flush carries only the previous one, and only to
 // the stores that were written. An attach lists everything above the lowest version that a member knows,
-// so announcements save work. Safety does not depend on them.
+// and a recovery trusts an outdated replica only up to its own.
 
 package volume
 
@@ -28,15 +28,17 @@ func (e *Engine) announce(r *replica) {
 	}
 	*a = announcement{e.durable, e.now, true}
 	e.send(r, &wire.Request{Kind: wire.Flush, Flags: wire.FlagNoSync, Durable: e.durable}, slot{noDisk: true, on: func(rep *wire.Reply) {
-		if a.pending = false; rep.Status != status.OK {
-			e.flushFailed(r, rep)
+		if a.pending = false; rep.Status != status.OK && rep.Status != status.Unavailable {
+			e.requestFailed(r, rep)
 		}
 	}})
 }
 
+// announceInBackground leaves out a member that is about to get a flush, and one that may be stalled,
+// which a reply from its memory would hide.
 func (e *Engine) announceInBackground() {
 	for _, r := range e.replicas {
-		if e.now-r.announced.at >= e.cfg.Flush && !r.needsFlush() { // otherwise a flush is due
+		if e.now-r.announced.at >= e.cfg.Flush && !(e.dirty() && r.needsFlush()) && e.oldestRequest(r) < e.cfg.Stall/2 {
 			e.announce(r)
 		}
 	}

@@ -19,6 +19,8 @@ const (
 	writebackRate = 128 << 20
 	// failedReadTakes is how long a disk and the kernel may try before they report a read error.
 	failedReadTakes = time.Minute
+	// latencyLasts is how long the latency of a disk's last sync describes it.
+	latencyLasts = 5 * time.Second
 	// reportWaitAfter is how long a client may wait before the volume counts as not serving.
 	reportWaitAfter = 10 * time.Second
 )
@@ -97,18 +99,24 @@ func (e *Engine) lateness(r *replica, lastTick time.Duration) (late time.Duratio
 
 func (e *Engine) noteLatency(r *replica, k wire.Kind, took time.Duration) {
 	if e.attach != nil {
-		r.diskLatency = max(r.diskLatency, took)
+		r.diskLatency, r.measuredAt = max(r.diskLatency, took), e.now
 	} else if k == wire.Flush || k == wire.Settle {
-		r.diskLatency = took
+		r.diskLatency, r.measuredAt = took, e.now
 	}
 }
 
 // patience returns how long r may take for a request of an attach, a join or a move. No other replica
-// gets the same request, so the measure is the fastest of the other members' disks.
+// gets the same request, so the measure is the fastest of the other members' disks. Those that have
+// not synced lately, while others have, do not count.
 func (e *Engine) patience(r *replica) time.Duration {
-	fastest := failedReadTakes / peerFactor
+	fastest, latest := failedReadTakes/peerFactor, time.Duration(0)
 	for _, o := range e.replicas {
 		if o != r && o.readable() {
+			latest = max(latest, o.measuredAt)
+		}
+	}
+	for _, o := range e.replicas {
+		if o != r && o.readable() && latest-o.measuredAt < latencyLasts {
 			fastest = min(fastest, max(o.diskLatency, e.oldestRequest(o)))
 		}
 	}
@@ -176,7 +184,7 @@ func (e *Engine) peerFlushLatency(r *replica) (took time.Duration, ok bool) {
 			took = max(took, f.legs[i].took())
 		}
 	}
-	return took, e.enough([]*replica{r}, func(o *replica) bool {
+	return max(took, f.syncedTook), f.answered && e.enough([]*replica{r}, func(o *replica) bool {
 		_, pending := f.need[o]
 		return o.readable() && !pending
 	})

@@ -4,14 +4,11 @@
 
 package volume
 
-import (
-	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/wire"
-)
+import "github.com/cairnstore/cairn/proto/wire"
 
 // commitBytes limits a durable write plus the unflushed writes before it. The deadline of a write, unlike
 // that of a flush, allows no time for a backlog.
-const commitBytes = 256 << 10
+const commitBytes = 512 << 10
 
 // commitPredictor recognizes clients that flush after nearly every batch of writes, such as one or
 // several database logs. A batch is the writes between two acknowledgements.
@@ -50,11 +47,11 @@ func (p *commitPredictor) wrote() bool {
 // none, and none that also has copied data to write out.
 func (e *Engine) writesDurably(j *job) bool {
 	wanted := j.op.FUA || e.commits.wrote() && e.now < e.leaseTill
-	backlog := e.flush.dirty
+	backlog := e.flush.dirty + e.inFlight.bytes
 	if e.flush.running {
 		backlog += e.flush.covers
 	}
-	if !wanted || j.zero() || backlog+max(j.op.Len, ids.BlockSize) > commitBytes {
+	if !wanted || j.zero() || backlog+j.op.Len > commitBytes {
 		return false
 	}
 	for _, r := range j.c.replicas {

@@ -28,6 +28,9 @@ type flushState struct {
 
 	writes uint64 // numbers the writes that were acknowledged before they were durable
 	last   *chunk // of the last of them
+
+	answered   bool          // a replica has completed this round
+	syncedTook time.Duration // longest last sync of those that have, and had nothing left to sync
 }
 
 // durability is what one replica has made durable, in terms of flushState.writes.
@@ -103,9 +106,10 @@ func (e *Engine) beginRound() {
 	f.stale, f.round, f.lastAt = false, f.round+1, e.now
 	f.target = e.completedUpTo()
 	f.need = map[*replica]bool{}
+	f.answered, f.syncedTook = false, 0
 	f.legs = append(f.legs[:0], make([]leg, len(e.replicas))...)
 	for _, r := range e.replicas {
-		if r.needsFlush() || r.required() && (all || slices.Contains(f.last.replicas, r)) {
+		if r.needsFlush() || r.required() && (all || r.unflushed || slices.Contains(f.last.replicas, r)) {
 			f.need[r] = false
 		}
 	}
@@ -125,25 +129,27 @@ func (e *Engine) sendFlushes() {
 		}
 		f.need[r] = true
 		f.legs[r.index], r.announced.version = leg{sent: e.now}, e.durable
-		round, writes := f.round, f.writes
-		e.call(r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, func(rep *wire.Reply) {
+		round, writes, synced := f.round, f.writes, !r.needsFlush()
+		e.send(r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, slot{noDisk: synced, on: func(rep *wire.Reply) {
 			if !f.running || f.round != round {
 				return
 			}
 			f.legs[r.index].answered(e.now-f.legs[r.index].sent, rep.Took, r.local)
 			switch rep.Status {
 			case status.OK:
-				if e.flushAwaited() && r.backfilling == 0 { // otherwise it also writes out the copied data
+				if synced {
+					f.syncedTook = max(f.syncedTook, r.diskLatency)
+				} else if e.flushAwaited() && r.backfilling == 0 { // otherwise it also writes out the copied data
 					r.flushLag.add(f.legs[r.index].took()-f.writeback(), func() (time.Duration, bool) { return e.peerFlushLatency(r) })
 				}
-				r.disk.flushed = max(r.disk.flushed, writes)
+				r.disk.flushed, f.answered = max(r.disk.flushed, writes), true
 				delete(f.need, r)
 				e.roundDone()
 			default:
 				f.need[r] = false
 				e.flushFailed(r, rep)
 			}
-		})
+		}})
 	}
 }
 
@@ -154,6 +160,12 @@ func (e *Engine) flushFailed(r *replica, rep *wire.Reply) {
 		r.doubt = r.inSync && rep.Status != status.Shutdown
 		e.replicaFailed(r, rep)
 	}
+}
+
+// requestFailed handles the failure of a request that may have included a sync.
+func (e *Engine) requestFailed(r *replica, rep *wire.Reply) {
+	r.doubt = r.doubt || r.inSync && r.needsFlush() && rep.Status == status.IO
+	e.replicaFailed(r, rep)
 }
 
 // roundDone ends the round once every required replica is durable.

@@ -226,3 +226,49 @@ func TestHungMemberWithoutWritesBlocksNeitherCommitNorDetach(t *testing.T) {
 		t.Errorf("the volume is %v", w.e.State())
 	}
 }
+
+// A sync that has failed is not repeated, even if the store claims to have lost nothing.
+func TestFailedDurableWriteCountsAsAFailedFlush(t *testing.T) {
+	w := wide(t)
+	w.plainWrite(1, 1)
+	w.roundTrips()
+	for _, s := range w.stores {
+		s.tamper = func(_ *wire.Request, r *wire.Reply) { r.Status, s.tamper = status.IO, nil }
+	}
+	w.fuaWrite(0, 2)
+	w.roundTrips()
+	for i := range 3 {
+		w.restart(i)
+	}
+	if w.roundTrips(); w.e.State() != Ended {
+		t.Errorf("the volume is %v", w.e.State())
+	}
+}
+
+// The journal's durable writes sync two of the data's three stores, whose flushes then take no time.
+func TestStoreThatSyncsAloneIsNotSlow(t *testing.T) {
+	w := wide(t)
+	copy(w.chunks[1].Stores[1:], w.chunks[0].Stores[1:])
+	w.serving()
+	x := withLatency(w, func(i int, q *wire.Request) time.Duration {
+		if waitsForDisk(q) && (q.Kind == wire.Write || i == 0) {
+			return 200 * time.Millisecond
+		}
+		return 0
+	})
+	journal := true
+	x.run(2*lagWindows*lagWindow, func() bool {
+		if !x.idle() {
+			return true
+		}
+		if journal = !journal; journal {
+			x.fuaWrite(secondChunk, 2)
+		} else {
+			x.plainWrite(0, 1)
+		}
+		return true
+	})
+	if n := x.e.stats.Excluded; n > 0 {
+		t.Errorf("%d exclusions", n)
+	}
+}

@@ -338,7 +338,7 @@ func (e *Engine) adoptMembers(v *pb.Volume) {
 		case !r.inSync && m.InSync:
 			// The member lacks the writes made meanwhile. Nothing more is acknowledged until
 			// metadata knows that.
-			r.inSync, r.join = true, nil
+			r.inSync, r.join, r.disk = true, nil, durability{written: e.flush.writes}
 			e.exclude(r, "marked in sync without a resync")
 		case r.join != nil && r.join.dead:
 			r.join.asked = false // the addition did not happen and no longer can

@@ -78,6 +78,7 @@ type replica struct {
 	slowSourceUntil time.Duration // until then, copies prefer other sources
 
 	diskLatency             time.Duration // of its last sync; during an attach, of its slowest request
+	measuredAt              time.Duration // when diskLatency was set
 	oldestWrite, oldestRead queueHead
 	writeLag, flushLag      lagCount
 	readLag                 readLag

@@ -133,7 +133,7 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		r.Epoch = s.epoch
 	case wire.Flush, wire.Settle:
 		s.durableVersion = max(s.durableVersion, q.Durable)
-		if q.Flags&wire.FlagNoSync == 0 {
+		if q.Flags&wire.FlagNoSync == 0 || !s.syncsWrites {
 			s.durable = maps.Clone(s.blocks)
 		}
 		s.intact = s.intact || q.Kind == wire.Settle

@@ -70,8 +70,9 @@ func (j *job) zero() bool { return j.op.Kind != OpWrite && j.merged == nil }
 // jobList is a list of jobs in version order. Appending preserves the order because versions only
 // rise.
 type jobList struct {
-	root job
-	len  int
+	root  job
+	len   int
+	bytes uint64
 }
 
 func (l *jobList) init()       { l.root.prev, l.root.next = &l.root, &l.root }
@@ -90,12 +91,14 @@ func (l *jobList) push(j *job) {
 	j.prev, j.next = l.root.prev, &l.root
 	j.prev.next, l.root.prev = j, j
 	l.len++
+	l.bytes += uint64(j.count) * ids.BlockSize
 }
 
 func (l *jobList) remove(j *job) {
 	j.prev.next, j.next.prev = j.next, j.prev
 	j.prev, j.next = nil, nil
 	l.len--
+	l.bytes -= uint64(j.count) * ids.BlockSize
 }
 
 // all returns a copy of the list, so the caller may modify the list while iterating.
@@ -221,6 +224,8 @@ func (e *Engine) accepted(r *replica, j *job, pos int, rep *wire.Reply) {
 		case j.c.replicas[pos] != r || f == nil && dropped && !j.c.retainedBy(r): // the replica has moved away, or may have
 		case f != nil && dropped && !f.asked: // the write arrived before the chunk was announced again
 			e.failBackfill(f, rep.Detail)
+		case j.durable:
+			e.requestFailed(r, rep)
 		default:
 			e.replicaFailed(r, rep)
 		}
