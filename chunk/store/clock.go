@@ -1,4 +1,4 @@
-// This file gives the store the time, for sharing the disk (turns.go, rests.go and copy_pressure.go).
+// This file gives the store the time, for sharing the disk (fair_queue.go, rests.go and copy_pressure.go).
 
 package store
 

@@ -134,6 +134,7 @@ func (s *Store) startSync(out *outbox) {
 	if s.syncing || !wanted && s.logged-s.syncedFrom < syncEvery {
 		return
 	}
+	s.syncBegan, s.syncBytes = s.time.now, int(s.logged-s.syncedFrom)
 	s.syncedFrom = s.logged
 	s.syncing = true
 	target := s.written
@@ -157,6 +158,7 @@ func (s *Store) synced(target uint64, err error) {
 		must(s.durable <= target && target <= s.written, "a sync covers an LSN out of range")
 		s.durable = target
 		s.readClock()
+		s.chargeSync(s.syncBegan, s.syncBytes)
 		due := 0
 		for due < len(s.syncs) && s.syncs[due].lsn <= target {
 			due++

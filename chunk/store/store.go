@@ -46,7 +46,7 @@ type Config struct {
 	IndexBytes int64       // memory limit for index pages if Pages is set; 0 selects 64 MiB
 	Pages      Pages       // if nil, the whole index stays in memory and there are no checkpoints
 	Run        uint64      // random name for a new run; 0 if this opening is not registered in the metadata
-	Clock      Clock       // if nil, writes take no turns, and background work does not rest
+	Clock      Clock       // if nil, there is no fair queuing, and background work does not rest
 	KnownBad   []byte      // a result of EncodeBad from an earlier opening, if any
 	Reached    Position    // a result of Position from an earlier opening, if any; Open looks again for a log that ends before it
 
@@ -183,9 +183,11 @@ type Store struct {
 	spares     []*group // written, for reuse; ≤ keptSpares
 	unlogged   []*vol   // volumes whose durable version is not logged yet
 
-	syncing bool
-	syncs   []syncWait
-	habit   flushPredictor
+	syncing   bool
+	syncBegan time.Duration
+	syncBytes int // of log that the running sync covers
+	syncs     []syncWait
+	habit     flushPredictor
 
 	waiting      []*held                    // writes waiting for space or for the disk
 	waitingBytes int64                      // of waiting and parked requests; ≤ maxWaiting
@@ -212,7 +214,7 @@ type Store struct {
 
 	stepped    time.Duration // the time of the last Step
 	time       timing
-	turns      turns
+	fair       fairQueue
 	committing deadline // see guestsCommit
 	merging    pacer
 }

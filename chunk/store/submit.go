@@ -26,6 +26,7 @@ func (s *Store) proceed(out *outbox) {
 		}
 	}
 	s.pump(out)
+	s.timeCommits()
 	s.restock(out)
 	s.raiseFormat(out)
 	if s.closed || s.recovering {
@@ -43,6 +44,7 @@ func (s *Store) settleDebts(out *outbox) error {
 		}
 	}
 	s.idx.trim(trimSteps)
+	s.fair.beginRound(s.time.now)
 	if err := s.retry(out); err != nil {
 		return err
 	}
@@ -55,13 +57,13 @@ func (s *Store) settleDebts(out *outbox) error {
 }
 
 // retry handles the waiting requests that fit now, in order. Requests that need only a smaller
-// reserve may overtake guest writes, and any request may overtake one that awaits its turn.
+// reserve may overtake guest writes, and other volumes overtake one that is above its share.
 func (s *Store) retry(out *outbox) error {
 	var kept []*held
 	var writesWait bool
 	for i, w := range s.waiting {
 		data := len(w.q.Data) > 0
-		if data && (writesWait || s.awaitsTurn(&w.q)) {
+		if data && (writesWait || s.mustYield(s.vols[w.q.Volume], &w.q)) {
 			kept = append(kept, w)
 			continue
 		}
@@ -74,11 +76,13 @@ func (s *Store) retry(out *outbox) error {
 			kept = append(kept, w)
 			continue
 		}
-		s.waitingBytes -= w.bytes()
+		if s.waitingBytes -= w.bytes(); w == s.fair.heldCommit {
+			s.fair.heldCommit = nil
+		}
 		waiting := len(s.waiting)
-		s.turns.granted = true
+		s.fair.granted = true
 		err := s.serve(w.c, &w.q, out)
-		s.turns.granted = false
+		s.fair.granted = false
 		must(len(s.waiting) <= waiting, "an admitted request was made to wait again")
 		if err != nil {
 			out.fail(w.c, w.q.Kind, w.q.ID, err)
@@ -230,7 +234,7 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 			return err
 		}
 		err := s.admits(q)
-		if err == nil && !s.turns.granted && s.awaitsTurn(q) {
+		if err == nil && !s.fair.granted && s.mustYield(v, q) {
 			err = errWait
 		}
 		switch err {
@@ -309,7 +313,7 @@ func (s *Store) vol(id ids.VolumeID) *vol {
 	return v
 }
 
-// held is a write that is waiting for space, for the disk or for its turn.
+// held is a write that is waiting for space, for the disk or for its volume's share.
 type held struct {
 	c *caller
 	q wire.Request
@@ -322,7 +326,9 @@ func (h *held) bytes() int64 {
 // hold queues a copy of a request until there is space for it.
 func (s *Store) hold(c *caller, q *wire.Request, out *outbox) {
 	if !s.refuseWaiting(c, q, out) {
-		s.waiting = append(s.waiting, s.keep(c, q))
+		h := s.keep(c, q)
+		s.waiting = append(s.waiting, h)
+		s.noteHeld(h)
 	}
 }
 

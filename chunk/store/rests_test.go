@@ -1,0 +1,77 @@
+package store
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+func TestHousekeepingSparesCommits(t *testing.T) {
+	const pieces, blocks = 128, 32
+	nothing := func(*wire.Reply) {}
+	for name, start := range map[string]func(w *timedStore) (done func() bool){
+		"scrub": func(w *timedStore) func() bool {
+			if err := w.s.StartScrub(0, 1<<30); err != nil {
+				t.Fatal(err)
+			}
+			return func() bool { s := w.s.ScrubStatus(); return !s.Running && s.Blocks >= pieces*blocks && s.BadHeads == 0 }
+		},
+		"merge": func(w *timedStore) func() bool {
+			merged := false
+			w.send(layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}), nothing)
+			w.send(wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}, func(*wire.Reply) { merged = true })
+			return func() bool { return merged }
+		},
+		"compaction": func(w *timedStore) func() bool {
+			for i := range ids.Block(pieces) {
+				w.send(wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Block: i * blocks, Count: blocks - 4, Version: ids.MakeVersion(2, 1)}, nothing)
+			}
+			return func() bool { return w.s.Usage().CopiedBytes >= pieces*3*blockBytes }
+		},
+	} {
+		w := newTimed(t)
+		for i := range ids.Block(pieces) {
+			w.write(1, i*blocks, blocks, nothing)
+			w.run(2 * time.Millisecond)
+		}
+		w.write(1, pieces*blocks, 200, nothing) // a batch that is larger than a small window
+		took := w.database(10 * time.Millisecond)
+		w.run(50 * time.Millisecond)
+		done := start(w)
+		w.run(250 * time.Millisecond) // the trims count as a load
+		if name == "compaction" {
+			*took = nil
+		}
+		w.run(3 * time.Second)
+		if slowest := slices.Max(*took); !done() || slowest > 8*time.Millisecond {
+			t.Errorf("%s: done %v, and the slowest commit took %v", name, done(), slowest)
+		}
+	}
+}
+
+// The writer of an older release does not probe, and takes a second without a reply for a stall.
+func TestMergeIsNotPacedDuringAnUpgrade(t *testing.T) {
+	took := map[bool]time.Duration{}
+	for _, commits := range []bool{false, true} {
+		w := newTimed(t)
+		w.s.upgraded.Store(false)
+		for i := range ids.Block(32) {
+			w.write(1, i*256, 256, func(*wire.Reply) {})
+			w.run(6 * time.Millisecond)
+		}
+		if commits {
+			w.database(500 * time.Millisecond)
+		}
+		w.run(50 * time.Millisecond)
+		began := w.now
+		w.send(layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}), func(*wire.Reply) {})
+		w.send(wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}, func(*wire.Reply) { took[commits] = w.now - began })
+		w.run(3 * time.Second)
+	}
+	if took[true] == 0 || took[true] >= time.Second {
+		t.Errorf("a merge of 32 MiB takes %v beside two commits a second, and %v alone", took[true], took[false])
+	}
+}
