@@ -27,9 +27,6 @@ import (
 const (
 	// windowBlocks is large enough for the largest batch.
 	windowBlocks = 1 + maxRun + 25
-	// maxDrops is the number of remembered drops above which compaction picks the oldest segment
-	// instead. A drop must be remembered as long as an older segment exists.
-	maxDrops = 4096
 )
 
 var (
@@ -180,7 +177,7 @@ func (c *compaction) pick(tick bool) *segment {
 		if !s.roomFor(g.weight(), reserveCopies) {
 			continue
 		}
-		oldest := len(s.drops) > maxDrops
+		oldest := s.tooManyDrops()
 		if w := g.weight(); oldest || s.low() && w < c.maxWeight() || w*4 <= g.tail || c.wide && w*2 <= g.tail {
 			return g
 		}
@@ -208,7 +205,7 @@ func (c *compaction) maxWeight() uint32 {
 func (c *compaction) buildShortlist() {
 	s := c.s
 	var used uint64
-	oldest, most := len(s.drops) > maxDrops, c.maxWeight()
+	oldest, most := s.tooManyDrops(), c.maxWeight()
 	c.list = c.list[:0]
 	for _, g := range s.segs {
 		if g.state != segFree {

@@ -20,6 +20,13 @@ const (
 	headMost       = 15 // no request leads here, even if the store then grows to maxSegments
 )
 
+// A head always has room for reservedDrops. More may take 1/dropsPart of a segment, if the other tables
+// leave that free.
+const (
+	reservedDrops = 4096
+	dropsPart     = 32
+)
+
 var errTableFull = status.Errorf(status.NoSpace, "the store's table of volumes and snapshots is full: delete volumes or snapshots, or add a store")
 
 // tableAdmits reports whether the tables have room for what a request adds. v may be nil.
@@ -69,6 +76,13 @@ func (s *Store) headWithin(sixteenths uint32) bool {
 	return lasting*16 <= s.super.segBlocks*sixteenths && s.headBlocks()*16 <= s.super.segBlocks*headForCleanup
 }
 
+// tooManyDrops reports whether compaction has to pick the oldest segment, however full it is. A drop must
+// be remembered as long as an older segment exists.
+func (s *Store) tooManyDrops() bool {
+	return len(s.drops) > reservedDrops &&
+		(headBlocksFor(len(s.drops)+len(s.back)) > s.super.segBlocks/dropsPart || s.headBlocks()*16 > s.super.segBlocks*headForVolumes)
+}
+
 // TableRoom returns how many table entries the volumes of a store with this capacity can have at
 // least. It is too high for a store that was created with less than 4 GiB and has grown since.
 func TableRoom(capacityBytes uint64) int {
@@ -77,7 +91,7 @@ func TableRoom(capacityBytes uint64) int {
 		seg /= 2
 	}
 	p := super{segBlocks: uint32(seg / blockBytes)}
-	return int(p.maxSegments()) - maxDrops
+	return int(p.maxSegments()) - reservedDrops
 }
 
 // TableEntries returns how many table entries a volume with this number of layers needs at most.

@@ -3,6 +3,7 @@ package store
 import (
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -103,6 +104,38 @@ func TestBurstOfDropsDoesNotOverflowTheTable(t *testing.T) {
 	}
 	mustOK(t, ask(s, *drops[len(drops)-1]))
 	verify(t, s, model{{1, 0}: {wire.EntryData, 1, 7}}, 0, "after the drops")
+}
+
+func TestDropsCopyNothingWhileHeadsHaveRoom(t *testing.T) {
+	const segment, drops = 16 << 20, 4 * reservedDrops
+	d := disk.NewMem(32 * segment)
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: segment}); err != nil {
+		t.Fatal(err)
+	}
+	s := open(t, d, testBoot)
+	dropChunks := func(v ids.VolumeID) {
+		var qs []*wire.Request
+		for n := range uint64(drops) {
+			qs = append(qs, &wire.Request{Kind: wire.Drop, ID: n, Volume: v, Chunk: ids.ChunkID(n + 1)})
+		}
+		s.Submit(qs, newInbox())
+	}
+	for i := range ids.Block(15) {
+		mustOK(t, ask(s, put(1, i*256, 256, 1, 1)))
+	}
+	dropChunks(2)
+	s = open(t, d.Crash(1, 0), "boot-2")
+	if steps(s, 20); s.Usage().CopiedBytes > 0 || len(s.drops) != drops {
+		t.Fatalf("%d bytes were copied, and %d drops are remembered", s.Usage().CopiedBytes, len(s.drops))
+	}
+	dropChunks(3)
+	steps(s, 50)
+	for range 16 { // the next head forgets them
+		mustOK(t, ask(s, put(2, 0, 256, 1, 1)))
+	}
+	if len(s.drops) > drops {
+		t.Errorf("%d drops are still remembered", len(s.drops))
+	}
 }
 
 func TestLargeTableLeavesRoomForOverwrites(t *testing.T) {
