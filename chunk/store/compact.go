@@ -76,7 +76,7 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	if tick {
 		c.budget = windowBlocks
 	}
-	if c.reading || s.closed || !s.low() && (c.budget <= 0 || s.defrag.active(s)) {
+	if c.reading || s.closed || !s.low() && (c.budget <= 0 || s.defrag.defersCompaction(s)) {
 		return nil
 	}
 	if c.victim != nil && c.victim.state != segClosed {

@@ -8,15 +8,14 @@ import (
 )
 
 // This file implements defragmentation. Random overwrites scatter a chunk across the log, which
-// turns a sequential read into many small ones. While the store is nearly idle, such ranges are
-// rewritten in order:
+// turns a sequential read into many small ones. Such ranges are rewritten in order:
 //
 //  1. noteRead lists a chunk when a guest's large read finds it scattered. Data that is only read at
 //     random, and replicas that are not read, gain nothing and stay as they are. Every block that
 //     guests write earns credit to move one block, so defragmentation never writes more than they did.
-//  2. seek runs on ticks once the store has been quiet for a while. It finds the next window
-//     of a listed chunk whose blocks are stored in short runs. A guest's flush waits for the copies
-//     before it, so a store that has any requests moves only one small window per tick.
+//  2. seek finds the next window of a listed chunk whose blocks are stored in short runs. Unless the
+//     store is idle, it rests between windows (rests.go). A store without a Clock cannot time a rest, so it
+//     waits until it is quiet, and moves one small window per tick.
 //  3. The window is read, and each block is verified against its checksum.
 //  4. copy appends the blocks that are still unchanged, in address order and with their
 //     versions. Their old locations become dead, and eventually whole segments do.
@@ -27,24 +26,27 @@ import (
 
 const (
 	defragWindow  = 256  // blocks rewritten at once, at most half a segment
-	gentleWindow  = 64   // the same, and the blocks read per tick, unless the store is idle
+	gentleWindow  = 64   // the same while guests commit
 	defragRun     = 16   // a shorter average run is worth defragmenting
-	quietTicks    = 5    // quiet ticks before it starts
+	quietTicks    = 5    // consecutive ticks after which the store counts as quiet, or as idle
 	quietRequests = 32   // maximum data requests in a quiet tick
-	defragPerTick = 4096 // blocks read per tick while the store is idle
+	defragPerTick = 4096 // blocks examined per tick
+	lightRequests = 256  // data requests in a tick, up to which defragmentation may take half of the time
 )
 
 type defragmenter struct {
 	list      []*chunk // scattered chunks that were read, each once; see chunk.ragged
 	requests  int      // data requests since the last tick
-	quiet     int      // consecutive quiet ticks
-	idle      int      // consecutive ticks without a request
-	credit    int64    // blocks that may be moved, ≤ the capacity
-	moved     uint64   // blocks moved since the store was opened
-	budget    int      // blocks that may be read before the next tick
-	c         *chunk   // the chunk being processed
-	at        uint32   // its next block to examine
-	fetching  bool     // seek is waiting for index pages
+	light     bool     // the last tick had at most lightRequests
+	pacer     pacer
+	quiet     int    // consecutive quiet ticks
+	idle      int    // consecutive ticks without a request
+	credit    int64  // blocks that may be moved, ≤ the capacity
+	moved     uint64 // blocks moved since the store was opened
+	budget    int    // blocks that may be read before the next tick
+	c         *chunk // the chunk being processed
+	at        uint32 // its next block to examine
+	fetching  bool   // seek is waiting for index pages
 	first     ids.Block
 	scattered // the window's blocks
 }
@@ -52,7 +54,7 @@ type defragmenter struct {
 // noteRequest counts a data request. A large request counts as several, so that a sequential stream
 // does not look quiet.
 func (t *defragmenter) noteRequest(q *wire.Request) {
-	t.budget = 0 // until the next tick
+	t.idle = 0
 	if t.requests++; q.Kind != wire.Zero {
 		t.requests += int(q.Count) / defragRun
 	}
@@ -86,7 +88,7 @@ func (t *defragmenter) noteRead(v *vol, r *read) {
 
 // window returns the number of blocks to move at once.
 func (t *defragmenter) window(s *Store) uint32 {
-	if t.idle < quietTicks {
+	if t.idle < quietTicks && (s.cfg.Clock == nil || s.guestsCommit()) {
 		return min(gentleWindow, s.super.segBlocks/2)
 	}
 	return min(defragWindow, s.super.segBlocks/2)
@@ -100,7 +102,8 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	if t.idle++; t.requests > 0 {
 		t.idle = 0
 	}
-	if t.requests, t.budget = 0, defragPerTick; t.idle < quietTicks {
+	t.light = t.requests <= lightRequests
+	if t.requests, t.budget = 0, defragPerTick; t.idle < quietTicks && s.cfg.Clock == nil {
 		t.budget = int(t.window(s))
 	}
 	if t.quiet == quietTicks {
@@ -114,17 +117,25 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	return t.seek(s, out)
 }
 
-// active reports whether there is something to defragment, and the idle time and free space to do
-// it. Non-urgent compaction waits meanwhile, because defragmentation moves the same blocks, and in
-// order.
+// active reports whether there is something to defragment, and the free space to do it.
 func (t *defragmenter) active(s *Store) bool {
-	return (t.c != nil || len(t.list) > 0) && t.quiet >= quietTicks && t.credit >= defragWindow && !s.closed && s.failed == nil &&
+	return (t.c != nil || len(t.list) > 0) && t.credit >= defragWindow && !s.closed && s.failed == nil &&
 		len(s.merges) == 0 && len(s.waiting) == 0 && s.freeSegments() > max(2*reserveWrites, len(s.segs)/8) && s.roomFor(2*defragWindow, reserveWrites)
 }
 
+// defersCompaction reports whether non-urgent compaction should wait, because defragmentation moves the
+// same blocks, and in order. On a busy store, compaction has to keep up with the writes.
+func (t *defragmenter) defersCompaction(s *Store) bool { return t.quiet >= quietTicks && t.active(s) }
+
 // may reports whether the next window may be read now.
 func (t *defragmenter) may(s *Store) bool {
-	return !t.reading && !t.fetching && t.budget > 0 && s.stagedBytes() <= maxStaged/4 && t.active(s)
+	if t.reading || t.fetching || t.budget <= 0 || s.stagedBytes() > maxStaged/4 || !t.active(s) {
+		return false
+	}
+	if s.cfg.Clock == nil {
+		return t.quiet >= quietTicks && t.requests == 0
+	}
+	return t.pacer.ready(s)
 }
 
 // seek finds the next window worth defragmenting and reads it.
@@ -165,6 +176,10 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 			var err error
 			if t.tags, err = s.idx.tags(t.c, t.first, len(t.ents)); err != nil {
 				return err
+			}
+			if s.cfg.Clock != nil && t.idle < quietTicks {
+				t.pacer.begin(s)
+				t.pacer.brisk = t.light && !s.guestsCommit()
 			}
 			t.read(s, out, func() { t.windowRead(s) })
 		}
@@ -214,11 +229,13 @@ func (t *defragmenter) windowRead(s *Store) {
 			s.bad.add(badKey{t.c.v.id, t.c.id, t.c.layer, t.first + ids.Block(bad)}, t.ents[bad])
 		}
 		if bad >= 0 || t.failed.Load() || s.stopped() || !t.c.isHeld(s) || !s.roomFor(2*defragWindow, reserveWrites) {
+			t.pacer.end(s)
 			return nil
 		}
 		if err := t.copy(s); err != nil {
 			return err
 		}
+		t.pacer.copied(s)
 		return t.seek(s, out)
 	}, &out)
 	s.proceed(&out)

@@ -67,7 +67,7 @@ func holds(t *testing.T, s *Store, values []uint64) {
 }
 
 // Randomly overwritten blocks are stored in order once the store has been idle, at the cost of at
-// most one copy of what was written. Nothing is moved while the store is busy.
+// most one copy of what was written. A store without a clock moves nothing while it is busy.
 func TestDefragmentOrdersBlocksWhenIdle(t *testing.T) {
 	d := largeMem(t)
 	s, values := raggedStore(t, d)

@@ -5,7 +5,7 @@ import "time"
 // This file paces merges, compaction and scrubs while guests commit. A commit waits for the copies
 // before it in the log, and its sync for the reads before it on the disk. So these work in small
 // windows, make each window durable before the next, and rest for a multiple of the time that it took.
-// The pace thus follows the speed and the load of the disk.
+// The pace thus follows the speed and the load of the disk. Defragmentation is paced beside any requests.
 
 const (
 	committingFor = time.Second // after a guest's last commit
@@ -17,6 +17,7 @@ const (
 // pacer paces one kind of background work.
 type pacer struct {
 	working bool // a paced window is not durable yet
+	brisk   bool // the rest is only as long as the window
 	began   time.Duration
 	rests   deadline
 }
@@ -42,8 +43,11 @@ func (p *pacer) end(s *Store) {
 		return
 	}
 	s.readClock()
-	rest := min(max(s.time.now-p.began, 0)*restFactor, maxRest)
-	p.working, p.rests = false, deadline(s.time.now+rest)
+	rest := max(s.time.now-p.began, 0)
+	if !p.brisk {
+		rest *= restFactor
+	}
+	p.working, p.rests = false, deadline(s.time.now+min(rest, maxRest))
 	s.wakeAt(time.Duration(p.rests))
 }
 
@@ -62,6 +66,9 @@ func (s *Store) resumeHousekeeping(out *outbox) error {
 		if err := s.scrub.advance(s, out); err != nil {
 			return err
 		}
+	}
+	if err := s.defrag.seek(s, out); err != nil {
+		return err
 	}
 	return s.compact.step(out, false)
 }

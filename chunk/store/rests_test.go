@@ -75,3 +75,40 @@ func TestMergeIsNotPacedDuringAnUpgrade(t *testing.T) {
 		t.Errorf("a merge of 32 MiB takes %v beside two commits a second, and %v alone", took[true], took[false])
 	}
 }
+
+func TestDefragmentationGetsAShareOfABusyDisk(t *testing.T) {
+	const blocks, period = 4096, 200 * time.Millisecond
+	nothing := func(*wire.Reply) {}
+	for name, c := range map[string]struct {
+		readEvery   time.Duration
+		commits     bool
+		least, most float64 // of the disk's time
+	}{
+		"light reads": {2 * time.Millisecond, false, 0.35, 0.55},
+		"many reads":  {100 * time.Microsecond, false, 0.15, 0.3},
+		"commits":     {2 * time.Millisecond, true, 0.1, 0.25},
+	} {
+		w := newTimed(t)
+		for b := range ids.Block(blocks) {
+			w.write(1, b*7%blocks, 1, nothing)
+		}
+		var read func()
+		read = func() { w.send(readOf(1, 0, 1, 0), nothing); w.After(c.readEvery, read) }
+		read()
+		w.run(period)
+		took := new([]time.Duration)
+		if c.commits {
+			took = w.database(10 * time.Millisecond)
+		}
+		w.run(99 * time.Millisecond) // until just before a tick
+		w.send(readOf(1, 0, defragRun, 0), nothing)
+		w.run(period)
+		share := float64(w.s.defrag.moved*blockBytes*2*4) / float64(period) // read and written, at 4 ns a byte
+		if share < c.least || share > c.most || c.commits && slices.Max(*took) > 8*time.Millisecond {
+			t.Errorf("%s: defragmentation has %.2f of the disk, and commits took %v", name, share, *took)
+		}
+		if w.run(5 * period); w.s.runs(t) > raggedBlocks/defragRun || w.s.defrag.moved < blocks-defragWindow {
+			t.Errorf("%s: %d blocks were moved", name, w.s.defrag.moved)
+		}
+	}
+}
