@@ -213,7 +213,7 @@ func (s *Store) seal(c *caller, q *wire.Request, out *outbox) error {
 		if s.run.active() {
 			rep.SetRuns(wire.Runs{Current: s.run.Last, Previous: s.previous.Last, PreviousEnd: s.previous.End})
 		}
-		if rep.Flags = wire.FlagTags | wire.FlagUnreadable | wire.FlagDurable; v.intact {
+		if rep.Flags = wire.FlagTags | wire.FlagUnreadable | wire.FlagDurable | wire.FlagRanges; v.intact {
 			rep.Flags |= wire.FlagIntact
 		}
 	}

@@ -6,12 +6,26 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
+// coveredBlocks returns the number of blocks that the entries describe.
+func coveredBlocks(es []wire.Entry) (n int) {
+	for i := range es {
+		n += int(es[i].Blocks())
+	}
+	return n
+}
+
 func checkInstall(q *wire.Request) error {
+	if n := coveredBlocks(q.Entries); n > max(len(q.Entries), wire.MaxRangeInstall) {
+		return status.Errorf(status.Invalid, "install request with ranges of %d blocks: at most %d are possible", n, wire.MaxRangeInstall)
+	}
 	data := q.Data
 	for i := range q.Entries {
 		e := &q.Entries[i]
-		if e.Chunk != q.Chunk && e.Chunk != 0 || uint64(e.Block) >= maxChunkBlocks || e.Kind > wire.EntryPoison || (e.Version == 0) != (e.Kind == wire.EntryHole) {
+		if e.Chunk != q.Chunk && e.Chunk != 0 || uint64(e.Block)+uint64(e.More) >= maxChunkBlocks || e.Kind > wire.EntryPoison || (e.Version == 0) != (e.Kind == wire.EntryHole) {
 			return status.Errorf(status.Invalid, "install request with an entry of another chunk, an unknown kind or a wrong version")
+		}
+		if e.More > 0 && (e.Kind == wire.EntryData || e.Kind == wire.EntryPoison) {
+			return status.Errorf(status.Invalid, "install request with a range that is neither zeros nor holes")
 		}
 		if e.Kind != wire.EntryData {
 			continue
@@ -36,10 +50,17 @@ func (s *Store) install(v *vol, q *wire.Request) error {
 	for i := 0; i < len(q.Entries); {
 		e := &q.Entries[i]
 		c := v.chunk(q.Chunk, e.Layer, true)
+		if e.More > 0 {
+			if err := s.installRange(c, *e, q); err != nil {
+				return err
+			}
+			i++
+			continue
+		}
 		n, sums, tags := 0, []uint32(nil), tags(nil)
 		for ; i+n < len(q.Entries); n++ {
 			o := &q.Entries[i+n]
-			if o.Kind != e.Kind || o.Layer != e.Layer || o.Version != e.Version || o.Block != e.Block+ids.Block(n) {
+			if o.More > 0 || o.Kind != e.Kind || o.Layer != e.Layer || o.Version != e.Version || o.Block != e.Block+ids.Block(n) {
 				break
 			}
 			apply, err := s.installs(c, o, q)
@@ -66,6 +87,26 @@ func (s *Store) install(v *vol, q *wire.Request) error {
 			}
 		}
 		data, i = data[size:], i+max(n, 1)
+	}
+	return nil
+}
+
+// installRange appends a record for each part of a range that replaces what is stored.
+func (s *Store) installRange(c *chunk, e wire.Entry, q *wire.Request) error {
+	for end := e.End(); e.Block < end; e.Block++ {
+		first := e.Block
+		for ; e.Block < end; e.Block++ {
+			replaces, err := s.installs(c, &e, q)
+			if err != nil {
+				return err
+			}
+			if !replaces {
+				break
+			}
+		}
+		if err := s.appendRun(c, run{kind: kind(e.Kind), block: first, n: uint32(e.Block - first), version: e.Version}); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -102,8 +102,8 @@ func (s *Store) wantForChange(q *wire.Request) error {
 	case q.Kind == wire.Install:
 		for i := range q.Entries {
 			e := &q.Entries[i]
-			if i == 0 || e.Layer != q.Entries[i-1].Layer || e.Block/pageBlocks != q.Entries[i-1].Block/pageBlocks {
-				s.idx.want(s.chunkOf(q.Volume, q.Chunk, e.Layer), e.Block, 1)
+			if i == 0 || e.More > 0 || e.Layer != q.Entries[i-1].Layer || e.Block/pageBlocks != q.Entries[i-1].Block/pageBlocks {
+				s.idx.want(s.chunkOf(q.Volume, q.Chunk, e.Layer), e.Block, e.Blocks())
 			}
 		}
 	case q.Kind == wire.Zero:

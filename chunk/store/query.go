@@ -48,12 +48,24 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 // eachEntry calls f for each entry of c in blocks [from, to) whose version is above than, until f
 // returns false. Blocks that were reset to holes are skipped.
 func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func(wire.Entry) bool) (bool, error) {
+	return s.eachRange(c, from, to, than, false, f)
+}
+
+// eachRange is eachEntry, but if ranges is set, a page that was trimmed as a whole yields one entry.
+func (s *Store) eachRange(c *chunk, from, to ids.Block, than ids.Version, ranges bool, f func(wire.Entry) bool) (bool, error) {
 	var scratch *slots
 	for at, end := c.span(from, uint32(to-from)); at < end; at++ {
 		if s.idx.topAt(c, at) <= than {
 			continue
 		}
 		n, evicted := uint32(c.pages[at].n), s.idx.evictedAt(c, at)
+		if v, ok := s.idx.trimmedAt(c, at); ok && ranges {
+			lo, hi := max(from, ids.Block(n*pageBlocks)), min(to, ids.Block((n+1)*pageBlocks))
+			if v > than && lo < hi && !f(wire.Entry{Chunk: c.id, Layer: c.layer, Block: lo, More: uint16(hi - lo - 1), Version: v, Kind: wire.EntryZero}) {
+				return false, nil
+			}
+			continue
+		}
 		p, err := s.idx.pageAbove(c, at, than, &scratch)
 		if err != nil {
 			return false, err
@@ -74,15 +86,49 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 	return true, nil
 }
 
+// trimmedAt reports whether the page at position i of c is uniformly zeros, and of which version.
+func (x *index) trimmedAt(c *chunk, i int) (ids.Version, bool) {
+	var e entry
+	if s := c.pages[i]; s.form == packedUniform {
+		e = c.packedAt(i).uniformEntry()
+	} else if x.uniformAt(c, i) {
+		e = x.table[s.ref].one
+	}
+	return e.version, e.kind == kindZero
+}
+
+// entryList collects the entries of a reply.
+type entryList struct {
+	rep    *wire.Reply
+	ranges bool
+	limit  int // entries
+	blocks int // covered so far
+}
+
+// add reports whether the entry has fitted.
+func (l *entryList) add(e wire.Entry) bool {
+	if n := len(l.rep.Entries); !l.ranges || n == 0 || !l.rep.Entries[n-1].Extend(e) {
+		if n == l.limit {
+			return false
+		}
+		l.rep.Entries = append(l.rep.Entries, e)
+	}
+	l.blocks += int(e.Blocks())
+	return true
+}
+
+// newerBlocks bounds the work of a Newer with ranges: it begins no further chunk once it covers 4 GiB.
+const newerBlocks = 1 << 20
+
 // wantEntries names the pages that eachEntry reads, but leaves half of the pins to guests. It returns
-// the most entries that they can have, but counts only one for a stub that needs no fetch.
+// the most entries that they can have, but counts only one for a uniform page, or a stub that needs no fetch.
 func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (most int) {
 	x := &s.idx
 	for at, end := c.span(from, uint32(to-from)); at < end && x.mayMiss(); at++ {
 		if x.topAt(c, at) <= than {
 			continue
 		}
-		if x.deferredAbove(c, at, than) {
+		if x.uniformAt(c, at) || x.deferredAbove(c, at, than) {
 			most++
 		} else if most += pageBlocks; x.pinned < MaxFetches/2 {
 			x.wantAt(c, at)
@@ -97,6 +143,7 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 	if q.Count > 0 {
 		limit = min(limit, int(q.Count))
 	}
+	l := entryList{rep: rep, ranges: q.Flags&wire.FlagRanges != 0, limit: limit}
 	start := chunkKey{q.Chunk, q.Layer}
 	order := v.unlabelled()
 	i, _ := slices.BinarySearchFunc(order, start, (*chunk).compare)
@@ -120,15 +167,9 @@ func (s *Store) newer(v *vol, q *wire.Request, rep *wire.Reply) error {
 				return err
 			}
 		}
-		more, err := s.eachEntry(order[i], from(order[i]), maxChunkBlocks, q.Version, func(e wire.Entry) bool {
-			if len(rep.Entries) == limit {
-				rep.Flags |= wire.FlagMore
-				return false
-			}
-			rep.Entries = append(rep.Entries, e)
-			return true
-		})
-		if err != nil || !more {
+		fits, err := s.eachRange(order[i], from(order[i]), maxChunkBlocks, q.Version, l.ranges, l.add)
+		if err != nil || !fits || l.blocks >= newerBlocks {
+			rep.Flags |= wire.FlagMore
 			return err
 		}
 	}
@@ -152,13 +193,19 @@ func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
 	if err := s.idx.miss(); err != nil {
 		return err
 	}
+	l := entryList{rep: rep, ranges: q.Flags&wire.FlagRanges != 0, limit: wire.MaxEntries}
+	limited := l.ranges && q.Limit > 0
+	if limited {
+		l.limit = int(min(q.Limit, wire.MaxEntries))
+	}
 	for _, c := range layers {
-		fits, err := s.eachEntry(c, q.Block, q.Block+ids.Block(q.Count), 0, func(e wire.Entry) bool {
-			rep.Entries = append(rep.Entries, e)
-			return len(rep.Entries) <= wire.MaxEntries
-		})
+		fits, err := s.eachRange(c, q.Block, q.Block+ids.Block(q.Count), 0, l.ranges, l.add)
 		if err != nil {
 			return err
+		}
+		if !fits && limited {
+			rep.Entries, rep.Flags = nil, rep.Flags|wire.FlagMore
+			return nil
 		}
 		if !fits {
 			why := status.Errorf(status.TooBig, "the list of %d blocks is over the limit of %d entries: request fewer", q.Count, wire.MaxEntries)

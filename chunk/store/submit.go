@@ -369,7 +369,7 @@ func (s *Store) admits(q *wire.Request) error {
 		reserve = reserveWrites
 	}
 	if q.Kind == wire.Install {
-		blocks += uint32(len(q.Entries)/64) + 1
+		blocks += uint32(coveredBlocks(q.Entries)/64) + 1
 	}
 	most := s.dataLimit()
 	if q.Flags&wire.FlagPlaced != 0 {

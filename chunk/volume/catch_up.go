@@ -33,7 +33,7 @@ func (k *catchUp) failed(f *failure) {
 
 // pair sends the same request to the target and to source s, and calls then with both replies. The
 // catch-up fails if either request fails, or if the source's replica may have moved away meanwhile:
-// a dropped replica can be partly recreated by late writes.
+// a dropped replica can be partly recreated by late writes. The ranges in the replies are aligned.
 func (e *Engine) pair(k *catchUp, c *chunk, s *replica, q wire.Request, then func(mine, theirs *wire.Reply)) {
 	var a, b *wire.Reply
 	got := func() {
@@ -50,6 +50,7 @@ func (e *Engine) pair(k *catchUp, c *chunk, s *replica, q wire.Request, then fun
 			k.fail("the source replica may have moved to another store")
 			return
 		}
+		a.Entries, b.Entries = alignRanges(a.Entries, b.Entries)
 		then(a, b)
 	}
 	qa, qb := q, q
@@ -64,7 +65,25 @@ func (e *Engine) pair(k *catchUp, c *chunk, s *replica, q wire.Request, then fun
 func (e *Engine) compareChunk(k *catchUp, c *chunk, sources []*replica) {
 	q := wire.Request{Kind: wire.Digest, Chunk: c.id, Count: e.perChunk, Limit: k.from}
 	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
-		e.copyRanges(k, c, sources, e.differingRanges([]*wire.Reply{mine, theirs}))
+		ranges := e.differingRanges([]*wire.Reply{mine, theirs})
+		if len(ranges) > 2 && k.r.ranges && sources[0].ranges {
+			e.copyWhole(k, c, sources, ranges)
+		} else {
+			e.copyRanges(k, c, sources, ranges)
+		}
+	})
+}
+
+// copyWhole lists a chunk with one request if it has few entries, as after a trim. Otherwise it
+// falls back to the ranges that differ.
+func (e *Engine) copyWhole(k *catchUp, c *chunk, sources []*replica, ranges []int) {
+	q := wire.Request{Kind: wire.List, Flags: wire.FlagRanges, Chunk: c.id, Count: e.perChunk, Limit: runBlocks}
+	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
+		if (mine.Flags|theirs.Flags)&wire.FlagMore != 0 {
+			e.copyRanges(k, c, sources, ranges)
+		} else {
+			e.copyDifference(k, c, sources, mine, theirs, nil)
+		}
 	})
 }
 
@@ -79,15 +98,20 @@ func (e *Engine) copyRanges(k *catchUp, c *chunk, sources []*replica, ranges []i
 		return
 	}
 	first := uint32(ranges[0]) * wire.DigestBlocks
-	q := wire.Request{Kind: wire.List, Chunk: c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
+	q := wire.Request{Kind: wire.List, Flags: wire.FlagRanges, Chunk: c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
 	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
-		add, remove := splitRemovals(difference(k.from, mine.Entries, theirs.Entries), mine.Entries)
-		lost := e.lostFlush(k.durable, mine.Entries, theirs.Entries)
-		e.unlessCut(k, c, func() {
-			e.reportLostFlush(lost)
-			e.copyEntries(k, c, sources, add, func() {
-				e.copyEntries(k, c, sources, remove, func() { e.copyRanges(k, c, sources, ranges[1:]) })
-			})
+		e.copyDifference(k, c, sources, mine, theirs, ranges[1:])
+	})
+}
+
+// copyDifference gives the target the state that the source has listed, and continues with the remaining ranges.
+func (e *Engine) copyDifference(k *catchUp, c *chunk, sources []*replica, mine, theirs *wire.Reply, remaining []int) {
+	add, remove := splitRemovals(difference(k.from, mine.Entries, theirs.Entries), mine.Entries)
+	lost := e.lostFlush(k.durable, mine.Entries, theirs.Entries)
+	e.unlessCut(k, c, func() {
+		e.reportLostFlush(lost)
+		e.copyEntries(k, c, sources, add, func() {
+			e.copyEntries(k, c, sources, remove, func() { e.copyRanges(k, c, sources, remaining) })
 		})
 	})
 }
@@ -151,7 +175,7 @@ func difference(from ids.Version, joiner, survivor []wire.Entry) []wire.Entry {
 	}
 	for _, m := range mine { // the survivor has a hole
 		if m.Version < from {
-			direct = append(direct, wire.Entry{Chunk: m.Chunk, Layer: m.Layer, Block: m.Block, Kind: wire.EntryHole})
+			direct = append(direct, wire.Entry{Chunk: m.Chunk, Layer: m.Layer, Block: m.Block, More: m.More, Kind: wire.EntryHole})
 		}
 	}
 	slices.SortFunc(data, comparePlaces)

@@ -32,10 +32,10 @@ func (c *Config) copyLimit() int64 {
 	return cmp.Or(c.CopyRate, 256<<20)
 }
 
-// mayCopy reports whether a background transfer may send a run of blocks now. If not, the transfer
+// mayCopy reports whether a background transfer may send a run of n bytes now. If not, the transfer
 // is queued until resumeCopies.
-func (e *Engine) mayCopy(t *transfer, blocks int) bool {
-	if !t.held && !e.takeCopy(t, blocks*ids.BlockSize) {
+func (e *Engine) mayCopy(t *transfer, n int) bool {
+	if !t.held && !e.takeCopy(t, n) {
 		t.held = true
 		e.heldCopies = append(e.heldCopies, t)
 	}

@@ -41,6 +41,7 @@ type replica struct {
 	gen             uint64
 	tags            bool // its cairn version stores encryption tags
 	tellsUnreadable bool // its cairn version distinguishes a failed read from a wrong checksum
+	ranges          bool // its cairn version supports wire.FlagRanges
 	doubt           bool // it lost power or failed a flush while in sync, and may lack accepted writes
 	excluding       bool // to be excluded as soon as the rules and metadata allow
 	why             string
@@ -216,9 +217,7 @@ func (e *Engine) replies(ev *Replies) {
 		e.noteRoom(r, rep)
 		r.advance(rep)
 		r.classifyFailure(rep)
-		if rep.Kind == wire.Seal {
-			r.syncsWrites, r.announced.version = rep.Flags&wire.FlagDurable != 0, rep.Durable
-		}
+		r.noteSeal(rep)
 		if s.job != nil && rep.Flags&wire.FlagYielding == 0 {
 			e.noteWriteLatency(r, s, rep)
 		}

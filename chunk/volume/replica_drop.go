@@ -59,7 +59,7 @@ func (e *Engine) checkRanges(k *dropCheck, sources []*replica, ranges []int) {
 		return
 	}
 	first := uint32(ranges[0]) * wire.DigestBlocks
-	q := wire.Request{Kind: wire.List, Chunk: k.c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
+	q := wire.Request{Kind: wire.List, Flags: wire.FlagRanges, Chunk: k.c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
 	e.pair(&k.catchUp, k.c, k.leaving, q, func(heir, leaving *wire.Reply) {
 		has := byPlace(heir.Entries)
 		unsure := slices.DeleteFunc(leaving.Entries, func(en wire.Entry) bool {
@@ -92,7 +92,7 @@ func (e *Engine) checkStaying(k *dropCheck, staying []*replica, first uint32) {
 		k.done()
 		return
 	}
-	q := &wire.Request{Kind: wire.List, Chunk: k.c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
+	q := &wire.Request{Kind: wire.List, Flags: wire.FlagRanges, Chunk: k.c.id, Block: ids.Block(first), Count: min(wire.DigestBlocks, e.perChunk-first)}
 	e.call(k.r, q, func(heir *wire.Reply) {
 		if !k.live() {
 			return

@@ -33,6 +33,7 @@ type stage struct {
 	gates   []*gateway
 	servers []*server
 	lines   []*line
+	traffic traffic
 }
 
 type event struct {
@@ -42,7 +43,9 @@ type event struct {
 }
 
 // newStage registers the hosts and their stores and creates the volume.
-func newStage(t *testing.T) *stage {
+func newStage(t *testing.T) *stage { return stageOf(t, chunkBytes, chunkBytes) }
+
+func stageOf(t *testing.T, size, chunk uint64) *stage {
 	s := &stage{t: t, kv: state.NewMem()}
 	s.decide(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Audit: true, Format: state.Format}}})
 	s.decide(&pb.Command{Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
@@ -50,11 +53,11 @@ func newStage(t *testing.T) *stage {
 		host := fmt.Sprint("host-", i+1)
 		s.must(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: host, DataAddr: host + ":1"}}}})
 		n := newServer(s, i)
-		s.must(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: n.id[:], Incarnation: 1, Host: host, CapacityBytes: 1 << 30}}}})
+		s.must(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: n.id[:], Incarnation: 1, Host: host, CapacityBytes: 1 << 40}}}})
 		s.servers = append(s.servers, n)
 		s.gates = append(s.gates, &gateway{s: s, host: host})
 	}
-	s.must(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: chunkBytes, ChunkBytes: chunkBytes, Replicas: hosts}}})
+	s.must(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: size, ChunkBytes: chunk, Replicas: hosts}}})
 	return s
 }
 

@@ -70,6 +70,8 @@ func (n *server) arrive(c *conn, q *wire.Request) {
 			c.Replies([]*wire.Reply{{Kind: q.Kind, ID: q.ID}})
 			return
 		}
+		n.s.traffic.requests[q.Kind]++
+		n.s.traffic.bytes += len(wire.AppendRequest(nil, q)) + len(q.Data)
 		n.store.Submit([]*wire.Request{q}, c)
 	}
 }
@@ -87,6 +89,7 @@ type conn struct {
 // Replies implements wire.Sink.
 func (c *conn) Replies(rs []*wire.Reply) {
 	for _, r := range rs {
+		c.g.s.traffic.bytes += len(wire.AppendReply(nil, r)) + len(r.Data)
 		r := *r
 		r.Data = slices.Clone(r.Data)
 		c.g.s.after(hop, func() {

@@ -41,9 +41,15 @@ func TestTranscripts(t *testing.T) {
 }
 
 // copySwitch is a budget that allows all background copies or none.
-type copySwitch struct{ wait bool }
+type copySwitch struct {
+	wait    bool
+	charged int // bytes
+}
 
-func (c *copySwitch) Take(time.Duration, int) bool { return !c.wait }
+func (c *copySwitch) Take(_ time.Duration, n int) bool {
+	c.charged += n
+	return !c.wait
+}
 
 // replay runs the commands of a script and inserts the output of each below it.
 func replay(s *stage, script string) string {

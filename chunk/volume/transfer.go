@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -72,29 +73,54 @@ func unreadable(rep *wire.Reply) bool {
 	return rep.Kind == wire.Read && rep.Status == status.Corrupt && rep.Flags&wire.FlagUnreadable != 0
 }
 
+// noteSeal takes the store's features from a reply, if that is to a Seal.
+func (r *replica) noteSeal(rep *wire.Reply) {
+	if rep.Kind == wire.Seal && rep.Status == status.OK {
+		r.tellsUnreadable, r.ranges = rep.Flags&wire.FlagUnreadable != 0, rep.Flags&wire.FlagRanges != 0
+	}
+}
+
 // classifyFailure marks every corrupt read from an older store as unreadable, because it may be.
 func (r *replica) classifyFailure(rep *wire.Reply) {
-	switch {
-	case rep.Kind == wire.Seal && rep.Status == status.OK:
-		r.tellsUnreadable = rep.Flags&wire.FlagUnreadable != 0
-	case rep.Status == status.Corrupt && !r.tellsUnreadable:
+	if rep.Status == status.Corrupt && !r.tellsUnreadable {
 		rep.Flags |= wire.FlagUnreadable
 	}
 }
 
 // runs splits the sorted entries of one chunk into runs that a single request can read or, if they
-// have no data, install.
-func runs(es []wire.Entry) [][]wire.Entry {
-	var out [][]wire.Entry
-	for len(es) > 0 {
-		n := 1
-		for n < len(es) && n < runBlocks && sameRun(es[n-1], es[n]) {
-			n++
+// have no data, install. Ranges are cut at multiples of their limit, so that they replace whole index pages.
+func runs(es []wire.Entry) (out [][]wire.Entry) {
+	var run []wire.Entry
+	var blocks uint32
+	for _, en := range es {
+		for b := en.Block; b < en.End(); {
+			part := subrange(en, b, min(en.End(), (b/wire.MaxRangeInstall+1)*wire.MaxRangeInstall))
+			if n := len(run); n > 0 && (n == runBlocks || blocks+part.Blocks() > wire.MaxRangeInstall || !sameRun(run[n-1], part)) {
+				out, run, blocks = append(out, run), nil, 0
+			}
+			run, blocks, b = appendRange(run, part), blocks+part.Blocks(), part.End()
 		}
-		out = append(out, es[:n:n])
-		es = es[n:]
+	}
+	if len(run) > 0 {
+		out = append(out, run)
 	}
 	return out
+}
+
+// cost returns the bytes that the pacer is charged for a run. One without data costs its entries, but
+// at least the block that it takes in the target's log.
+func (t *transfer) cost(run []wire.Entry) int {
+	const entryBytes = 32
+	if run[0].Kind == wire.EntryData {
+		return len(run) * ids.BlockSize
+	}
+	n := len(run)
+	if slices.ContainsFunc(t.to, func(r *replica) bool { return !r.ranges }) {
+		for _, en := range run {
+			n += int(en.More)
+		}
+	}
+	return max(n*entryBytes, ids.BlockSize)
 }
 
 func sameRun(a, b wire.Entry) bool {
@@ -113,7 +139,7 @@ func (e *Engine) runTransfer(t *transfer) {
 			if run[0].Kind == wire.EntryData {
 				n = e.pace.Piece(e.now, n)
 			}
-			if !e.mayCopy(t, n) {
+			if !e.mayCopy(t, t.cost(run[:n])) {
 				return
 			}
 			if n < len(run) {
@@ -261,7 +287,7 @@ func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 	}
 	left := len(t.to)
 	for _, r := range t.to {
-		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: es, Data: data}
+		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: entriesFor(r, es), Data: data}
 		if c := e.chunks.withID(q.Chunk); c != nil {
 			q.Durable = c.label()
 		}

@@ -123,7 +123,7 @@ func appendEntries(dst []byte, es []Entry, tags bool) []byte {
 		dst = le.AppendUint32(dst, uint32(e.Layer))
 		dst = le.AppendUint32(dst, uint32(e.Block))
 		dst = le.AppendUint32(dst, e.Sum)
-		dst = le.AppendUint32(dst, uint32(e.Kind))
+		dst = le.AppendUint32(dst, uint32(e.Kind)|uint32(e.More)<<16)
 		if tags {
 			dst = append(dst, e.Tag[:]...)
 		}
@@ -371,9 +371,9 @@ func decodeEntries(b []byte, size uint64) ([]Entry, error) {
 		p := b[uint64(i)*size:][:size]
 		es[i] = Entry{Chunk: ids.ChunkID(le.Uint64(p)), Version: ids.Version(le.Uint64(p[8:])),
 			Layer: ids.LayerID(le.Uint32(p[16:])), Block: ids.Block(le.Uint32(p[20:])),
-			Sum: le.Uint32(p[24:]), Kind: EntryKind(p[28])}
+			Sum: le.Uint32(p[24:]), Kind: EntryKind(p[28]), More: le.Uint16(p[30:])}
 		copy(es[i].Tag[:], p[entryBytes:])
-		if k := le.Uint32(p[28:]); k > 255 {
+		if k := le.Uint32(p[28:]); p[29] != 0 || es[i].More > 0 && !es[i].Kind.ranges() {
 			return nil, status.Errorf(status.Invalid, "invalid block state %d", k)
 		}
 	}

@@ -220,6 +220,11 @@ const (
 	// FlagSparse makes a Read with FlagEntries return no data if all its blocks are holes. Stores
 	// that predate the flag send zeros.
 	FlagSparse uint16 = 1 << 15
+	// FlagRanges lets the reply to a Newer or List contain ranges (Entry.More). If such a List has a
+	// Limit, and more entries than that, the reply has FlagMore and no entries. Stores that predate the
+	// flag ignore it, and close the connection if an Install has a range. The others set it in each
+	// Seal reply.
+	FlagRanges = FlagSparse
 )
 
 // Room is the kind of data for which a store has free space. Writers check it before they assign a
@@ -255,7 +260,7 @@ const (
 // Tag is the AES-GCM authentication tag of an encrypted block. It is zero for an unencrypted block.
 type Tag [tagBytes]byte
 
-// Entry is the state of one block of one chunk.
+// Entry is the state of one block of one chunk, or of a range of its blocks.
 type Entry struct {
 	Chunk   ids.ChunkID
 	Version ids.Version
@@ -263,7 +268,8 @@ type Entry struct {
 	Block   ids.Block
 	Sum     uint32 // SealedSum of an EntryData
 	Kind    EntryKind
-	Tag     Tag // of an EntryData that is encrypted; zero: none
+	Tag     Tag    // of an EntryData that is encrypted; zero: none
+	More    uint16 // following blocks with the same state; only for EntryZero and EntryHole (see FlagRanges)
 }
 
 // Request is one request. Kind determines which fields are used.
