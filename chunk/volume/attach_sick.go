@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // flushedSuffices reports whether the only in-sync replicas that a chunk lacks are sick ones that have
@@ -49,20 +49,32 @@ func (e *Engine) aloneHaveFlushed(sick []*replica) bool {
 	if a.phase != attachList && a.phase != attachCopy {
 		return false
 	}
-	for k := range a.best {
-		var flushed, others ids.Version
-		for r, has := range a.has {
-			if v := has[k].Version; !slices.Contains(sick, r) {
-				others = max(others, v)
-			} else if v <= r.durable {
-				flushed = max(flushed, v)
-			}
-		}
-		if flushed > others {
+	other := func(n uint16) bool { return n > 0 && !slices.Contains(sick, e.replicas[n-1]) }
+	for set := range a.flushedOn {
+		if !slices.ContainsFunc(set[:], other) {
 			return true
 		}
 	}
-	return false
+	return !a.surveyed && slices.ContainsFunc(a.cursors, func(u *cursor) bool { // entries that are not compared yet
+		return slices.Contains(sick, u.r) && slices.ContainsFunc(u.entries, func(en wire.Entry) bool { return en.Version <= u.r.durable })
+	})
+}
+
+// noteFlushed takes the states of a block by position. For each that was flushed, it records which members
+// have that state or a newer one.
+func (a *reconciliation) noteFlushed(c *chunk, has []wire.Entry) {
+	for pos, en := range has {
+		if en.Version == 0 || en.Version > c.replicas[pos].durable {
+			continue
+		}
+		var set layoutKey
+		for i, r := range c.replicas {
+			if has[i].Version >= en.Version {
+				set[i] = uint16(r.index + 1)
+			}
+		}
+		a.flushedOn[set] = true
+	}
 }
 
 // goOnWithout restarts the attach without dispensable members.

@@ -183,8 +183,8 @@ func (t *table) name(c *chunk, id ids.ChunkID) {
 	}
 }
 
-// withID returns the chunk with an id, or nil.
-func (t *table) withID(id ids.ChunkID) *chunk {
+// searchID returns the position of an id in byID, or else that of the next id.
+func (t *table) searchID(id ids.ChunkID) (int, bool) {
 	compare := func(c *chunk, id ids.ChunkID) int { return cmp.Compare(c.id, id) }
 	if t.byID == nil {
 		t.byID = make([]*chunk, 0, t.count)
@@ -195,7 +195,23 @@ func (t *table) withID(id ids.ChunkID) *chunk {
 		}
 		slices.SortFunc(t.byID, func(a, b *chunk) int { return compare(a, b.id) })
 	}
-	i, ok := slices.BinarySearchFunc(t.byID, id, compare)
+	return slices.BinarySearchFunc(t.byID, id, compare)
+}
+
+// firstByID returns the matching chunk with the lowest id at or above from, or nil.
+func (t *table) firstByID(from ids.ChunkID, match func(*chunk) bool) *chunk {
+	i, _ := t.searchID(from)
+	for _, c := range t.byID[i:] {
+		if t.at(c.index) == c && match(c) {
+			return c
+		}
+	}
+	return nil
+}
+
+// withID returns the chunk with an id, or nil.
+func (t *table) withID(id ids.ChunkID) *chunk {
+	i, ok := t.searchID(id)
 	if !ok || t.at(t.byID[i].index) != t.byID[i] {
 		return nil
 	}

@@ -127,3 +127,14 @@ func TestResyncOfPartlyOverwrittenRange(t *testing.T) {
 		t.Errorf("one trim took %+v", got)
 	}
 }
+
+func TestAttachAfterTrimListsRanges(t *testing.T) {
+	s := wideStage(t)
+	s.trimAll()
+	s.gates[0].kill()
+	s.traffic = traffic{}
+	s.do([]string{"attach", "host-1"})
+	if got := s.traffic; s.gates[0].e.State() != volume.Serving || got.bytes > 8<<10 || got.requests[wire.Newer] != hosts {
+		t.Errorf("%v after %+v", s.gates[0].e.State(), got)
+	}
+}
