@@ -17,7 +17,7 @@ func (n *node) downgradeRequest(q *wire.Request) *wire.Request {
 	case !n.lacksRanges():
 	case q.Kind == wire.Newer || q.Kind == wire.List:
 		q.Flags &^= wire.FlagRanges
-	case slices.ContainsFunc(q.Entries, func(en wire.Entry) bool { return en.More > 0 }):
+	case q.Kind == wire.Chunks || slices.ContainsFunc(q.Entries, func(en wire.Entry) bool { return en.More > 0 }):
 		n.w.violate("P7", "%s runs an older release, and cannot decode this %s request", n.name, q.Kind)
 	}
 	return q

@@ -268,7 +268,7 @@ func (s *Store) handle(c *caller, q *wire.Request, out *outbox) error {
 		return s.seal(c, q, out)
 	case wire.Drop:
 		return s.drop(c, q, out)
-	case wire.Newer, wire.Digest, wire.List, wire.Stat, wire.Damaged:
+	case wire.Newer, wire.Digest, wire.List, wire.Stat, wire.Damaged, wire.Chunks:
 		return s.query(c, v, q, out)
 	case wire.Layers:
 		return s.setLayers(c, v, q, out)

@@ -21,7 +21,7 @@ import (
 //     reports the sizes of the two layers.
 //  2. Chunk by chunk, these members move the layer's blocks up to the child. If the child is frozen
 //     and much smaller, they move its blocks down to the layer instead. A much smaller top
-//     defers the merge (deferred_merge.go).
+//     defers the merge (deferred_merge.go). Chunks with nothing to move are skipped (chunk_selection.go).
 //  3. When all of them have merged all chunks, metadata prunes the layer, or records that it is
 //     kept. No other merge starts until that outcome is known, because a layer that may already be
 //     gone must not receive another layer's blocks.
@@ -247,7 +247,7 @@ func (e *Engine) chooseDirection(rc *reclaim) {
 		e.chooseDeferral(rc)
 		return
 	}
-	rc.down, rc.announced = rc.down && rc.sizes[0] > stayRatio*rc.sizes[1], true
+	rc.down = rc.down && rc.sizes[0] > stayRatio*rc.sizes[1]
 	if first, _ := e.firstMovable(); rc.source() < first {
 		e.reclaimUpward = slices.DeleteFunc(e.reclaimUpward, func(m merge) bool { return !slices.Contains(e.layers.merges, m) })
 		e.reclaimUpward = append(e.reclaimUpward, rc.merge)
@@ -255,6 +255,7 @@ func (e *Engine) chooseDirection(rc *reclaim) {
 		return
 	}
 	e.compare = nil // its lists would name blocks that have moved
+	e.selectMergeChunks(rc)
 }
 
 // mergeChunks keeps up to reclaimChunks merges running, and finally reports to metadata.

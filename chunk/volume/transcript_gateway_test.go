@@ -173,6 +173,8 @@ func (g *gateway) ask(m *volume.MetaCall) {
 		cmd.Op = &pb.Command_Allocate{Allocate: a}
 	case m.Change != nil:
 		cmd.Op = &pb.Command_ChangeMembers{ChangeMembers: m.Change}
+	case m.Prune != nil:
+		cmd.Op = &pb.Command_PruneLayer{PruneLayer: m.Prune}
 	case m.HandOver != nil:
 		cmd.Op = &pb.Command_HandOver{HandOver: m.HandOver}
 	case m.Detach != nil:

@@ -21,6 +21,7 @@ type server struct {
 	frozen bool
 	held   []func() // requests that arrived while it was frozen
 	conns  []*conn
+	tamper func(*wire.Reply) // may be nil
 }
 
 func newServer(s *stage, i int) *server {
@@ -91,6 +92,9 @@ func (c *conn) Replies(rs []*wire.Reply) {
 	for _, r := range rs {
 		c.g.s.traffic.bytes += len(wire.AppendReply(nil, r)) + len(r.Data)
 		r := *r
+		if c.n.tamper != nil {
+			c.n.tamper(&r)
+		}
 		r.Data = slices.Clone(r.Data)
 		c.g.s.after(hop, func() {
 			if c.ended {

@@ -162,7 +162,11 @@ const (
 	// holds nothing of Chunk any more. Older servers close the connection, so it is sent only to a
 	// store that has reported the sizes of the layers (see Stat). Fenced.
 	MergeDown Kind = 18
-	kindCount Kind = 19
+	// Chunks returns in Reply.Digests the ids of the volume's chunks, from id Limit on, that may have an
+	// entry above Version, or, if that is 0, that have an entry in Layer. If the reply has FlagMore,
+	// continue at Reply.Count64. It is sent only to a store that has announced FlagRanges. Fenced.
+	Chunks    Kind = 19
+	kindCount Kind = 20
 )
 
 // Frame flags.
@@ -414,7 +418,7 @@ func mix(x uint64) uint64 {
 // String returns the kind's name.
 func (k Kind) String() string {
 	names := [...]string{"?", "hello", "ping", "write", "zero", "flush", "read", "seal", "newer", "digest",
-		"list", "install", "drop", "stat", "settle", "layers", "merge", "damaged", "merge-down"}
+		"list", "install", "drop", "stat", "settle", "layers", "merge", "damaged", "merge-down", "chunks"}
 	if int(k) < len(names) {
 		return names[k]
 	}
