@@ -47,11 +47,7 @@ func TestMergeVisitsChunkThatOneMemberLists(t *testing.T) {
 	s := wideStage(t)
 	s.smallSnapshot()
 	for _, n := range []*server{s.servers[0], s.servers[2]} {
-		n.tamper = func(r *wire.Reply) {
-			if r.Kind == wire.Chunks {
-				r.Digests = nil
-			}
-		}
+		n.tamperWith(wire.Chunks, func(r *wire.Reply) { r.Digests = nil })
 	}
 	if got := s.deleteSmallSnapshot(); got.requests[wire.Merge] != hosts {
 		t.Errorf("%+v, want one chunk merged", got)

@@ -30,6 +30,8 @@ type join struct {
 	asked    bool        // its addition was requested, and may take effect until the outcome is known
 	dead     bool        // it has failed since that request
 
+	selecting int // outstanding answers that may shorten the queue (join_changes.go)
+
 	chunks int           // initial length of queue
 	began  time.Duration // when the queue was filled
 }
@@ -102,6 +104,7 @@ func (e *Engine) beginJoin(r *replica) {
 		}
 		jn.chunks, jn.began = len(jn.queue), e.now
 		e.beginCopy(r, jn)
+		e.selectJoinChunks(r, jn)
 	})
 }
 
@@ -127,6 +130,9 @@ func (e *Engine) beginCopy(r *replica, jn *join) {
 func (e *Engine) stepJoin(r *replica, jn *join) {
 	switch jn.phase {
 	case joinCopy:
+		if jn.selecting > 0 {
+			return
+		}
 		for r.join == jn && jn.active < joinChunks && len(jn.queue) > 0 {
 			c := jn.queue[0]
 			if !c.heldBy(r) { // a shrink removed the chunk, or its replica here was dropped
@@ -228,7 +234,7 @@ func (e *Engine) settleJoin(r *replica, jn *join) {
 func (e *Engine) added(r *replica) {
 	dead := r.join != nil && r.join.dead
 	r.inSync, r.intact, r.join, r.joinTries, r.mergeFrom = true, true, nil, 0, 0
-	r.readFailures = 0
+	r.readFailures, r.history = 0, memberHistory{repaired: r.history.repaired}
 	r.outages.end(e.now, r.outSince, e.cfg.Grace)
 	e.stats.Joined++
 	e.retryRepairs()

@@ -255,6 +255,7 @@ func (e *Engine) chooseDirection(rc *reclaim) {
 		return
 	}
 	e.compare = nil // its lists would name blocks that have moved
+	e.noteMerge()
 	e.selectMergeChunks(rc)
 }
 

@@ -277,6 +277,7 @@ func (e *Engine) changed(ev *MetaDone) {
 func (e *Engine) excluded(r *replica) {
 	if r.inSync {
 		e.stats.Excluded++
+		e.noteExclusion(r)
 		r.outages.begin(e.now, r.kept)
 	}
 	r.inSync, r.excluding, r.doubt, r.resyncAt, r.join = false, false, false, 0, nil

@@ -50,6 +50,7 @@ type replica struct {
 	joinAfter       time.Duration // backoff: earliest start of the next join
 	joinTries       int           // failed joins since the last success
 	joinedBytes     uint64
+	history         memberHistory
 
 	merging     int           // outstanding merge requests
 	mergeFrom   ids.LayerID   // out of sync: the first layer created since; 0 if unknown

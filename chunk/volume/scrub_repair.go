@@ -62,6 +62,7 @@ func (e *Engine) askDamage() {
 // noteRepair counts a block that r has accepted in place of a damaged one.
 func (e *Engine) noteRepair(r *replica) {
 	e.stats.Repaired++
+	r.history.repaired = true
 	r.unflushed = true
 }
 

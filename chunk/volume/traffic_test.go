@@ -27,6 +27,11 @@ const (
 // wideStage returns an attached volume of 2 GiB, with one flushed block in each chunk.
 func wideStage(t *testing.T) *stage {
 	s := stageOf(t, wideChunks*wideChunk, wideChunk)
+	s.confirms = true
+	for _, n := range s.servers {
+		n.stop()
+		n.start()
+	}
 	s.do([]string{"attach", "host-1"})
 	for c := range uint64(wideChunks) {
 		s.commit(c * wideChunk)

@@ -34,6 +34,8 @@ type stage struct {
 	servers []*server
 	lines   []*line
 	traffic traffic
+
+	confirms bool // stores confirm their runs, and so report log positions
 }
 
 type event struct {

@@ -19,6 +19,8 @@ type server struct {
 	disk   *disk.Mem
 	store  *store.Store // nil: the process is not running
 	frozen bool
+	boots  int
+	runs   uint64
 	held   []func() // requests that arrived while it was frozen
 	conns  []*conn
 	tamper func(*wire.Reply) // may be nil
@@ -34,7 +36,11 @@ func newServer(s *stage, i int) *server {
 }
 
 func (n *server) start() {
-	st, err := store.Open(store.Config{Disk: n.disk, BootID: "boot", Cluster: "story", Run: 1})
+	n.runs++
+	st, err := store.Open(store.Config{Disk: n.disk, BootID: fmt.Sprint("boot-", n.boots), Cluster: "story", Run: n.runs})
+	if err == nil && n.s.confirms {
+		err = st.Confirm()
+	}
 	if err != nil {
 		n.s.t.Fatal(err)
 	}

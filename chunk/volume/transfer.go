@@ -73,10 +73,11 @@ func unreadable(rep *wire.Reply) bool {
 	return rep.Kind == wire.Read && rep.Status == status.Corrupt && rep.Flags&wire.FlagUnreadable != 0
 }
 
-// noteSeal takes the store's features from a reply, if that is to a Seal.
+// noteSeal takes the store's features and the state of its log from a reply, if that is to a Seal.
 func (r *replica) noteSeal(rep *wire.Reply) {
 	if rep.Kind == wire.Seal && rep.Status == status.OK {
 		r.tellsUnreadable, r.ranges = rep.Flags&wire.FlagUnreadable != 0, rep.Flags&wire.FlagRanges != 0
+		r.history.diverged = r.history.diverged || !r.logContinues(rep)
 	}
 }
 
@@ -290,6 +291,7 @@ func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: entriesFor(r, es), Data: data}
 		if c := e.chunks.withID(q.Chunk); c != nil {
 			q.Durable = c.label()
+			e.noteInstall(r, c, es)
 		}
 		if t.placed {
 			q.Flags = wire.FlagPlaced
