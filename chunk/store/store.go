@@ -468,8 +468,12 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 	}
 	if now-s.markAt >= markEvery && (s.durable > s.marked || len(s.unlogged) > 0) && s.roomFor(0, reserveSystem) {
 		s.markAt = now
+		announced := len(s.unlogged) > 0
 		if err := s.makeRoom(batchRoom, 0); err != nil { // a new batch records the durable LSN
 			return err
+		}
+		if announced { // no flush may follow
+			s.whenDurable(func(*outbox) {})
 		}
 	}
 	if err := s.checkpointStep(now); err != nil {

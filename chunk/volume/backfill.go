@@ -32,7 +32,7 @@ type backfill struct {
 	from     ids.Version // from the copy phase on, the target is sent every write ≥ from
 	source   *replica    // set during the copy phase
 	mark     uint64      // version counter when the target became required
-	required bool        // writes wait for the target; flushes already wait for every in-sync member
+	required bool        // writes, and their flushes, wait for the target
 	asked    bool        // the commit was requested and may have happened
 	unclear  bool        // the target went out of sync after the commit was requested; metadata will report whether it counts
 	hinted   bool        // requested by a placement hint
@@ -208,8 +208,8 @@ func (e *Engine) requireBackfill(f *backfill) {
 	}
 }
 
-// flushBackfill makes the new replica durable. Every client flush since it became required also
-// covers it, because its store is an in-sync member.
+// flushBackfill makes the new replica durable. The writes since it became required are flushed
+// there as on any replica.
 func (e *Engine) flushBackfill(f *backfill) {
 	f.phase = backfillFlush
 	try := f.tries

@@ -43,7 +43,6 @@ type job struct {
 	done       bool
 	placed     bool // the stores have space for it
 	full       bool // listed in fullState
-	parked     bool // it has no version yet, because it or a predecessor waits for space
 	lastFull   bool // at its last retry, only one store had not accepted it
 	orphan     bool // a connection was lost with one of its requests, so the job is never reused
 	startedAt  time.Duration
@@ -140,7 +139,7 @@ func (e *Engine) issue(j *job) {
 	if !e.isCharged(j) || !e.hasKey(j) || !e.findRoom(j) {
 		return
 	}
-	j.merging, j.parked = false, false
+	j.merging = false
 	e.counter++
 	j.version, j.layer = ids.MakeVersion(e.epoch, e.counter), e.layers.top
 	if !j.zero() {
