@@ -32,6 +32,7 @@ type pending struct{ frames, cookie uint64 }
 type gateway struct {
 	size     uint64
 	log      *log
+	direct   *directReader // nil if the log is a file
 	replicas [2]*replica
 	frames   uint64 // created so far
 	unsent   []byte // frames
@@ -47,15 +48,25 @@ func (g *gateway) serve(conn *net.UnixConn) {
 	}
 	check(conn.SetWriteBuffer(512 << 10))
 	c := &client{socket: newSocket(conn)}
-	poll := newPoller(g.replicas[0].fd, g.replicas[1].fd, c.fd)
+	fds := []int{g.replicas[0].fd, g.replicas[1].fd, c.fd}
+	if g.direct != nil {
+		fds = append(fds, g.direct.signal)
+	}
+	poll := newPoller(fds...)
 	for connected := true; connected; g.finishBatch(c) {
 		for _, e := range poll.wait() {
-			if int(e.Fd) < len(g.replicas) {
+			switch {
+			case int(e.Fd) < len(g.replicas):
 				g.replicas[e.Fd].receive()
-			} else {
+			case fds[e.Fd] == c.fd:
 				connected = c.fill() && c.handleRequests(g)
+			default:
+				g.direct.poll(c)
 			}
 		}
+	}
+	for g.direct != nil && g.direct.inFlight > 0 {
+		g.direct.collect(c, 1)
 	}
 	g.pending = nil
 	check(errors.Join(unix.Close(poll.fd), unix.Close(c.fd)))

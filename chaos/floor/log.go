@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"hash/crc32"
+	"io"
 	"math/rand/v2"
 	"unsafe"
 
@@ -32,19 +33,20 @@ func verify(block uint64, sum uint32, data []byte) error {
 // iocb and ioEvent are the structures of Linux AIO.
 type (
 	iocb struct {
-		slab, _                uint64
+		tag, _                 uint64
 		opcode, _              uint16
 		fd                     uint32
 		buffer, length, offset uint64
-		_, _                   uint64
+		_                      uint64
+		flags, eventFD         uint32
 	}
 	ioEvent struct {
-		slab, _   uint64
+		tag, _    uint64
 		result, _ int64
 	}
 )
 
-const opcodeWrite = 1
+const opcodeRead, opcodeWrite = 0, 1
 
 // log is a sequence of batches, each a header block followed by data blocks. It is staged in a ring
 // of shared memory, which could survive the process as the page cache does, and goes to the disk
@@ -67,11 +69,15 @@ type log struct {
 	events   [slabs]ioEvent
 }
 
-// openLog creates a log of twice the disk's size. It writes the whole file, so that no measured
-// write allocates blocks.
-func openLog(path string, diskBytes int64) *log {
+// openLog uses a whole block device, or creates a file of twice the disk's size. It writes all of that
+// file, so that no measured write allocates blocks.
+func openLog(path string, diskBytes int64, device bool) *log {
+	flags := unix.O_RDWR | unix.O_EXCL | unix.O_NOATIME
+	if !device {
+		flags |= unix.O_CREAT
+	}
 	l := &log{
-		buffered:  must(unix.Open(path, unix.O_RDWR|unix.O_CREAT|unix.O_EXCL|unix.O_NOATIME, 0o600)),
+		buffered:  must(unix.Open(path, flags, 0o600)),
 		direct:    must(unix.Open(path, unix.O_RDWR|unix.O_DIRECT, 0)),
 		ring:      must(unix.Mmap(-1, 0, ringBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANON)),
 		positions: make([]int64, diskBytes/blockBytes),
@@ -79,7 +85,8 @@ func openLog(path string, diskBytes int64) *log {
 		request:   &iocb{},
 	}
 	must(rand.NewChaCha8([32]byte{}).Read(l.ring)) // a virtual disk might not store zeros
-	for l.fileBytes < 2*diskBytes {
+	l.fileBytes = must(unix.Seek(l.direct, 0, io.SeekEnd)) / ringBytes * ringBytes
+	for !device && l.fileBytes < 2*diskBytes {
 		l.fileBytes += int64(must(unix.Pwrite(l.direct, l.ring, l.fileBytes)))
 	}
 	check(unix.Fsync(l.direct))
@@ -121,7 +128,7 @@ func (l *log) submit() {
 	}
 	slab := slabOf(l.submitted)
 	*l.request = iocb{
-		slab: uint64(slab), opcode: opcodeWrite, fd: uint32(l.direct), offset: uint64(l.submitted % l.fileBytes),
+		tag: uint64(slab), opcode: opcodeWrite, fd: uint32(l.direct), offset: uint64(l.submitted % l.fileBytes),
 		buffer: uint64(uintptr(unsafe.Pointer(&l.staged(l.submitted)[0]))), length: uint64(l.tail - l.submitted),
 	}
 	must(call(unix.SYS_IO_SUBMIT, l.aio, 1, uintptr(unsafe.Pointer(&l.request)), 0))
@@ -135,7 +142,7 @@ func (l *log) awaitWrite() {
 		if e.result < 0 {
 			check(fmt.Errorf("cannot write the log: %w", unix.Errno(-e.result)))
 		}
-		l.inFlight[e.slab]--
+		l.inFlight[e.tag]--
 	}
 }
 
@@ -147,8 +154,8 @@ func (l *log) sync() {
 	must(call(unix.SYS_FDATASYNC, uintptr(l.buffered), 0, 0, 0))
 }
 
-// read fills b from a block on, with one system call for each contiguous run.
-func (l *log) read(block uint64, b []byte) {
+// read fills b from a block on. It leaves each contiguous run that is only on the disk to fetch.
+func (l *log) read(block uint64, b []byte, fetch func(b []byte, offset int64)) {
 	for len(b) > 0 {
 		at, n := l.positions[block], blockBytes
 		for at > 0 && n < len(b) && l.positions[block+uint64(n/blockBytes)] == at+int64(n) {
@@ -160,15 +167,24 @@ func (l *log) read(block uint64, b []byte) {
 		case at/slabBytes > l.tail/slabBytes-slabs:
 			copy(b[:n], l.staged(at))
 		default:
-			must(transfer(unix.SYS_PREAD64, l.buffered, b[:n], at%l.fileBytes))
+			fetch(b[:n], at%l.fileBytes)
 		}
-		intact := at > 0 && l.tail-at < l.fileBytes // the log has not wrapped around over it
-		for ; n > 0; n, block, b = n-blockBytes, block+1, b[blockBytes:] {
-			if intact {
-				check(verify(block, l.sums[block], b[:blockBytes]))
-			} else {
-				checksum(b[:blockBytes]) // the same work
-			}
+		block, b = block+uint64(n/blockBytes), b[n:]
+	}
+}
+
+func (l *log) fetchBuffered(b []byte, offset int64) {
+	must(transfer(unix.SYS_PREAD64, l.buffered, b, offset))
+}
+
+// verifyRead checks the result of a read that began when the log ended at tail.
+func (l *log) verifyRead(block uint64, b []byte, tail int64) {
+	for ; len(b) > 0; block, b = block+1, b[blockBytes:] {
+		// The block may have been written since, or the log may have wrapped around over it.
+		if at := l.positions[block]; at > 0 && at < tail && l.tail-at < l.fileBytes {
+			check(verify(block, l.sums[block], b[:blockBytes]))
+		} else {
+			checksum(b[:blockBytes]) // the same work
 		}
 	}
 }

@@ -92,6 +92,8 @@ func (c *client) handleRequests(g *gateway) bool {
 			g.await(c.cookie, true)
 		case (c.offset|length)%blockBytes != 0 || length == 0 || c.offset > g.size || length > min(g.size-c.offset, maxLength):
 			return false
+		case command == commandRead && g.direct != nil:
+			g.direct.start(c, int(length))
 		case command == commandRead:
 			c.read(g.log, int(length))
 		case command == commandWrite:
@@ -120,7 +122,8 @@ func (c *client) read(log *log, length int) {
 	c.reply(c.cookie)
 	at := len(c.replies)
 	c.replies = slices.Grow(c.replies, length)[:at+length]
-	log.read(c.offset/blockBytes, c.replies[at:])
+	log.read(c.offset/blockBytes, c.replies[at:], log.fetchBuffered)
+	log.verifyRead(c.offset/blockBytes, c.replies[at:], log.tail)
 	if len(c.replies) >= recordBytes/4 { // let the client work on these meanwhile
 		c.sendReplies()
 	}
