@@ -37,7 +37,7 @@ type Config struct {
 
 // packages maps the programs that benchmarks need to their Debian packages.
 var packages = map[string]string{"fio": "fio", "qemu-nbd": "qemu-utils", "nbdkit": "nbdkit", "restic": "restic",
-	"qemu-system-x86_64": "qemu-system-x86", "qemu-storage-daemon": "qemu-system-common"}
+	"qemu-system-x86_64": "qemu-system-x86", "qemu-storage-daemon": "qemu-system-common", "mkfs.ext4": "e2fsprogs", "nbdfuse": "libnbd-bin"}
 
 // defaults fills in the zero fields and checks that the programs are installed.
 func (c *Config) defaults(programs ...string) error {
@@ -135,20 +135,36 @@ func (b *bench) fill(ctx context.Context, sides []side, jobs []job) error {
 }
 
 func (b *bench) turns(ctx context.Context, sides []side, jobs []job) error {
+	return b.interleave(jobs, len(sides), func(j job, k int) (sample, error) {
+		s, err := b.run(ctx, j, sides[k], b.cfg.Each)
+		return s, labelled(sides[k].label(), err)
+	})
+}
+
+// labelled says where an error occurred. It returns nil for nil.
+func labelled(label string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", label, err)
+}
+
+// interleave collects the samples of all rounds. run runs a job on side k.
+func (b *bench) interleave(jobs []job, sides int, run func(j job, k int) (sample, error)) error {
 	b.samples = map[string][][]sample{}
 	for round := range b.cfg.Rounds {
 		for _, j := range jobs {
 			b.cfg.talk("round %d of %d: %s", round+1, b.cfg.Rounds, j.name)
 			if round == 0 {
-				b.samples[j.name] = make([][]sample, len(sides))
+				b.samples[j.name] = make([][]sample, sides)
 			}
-			for _, k := range order(len(sides), round) {
+			for _, k := range order(sides, round) {
 				if err := b.settle(); err != nil {
 					return err
 				}
-				s, err := b.run(ctx, j, sides[k], b.cfg.Each)
+				s, err := run(j, k)
 				if err != nil {
-					return fmt.Errorf("%s: %w", sides[k].label(), err)
+					return err
 				}
 				b.samples[j.name][k] = append(b.samples[j.name][k], s)
 			}
@@ -172,8 +188,12 @@ func order(sides, round int) []int {
 }
 
 // settle writes back the dirty pages of the last run, which would otherwise slow the next one.
-func (b *bench) settle() error {
-	d, err := os.Open(cmp.Or(b.cfg.Dir, os.TempDir()))
+func (b *bench) settle() error { return syncFileSystem(b.cfg.parentDir()) }
+
+func (c *Config) parentDir() string { return cmp.Or(c.Dir, os.TempDir()) }
+
+func syncFileSystem(dir string) error {
+	d, err := os.Open(dir)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -203,29 +202,12 @@ func (d *database) stream(ctx context.Context, meanwhile func() error) (float64,
 }
 
 // commit starts a commit every interval, or when the previous one ends if that is later.
-func (d *database) commit(ctx context.Context, interval time.Duration) (_ Commits, err error) {
-	dev, err := nbdclient.Dial(ctx, d.uris[1], nil)
+func (d *database) commit(ctx context.Context, interval time.Duration) (Commits, error) {
+	l, err := randomWrite(databaseBytes, ids.BlockSize).flushed().repeatFor(ctx, d.uris[1], interval, d.cfg.Each)
 	if err != nil {
 		return Commits{}, err
 	}
-	defer func() { err = errors.Join(err, dev.Close()) }()
-	var ms []float64
-	data, began := slices.Repeat([]byte{1}, ids.BlockSize), time.Now()
-	for due := began; len(ms) == 0 || time.Since(began) < d.cfg.Each; {
-		start := time.Now()
-		_, err := dev.WriteAt(data, rand.Int64N(databaseBytes/ids.BlockSize)*ids.BlockSize)
-		if err := errors.Join(err, dev.Flush(), ctx.Err()); err != nil {
-			return Commits{}, err
-		}
-		ms = append(ms, inMs(time.Since(start)))
-		if due = due.Add(interval); time.Until(due) <= 0 {
-			due = time.Now()
-		} else if err := linux.Sleep(ctx, time.Until(due)); err != nil {
-			return Commits{}, err
-		}
-	}
-	slices.Sort(ms)
-	return Commits{float64(len(ms)) / time.Since(began).Seconds(), ms[len(ms)*99/100]}, nil
+	return Commits{l.perSecond, l.p99()}, nil
 }
 
 func (r *DatabaseResult) table() string {

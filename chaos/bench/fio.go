@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // job is one kind of load, the same for every side.
@@ -27,6 +28,9 @@ type job struct {
 	depth      int      // operations in flight, on each disk
 	fsync      bool     // a flush after every write, as a database's log does
 	several    bool     // on all of a side's small disks at once
+	disk       int      // otherwise on this disk,
+	moreDisks  int      // and on so many after it
+	options    []string // extra arguments for fio
 	env        []string // extra environment for fio
 	target     float64  // minimum ratio of IOPS to the other server's; 0: no target
 	cpu        float64  // maximum ratio of server CPU time per I/O; 0: no target
@@ -37,6 +41,18 @@ type job struct {
 
 func (j job) reads() bool  { return !strings.HasSuffix(j.rw, "write") }
 func (j job) writes() bool { return !strings.HasSuffix(j.rw, "read") }
+
+// newOffsets is the option that makes a random job differ from its last run, whose data may be cached.
+const newOffsets = "--randrepeat=0"
+
+// selectJobs returns the jobs that have part in their name.
+func selectJobs(all []job, part string) ([]job, error) {
+	selected := slices.DeleteFunc(slices.Clone(all), func(j job) bool { return !strings.Contains(j.name, part) })
+	if len(selected) == 0 {
+		return nil, status.Errorf(status.Invalid, "no workload has %q in its name; try write, read, flush, 4k, 64k, 1M or \"depth 1\"", part)
+	}
+	return selected, nil
+}
 
 // severalDisks is the number of small disks that some jobs use. Together they are as large as a
 // side's main disk.
@@ -62,6 +78,14 @@ func diskSizes(sizeBytes uint64, jobs []job) []uint64 {
 // fill writes every block once, so that no side serves holes.
 var fill = job{name: "fill", rw: "write", block: "1M", depth: 4}
 
+// fillDisk writes and flushes the first sizeBytes of a disk.
+func fillDisk(ctx context.Context, s side, disk int, sizeBytes uint64, options ...string) error {
+	j := fill
+	j.disk, j.finalFlush, j.options = disk, true, options
+	_, err := runFio(ctx, j, s, sizeBytes, 0)
+	return err
+}
+
 // sample is one run of one job on one side.
 type sample struct {
 	IOPerS      float64
@@ -70,8 +94,10 @@ type sample struct {
 	ClientCPUUs float64 // per I/O, fio's own
 	IOs         float64
 
-	// Per I/O, and only from runAtFullCost.
-	HousekeepingCPUUs, DiskKiB float64
+	// Per I/O, and only from addDeferredCosts.
+	HousekeepingCPUUs, DiskKiB, ReadKiB float64
+
+	Neighbour Commits // if there is one
 }
 
 // fioReport is the part of fio's JSON that is used.
@@ -99,7 +125,7 @@ func (s fioSide) p99() float64 { return s.Clat.Percentile["99.000000"] }
 // args returns fio's arguments for the job on a side. It runs for d, or once over the whole disk if
 // d is zero.
 func (j job) args(s side, sizeBytes uint64, d time.Duration) []string {
-	first, last := 0, 0
+	first, last := j.disk, j.disk+j.moreDisks
 	if j.several {
 		first, last, sizeBytes = 1, severalDisks, sizeBytes/severalDisks
 	}
@@ -123,6 +149,7 @@ func (j job) args(s side, sizeBytes uint64, d time.Duration) []string {
 	if d > 0 {
 		args = append(args, "--runtime="+strconv.FormatInt(d.Milliseconds(), 10)+"ms")
 	}
+	args = append(args, j.options...)
 	for i := first; i <= last; i++ {
 		args = append(append(args, "--name="+diskName(i)), s.engine(i)...)
 	}

@@ -18,7 +18,7 @@ import (
 // the pause after which a store begins to defragment.
 const (
 	idleWindow  = time.Second
-	idleCPU     = idleWindow / 8
+	idleCPU     = idleWindow / 4
 	idleBytes   = 1 << 20
 	idleWindows = 300 // at most
 )
@@ -27,10 +27,11 @@ const (
 type consumed struct {
 	cpu     time.Duration
 	written uint64 // bytes, to disks
+	read    uint64 // bytes, from disks
 }
 
 func (c consumed) since(old consumed) consumed {
-	return consumed{c.cpu - old.cpu, c.written - old.written}
+	return consumed{c.cpu - old.cpu, c.written - old.written, c.read - old.read}
 }
 
 func consumedBy(s side) (c consumed, err error) {
@@ -39,27 +40,27 @@ func consumedBy(s side) (c consumed, err error) {
 		return c, err
 	}
 	for _, pid := range pids {
-		n, err := bytesWrittenBy(pid)
+		read, written, err := diskBytesOf(pid)
 		if err != nil {
 			return c, err
 		}
-		c.written += n
+		c.read, c.written = c.read+read, c.written+written
 	}
 	c.cpu, err = machines.CPUTime(pids)
 	return c, err
 }
 
-// bytesWrittenBy returns the bytes that a process has written to disks.
-func bytesWrittenBy(pid int) (n uint64, err error) {
+// diskBytesOf returns the bytes that a process has read from disks and written to them.
+func diskBytesOf(pid int) (read, written uint64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	_, rest, _ := strings.Cut(string(text), "\nwrite_bytes:")
-	if _, err := fmt.Sscan(rest, &n); err != nil {
-		return 0, fmt.Errorf("cannot read the I/O counters of process %d: %w", pid, err)
+	_, rest, _ := strings.Cut(string(text), "\nread_bytes: ")
+	if _, err := fmt.Sscanf(rest, "%d\nwrite_bytes: %d", &read, &written); err != nil {
+		return 0, 0, fmt.Errorf("cannot read the I/O counters of process %d: %w", pid, err)
 	}
-	return n, nil
+	return read, written, nil
 }
 
 // awaitIdle waits for the end of a side's housekeeping, and returns its CPU time.
@@ -130,12 +131,22 @@ func runAtFullCost(ctx context.Context, j job, s side, sizeBytes uint64, d time.
 	if x, err = runFio(ctx, j, s, sizeBytes, d); err != nil {
 		return x, err
 	}
-	housekeeping, err := awaitIdle(ctx, s)
-	if err != nil {
-		return x, err
+	err = x.addDeferredCosts(ctx, j, s, before)
+	return x, err
+}
+
+// addDeferredCosts waits for the housekeeping after a job that writes. It records that, and the disk I/O
+// since the start of the run.
+func (x *sample) addDeferredCosts(ctx context.Context, j job, s side, before consumed) error {
+	if j.writes() {
+		housekeeping, err := awaitIdle(ctx, s)
+		if err != nil {
+			return err
+		}
+		x.HousekeepingCPUUs = float64(housekeeping.Microseconds()) / x.IOs
 	}
 	after, err := consumedBy(s)
-	x.HousekeepingCPUUs = float64(housekeeping.Microseconds()) / x.IOs
-	x.DiskKiB = float64(after.since(before).written) / 1024 / x.IOs
-	return x, err
+	used := after.since(before)
+	x.DiskKiB, x.ReadKiB = float64(used.written)/1024/x.IOs, float64(used.read)/1024/x.IOs
+	return err
 }

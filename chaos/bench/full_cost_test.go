@@ -22,7 +22,7 @@ import (
 
 func TestHousekeepingExcludesIdleCPUTime(t *testing.T) {
 	const ms = time.Millisecond
-	windows := []consumed{{510 * ms, 0}, {30 * ms, 8 << 20}, {10 * ms, 4096}, {900 * ms, 0}}
+	windows := []consumed{{cpu: 510 * ms}, {cpu: 30 * ms, written: 8 << 20}, {cpu: 10 * ms, written: 4096}, {cpu: 900 * ms}}
 	got, err := cpuUntilIdle(func() (c consumed, _ error) {
 		c, windows = windows[0], windows[1:]
 		return c, nil
@@ -81,16 +81,20 @@ func TestSparseSideUsesOneBlockPerStride(t *testing.T) {
 	}
 }
 
+func buildFloor(t *testing.T, dir string) string {
+	program := floorProgram(dir + "/cairn")
+	if out, err := exec.Command("go", "build", "-o", program, "../floor").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return program
+}
+
 // The floor is a fair baseline only if it does the work: it returns what was written, also from the
 // disk, and after a flush all three logs have it.
 func TestFloorKeepsThreeReplicas(t *testing.T) {
 	const size = 16 << 20
 	dir := t.TempDir()
-	program := floorProgram(dir + "/cairn")
-	if out, err := exec.Command("go", "build", "-o", program, "../floor").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	f, err := startFloor(t.Context(), program, dir+"/f", []uint64{size})
+	f, err := startFloor(t.Context(), buildFloor(t, dir), dir+"/f", []uint64{size})
 	must(t, err)
 	defer func() { must(t, f.close()) }()
 	if pids, err := f.pids(); err != nil || len(pids) != replicas {

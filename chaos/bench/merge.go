@@ -216,7 +216,7 @@ func (b *mergeBench) written() (map[string]uint64, error) {
 		if err != nil {
 			return nil, err
 		}
-		if out[host], err = bytesWrittenBy(pid); err != nil {
+		if _, out[host], err = diskBytesOf(pid); err != nil {
 			return nil, err
 		}
 	}

@@ -101,10 +101,11 @@ func Run(ctx context.Context, cfg VolumesConfig) error {
 	if err := cfg.defaults("fio", "qemu-nbd"); err != nil {
 		return err
 	}
-	v := &volumes{bench: bench{cfg: cfg.Config, fullCost: true}}
-	if v.jobs = slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return !strings.Contains(j.name, cfg.Only) }); len(v.jobs) == 0 {
-		return status.Errorf(status.Invalid, "no workload has %q in its name; try write, read, flush, 4k, 64k, 1M or \"depth 1\"", cfg.Only)
+	selected, err := selectJobs(jobs, cfg.Only)
+	if err != nil {
+		return err
 	}
+	v := &volumes{bench: bench{cfg: cfg.Config, fullCost: true}, jobs: selected}
 	for _, name := range cfg.Beside {
 		if !slices.Contains(Others, name) {
 			return status.Errorf(status.Invalid, "cannot compare cairn with %q; choose from %s", name, strings.Join(Others, ", "))

@@ -45,7 +45,7 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchSpanCommand(), benchSpaceCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchMergeCommand(), benchLimitsCommand(), benchFloodCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchSpanCommand(), benchSpaceCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchMergeCommand(), benchLimitsCommand(), benchFloodCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
 	return cmd
 }
 
@@ -240,10 +240,14 @@ func benchReleaseCommand() *cobra.Command {
 }
 
 func loadFlags(cmd *cobra.Command, cfg *bench.Config, rounds int, each time.Duration) {
+	sizedLoadFlags(cmd, cfg, rounds, each, "1G")
+}
+
+func sizedLoadFlags(cmd *cobra.Command, cfg *bench.Config, rounds int, each time.Duration, size string) {
 	cmd.Flags().StringVar(&cfg.Dir, "dir", "", "directory for the stores (default: TMPDIR)")
 	cmd.Flags().IntVar(&cfg.Rounds, "rounds", rounds, "number of rounds per workload; medians are shown")
 	units.SpanVar(cmd.Flags(), &cfg.Each, "each", each, "duration of each run")
-	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", "1G", "size of the volumes")
+	units.SizeVar(cmd.Flags(), &cfg.SizeBytes, "size", size, "size of the volumes")
 }
 
 func benchSnapshotCommand() *cobra.Command {

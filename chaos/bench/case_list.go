@@ -1,0 +1,233 @@
+// This file defines the cases of `cairn bench cases`.
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/internal/testbed"
+	"github.com/cairnstore/cairn/internal/machines"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+var benchCases = []benchCase{
+	{name: "neighbour", figure: "p99 of 500 writes of 16k a second in ms, beside a busy database ÷ alone",
+		prepare: (*caseRun).twoVolumes, measure: (*caseRun).neighbour},
+	{name: "stream", figure: "commits a second, beside a stream of 1M writes ÷ alone",
+		prepare: (*caseRun).twoVolumes, measure: (*caseRun).stream},
+	{name: "commit", figure: "median latency in ms with 1 ms of delay, commit ÷ write",
+		delay: time.Millisecond, hardware: hardware{filesIn: testbed.MemoryDir, diskBytes: 1 << 30},
+		prepare: (*caseRun).smallVolume, measure: (*caseRun).commit},
+	{name: "wide", figure: "commits a second to one chunk, of a volume on many stores ÷ on three",
+		hardware: hardware{disks: 8, filesIn: testbed.MemoryDir, diskBytes: 1 << 30},
+		prepare:  (*caseRun).narrowAndWideVolume, measure: (*caseRun).wide},
+	{name: "scan", figure: "MiB/s of a repeated, uncached scan on a busy store, after random writes ÷ before",
+		prepare: (*caseRun).twoVolumes, measure: (*caseRun).scan},
+	{name: "unaligned", figure: "sequential 4k writes a second with 0.5 ms of delay, from sector 63 ÷ aligned",
+		delay:   500 * time.Microsecond,
+		prepare: (*caseRun).twoVolumes, measure: (*caseRun).unaligned},
+	{name: "light", figure: "CPU µs per write, 40 volumes with 25 writes a second each ÷ one at depth 32",
+		hardware: hardware{env: []string{"GOMAXPROCS=32"}}, // for the event loops of a large machine
+		prepare:  (*caseRun).manyVolumes, measure: (*caseRun).light},
+	{name: "kill", figure: "longest write in ms, after a kill -9 of a replica's host ÷ before",
+		hardware: hardware{filesIn: testbed.Dir}, // files are written with AIO, which delays the end of a process
+		prepare:  (*caseRun).smallVolume, measure: (*caseRun).kill},
+}
+
+const (
+	hotBytes = 4 << 20 // the written part of a small volume
+
+	wideStores    = 16
+	wideMaxChunks = 24
+	wideFillBytes = 16 << 20 // in each chunk; enough to make placement prefer other stores
+
+	lightVolumes   = 40
+	scanPauseRuns  = 10 // the time between two scans, in runs
+	writesNearKill = 200
+)
+
+var (
+	hotWrite   = randomWrite(hotBytes, ids.BlockSize)
+	deepWrites = job{name: "random writes", rw: "randwrite", block: "4k", depth: 32}
+)
+
+func (r *caseRun) addFilled(ctx context.Context, sizeBytes, filledBytes uint64) error {
+	if err := r.add(ctx, sizeBytes); err != nil {
+		return err
+	}
+	return fillDisk(ctx, r, len(r.uris)-1, filledBytes)
+}
+
+func (r *caseRun) smallVolume(ctx context.Context) error {
+	return r.addFilled(ctx, databaseBytes, hotBytes)
+}
+
+// twoVolumes adds a full volume and a small one.
+func (r *caseRun) twoVolumes(ctx context.Context) error {
+	if err := r.addFilled(ctx, r.cfg.SizeBytes, r.cfg.SizeBytes); err != nil {
+		return err
+	}
+	return r.smallVolume(ctx)
+}
+
+func (r *caseRun) neighbour(ctx context.Context) (contrast, error) {
+	guest := job{name: "guest", rw: "randwrite", block: "16k", depth: 4, finalFlush: true, options: []string{"--rate_iops=500", newOffsets}}
+	alone, err := runFio(ctx, guest, r, r.cfg.SizeBytes, r.cfg.Each)
+	if err != nil {
+		return contrast{}, err
+	}
+	var beside sample
+	_, err = hotWrite.flushed().repeatDuring(ctx, r.uris[1], 0, func() (err error) {
+		beside, err = runFio(ctx, guest, r, r.cfg.SizeBytes, r.cfg.Each)
+		return err
+	})
+	return contrast{beside.P99Us / 1000, alone.P99Us / 1000}, err
+}
+
+func (r *caseRun) stream(ctx context.Context) (contrast, error) {
+	db := &database{cairnSide: r.cairnSide, cfg: r.cfg}
+	alone, err := db.busy(ctx)
+	if err != nil {
+		return contrast{}, err
+	}
+	var beside Commits
+	rate, err := db.stream(ctx, func() (err error) { beside, err = db.busy(ctx); return err })
+	if err != nil {
+		return contrast{}, err
+	}
+	r.note = fmt.Sprintf("last stream: %.0f MiB/s", rate)
+	_, err = awaitIdle(ctx, r)
+	return contrast{beside.PerSecond, alone.PerSecond}, err
+}
+
+func (r *caseRun) commit(ctx context.Context) (contrast, error) {
+	writes, err := hotWrite.repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
+	if err != nil {
+		return contrast{}, err
+	}
+	commits, err := hotWrite.flushed().repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
+	return contrast{median(commits.ms), median(writes.ms)}, err
+}
+
+// narrowAndWideVolume grows the second volume until it has spread over wideStores.
+func (r *caseRun) narrowAndWideVolume(ctx context.Context) error {
+	if err := errors.Join(r.smallVolume(ctx), r.add(ctx, wideMaxChunks*ids.DefaultChunkBytes)); err != nil {
+		return err
+	}
+	for chunk := range wideMaxChunks {
+		if err := fillDisk(ctx, r, 1, wideFillBytes, fmt.Sprint("--offset=", chunk*ids.DefaultChunkBytes)); err != nil {
+			return err
+		}
+		stores, err := r.placed(ctx, 1)
+		if r.note = fmt.Sprintf("%d stores", len(stores)); err != nil || len(stores) >= wideStores {
+			return err
+		}
+		if err := linux.Sleep(ctx, 500*time.Millisecond); err != nil { // placement learns of the data from heartbeats
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *caseRun) wide(ctx context.Context) (contrast, error) {
+	narrow, err := hotWrite.flushed().repeatFor(ctx, r.uris[0], 0, r.cfg.Each)
+	if err != nil {
+		return contrast{}, err
+	}
+	wide, err := hotWrite.flushed().repeatFor(ctx, r.uris[1], 0, r.cfg.Each)
+	return contrast{wide.perSecond, narrow.perSecond}, err
+}
+
+// scan runs beside 500 reads a second. The first scan after the random writes shows the store what to
+// defragment, and the second is measured.
+func (r *caseRun) scan(ctx context.Context) (x contrast, err error) {
+	scan := func(rate *float64) error {
+		return uncached(ctx, r.devices, func() error {
+			s, err := runFio(ctx, warmUp, r, r.cfg.SizeBytes, 0)
+			*rate = s.IOPerS
+			return err
+		})
+	}
+	scatter, block := deepWrites, make([]byte, ids.BlockSize)
+	scatter.once, scatter.finalFlush = true, true
+	read := request(func(dev *nbdclient.Client) error { _, err := dev.ReadAt(block, 0); return err })
+	_, err = read.repeatDuring(ctx, r.uris[1], 2*time.Millisecond, func() error {
+		if err := scan(&x.without); err != nil {
+			return err
+		}
+		if _, err := runFio(ctx, scatter, r, r.cfg.SizeBytes, 0); err != nil {
+			return err
+		}
+		return errors.Join(scan(new(float64)), linux.Sleep(ctx, scanPauseRuns*r.cfg.Each), scan(&x.with))
+	})
+	if err == nil { // the next round begins with contiguous data
+		err = fillDisk(ctx, r, 0, r.cfg.SizeBytes)
+	}
+	if err == nil {
+		_, err = awaitIdle(ctx, r)
+	}
+	return x, err
+}
+
+func (r *caseRun) unaligned(ctx context.Context) (contrast, error) {
+	j, sizeBytes := job{name: "sequential writes", rw: "write", block: "4k", depth: 16}, r.cfg.SizeBytes-1<<20
+	aligned, err := runFio(ctx, j, r, sizeBytes, r.cfg.Each)
+	if err != nil {
+		return contrast{}, err
+	}
+	j.options = []string{fmt.Sprint("--offset=", 63*512)}
+	unaligned, err := runFio(ctx, j, r, sizeBytes, r.cfg.Each)
+	return contrast{unaligned.IOPerS, aligned.IOPerS}, err
+}
+
+func (r *caseRun) manyVolumes(ctx context.Context) error {
+	for disk := range lightVolumes {
+		if err := r.add(ctx, databaseBytes); err != nil {
+			return err
+		}
+		if err := hotWrite.flushed().once(ctx, r.uris[disk]); err != nil { // allocates the chunk
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *caseRun) light(ctx context.Context) (contrast, error) {
+	j := job{name: "light load", rw: "randwrite", block: "4k", depth: 1, moreDisks: lightVolumes - 1,
+		options: []string{"--rate_iops=25", "--rate_process=poisson", newOffsets}}
+	light, err := runFio(ctx, j, r, hotBytes, 2*r.cfg.Each) // longer, so that connecting counts for little
+	if err != nil {
+		return contrast{}, err
+	}
+	deep, err := runFio(ctx, deepWrites, r, databaseBytes, r.cfg.Each)
+	return contrast{light.ServerCPUUs, deep.ServerCPUUs}, err
+}
+
+// kill spares the victim's metadata node.
+func (r *caseRun) kill(ctx context.Context) (x contrast, err error) {
+	victim := r.hosts[replicas-1]
+	longest := func(dev *nbdclient.Client, ms *float64) (err error) {
+		for i := 0; i < writesNearKill && err == nil; i++ {
+			began := time.Now()
+			err = hotWrite(dev)
+			*ms = max(*ms, inMs(time.Since(began)))
+		}
+		return errors.Join(err, dev.Flush())
+	}
+	err = request(func(dev *nbdclient.Client) error {
+		return errors.Join(longest(dev, &x.without), victim.Signal(syscall.SIGKILL), longest(dev, &x.with))
+	}).once(ctx, r.uris[0])
+	if err := errors.Join(err, victim.Stop(syscall.SIGKILL)); err != nil {
+		return x, err
+	}
+	if err := machines.Start(ctx, victim); err != nil {
+		return x, err
+	}
+	return x, r.awaitVolumes(ctx, 0)
+}

@@ -1,0 +1,211 @@
+// This file starts clusters on a testbed, from the configuration that an administrator would generate.
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/internal/testbed"
+	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// hardware describes each host of a deployment.
+type hardware struct {
+	disks     int
+	diskBytes uint64
+	filesIn   string   // the directory of thin store files; empty for block devices
+	env       []string // of the host's process
+}
+
+// A deployment is a cluster of three machines, with authentication. The machine of gatewayHost is at the
+// near end of the testbed's network, and the others are at the far end. It ends with its testbed.
+type deployment struct {
+	*cairnSide
+	hosts, metas []*machines.Daemon
+	devices      []*os.File
+}
+
+// builds returns this program and the others, and checks the options of the benchmarks on a testbed.
+func (c *Config) builds(others []string) ([]twin, error) {
+	if c.Rounds < 1 || c.Each < time.Millisecond || c.SizeBytes < 16<<20 || c.SizeBytes > 16<<30 || c.SizeBytes%(1<<20) != 0 {
+		return nil, status.Errorf(status.Invalid, "--rounds must be at least 1, --each at least 1ms, and --size a multiple of 1M from 16M to 16G")
+	}
+	builds := []twin{{name: "this build", bin: c.Bin}}
+	for _, program := range others {
+		path, err := exec.LookPath(program)
+		if err != nil {
+			return nil, status.Errorf(status.NotFound, "cannot compare with %s: %w; give the path of a cairn binary", program, err)
+		}
+		builds = append(builds, twin{name: filepath.Base(program), bin: path})
+	}
+	return builds, nil
+}
+
+// onTestbed calls measure with a new testbed, and removes that afterwards.
+func (c *Config) onTestbed(ctx context.Context, roundTrip time.Duration, measure func(*testbed.Bed) error) error {
+	bed, err := testbed.New(ctx, c.parentDir(), roundTrip)
+	if err != nil {
+		return err
+	}
+	if err = measure(bed); ctx.Err() != nil {
+		err = fmt.Errorf("the benchmark was interrupted: %w", ctx.Err())
+	}
+	return errors.Join(err, bed.Close())
+}
+
+// deploy starts a cluster with volumes of these sizes.
+func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, sizes ...uint64) (_ *deployment, err error) {
+	addresses := make([]string, replicas)
+	for i, end := range []machines.Starter{bed.Near, bed.Far, bed.Far} {
+		if addresses[i], err = bed.NewAddress(end); err != nil {
+			return nil, err
+		}
+	}
+	dir := filepath.Join(testbed.Dir, "cluster-"+addresses[0])
+	// The user's logins and settings must not apply. Without a PATH, the hosts spend no time on probing QEMU.
+	env := []string{"HOME=" + testbed.Dir, "CAIRN_SMARTCTL="}
+	command := slices.Concat([]string{"env", "-i"}, env, []string{"CAIRN_META=" + strings.Join(addresses, ":7100,") + ":7100", build.bin})
+	d := &deployment{cairnSide: &cairnSide{Cluster: cluster.Reach(dir, command), name: build.name}}
+	if _, err := d.Cairn(ctx, "config", "new", "--machines", strings.Join(addresses, ","), "--to", dir); err != nil {
+		return nil, err
+	}
+	for i, address := range addresses {
+		m, err := d.install(bed, address, hw)
+		if err != nil {
+			return nil, err
+		}
+		meta, host := m.AddDaemon(fmt.Sprint("meta-", i+1), "meta", build.bin), m.AddDaemon(fmt.Sprint("host-", i+1), "host", build.bin)
+		meta.Env, host.Env = env, slices.Concat(env, hw.env)
+		if i > 0 {
+			meta.Via, host.Via = bed.Far, bed.Far
+		}
+		d.metas, d.hosts = append(d.metas, meta), append(d.hosts, host)
+	}
+	bed.Defer(d.close)
+	if err := machines.Start(ctx, slices.Concat(d.metas, d.hosts)...); err != nil {
+		return nil, err
+	}
+	if err := d.awaitStores(ctx, replicas*hw.disks); err != nil {
+		return nil, err
+	}
+	if hw.disks > 1 { // chunks stay where they were placed
+		_, err = d.Cairn(ctx, "place", "policy", "--rebalance", "off")
+	}
+	for i := 0; i < len(sizes) && err == nil; i++ {
+		err = d.add(ctx, sizes[i])
+	}
+	return d, err
+}
+
+// install creates the machine that has an address.
+func (d *deployment) install(bed *testbed.Bed, address string, hw hardware) (*machines.Machine, error) {
+	m, err := machines.NewMachine(filepath.Join(testbed.Dir, address), machines.Hardware{})
+	if err != nil {
+		return nil, err
+	}
+	for i := range hw.disks {
+		disk := &machines.Disk{DiskSpec: machines.DiskSpec{SizeBytes: int64(hw.diskBytes)}, Path: filepath.Join(hw.filesIn, fmt.Sprint(address, "-store-", i))}
+		if hw.filesIn == "" {
+			device, err := bed.NewDevice(hw.diskBytes)
+			if err != nil {
+				return nil, err
+			}
+			disk.Loop, disk.Path, d.devices = true, device.Name(), append(d.devices, device)
+		}
+		m.Disks = append(m.Disks, disk)
+	}
+	if err := m.Install(filepath.Join(d.Dir(), address)); err != nil {
+		return nil, err
+	}
+	return m, machines.EditConfig(m.ConfigFile("host"), func(c machines.Config) { delete(c, "guard") }) // there are no VMs to fence
+}
+
+// storeRow is a row of `cairn store ls`.
+type storeRow struct{ ID, Path, State string }
+
+func (d *deployment) awaitStores(ctx context.Context, want int) error {
+	ctx, cancel := context.WithTimeout(ctx, startMaxWait)
+	defer cancel()
+	return d.Await(ctx, "all stores are ready", func(ctx context.Context) (bool, string, error) {
+		var stores []storeRow
+		err := d.Query(ctx, &stores, "store", "ls")
+		return len(stores) == want && !slices.ContainsFunc(stores, func(s storeRow) bool { return s.State != "ok" }), fmt.Sprint(stores), err
+	})
+}
+
+// awaitVolumes waits until the replicas of these disks are in sync.
+func (d *deployment) awaitVolumes(ctx context.Context, disks ...int) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpMaxWait)
+	defer cancel()
+	for _, disk := range disks {
+		err = errors.Join(err, d.WaitInSync(ctx, diskName(disk)))
+	}
+	return err
+}
+
+// placed returns how much of a disk's address space each store holds, by the store's short ID.
+func (d *deployment) placed(ctx context.Context, disk int) (map[string]uint64, error) {
+	var chunks []struct {
+		Length uint64
+		Copies []struct{ Store string }
+	}
+	err := d.Query(ctx, &chunks, "volume", "map", diskName(disk))
+	bytes := map[string]uint64{}
+	for _, chunk := range chunks {
+		for _, replica := range chunk.Copies {
+			bytes[replica.Store] += chunk.Length
+		}
+	}
+	return bytes, err
+}
+
+// pids leaves out the metadata nodes, which take no part in I/O.
+func (d *deployment) pids() (pids []int, err error) {
+	for _, host := range d.hosts {
+		if !host.Running() {
+			return nil, fmt.Errorf("a host is not running\n%s", machines.Logs(host))
+		}
+		pids = append(pids, host.Process().Pid())
+	}
+	return pids, nil
+}
+
+func (d *deployment) close() error {
+	return machines.Stop(syscall.SIGKILL, slices.Concat(d.hosts, d.metas)...)
+}
+
+// evictEvery is how long data may stay in the page cache during an uncached run.
+const evictEvery = 100 * time.Millisecond
+
+// uncached calls run, and keeps the devices out of the page cache as if they were far larger than memory.
+func uncached(ctx context.Context, devices []*os.File, run func() error) error {
+	evict := func() (err error) {
+		for _, device := range devices {
+			err = errors.Join(err, os.NewSyscallError("fadvise", unix.Fadvise(int(device.Fd()), 0, 0, unix.FADV_DONTNEED)))
+		}
+		return err
+	}
+	if err := evict(); err != nil {
+		return err
+	}
+	return alongside(ctx, func(ctx context.Context) (err error) {
+		for err == nil && linux.Sleep(ctx, evictEvery) == nil {
+			err = evict()
+		}
+		return err
+	}, run)
+}
