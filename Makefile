@@ -16,6 +16,7 @@ CAIRN := bin/cairn
 PREFIX ?= /usr/local
 PROGRAM ?= $(CAIRN)
 BUILD := $(LESS_GC) cmd/packaging/build
+AGAINST ?= $$(go run ./chaos/internal/lastrelease)
 WEB := cmd/cairn/internal/console/web
 # SUITE=GLOB and RUN=PATTERN select suites and tests of .ci/suites.toml.
 RUNNER = @$(LESS_GC) go build -buildvcs=false -o .bin/ ./internal/runner && \
@@ -27,9 +28,11 @@ run: build # a three-host cluster on this machine
 	$(CAIRN) up
 demo: deps build # a real guest on a replicated volume, while processes are killed
 	$(CAIRN) demo
-bench: deps build
+bench: deps build # as root; AGAINST names other builds in place of the latest release
+	@.ci/provide postgresql
 	go build -o bin/cairn-floor ./chaos/floor
-	$(CAIRN) bench --beside floor,insecure,degraded,nbdkit,ceph,mirror,null $(BENCH)
+	against="$(AGAINST)" && $(CAIRN) bench production $$against $(BENCH) && $(CAIRN) bench cases $$against
+	$(CAIRN) bench --beside floor,insecure,degraded,nbdkit,ceph,mirror,null
 	$(CAIRN) bench span
 	$(CAIRN) bench space
 	$(CAIRN) bench database
