@@ -15,7 +15,7 @@ import (
 )
 
 // Servers are idle once they stay below idleCPU and idleBytes for idleWindow, which is longer than
-// the pause after which a store begins to defragment.
+// the pause after which a store defragments at full speed.
 const (
 	idleWindow  = time.Second
 	idleCPU     = idleWindow / 4

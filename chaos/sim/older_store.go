@@ -1,4 +1,4 @@
-// This file makes some stores look to remote gateways like those of a release without wire.FlagRanges.
+// This file makes some stores look to remote gateways like those of a release without ranges and durable writes.
 
 package sim
 
@@ -17,6 +17,8 @@ func (n *node) downgradeRequest(q *wire.Request) *wire.Request {
 	case !n.lacksRanges():
 	case q.Kind == wire.Newer || q.Kind == wire.List:
 		q.Flags &^= wire.FlagRanges
+	case q.Kind == wire.Write || q.Kind == wire.Flush:
+		q.Flags &^= wire.FlagDurable | wire.FlagNoSync
 	case q.Kind == wire.Chunks || slices.ContainsFunc(q.Entries, func(en wire.Entry) bool { return en.More > 0 }):
 		n.w.violate("P7", "%s runs an older release, and cannot decode this %s request", n.name, q.Kind)
 	}
@@ -25,6 +27,6 @@ func (n *node) downgradeRequest(q *wire.Request) *wire.Request {
 
 func (n *node) downgradeReply(r *wire.Reply) {
 	if n.lacksRanges() && r.Kind == wire.Seal {
-		r.Flags &^= wire.FlagRanges
+		r.Flags &^= wire.FlagRanges | wire.FlagDurable
 	}
 }

@@ -26,11 +26,12 @@ import (
 
 const (
 	defragWindow  = 256  // blocks rewritten at once, at most half a segment
-	gentleWindow  = 64   // the same while guests commit
+	gentleWindow  = 64   // the same while guests commit, or on a slow disk
 	defragRun     = 16   // a shorter average run is worth defragmenting
 	quietTicks    = 5    // consecutive ticks after which the store counts as quiet, or as idle
 	quietRequests = 32   // maximum data requests in a quiet tick
 	defragPerTick = 4096 // blocks examined per tick
+	pauseTicks    = 600  // after a failed read, which can block the disk for seconds
 	lightRequests = 256  // data requests in a tick, up to which defragmentation may take half of the time
 )
 
@@ -39,6 +40,7 @@ type defragmenter struct {
 	requests  int      // data requests since the last tick
 	light     bool     // the last tick had at most lightRequests
 	pacer     pacer
+	paused    int    // ticks left of pauseTicks
 	quiet     int    // consecutive quiet ticks
 	idle      int    // consecutive ticks without a request
 	credit    int64  // blocks that may be moved, ≤ the capacity
@@ -88,7 +90,7 @@ func (t *defragmenter) noteRead(v *vol, r *read) {
 
 // window returns the number of blocks to move at once.
 func (t *defragmenter) window(s *Store) uint32 {
-	if t.idle < quietTicks && (s.cfg.Clock == nil || s.guestsCommit()) {
+	if t.idle < quietTicks && (s.cfg.Clock == nil || s.guestsCommit() || t.pacer.slow) {
 		return min(gentleWindow, s.super.segBlocks/2)
 	}
 	return min(defragWindow, s.super.segBlocks/2)
@@ -102,7 +104,7 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 	if t.idle++; t.requests > 0 {
 		t.idle = 0
 	}
-	t.light = t.requests <= lightRequests
+	t.light, t.paused = t.requests <= lightRequests, max(t.paused-1, 0)
 	if t.requests, t.budget = 0, defragPerTick; t.idle < quietTicks && s.cfg.Clock == nil {
 		t.budget = int(t.window(s))
 	}
@@ -119,7 +121,7 @@ func (t *defragmenter) tick(s *Store, out *outbox) error {
 
 // active reports whether there is something to defragment, and the free space to do it.
 func (t *defragmenter) active(s *Store) bool {
-	return (t.c != nil || len(t.list) > 0) && t.credit >= defragWindow && !s.closed && s.failed == nil &&
+	return (t.c != nil || len(t.list) > 0) && t.paused == 0 && t.credit >= defragWindow && !s.closed && s.failed == nil &&
 		len(s.merges) == 0 && len(s.waiting) == 0 && s.freeSegments() > max(2*reserveWrites, len(s.segs)/8) && s.roomFor(2*defragWindow, reserveWrites)
 }
 
@@ -225,6 +227,9 @@ func (t *defragmenter) windowRead(s *Store) {
 	s.mu.Lock()
 	s.withPages(func() { t.want(s, t.first, uint32(len(t.ents))) }, func(out *outbox) error {
 		t.finish(s)
+		if t.failed.Load() && t.idle < quietTicks {
+			t.paused = pauseTicks
+		}
 		if bad >= 0 && !t.failed.Load() { // so that it is repaired
 			s.bad.add(badKey{t.c.v.id, t.c.id, t.c.layer, t.first + ids.Block(bad)}, t.ents[bad])
 		}

@@ -103,6 +103,18 @@ func TestDurableVersionIsRaisedWithoutAFullFlush(t *testing.T) {
 	}
 }
 
+func TestAnnouncedVersionBecomesDurableOnAnIdleStore(t *testing.T) {
+	d := formatMem(t)
+	s, want := open(t, d, testBoot), ids.MakeVersion(1, 5)
+	mustOK(t, ask(s, durablePut(5)))
+	s.Step(markEvery)
+	mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1, Flags: wire.FlagNoSync, Durable: want}))
+	s.Step(2 * markEvery)
+	if rep := mustOK(t, ask(open(t, d.Crash(1, 0), "boot-2"), wire.Request{Kind: wire.Seal, Volume: 1, Epoch: 2})); rep.Durable != want {
+		t.Errorf("after a power loss, the durable version is %s", rep.Durable)
+	}
+}
+
 func TestFlushWithoutSyncIsNoCommit(t *testing.T) {
 	w, answered := newTimed(t), 0
 	w.run(roundLength) // the first tick frees a segment

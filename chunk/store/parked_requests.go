@@ -15,6 +15,7 @@ import (
 type parked struct {
 	*held
 	started, done bool
+	granted       bool // it has already waited for its share of the disk
 }
 
 func overtakes(k wire.Kind) bool {
@@ -35,7 +36,7 @@ func (s *Store) serve(c *caller, q *wire.Request, out *outbox) error {
 		s.awaitNothing()
 		return nil
 	}
-	p := &parked{held: s.keep(c, q), started: starts}
+	p := &parked{held: s.keep(c, q), started: starts, granted: s.fair.granted}
 	if s.parked[q.Volume] = append(queue, p); starts {
 		s.awaitParked(p)
 	}
@@ -56,6 +57,8 @@ func (s *Store) awaitParked(p *parked) {
 // runParked handles p, and marks it as done unless it misses pages.
 func (s *Store) runParked(p *parked, out *outbox) {
 	s.waitingBytes -= p.bytes()
+	defer func(was bool) { s.fair.granted = was }(s.fair.granted)
+	s.fair.granted = p.granted
 	err := s.refusal()
 	if err == nil {
 		if err = s.handle(p.c, &p.q, out); err == errMiss {

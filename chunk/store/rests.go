@@ -18,6 +18,7 @@ const (
 type pacer struct {
 	working bool // a paced window is not durable yet
 	brisk   bool // the rest is only as long as the window
+	slow    bool // the last window has earned more than maxRest
 	began   time.Duration
 	rests   deadline
 }
@@ -44,7 +45,7 @@ func (p *pacer) end(s *Store) {
 	}
 	s.readClock()
 	rest := max(s.time.now-p.began, 0)
-	if !p.brisk {
+	if p.slow = rest*restFactor > maxRest; !p.brisk {
 		rest *= restFactor
 	}
 	p.working, p.rests = false, deadline(s.time.now+min(rest, maxRest))

@@ -145,6 +145,8 @@ func Cost(q *wire.Request) int {
 		n += int(min(q.Count, wire.MaxEntries)) * entryRoom
 	case wire.List:
 		n += int(min(q.Count, wire.MaxEntries)) * entryRoom
+	case wire.Chunks:
+		n += 4096 * 8 // a page of ids
 	case wire.Digest:
 		n += int(min(q.Count/wire.DigestBlocks+1, wire.MaxBody/8)) * 8
 	}

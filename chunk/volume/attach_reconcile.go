@@ -21,7 +21,7 @@ type reconciliation struct {
 	fresh   []*replica // members without a durable version, if others have one
 
 	cursors []*cursor
-	whole   bool // the cursors list the chunks of fresh members, which come after all others
+	whole   bool // the cursors list the chunks of fresh members, which come before all others
 
 	plan    []*plannedCopy
 	planned int           // entries added since the plan was last empty
@@ -85,7 +85,7 @@ func (e *Engine) beginReconcile(members []*replica) {
 	if a.durable > 0 {
 		a.fresh = slices.DeleteFunc(slices.Clone(members), func(r *replica) bool { return r.durable > 0 })
 	}
-	e.listFrom(listPosition{})
+	e.listFrom(listPosition{whole: len(a.fresh) > 0})
 }
 
 // listFrom starts every member's listing at a position.
@@ -163,11 +163,11 @@ func (e *Engine) compareListings() {
 	a := e.attach
 	for !slices.ContainsFunc(a.cursors, (*cursor).starved) {
 		switch id, among := a.nextChunk(); {
-		case a.surveyed && a.resume != nil, among == nil && (a.whole || len(a.fresh) == 0):
+		case a.surveyed && a.resume != nil, among == nil && !a.whole:
 			e.copyPlan()
 			return
 		case among == nil:
-			e.listFrom(listPosition{whole: true})
+			e.listFrom(listPosition{})
 			return
 		default:
 			e.compareListed(id, among)

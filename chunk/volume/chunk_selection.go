@@ -52,7 +52,16 @@ func (e *Engine) selectMergeChunks(rc *reclaim) {
 			case rep.Status != status.OK:
 				e.reclaimFailed(r, rep)
 			default:
-				e.flushHeir(&catchUp{r: r, live: live, fail: func(string) { e.endReclaim(reclaimRetry) }}, answered)
+				e.send(r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, slot{noDisk: true, on: func(rep *wire.Reply) { // it has just synced
+					if rep.Status != status.OK {
+						e.flushFailed(r, rep)
+					}
+					if live() && rep.Status != status.OK {
+						e.endReclaim(reclaimRetry)
+					} else if live() {
+						answered()
+					}
+				}})
 			}
 		})
 	}

@@ -50,7 +50,7 @@ func (h *queueHead) slot(r *replica) *slot {
 func (h *queueHead) find(r *replica, lastTick time.Duration, matches func(*slot) bool) (oldest *slot) {
 	index := 0
 	for i := range r.slots {
-		if s := &r.slots[i]; s.used && matches(s) && (oldest == nil || s.at < oldest.at) {
+		if s := &r.slots[i]; s.used && matches(s) && (oldest == nil || s.before(oldest)) {
 			oldest, index = s, i
 		}
 	}
@@ -58,6 +58,11 @@ func (h *queueHead) find(r *replica, lastTick time.Duration, matches func(*slot)
 		*h = queueHead{index: index, tag: oldest.tag, since: max(oldest.at, lastTick)}
 	}
 	return oldest
+}
+
+// before reports whether s was sent before o. The writes of one step have the same time.
+func (s *slot) before(o *slot) bool {
+	return s.at < o.at || s.at == o.at && s.job != nil && o.job != nil && s.job.version < o.job.version
 }
 
 // pending is a request that a client waits for.

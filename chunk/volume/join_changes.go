@@ -21,6 +21,8 @@ type memberHistory struct {
 	leftAt   ids.Version // the volume's durable version at its exclusion; 0: this engine has not excluded it
 	diverged bool        // it may have missed a merge, have a part of a join, or run on another copy of its disk
 	repaired bool        // it was sent poison, or a repair that it may have lost
+
+	uncompared map[ids.ChunkID]bool // the background comparison has passed these without it; ≤ its chunks
 }
 
 // noteExclusion records the state in which an in-sync member leaves. Metadata excludes a member without
@@ -36,6 +38,18 @@ func (e *Engine) noteExclusion(r *replica) {
 func (e *Engine) noteMerge() {
 	for _, r := range e.replicas {
 		r.history.diverged = r.history.diverged || r.absent()
+	}
+}
+
+// noteCompared leaves a chunk to the joins of the members that its comparison has left out.
+func (cp *comparing) noteCompared() {
+	for _, r := range cp.c.replicas {
+		if h := &r.history; cp.c.heldBy(r) && r.index >= 0 && !r.readable() {
+			if h.uncompared == nil {
+				h.uncompared = map[ids.ChunkID]bool{}
+			}
+			h.uncompared[cp.c.id] = true
+		}
 	}
 }
 
@@ -70,7 +84,7 @@ func (e *Engine) identicalUpTo(r *replica, jn *join) ids.Version {
 // selectJoinChunks removes the unchanged chunks from a join's queue. It leaves them all if a store fails
 // to answer, if the joiner knows of damage, or if a replica moves meanwhile.
 func (e *Engine) selectJoinChunks(r *replica, jn *join) {
-	since := e.identicalUpTo(r, jn)
+	since, uncompared := e.identicalUpTo(r, jn), r.history.uncompared
 	r.history = memberHistory{diverged: true} // until it is added
 	if since == 0 || !r.ranges {
 		return
@@ -85,7 +99,7 @@ func (e *Engine) selectJoinChunks(r *replica, jn *join) {
 		}
 		var queue []*chunk
 		for i, c := range jn.queue {
-			if w := witnesses[i]; changed[c.id] || w == nil || !w.readable() || !c.retainedBy(w) {
+			if w := witnesses[i]; changed[c.id] || uncompared[c.id] || w == nil || !w.readable() || !c.retainedBy(w) {
 				queue = append(queue, c)
 			}
 		}

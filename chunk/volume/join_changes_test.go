@@ -57,6 +57,7 @@ func TestResyncComparesAllChunksInDoubt(t *testing.T) {
 			s.pass(time.Second)
 			s.copies.wait = false
 		},
+		"missed comparison": func(s *stage, _ *server) { s.pass(wideChunks * 11 * time.Second) },
 		"two restarts": func(_ *stage, n *server) {
 			n.start()
 			n.stop()

@@ -140,6 +140,7 @@ func (e *Engine) beginCompare() {
 func (e *Engine) endCompare(compared bool) {
 	p, d, cp := &e.compared, &e.compared.detour, e.compare
 	e.compare = nil
+	cp.noteCompared()
 	switch {
 	case cp.onDetour:
 		d.next, d.left, d.visited = cp.c.index+1, d.left-1, d.visited+1

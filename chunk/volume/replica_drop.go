@@ -130,9 +130,8 @@ func (e *Engine) checkStaying(k *dropCheck, staying []*replica, first uint32) {
 func (e *Engine) flushHeir(k *catchUp, then func()) {
 	e.call(k.r, &wire.Request{Kind: wire.Flush, Durable: e.durable}, func(rep *wire.Reply) {
 		live := k.live()
-		if rep.Status != status.OK && rep.Status != status.Unavailable {
-			k.r.doubt = k.r.inSync && rep.Status != status.Shutdown
-			e.replicaFailed(k.r, rep)
+		if rep.Status != status.OK {
+			e.flushFailed(k.r, rep)
 		}
 		switch {
 		case !live:

@@ -173,7 +173,7 @@ const (
 const (
 	FlagReply   uint16 = 1 << 0 // this frame is a reply
 	FlagEntries uint16 = 1 << 1 // Read: return entries too; Stat: return the sizes of two layers
-	FlagMore    uint16 = 1 << 2 // Newer reply: the list was truncated
+	FlagMore    uint16 = 1 << 2 // Newer, List or Chunks reply: the list was truncated
 	FlagIntact  uint16 = 1 << 3 // Seal reply: nothing accepted was lost
 	FlagRepair  uint16 = 1 << 4 // Install: rewrite a bad block at its own version
 	// FlagYielding marks the reply to a Write or Install that may have been delayed in favour of another
