@@ -115,20 +115,7 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 	}
 	switch q.Kind {
 	case wire.Seal:
-		s.epoch = q.Epoch
-		r.Durable, r.Incarnation = s.durableVersion, s.incarnation
-		if !s.old {
-			r.Flags |= wire.FlagTags | wire.FlagUnreadable
-		}
-		if s.syncsWrites {
-			r.Flags |= wire.FlagDurable
-		}
-		for _, b := range s.blocks {
-			r.Version = max(r.Version, b.en.Version)
-		}
-		if s.intact {
-			r.Flags |= wire.FlagIntact
-		}
+		s.seal(q, r)
 	case wire.Stat:
 		r.Epoch = s.epoch
 	case wire.Flush, wire.Settle:
@@ -174,6 +161,23 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		s.tamper(q, r)
 	}
 	return r
+}
+
+func (s *memStore) seal(q *wire.Request, r *wire.Reply) {
+	s.epoch = q.Epoch
+	r.Durable, r.Incarnation = s.durableVersion, s.incarnation
+	if !s.old {
+		r.Flags |= wire.FlagTags | wire.FlagUnreadable
+	}
+	if s.syncsWrites {
+		r.Flags |= wire.FlagDurable
+	}
+	for _, b := range s.blocks {
+		r.Version = max(r.Version, b.en.Version)
+	}
+	if s.intact {
+		r.Flags |= wire.FlagIntact
+	}
 }
 
 func (s *memStore) listGenerations(r *wire.Reply) {
