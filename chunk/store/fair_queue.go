@@ -14,7 +14,7 @@ import (
 //  1. timeCommits measures how long small commits wait for the disk.
 //  2. chargeSync charges that time, less that of a plain sync, to the volumes whose data was in the way.
 //  3. beginRound takes roundBudget off the charges, with max-min fairness.
-//  4. mustYield holds the writes of a volume whose charge exceeds burstCharge.
+//  4. mustYield holds the writes of a volume whose charge has exceeded burstCharge, until it is within pacedCharge.
 //
 // This is deficit round robin on disk time. A write is admitted first and charged afterwards, so its size
 // does not decide whether it waits. Rounds follow the wall clock: a commit needs all its replicas, so
@@ -25,9 +25,11 @@ import (
 
 const (
 	roundLength = 80 * time.Millisecond
-	roundBudget = 32 * time.Millisecond  // how long all volumes together may delay commits in a round
+	roundBudget = 26 * time.Millisecond  // how long all volumes together may delay commits in a round
 	burstCharge = 120 * time.Millisecond // how far a volume may get ahead of its share
 	maxCharge   = burstCharge + 3*roundBudget
+	// pacedCharge is how far ahead it may stay once it is above its share, so it pays most of a burst back.
+	pacedCharge = 2 * roundBudget
 
 	smallBytes = 256 << 10 // the most that a small commit writes
 	// A volume above its share may have one portion ahead of a sync: portionBytes, and as much again for
@@ -130,7 +132,7 @@ func (s *Store) mustYield(v *vol, q *wire.Request) bool {
 		return false
 	}
 	a := v.load.accountFor(q)
-	if !a.aboveShare || a.pass > 0 || a.charge <= burstCharge && a.unsynced() < s.fair.portion() {
+	if !a.aboveShare || a.pass > 0 || a.charge <= pacedCharge && a.unsynced() < s.fair.portion() {
 		return false
 	}
 	a.held, a.queued = true, true

@@ -326,3 +326,14 @@ func TestSharesSurviveClockStepsAndHangs(t *testing.T) {
 		}
 	}
 }
+
+// A stream has the disk until it is burstCharge ahead. The database gets that time back.
+func TestDatabaseKeepsItsShareWhileAStreamBegins(t *testing.T) {
+	for _, name := range []string{"cached", "shared", "shared, cached"} {
+		alone := newReplicaSet(t, diskModels[name]).measure(0, databaseGuest)[0]
+		db := newReplicaSet(t, diskModels[name]).measure(0, databaseGuest, streamGuest)[0]
+		if 2*len(db.took) < len(alone.took) {
+			t.Errorf("%s: the database keeps %d of %d commits", name, len(db.took), len(alone.took))
+		}
+	}
+}
