@@ -19,6 +19,7 @@ const (
 	featureReadOnly    = 1 << 5
 	featureBlockSize   = 1 << 6
 	featureFlush       = 1 << 9
+	featureTopology    = 1 << 10
 	featureQueues      = 1 << 12
 	featureDiscard     = 1 << 13
 	featureWriteZeroes = 1 << 14
@@ -38,8 +39,16 @@ const (
 	rangeSectors = 1<<22 - 1 // limit of a discard or write-zeroes request
 )
 
+// offered returns the features of the device, apart from featureReadOnly.
+func (c *DeviceConfig) offered() uint64 {
+	if c.PhysicalBlocks {
+		return features | featureTopology
+	}
+	return features
+}
+
 // blockConfig returns the configuration space. Its values are those of QEMU's own virtio-blk device.
-func blockConfig(sizeBytes uint64) []byte {
+func (c *DeviceConfig) blockConfig(sizeBytes uint64) []byte {
 	b := make([]byte, configMax)
 	le.PutUint64(b, sizeBytes/sectorBytes) // capacity
 	le.PutUint32(b[12:], ringMax-2)        // seg_max
@@ -52,6 +61,9 @@ func blockConfig(sizeBytes uint64) []byte {
 	le.PutUint32(b[48:], rangeSectors)     // max_write_zeroes_sectors
 	le.PutUint32(b[52:], 1)                // max_write_zeroes_seg
 	b[56] = 1                              // write_zeroes_may_unmap
+	if c.PhysicalBlocks {
+		b[24] = 3 // physical_block_exp
+	}
 	return b
 }
 

@@ -36,6 +36,8 @@ type DeviceConfig struct {
 	// OnSilent, if not nil, is called on its own goroutine when a new connection stays silent.
 	// See Status.Silent.
 	OnSilent func()
+	// PhysicalBlocks tells the guest that the physical block size is 4 KiB. It must not change while the guest runs.
+	PhysicalBlocks bool
 }
 
 // Status is the current state of a device.

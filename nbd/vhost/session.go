@@ -70,9 +70,9 @@ func (s *session) handle(m *message) error {
 	case getFeatures:
 		s.noticed = true
 		if s.d.volume().ReadOnly() {
-			return m.reply(s.conn, u64(features|featureReadOnly))
+			return m.reply(s.conn, u64(s.d.cfg.offered()|featureReadOnly))
 		}
-		return m.reply(s.conn, u64(features))
+		return m.reply(s.conn, u64(s.d.cfg.offered()))
 	case getProtocolFeatures:
 		return m.reply(s.conn, u64(protocolFeatures))
 	case getQueueNum:
@@ -104,7 +104,7 @@ func (s *session) change(f func()) {
 }
 
 func (s *session) setFeatures(f uint64) error {
-	if unknown := f &^ (features | featureReadOnly); unknown != 0 {
+	if unknown := f &^ (s.d.cfg.offered() | featureReadOnly); unknown != 0 {
 		return invalid("the features %#x were not offered", unknown)
 	}
 	s.change(func() { s.features = f })
@@ -120,7 +120,7 @@ func (s *session) getConfig(m *message) error {
 		return invalid("%d bytes at offset %d are not a part of the configuration", le.Uint32(m.body[4:]), off)
 	}
 	size := s.d.volume().Size()
-	copy(part, blockConfig(size)[off:])
+	copy(part, s.d.cfg.blockConfig(size)[off:])
 	if off == 0 {
 		s.d.update(func() { s.d.announced = size })
 	}

@@ -70,7 +70,7 @@ func (a *Agent) connect(e *vm, spec machine.Spec, disks ...machine.Disk) error {
 		}
 		e.devices.put(d.Name, a.cfg.Vhost.Connect(vhost.DeviceConfig{
 			Export: d.Name, Socket: machine.VhostSocket(a.cfg.Dir, e.name, d.Name), Serial: d.Serial, Client: "VM " + e.name,
-			MemoryBytes: spec.SharedBytes(), OnSilent: func() { a.restartDevices(e) },
+			MemoryBytes: spec.SharedBytes(), PhysicalBlocks: spec.Layout.Supervised, OnSilent: func() { a.restartDevices(e) },
 		}))
 	}
 	return nil

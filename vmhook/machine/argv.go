@@ -244,6 +244,9 @@ func (d Disk) device(l Layout) object {
 		if l.fixed() {
 			device["iothread"] = ioThread
 		}
+		if l.Supervised { // a smaller or unaligned write has to read its block first
+			device["physical_block_size"] = 4096
+		}
 	}
 	if d.Serial != "" {
 		device["serial"] = d.Serial

@@ -28,7 +28,7 @@ import (
 //	   graphics card for boot loaders that need one
 //	4  from the VM's definition: machine type, CPU model, UUID, queue count, and an address for
 //	   every device (pci.go); an I/O thread; multi-queue NICs
-//	5  CPU flags, or a pvpanic device and no suspend to RAM
+//	5  CPU flags, or a pvpanic device, no suspend to RAM, and virtio disks with physical blocks of 4 KiB
 //
 // A VM without hardware in its definition starts with version 3, which earlier releases can receive.
 type Layout struct {

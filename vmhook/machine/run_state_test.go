@@ -61,6 +61,15 @@ func TestLayoutOfVersion5(t *testing.T) {
 	}
 }
 
+func TestOnlyVirtioDisksOfNewVMsHavePhysicalBlocks(t *testing.T) {
+	size := func(d Disk, isNew bool) any {
+		return d.device(Layout{Version: 5, Supervised: isNew})["physical_block_size"]
+	}
+	if virtio, old, sata := size(Disk{}, true), size(Disk{}, false), size(Disk{SATA: true}, true); virtio != 4096 || old != nil || sata != nil {
+		t.Errorf("a virtio disk has %v, one of an older VM %v, and a SATA disk %v", virtio, old, sata)
+	}
+}
+
 func TestCrashesThatKeepQEMUAreRecorded(t *testing.T) {
 	for event, want := range map[string]string{"WATCHDOG": "watchdog", "GUEST_CRASHLOADED": "crash dump"} {
 		m := &Machine{}

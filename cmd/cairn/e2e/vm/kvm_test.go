@@ -102,6 +102,7 @@ func TestLongLinuxGuestUnderKVM(t *testing.T) {
 			if got := g.Sh("dd bs=256k count=1 iflag=direct if=/dev/" + d + " 2>/dev/null | md5sum"); sums[d] != "" && got != sums[d] {
 				t.Fatalf("after %s, %s has other data", after, d)
 			}
+			g.Sh("grep -qx 4096 /sys/block/"+d+"/queue/physical_block_size", "grep -qx 512 /sys/block/"+d+"/queue/logical_block_size")
 			sums[d] = g.Sh("dd bs=256k count=1 if=/dev/urandom of=/data", "dd bs=256k if=/data oflag=direct conv=fsync of=/dev/"+d, "md5sum </data")
 		}
 		g.Sh("ifconfig eth0 10.0.5.2 up", "ping -c 2 -s 8000 -W 20 10.0.5.1")
