@@ -32,10 +32,9 @@ const (
 	pacedCharge = 2 * roundBudget
 
 	smallBytes = 256 << 10 // the most that a small commit writes
-	// A volume above its share may have one portion ahead of a sync: portionBytes, and as much again for
-	// each portionSync that a plain sync takes.
+	// A volume above its share may have one portion ahead of a sync. A larger one would cost a slow disk
+	// more than roundBudget, and replicas would then skip different rounds.
 	portionBytes = 1 << 20
-	portionSync  = 3 * time.Millisecond
 	// plainSyncBytes adds little to a sync. Less data than this is charged only a part of a delay.
 	plainSyncBytes = 128 << 10
 	// maxByteCharge keeps a hung disk, or a step of the clock, from being charged to a few small writes.
@@ -132,7 +131,7 @@ func (s *Store) mustYield(v *vol, q *wire.Request) bool {
 		return false
 	}
 	a := v.load.accountFor(q)
-	if !a.aboveShare || a.pass > 0 || a.charge <= pacedCharge && a.unsynced() < s.fair.portion() {
+	if !a.aboveShare || a.pass > 0 || a.charge <= pacedCharge && a.unsynced() < portionBytes {
 		return false
 	}
 	a.held, a.queued = true, true
@@ -141,11 +140,9 @@ func (s *Store) mustYield(v *vol, q *wire.Request) bool {
 	return true
 }
 
-func (f *fairQueue) portion() int { return portionBytes * int(1+f.plainSync/portionSync) }
-
 // endPortion asks for a sync if the account has to wait for one.
 func (s *Store) endPortion(a *account) {
-	if f := &s.fair; a.unsynced() >= f.portion() && max(a.older.lsn, a.newer.lsn) > f.portionEnd {
+	if f := &s.fair; a.unsynced() >= portionBytes && max(a.older.lsn, a.newer.lsn) > f.portionEnd {
 		f.portionEnd, f.lastPortion = s.lsn, a
 		s.whenDurable(func(*outbox) {})
 	}

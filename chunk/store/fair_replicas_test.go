@@ -217,7 +217,7 @@ func TestReplicatedDatabaseAndStreamShareTheDisks(t *testing.T) {
 				continue
 			}
 			alone := newReplicaSet(t, model).measure(0, guests[0])[0]
-			seen := newReplicaSet(t, model).measure(8*roundLength, guests...)
+			seen := newReplicaSet(t, model).measure(16*roundLength, guests...) // once the first burst is paid back
 			kept, share := float64(len(seen[0].took))/float64(len(alone.took)), model.diskShare(seen[1])
 			t.Logf("%s, %s: the database keeps %.2f, and the stream has %.2f", load, name, kept, share)
 			least := 0.4
@@ -246,7 +246,7 @@ func TestStoresWithDifferentStreamsYieldTogether(t *testing.T) {
 func TestSharesDoNotDependOnDepthOrRequestSize(t *testing.T) {
 	model := diskModels["cached"]
 	alone := newReplicaSet(t, model).measure(0, databaseGuest)[0]
-	seen := newReplicaSet(t, model).measure(2*time.Second, databaseGuest, guest{volume: 5, blocks: 4, depth: 4, every: 8 * time.Millisecond},
+	seen := newReplicaSet(t, model).measure(3*time.Second, databaseGuest, guest{volume: 5, blocks: 4, depth: 4, every: 8 * time.Millisecond},
 		streamGuest, guest{volume: 3, blocks: 256, depth: 32}, guest{volume: 4, blocks: 16, depth: 16})
 	shares := []float64{model.diskShare(seen[2]), model.diskShare(seen[3]), model.diskShare(seen[4])}
 	if slices.Min(shares) < 0.08 || slices.Max(shares) > 1.5*slices.Min(shares) {
