@@ -11,6 +11,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -27,7 +28,8 @@ import (
 )
 
 // UserTimeoutMs is how long sent data may remain unacknowledged before the kernel drops the
-// connection (TCP_USER_TIMEOUT).
+// connection (TCP_USER_TIMEOUT). That includes data which waits because the peer does not read, so a
+// connection that is not simply dialled again needs a longer timeout.
 const UserTimeoutMs = 1200
 
 // DefaultTimeout bounds a dial, with its TLS handshake and without the lookup of names.
@@ -48,6 +50,8 @@ type Dialer struct {
 	DSCP      int           // class of service, 0 to 63
 	Paths     *Paths        // probed state of the paths; nil: none
 	Prefer    uint64        // spreads dialers with different values over equally good paths
+
+	UserTimeout time.Duration // 0: UserTimeoutMs; the stall monitor still notices a failed path
 
 	mss int // for connections without Paths; 0: the kernel's default
 }
@@ -261,7 +265,7 @@ func (d Dialer) dialOne(ctx context.Context, w candidate) (*Conn, error) {
 		return nil, err
 	}
 	tc := nc.(*net.TCPConn) // "tcp" always yields a TCPConn
-	if err := tune(tc, 0); err != nil {
+	if err := tune(tc, 0, d.UserTimeout); err != nil {
 		return nil, closeAfter(nc, err)
 	}
 	c, err := monitored(tc, w)
@@ -289,7 +293,7 @@ func Pinged(c net.Conn) error {
 	return tc.SetKeepAliveConfig(seldom)
 }
 
-func tune(tc *net.TCPConn, dscp int) error {
+func tune(tc *net.TCPConn, dscp int, userTimeout time.Duration) error {
 	if err := tc.SetNoDelay(true); err != nil {
 		return fmt.Errorf("set TCP_NODELAY: %w", err)
 	}
@@ -298,7 +302,7 @@ func tune(tc *net.TCPConn, dscp int) error {
 		return fmt.Errorf("access the socket: %w", err)
 	}
 	return control(raw, func(fd int) error {
-		if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, UserTimeoutMs); err != nil {
+		if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, cmp.Or(int(userTimeout.Milliseconds()), UserTimeoutMs)); err != nil {
 			return fmt.Errorf("set TCP_USER_TIMEOUT: %w", err)
 		}
 		return setDSCP(fd, dscp)

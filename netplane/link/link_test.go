@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -14,12 +15,17 @@ import (
 )
 
 func TestDialAndAcceptSetSocketOptions(t *testing.T) {
-	l, err := Listen(Config{Addr: "127.0.0.1:0"})
+	checkSocketOptions(t, 0, UserTimeoutMs)
+	checkSocketOptions(t, time.Minute, 60_000)
+}
+
+func checkSocketOptions(t *testing.T, userTimeout time.Duration, wantMs int) {
+	l, err := Listen(Config{Addr: "127.0.0.1:0", UserTimeout: userTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	c, err := Dialer{LocalAddr: netip.MustParseAddr("127.0.0.7")}.Dial(context.Background(), l.Addr().String())
+	c, err := Dialer{LocalAddr: netip.MustParseAddr("127.0.0.7"), UserTimeout: userTimeout}.Dial(context.Background(), l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +44,7 @@ func TestDialAndAcceptSetSocketOptions(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := raw.Control(func(fd uintptr) {
-			for opt, want := range map[int]int{unix.TCP_USER_TIMEOUT: UserTimeoutMs, unix.TCP_NODELAY: 1, unix.TCP_KEEPIDLE: 1} {
+			for opt, want := range map[int]int{unix.TCP_USER_TIMEOUT: wantMs, unix.TCP_NODELAY: 1, unix.TCP_KEEPIDLE: 1} {
 				if got, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, opt); err != nil || got != want {
 					t.Errorf("option %d is %d (%v), want %d", opt, got, err, want)
 				}

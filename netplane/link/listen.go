@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,12 +20,14 @@ type Config struct {
 	TLS  *tls.Config // nil: plain
 	DSCP int         // DSCP of the packets that accepted connections send
 	Echo bool        // answer probes on the same ports, over UDP
+
+	UserTimeout time.Duration // of accepted connections; 0: UserTimeoutMs
 }
 
 // Listen listens on all of c.Addr; accepted connections are tuned like dialed
 // ones. A TLS handshake happens at the first read or write of the connection.
 func Listen(c Config) (_ net.Listener, err error) {
-	m := &listener{dscp: c.DSCP, accepted: make(chan accepted), closed: make(chan struct{})}
+	m := &listener{cfg: c, accepted: make(chan accepted), closed: make(chan struct{})}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, m.closeAll())
@@ -71,7 +74,7 @@ func Listen(c Config) (_ net.Listener, err error) {
 type listener struct {
 	tcp      []net.Listener
 	echo     []*echo
-	dscp     int
+	cfg      Config
 	accepted chan accepted // used only with more than one listener
 	closed   chan struct{}
 	once     sync.Once
@@ -119,7 +122,7 @@ func (m *listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if tune(c.(*net.TCPConn), m.dscp) == nil { // "tcp" always yields a TCPConn
+		if tune(c.(*net.TCPConn), m.cfg.DSCP, m.cfg.UserTimeout) == nil { // "tcp" always yields a TCPConn
 			return c, nil
 		}
 		if err := c.Close(); err != nil {

@@ -69,7 +69,7 @@ func Serve(cfg *config.MetaNode, keys *keyring.Ring, auditLog *audit.Log, log *s
 	if cfg.HTTP == "" {
 		return io.NopCloser(nil), nil
 	}
-	l, err := link.ListenPatiently(link.Config{Addr: cfg.HTTP})
+	l, err := link.ListenPatiently(link.Config{Addr: cfg.HTTP, UserTimeout: 30 * time.Second}) // browsers are not on the storage network
 	if err != nil {
 		return nil, err
 	}

@@ -241,9 +241,12 @@ func (h *Host) listenMemory() (ls []net.Listener, addr string, err error) {
 	return ls, strings.Join(addrs, ","), nil
 }
 
+// targetStallMax is how long the target of a migration may read nothing, as when its kernel reclaims memory.
+const targetStallMax = 10 * time.Second
+
 // dialMemory connects to a port that listenMemory opened on another host.
 func (h *Host) dialMemory(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := link.Dialer{DSCP: h.cfg.Network.DSCP}.Dial(ctx, addr)
+	c, err := link.Dialer{DSCP: h.cfg.Network.DSCP, UserTimeout: targetStallMax}.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -8,8 +8,45 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
 )
+
+// The target reads nothing until the kernel has dropped two ordinary connections to it, one after the other.
+func TestMigrationStreamOutlastsAStalledTarget(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	memory := make([]byte, 64<<20) // more than the sockets hold
+	send := func(c net.Conn, err error) <-chan error {
+		if err != nil {
+			t.Fatal(err)
+		}
+		sent := make(chan error, 1)
+		go func() {
+			_, err := c.Write(memory)
+			sent <- errors.Join(err, c.Close())
+		}()
+		return sent
+	}
+	sent := send((&Host{cfg: &config.Host{}}).dialMemory(t.Context(), l.Addr().String()))
+	for range 2 {
+		if <-send(link.Dialer{}.Dial(t.Context(), l.Addr().String())) == nil {
+			t.Fatal("a write has ended without a reader")
+		}
+	}
+	target, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer target.Close()
+	n, err := io.Copy(io.Discard, target)
+	if err = errors.Join(err, <-sent); err != nil || n != int64(len(memory)) {
+		t.Errorf("the target has received %d bytes: %v", n, err)
+	}
+}
 
 // The temporary socket that receives a migrating VM's memory accepts only hosts of this cluster.
 func TestMigrationSocketAcceptsOnlyClusterHosts(t *testing.T) {

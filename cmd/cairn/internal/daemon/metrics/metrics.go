@@ -66,7 +66,7 @@ func (c Collect) Collect(ch chan<- prometheus.Metric) {
 
 // Serve starts serving metrics to clients that may read the cluster's state.
 func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Server, error) {
-	l, err := link.ListenPatiently(link.Config{Addr: addr})
+	l, err := link.ListenPatiently(link.Config{Addr: addr, UserTimeout: 30 * time.Second}) // a scraper may be far away, or read slowly
 	if err != nil {
 		return nil, err
 	}
