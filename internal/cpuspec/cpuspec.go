@@ -39,10 +39,10 @@ var mitigations = strings.Fields(`pcid spec-ctrl stibp ssbd md-clear flush-l1d i
 	sbpb ibpb-brtype srso-no srso-user-kernel-no verw-clear tsa-sq-no tsa-l1-no`)
 
 // intelMitigations are those in the register ARCH_CAPABILITIES. KVM also emulates it on AMD, where guests
-// do not expect it and newer versions of QEMU withdraw it. fb-clear and rfds-clear are left out, because newer
-// CPUs lack them, and could then not take over the VM.
+// do not expect it and newer versions of QEMU withdraw it. Without fb-clear, KVM switches off the
+// clearing of fill buffers for the guest.
 var intelMitigations = strings.Fields(`arch-capabilities rdctl-no ibrs-all skip-l1dfl-vmentry ssb-no mds-no pschange-mc-no
-	sbdr-ssdp-no fbsdp-no psdp-no pbrsb-no bhi-no gds-no rfds-no its-no`)
+	sbdr-ssdp-no fbsdp-no psdp-no pbrsb-no bhi-no gds-no rfds-no its-no fb-clear rfds-clear`)
 
 // A flag becomes part of QEMU's options, in which a comma would begin another option.
 var flagText = regexp.MustCompile(`^[+-][a-z0-9][a-z0-9._-]{0,39}$`)

@@ -112,3 +112,17 @@ func TestDefaultCPUWithoutAModelOfTheVendor(t *testing.T) {
 		t.Errorf("%s %v", model, flags)
 	}
 }
+
+// Newer versions of QEMU report these flags on the CPUs that need them.
+func TestDefaultCPUCanClearBuffers(t *testing.T) {
+	models := installedModels(t)
+	affected, newer := serverPlatform(t, models, "Xeon Gold 6530", "fb-clear rfds-clear"), serverPlatform(t, models, "Xeon Gold 6530", "")
+	for _, f := range []string{"+fb-clear", "+rfds-clear"} {
+		if _, flags := cpuspec.Default(affected, nil, nil); !slices.Contains(flags, f) {
+			t.Errorf("all hosts have %s, but the default is %v", f, flags)
+		}
+		if _, flags := cpuspec.Default(affected, []*pb.HostPlatform{newer}, nil); slices.Contains(flags, f) {
+			t.Errorf("a host lacks %s, but the default is %v", f, flags)
+		}
+	}
+}
