@@ -1,4 +1,5 @@
-// This file reports guests that do not run although they have a QEMU process, and hosts without KVM.
+// This file reports guests that do not run although they have a QEMU process, hosts without KVM, and VMs that
+// cannot fail over.
 
 package health
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -75,23 +77,20 @@ func kvmHealth(w *Cluster) (out []Finding) {
 	return out
 }
 
-// vendorHealth names the VMs that cannot fail over, because no other host has a CPU like theirs.
-func vendorHealth(w *Cluster) []Finding {
-	byVendor := map[string]int{}
-	for _, h := range w.Hosts {
-		if cpuspec.HasKVM(h.platform) {
-			byVendor[cpuspec.Vendor(h.platform.HostCpu)]++
-		}
-	}
+// failoverHealth names the VMs that no other host with KVM could start, as when an update has removed a CPU flag there.
+func failoverHealth(w *Cluster) []Finding {
+	hosts := slices.DeleteFunc(slices.Clone(w.Hosts), func(h Host) bool { return !cpuspec.HasKVM(h.platform) })
 	var names []string
 	for _, vm := range w.VMs {
-		if vm.Host != "" && len(byVendor) > 1 && byVendor[vm.GetHardware().GetCpuVendor()] == 1 {
+		takesOver := func(h Host) bool { return h.Name != vm.Host && state.Lacks(h.platform, vm) == "" }
+		if vm.Host != "" && len(hosts) > 1 && vm.GetHardware().GetAccelerator() == cpuspec.KVM && !slices.ContainsFunc(hosts, takesOver) {
 			names = append(names, vm.Name)
 		}
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	return []Finding{{Severity: Notice, What: "only one host has the CPU vendor of these VMs: " + units.Some(names), Means: "they cannot fail over",
-		Next: "add a host of that vendor, or give them a model that all hosts can run with `cairn vm set VM --cpu MODEL`"}}
+	return []Finding{{Severity: Notice, What: "no other host can start these VMs: " + units.Some(names), Means: "they cannot fail over",
+		Next: "`cairn place explain VM` says what each host lacks; for a CPU flag, run `cairn vm set VM --cpu default`, and for a vendor, " +
+			"add such a host or choose a model that all hosts can run"}}
 }
