@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/internal/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -80,7 +82,10 @@ func (a *apply) checkCPU(hw *pb.VMHardware) error {
 	if len(all) == 0 || slices.ContainsFunc(all, func(p *pb.HostPlatform) bool { return lacksCPU(p, hw) == "" }) {
 		return nil
 	}
-	return status.Errorf(status.Invalid, "no host supports this CPU: the first %.200s; `cairn host show HOST -o json` lists a host's models and flags", lacksCPU(all[0], hw))
+	hosts := Hosts(a.kv)
+	example := slices.IndexFunc(hosts, func(h *pb.Host) bool { return proto.Equal(h.Platform, all[0]) })
+	return status.Errorf(status.Invalid, "no host supports this CPU: host %s %.200s; `cairn host show HOST -o json` lists a host's models and flags",
+		hosts[example].Name, lacksCPU(all[0], hw))
 }
 
 // typicalPlatform returns a platform with the vendor of a VM's host, or else of its CPU, or else of most hosts.

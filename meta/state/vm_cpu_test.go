@@ -63,7 +63,7 @@ func TestChosenCPUFlags(t *testing.T) {
 		{"default,-pcid,+md-clear", "GenuineIntel Haswell [+ssbd -pcid +md-clear]"},
 		{"max,-hle", "no host supports"},
 		{"host,-hle", "host [-hle]"},
-		{"Westmere,+amx", "lacks the CPU feature amx"},
+		{"Westmere,+amx", "host amd lacks the CPU feature amx"},
 		{"Westmere,-enforce", "knows no CPU feature enforce"},
 		{"Westmere,pmu=on", "not a valid CPU flag"},
 		{"default,", "not a valid CPU flag"},

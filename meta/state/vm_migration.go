@@ -26,7 +26,7 @@ func MigrationObstacle(m *pb.RunningVM, to *pb.HostPlatform) string {
 	followsHost := m.GetCpuModel() == "host" || m.GetCpuModel() == "max"
 	switch {
 	case m.GetTrouble() != "":
-		return "cannot receive the VM now: " + m.Trouble
+		return "cannot receive the VM while it has a problem on its own host: " + m.Trouble
 	case m == nil || to == nil && m.Legacy:
 		return ""
 	case to == nil:

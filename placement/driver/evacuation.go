@@ -57,6 +57,9 @@ func (s *scene) liveTarget(vm *pb.VM, j *placement.Job) placement.Decision {
 
 // noLiveTarget explains, host by host, why liveTarget has found none.
 func (s *scene) noLiveTarget(vm *pb.VM, j *placement.Job) string {
+	if s.pic.Running != nil && s.pic.Running(vm).GetTrouble() != "" {
+		return fmt.Sprintf("it has a problem on host %s: %s", vm.Host, s.pic.Running(vm).Trouble)
+	}
 	var why []string
 	for _, h := range s.sched.Scores(j) {
 		if i, ok := s.fleet.Number(h.Host); ok && h.Host != vm.Host {

@@ -87,3 +87,12 @@ func TestRebalanceMovesOnlyVMsThatCanMigrateLive(t *testing.T) {
 		}
 	}
 }
+
+func TestStalledVMDoesNotBlameOtherHosts(t *testing.T) {
+	p := withQEMU(cluster(3, vm("a", 1, "h0")), "9.0.1", "9.0.1", "9.0.1")
+	p.Running = func(*pb.VM) *pb.RunningVM { return &pb.RunningVM{Trouble: "QEMU does not answer"} }
+	ans, err := New().Answer(p, &pb.PlaceQuestion{Evacuate: "h0"})
+	if err != nil || len(ans.Departures) != 1 || ans.Departures[0].Obstacle != "it has a problem on host h0: QEMU does not answer" {
+		t.Error(ans, err)
+	}
+}
