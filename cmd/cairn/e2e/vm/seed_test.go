@@ -158,7 +158,7 @@ func TestLongRunningGuestGetsSeedAndNICSettings(t *testing.T) {
 
 	warns(l.Cluster, "at its next boot", "vm", "set", "web", "--ssh-key", textFile(t, bobsKey))
 	l.Fails("stop the VM", "vm", "set", "web", "--user-data", textFile(t, "#!/bin/sh\n"+strings.Repeat("#\n", 200_000)))
-	warns(l.Cluster, "must be stopped and started", "vm", "nic", "set", "web", "nic0", "--ip", "10.0.5.3/24", "--mtu", "1300", "--allow", "tcp:22@10.0.5.9", "--bandwidth", "1M")
+	warns(l.Cluster, "must be stopped and started", "vm", "nic", "set", "web", "nic0", "--ip", "10.0.5.3/24", "--mtu", "1300", "--allow", "tcp:22@10.0.5.9", "--bandwidth", "32K")
 	warns(l.Cluster, "were not frozen, so the snapshot is crash-consistent", "vm", "snapshot", "web@a")
 	l.OK("vm", "migrate", "web", "--to", "host-2")
 	l.OK("vm", "reset", "web")
