@@ -49,6 +49,9 @@ type ChunkRequest struct {
 	// volume from growing. 0 ≤ MinReady ≤ Replicas.
 	MinReady int
 	Stores   []Store
+	// Layouts are sets of stores that hold other chunks of the volume. One is reused if it is as good as
+	// a new choice.
+	Layouts [][]ids.StoreID
 }
 
 // Class ranks stores ahead of free space. Lower classes are chosen first.
@@ -121,6 +124,7 @@ type StoreScore struct {
 	Lot    float64 // random draw in [0, 1], weighted by free bytes; larger wins within a class
 	Chunks int     // how many of the request's chunks it received
 
+	hot     bool
 	planned uint64 // bytes assigned by this request; used + planned may exceed the capacity because chunks are thin
 }
 
@@ -138,7 +142,8 @@ type ChunkPlan struct {
 // by free bytes (weighted sampling without replacement: Efraimidis and Spirakis 2006). The draw
 // keeps the requests of many volumes, which all see the same last heartbeat, from piling onto the
 // emptiest store, yet still fills stores in proportion to their free space. The ranking is drawn
-// once per request, so that its chunks add as few members as possible.
+// once per request, so that its chunks add as few members as possible, and yields to one of the
+// request's Layouts.
 //
 // The plan contains the scores even on error. Errors are status.Invalid, status.NoSpace, or
 // status.Unavailable if the request would succeed once the stores that are down return.
@@ -149,6 +154,7 @@ func PlaceChunks(req ChunkRequest) (ChunkPlan, error) {
 	}
 	req.MinReady = cmp.Or(req.MinReady, req.Replicas)
 	plan.Scores = score(req)
+	preferLayout(req, plan.Scores)
 	for range req.Count {
 		chosen := choose(req, plan.Scores)
 		if chosen == nil {
@@ -204,7 +210,7 @@ func score(req ChunkRequest) []StoreScore {
 		if sc.Class.ready() || s.Drained {
 			sc.Tier = tierOf(req, s, both)
 		}
-		if hot(s, fill) && (sc.Class == Local || sc.Class == Member) {
+		if sc.hot = hot(s, fill); sc.hot && (sc.Class == Local || sc.Class == Member) {
 			sc.Class = Fresh
 		}
 		if f := free(s.CapacityBytes, s.UsedBytes); f > 0 {

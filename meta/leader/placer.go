@@ -38,6 +38,7 @@ type ChunkRequest struct {
 	PreferHost string // the writer's host, whose stores are preferred
 	Slow       bool   // place the replicas on slow stores
 	Stores     []StoreView
+	Layouts    [][]ids.StoreID // choices that would add no layout to the volume
 }
 
 // StoreView is a store as placement sees it.

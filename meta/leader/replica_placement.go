@@ -47,6 +47,7 @@ func (t *Term) placeCopies(kv state.KV, op *pb.MoveChunks, now time.Duration) er
 func PlaceMoves(kv state.KV, placer Placer, v *pb.Volume, op *pb.MoveChunks, stores []StoreView) error {
 	var kept []*pb.ChunkMove
 	var last error
+	layouts := state.SomeLayouts(kv, v.Id)
 	for _, mv := range op.Moves {
 		if mv.Step != pb.ChunkMove_PLAN {
 			kept = append(kept, mv)
@@ -57,7 +58,10 @@ func PlaceMoves(kv state.KV, placer Placer, v *pb.Volume, op *pb.MoveChunks, sto
 			continue
 		}
 		if mv.Wish {
-			if !slices.ContainsFunc(placesFor(kv, v, c, mv.From, stores), func(s StoreView) bool { return bytes.Equal(s.ID[:], mv.To) }) {
+			suits := func(s StoreView) bool { // the chunk and the store may have filled since the plan
+				return bytes.Equal(s.ID[:], mv.To) && (!s.Space.Known || s.Space.Live+v.ChunkBytes <= s.Space.Limit)
+			}
+			if !slices.ContainsFunc(placesFor(kv, v, c, mv.From, stores), suits) {
 				mv = &pb.ChunkMove{Index: mv.Index, Step: pb.ChunkMove_CANCEL} // a cancel without a store changes nothing and returns the chunk's state
 			}
 			kept = append(kept, mv)
@@ -68,13 +72,15 @@ func PlaceMoves(kv state.KV, placer Placer, v *pb.Volume, op *pb.MoveChunks, sto
 			prefer = v.HolderHost
 		}
 		req := ChunkRequest{Volume: ids.VolumeID(v.Id), Count: 1, Replicas: 1, ChunkBytes: v.ChunkBytes, PreferHost: prefer, Slow: onSlow(kv, c, mv.From), Stores: preferSuccessor(kv, mv.From, placesFor(kv, v, c, mv.From, stores))}
+		staying := stayingStores(c, mv.From)
+		req.Layouts = completions(layouts, staying, mv.From)
 		places, err := placer.PlaceChunks(req)
 		if err != nil || len(places) != 1 || len(places[0]) != 1 {
 			last = err
 			continue
 		}
 		to := places[0][0]
-		mv.To = bytes.Clone(to[:])
+		mv.To, layouts = bytes.Clone(to[:]), append(layouts, append(staying, to))
 		for i := range stores {
 			if stores[i].ID == to {
 				stores[i].UsedBytes += v.ChunkBytes // account for it in this command's later moves
@@ -86,6 +92,31 @@ func PlaceMoves(kv state.KV, placer Placer, v *pb.Volume, op *pb.MoveChunks, sto
 		return status.Errorf(status.NoSpace, "no store can take another replica of the chunks of volume %s: every host with free space already has one (%w)", v.Name, last)
 	}
 	return nil
+}
+
+// stayingStores returns the stores that keep a chunk when its replica on from moves.
+func stayingStores(c *pb.Chunk, from []byte) (out []ids.StoreID) {
+	for _, b := range c.Stores {
+		if id, err := ids.StoreIDFromBytes(b); err == nil && !bytes.Equal(b, from) {
+			out = append(out, id)
+		}
+	}
+	return out
+}
+
+// completions returns, as layouts of one, the stores that form one of the layouts with those that stay. A
+// layout that is making the same move still has from.
+func completions(layouts [][]ids.StoreID, staying []ids.StoreID, from []byte) (out [][]ids.StoreID) {
+	for _, layout := range layouts {
+		if slices.ContainsFunc(staying, func(id ids.StoreID) bool { return !slices.Contains(layout, id) }) {
+			continue
+		}
+		others := slices.DeleteFunc(slices.Clone(layout), func(id ids.StoreID) bool { return slices.Contains(staying, id) || bytes.Equal(id[:], from) })
+		if len(others) == 1 {
+			out = append(out, others)
+		}
+	}
+	return out
 }
 
 // preferSuccessor narrows the places for a replica to the store that replaces from, if it is one of

@@ -106,7 +106,7 @@ func (t *Term) place(kv state.KV, op *pb.Allocate, now time.Duration) error {
 	}
 	views := t.storeViews(kv, v, now)
 	places, err := t.cfg.Placer.PlaceChunks(ChunkRequest{Volume: ids.VolumeID(v.Id), Count: len(missing), Replicas: int(v.Replicas),
-		ChunkBytes: v.ChunkBytes, PreferHost: op.PreferHost, Stores: views})
+		ChunkBytes: v.ChunkBytes, PreferHost: op.PreferHost, Stores: views, Layouts: state.SomeLayouts(kv, v.Id)})
 	if err != nil {
 		return err
 	}

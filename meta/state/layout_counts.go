@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -98,6 +99,26 @@ func layouts(kv KV, volume uint64) (out []layout) {
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		out = append(out, layoutOf([]byte(name), uint64(by[name])))
 	}
+	return out
+}
+
+// someLayouts bounds the result of SomeLayouts, which each allocation reads.
+const someLayouts = 512
+
+// SomeLayouts returns the stores of a volume's layouts, including those with replicas being built. It
+// returns only a part if there are very many, and none if they are not counted.
+func SomeLayouts(kv KV, volume uint64) (out [][]ids.StoreID) {
+	prefix := key(tLaid, volume)
+	kv.Scan(prefix, nil, func(k, _ []byte) bool {
+		if len(k) > len(prefix) {
+			var stores []ids.StoreID
+			for id := range slices.Chunk(k[len(prefix)+1:], len(ids.StoreID{})) {
+				stores = append(stores, ids.StoreID(id))
+			}
+			out = append(out, stores)
+		}
+		return len(out) < someLayouts
+	})
 	return out
 }
 

@@ -38,7 +38,7 @@ func (placer) PlaceChunks(req leader.ChunkRequest) ([][]ids.StoreID, error) {
 // ChunkRequest converts the leader's request. It is exported for explaining placements.
 func ChunkRequest(req leader.ChunkRequest) placement.ChunkRequest {
 	out := placement.ChunkRequest{Seed: seed(req), Count: req.Count, Replicas: req.Replicas,
-		ChunkBytes: req.ChunkBytes, PreferHost: req.PreferHost, Slow: req.Slow, MinReady: minReady}
+		ChunkBytes: req.ChunkBytes, PreferHost: req.PreferHost, Slow: req.Slow, MinReady: minReady, Layouts: req.Layouts}
 	for _, s := range req.Stores {
 		out.Stores = append(out.Stores, placement.Store{ID: s.ID, Host: s.Host, Domain: s.Domain, Up: s.Up,
 			Member: s.Member, InSync: s.InSync, CapacityBytes: s.CapacityBytes, UsedBytes: s.UsedBytes, Slow: s.Slow, Drained: s.Drained || s.SlowIO,

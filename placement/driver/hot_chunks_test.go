@@ -56,3 +56,25 @@ func TestFollowChoosesTheReplicaToReplace(t *testing.T) {
 		}
 	}
 }
+
+// h0 has three stores. The VM's first chunk is on the second, which is not the emptiest, and on h1 and h2.
+func TestFollowKeepsToTheVolumesLayout(t *testing.T) {
+	y := newFakeCluster(4, 100*gib)
+	y.put(0, 4, 1<<20, 1, 2, 3)
+	for n := 4; n < 6; n++ {
+		y.p.Stores = append(y.p.Stores, leader.StoreView{ID: storeOf(n), Host: "h0", Up: true, CapacityBytes: 100 * gib})
+	}
+	first := &y.chunks[0][0]
+	first.Hosts[2], first.Stores[2], y.p.Stores[4].UsedBytes = "h0", storeOf(4), chunk
+	y.p.Policy.Rebalance, y.p.Hosts[0].Features, y.p.Sample = state.RebalanceFollow, state.Features(), nil
+	y.p.Stores[1].UsedBytes += chunk
+	ans, err := New().Answer(y.p, &pb.PlaceQuestion{Rebalance: true, NoVms: true})
+	if err != nil || len(ans.Moves) != 3 {
+		t.Fatalf("%v, %v", ans, err)
+	}
+	for _, m := range ans.Moves {
+		if m.From != "h3" || m.Chunk.To[0] != storeOf(4)[0] {
+			t.Errorf("the move adds a layout: %v", m)
+		}
+	}
+}
