@@ -12,15 +12,18 @@ import (
 )
 
 // aioDepth bounds a loop's disk operations in flight.
-const aioDepth = 256
+const aioDepth = 512
 
-// IO is a direct write or an fdatasync.
+// IO is a direct read, a direct write or an fdatasync.
 type IO struct {
 	FD   int
 	Data []byte // nil for an fdatasync
 	Off  int64
 	Sync bool // the write completes once it is durable
-	// Done is called on the loop with the number of bytes written.
+	Read bool
+	// NoWait makes the operation complete with EAGAIN if its submission would block.
+	NoWait bool
+	// Done is called on the loop with the number of bytes transferred.
 	Done func(n int, err error)
 }
 
@@ -41,6 +44,7 @@ type ioEvent struct {
 }
 
 const (
+	opRead      = 0
 	opWrite     = 1
 	opFdatasync = 3
 	flagEventFD = 1
@@ -74,7 +78,9 @@ func (l *Loop) setUpAIO() (err error) {
 		return errors.Join(os.NewSyscallError("io_setup", errno), closeAll(a.eventFD))
 	}
 	a.inFlight = map[uint64]*request{}
-	_, err = l.add(a.eventFD, func(uint32) { l.reap() })
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, err = l.register(a.eventFD, readEvents, func(uint32) { l.reap() })
 	return err
 }
 
@@ -90,8 +96,13 @@ func (l *Loop) Submit(io IO) error {
 	if r.list[0] = &r.iocb; io.Data != nil {
 		r.iocb.opcode, r.iocb.length, r.iocb.offset = opWrite, uint64(len(io.Data)), uint64(io.Off)
 		r.iocb.buffer = uint64(uintptr(unsafe.Pointer(unsafe.SliceData(io.Data))))
-		if io.Sync {
+		if io.Read {
+			r.iocb.opcode = opRead
+		} else if io.Sync {
 			r.iocb.rwFlags = unix.RWF_DSYNC
+		}
+		if io.NoWait {
+			r.iocb.rwFlags |= unix.RWF_NOWAIT
 		}
 	}
 	l.mu.Lock()

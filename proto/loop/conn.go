@@ -28,7 +28,7 @@ type Conn struct {
 	mu     sync.RWMutex // read-locked during each use of fd, none of which blocks
 	task   *Task        // nil until the socket has moved
 	fd     int
-	id     int32
+	watch  *watch
 	moved  atomic.Bool // task is set
 	closed atomic.Bool
 
@@ -93,7 +93,7 @@ func (c *Conn) move(volume string) bool {
 	}
 	t := l.NewTask()
 	c.writable = make(chan struct{}, 1)
-	if c.id, err = l.add(c.fd, func(events uint32) { c.notify(t, events) }); err != nil {
+	if c.watch, err = t.watch(c.fd, func(events uint32) { c.notify(t, events) }); err != nil {
 		_ = unix.Close(c.fd) // only a duplicate
 		return false
 	}
@@ -208,7 +208,7 @@ func (c *Conn) awaitSpace() error {
 }
 
 func (c *Conn) report(events uint32) (err error) {
-	if closed := c.use(func(fd int) { err = c.task.l.poller.control(unix.EPOLL_CTL_MOD, fd, c.id, events) }); closed != nil {
+	if closed := c.use(func(int) { err = c.task.selectEvents(c.watch, events) }); closed != nil {
 		return closed
 	}
 	return err
@@ -239,7 +239,7 @@ func (c *Conn) Close() error {
 	}
 	c.task.Wake()
 	c.signalWritable()
-	return errors.Join(c.task.l.remove(c.fd, c.id), closeAll(c.fd))
+	return errors.Join(c.task.unwatch(c.watch), closeAll(c.fd))
 }
 
 // SetReadDeadline implements net.Conn. On a loop, t must be zero or in the past.

@@ -1,6 +1,7 @@
 // Package loop runs the data path on a few event loops instead of on Go's scheduler and network
 // poller. At low queue depths, most of a request's latency is the time to wake threads. A loop serves
 // all sockets of a volume and its disk I/O on one thread, and polls briefly before it sleeps (ADR 70).
+// A volume that saturates its loop spreads over others (balance.go).
 //
 // A [Task] is a coroutine on a loop, and a [Conn] runs an ordinary blocking reader as a task. Code on
 // a loop should not block, and calls [Task.Leave] before it does. If it blocks anyway, another
@@ -29,6 +30,8 @@ const (
 
 // Loop is an event loop. It lasts as long as the process.
 type Loop struct {
+	number int // in the pool
+	gauge  gauge
 	poller poller
 	aio    aio
 	watch  *time.Timer
@@ -40,6 +43,7 @@ type Loop struct {
 	mu      sync.Mutex // guards the fields below, and the state of the tasks
 	sources map[int32]source
 	lastID  int32
+	meter   meter
 	ready   fifo.Queue[*Task]
 	later   fifo.Queue[func(*Loop)]
 	asleep  bool   // new work has to wake the runner
@@ -53,8 +57,8 @@ type Loop struct {
 // source receives the events of a descriptor, with Loop.mu held.
 type source func(events uint32)
 
-func newLoop() (*Loop, error) {
-	l := &Loop{sources: map[int32]source{}}
+func newLoop(number int) (*Loop, error) {
+	l := &Loop{number: number, sources: map[int32]source{}}
 	if err := l.poller.open(); err != nil {
 		return nil, err
 	}
@@ -66,24 +70,20 @@ func newLoop() (*Loop, error) {
 // Events that every source gets. They are edge-triggered.
 const readEvents = unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLET
 
-// add starts reporting the events of fd, and returns its id on this loop.
-func (l *Loop) add(fd int, s source) (int32, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// register starts reporting the events of fd, and returns its id on this loop. The caller must hold l.mu.
+func (l *Loop) register(fd int, events uint32, s source) (int32, error) {
 	for l.lastID++; l.lastID == wakeID || l.sources[l.lastID] != nil; {
 		l.lastID++
 	}
-	if err := l.poller.control(unix.EPOLL_CTL_ADD, fd, l.lastID, readEvents); err != nil {
+	if err := l.poller.control(unix.EPOLL_CTL_ADD, fd, l.lastID, events); err != nil {
 		return 0, err
 	}
 	l.sources[l.lastID] = s
 	return l.lastID, nil
 }
 
-// remove undoes add. fd must still be open.
-func (l *Loop) remove(fd int, id int32) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// unregister undoes register. fd must still be open.
+func (l *Loop) unregister(fd int, id int32) error {
 	delete(l.sources, id)
 	return l.poller.control(unix.EPOLL_CTL_DEL, fd, id, 0)
 }
@@ -92,6 +92,7 @@ func (l *Loop) remove(fd int, id int32) error {
 func (l *Loop) run(runner uint64) {
 	for {
 		events := l.wait()
+		began := now()
 		l.mu.Lock()
 		l.asleep = false
 		l.working.Store(true)
@@ -101,6 +102,9 @@ func (l *Loop) run(runner uint64) {
 			}
 		}
 		replaced := !l.work(runner)
+		if !replaced {
+			l.noteWork(began)
+		}
 		l.mu.Unlock()
 		if replaced {
 			return

@@ -20,18 +20,23 @@ var pool = struct {
 	seed     maphash.Seed
 }{loops: make([]atomic.Pointer[Loop], min((runtime.GOMAXPROCS(0)+1)/2, maxLoops)), seed: maphash.MakeSeed()}
 
-// For returns the loop for everything that belongs to one volume, so that a request stays on one
+// For returns the home loop of everything that belongs to one volume, so that a request stays on one
 // thread. If volume is empty, the loops take turns.
 func For(volume string) (*Loop, error) {
 	n := maphash.String(pool.seed, volume)
 	if volume == "" {
 		n = uint64(pool.turn.Add(1))
 	}
-	slot := &pool.loops[n%uint64(len(pool.loops))]
+	return numbered(int(n % uint64(len(pool.loops))))
+}
+
+// numbered returns a loop of the pool, and starts it if necessary.
+func numbered(n int) (*Loop, error) {
+	slot := &pool.loops[n]
 	pool.starting.Lock()
 	defer pool.starting.Unlock()
 	if slot.Load() == nil {
-		l, err := newLoop()
+		l, err := newLoop(n)
 		if err != nil {
 			return nil, err
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"runtime/debug"
+	"sync/atomic"
 	"time"
 )
 
@@ -29,25 +30,37 @@ const (
 // Task is a function that runs on a loop and pauses explicitly. Only that function may call Wait,
 // Yield and Leave.
 type Task struct {
-	l     *Loop
+	home  *Loop
+	loop  atomic.Pointer[Loop] // changed with the mu of both loops held
 	next  func() (pause, bool)
 	pause func(pause) bool
 	done  chan struct{}
 	away  bool // it runs on a goroutine of its own
 
-	// guarded by l.mu
+	// guarded by the mu of its loop
+	watches            []*watch
+	meter              meter
 	state              taskState
 	woken              bool          // Wake was called since it was last resumed
 	suspect, offloaded time.Duration // until when; see offloadPeriod
 }
 
 // NewTask returns a task that Run can start.
-func (l *Loop) NewTask() *Task { return &Task{l: l, done: make(chan struct{})} }
+func (l *Loop) NewTask() *Task {
+	t := &Task{home: l, done: make(chan struct{})}
+	t.loop.Store(l)
+	return t
+}
 
-// Watch calls Wake whenever something arrives on fd, until stop is called. fd must stay open until then.
-func (t *Task) Watch(fd int) (stop func() error, err error) {
-	id, err := t.l.add(fd, func(uint32) { t.wake() })
-	return func() error { return t.l.remove(fd, id) }, err
+// lock locks the task's loop, and returns it.
+func (t *Task) lock() *Loop {
+	for {
+		l := t.loop.Load()
+		if l.mu.Lock(); t.loop.Load() == l {
+			return l
+		}
+		l.mu.Unlock()
+	}
 }
 
 // Run runs f as the task and waits until it has returned. It may be called once.
@@ -61,9 +74,9 @@ func (t *Task) Run(f func()) {
 		t.pause = yield
 		f()
 	})
-	t.l.mu.Lock()
-	t.l.enqueue(t)
-	t.l.mu.Unlock()
+	l := t.lock()
+	l.enqueue(t)
+	l.mu.Unlock()
 	<-t.done
 }
 
@@ -83,14 +96,13 @@ func (t *Task) Leave() {
 
 // Wake makes the task run again. Any goroutine may call it.
 func (t *Task) Wake() {
-	t.l.mu.Lock()
-	defer t.l.mu.Unlock()
+	defer t.lock().mu.Unlock()
 	t.wake()
 }
 
 func (t *Task) wake() {
 	if t.state == taskWaiting {
-		t.l.enqueue(t)
+		t.loop.Load().enqueue(t)
 	} else {
 		t.woken = true
 	}
@@ -108,7 +120,11 @@ func (t *Task) stalled() {
 // resume runs a task until it pauses. It releases l.mu meanwhile.
 func (l *Loop) resume(t *Task) {
 	t.state, t.woken = taskRunning, false
-	if t.offloaded != 0 && now() < t.offloaded {
+	began, runner := now(), l.runner
+	if l.rebalance(t, began) {
+		return
+	}
+	if began < t.offloaded || l.runner != runner {
 		go t.resumeAway()
 		return
 	}
@@ -116,14 +132,14 @@ func (l *Loop) resume(t *Task) {
 	l.mu.Unlock()
 	why, more := t.next()
 	l.mu.Lock()
+	t.meter.busy += now() - began
 	t.paused(why, more)
 }
 
 func (t *Task) resumeAway() {
 	t.away = true
 	why, more := t.next()
-	t.l.mu.Lock()
-	defer t.l.mu.Unlock()
+	defer t.lock().mu.Unlock()
 	t.paused(why, more)
 }
 
@@ -135,7 +151,7 @@ func (t *Task) paused(why pause, more bool) {
 	case why == toLeave:
 		go t.resumeAway()
 	case why == toYield || t.woken:
-		t.l.enqueue(t)
+		t.loop.Load().enqueue(t)
 	default:
 		t.state = taskWaiting
 	}
