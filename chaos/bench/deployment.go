@@ -88,6 +88,9 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 		if err != nil {
 			return nil, err
 		}
+		if err := d.shrinkReadCache(ctx, m.ConfigFile("host")); err != nil {
+			return nil, err
+		}
 		meta, host := m.AddDaemon(fmt.Sprint("meta-", i+1), "meta", build.bin), m.AddDaemon(fmt.Sprint("host-", i+1), "host", build.bin)
 		meta.Env, host.Env = env, slices.Concat(env, hw.env)
 		if i > 0 {
@@ -132,6 +135,14 @@ func (d *deployment) install(bed *testbed.Bed, address string, hw hardware) (*ma
 		return nil, err
 	}
 	return m, machines.EditConfig(m.ConfigFile("host"), func(c machines.Config) { delete(c, "guard") }) // there are no VMs to fence
+}
+
+// shrinkReadCache makes a host's data far larger than its read cache, if its build has one.
+func (d *deployment) shrinkReadCache(ctx context.Context, config string) error {
+	if sample, err := d.Cairn(ctx, "config", "sample", "host.toml"); err != nil || !strings.Contains(sample, "read_cache") {
+		return err
+	}
+	return machines.EditConfig(config, func(c machines.Config) { c["read_cache"] = "1M" })
 }
 
 // storeRow is a row of `cairn store ls`.

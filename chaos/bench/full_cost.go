@@ -93,10 +93,11 @@ func cpuUntilIdle(window func() (consumed, error)) (busy time.Duration, err erro
 	return 0, fmt.Errorf("the servers are still busy %v after the load ended", idleWindows*idleWindow)
 }
 
-// warmUp brings a disk's data into the page cache, which some servers' writes bypass.
+// warmUp brings a disk's data into the server's cache, which some servers' writes bypass.
 var warmUp = job{name: "warm-up", rw: "read", block: "1M", depth: 4}
 
-// warm runs warmUp. That can make stores defragment the data, which takes it out of the cache again.
+// warm runs warmUp, for cairn twice: its cache takes a block at the second read, and the first can make
+// stores defragment the data.
 func warm(ctx context.Context, s side, sizeBytes uint64) error {
 	if _, err := runFio(ctx, warmUp, s, sizeBytes, 0); err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -46,12 +47,29 @@ func (b *storeBench) makeStore(name string, size, segmentBytes int64) (*openStor
 	if err = errors.Join(err, d.Close()); err != nil {
 		return nil, err
 	}
-	return runStore(b.path(name), 0)
+	return runStore(b.path(name), storeCaches{})
 }
 
-// runStore opens a store; indexBytes 0 is its default.
-func runStore(path string, indexBytes int64) (*openStore, error) {
-	return runStoreWithTicks(path, indexBytes, stepEvery)
+// storeCaches are sizes in bytes. With zeros, the index has its default, and every read goes to the disk.
+type storeCaches struct {
+	index int64
+	read  uint64
+}
+
+func runStore(path string, caches storeCaches) (*openStore, error) {
+	return runStoreWithTicks(path, caches, stepEvery)
+}
+
+// reopen closes the store, and opens it with other caches.
+func (o *openStore) reopen(caches storeCaches) error {
+	if err := o.close(); err != nil {
+		return err
+	}
+	again, err := runStore(o.path, caches)
+	if err == nil {
+		*o = *again
+	}
+	return err
 }
 
 // openStaged opens a store's file behind a staging area, as a host does.
@@ -71,7 +89,11 @@ func openStaged(path string) (*disk.Stage, *mount.StageFile, error) {
 	return staging.Stage(f), staging, nil
 }
 
-func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*openStore, error) {
+func runStoreWithTicks(path string, caches storeCaches, every time.Duration) (*openStore, error) {
+	cache, err := blockcache.New(caches.read)
+	if err != nil {
+		return nil, err
+	}
 	d, staging, err := openStaged(path)
 	if err != nil {
 		return nil, err
@@ -80,7 +102,7 @@ func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*ope
 	if err != nil {
 		return nil, errors.Join(err, d.Close(), staging.Close(true))
 	}
-	s, err := store.Open(store.Config{Disk: d, Stage: d, BootID: benchBoot, Pages: p, IndexBytes: indexBytes})
+	s, err := store.Open(store.Config{Disk: d, Stage: d, BootID: benchBoot, Pages: p, IndexBytes: caches.index, Cache: cache})
 	if err != nil {
 		return nil, errors.Join(err, d.Close(), staging.Close(false), p.Close())
 	}
@@ -107,15 +129,6 @@ func runStoreWithTicks(path string, indexBytes int64, every time.Duration) (*ope
 
 func (o *openStore) remove() error {
 	return errors.Join(o.close(), os.Remove(o.path), os.RemoveAll(o.path+"-pages"))
-}
-
-// dropCache evicts the store's file from the page cache.
-func (o *openStore) dropCache() error {
-	f, err := os.Open(o.path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(unix.Fdatasync(int(f.Fd())), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
 }
 
 // volumeID is the only volume of the benchmark's stores.

@@ -93,7 +93,7 @@ func (b *storeBench) memory(ctx context.Context) (err error) {
 		if heap[i], working, err = indexHeap(o.path); err != nil {
 			return err
 		}
-		again, err := runStore(o.path, 0)
+		again, err := runStore(o.path, storeCaches{})
 		if err != nil {
 			return err
 		}
@@ -108,7 +108,7 @@ func (b *storeBench) memory(ctx context.Context) (err error) {
 // indexHeap opens a store with a minimal cache. It returns the MiB that the store and its index take,
 // and those of the page database, whose buffers vary too much to be measured with them.
 func indexHeap(path string) (index, database float64, err error) {
-	o, err := runStoreWithTicks(path, memoryCacheBytes, time.Hour) // compaction would allocate its buffer in only some runs
+	o, err := runStoreWithTicks(path, storeCaches{index: memoryCacheBytes}, time.Hour) // compaction would allocate its buffer in only some runs
 	if err != nil {
 		return 0, 0, err
 	}

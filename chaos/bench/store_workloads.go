@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -130,7 +131,7 @@ func (b *storeBench) flushes(ctx context.Context, o *openStore) error {
 	return nil
 }
 
-// reads measures reads from the page cache and from the disk.
+// reads measures reads from the read cache and from the disk.
 func (b *storeBench) reads(ctx context.Context, o *openStore) error {
 	path, err := b.bareFile(b.cfg.StoreBytes)
 	if err != nil {
@@ -140,19 +141,22 @@ func (b *storeBench) reads(ctx context.Context, o *openStore) error {
 	if err := o.fill(ctx, m); err != nil {
 		return err
 	}
-	warm := newMaker(m.blocks / 8)
+	warm := newMaker(m.blocks / 8 / bigBlocks * bigBlocks)
+	if err := o.cacheAll(ctx, warm, 0); err != nil {
+		return err
+	}
 	for _, depth := range []int{32, 1} {
-		runs, err := b.repeat(ctx, o, load{depth: depth, next: warm.randomRead}, b.cfg.Rounds+1) // the first run warms the cache
+		runs, err := b.repeat(ctx, o, load{depth: depth, next: warm.randomRead}, b.cfg.Rounds)
 		if err != nil {
 			return err
 		}
-		b.rate(fmt.Sprintf("4k random read, warm, depth %d", depth), runs[1:], 0, 3)
+		b.rate(fmt.Sprintf("4k random read, warm, depth %d", depth), runs, 0, 3)
+	}
+	if err := o.reopen(storeCaches{}); err != nil {
+		return err
 	}
 	for _, depth := range []int{32, 1} {
 		ps, err := b.pairs(func() (pair, error) {
-			if err := o.dropCache(); err != nil {
-				return pair{}, err
-			}
 			r, err := o.run(ctx, load{depth: depth, each: b.cfg.Each, next: m.randomRead})
 			return r.pair(), err
 		}, func() (float64, error) { return b.bare(ctx, path, "randread", "4k", depth) })
@@ -162,6 +166,16 @@ func (b *storeBench) reads(ctx context.Context, o *openStore) error {
 		b.against(fmt.Sprintf("4k random read, cold, depth %d", depth), "/s", ps, 0.8)
 	}
 	return nil
+}
+
+// cacheAll reopens the store with a read cache, and reads all of m's blocks into it.
+func (o *openStore) cacheAll(ctx context.Context, m *requestMaker, indexBytes int64) error {
+	err := o.reopen(storeCaches{index: indexBytes, read: 2 * uint64(m.blocks) * ids.BlockSize})
+	for pass := 0; pass < 2 && err == nil; pass++ { // the cache takes a block at its second read
+		m.at = 0
+		_, err = o.run(ctx, load{depth: 4, count: m.blocks / bigBlocks, next: m.bigRead})
+	}
+	return err
 }
 
 // missIndexBytes holds an eighth of the index that misses uses.
@@ -176,19 +190,17 @@ func (b *storeBench) misses(ctx context.Context, o *openStore) error {
 	if err := o.fill(ctx, m); err != nil {
 		return err
 	}
+	if err := o.cacheAll(ctx, m, 0); err != nil {
+		return err
+	}
 	reads := load{depth: 1, next: m.randomRead}
 	hits, err := b.repeat(ctx, o, reads, b.cfg.Rounds+1)
 	if err != nil {
 		return err
 	}
-	if err := o.close(); err != nil {
+	if err := o.cacheAll(ctx, m, missIndexBytes); err != nil {
 		return err
 	}
-	again, err := runStore(o.path, missIndexBytes)
-	if err != nil {
-		return err
-	}
-	*o = *again
 	misses, err := b.repeat(ctx, o, reads, b.cfg.Rounds+1)
 	if err != nil {
 		return err
@@ -220,9 +232,6 @@ func (b *storeBench) sequential(ctx context.Context, o *openStore) error {
 	}
 	b.against("1 MiB sequential write, flushed", "MiB/s", ps, 0.7)
 	read := func() (loadResult, error) {
-		if err := o.dropCache(); err != nil {
-			return loadResult{}, err
-		}
 		m.at = 0
 		return o.run(ctx, load{depth: 4, count: m.blocks / bigBlocks, next: m.bigRead})
 	}
@@ -318,7 +327,7 @@ func (b *storeBench) recovery(ctx context.Context) (err error) {
 		return err
 	}
 	start, cpu := time.Now(), ownCPU()
-	o, err := runStore(path, 0)
+	o, err := runStore(path, storeCaches{})
 	if err != nil {
 		return err
 	}

@@ -156,8 +156,8 @@ func (b *bench) vhostTurns(ctx context.Context, sides [2]guestSide) (*VhostResul
 		}
 	}
 	whole.kind = virtio.Read
-	// Housekeeping must not slow a run, and reads find their data cached. The first warm-up can make the
-	// stores defragment the data, which takes it out of the cache again.
+	// Housekeeping must not slow a run, and reads find their data cached. That takes two warm-ups, of
+	// which the first can make the stores defragment the data.
 	prepare := func(j virtioJob, s guestSide) error {
 		warmUp := func() (err error) {
 			if j.kind == virtio.Read {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -29,6 +30,18 @@ func (w *world) indexBytes() int64 {
 		return 2 * store.TaggedPageBytes
 	}
 	return 64 << 10
+}
+
+// readCache returns a small cache in every seventh seed. Stores then read past their disk's.
+func (w *world) readCache() *blockcache.Cache {
+	if w.cfg.Seed%7 != 5 {
+		return nil
+	}
+	c, err := blockcache.New(64 << 10)
+	if err != nil {
+		w.violate("sim", "%v", err)
+	}
+	return c
 }
 
 // image is an earlier state of a host: its disk and its index pages.

@@ -108,7 +108,7 @@ func (n *node) open() (*store.Store, error) {
 	defer func() { n.disk.now = false }()
 	d, stage := n.stagedDisk()
 	s, err := store.Open(store.Config{Disk: d, Stage: stage, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.w.indexBytes(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Unreadable: unreadable, Clock: storeClock{n, n.life}})
+		Pages: n.pages, IndexBytes: n.w.indexBytes(), Cache: n.w.readCache(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Unreadable: unreadable, Clock: storeClock{n, n.life}})
 	if err == nil && n.index%2 == 0 { // the others have no summaries, and no fair queuing
 		s.UpgradeFinished()
 	}

@@ -1,25 +1,25 @@
-// Package client maintains one volume's connection to one store of a chunk server. Requests are
-// sent in order, and replies are delivered in batches.
+// Package client maintains one volume's link to one store of a chunk server. Requests are sent in
+// order, and replies are delivered in batches.
 //
-// A Link reconnects automatically, performs the Hello handshake, enforces the flow-control window
-// (conn.go), detects a silent peer with pings (keepalive.go), and reports these events to its
-// Handler. Local provides the same interface for a store in the same process. The package does not
-// decide what a lost connection means, and neither resends nor reorders requests; chunk/volume does
-// that.
+// A Link reconnects automatically, performs the Hello handshake (conn.go), enforces the flow-control
+// window (channel.go), detects a silent peer with pings (keepalive.go), and reports these events to its
+// Handler. A volume's links to one host share a TCP connection (pool.go), on which each has a channel. To
+// the Handler and to the store, a channel is a connection of its own.
+//
+// Local provides the same interface for a store in the same process. The package does not decide what a
+// lost connection means, and neither resends nor reorders requests; chunk/volume does that.
 package client
 
 import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
-	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -83,6 +83,9 @@ type Config struct {
 	Attempt time.Duration      // timeout of one dial and Hello (default 1 s)
 	Ping    time.Duration      // ping interval (default 300 ms); a peer that is silent for 4 pings is dead
 	Watch   *Watch             // pinger shared by many links, replacing Ping; nil: a private one
+	// Pool lets this link share a connection with the others of its volume. It must then send all its
+	// requests to one store. nil: the link has its own.
+	Pool *Pool
 	// HoldBytes limits the bytes queued in this link (default 256 MiB).
 	HoldBytes int
 }
@@ -94,8 +97,7 @@ type dialed struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 
-	mu   sync.Mutex // guards conn
-	conn *conn      // live, between Up and Down
+	channel atomic.Pointer[channel] // live, between Up and Down
 }
 
 var _ Link = (*dialed)(nil)
@@ -132,21 +134,17 @@ func (d *dialed) run() {
 	var quick time.Time // time of the last immediate redial
 	lost := false
 	for gen := uint64(1); d.pause(delay); {
-		c, err := d.connect(gen)
+		up, why := d.session(gen)
 		if d.ctx.Err() != nil {
-			return // connect closes its connection when the link closes
+			return
 		}
-		if err != nil {
+		if !up {
 			if !lost {
 				lost = true
-				d.h.Lost(err.Error())
+				d.h.Lost(why.Error())
 			}
 			delay = next(delay)
 			continue
-		}
-		why := d.live(c)
-		if d.ctx.Err() != nil {
-			return
 		}
 		d.h.Down(gen, why.Error())
 		gen, lost = gen+1, false
@@ -178,71 +176,45 @@ func (d *dialed) pause(delay time.Duration) bool {
 	return d.ctx.Err() == nil
 }
 
-// connect dials connection gen and performs the handshake.
-func (d *dialed) connect(gen uint64) (*conn, error) {
-	start := time.Now()
-	nc, err := d.cfg.Dialer.Dial(d.ctx, d.cfg.Addr)
-	if err != nil {
-		return nil, err
+// session opens channel gen, and returns when it has ended. By then the handler is not being called, and
+// no request is being accessed. up is false if there was no connection.
+func (d *dialed) session(gen uint64) (up bool, why error) {
+	up, why = d.sessionIn(d.cfg.Pool, gen)
+	if why == errNoChannels {
+		return d.sessionIn(nil, gen)
 	}
-	c, err := newConn(gen, nc, d.cfg.HoldBytes)
-	if err = errors.Join(err, link.Pinged(nc)); err != nil {
-		return nil, errors.Join(err, nc.Close())
-	}
-	stop := context.AfterFunc(d.ctx, func() { c.fail(errClosed) })
-	defer stop()
-	err = nc.SetDeadline(start.Add(d.cfg.Attempt))
-	if err == nil {
-		err = c.identify(d.ctx, d.cfg)
-	}
-	if err == nil {
-		err = c.hello(d.cfg.Cluster)
-	}
-	if err == nil {
-		err = nc.SetDeadline(time.Time{})
-	}
-	if err == nil && !stop() {
-		err = errClosed
-	}
-	if err != nil {
-		c.fail(err)
-		return nil, status.Errorf(status.Unavailable, "chunk server %s: %w", d.cfg.Addr, c.end())
-	}
-	return c, nil
+	return up, why
 }
 
-// live serves connection c until it ends, and returns the reason. By then no goroutine reads,
-// writes or sends on c.
-func (d *dialed) live(c *conn) error {
-	stop := context.AfterFunc(d.ctx, func() { c.fail(errClosed) })
-	defer stop()
-	var unwatch func()
-	var why error
-	loop.Serve(c.nc, d.cfg.Volume, func() {
-		d.setConn(c)
-		d.h.Up(c.gen)
-		unwatch = d.cfg.Watch.add(c)
-		why = c.serve(d.h)
-	})
-	c.fail(why)
-	d.setConn(nil)
-	unwatch()
-	return c.end()
-}
-
-func (d *dialed) setConn(c *conn) {
-	d.mu.Lock()
-	d.conn = c
-	d.mu.Unlock()
+func (d *dialed) sessionIn(p *Pool, gen uint64) (up bool, why error) {
+	s := p.join(d.cfg)
+	defer s.leave()
+	select {
+	case <-s.ready:
+	case <-d.ctx.Done():
+		return false, errClosed
+	}
+	if s.err != nil {
+		return false, s.err
+	}
+	ch := &channel{h: d.h, gen: gen}
+	if err := s.conn.open(ch); err != nil {
+		return false, err
+	}
+	d.channel.Store(ch)
+	ch.call(func() { d.h.Up(gen) })
+	select {
+	case <-ch.ended:
+	case <-d.ctx.Done():
+	}
+	d.channel.Store(nil)
+	return true, ch.close()
 }
 
 // Send implements Link.
 func (d *dialed) Send(gen uint64, reqs []*wire.Request) {
-	d.mu.Lock()
-	c := d.conn
-	d.mu.Unlock()
-	if c != nil && c.gen == gen {
-		c.send(reqs)
+	if ch := d.channel.Load(); ch != nil && ch.gen == gen {
+		ch.send(reqs)
 	}
 }
 

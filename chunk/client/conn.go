@@ -1,4 +1,4 @@
-// This file implements one connection of a link: handshake, flow control and reply dispatch.
+// This file implements one connection: handshake and reply dispatch.
 
 package client
 
@@ -10,9 +10,11 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/stream"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -21,49 +23,71 @@ import (
 
 // conn is one connection, from its dial to its end.
 type conn struct {
-	gen  uint64
-	nc   net.Conn
-	out  *stream.Outbox
-	in   *stream.Reader
-	most int // limit on queued bytes
+	nc      net.Conn
+	out     *stream.Outbox
+	in      *stream.Reader
+	most    int  // limit on queued bytes
+	window  int  // of each channel
+	divided bool // the server has agreed to wire.FlagChannels; otherwise there is one channel, number 0
 
 	received atomic.Uint64 // number of reads from the socket
 	waiting  atomic.Bool   // the reader is blocked on the socket
-	awaits   atomic.Bool   // a request is outstanding: used > 0
+	awaited  atomic.Int32  // channels with an outstanding request
 	watched  watched
+	answered []*channel // reader only: those with replies to deliver
 
 	failing sync.Once
 
-	mu     sync.Mutex     // guards the fields below; taken before the outbox's own
-	why    error          // why the connection ended; nil while alive
-	costs  map[uint64]int // cost of each outstanding request, by ID
-	used   int            // sum of costs ≤ window, or one request alone
-	window int
-	held   []heldFrame // requests waiting for the window, in order
-	heldN  int         // total bytes in held
+	mu       sync.Mutex // guards the fields below, and those of the channels; taken before the outbox's own
+	why      error      // why the connection ended; nil while alive
+	channels map[uint32]*channel
+	opened   uint32       // channels so far
+	sending  wire.Request // a copy of the request that is being encoded, with its ID on the wire
 }
 
-// heldFrame is an encoded request that waits for the window.
-type heldFrame struct {
-	id    uint64
-	cost  int
-	bytes []byte
-}
-
-func newConn(gen uint64, nc net.Conn, most int) (*conn, error) {
+func newConn(nc net.Conn, most int) (*conn, error) {
 	out, err := stream.NewOutbox(nc)
 	if err != nil {
 		return nil, err
 	}
-	return &conn{gen: gen, nc: nc, out: out, in: stream.NewReader(nc), most: most, costs: map[uint64]int{}, window: stream.Window}, nil
+	return &conn{nc: nc, out: out, in: stream.NewReader(nc), most: most, window: stream.Window, channels: map[uint32]*channel{}}, nil
+}
+
+// connect dials a connection and performs the handshake, with the given flags.
+func connect(ctx context.Context, cfg Config, grants []*pb.Grant, flags uint16) (*conn, error) {
+	start := time.Now()
+	nc, err := cfg.Dialer.Dial(ctx, cfg.Addr)
+	if err != nil {
+		return nil, err
+	}
+	c, err := newConn(nc, cfg.HoldBytes)
+	if err = errors.Join(err, link.Pinged(nc)); err != nil {
+		return nil, errors.Join(err, nc.Close())
+	}
+	stop := context.AfterFunc(ctx, func() { c.fail(errClosed) })
+	defer stop()
+	err = nc.SetDeadline(start.Add(cfg.Attempt))
+	if err == nil {
+		err = c.identify(ctx, cfg, grants)
+	}
+	if err == nil {
+		err = c.hello(cfg.Cluster, flags)
+	}
+	if err == nil {
+		err = nc.SetDeadline(time.Time{})
+	}
+	if err == nil && !stop() {
+		err = errClosed
+	}
+	if err != nil {
+		c.fail(err)
+		return nil, status.Errorf(status.Unavailable, "chunk server %s: %w", cfg.Addr, c.end())
+	}
+	return c, nil
 }
 
 // identify authenticates the server as the expected host.
-func (c *conn) identify(ctx context.Context, cfg Config) error {
-	var grants []*pb.Grant
-	if cfg.Grants != nil {
-		grants = cfg.Grants()
-	}
+func (c *conn) identify(ctx context.Context, cfg Config, grants []*pb.Grant) error {
 	d, err := cfg.Keys.DialData(ctx, c.nc, keyring.HostName(cfg.Host), grants...)
 	if err == nil && d.Seal != nil {
 		c.in = stream.NewReader(d.In)
@@ -73,8 +97,8 @@ func (c *conn) identify(ctx context.Context, cfg Config) error {
 }
 
 // hello sends the Hello and reads the reply.
-func (c *conn) hello(cluster string) error {
-	c.out.Requests(&wire.Request{Kind: wire.Hello, Version: ids.Version(wire.Version), Data: []byte(cluster)})
+func (c *conn) hello(cluster string, flags uint16) error {
+	c.out.Requests(&wire.Request{Kind: wire.Hello, Flags: flags, Version: ids.Version(wire.Version), Data: []byte(cluster)})
 	c.out.Flush()
 	for {
 		f, ok, err := c.in.Next()
@@ -94,53 +118,16 @@ func (c *conn) hello(cluster string) error {
 		if r.Kind != wire.Hello {
 			return status.Errorf(status.Invalid, "received a %s reply instead of the handshake reply", r.Kind)
 		}
-		if r.Count64 > 0 { // the server's window for this connection
+		if r.Count64 > 0 { // the server's window
 			c.window = int(min(r.Count64, stream.Window))
 		}
+		c.divided = r.Flags&flags&wire.FlagChannels != 0
 		return r.Err()
 	}
 }
 
-// send encodes requests into the outbox, or holds them back while the window is
-// full, and flushes.
-func (c *conn) send(reqs []*wire.Request) {
-	c.mu.Lock()
-	for _, q := range reqs {
-		if c.why != nil {
-			break
-		}
-		cost := stream.Cost(q)
-		if len(c.held) == 0 && c.fits(cost) {
-			c.charge(q.ID, cost)
-			c.out.Requests(q)
-		} else {
-			b := append(wire.AppendRequest(make([]byte, 0, cost), q), q.Data...)
-			c.held = append(c.held, heldFrame{q.ID, cost, b})
-			c.heldN += len(b)
-		}
-	}
-	over := c.heldN + c.out.Pending()
-	c.mu.Unlock()
-	if over > c.most {
-		c.fail(status.Errorf(status.TooBig, "%d bytes are queued for sending, which exceeds the limit of %d", over, c.most))
-		return
-	}
-	c.out.Flush()
-}
-
-// fits reports whether a request may go out now.
-func (c *conn) fits(cost int) bool { return c.used == 0 || c.used+cost <= c.window }
-
-// charge accounts for a request that is being sent. If its ID is already in use, the second reply
-// will be unexpected and close the connection.
-func (c *conn) charge(id uint64, cost int) {
-	c.used += cost - c.costs[id]
-	c.costs[id] = cost
-	c.awaits.Store(true)
-}
-
 // serve delivers replies until the connection ends, and returns the reason.
-func (c *conn) serve(h Handler) error {
+func (c *conn) serve() error {
 	var batch []*wire.Reply
 	for {
 		f, ok, err := c.in.Next()
@@ -155,14 +142,15 @@ func (c *conn) serve(h Handler) error {
 			batch = append(batch, r)
 			continue
 		}
-		if batch, err = c.settle(batch); err != nil {
+		if err = c.settle(batch); err != nil {
 			return err
 		}
-		if len(batch) > 0 {
-			h.Replies(c.gen, batch)
-			clear(batch)
-			batch = batch[:0]
+		for _, ch := range c.answered {
+			ch.deliver()
 		}
+		clear(batch)
+		clear(c.answered)
+		batch, c.answered = batch[:0], c.answered[:0]
 		if err := c.fill(); err != nil {
 			return err
 		}
@@ -180,38 +168,43 @@ func (c *conn) fill() error {
 	return err
 }
 
-// settle releases the window of answered requests, drops ping replies, and sends the requests that
-// were held back.
-func (c *conn) settle(batch []*wire.Reply) ([]*wire.Reply, error) {
-	keep := batch[:0]
-	c.mu.Lock()
-	for _, r := range batch {
-		cost, ok := c.costs[r.ID]
-		if !ok {
-			if r.Kind == wire.Ping && r.ID == pingID {
-				continue
-			}
-			c.mu.Unlock()
-			return nil, status.Errorf(status.Invalid, "unexpected %s reply with id %d", r.Kind, r.ID)
-		}
-		delete(c.costs, r.ID)
-		c.used -= cost
-		keep = append(keep, r)
-	}
-	c.awaits.Store(c.used > 0)
+// settle passes replies to their channels, and sends the requests that were held back for them.
+func (c *conn) settle(batch []*wire.Reply) (err error) {
 	released := false
-	for len(c.held) > 0 && c.fits(c.held[0].cost) {
-		f := c.held[0]
-		c.held[0] = heldFrame{}
-		c.held, c.heldN, released = c.held[1:], c.heldN-len(f.bytes), true
-		c.charge(f.id, f.cost)
-		c.out.Frames(f.bytes)
+	c.mu.Lock()
+	for i := 0; i < len(batch) && err == nil; i++ {
+		err = c.route(batch[i])
+	}
+	for _, ch := range c.answered {
+		released = ch.release() || released
 	}
 	c.mu.Unlock()
 	if released {
 		c.out.Flush()
 	}
-	return keep, nil
+	return err
+}
+
+// route passes a reply to its channel. It drops those to pings and to closed channels.
+func (c *conn) route(r *wire.Reply) error {
+	var number uint32
+	if c.divided {
+		number = uint32(r.ID >> 32)
+	}
+	switch ch := c.channels[number]; {
+	case r.Kind == wire.Ping && r.ID == pingID, ch == nil && number <= c.opened:
+	case ch != nil && c.divided && r.Kind == wire.Hello:
+		ch.end(status.Errorf(status.Unavailable, "the server closed the channel: %s", r.Detail))
+	case ch == nil || !ch.take(r):
+		return status.Errorf(status.Invalid, "unexpected %s reply with id %d", r.Kind, r.ID)
+	}
+	return nil
+}
+
+func (c *conn) failed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.why != nil
 }
 
 // fail closes the connection immediately because of err; only the first call has an effect. Later
@@ -219,7 +212,7 @@ func (c *conn) settle(batch []*wire.Reply) ([]*wire.Reply, error) {
 func (c *conn) fail(err error) {
 	c.failing.Do(func() {
 		c.mu.Lock()
-		c.why, c.held, c.heldN = err, nil, 0
+		c.why = err
 		c.mu.Unlock()
 		c.out.Fail(err)
 		if cerr := c.nc.Close(); cerr != nil {
@@ -230,11 +223,14 @@ func (c *conn) fail(err error) {
 	})
 }
 
-// end waits for the writer to stop and returns why the connection ended. fail must have been
-// called.
+// end ends the channels, waits for the writer to stop and returns why the connection ended. fail must
+// have been called.
 func (c *conn) end() error {
 	c.mu.Lock()
 	why := c.why
+	for _, ch := range c.channels {
+		ch.end(why)
+	}
 	c.mu.Unlock()
 	c.out.Stop(why)
 	return why

@@ -104,7 +104,7 @@ func (p peer) between() {
 	for c := range p {
 		if now := c.received.Load(); now != c.watched.last {
 			c.watched.last = now
-		} else if c.awaits.Load() && c.waiting.Load() {
+		} else if c.awaited.Load() > 0 && c.waiting.Load() {
 			c.ping()
 		}
 	}
@@ -132,7 +132,7 @@ func (p peer) turn(every time.Duration) {
 		case s.silent > 0:
 		case !heard && s.resting > 0:
 			s.silent++ // counts the ping that another connection sent for it
-		case heard && c != longest && !c.awaits.Load() && s.resting < restPings:
+		case heard && c != longest && c.awaited.Load() == 0 && s.resting < restPings:
 			s.resting++
 			continue
 		}

@@ -14,7 +14,7 @@ func idlePeer(t *testing.T, n int) peer {
 	p := peer{}
 	for range n {
 		near, far := net.Pipe()
-		c, err := newConn(1, near, stream.Window)
+		c, err := newConn(near, stream.Window)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -104,7 +104,9 @@ func TestKeepaliveClosesOnlySilentConnection(t *testing.T) {
 		var dead *conn
 		for dead = range p {
 		}
-		dead.awaits.Store(awaits)
+		if awaits {
+			dead.awaited.Store(1)
+		}
 		turns := silentPings + 1
 		if !awaits {
 			turns += restPings

@@ -3,14 +3,16 @@ package disk
 import (
 	"bytes"
 	"errors"
+	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/loop"
 )
 
-// workerCalls counts the writes and syncs that workers perform.
+// workerCalls counts the operations that workers perform.
 type workerCalls struct {
 	linux
 	n atomic.Int32
@@ -27,7 +29,7 @@ func (k *workerCalls) fdatasync(fd int) error {
 }
 
 // Direct writes and syncs that a loop submits need no worker, and Close waits for them. A disk that does
-// not suit, such as a device, leaves them to the workers.
+// not suit leaves them to the workers.
 func TestLoopSubmitsWritesAndSyncs(t *testing.T) {
 	for _, possible := range []bool{true, false} {
 		k, path := &workerCalls{}, filepath.Join(t.TempDir(), "disk")
@@ -62,4 +64,73 @@ func TestLoopSubmitsWritesAndSyncs(t *testing.T) {
 			t.Errorf("read %q, %v", got[:4], err)
 		}
 	}
+}
+
+func (k *workerCalls) read(fd int, b [][]byte, off int64) (int, error) {
+	k.n.Add(1)
+	return k.linux.read(fd, b, off)
+}
+
+// The reads are more than the kernel gets at once. Some file systems send one to a worker now and then.
+func TestLoopSubmitsPromptReads(t *testing.T) {
+	const blocks = 4 * asyncReads
+	k, path := &workerCalls{}, loopDevice(t, blocks*Align)
+	d, err := open(k, path)
+	l, lerr := loop.For("")
+	must(t, err, lerr)
+	data := Aligned(blocks * Align)
+	for i := range data {
+		data[i] = byte(i / Align)
+	}
+	must(t, do(d, &Op{Kind: Write, Direct: true, Bufs: [][]byte{data}}))
+	got, results, queued := Aligned(len(data)), make(chan error, blocks), 0
+	l.NewTask().Run(func() {
+		for i := range int64(blocks) {
+			d.Submit(&Op{Kind: Read, Direct: true, Prompt: true, Off: i * Align, Bufs: [][]byte{got[i*Align:][:Align]}, Done: func(err error) { results <- err }})
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		queued = d.async.inFlight
+	})
+	must(t, d.Close())
+	for range blocks {
+		must(t, <-results)
+	}
+	if !bytes.Equal(got, data) || queued == 0 || d.async.reading != 0 || d.Oldest() != 0 {
+		t.Errorf("the data is right: %v; %d reads went to the loop, %d to workers, and %d are left", bytes.Equal(got, data), queued, k.n.Load()-1, d.async.reading)
+	}
+}
+
+// Writing to the file behind a loop device stands for the race between a direct write and a readahead.
+func TestDeviceReadsNoStaleCache(t *testing.T) {
+	path := loopDevice(t, 1<<20)
+	backing, err := os.ReadFile("/sys/block/" + filepath.Base(path) + "/loop/backing_file")
+	must(t, err)
+	change := func(text string) {
+		_, err := os.ReadFile(path) // fills the cache
+		f, ferr := os.OpenFile(strings.TrimSpace(string(backing)), os.O_WRONLY, 0)
+		must(t, err, ferr)
+		_, err = f.WriteAt([]byte(text), Align-2)
+		must(t, err, f.Close())
+	}
+	expect := func(d *File, text string) {
+		t.Helper()
+		got := make([]byte, len(text))
+		if must(t, ReadAt(d, got, Align-2)); string(got) != text || d.ReadNow(got, Align-2) && string(got) != text {
+			t.Errorf("read %q, want %q", got, text)
+		}
+	}
+	change("before")
+	d, err := Open(path)
+	l, lerr := loop.For("")
+	must(t, err, lerr)
+	expect(d, "before")
+	written := make(chan error, 1)
+	l.NewTask().Run(func() {
+		d.Submit(&Op{Kind: Write, Direct: true, Off: 8 * Align, Bufs: [][]byte{Aligned(Align)}, Done: func(err error) { written <- err }})
+	})
+	must(t, <-written)
+	change("during")
+	expect(d, "during")
+	must(t, d.Close())
 }

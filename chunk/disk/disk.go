@@ -53,9 +53,12 @@ type Op struct {
 	// Durable makes a write complete only once it would survive a power loss. It says nothing about
 	// other writes.
 	Durable bool
-	Off     int64 // bytes
-	Len     int64 // bytes, above 0; Discard and Allocate only
-	Bufs    [][]byte
+	// Prompt marks a read that a client waits for, and whose Done is brief. It may complete on an event
+	// loop, or from a Stage alone.
+	Prompt bool
+	Off    int64 // bytes
+	Len    int64 // bytes, above 0; Discard and Allocate only
+	Bufs   [][]byte
 	// Done is called exactly once, from any goroutine, possibly before Submit returns. A nil error
 	// means that every byte was transferred. Done must not wait for another operation.
 	Done func(error)

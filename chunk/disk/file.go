@@ -37,7 +37,7 @@ var maxQueued = [lanes]int{laneWrite: 4096, laneSync: 4096, laneSpace: 1 << 19, 
 // Each kind of operation has a queue, called a lane. A crew is a pool of worker goroutines that
 // serves one or two lanes. A small operation submitted while a worker of its crew is running a Done
 // callback waits for that worker to return, so the sync that follows a write wakes no goroutine.
-// Direct writes and syncs that are submitted on an event loop usually need no worker (async.go).
+// Direct writes, syncs and Prompt reads that are submitted on an event loop usually need no worker (async.go).
 type File struct {
 	k        kernel
 	f        *os.File // buffered I/O
@@ -48,6 +48,8 @@ type File struct {
 	device   bool
 	left     headroom
 	wg       sync.WaitGroup
+
+	cacheStale atomic.Bool // see readPastCache
 
 	mu     sync.Mutex // guards the fields below, and the crews
 	keep   bool       // see Reserve
@@ -188,7 +190,7 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	default:
 		return nil, fmt.Errorf("open %s for direct I/O: %w", path, err)
 	}
-	d.async.possible = d.direct != nil && d.onExt4OrXFS()
+	d.async.possible = d.direct != nil && (d.onExt4OrXFS() || d.device && d.dropCache() == nil)
 	d.async.submit = d.submitAsync
 	members := [crews]int{1, 1, 1}
 	for lane, n := range width {
@@ -336,6 +338,9 @@ func (d *File) ready(crew int) (lane int, ok bool) {
 
 // ReadNow implements Immediate. It succeeds if the whole range is in the page cache.
 func (d *File) ReadNow(b []byte, off int64) bool {
+	if d.cacheStale.Load() {
+		return false
+	}
 	n, err := unix.Preadv2(d.fd, [][]byte{b}, off, unix.RWF_NOWAIT)
 	return err == nil && n == len(b)
 }
@@ -421,6 +426,9 @@ func (d *File) run(op *Op, keep bool) error {
 		}
 		return nil // this file system cannot preallocate
 	case Read:
+		if d.cacheStale.Load() && !(op.Direct && op.aligned()) {
+			return d.readPastCache(op)
+		}
 		return d.transfer(op, d.k.read)
 	default:
 		if op.Durable {
@@ -436,7 +444,11 @@ func (d *File) transfer(op *Op, call func(int, [][]byte, int64) (int, error)) er
 	if op.Direct && d.direct != nil && op.aligned() {
 		fd = d.directFD
 	}
-	bufs, off, own := op.Bufs, op.Off, false
+	return d.transferOn(fd, op.Bufs, op.Off, call)
+}
+
+func (d *File) transferOn(fd int, bufs [][]byte, off int64, call func(int, [][]byte, int64) (int, error)) error {
+	own := false
 	for len(bufs) > 0 {
 		n, err := call(fd, bufs[:min(len(bufs), maxIOVector)], off)
 		if errors.Is(err, unix.EINTR) {

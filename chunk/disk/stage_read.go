@@ -19,18 +19,26 @@ func (s *Stage) overlapping(off, length int64, f func(off int64, data []byte)) {
 
 // ReadNow implements Immediate.
 func (s *Stage) ReadNow(b []byte, off int64) bool {
-	staged := 0
-	s.mu.Lock()
-	s.overlapping(off, int64(len(b)), func(at int64, data []byte) { staged += copy(b[at-off:], data) })
-	s.mu.Unlock()
-	if staged > 0 {
+	if staged := s.copyStaged(b, off); staged > 0 {
 		return staged == len(b)
 	}
 	return s.now != nil && s.now.ReadNow(b, off)
 }
 
+// copyStaged fills the parts of b that are staged, and returns their length.
+func (s *Stage) copyStaged(b []byte, off int64) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.overlapping(off, int64(len(b)), func(at int64, data []byte) { n += copy(b[at-off:], data) })
+	return n
+}
+
 // read reads from the disk, and then replaces what was staged when the read began.
 func (s *Stage) read(op *Op) {
+	if op.Prompt && len(op.Bufs) == 1 && s.copyStaged(op.Bufs[0], op.Off) == len(op.Bufs[0]) {
+		op.Done(nil)
+		return
+	}
 	var staged []*Op
 	s.mu.Lock()
 	s.overlapping(op.Off, total(op.Bufs), func(at int64, data []byte) {

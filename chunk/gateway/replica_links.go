@@ -239,9 +239,9 @@ func (p *peer) open() {
 		l = client.Local(sub, h)
 	} else {
 		d := v.g.cfg.Dialer
-		d.Prefer = uint64(v.id) + uint64(p.replica) // spreads both replicas and volumes over the network paths
+		d.Prefer = uint64(v.id) + uint64(p.replica) // spreads both hosts and volumes over the network paths
 		l = client.Dial(client.Config{Addr: r.Addr, Cluster: v.g.cfg.Cluster, Host: r.Host, Volume: v.name, Keys: v.g.cfg.Keys,
-			Grants: v.grants.all, Dialer: d, Watch: &v.g.watch}, h)
+			Grants: v.grants.all, Dialer: d, Watch: &v.g.watch, Pool: &v.conns}, h)
 	}
 	v.mu.Lock()
 	p.link = l

@@ -41,6 +41,7 @@ type Volume struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	links  *linkWorker
+	conns  client.Pool
 	ended  chan struct{} // closed when the engine has ended
 	wg     workGroup
 

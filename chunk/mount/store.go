@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
@@ -47,6 +48,8 @@ type Config struct {
 	IndexBytes int64      // see store.Config
 	Large      bool       // see store.Format
 	Fill       store.Fill // likewise
+
+	Cache *blockcache.Cache // see store.Config; used only where direct I/O is asynchronous
 
 	LossAccepted bool // an administrator lets the store open without records that its disk cannot read
 
@@ -138,7 +141,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
 			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: cfg.onUnreadable(id),
-			KnownBad: bad, Reached: s.record.last().Position})
+			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
@@ -157,6 +160,14 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, errors.Join(err, s.Store.Close())
 	}
 	return s, nil
+}
+
+// readCache returns nil for a file system such as ZFS or tmpfs, whose own cache is the faster way.
+func (s *Store) readCache() *blockcache.Cache {
+	if !s.file.Asynchronous() {
+		return nil
+	}
+	return s.cfg.Cache
 }
 
 // wrapDisk puts the injected faults in front of the file, and the staging area in front of both, so that

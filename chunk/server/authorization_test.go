@@ -176,6 +176,9 @@ func TestConnectionLimitPerHost(t *testing.T) {
 		if err := open("host/a"); (err == nil) != (i < 3) {
 			t.Errorf("connection %d of one host: %v", i+1, err)
 		}
+		if err := s.NearConnLimit(); (err != nil) != (i >= 2) {
+			t.Errorf("the warning after connection %d: %v", i+1, err)
+		}
 	}
 	if err := open("host/b"); err != nil {
 		t.Errorf("another host: %v", err)

@@ -1,5 +1,4 @@
-// This file serves one connection: authentication, handshake, request decoding, flow control and
-// replies.
+// This file serves one connection: authentication, handshake and request decoding.
 
 package server
 
@@ -33,34 +32,26 @@ type conn struct {
 	peer keyring.Peer // reader only
 	host string       // the name of peer; guarded by Server.mu
 
+	channels bool                  // reader only: see wire.FlagChannels
+	lanes    map[ids.StoreID]*lane // reader only
+
 	batch  []*wire.Request        // reader only: collected for store, not submitted yet
 	now    time.Duration          // reader only: when the current frames were read, since the server's start
-	store  Store                  // destination of batch
+	lane   *lane                  // reader only: destination of batch
 	reads  *[readBufferBytes]byte // reader only: see lendBuffer
 	lent   int                    // reader only: the used part of reads
 	closer sync.Once
 
 	mu    sync.Mutex // guards the fields below; taken before the outbox's own
-	freed *sync.Cond // signaled when used falls or why is set
+	freed *sync.Cond // signaled when a lane's used falls or why is set
 	why   error      // why the connection ended; nil while alive
 	slots []slot     // outstanding requests; internally a request's ID is (tag, slot)
 	free  []uint32
-	used  int // sum of cost ≤ WindowBytes, or one request alone
 }
 
 // maxGreeting is the maximum size of the first frame in bytes: a Hello with the longest cluster
 // name.
 const maxGreeting = 2 << 10
-
-// slot is one outstanding request.
-type slot struct {
-	id   uint64        // the client's request ID
-	cost int           // > 0 ⇔ outstanding
-	at   time.Duration // time of admission, since the server's start
-	tag  uint32        // distinguishes this use of the slot from earlier ones
-}
-
-var _ wire.Sink = (*conn)(nil)
 
 func newConn(s *Server, nc net.Conn) (*conn, error) {
 	if err := link.Pinged(nc); err != nil {
@@ -71,7 +62,7 @@ func newConn(s *Server, nc net.Conn) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{s: s, nc: nc, out: out, in: stream.NewReader(nc)}
+	c := &conn{s: s, nc: nc, out: out, in: stream.NewReader(nc), lanes: map[ids.StoreID]*lane{}}
 	c.freed = sync.NewCond(&c.mu)
 	return c, nil
 }
@@ -145,6 +136,8 @@ func (c *conn) greet() error {
 		return fmt.Errorf("no handshake: %w", err)
 	}
 	r := &wire.Reply{Kind: wire.Hello, ID: q.ID, Status: status.Of(err), Version: wire.Version, Count64: uint64(c.s.cfg.WindowBytes)}
+	r.Flags = q.Flags & wire.FlagChannels
+	c.channels = r.Flags != 0
 	if err != nil {
 		r.Detail = err.Error()
 	}
@@ -191,8 +184,10 @@ func (c *conn) checkHello(q *wire.Request) error {
 // serve reads until the connection ends, and returns the reason.
 func (c *conn) serve() (err error) {
 	loop.Serve(c.nc, "", func() { err = c.read() })
-	if st, ok := c.store.(interface{ SyncSoon() }); ok { // the volume's next writer will start with a flush
-		st.SyncSoon()
+	for _, l := range c.lanes {
+		if st, ok := l.store.(interface{ SyncSoon() }); ok { // the volume's next writer will start with a flush
+			st.SyncSoon()
+		}
 	}
 	return err
 }
@@ -255,11 +250,7 @@ func (c *conn) take(q *wire.Request) error {
 			Detail: fmt.Sprintf("this chunk server has no store %s: the volume's chunk map is outdated, or a disk is missing", q.Store)})
 		return c.room()
 	}
-	if st != c.store {
-		c.submit()
-		c.store = st
-	}
-	if err := c.admit(q); err != nil {
+	if admitted, err := c.admit(c.selectLane(st, q), q); !admitted {
 		return err
 	}
 	c.lendBuffer(q)
@@ -302,93 +293,18 @@ func (c *conn) wait(f func() error) error {
 	return err
 }
 
-// admit gives a request a slot, waiting while the window is full.
-func (c *conn) admit(q *wire.Request) error {
-	if err := c.room(); err != nil {
-		return err
-	}
-	cost := stream.Cost(q)
-	if !c.tryAdmit(q, cost) {
-		return c.wait(func() error { return c.waitAdmit(q, cost) })
-	}
-	return nil
-}
-
-func (c *conn) tryAdmit(q *wire.Request, cost int) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.fits(cost) {
-		return false
-	}
-	c.slot(q, cost)
-	return true
-}
-
-func (c *conn) waitAdmit(q *wire.Request, cost int) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for c.why == nil && !c.fits(cost) {
-		c.freed.Wait()
-	}
-	if c.why != nil {
-		return c.why
-	}
-	c.slot(q, cost)
-	return nil
-}
-
-// slot registers an outstanding request and replaces its ID with the internal one.
-func (c *conn) slot(q *wire.Request, cost int) {
-	i := len(c.slots)
-	if n := len(c.free); n > 0 {
-		i = int(c.free[n-1])
-		c.free = c.free[:n-1]
-	} else {
-		c.slots = append(c.slots, slot{})
-	}
-	tag := c.slots[i].tag + 1
-	c.slots[i] = slot{q.ID, cost, c.now, tag}
-	c.used += cost
-	c.s.used.Add(int64(cost))
-	q.ID = uint64(tag)<<32 | uint64(i)
-}
-
 // submit hands the batch to its store.
 func (c *conn) submit() {
 	if len(c.batch) == 0 {
 		return
 	}
-	c.store.Submit(c.batch, c)
+	c.lane.store.Submit(c.batch, c.lane.sink)
 	clear(c.batch)
 	c.batch = c.batch[:0]
 	if c.reads != nil {
 		readBuffers.Put(c.reads)
 		c.reads, c.lent = nil, 0
 	}
-}
-
-// Replies implements wire.Sink. A reply to a request that is not outstanding means that the store
-// replied twice; it is logged and dropped.
-func (c *conn) Replies(rs []*wire.Reply) {
-	now := time.Since(c.s.start)
-	c.mu.Lock()
-	for _, r := range rs {
-		i, tag := uint32(r.ID), uint32(r.ID>>32)
-		if int(i) >= len(c.slots) || c.slots[i].cost == 0 || c.slots[i].tag != tag {
-			c.s.log.Error("a store replied to a request that is not outstanding", "kind", r.Kind, "slot", i)
-			continue
-		}
-		s := c.slots[i]
-		c.slots[i] = slot{tag: tag}
-		c.free = append(c.free, i)
-		c.used -= s.cost
-		c.s.used.Add(-int64(s.cost))
-		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
-		c.out.Replies(r)
-	}
-	c.freed.Signal()
-	c.mu.Unlock()
-	c.out.Flush()
 }
 
 // fail closes the connection immediately because of err. Only the first call has an effect.

@@ -2,9 +2,9 @@
 // proto/wire protocol.
 //
 // A Server accepts connections, authenticates them and checks their Hello. It then decodes
-// requests, submits them to their stores in batches, applies back-pressure, and writes the replies
-// in batches (conn.go). It does not open stores, dial, or interpret requests beyond routing and
-// authorization.
+// requests and submits them to their stores in batches (conn.go), applies back-pressure, and writes the
+// replies in batches (flow_control.go). It does not open stores, dial, or interpret requests beyond
+// routing and authorization.
 package server
 
 import (
@@ -49,8 +49,8 @@ type Config struct {
 	Stores    []Store
 	MaxConns  int           // maximum concurrent connections (default 4096); further ones are closed at once
 	Handshake time.Duration // timeout from accept to the Hello, including TLS (default 5 s)
-	// WindowBytes limits the total cost (stream.Cost) of a connection's outstanding requests and,
-	// separately, its unwritten replies (default stream.Window).
+	// WindowBytes limits the total cost (stream.Cost) of a connection's outstanding requests to one store
+	// and, separately, its unwritten replies (default stream.Window).
 	WindowBytes int
 	Log         *slog.Logger // nil: silent
 
@@ -180,6 +180,26 @@ func (s *Server) Conns() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
+}
+
+// NearConnLimit returns an error if the connections of all hosts, or those of one, have reached four fifths
+// of their limit.
+func (s *Server) NearConnLimit() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := len(s.conns); n*5 >= s.cfg.MaxConns*4 {
+		return status.Errorf(status.TooBig, "%d of at most %d are open", n, s.cfg.MaxConns)
+	}
+	byHost := map[string]int{}
+	for c := range s.conns {
+		byHost[c.host]++
+	}
+	for host, n := range byHost {
+		if host != "" && n*5 >= s.connsPerHost()*4 {
+			return status.Errorf(status.TooBig, "%s has %d of at most %d open", host, n, s.connsPerHost())
+		}
+	}
+	return nil
 }
 
 // Close stops listening, closes every connection and waits for their goroutines. Later replies from

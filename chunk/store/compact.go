@@ -13,7 +13,7 @@ import (
 // This file implements log compaction, one segment at a time:
 //
 //  1. Pick the closed segment with the best ratio of space freed to data moved.
-//  2. Read a window of it with one disk operation.
+//  2. Read a window of it with one disk operation, and verify its blocks.
 //  3. Append the blocks that the index still points to, with their versions and checksums.
 //     This makes their old locations dead.
 //  4. Once the copies are written, continue with the next window. After the last one nothing
@@ -54,6 +54,9 @@ type compaction struct {
 	next    uint32 // blocks that the next window needs, for its first batch or to repeat the last one
 	pacer   pacer
 
+	// These describe the window, and belong to its read while that is in flight.
+	first, gen uint64 // its first disk block, and the victim's gen
+	intact     [windowBlocks]bool
 	unreadable []uint64 // disk blocks of the window; buf has zeros in their place
 }
 
@@ -113,7 +116,8 @@ func (c *compaction) step(out *outbox, tick bool) error {
 	c.reading = true
 	buf := c.buf[:n*blockBytes]
 	c.once, c.doubts = !c.doubts, false
-	off, lasting := offset(s.locate(c.victim, c.at)), c.victim.retry.pause >= lastPause
+	c.first, c.gen = s.locate(c.victim, c.at), c.victim.gen
+	off, lasting := offset(c.first), c.victim.retry.pause >= lastPause
 	out.ops = append(out.ops, readOp(s.disk, buf, off, !c.once, func(err error) {
 		if err != nil && lasting {
 			c.readAround(buf, off, err)
@@ -243,6 +247,9 @@ func (g *segment) yield(lsn uint64) float64 {
 func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 	var out outbox
 	s := c.s
+	if err == nil {
+		c.verify(buf)
+	}
 	s.mu.Lock()
 	c.unreadable = unreadable
 	want := func() {
@@ -254,6 +261,32 @@ func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)
+}
+
+// verify notes which blocks of a window match their checksums. It runs without the lock, which it would
+// hold for most of a millisecond.
+func (c *compaction) verify(buf []byte) {
+	clear(c.intact[:])
+	for pos := uint32(0); pos < uint32(len(buf)/blockBytes); pos++ {
+		b := buf[pos*blockBytes:]
+		h, ok := parseBatch(b)
+		if !ok || h.gen != c.gen || h.at != c.first+uint64(pos) || int(h.blocks) >= len(b)/blockBytes {
+			continue
+		}
+		_ = eachRecord(b, &h, func(r *record, data uint32) error { // copy reports a batch that does not decode
+			for i := uint32(0); r.kind == kindData && i < r.count; i++ {
+				at := pos + 1 + data + i
+				c.intact[at] = r.holds(i, buf[at*blockBytes:][:blockBytes])
+			}
+			return nil
+		})
+		pos += uint32(h.blocks)
+	}
+}
+
+// verified reports whether verify has found a disk block of the window intact.
+func (c *compaction) verified(loc uint64) bool {
+	return loc-c.first < windowBlocks && c.intact[loc-c.first]
 }
 
 // want names the index pages of a window's records.
@@ -368,7 +401,7 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 			if err != nil {
 				return err
 			}
-			if ok && r.kind == kindData && !r.holds(i+n, part(i+n, 1)) {
+			if ok && r.kind == kindData && !c.verified(at+uint64(1+data+i+n)) && !r.holds(i+n, part(i+n, 1)) {
 				if n > 0 {
 					break
 				}

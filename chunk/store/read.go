@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -14,8 +15,8 @@ import (
 //
 //  1. read, with the lock held, looks up each block in the first layer of the chain that has
 //     it, and pins the segments. If a block is not on disk yet, the read waits for its group.
-//  2. startRead, without the lock, issues one disk read per contiguous run: synchronously if
-//     the data is cached, otherwise asynchronously into the read's own buffer.
+//  2. startRead, without the lock, copies what is in memory (read_cache.go). For the rest, it issues one
+//     disk read per contiguous run, into the read's own buffer.
 //  3. finishRead verifies every block against its checksum before replying.
 
 // read is a read request in progress.
@@ -270,26 +271,27 @@ func (s *Store) entries(c *chunk, b ids.Block, es []entry) error {
 
 // startRead reads the runs of a read whose segments are pinned.
 func (s *Store) startRead(r *read, out *outbox) {
-	if r.into && s.now != nil && r.loan.Use(func() bool { return s.readInto(r, out) }) {
+	if r.into && r.loan.Use(func() bool { return s.readInto(r, out) }) {
 		return
 	}
-	asked := r.into && len(r.ents) == 1 // ReadNow has already failed for this block
-	direct := r.flags&wire.FlagDirect != 0
-	exact := direct || r.attempt == knownBad // a buffered read may have failed only for a neighbouring block
-	if r.into = false; exact {
-		r.buf = disk.Aligned(len(r.ents) * blockBytes)
-	} else {
-		r.buf = make([]byte, len(r.ents)*blockBytes)
-	}
+	asked := r.into && len(r.ents) == 1 // this block is known not to be in memory
+	// A buffered read of a bad block may have failed only for a neighbouring block.
+	direct := s.cfg.Cache != nil || r.flags&wire.FlagDirect != 0 || r.attempt == knownBad
+	prompt := r.flags&wire.FlagDirect == 0
+	r.into, r.buf = false, buffers.Get(len(r.ents)*blockBytes)
 	var ops []*disk.Op
-	eachRun(r.ents, r.buf, func(off int64, b []byte) bool {
-		if s.now == nil || asked || direct || !s.now.ReadNow(b, off) {
-			ops = append(ops, &disk.Op{Kind: disk.Read, Direct: exact, Off: off, Bufs: [][]byte{b}, Done: r.gotRun})
+	eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool {
+		n := 0
+		if !asked {
+			n = r.fromMemory(i, off, b)
+		}
+		if n < len(b) {
+			ops = append(ops, &disk.Op{Kind: disk.Read, Direct: direct, Prompt: prompt, Off: off + int64(n), Bufs: [][]byte{b[n:]}, Done: r.gotRun})
 		}
 		return true
 	})
 	if len(ops) == 0 {
-		s.finishRead(r, out)
+		s.finishRead(r, false, out)
 		return
 	}
 	r.submit(ops)
@@ -304,7 +306,7 @@ func (r *read) submit(ops []*disk.Op) {
 
 // readInto completes a read in the caller's buffer if its data is in memory and intact.
 func (s *Store) readInto(r *read, out *outbox) bool {
-	ok := eachRun(r.ents, r.buf, func(off int64, b []byte) bool { return s.now.ReadNow(b, off) }) && r.firstWrong() < 0
+	ok := eachRun(r.ents, r.buf, func(i int, off int64, b []byte) bool { return r.fromMemory(i, off, b) == len(b) }) && r.firstWrong() < 0
 	if ok {
 		s.answerRead(r, -1, out)
 	}
@@ -318,13 +320,13 @@ func (r *read) gotRun(err error) {
 	}
 	if r.left.Add(-1) == 0 {
 		var out outbox
-		r.s.finishRead(r, &out)
+		r.s.finishRead(r, true, &out)
 		out.deliver(r.s)
 	}
 }
 
 // finishRead verifies the data, and replies or reads it again.
-func (s *Store) finishRead(r *read, out *outbox) {
+func (s *Store) finishRead(r *read, fromDisk bool, out *outbox) {
 	wrong := -1
 	if r.failed.Load() == nil {
 		wrong = r.firstWrong()
@@ -333,6 +335,9 @@ func (s *Store) finishRead(r *read, out *outbox) {
 		s.badSums.Add(1)
 		r.repeat()
 		return
+	}
+	if fromDisk && wrong < 0 && r.failed.Load() == nil {
+		r.offerToCache()
 	}
 	s.answerRead(r, wrong, out)
 }
@@ -351,7 +356,7 @@ func (r *read) firstWrong() int {
 // answerRead replies, given the result of firstWrong. An unreadable block has the status of a corrupt one,
 // because both are repaired from another replica.
 func (s *Store) answerRead(r *read, wrong int, out *outbox) {
-	rep := &wire.Reply{Kind: wire.Read, ID: r.id, Data: r.buf}
+	rep := &wire.Reply{Kind: wire.Read, ID: r.id, Data: r.buf, Pooled: !r.into}
 	if e := r.failed.Load(); e != nil {
 		rep = r.corrupt(0, (*e).Error())
 		if rep.Flags = wire.FlagUnreadable; len(r.ents) == 1 { // a gateway repeats a longer read in halves

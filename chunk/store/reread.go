@@ -10,6 +10,7 @@ import (
 	"bytes"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/internal/buffers"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -50,9 +51,9 @@ func (r *read) needsConfirming() bool { return r.flags&wire.FlagRaw != 0 && len(
 
 // repeat reads again after a wrong checksum, past the page cache, which keeps the result of a bad read.
 func (r *read) repeat() {
-	r.attempt, r.buf = repeated, disk.Aligned(len(r.buf))
+	r.attempt, r.buf = repeated, buffers.Get(len(r.buf))
 	var ops []*disk.Op
-	eachRun(r.ents, r.buf, func(off int64, b []byte) bool {
+	eachRun(r.ents, r.buf, func(_ int, off int64, b []byte) bool {
 		ops = append(ops, readOp(r.s.disk, b, off, r.needsConfirming(), r.gotRun))
 		return true
 	})

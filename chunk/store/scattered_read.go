@@ -21,12 +21,12 @@ const scatteredReads = 8
 // read issues one disk read per contiguous run, and calls then after the last one.
 func (w *scattered) read(s *Store, out *outbox, then func()) {
 	if need := len(w.ents) * blockBytes; cap(w.buf) < need {
-		w.buf = make([]byte, need)
+		w.buf = disk.Aligned(need)
 	}
 	var ops []*disk.Op
 	var ended atomic.Int32
-	eachRun(w.ents, w.buf, func(off int64, b []byte) bool {
-		ops = append(ops, &disk.Op{Kind: disk.Read, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
+	eachRun(w.ents, w.buf, func(_ int, off int64, b []byte) bool {
+		ops = append(ops, &disk.Op{Kind: disk.Read, Direct: s.cfg.Cache != nil, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
 			if err != nil {
 				w.failed.Store(true)
 			}
@@ -60,9 +60,9 @@ func (w *scattered) pin(s *Store, n int32) {
 	}
 }
 
-// eachRun calls f for each run of data blocks that are contiguous on disk, with its part of buf,
-// until f returns false.
-func eachRun(ents []entry, buf []byte, f func(off int64, b []byte) bool) bool {
+// eachRun calls f for each run of data blocks that are contiguous on disk, with the index of its first
+// entry and its part of buf, until f returns false.
+func eachRun(ents []entry, buf []byte, f func(i int, off int64, b []byte) bool) bool {
 	for i := 0; i < len(ents); {
 		if ents[i].kind != kindData {
 			i++
@@ -72,7 +72,7 @@ func eachRun(ents []entry, buf []byte, f func(off int64, b []byte) bool) bool {
 		for i+n < len(ents) && ents[i+n].kind == kindData && ents[i+n].loc == ents[i].loc+uint64(n) {
 			n++
 		}
-		if !f(offset(ents[i].loc), buf[i*blockBytes:(i+n)*blockBytes]) {
+		if !f(i, offset(ents[i].loc), buf[i*blockBytes:(i+n)*blockBytes]) {
 			return false
 		}
 		i += n

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -49,6 +50,9 @@ type Config struct {
 	Clock      Clock       // if nil, there is no fair queuing, and background work does not rest
 	KnownBad   []byte      // a result of EncodeBad from an earlier opening, if any
 	Reached    Position    // a result of Position from an earlier opening, if any; Open looks again for a log that ends before it
+
+	// Cache, if set, holds hot blocks, and reads bypass the page cache. Stores may share one.
+	Cache *blockcache.Cache
 
 	// SyncFailed, if set, is called when a sync of the log fails, before any request sees the
 	// error. The disk may have lost the end of the log, and only an external record can tell the

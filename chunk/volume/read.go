@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -154,7 +155,9 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			e.beginViews(rd, holes)
 			return
 		}
-		e.readDone(rd, rep.Data, status.OK)
+		if e.readDone(rd, rep.Data, status.OK); rep.Pooled {
+			buffers.Put(rep.Data)
+		}
 		return
 	case status.Corrupt, status.Poison:
 		if rd.count > 1 && rd.job == nil {

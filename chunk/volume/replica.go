@@ -89,6 +89,7 @@ type replica struct {
 	free      []uint32
 	busy      int // requests outstanding
 	lastReply time.Duration
+	queue     hostQueue
 	alive     uint64 // it has replied to a request sent after this many suspicions; ≤ e.suspicions
 	pinging   bool   // a ping is outstanding
 	suspected uint64 // the suspicion since which it is excluding or its join is dead; ≤ e.suspicions
@@ -215,6 +216,7 @@ func (e *Engine) replies(ev *Replies) {
 		r.lastReply = e.now
 		s := &r.slots[i]
 		r.alive = max(r.alive, s.suspicions)
+		r.queue.noteReply(s.at)
 		e.noteRoom(r, rep)
 		r.advance(rep)
 		r.classifyFailure(rep)
@@ -476,6 +478,7 @@ func (e *Engine) watchStalls() {
 	if slept {
 		e.stillUntil = e.now
 	}
+	e.excuseQueued()
 	suspects, moving, lively := false, false, false
 	for _, r := range e.replicas {
 		if r.foreign {
@@ -545,9 +548,10 @@ func (e *Engine) stalled(r *replica, waited time.Duration) {
 	}
 }
 
-// waited returns how long r has had a request outstanding without sending any reply.
+// waited returns how long r has had a request outstanding without sending any reply, and without
+// the excuse of its connection's queue.
 func (e *Engine) waited(r *replica) time.Duration {
-	return min(e.oldestRequest(r), e.now-r.lastReply)
+	return min(e.oldestRequest(r), e.now-max(r.lastReply, r.queue.excusedAt))
 }
 
 // oldestRequest returns the age of r's oldest outstanding request.

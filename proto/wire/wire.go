@@ -183,7 +183,7 @@ const (
 	// Stores that predate the flag do not distinguish that from a wrong checksum. The others set it
 	// in each Seal reply.
 	FlagUnreadable = FlagRepair
-	// FlagDirect makes a Read bypass the page cache, to show that the disk has the data. Stores that
+	// FlagDirect makes a Read bypass all caches, to show that the disk has the data. Stores that
 	// predate the flag ignore it.
 	FlagDirect = FlagIntact
 	// FlagDurable makes a Write also a Flush, with the durable version in Limit. The reply has the flag
@@ -229,6 +229,11 @@ const (
 	// flag ignore it, and close the connection if an Install has a range. The others set it in each
 	// Seal reply.
 	FlagRanges = FlagSparse
+	// FlagChannels, in a Hello and its reply, divides the connection into channels. The upper 32 bits of
+	// a request's ID name its channel, which leads to one store and has its own window. To that store,
+	// each channel is a separate connection. The server ends a channel by answering a request with a
+	// Hello reply, and ignores the channel's later requests. Servers that predate the flag ignore it.
+	FlagChannels = FlagMore
 )
 
 // Room is the kind of data for which a store has free space. Writers check it before they assign a
@@ -323,6 +328,8 @@ type Reply struct {
 	Entries     []Entry
 	Detail      string // one sentence when Status is not OK
 	Data        []byte // Read: Count blocks
+	// Pooled means that the receiver may recycle Data when it is done with it. It is not sent over the network.
+	Pooled bool
 }
 
 // Err returns the reply's status as an error; nil when OK.

@@ -26,6 +26,10 @@ func retryHealth(w *Cluster) (out []Finding) {
 			case r.Kind == "image-cache":
 				f.Severity, f.Since, f.What, f.Means = Notice, "", "use its image cache", "its clones read their images from other hosts"
 				f.Next = "remove the cause, or set image_cache_dir to another directory; the host retries when a clone reads its image"
+			case r.Kind == "connections":
+				f.Code, f.Since, f.What = "host-connections", "", "accept many more data connections"
+				f.Means = "at the limit, volumes that are attached on other hosts lose their replicas on this one"
+				f.Next = "detach volumes or flatten clones that have data on it, or add hosts; if hosts run an older release, upgrade them"
 			default: // a kind that only newer hosts know
 				f.What = fmt.Sprintf("start %s %s", r.Kind, r.Name)
 			}

@@ -25,7 +25,7 @@ type disclosure struct {
 var hostDisclosure = disclosure{
 	harmless: strings.Fields(`
 		name dir cluster meta data control nbd guard labels cpus memory
-		join_token_file log_format metrics identity replace_after fill_percent memory_limit image_cache_size image_cache_dir
+		join_token_file log_format metrics identity replace_after fill_percent memory_limit read_cache image_cache_size image_cache_dir
 		store.path store.size store.thin store.class store.scrub store.scrub_period store.index_cache
 		key.name key.file key.credential key.old_files
 		nbd_mode nbd_owner nbd_group nbd_default

@@ -15,10 +15,12 @@ import (
 type Sizing struct {
 	FillPercent    int    `toml:"fill_percent,omitzero"`      // how full its stores may get (75)
 	MemoryLimit    string `toml:"memory_limit,omitempty"`     // of the host process; empty for none
+	ReadCache      string `toml:"read_cache,omitempty"`       // memory for hot blocks; empty for the default
 	ImageCacheSize string `toml:"image_cache_size,omitempty"` // "0" for no cache
 	ImageCacheDir  string `toml:"image_cache_dir,omitempty"`  // empty for the host's directory
 
 	ImageCacheBytes  uint64 `toml:"-"`
+	ReadCacheBytes   uint64 `toml:"-"`
 	MemoryLimitBytes uint64 `toml:"-"`
 }
 
@@ -38,6 +40,9 @@ func (c *Sizing) check() error {
 	}
 	if c.ImageCacheDir != "" && !filepath.IsAbs(c.ImageCacheDir) {
 		return fmt.Errorf("image_cache_dir = %q is not an absolute path", c.ImageCacheDir)
+	}
+	if c.ReadCacheBytes, err = units.ParseSize(cmp.Or(c.ReadCache, "0")); err != nil || c.ReadCacheBytes > 0 && c.ReadCacheBytes < 1<<20 || c.ReadCacheBytes > 1<<40 {
+		return fmt.Errorf("read_cache must be a size from 1M to 1T, or 0 for no cache, not %q", c.ReadCache)
 	}
 	if c.MemoryLimit == "" {
 		return nil

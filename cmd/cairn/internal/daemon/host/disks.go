@@ -14,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
+	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -103,6 +104,14 @@ func (h *Host) loadDisks() error {
 	if err != nil {
 		return err
 	}
+	cacheBytes := h.readCacheBytes(memory)
+	if cacheBytes > memory/2 {
+		return status.Errorf(status.Invalid, "read_cache is %s, more than half of this machine's memory of %s: lower it", ids.FormatSize(cacheBytes), ids.FormatSize(memory))
+	}
+	cache, err := blockcache.New(cacheBytes)
+	if err != nil {
+		return err
+	}
 	h.disks.turn, h.disks.preparing = make(turn, 1), map[string]*diskCall[string]{}
 	h.disks.fromTable = func(sc config.Store, stores int) *hostDisk {
 		rules, err := diskRules(h.cfg.Name, sc.Path)
@@ -111,8 +120,8 @@ func (h *Host) loadDisks() error {
 			rules = hostRules
 		}
 		return &hostDisk{table: sc, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace, ScrubPeriod: sc.ScrubWithin,
-			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))),
-			Cluster:    h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Rules: rules, NextRules: h.followRules(sc.Path, rules)}}
+			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))), Cache: cache,
+			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Rules: rules, NextRules: h.followRules(sc.Path, rules)}}
 	}
 	for _, sc := range h.cfg.Stores {
 		h.disks.replace(nil, h.disks.fromTable(sc, len(h.cfg.Stores)))

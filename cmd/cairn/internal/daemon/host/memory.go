@@ -1,4 +1,4 @@
-// This file divides a machine's memory between VMs and the indexes of its stores.
+// This file divides a machine's memory between VMs and the caches of its stores.
 
 package host
 
@@ -21,6 +21,18 @@ func machineMemory() (uint64, error) {
 // defaultVMMemory returns the memory that VMs may reserve if the configuration sets none. cairn and
 // the operating system keep a tenth: at least 2 GiB, but at most half.
 func defaultVMMemory(total uint64) uint64 { return total - min(max(2<<30, total/10), total/2) }
+
+// readCacheBytes returns the memory for the hot blocks of all stores. It comes out of what VMs leave.
+func (h *Host) readCacheBytes(total uint64) uint64 {
+	n := h.cfg.ReadCacheBytes
+	if h.cfg.ReadCache == "" {
+		n = total / 64
+	}
+	if limit := h.cfg.MemoryLimitBytes; limit > 0 {
+		n = min(n, limit/readCacheShare)
+	}
+	return n
+}
 
 // defaultIndexCache returns the memory for each store's index. It comes out of what VMs leave.
 func defaultIndexCache(total uint64, stores int) uint64 {

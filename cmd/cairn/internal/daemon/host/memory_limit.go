@@ -18,12 +18,14 @@ import (
 //	1/8    the stores' index caches
 //	1/16   NBD and vhost-user-blk requests
 //	1/16   replication requests
+//	1/32   the read cache
 //
-// The last quarter is for everything else, and for garbage.
+// The rest is for everything else, and for garbage.
 const (
 	directoryShare = 2
 	cacheShare     = 8
 	requestShare   = 16
+	readCacheShare = 32
 
 	limitPerStore   = 512 << 20 // a quarter of it holds the buffers of the store's index files
 	maxRequestBytes = 2 << 30   // the servers' default
@@ -33,7 +35,7 @@ const (
 // limitHeap makes the garbage collector work harder as the process approaches its limit.
 func (h *Host) limitHeap() {
 	if limit := h.cfg.MemoryLimitBytes; limit > 0 {
-		old := debug.SetMemoryLimit(int64(limit - limit/16)) // the runtime overshoots a little
+		old := debug.SetMemoryLimit(int64(limit - limit/16 - limit/readCacheShare)) // the runtime overshoots a little, and does not see the cache
 		h.cleanups = append(h.cleanups, func() error { debug.SetMemoryLimit(old); return nil })
 	}
 	if err := h.checkMemoryFor(len(h.cfg.Stores)); err != nil {

@@ -16,13 +16,16 @@ const (
 	retrySocket = "socket"
 )
 
-// failedWork lists what the host is retrying.
+// failedWork lists what the host is retrying, or is about to be unable to do.
 func (h *Host) failedWork() (out []*pb.Retry) {
 	for _, f := range h.retries.Failures() {
 		out = append(out, &pb.Retry{Kind: f.Kind, Name: f.Name, Why: f.Err.Error(), SinceUnixNs: f.Since.UnixNano()})
 	}
 	if err := h.gw.CacheTrouble(); err != nil { // the next read of an image tries again
 		out = append(out, &pb.Retry{Kind: "image-cache", Why: err.Error()})
+	}
+	if err := h.chunks.NearConnLimit(); err != nil {
+		out = append(out, &pb.Retry{Kind: "connections", Why: err.Error()})
 	}
 	return out
 }

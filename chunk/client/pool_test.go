@@ -1,0 +1,209 @@
+package client_test
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/client"
+	"github.com/cairnstore/cairn/chunk/server"
+	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// hungStore answers nothing, and reports each request with its sink.
+type hungStore struct {
+	id   ids.StoreID
+	came chan hungRequest
+}
+
+type hungRequest struct {
+	id   uint64
+	sink wire.Sink
+}
+
+func newHungStore() *hungStore { return &hungStore{ids.NewStoreID(), make(chan hungRequest, 1000)} }
+
+func (s *hungStore) ID() ids.StoreID { return s.id }
+
+func (s *hungStore) Submit(reqs []*wire.Request, sink wire.Sink) {
+	for _, q := range reqs {
+		s.came <- hungRequest{q.ID, sink}
+	}
+}
+
+func (s *hungStore) next(t *testing.T) (r hungRequest) {
+	t.Helper()
+	select {
+	case r = <-s.came:
+	case <-time.After(patience):
+		t.Fatal("no request has reached the store")
+	}
+	return r
+}
+
+// largeReads exceed a window.
+func (s *hungStore) largeReads() (reqs []*wire.Request) {
+	for i := range uint64(40) {
+		reqs = append(reqs, &wire.Request{Kind: wire.Read, ID: i, Store: s.id, Count: 256})
+	}
+	return reqs
+}
+
+func dialIn(t *testing.T, pool *client.Pool, addr string, grants ...*pb.Grant) (client.Link, *probe) {
+	p := newProbe()
+	l := client.Dial(client.Config{Addr: addr, Cluster: cluster, Pool: pool, Attempt: patience, Ping: patience, Grants: func() []*pb.Grant { return grants }}, p)
+	t.Cleanup(l.Close)
+	return l, p
+}
+
+// The links use the same request IDs, and each gets its own replies.
+func TestLinksShareOneConnection(t *testing.T) {
+	noLeak(t)
+	var stores []server.Store
+	for range 12 {
+		stores = append(stores, newMemStore(false))
+	}
+	n, pool := startNode(t, "127.0.0.1:0", stores...), &client.Pool{}
+	var wg sync.WaitGroup
+	var links []client.Link
+	var probes []*probe
+	for _, st := range stores {
+		l, p := dialIn(t, pool, n.addr)
+		links, probes = append(links, l), append(probes, p)
+		wg.Go(func() {
+			p.want(t, "up 1")
+			write(t, l, p, 1, st.ID(), 0, 50)
+			readBack(t, l, p, st.ID(), 0, 50)()
+		})
+	}
+	if wg.Wait(); n.srv.Conns() != 1 {
+		t.Fatalf("%d connections", n.srv.Conns())
+	}
+	links[0].Close()
+	write(t, links[1], probes[1], 1, stores[1].ID(), 0, 1)
+	n.stop()
+	for _, p := range probes[1:] {
+		p.want(t, "down 1: ")
+		p.want(t, "lost: ")
+	}
+	n = startNode(t, n.addr, stores...)
+	for i, p := range probes[1:] {
+		p.want(t, "up 2")
+		write(t, links[i+1], p, 2, stores[i+1].ID(), 0, 1)
+	}
+	if n.srv.Conns() != 1 {
+		t.Fatalf("%d connections after the restart", n.srv.Conns())
+	}
+}
+
+func TestHungStoreBlocksNoOtherLink(t *testing.T) {
+	noLeak(t)
+	hung, healthy := newHungStore(), newMemStore(false)
+	n, pool := startNode(t, "127.0.0.1:0", hung, healthy), &client.Pool{}
+	good, p := dialIn(t, pool, n.addr)
+	p.want(t, "up 1")
+	for range 3 { // the server still holds the window of each earlier link
+		l, q := dialIn(t, pool, n.addr)
+		q.want(t, "up 1")
+		l.Send(1, hung.largeReads())
+		write(t, good, p, 1, healthy.id, 0, 50)
+		if l.Close(); len(q.events) > 0 {
+			t.Fatalf("unexpected: %s", <-q.events)
+		}
+	}
+	if len(p.events) > 0 || len(hung.came) != 3*15 {
+		t.Fatalf("%d events on the healthy link, and %d requests at the hung store", len(p.events), len(hung.came))
+	}
+}
+
+// The server cannot skip a request for which it has no memory, so it ends that channel.
+func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
+	noLeak(t)
+	hung, healthy := newHungStore(), newMemStore(false)
+	listener, err := link.Listen(link.Config{Addr: "127.0.0.1:0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := server.New(server.Config{Cluster: cluster, Stores: []server.Store{hung, healthy}, AllBytes: 3 << 20})
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = srv.Serve(listener) })
+	t.Cleanup(func() { _ = srv.Close(); wg.Wait() })
+	pool := &client.Pool{}
+	good, p := dialIn(t, pool, listener.Addr().String())
+	bad, q := dialIn(t, pool, listener.Addr().String())
+	p.want(t, "up 1")
+	q.want(t, "up 1")
+	bad.Send(1, append(hung.largeReads()[:3], &wire.Request{Kind: wire.Flush, ID: 3, Store: hung.id}))
+	write(t, good, p, 1, healthy.id, 0, 50)
+	q.want(t, "down 1: the server closed the channel")
+	q.want(t, "up 2")
+	if len(p.events) > 0 || len(hung.came) != 2 { // the flush would fit, but must not overtake
+		t.Fatalf("%d events on the healthy link, and %d requests at the hung store", len(p.events), len(hung.came))
+	}
+}
+
+// A store fences the requests of an earlier link by their sink, and their replies do not reach the next.
+func TestNewLinkIsANewConnectionToItsStore(t *testing.T) {
+	noLeak(t)
+	st := newHungStore()
+	n, pool := startNode(t, "127.0.0.1:0", st), &client.Pool{}
+	_, other := dialIn(t, pool, n.addr) // keeps the connection open
+	other.want(t, "up 1")
+	ask := func(l client.Link, id uint64) hungRequest {
+		l.Send(1, []*wire.Request{{Kind: wire.Seal, ID: id, Store: st.id}})
+		return st.next(t)
+	}
+	first, p := dialIn(t, pool, n.addr)
+	p.want(t, "up 1")
+	old, alsoOld := ask(first, 7), ask(first, 8)
+	first.Close()
+	second, q := dialIn(t, pool, n.addr)
+	q.want(t, "up 1")
+	var wg sync.WaitGroup
+	var got atomic.Uint64
+	wg.Add(1)
+	q.expect(7, func(r *wire.Reply) { got.Store(r.Count64); wg.Done() })
+	current := ask(second, 7)
+	if old.sink != alsoOld.sink || old.sink == current.sink || n.srv.Conns() != 1 {
+		t.Fatalf("the sinks are %v, %v and %v, over %d connections", old.sink, alsoOld.sink, current.sink, n.srv.Conns())
+	}
+	old.sink.Replies([]*wire.Reply{{Kind: wire.Seal, ID: old.id, Count64: 1}})
+	current.sink.Replies([]*wire.Reply{{Kind: wire.Seal, ID: current.id, Count64: 2}})
+	if wait(t, &wg); got.Load() != 2 || len(p.events)+len(q.events)+len(other.events) > 0 {
+		t.Fatalf("got reply %d, or an event", got.Load())
+	}
+}
+
+func TestServerWithoutChannelsGetsAConnectionPerLink(t *testing.T) {
+	noLeak(t)
+	addr, peers := listenByHand(t)
+	pool := &client.Pool{}
+	a, p := dialIn(t, pool, addr)
+	b, q := dialIn(t, pool, addr)
+	servers := []*peer{next(t, peers), nil}
+	servers[0].greet(0)
+	servers[1] = next(t, peers)
+	servers[1].greet(0)
+	p.want(t, "up 1")
+	q.want(t, "up 1")
+	a.Send(1, []*wire.Request{{Kind: wire.Flush, ID: 1 << 40}})
+	b.Send(1, []*wire.Request{{Kind: wire.Flush, ID: 2 << 40}})
+	if sum := servers[0].read().ID + servers[1].read().ID; sum != 3<<40 {
+		t.Fatalf("the IDs add up to %#x", sum)
+	}
+}
+
+func TestLinkWithMoreGrantsGetsANewConnection(t *testing.T) {
+	noLeak(t)
+	n, pool := startNode(t, "127.0.0.1:0"), &client.Pool{}
+	for _, c := range []struct{ layer, conns int }{{2, 1}, {1, 1}, {3, 2}, {3, 2}} {
+		_, p := dialIn(t, pool, n.addr, &pb.Grant{VolumeId: 1, Layer: uint32(c.layer)})
+		if p.want(t, "up 1"); n.srv.Conns() != c.conns {
+			t.Fatalf("a grant for layer %d leads to %d connections, want %d", c.layer, n.srv.Conns(), c.conns)
+		}
+	}
+}

@@ -1,0 +1,173 @@
+// This file tracks a connection's outstanding requests, from their admission to their replies.
+
+package server
+
+import (
+	"errors"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/stream"
+	"github.com/cairnstore/cairn/internal/buffers"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// stuckAfter is how long a silent store may keep a connection from serving other stores. It can do so only
+// while the server is at its limit of memory. Gateways exclude a replica after a second.
+const stuckAfter = 400 * time.Millisecond
+
+var errStuck = errors.New("the store does not reply, and the server has no memory for more requests")
+
+// lane is the part of a connection that leads to one store.
+type lane struct {
+	// reader only
+	store   Store
+	channel uint32    // of the last request
+	sink    wire.Sink // of that channel
+	ended   bool      // the server has ended that channel
+
+	// guarded by conn.mu
+	used  int           // cost of the outstanding requests, of all its channels
+	moved time.Duration // the last reply, or the admission that ended an idle time; since the server's start
+}
+
+// channelSink receives the replies for a channel. Stores tell connections apart by comparing their sinks.
+type channelSink struct {
+	*conn
+	channel uint32
+}
+
+var _ wire.Sink = channelSink{}
+
+// slot is one outstanding request.
+type slot struct {
+	id   uint64 // the client's request ID
+	lane *lane
+	cost int           // > 0 ⇔ outstanding
+	at   time.Duration // time of admission, since the server's start
+	tag  uint32        // distinguishes this use of the slot from earlier ones
+}
+
+// selectLane makes the store and the channel of a request the destination of the batch.
+func (c *conn) selectLane(st Store, q *wire.Request) *lane {
+	var channel uint32
+	if c.channels {
+		channel = uint32(q.ID >> 32)
+	}
+	if l := c.lane; l != nil && l.store == st && l.channel == channel {
+		return l
+	}
+	c.submit()
+	l := c.lanes[q.Store]
+	if l == nil {
+		l = &lane{}
+		c.lanes[q.Store] = l
+	}
+	if l.sink == nil || l.channel != channel {
+		l.channel, l.sink, l.ended = channel, channelSink{c, channel}, false
+	}
+	l.store, c.lane = st, l
+	return l
+}
+
+// admit gives a request a slot, waiting while the window is full. It drops the requests of a channel that
+// has ended.
+func (c *conn) admit(l *lane, q *wire.Request) (admitted bool, err error) {
+	if err := c.room(); err != nil || l.ended {
+		return false, err
+	}
+	cost := stream.Cost(q)
+	if !c.tryAdmit(l, q, cost) {
+		err = c.wait(func() error { return c.waitAdmit(l, q, cost) })
+	}
+	if l.ended = err == errStuck; l.ended {
+		c.out.Replies(&wire.Reply{Kind: wire.Hello, ID: q.ID, Status: status.Unavailable, Detail: err.Error()})
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func (c *conn) tryAdmit(l *lane, q *wire.Request, cost int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.fits(l, cost) {
+		return false
+	}
+	c.slot(l, q, cost)
+	return true
+}
+
+func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.why == nil && !c.fits(l, cost) {
+		if !c.channels {
+			c.freed.Wait()
+		} else if left := l.moved + stuckAfter - time.Since(c.s.start); left > 0 {
+			c.awaitReply(left)
+		} else {
+			return errStuck
+		}
+	}
+	if c.why != nil {
+		return c.why
+	}
+	c.slot(l, q, cost)
+	return nil
+}
+
+// awaitReply is c.freed.Wait with a timeout.
+func (c *conn) awaitReply(timeout time.Duration) {
+	t := time.AfterFunc(timeout, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.freed.Signal()
+	})
+	defer t.Stop()
+	c.freed.Wait()
+}
+
+// slot registers an outstanding request and replaces its ID with the internal one.
+func (c *conn) slot(l *lane, q *wire.Request, cost int) {
+	i := len(c.slots)
+	if n := len(c.free); n > 0 {
+		i = int(c.free[n-1])
+		c.free = c.free[:n-1]
+	} else {
+		c.slots = append(c.slots, slot{})
+	}
+	tag := c.slots[i].tag + 1
+	c.slots[i] = slot{q.ID, l, cost, c.now, tag}
+	if l.used == 0 {
+		l.moved = max(l.moved, c.now)
+	}
+	l.used += cost
+	c.s.used.Add(int64(cost))
+	q.ID = uint64(tag)<<32 | uint64(i)
+}
+
+// Replies implements wire.Sink. A reply to a request that is not outstanding means that the store
+// replied twice; it is logged and dropped.
+func (c *conn) Replies(rs []*wire.Reply) {
+	now := time.Since(c.s.start)
+	c.mu.Lock()
+	for _, r := range rs {
+		i, tag := uint32(r.ID), uint32(r.ID>>32)
+		if int(i) >= len(c.slots) || c.slots[i].cost == 0 || c.slots[i].tag != tag {
+			c.s.log.Error("a store replied to a request that is not outstanding", "kind", r.Kind, "slot", i)
+			continue
+		}
+		s := c.slots[i]
+		c.slots[i] = slot{tag: tag}
+		c.free = append(c.free, i)
+		s.lane.used, s.lane.moved = s.lane.used-s.cost, now
+		c.s.used.Add(-int64(s.cost))
+		r.ID, r.Took = s.id, uint64((now - s.at).Microseconds()) // time in the store's queue and disk
+		if c.out.Replies(r); r.Pooled {
+			buffers.Put(r.Data)
+		}
+	}
+	c.freed.Signal()
+	c.mu.Unlock()
+	c.out.Flush()
+}
