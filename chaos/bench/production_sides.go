@@ -51,7 +51,9 @@ func (p *production) sizes(stride uint64) []uint64 {
 func (c *Config) deviceBytes() uint64 { return max(4<<30, 16*c.SizeBytes) }
 
 func (p *production) startCluster(ctx context.Context, build twin) error {
-	d, err := deploy(ctx, p.bed, build, hardware{disks: p.Disks, diskBytes: p.deviceBytes()}, p.sizes(spanStride)...)
+	sizes := p.sizes(spanStride)
+	diskBytes := max(p.deviceBytes(), 2*sizes[randomDisk]/uint64(p.Disks)>>20<<20) // cairn refuses a volume that could never be filled
+	d, err := deploy(ctx, p.bed, build, hardware{disks: p.Disks, diskBytes: diskBytes}, sizes...)
 	if err != nil {
 		return err
 	}
