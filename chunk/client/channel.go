@@ -11,7 +11,10 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-var errNoChannels = errors.New("the server takes only one link per connection")
+var (
+	errNoChannels     = errors.New("the server takes only one link per connection")
+	errChannelRefused = errors.New("the server closed the channel")
+)
 
 // channel is one generation of a link.
 type channel struct {

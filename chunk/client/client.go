@@ -33,8 +33,8 @@ type Handler interface {
 	// Down reports that connection gen is lost, along with its outstanding replies, and that it no
 	// longer accesses any request.
 	Down(gen uint64, why string)
-	// Lost reports that an attempt to reach the store failed on every path. It is called at most
-	// once between two connections, and the link keeps trying.
+	// Lost reports that an attempt to reach the store failed on every path, or that its server keeps
+	// closing the channel. It is called at most once between two connections, and the link keeps trying.
 	Lost(why string)
 	// Replies delivers replies. The link owns the slice; the handler owns the replies and their
 	// contents.
@@ -132,6 +132,7 @@ func (d *dialed) run() {
 	defer close(d.done)
 	var delay time.Duration
 	var quick time.Time // time of the last immediate redial
+	var refused refusals
 	lost := false
 	for gen := uint64(1); d.pause(delay); {
 		up, why := d.session(gen)
@@ -147,13 +148,32 @@ func (d *dialed) run() {
 			continue
 		}
 		d.h.Down(gen, why.Error())
-		gen, lost = gen+1, false
+		if gen, lost = gen+1, refused.persists(why); lost {
+			d.h.Lost(why.Error())
+		}
 		if now := time.Now(); now.Sub(quick) >= quickEvery {
 			delay, quick = 0, now
 		} else {
 			delay = next(delay)
 		}
 	}
+}
+
+// refusals is a series of channels that the server has closed because their store does not reply. Each is
+// too short for the handler to see that.
+type refusals struct{ first, last time.Time }
+
+// persists notes why a channel has ended, and reports whether its store counts as unreachable.
+func (r *refusals) persists(why error) bool {
+	if !errors.Is(why, errChannelRefused) {
+		return false
+	}
+	now := time.Now()
+	if now.Sub(r.last) > 2*backoffMax {
+		r.first = now
+	}
+	r.last = now
+	return now.Sub(r.first) >= backoffMax
 }
 
 // next doubles a backoff delay within its bounds. It subtracts up to a quarter as jitter, so that

@@ -194,7 +194,7 @@ func (c *conn) route(r *wire.Reply) error {
 	switch ch := c.channels[number]; {
 	case r.Kind == wire.Ping && r.ID == pingID, ch == nil && number <= c.opened:
 	case ch != nil && c.divided && r.Kind == wire.Hello:
-		ch.end(status.Errorf(status.Unavailable, "the server closed the channel: %s", r.Detail))
+		ch.end(fmt.Errorf("%w: %s", errChannelRefused, r.Detail))
 	case ch == nil || !ch.take(r):
 		return status.Errorf(status.Invalid, "unexpected %s reply with id %d", r.Kind, r.ID)
 	}

@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -143,6 +144,14 @@ func TestHungStoreThatHoldsAllMemoryBlocksNoOtherLink(t *testing.T) {
 	q.want(t, "up 2")
 	if len(p.events) > 0 || len(hung.came) != 2 { // the flush would fit, but must not overtake
 		t.Fatalf("%d events on the healthy link, and %d requests at the hung store", len(p.events), len(hung.came))
+	}
+	for gen := uint64(2); ; gen++ { // no channel lasts long enough for a timeout
+		bad.Send(gen, hung.largeReads())
+		if q.want(t, "down "); strings.HasPrefix(q.want(t, ""), "lost: ") {
+			break
+		} else if gen == 40 {
+			t.Fatal("the store is never reported as lost")
+		}
 	}
 }
 

@@ -25,15 +25,27 @@ const asyncReads = 64
 
 // async is the state of a File's asynchronous I/O. File.mu guards it.
 type async struct {
-	possible  bool             // for block devices, and files on ext4 and XFS
-	submit    func(*loop.Loop) // File.submitAsync
-	waiting   fifo.Queue[*Op]  // writes and syncs, for submit
-	reads     fifo.Queue[*Op]  // likewise
-	reading   int              // ≤ asyncReads
-	mayWait   bool             // the disk does not support RWF_NOWAIT
+	possible      bool       // for block devices, and files on ext4 and XFS
+	deviceWrites  bool       // see BypassCache
+	writes, reads asyncQueue // apart, because a submission can block; writes includes syncs
+	reading       int        // ≤ asyncReads
+	mayWait       bool       // the disk does not support RWF_NOWAIT
+	inFlight      int        // from offerToLoop to the end of Done; the workers outlive them
+	pause         time.Time
+}
+
+// asyncQueue holds operations until a loop submits them.
+type asyncQueue struct {
+	fifo.Queue[*Op]
+	submit    func(*loop.Loop) // File.submitAsync for this queue
 	scheduled bool             // submit is queued or running
-	inFlight  int              // from offerToLoop to the end of Done; the workers outlive them
-	pause     time.Time
+}
+
+func (d *File) setUpAsync() {
+	d.async.possible = d.direct != nil && (d.onExt4OrXFS() || d.device && d.dropCache() == nil)
+	for _, q := range []*asyncQueue{&d.async.writes, &d.async.reads} {
+		q.submit = func(l *loop.Loop) { d.submitAsync(l, q) }
+	}
 }
 
 func (a *async) paused() bool { return !a.pause.IsZero() && time.Now().Before(a.pause) }
@@ -52,48 +64,39 @@ func (op *Op) suitsLoop() bool {
 
 // offerToLoop reports whether a loop will perform op. The caller must hold d.mu.
 func (d *File) offerToLoop(op *Op) bool {
-	a, queue := &d.async, &d.async.waiting
+	a, q := &d.async, &d.async.writes
 	if op.Kind == Read {
-		queue = &a.reads
-	}
-	if !a.possible || !op.suitsLoop() || queue.Len() >= maxQueued[laneOf[op.Kind]] || a.paused() {
+		q = &a.reads
+	} else if d.device && !a.deviceWrites {
 		return false
 	}
-	if a.scheduled = a.scheduled || loop.Later(a.submit); !a.scheduled {
+	if !a.possible || !op.suitsLoop() || q.Len() >= maxQueued[laneOf[op.Kind]] || a.paused() {
 		return false
 	}
-	queue.Add(op)
+	if q.scheduled = q.scheduled || loop.Later(q.submit); !q.scheduled {
+		return false
+	}
+	q.Add(op)
 	a.inFlight++
 	if op.Kind != Read { // reads may have to queue
 		d.begin(op, op.submitted)
 	}
-	if op.Kind == Write && d.device {
-		d.cacheStale.Store(true)
-	}
 	return true
 }
 
-// nextAsync returns the next operation that may be submitted, or nil.
-func (a *async) nextAsync() *Op {
-	switch {
-	case a.waiting.Len() > 0:
-		return a.waiting.Take()
-	case a.reads.Len() > 0 && a.reading < asyncReads:
-		a.reading++
-		return a.reads.Take()
-	}
-	return nil
-}
-
-// submitAsync submits the waiting operations. Only one call runs at a time, so a hung disk holds up a
-// loop only once.
-func (d *File) submitAsync(l *loop.Loop) {
+// submitAsync submits the waiting operations. Only one call runs at a time for a queue, so a hung disk
+// holds up a loop at most twice.
+func (d *File) submitAsync(l *loop.Loop, q *asyncQueue) {
 	a := &d.async
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for op := a.nextAsync(); op != nil; op = a.nextAsync() {
+	for reads := q == &a.reads; q.Len() > 0 && !(reads && a.reading == asyncReads); {
+		op := q.Take()
+		if reads {
+			a.reading++
+		}
 		if a.paused() || !d.submitTo(l, op) {
-			if op.Kind == Read {
+			if reads {
 				a.reading--
 			}
 			d.end(op)
@@ -101,18 +104,17 @@ func (d *File) submitAsync(l *loop.Loop) {
 			d.endAsync()
 		}
 	}
-	a.scheduled = false
+	q.scheduled = false
 }
 
 // submitTo reports whether the kernel has taken op. It releases d.mu meanwhile.
 func (d *File) submitTo(l *loop.Loop, op *Op) bool {
-	a := &d.async
-	io := loop.IO{FD: d.fd, Done: func(n int, err error) { d.completeAsync(l, op, n, err) }}
+	a, began := &d.async, now()
+	io := loop.IO{FD: d.fd, Done: func(n int, err error) { d.completeAsync(l, op, began, n, err) }}
 	if op.Kind != Sync {
 		io.FD, io.Data, io.Off, io.Sync, io.Read = d.directFD, op.Bufs[0], op.Off, op.Durable, op.Kind == Read
 		io.NoWait = io.Read && !a.mayWait
 	}
-	began := now()
 	if op.Kind == Read {
 		d.begin(op, began)
 	}
@@ -128,11 +130,11 @@ func (d *File) submitTo(l *loop.Loop, op *Op) bool {
 
 func unsupported(err error) bool { return errors.Is(err, unix.EOPNOTSUPP) }
 
-// completeAsync runs on loop l. A worker repeats an operation that was short or would have blocked, and gets
-// the reason if there is one.
-func (d *File) completeAsync(l *loop.Loop, op *Op, n int, err error) {
+// completeAsync runs on loop l. A worker repeats an operation that was short, or a read that has failed at
+// once, and gets the reason if there is one. Some kernels and drivers answer RWF_NOWAIT with EIO.
+func (d *File) completeAsync(l *loop.Loop, op *Op, began time.Duration, n int, err error) {
 	a, read := &d.async, op.Kind == Read
-	again := err == nil && op.Kind != Sync && n < len(op.Bufs[0]) || read && (err == unix.EAGAIN || unsupported(err))
+	again := err == nil && op.Kind != Sync && n < len(op.Bufs[0]) || read && err != nil && (err == unix.EAGAIN || unsupported(err) || now()-began < slowSubmit)
 	d.mu.Lock()
 	d.end(op)
 	if read {
@@ -144,14 +146,14 @@ func (d *File) completeAsync(l *loop.Loop, op *Op, n int, err error) {
 	} else {
 		d.took.histogramOf(op).Add(now() - op.submitted)
 	}
-	submit := !a.scheduled && a.reads.Len() > 0
-	a.scheduled = a.scheduled || submit
+	submit := !a.reads.scheduled && a.reads.Len() > 0
+	a.reads.scheduled = a.reads.scheduled || submit
 	d.mu.Unlock()
-	if submit {
-		d.submitAsync(l)
-	}
 	if !again {
 		op.Done(wrapError(op, err))
+	}
+	if submit {
+		a.reads.submit(l)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -164,9 +166,15 @@ func (d *File) endAsync() {
 	}
 }
 
-// The kernel drops a device's cached pages before an asynchronous direct write, but not after it. A
-// concurrent readahead, even that of another program, can therefore leave old data in the page cache. So a
-// device starts with an empty cache, and bypasses it for all reads once it has made such a write.
+// BypassCache makes all further reads of a block device direct, which lets event loops submit its writes. The
+// kernel drops a device's cached pages before an asynchronous direct write but not after it, so a concurrent
+// readahead, even that of another program, can leave old data there. Open drops those pages too.
+func (d *File) BypassCache() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.async.deviceWrites = d.device && d.async.possible
+	d.cacheStale.Store(d.async.deviceWrites)
+}
 
 func (d *File) dropCache() error {
 	return os.NewSyscallError("fadvise", unix.Fadvise(d.fd, 0, 0, unix.FADV_DONTNEED))

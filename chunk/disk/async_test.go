@@ -122,14 +122,9 @@ func TestDeviceReadsNoStaleCache(t *testing.T) {
 	}
 	change("before")
 	d, err := Open(path)
-	l, lerr := loop.For("")
-	must(t, err, lerr)
+	must(t, err)
 	expect(d, "before")
-	written := make(chan error, 1)
-	l.NewTask().Run(func() {
-		d.Submit(&Op{Kind: Write, Direct: true, Off: 8 * Align, Bufs: [][]byte{Aligned(Align)}, Done: func(err error) { written <- err }})
-	})
-	must(t, <-written)
+	d.BypassCache()
 	change("during")
 	expect(d, "during")
 	must(t, d.Close())

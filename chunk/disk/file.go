@@ -49,7 +49,7 @@ type File struct {
 	left     headroom
 	wg       sync.WaitGroup
 
-	cacheStale atomic.Bool // see readPastCache
+	cacheStale atomic.Bool // see BypassCache
 
 	mu     sync.Mutex // guards the fields below, and the crews
 	keep   bool       // see Reserve
@@ -190,8 +190,7 @@ func start(k kernel, f *os.File, path string, mode int) (_ *File, err error) {
 	default:
 		return nil, fmt.Errorf("open %s for direct I/O: %w", path, err)
 	}
-	d.async.possible = d.direct != nil && (d.onExt4OrXFS() || d.device && d.dropCache() == nil)
-	d.async.submit = d.submitAsync
+	d.setUpAsync()
 	members := [crews]int{1, 1, 1}
 	for lane, n := range width {
 		members[crewOf[lane]] += n

@@ -151,6 +151,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if s.readCache() != nil { // not earlier, because recovery reads ahead
+		f.BypassCache()
+	}
 	if why := s.record.rollbackReason(s.seen(), s.Keeps); why != "" {
 		err = s.Doubt(why)
 	} else {

@@ -1,38 +1,38 @@
 // This file keeps a congested network from looking like a hung store. The links to the stores of one host
-// share a connection, so a request waits for all those that were sent to that host before it.
+// share a connection, so a request and its reply wait behind those of the other stores.
 
 package volume
 
-import "time"
+import (
+	"time"
+
+	"github.com/cairnstore/cairn/proto/wire"
+)
 
 // hostQueue is a replica's view of the connection to its host.
 type hostQueue struct {
-	answered  bool          // it has replied since the last tick
-	sentAt    time.Duration // when the oldest of those requests was sent
-	excusedAt time.Duration // the last tick at which its requests may still have been in the queue
+	delay     time.Duration // the longest time in the network, of the requests answered since the last tick
+	excusedAt time.Duration // until then, its oldest request may have been in the network
 }
 
-func (q *hostQueue) noteReply(sentAt time.Duration) {
-	if !q.answered || sentAt < q.sentAt {
-		q.answered, q.sentAt = true, sentAt
-	}
+func (q *hostQueue) noteReply(latency time.Duration, rep *wire.Reply) {
+	q.delay = max(q.delay, latency-time.Duration(rep.Took)*time.Microsecond)
 }
 
-// excuseQueued restarts the clocks of a replica if another store of its host has just answered a request
-// that is older than all of its own. Later requests are no excuse, so a hung disk is still found.
+// excuseQueued extends the deadlines of a replica by the delay that other stores of its host have just seen.
 func (e *Engine) excuseQueued() {
 	for _, r := range e.replicas {
 		if r.local || r.busy == 0 {
 			continue
 		}
-		oldest := e.now - e.oldestRequest(r)
+		sentAt := e.now - e.oldestRequest(r)
 		for _, o := range e.replicas {
-			if o != r && o.queue.answered && o.queue.sentAt <= oldest && o.host == r.host {
-				r.queue.excusedAt = e.now
+			if o != r && o.queue.delay > 0 && o.host == r.host {
+				r.queue.excusedAt = max(r.queue.excusedAt, min(sentAt+o.queue.delay, e.now))
 			}
 		}
 	}
 	for _, r := range e.replicas {
-		r.queue.answered = false
+		r.queue.delay = 0
 	}
 }

@@ -34,7 +34,7 @@ func TestRequestBehindAnotherStoresQueueIsNotLate(t *testing.T) {
 		if x.run(queue, guest); x.e.stats.Excluded > 0 {
 			x.fail("a replica is excluded while its request may be in the queue")
 		}
-		if hung { // the other store keeps answering, but only later requests
+		if hung { // the other store keeps answering, without delay
 			if x.run(2*time.Second, guest); x.vol.Members[2].InSync {
 				x.fail("the hung replica is not excluded")
 			}

@@ -216,7 +216,7 @@ func (e *Engine) replies(ev *Replies) {
 		r.lastReply = e.now
 		s := &r.slots[i]
 		r.alive = max(r.alive, s.suspicions)
-		r.queue.noteReply(s.at)
+		r.queue.noteReply(e.now-s.at, rep)
 		e.noteRoom(r, rep)
 		r.advance(rep)
 		r.classifyFailure(rep)

@@ -42,7 +42,7 @@ func (c *Sizing) check() error {
 		return fmt.Errorf("image_cache_dir = %q is not an absolute path", c.ImageCacheDir)
 	}
 	if c.ReadCacheBytes, err = units.ParseSize(cmp.Or(c.ReadCache, "0")); err != nil || c.ReadCacheBytes > 0 && c.ReadCacheBytes < 1<<20 || c.ReadCacheBytes > 1<<40 {
-		return fmt.Errorf("read_cache must be a size from 1M to 1T, or 0 for no cache, not %q", c.ReadCache)
+		return fmt.Errorf("read_cache must be a size from 1M to 1T, or 0 to use the page cache, not %q", c.ReadCache)
 	}
 	if c.MemoryLimit == "" {
 		return nil

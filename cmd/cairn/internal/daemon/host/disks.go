@@ -120,7 +120,7 @@ func (h *Host) loadDisks() error {
 			rules = hostRules
 		}
 		return &hostDisk{table: sc, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace, ScrubPeriod: sc.ScrubWithin,
-			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))), Cache: cache,
+			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))), Cache: readCacheOf(sc, cache, cacheBytes),
 			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Rules: rules, NextRules: h.followRules(sc.Path, rules)}}
 	}
 	for _, sc := range h.cfg.Stores {

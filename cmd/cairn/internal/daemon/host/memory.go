@@ -8,6 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/blockcache"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 func machineMemory() (uint64, error) {
@@ -32,6 +35,14 @@ func (h *Host) readCacheBytes(total uint64) uint64 {
 		n = min(n, limit/readCacheShare)
 	}
 	return n
+}
+
+// readCacheOf returns nil for a store that reads through the page cache. Slow disks need its readahead.
+func readCacheOf(sc config.Store, cache *blockcache.Cache, cacheBytes uint64) *blockcache.Cache {
+	if cacheBytes == 0 || sc.Class == state.ClassSlow {
+		return nil
+	}
+	return cache
 }
 
 // defaultIndexCache returns the memory for each store's index. It comes out of what VMs leave.
