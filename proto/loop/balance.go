@@ -1,5 +1,8 @@
-// This file moves tasks from a saturated loop to others, and back. A volume's tasks start on one loop,
-// where a request wakes no other thread, and use several cores only for as long as they need them.
+// This file moves tasks between loops, so that the process uses as many threads as its load needs:
+//
+//   - Under light load, all tasks gather on the first loop, which then seldom has to park.
+//   - Otherwise a volume's tasks are on its home loop, where a request wakes no other thread.
+//   - If that is saturated, they spread over others for as long as they need them.
 
 package loop
 
@@ -14,7 +17,39 @@ const (
 	saturated  = 80 // a loop sheds tasks from here on
 	calm       = 50 // a task returns if its home loop stays below this
 	minGain    = 10 // by which a move must lower the load of the busier loop
+
+	// Tasks gather once the sum of all loads has been below light for lightFor, and part above crowded.
+	light, crowded = 45, 60
+	lightFor       = time.Second
 )
+
+// gathering is the decision whether all tasks should be on the first loop.
+var gathering struct {
+	on      atomic.Bool
+	heavyAt atomic.Int64 // when the load was last not light
+}
+
+func decideGathering(total int, at time.Duration) {
+	if total >= light {
+		gathering.heavyAt.Store(int64(at))
+	}
+	if total > crowded {
+		gathering.on.Store(false)
+	} else if at-time.Duration(gathering.heavyAt.Load()) >= lightFor {
+		gathering.on.Store(true)
+	}
+}
+
+// readLoads returns the load of each loop, and their sum.
+func readLoads(at time.Duration) (loads [maxLoops]int, total int) {
+	for n := range pool.loops {
+		if l := pool.loops[n].Load(); l != nil {
+			loads[n] = l.gauge.get(at)
+			total += loads[n]
+		}
+	}
+	return loads, total
+}
 
 // meter measures a share of the time. Its owner's Loop.mu guards it.
 type meter struct{ since, busy time.Duration }
@@ -51,6 +86,8 @@ func (l *Loop) noteWork(began time.Duration) {
 	l.meter.busy += at - began
 	if load, due := l.meter.read(at); due {
 		l.gauge.set(load, at)
+		_, total := readLoads(at)
+		decideGathering(total, at)
 	}
 }
 
@@ -74,16 +111,18 @@ func destination(loads []int, here, home, load int) int {
 // rebalance reports whether it has moved a task that l was about to resume. It may release l.mu meanwhile.
 func (l *Loop) rebalance(t *Task, at time.Duration) bool {
 	load, due := t.meter.read(at)
-	if !due || l == t.home && l.gauge.get(at) < saturated {
+	if !due {
 		return false
 	}
-	loads := make([]int, len(pool.loops))
-	for n := range loads {
-		if other := pool.loops[n].Load(); other != nil {
-			loads[n] = other.gauge.get(at)
-		}
+	n, gathered := 0, t.gathered
+	switch t.gathered = gathering.on.Load(); {
+	case t.gathered:
+	case gathered:
+		n = t.home.number
+	default:
+		loads, _ := readLoads(at)
+		n = destination(loads[:len(pool.loops)], l.number, t.home.number, load)
 	}
-	n := destination(loads, l.number, t.home.number, load)
 	if n == l.number {
 		return false
 	}
@@ -119,9 +158,11 @@ func (t *Task) move(from, to *Loop, load int) bool {
 		w.id = ids[i]
 	}
 	at := now()
-	from.gauge.set(max(from.gauge.get(at)-load, 0), at) // the other tasks decide on what is left
-	to.gauge.set(to.gauge.get(at)+load, at)
-	from.meter, to.meter = meter{since: at}, meter{since: at}
+	if load >= minGain { // the other tasks decide on what is left
+		from.gauge.set(max(from.gauge.get(at)-load, 0), at)
+		to.gauge.set(to.gauge.get(at)+load, at)
+		from.meter, to.meter = meter{since: at}, meter{since: at}
+	}
 	t.loop.Store(to)
 	to.enqueue(t)
 	return true

@@ -37,8 +37,8 @@ func TestDestination(t *testing.T) {
 	}
 }
 
-func TestBusyVolumeSpreadsAndReturns(t *testing.T) {
-	home, err := For("volume")
+func TestTasksSpreadUnderLoadAndGatherAfterIt(t *testing.T) {
+	home, err := numbered(1)
 	must(t, err)
 	var busy, stop atomic.Bool
 	var wg sync.WaitGroup
@@ -69,7 +69,9 @@ func TestBusyVolumeSpreadsAndReturns(t *testing.T) {
 	}
 	until("on different loops", func(a, b *Loop) bool { return a != b })
 	busy.Store(false)
-	until("at home", func(a, b *Loop) bool { return a == home && b == home })
+	until("on the first loop", func(a, b *Loop) bool { return a.number == 0 && b.number == 0 })
+	busy.Store(true)
+	until("on different loops again", func(a, b *Loop) bool { return a != b && (a == home || b == home) })
 	stop.Store(true)
 	wg.Wait()
 }
@@ -95,7 +97,9 @@ func TestMovingLosesNoEvent(t *testing.T) {
 			got = append(got, b[:n]...)
 			l := task.lock()
 			task.home = pool.loops[(l.number+1)%2].Load()
-			task.home.gauge.set(-100, now())
+			gathering.on.Store(false)
+			gathering.heavyAt.Store(int64(now()))
+			task.gathered = true
 			task.meter = meter{since: now() - loadPeriod}
 			l.mu.Unlock()
 			if l != last {

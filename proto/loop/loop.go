@@ -1,7 +1,7 @@
 // Package loop runs the data path on a few event loops instead of on Go's scheduler and network
 // poller. At low queue depths, most of a request's latency is the time to wake threads. A loop serves
 // all sockets of a volume and its disk I/O on one thread, and polls briefly before it sleeps (ADR 70).
-// A volume that saturates its loop spreads over others (balance.go).
+// Tasks move between loops with the load (balance.go).
 //
 // A [Task] is a coroutine on a loop, and a [Conn] runs an ordinary blocking reader as a task. Code on
 // a loop should not block, and calls [Task.Leave] before it does. If it blocks anyway, another

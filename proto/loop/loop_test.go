@@ -298,12 +298,13 @@ func TestPollingStopsWhenItDoesNotPay(t *testing.T) {
 		{"many short waits", busyWaits, maxPoll, maxPoll, true},
 		{"waits for a disk", 4, 500 * time.Microsecond, 0, true},
 		{"another short wait", 1, maxPoll, maxPoll, true},
+		{"light load", 2, 2 * busyGap, 0, true},
 		{"a pause", 1, time.Second, 0, false},
 	} {
 		for range c.waits {
 			p.adapt(c.each)
 		}
-		if sleeps := p.short == busyWaits; p.window != c.poll || sleeps != c.sleeps {
+		if sleeps := p.lively == busyWaits; p.window != c.poll || sleeps != c.sleeps {
 			t.Errorf("after %s it polls for %v, and sleeps: %v", c.after, p.window, sleeps)
 		}
 	}

@@ -39,6 +39,7 @@ type Task struct {
 
 	// guarded by the mu of its loop
 	watches            []*watch
+	gathered           bool // it is on the first loop because the load is light
 	meter              meter
 	state              taskState
 	woken              bool          // Wake was called since it was last resumed

@@ -23,8 +23,10 @@ import (
 const (
 	maxPoll = 50 * time.Microsecond
 	minPoll = 5 * time.Microsecond // a shorter window is closed
-	sleepMs = 1
-	// busyWaits consecutive waits that are shorter than sleepMs mean that the loop is busy. A ping causes fewer.
+	busyGap = time.Millisecond
+	sleepMs = 5
+	// A loop polls after busyWaits consecutive waits that are shorter than busyGap, and sleeps after as many
+	// that are shorter than sleepMs. A ping causes fewer.
 	busyWaits = 8
 
 	wakeID = 0 // the source that interrupts a wait
@@ -40,7 +42,8 @@ type poller struct {
 
 	events [64]unix.EpollEvent
 	window time.Duration // how long to poll
-	short  int           // consecutive waits that were shorter than sleepMs; ≤ busyWaits
+	short  int           // consecutive waits that were shorter than busyGap; ≤ busyWaits
+	lively int           // likewise for sleepMs
 }
 
 func (p *poller) open() (err error) {
@@ -103,7 +106,7 @@ func (l *Loop) wait() []unix.EpollEvent {
 	if !l.fallAsleep() {
 		return nil
 	}
-	if p.short == busyWaits {
+	if p.lively == busyWaits {
 		events = p.look(sleepMs)
 	}
 	if len(events) == 0 {
@@ -116,7 +119,10 @@ func (l *Loop) wait() []unix.EpollEvent {
 // adapt prepares the next wait after one that polling did not end. A wait includes the time to wake up,
 // so one of up to 2 × maxPoll would probably have been ended by polling.
 func (p *poller) adapt(waited time.Duration) {
-	if p.short = min(p.short+1, busyWaits); waited >= sleepMs*time.Millisecond {
+	if p.lively = min(p.lively+1, busyWaits); waited >= sleepMs*time.Millisecond {
+		p.lively = 0
+	}
+	if p.short = min(p.short+1, busyWaits); waited >= busyGap {
 		p.short, p.window = 0, 0
 	} else if p.short == busyWaits && waited < 2*maxPoll {
 		p.window = maxPoll
