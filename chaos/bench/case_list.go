@@ -27,6 +27,8 @@ var benchCases = []benchCase{
 	{name: "wide", figure: "commits a second to one chunk, of a volume on many stores ÷ on three",
 		hardware: hardware{disks: 8, filesIn: testbed.MemoryDir, diskBytes: 1 << 30},
 		prepare:  (*caseRun).narrowAndWideVolume, measure: (*caseRun).wide},
+	{name: "reads", figure: "uncached 4k random reads a second, at depth 32 ÷ depth 1",
+		prepare: (*caseRun).twoVolumes, measure: (*caseRun).reads},
 	{name: "scan", figure: "MiB/s of a repeated, uncached scan on a busy store, after random writes ÷ before",
 		prepare: (*caseRun).twoVolumes, measure: (*caseRun).scan},
 	{name: "unaligned", figure: "sequential 4k writes a second with 0.5 ms of delay, from sector 63 ÷ aligned",
@@ -36,7 +38,7 @@ var benchCases = []benchCase{
 		hardware: hardware{env: []string{"GOMAXPROCS=32"}}, // for the event loops of a large machine
 		prepare:  (*caseRun).manyVolumes, measure: (*caseRun).light},
 	{name: "kill", figure: "longest write in ms, after a kill -9 of a replica's host ÷ before",
-		hardware: hardware{filesIn: testbed.Dir}, // files are written with AIO, which delays the end of a process
+		hardware: hardware{filesIn: testbed.Dir}, // where earlier releases use AIO too, which delays the end of a process
 		prepare:  (*caseRun).smallVolume, measure: (*caseRun).kill},
 }
 
@@ -142,6 +144,17 @@ func (r *caseRun) wide(ctx context.Context) (contrast, error) {
 	}
 	wide, err := hotWrite.flushed().repeatFor(ctx, r.uris[1], 0, r.cfg.Each)
 	return contrast{wide.perSecond, narrow.perSecond}, err
+}
+
+func (r *caseRun) reads(ctx context.Context) (x contrast, err error) {
+	rate := func(depth int, perSecond *float64) error {
+		j := job{name: "random reads", rw: "randread", block: "4k", depth: depth, options: []string{newOffsets}}
+		s, err := runFio(ctx, j, r, r.cfg.SizeBytes, r.cfg.Each)
+		*perSecond = s.IOPerS
+		return err
+	}
+	err = uncached(ctx, r.devices, func() error { return errors.Join(rate(32, &x.with), rate(1, &x.without)) })
+	return x, err
 }
 
 // scan runs beside 500 reads a second. The first scan after the random writes shows the store what to

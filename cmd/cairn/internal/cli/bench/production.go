@@ -69,6 +69,7 @@ build of cairn, which is measured in turn with this one. Requires root and fio. 
   stream     a database's commits beside a stream of writes, and alone
   commit     the latency of a commit and of a write, with 1 ms of network delay
   wide       the commits of a volume on many stores, and on three
+  reads      uncached random reads at depth 32, and at depth 1
   scan       a repeated scan after random writes, and before them
   unaligned  sequential writes from sector 63, and aligned ones
   light      the CPU time of a write at light load, and at depth 32
