@@ -433,7 +433,7 @@ func (k *brokenKernel) count(cleanup bool) error {
 
 // siteOf names a call by its line. Transfers are called through a function value that run selects.
 func siteOf(fn string, line int) string {
-	if strings.HasSuffix(fn, ".transfer") {
+	if strings.HasSuffix(fn, ".transferOn") {
 		return "transfer"
 	}
 	return "file.go:" + strconv.Itoa(line)

@@ -101,7 +101,7 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.why == nil && !c.fits(l, cost) {
-		if !c.channels || len(c.lanes) == 1 {
+		if !c.channels {
 			c.freed.Wait()
 		} else if left := l.moved + stuckAfter - time.Since(c.s.start); left > 0 {
 			c.awaitReply(left)

@@ -64,12 +64,16 @@ func TestPatientRidesOutRestarts(t *testing.T) {
 			}
 		})
 	}
-	for i := range 8 {
+	awaitLoad := func() {
 		before := done.Load()
 		waitFor(t, "the load to run", func() bool { return done.Load() > before+100 })
+	}
+	for i := range 8 {
+		awaitLoad()
 		end(i%2 == 1)
 		end = start()
 	}
+	awaitLoad() // only a request notices that the connection is lost
 	stop.Store(true)
 	wg.Wait()
 	if p.Lost() < 8 {
