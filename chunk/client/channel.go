@@ -11,10 +11,15 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-var (
-	errNoChannels     = errors.New("the server takes only one link per connection")
-	errChannelRefused = errors.New("the server closed the channel")
-)
+var errNoChannels = errors.New("the server takes only one link per connection")
+
+// refusedError ends a channel that the server has closed.
+type refusedError struct {
+	detail string
+	served bool // see channel.served
+}
+
+func (e *refusedError) Error() string { return "the server closed the channel: " + e.detail }
 
 // channel is one generation of a link.
 type channel struct {
@@ -30,6 +35,7 @@ type channel struct {
 
 	// guarded by c.mu
 	why    error // why it has ended; nil while alive
+	served bool  // its store has replied
 	lastID uint32
 	sent   map[uint64]sentRequest // by the ID on the wire
 	used   int                    // sum of their costs ≤ window, or one request alone
@@ -122,6 +128,7 @@ func (ch *channel) take(r *wire.Reply) bool {
 		return false
 	}
 	delete(ch.sent, r.ID)
+	ch.served = ch.served || r.Kind != wire.Ping
 	ch.setUsed(ch.used - req.cost)
 	if len(ch.batch) == 0 {
 		ch.c.answered = append(ch.c.answered, ch)

@@ -165,11 +165,12 @@ type refusals struct{ first, last time.Time }
 
 // persists notes why a channel has ended, and reports whether its store counts as unreachable.
 func (r *refusals) persists(why error) bool {
-	if !errors.Is(why, errChannelRefused) {
+	var refusal *refusedError
+	if !errors.As(why, &refusal) {
 		return false
 	}
 	now := time.Now()
-	if now.Sub(r.last) > 2*backoffMax {
+	if refusal.served || now.Sub(r.last) > 2*backoffMax {
 		r.first = now
 	}
 	r.last = now

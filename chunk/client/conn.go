@@ -194,7 +194,7 @@ func (c *conn) route(r *wire.Reply) error {
 	switch ch := c.channels[number]; {
 	case r.Kind == wire.Ping && r.ID == pingID, ch == nil && number <= c.opened:
 	case ch != nil && c.divided && r.Kind == wire.Hello:
-		ch.end(fmt.Errorf("%w: %s", errChannelRefused, r.Detail))
+		ch.end(&refusedError{r.Detail, ch.served})
 	case ch == nil || !ch.take(r):
 		return status.Errorf(status.Invalid, "unexpected %s reply with id %d", r.Kind, r.ID)
 	}

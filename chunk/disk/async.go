@@ -139,25 +139,25 @@ func (d *File) completeAsync(l *loop.Loop, op *Op, began time.Duration, n int, e
 	d.end(op)
 	if read {
 		a.reading--
-		a.mayWait = a.mayWait || unsupported(err)
+		a.mayWait = a.mayWait || again && err != nil && err != unix.EAGAIN
 	}
 	if again {
 		d.enqueue(op)
 	} else {
 		d.took.histogramOf(op).Add(now() - op.submitted)
 	}
-	submit := !a.reads.scheduled && a.reads.Len() > 0
-	a.reads.scheduled = a.reads.scheduled || submit
 	d.mu.Unlock()
 	if !again {
 		op.Done(wrapError(op, err))
 	}
+	d.mu.Lock()
+	submit := !a.reads.scheduled && a.reads.Len() > 0
+	a.reads.scheduled = a.reads.scheduled || submit
+	d.endAsync()
+	d.mu.Unlock()
 	if submit {
 		a.reads.submit(l)
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.endAsync()
 }
 
 func (d *File) endAsync() {

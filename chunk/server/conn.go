@@ -36,7 +36,7 @@ type conn struct {
 	lanes    map[ids.StoreID]*lane // reader only
 
 	batch  []*wire.Request        // reader only: collected for store, not submitted yet
-	now    time.Duration          // reader only: when the current frames were read, since the server's start
+	now    time.Duration          // reader only: when the current frames were read or the last wait ended, since the server's start
 	lane   *lane                  // reader only: destination of batch
 	reads  *[readBufferBytes]byte // reader only: see lendBuffer
 	lent   int                    // reader only: the used part of reads
@@ -289,6 +289,7 @@ func (c *conn) wait(f func() error) error {
 	c.out.Uncork()
 	loop.Leave(c.nc)
 	err := f()
+	c.now = time.Since(c.s.start)
 	c.out.Cork()
 	return err
 }

@@ -112,6 +112,7 @@ func (c *conn) waitAdmit(l *lane, q *wire.Request, cost int) error {
 	if c.why != nil {
 		return c.why
 	}
+	c.now = time.Since(c.s.start) // the wait is not this request's time at its store
 	c.slot(l, q, cost)
 	return nil
 }

@@ -84,8 +84,8 @@ func (e *Engine) lateness(r *replica, lastTick time.Duration) (late time.Duratio
 	excused := e.watchViews(r) || r.lastCopyReads > 0 && e.now-r.lastCopyAt < failedReadTakes
 	clientWaits, peersSlow := false, false
 	for _, p := range [...]pending{e.pendingWrite(r, lastTick), e.pendingFlush(r), e.pendingRead(r, lastTick)} {
-		if p.waited = min(p.waited, e.now-r.queue.excusedAt); p.compared {
-			late = max(late, p.waited-peerFactor*p.peer-grace)
+		if p.compared {
+			late = max(late, p.waited-r.queue.excuse-peerFactor*p.peer-grace)
 		}
 		if p.waited >= grace {
 			clientWaits, peersSlow = true, peersSlow || !p.compared || peerFactor*p.peer >= grace

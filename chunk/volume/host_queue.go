@@ -11,28 +11,28 @@ import (
 
 // hostQueue is a replica's view of the connection to its host.
 type hostQueue struct {
-	delay     time.Duration // the longest time in the network, of the requests answered since the last tick
-	excusedAt time.Duration // until then, its oldest request may have been in the network
+	delay   time.Duration // the longest time in the network, of the requests answered in the last tick that had any
+	current bool          // that is the running tick
+	excuse  time.Duration // by which its deadlines are extended
 }
 
 func (q *hostQueue) noteReply(latency time.Duration, rep *wire.Reply) {
+	if !q.current {
+		q.delay, q.current = 0, true
+	}
 	q.delay = max(q.delay, latency-time.Duration(rep.Took)*time.Microsecond)
 }
 
 // excuseQueued extends the deadlines of a replica by the delay that other stores of its host have just seen.
 func (e *Engine) excuseQueued() {
 	for _, r := range e.replicas {
-		if r.local || r.busy == 0 {
+		if r.queue.current, r.queue.excuse = false, 0; r.local || r.busy == 0 {
 			continue
 		}
-		sentAt := e.now - e.oldestRequest(r)
 		for _, o := range e.replicas {
-			if o != r && o.queue.delay > 0 && o.host == r.host {
-				r.queue.excusedAt = max(r.queue.excusedAt, min(sentAt+o.queue.delay, e.now))
+			if o != r && e.now-o.lastReply < e.cfg.Stall && o.host == r.host {
+				r.queue.excuse = max(r.queue.excuse, o.queue.delay)
 			}
 		}
-	}
-	for _, r := range e.replicas {
-		r.queue.delay = 0
 	}
 }

@@ -551,7 +551,7 @@ func (e *Engine) stalled(r *replica, waited time.Duration) {
 // waited returns how long r has had a request outstanding without sending any reply, and without
 // the excuse of its connection's queue.
 func (e *Engine) waited(r *replica) time.Duration {
-	return min(e.oldestRequest(r), e.now-max(r.lastReply, r.queue.excusedAt))
+	return min(max(e.oldestRequest(r)-r.queue.excuse, 0), e.now-r.lastReply)
 }
 
 // oldestRequest returns the age of r's oldest outstanding request.

@@ -111,7 +111,7 @@ func destination(loads []int, here, home, load int) int {
 // rebalance reports whether it has moved a task that l was about to resume. It may release l.mu meanwhile.
 func (l *Loop) rebalance(t *Task, at time.Duration) bool {
 	load, due := t.meter.read(at)
-	if !due {
+	if !due && (!t.gathered || gathering.on.Load()) {
 		return false
 	}
 	n, gathered := 0, t.gathered

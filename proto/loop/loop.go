@@ -170,6 +170,7 @@ func (l *Loop) checkStall() {
 
 // dismissRunner prepares the loop for a new runner, and returns its number. The caller must hold l.mu.
 func (l *Loop) dismissRunner() uint64 {
+	decideGathering(100, now()) // the next stall should not hold up every volume
 	if l.current != nil {
 		l.current.stalled()
 	}

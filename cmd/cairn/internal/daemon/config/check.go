@@ -131,6 +131,11 @@ func (c *Host) Here() []string {
 	if err := CheckHostName(c.Dir, c.Name); err != nil {
 		out = append(out, err.Error())
 	}
+	if total, err := MachineMemory(); err == nil { // otherwise the host reports it
+		if err := c.FitsMemory(total); err != nil {
+			out = append(out, err.Error())
+		}
+	}
 	if t := c.NBDTCP; t != nil && t.Cert != "" {
 		if _, err := nbdserver.LoadTLS(nbdserver.Files{Cert: t.Cert, Key: t.Key, CA: t.CA}); err != nil {
 			out = append(out, "nbd_tcp: "+err.Error())

@@ -7,8 +7,12 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Sizing is part of a host's configuration.
@@ -42,7 +46,7 @@ func (c *Sizing) check() error {
 		return fmt.Errorf("image_cache_dir = %q is not an absolute path", c.ImageCacheDir)
 	}
 	if c.ReadCacheBytes, err = units.ParseSize(cmp.Or(c.ReadCache, "0")); err != nil || c.ReadCacheBytes > 0 && c.ReadCacheBytes < 1<<20 || c.ReadCacheBytes > 1<<40 {
-		return fmt.Errorf("read_cache must be a size from 1M to 1T, or 0 to use the page cache, not %q", c.ReadCache)
+		return fmt.Errorf("read_cache must be a size from 1M to half of the memory, or \"0\" to use the page cache, not %q", c.ReadCache)
 	}
 	if c.MemoryLimit == "" {
 		return nil
@@ -52,5 +56,22 @@ func (c *Sizing) check() error {
 		return fmt.Errorf("memory_limit must be a size from 1G to 1T, not %q", c.MemoryLimit)
 	}
 	c.MemoryLimitBytes = n
+	return nil
+}
+
+// MachineMemory returns the size of this machine's memory.
+func MachineMemory() (uint64, error) {
+	var si unix.Sysinfo_t
+	if err := unix.Sysinfo(&si); err != nil {
+		return 0, fmt.Errorf("cannot read this machine's memory size: %w", err)
+	}
+	return uint64(si.Totalram) * uint64(si.Unit), nil
+}
+
+// FitsMemory returns an error if the settings do not suit a machine with this much memory.
+func (c *Sizing) FitsMemory(total uint64) error {
+	if c.ReadCacheBytes > total/2 {
+		return status.Errorf(status.Invalid, "read_cache is %s, more than half of this machine's memory of %s: lower it", ids.FormatSize(c.ReadCacheBytes), ids.FormatSize(total))
+	}
 	return nil
 }

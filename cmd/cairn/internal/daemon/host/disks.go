@@ -100,13 +100,13 @@ func (h *Host) loadDisks() error {
 	if err != nil {
 		return err
 	}
-	memory, err := machineMemory()
+	memory, err := config.MachineMemory()
 	if err != nil {
 		return err
 	}
 	cacheBytes := h.readCacheBytes(memory)
-	if cacheBytes > memory/2 {
-		return status.Errorf(status.Invalid, "read_cache is %s, more than half of this machine's memory of %s: lower it", ids.FormatSize(cacheBytes), ids.FormatSize(memory))
+	if err := h.cfg.FitsMemory(memory); err != nil {
+		return err
 	}
 	cache, err := blockcache.New(cacheBytes)
 	if err != nil {

@@ -329,7 +329,7 @@ func (h *Host) introduce(ctx context.Context) error {
 		host.Cpus = uint32(runtime.NumCPU())
 	}
 	if host.MemoryBytes == 0 {
-		total, err := machineMemory()
+		total, err := config.MachineMemory()
 		if err != nil {
 			return err
 		}

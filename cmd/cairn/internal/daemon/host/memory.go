@@ -3,23 +3,11 @@
 package host
 
 import (
-	"fmt"
-
-	"golang.org/x/sys/unix"
-
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/meta/state"
 )
-
-func machineMemory() (uint64, error) {
-	var si unix.Sysinfo_t
-	if err := unix.Sysinfo(&si); err != nil {
-		return 0, fmt.Errorf("cannot read this machine's memory size: %w", err)
-	}
-	return uint64(si.Totalram) * uint64(si.Unit), nil
-}
 
 // defaultVMMemory returns the memory that VMs may reserve if the configuration sets none. cairn and
 // the operating system keep a tenth: at least 2 GiB, but at most half.

@@ -51,3 +51,26 @@ func TestIndexCacheBoundsTheIndex(t *testing.T) {
 		t.Errorf("the index takes %d bytes", held)
 	}
 }
+
+func TestReadCacheSetting(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("disk"))
+	for _, bad := range []string{"4K", "much", "2T"} {
+		if cfg.ReadCache = bad; cfg.Check() == nil {
+			t.Errorf("read_cache = %q is accepted", bad)
+		}
+	}
+	cfg.ReadCache = "1T"
+	s.must(cfg.Check())
+	s.says(strings.Join(cfg.Here(), "\n"), "read_cache is 1 TiB, more than half")
+	for _, c := range []struct {
+		setting, limit string
+		want           uint64
+	}{{"", "", 1 << 30}, {"0", "", 0}, {"4G", "", 4 << 30}, {"4G", "32G", 1 << 30}} {
+		cfg.ReadCache, cfg.MemoryLimit = c.setting, c.limit
+		s.must(cfg.Check())
+		if got := (&Host{cfg: cfg}).readCacheBytes(64 << 30); got != c.want {
+			t.Errorf("read_cache = %q and memory_limit = %q give %d bytes, want %d", c.setting, c.limit, got, c.want)
+		}
+	}
+}
