@@ -43,11 +43,16 @@ func TestTasksSpreadUnderLoadAndGatherAfterIt(t *testing.T) {
 	var busy, stop atomic.Bool
 	var wg sync.WaitGroup
 	busy.Store(true)
+	ran := make(chan struct{}, 1)
 	tasks := []*Task{home.NewTask(), home.NewTask()}
 	for _, task := range tasks {
 		wg.Go(func() {
 			task.Run(func() {
 				for ; !stop.Load(); task.Yield() {
+					select {
+					case ran <- struct{}{}:
+					default:
+					}
 					for began := now(); busy.Load() && now()-began < 200*time.Microsecond; {
 						continue
 					}
@@ -60,7 +65,7 @@ func TestTasksSpreadUnderLoadAndGatherAfterIt(t *testing.T) {
 		})
 	}
 	until := func(what string, done func(a, b *Loop) bool) {
-		for end := now() + patience; !done(tasks[0].loop.Load(), tasks[1].loop.Load()); time.Sleep(time.Millisecond) {
+		for end := now() + patience; !done(tasks[0].loop.Load(), tasks[1].loop.Load()); await(t, ran, "a task to run") {
 			if now() > end {
 				t.Errorf("the tasks are still not %s", what)
 				return
