@@ -110,8 +110,13 @@ func (e *Engine) lateCopy(r *replica) (late time.Duration) {
 	return late
 }
 
+// slowSource reports whether r has been slow to answer the reads of copies or of clients.
+func (e *Engine) slowSource(r *replica) bool {
+	return e.now < max(r.slowSourceUntil, r.readLag.avoidUntil)
+}
+
 func (e *Engine) anyFastSource(c *chunk, among []*replica) bool {
-	return slices.ContainsFunc(among, func(r *replica) bool { return r.readable() && c.heldBy(r) && e.now >= r.slowSourceUntil })
+	return slices.ContainsFunc(among, func(r *replica) bool { return r.readable() && c.heldBy(r) && !e.slowSource(r) })
 }
 
 // copySources is sources for the start of a copy. It returns none while only slow ones are ready: the
@@ -128,7 +133,7 @@ func (e *Engine) copySources(c *chunk, from ids.Version) []*replica {
 func (e *Engine) slowSourcesLast(sources []*replica) []*replica {
 	var fast, slow []*replica
 	for _, r := range sources {
-		if e.now < r.slowSourceUntil {
+		if e.slowSource(r) {
 			slow = append(slow, r)
 		} else {
 			fast = append(fast, r)

@@ -91,3 +91,25 @@ func TestJoinAvoidsSourceWhoseReadsHang(t *testing.T) {
 		}
 	}
 }
+
+// Its reads are too fast to count as late, but a write may wait for a copy that makes many of them.
+func TestCopyAvoidsSourceThatClientReadsAvoid(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.fall(2)
+	w.write(1, 9)
+	localReads := 0
+	x := withLatency(w, func(i int, q *wire.Request) time.Duration {
+		if i == 0 && q.Kind == wire.Read {
+			localReads++
+			return 2 * slowRead
+		}
+		return 0
+	})
+	x.readsWithin(slowReadScore*slowRead+time.Second, w.stores[0].blocks[w.key(0)].data)
+	localReads = 0
+	x.fall(2)
+	x.run(20*time.Second, func() bool { return !x.vol.Members[2].InSync })
+	if !x.vol.Members[2].InSync || localReads > 0 {
+		x.fail("in sync: %v, after %d reads from the slow replica", x.vol.Members[2].InSync, localReads)
+	}
+}
