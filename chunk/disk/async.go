@@ -26,7 +26,6 @@ const asyncReads = 64
 // async is the state of a File's asynchronous I/O. File.mu guards it.
 type async struct {
 	possible      bool       // for block devices, and files on ext4 and XFS
-	deviceWrites  bool       // see BypassCache
 	writes, reads asyncQueue // apart, because a submission can block; writes includes syncs
 	reading       int        // ≤ asyncReads
 	mayWait       bool       // the disk does not support RWF_NOWAIT
@@ -67,7 +66,7 @@ func (d *File) offerToLoop(op *Op) bool {
 	a, q := &d.async, &d.async.writes
 	if op.Kind == Read {
 		q = &a.reads
-	} else if d.device && !a.deviceWrites {
+	} else if d.device && !d.cacheStale.Load() {
 		return false
 	}
 	if !a.possible || !op.suitsLoop() || q.Len() >= maxQueued[laneOf[op.Kind]] || a.paused() {
@@ -172,8 +171,7 @@ func (d *File) endAsync() {
 func (d *File) BypassCache() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.async.deviceWrites = d.device && d.async.possible
-	d.cacheStale.Store(d.async.deviceWrites)
+	d.cacheStale.Store(d.device && d.async.possible)
 }
 
 func (d *File) dropCache() error {
