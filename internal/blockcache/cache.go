@@ -45,6 +45,8 @@ type set struct {
 	read     [ways]bool   // since the hand has passed
 	hand     uint8
 	nextNote uint8 // in offered
+
+	hits, offers uint64
 }
 
 // New returns a cache of at most so many bytes, which it takes from the system as it fills. With 0, it
@@ -87,6 +89,7 @@ func (c *Cache) Get(k Key, dst []byte) bool {
 	way := slices.Index(s.hashes[:], hash)
 	if way >= 0 {
 		s.read[way] = true
+		s.hits++
 		copy(dst, c.block(n, way))
 	}
 	s.mu.Unlock()
@@ -102,11 +105,23 @@ func (c *Cache) Offer(k Key, data []byte) {
 	n, hash := c.locate(k)
 	s := &c.sets[n]
 	s.mu.Lock()
+	s.offers++
 	if way := s.admit(hash); way >= 0 {
 		copy(c.block(n, way), data)
 	}
 	s.mu.Unlock()
 	runtime.KeepAlive(c)
+}
+
+// Usage returns the cache's capacity, and the totals of Get's hits and of Offer, all in bytes.
+func (c *Cache) Usage() (capacity, hits, offers uint64) {
+	for i := range c.sets {
+		s := &c.sets[i]
+		s.mu.Lock()
+		hits, offers = hits+s.hits, offers+s.offers
+		s.mu.Unlock()
+	}
+	return uint64(len(c.data)), hits * ids.BlockSize, offers * ids.BlockSize
 }
 
 // admit returns the way that takes a block, or -1.

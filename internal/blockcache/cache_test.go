@@ -54,6 +54,10 @@ func TestHotBlocksStayDuringAScan(t *testing.T) {
 	if hits := scan(t, c, 1, testBlocks); hits != testBlocks {
 		t.Fatalf("%d blocks are left after the scan", hits)
 	}
+	const size = testBlocks * ids.BlockSize
+	if capacity, hits, offers := c.Usage(); capacity != size || hits != 2*size || offers != 22*size {
+		t.Errorf("capacity %d, hits %d, offers %d", capacity, hits, offers)
+	}
 }
 
 func TestNewHotBlocksReplaceOldOnes(t *testing.T) {

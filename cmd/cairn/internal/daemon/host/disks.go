@@ -73,6 +73,7 @@ type disks struct {
 	numbered  int                                            // the highest number for side files so far
 	fromTable func(table config.Store, stores int) *hostDisk // stores share the memory for indexes
 	inventory *mount.Inventory
+	readCache *blockcache.Cache
 	steps     context.Context // of the stores' background work
 	endSteps  context.CancelFunc
 }
@@ -108,8 +109,7 @@ func (h *Host) loadDisks() error {
 	if err := h.cfg.FitsMemory(memory); err != nil {
 		return err
 	}
-	cache, err := blockcache.New(cacheBytes)
-	if err != nil {
+	if h.disks.readCache, err = blockcache.New(cacheBytes); err != nil {
 		return err
 	}
 	h.disks.turn, h.disks.preparing = make(turn, 1), map[string]*diskCall[string]{}
@@ -120,7 +120,7 @@ func (h *Host) loadDisks() error {
 			rules = hostRules
 		}
 		return &hostDisk{table: sc, cfg: mount.Config{Path: sc.Path, SizeBytes: cmp.Or(sc.SizeBytes, config.DefaultStoreSize), Thin: sc.Thin, ScrubPace: sc.ScrubPace, ScrubPeriod: sc.ScrubWithin,
-			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))), Cache: readCacheOf(sc, cache, cacheBytes),
+			IndexBytes: int64(cmp.Or(sc.IndexBytes, defaultIndexCache(memory, stores))), Cache: readCacheOf(sc, h.disks.readCache, cacheBytes),
 			Cluster: h.cfg.Cluster, Boot: boot, Dir: h.cfg.Dir, Rules: rules, NextRules: h.followRules(sc.Path, rules)}}
 	}
 	for _, sc := range h.cfg.Stores {

@@ -38,6 +38,12 @@ func hostMetrics(h *Host) metrics.Collect {
 			emit(metrics.StoreHung.Of(1, id))
 			emit(metrics.DiskInfo.Of(1, id, u.Disk.Path, u.Disk.Model, u.Disk.Serial))
 		}
+		if c := h.disks.readCache; c != nil {
+			capacity, hits, misses := c.Usage()
+			emit(metrics.ReadCacheCapacity.Of(float64(capacity)))
+			emit(metrics.ReadCacheHits.Of(float64(hits)))
+			emit(metrics.ReadCacheMisses.Of(float64(misses)))
+		}
 		h.nicMetrics(emit)
 		size, hits, fetched := h.gw.CacheBytes()
 		emit(metrics.CacheSize.Of(float64(size)))

@@ -173,6 +173,10 @@ var (
 	StoreMisses   = counter("store_index_misses_total", "Index pages read from disk since the store was opened.", "store")
 	StoreLag      = gauge("store_checkpoint_lag_bytes", "Size of the log written since the last checkpoint began.", "store")
 
+	ReadCacheCapacity = gauge("read_cache_capacity_bytes", "Size that this host's read cache can reach, within memory_limit.")
+	ReadCacheHits     = counter("read_cache_hit_bytes_total", "Bytes that stores have taken from the read cache.")
+	ReadCacheMisses   = counter("read_cache_miss_bytes_total", "Bytes that clients have read from disk because the read cache lacked them.")
+
 	DiskInfo        = gauge("disk_info", "Always 1. The labels identify the store's disk.", "store", "path", "model", "serial")
 	DiskOK          = gauge("disk_ok", "1 if smartctl reports no sign of failure for the drive.", "store", "device")
 	DiskTemperature = gauge("disk_temperature_celsius", "Temperature of the drive.", "store", "device")
