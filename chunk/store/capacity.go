@@ -60,7 +60,7 @@ func (p *super) defaultCapacity() uint64 {
 func (s *Store) setCapacity() {
 	wanted := s.super.dataBlocks(headBlocksFor(int(s.super.segments))) * uint64(min(s.level.Percent, MaxFillPercent)) / 100
 	most := s.mergeLimit() - min(s.mergeLimit(), s.lateReserve()*5/4)
-	s.capacity = max(s.super.defaultCapacity(), min(wanted, most))
+	s.capacity, s.limit = max(s.super.defaultCapacity(), min(wanted, most)), knownLimit{}
 }
 
 func (s *Store) lateReserve() uint64 {

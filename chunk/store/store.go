@@ -158,6 +158,7 @@ type Store struct {
 	live        uint64 // data blocks
 	capacity    uint64 // blocks; see capacity.go
 	level       Fill
+	limit       knownLimit
 	segs        []*segment
 	free        []*segment // free and allocated on the disk; see free_space.go
 	unallocated []*segment // free but not yet allocated

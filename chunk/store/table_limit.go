@@ -65,8 +65,21 @@ func (s *Store) tableMayGrow(sixteenths uint32) bool {
 // tables fill so much of each segment that compaction would be left with less than an eighth of the
 // rest. Writes would then wait for ever.
 func (s *Store) dataLimit() uint64 {
-	fits := s.super.dataBlocks(headBlocksFor(len(s.segs)+len(s.vols)+s.layerEntries())) * 7 / 8
-	return min(s.capacity, max(fits, s.overwriteReserve()))
+	if entries := len(s.segs) + len(s.vols) + s.layerEntries(); entries != s.limit.entries {
+		s.computeLimit(entries)
+	}
+	return s.limit.blocks
+}
+
+// knownLimit caches dataLimit, which each write needs several times. setCapacity clears it.
+type knownLimit struct {
+	entries int // of the tables
+	blocks  uint64
+}
+
+func (s *Store) computeLimit(entries int) {
+	fits := s.super.dataBlocks(headBlocksFor(entries)) * 7 / 8
+	s.limit = knownLimit{entries, min(s.capacity, max(fits, s.overwriteReserve()))}
 }
 
 // headWithin reports whether a head is within a limit. Drops are forgotten in time, so they count only
