@@ -225,7 +225,7 @@ func (s *Store) newGroup() *group {
 		g.op = disk.Op{Kind: disk.Write, Direct: true, Bufs: g.bufs[:], Done: func(err error) { s.wrote(g, err) }}
 	}
 	g.seg, g.start, g.kept = s.open, s.open.tail, 0
-	if s.cfg.Stage != nil && s.idx.serving && !s.stopped() && s.writing == nil && len(s.queue) == 0 {
+	if s.cfg.Stage != nil && s.serving && !s.stopped() && s.writing == nil && len(s.queue) == 0 {
 		g.buf = s.cfg.Stage.Buffer()
 	}
 	if cap(g.buf) == 0 {
@@ -254,7 +254,7 @@ func (s *Store) pump(out *outbox) {
 		}
 		s.writing, s.marked = g, s.durable
 		s.logged += int64(len(g.buf))
-		g.bufs[0], g.op.Off, g.op.Log = g.buf, offset(s.locate(g.seg, g.start)), s.idx.serving
+		g.bufs[0], g.op.Off, g.op.Log = g.buf, offset(s.locate(g.seg, g.start)), s.serving
 		out.ops = append(out.ops, &g.op)
 	}
 	s.startSync(out)
@@ -389,6 +389,7 @@ type run struct {
 	sums    []uint32 // one per data block
 	tags    tags
 	data    []byte
+	from    uint64 // where the data is now, if it is a copy of live blocks; otherwise 0
 }
 
 // tags holds the authentication tags of some blocks, in order. It is nil if none is encrypted.
@@ -442,7 +443,11 @@ func (s *Store) appendRun(c *chunk, w run) error {
 		} else {
 			s.segOf(st.loc).markRecords++
 		}
-		if err := s.index(c, &r, st.loc); err != nil {
+		from := w.from
+		if from != 0 {
+			from += uint64(block - uint32(w.block))
+		}
+		if err := s.index(c, &r, st.loc, from); err != nil {
 			return err
 		}
 	}

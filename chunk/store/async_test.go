@@ -93,6 +93,7 @@ type swarm struct {
 
 	chunks, blocks int       // the range that requests address
 	pages          *memPages // nil keeps the index in memory
+	moves          bool      // the index may move to the disk
 	deferred       bool      // a write has not waited for its page
 }
 
@@ -205,8 +206,9 @@ func swarms(t *testing.T, paged bool) {
 		seeds = 10
 	}
 	for seed := range seeds {
+		place := indexPlace(seed) % indexPlaces
 		d := disk.NewMem(logStart*blockBytes + 16*testSeg)
-		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: paged && place == onDisk}); err != nil {
 			t.Fatal(err)
 		}
 		w := &swarm{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 3)), acked: map[blockID]ids.Version{},
@@ -215,6 +217,7 @@ func swarms(t *testing.T, paged bool) {
 			w.chunks, w.blocks, w.pages = 12, 10, newMemPages()
 		}
 		for opening := range 4 {
+			w.moves = paged && place == moved && opening > 0
 			w.run(d, opening)
 			keep, boot := 100, opening
 			least := w.acked
@@ -247,6 +250,9 @@ func (w *swarm) run(m *disk.Mem, n int) {
 	if w.pages != nil {
 		s.cfg.Pages = latePages{w.pages, &w.d.pending}
 	}
+	if w.moves {
+		s.MoveIndex()
+	}
 	w.s, w.flying = s, map[uint64]*flight{}
 	now := time.Duration(0)
 	for range 150 {
@@ -256,7 +262,7 @@ func (w *swarm) run(m *disk.Mem, n int) {
 		for range w.rng.IntN(6) {
 			w.d.complete(w.rng)
 		}
-		w.deferred = w.deferred || s.idx.deferred > 0
+		w.deferred = w.deferred || s.idx.unsettled > 0
 		if w.rng.IntN(4) == 0 {
 			now += 400 * time.Millisecond
 			s.Step(now)
@@ -281,7 +287,7 @@ func (w *swarm) run(m *disk.Mem, n int) {
 func (w *swarm) open(m *disk.Mem, n int) *Store {
 	cfg := Config{Disk: m, BootID: bootName(n)}
 	if w.pages != nil {
-		cfg.Pages, cfg.IndexBytes, cfg.CheckpointBytes = unlockedPages{w.pages, w.t}, 2*pageBytes, 256<<10
+		cfg.Pages, cfg.IndexBytes, cfg.CheckpointBytes = w.pages, 1000, 256<<10
 	}
 	s, err := Open(cfg)
 	if err != nil {

@@ -91,15 +91,31 @@ func (l *badList) add(k badKey, e entry) {
 	l.set(k, badEntry{e, pass})
 }
 
-// addRecord records the blocks of a record that is poison, or a copy of corrupt data. loc is as for
-// Store.index.
-func (l *badList) addRecord(c *chunk, r *record, loc uint64) {
+// noteRecord records the blocks of a record that is poison, or a copy of corrupt data, and forgets those that
+// another record replaces. loc is as for Store.index.
+func (l *badList) noteRecord(c *chunk, r *record, loc uint64) {
+	bad := r.kind == kindPoison || r.kind == kindData && r.flags&flagBad != 0
+	if !bad && len(l.known) < int(r.count) {
+		for k := range l.known {
+			if k.v == c.v.id && k.c == c.id && k.l == c.layer && uint32(k.b)-r.block < r.count {
+				l.forget(k)
+			}
+		}
+		return
+	}
 	for i := range r.count {
+		k := badKey{c.v.id, c.id, c.layer, ids.Block(r.block + i)}
+		if !bad {
+			if _, ok := l.known[k]; ok {
+				l.forget(k)
+			}
+			continue
+		}
 		e := entry{version: ids.Version(r.version), loc: loc, kind: r.kind}
 		if r.kind == kindData {
 			e.loc, e.sum = loc+uint64(i), r.sum(i)
 		}
-		l.add(badKey{c.v.id, c.id, c.layer, ids.Block(r.block + i)}, e)
+		l.add(k, e)
 	}
 }
 
@@ -134,28 +150,36 @@ func (s *Store) stillBad(k badKey, e entry) bool {
 	return same
 }
 
-// mayPointTo reports whether the index has the entry e for a block, or cannot be read.
+// mayPointTo reports whether the index may have the entry e for a block. It fetches no page.
 func (s *Store) mayPointTo(k badKey, e entry) bool {
 	c := s.chunkOf(k.v, k.c, k.l)
 	if c == nil {
 		return false
 	}
-	now, err := s.idx.get(c, k.b)
-	return err != nil || now == e
+	if now, _, known := s.idx.peek(c, k.b); known {
+		return now == e
+	}
+	return e.kind != kindData || e.loc >= logStart && e.loc < s.super.blocks() && s.counted(e.loc)
 }
 
 // damaged handles a gateway's request for the bad blocks of its volume. Poison comes last, because it is
 // less likely to have a good copy.
-func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
+func (s *Store) damaged(q *wire.Request, rep *wire.Reply) error {
 	var keys []badKey
 	for k := range s.bad.known {
 		if k.v == q.Volume {
 			keys = append(keys, k)
 		}
 	}
-	slices.SortFunc(keys, func(a, b badKey) int { // before the lookups, which load and evict index pages
+	slices.SortFunc(keys, func(a, b badKey) int {
 		return cmp.Or(cmp.Compare(a.c, b.c), cmp.Compare(a.l, b.l), cmp.Compare(a.b, b.b))
 	})
+	for _, k := range keys[:min(len(keys), scanPages)] {
+		s.idx.want(s.chunkOf(k.v, k.c, k.l), k.b, 1)
+	}
+	if err := s.idx.miss(); err != nil {
+		return err
+	}
 	var poison []wire.Entry
 	for _, k := range keys {
 		switch e := s.bad.known[k]; {
@@ -165,7 +189,7 @@ func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
 		default:
 			tag, err := s.idx.tag(s.chunkOf(k.v, k.c, k.l), k.b)
 			if err != nil {
-				continue // a read of the block will report the error
+				continue // its page is fetched once the earlier blocks are repaired
 			}
 			rep.Entries = append(rep.Entries, wire.Entry{Chunk: k.c, Layer: k.l, Block: k.b, Version: e.version, Kind: wire.EntryData, Sum: e.sum, Tag: tag})
 		}
@@ -178,6 +202,7 @@ func (s *Store) damaged(q *wire.Request, rep *wire.Reply) {
 	if len(rep.Entries) > n {
 		rep.Entries, rep.Flags = rep.Entries[:n], rep.Flags|wire.FlagMore
 	}
+	return nil
 }
 
 // BadChanges returns a number that changes whenever the result of EncodeBad does.

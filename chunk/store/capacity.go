@@ -9,7 +9,8 @@ import "cmp"
 //	lateLimit    84 to 86 %   for writes that other replicas have accepted
 //	mergeLimit   87 %         for merges
 //
-// The last limit does not depend on the fill level, and so neither does the worst case for compaction.
+// The last limit does not depend on the fill level, and so neither does the worst case for compaction. The
+// index, usually under 1 %, comes out of what is left for compaction (dataLimit).
 
 // The range of Fill.Percent.
 const (
@@ -33,7 +34,7 @@ const (
 
 // Fill says how full a store may get. The fuller it is, the more compaction copies for each write.
 type Fill struct {
-	Percent      int    // a small store stays below it, to keep its reserves
+	Percent      int    // 0 selects the store's default; a small store stays below it, to keep its reserves
 	ReserveBytes uint64 // replaces leastReserveBytes, so that a small store can stand in for a large one
 }
 
@@ -46,19 +47,19 @@ func (s *Store) SetFill(f Fill) {
 	s.unlock(&outbox{})
 }
 
-// dataBlocks returns the space for data if each segment has a head of this size.
-func (p *super) dataBlocks(head uint32) uint64 {
+// dataBlocks returns the space for data if each segment has a head of this size, and the index takes so many.
+func (p *super) dataBlocks(head, indexSegments uint32) uint64 {
 	usable := p.segBlocks - p.segBlocks/32
-	return uint64(p.segments-reserveWrites-2) * uint64(usable-min(usable, head))
+	return uint64(p.segments-min(p.segments, reserveWrites+2+indexSegments)) * uint64(usable-min(usable, head))
 }
 
 func (p *super) defaultCapacity() uint64 {
-	return p.dataBlocks(headBlocksFor(0)) * DefaultFillPercent / 100
+	return p.dataBlocks(headBlocksFor(0), 0) * DefaultFillPercent / 100
 }
 
 // setCapacity derives the capacity from the geometry and the fill level.
 func (s *Store) setCapacity() {
-	wanted := s.super.dataBlocks(headBlocksFor(int(s.super.segments))) * uint64(min(s.level.Percent, MaxFillPercent)) / 100
+	wanted := s.super.dataBlocks(headBlocksFor(int(s.super.segments)), 0) * uint64(min(cmp.Or(s.level.Percent, int(s.super.fill)), MaxFillPercent)) / 100
 	most := s.mergeLimit() - min(s.mergeLimit(), s.lateReserve()*5/4)
 	s.capacity, s.limit = max(s.super.defaultCapacity(), min(wanted, most)), knownLimit{}
 }

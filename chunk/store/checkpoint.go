@@ -1,93 +1,105 @@
 package store
 
 import (
+	"cmp"
+	"encoding/binary"
+	"math"
 	"slices"
 	"time"
 )
 
 // This file implements checkpoints of the index:
 //
-//  1. Begin: the index reflects everything up to LSN from. The pages changed since they were
-//     last saved are counted.
-//  2. Save: those pages go to Pages in batches, while requests continue. A page may also
-//     reflect later records; replaying them gives the same result.
-//     A large index then saves its summaries (summaries.go).
-//  3. Once all is saved, a root is appended to the log. It holds the version of the
-//     last batch, from, the number of pages in Pages and the sum of their hashes. No page
-//     reflects a record after the root, so if the root survives a crash, so does everything
-//     that its pages reflect.
-//  4. Once the root is durable, Pages may discard data that only checkpoints older than the
-//     previous one need.
+//  1. Cut. The log's open batch is closed, so that the journal (journal.go) describes the index as of
+//     the LSN from. A manifest lists the journal's pieces, and the marks of each segment.
+//  2. Once all that is written, one sync of the log makes it durable.
+//  3. A root, which names from and the manifest, is appended to the log.
+//  4. Once the root is durable, the index segments that only the previous checkpoint needs are freed.
 //
-// Recovery uses the newest root whose pages are complete and replays the log after from. Failing
-// that it tries the previous root, and finally reads the whole log. A checkpoint pins no segment:
-// if the index as of from points into a segment that has since been freed, a record after from
-// supersedes that entry. The exception is a drop that the log has forgotten. Drops are therefore
-// remembered until no kept checkpoint is older (pruneDrops), and no checkpoint begins while dropped
-// pages are still being removed from the index.
+// Recovery loads the newest root and replays the log after from. If that checkpoint is damaged, it rebuilds
+// the index (index_rebuild.go). A checkpoint pins no segment of the log: if the index as of from points into
+// a segment that has since been freed, a record after from supersedes that entry. The exception is a drop
+// that the log has forgotten. Drops are therefore remembered until no kept checkpoint is older (pruneDrops),
+// and there is no cut while dropped pages are still being removed from the index.
 //
-// The same batches also free memory, because a saved page may be evicted.
+// external_index.go has the checkpoints of older formats.
 
 const (
-	// saveBatch is the number of pages saved at once.
-	saveBatch = 128
-	// defaultCheckpointBytes is the amount of log between checkpoints. Recovery replays up to twice
-	// as much, plus what is logged while pages are saved. Replaying 1 GiB of 4 KiB writes takes
-	// about a second of CPU.
-	defaultCheckpointBytes = 512 << 20
-	// A checkpoint is taken earlier if its pages are at most this fraction of the log whose replay
-	// it saves. That is the case after large writes, whose batches are not in the page cache and
-	// must be read one by one.
-	cheapCheckpointBytes = 64 << 20
-	cheapCheckpointPart  = 128
-	// A store with a low write rate has time for more expensive checkpoints, which keep its next
-	// recovery short too.
+	// defaultCheckpointBytes is the amount of log between checkpoints. Replaying 1 GiB of 4 KiB writes takes
+	// about a second.
+	defaultCheckpointBytes = 128 << 20
+	// A store with a low write rate takes a checkpoint earlier, which keeps its next recovery short too.
 	lateCheckpointAfter = 30 * time.Second
 	lateCheckpointBytes = 8 << 20
-	lateCheckpointPart  = 4
-	// Each tick saves at least savePace pages, and at least 1/savePacePart of those queued.
-	savePace     = 512
-	savePacePart = 16
 )
 
 // root identifies a checkpoint. It is a record in the log and is repeated in segment heads.
 type root struct {
-	at    uint64 // version of its last batch
-	from  uint64 // replay starts after this LSN
-	count uint64 // number of pages
-	sum   uint64 // sum of their hashes
+	own  bool   // the checkpoint is in the index area
+	at   uint64 // orders the roots: an LSN, or for Config.Pages the version of the last batch
+	from uint64 // replay starts after this LSN
+
+	manifest checkedBlob // if own; empty to say that there is no checkpoint
+
+	count uint64 // otherwise: the number of pages
+	sum   uint64 // and the sum of their hashes
 }
 
 func (r *root) record() record {
+	if m := r.manifest; r.own {
+		return record{kind: kindRoot, flags: flagOwn, volume: r.at, chunk: r.from, version: uint64(m.off), layer: m.size, block: m.sum}
+	}
 	return record{kind: kindRoot, volume: r.at, chunk: r.from, version: r.sum, layer: uint32(r.count >> 32), block: uint32(r.count)}
 }
 
 func rootOf(r *record) root {
+	if r.flags&flagOwn != 0 {
+		return root{own: true, at: r.volume, from: r.chunk, manifest: checkedBlob{blob{int64(r.version), r.layer}, r.block}}
+	}
 	return root{at: r.volume, from: r.chunk, sum: r.version, count: uint64(r.layer)<<32 | uint64(r.block)}
+}
+
+// newestFirst orders roots.
+func newestFirst(a, b root) int {
+	return cmp.Or(cmp.Compare(flagIf(b.own, 1), flagIf(a.own, 1)), cmp.Compare(b.at, a.at), cmp.Compare(a.manifest.size, b.manifest.size))
 }
 
 // checkpoint is the state of the checkpoint in progress, if any.
 type checkpoint struct {
-	on               bool
-	from             uint64
-	pages, deletions uint64 // complete when this many have left the index's queues
-	credit           int    // pages that may be saved before the next tick
-	loggedBefore     int64  // bytes logged when the last checkpoint began
-	began            time.Duration
-	hurry            bool // a caller is waiting for it
+	on           bool
+	phase        checkpointPhase
+	root         root
+	writes       uint64     // it needs so many writes of the area
+	frees        []*segment // of the area
+	loggedBefore int64      // bytes logged at the last cut
+	began        time.Duration
+	hurry        bool // a caller is waiting for it
 }
 
-// checkpointDue reports whether enough has been logged since the last checkpoint.
-func (s *Store) checkpointDue(now time.Duration) bool {
-	lag, cost := s.checkpointLag(), int64(len(s.idx.queue))*fullSize
-	cheap := lag >= cheapCheckpointBytes && cost*cheapCheckpointPart <= lag
-	late := now-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes && cost*lateCheckpointPart <= lag
-	return cheap || late || lag >= s.cfg.CheckpointBytes
-}
+type checkpointPhase uint8
+
+const (
+	checkpointUncut checkpointPhase = iota
+	checkpointWriting
+	checkpointSyncing // the area, or the root
+	checkpointSynced
+)
 
 func (s *Store) checkpointLag() int64 { return s.logged - s.ckpt.loggedBefore }
 
-func (s *Store) mayCheckpoint() bool { return s.idx.pages != nil && !s.ckpt.on && len(s.leaving) == 0 }
+// checkpointDue reports whether enough has been logged since the last checkpoint, or whether one would free space.
+func (s *Store) checkpointDue() bool {
+	lag := s.checkpointLag()
+	late := s.stepped-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes
+	if x := s.idx.external; !s.idx.own {
+		return x.checkpointDue(lag, late, s.cfg.CheckpointBytes)
+	}
+	return late || lag >= cmp.Or(s.cfg.CheckpointBytes, defaultCheckpointBytes) || s.idx.external != nil || slices.ContainsFunc(s.area.segs, s.area.unused)
+}
+
+func (s *Store) mayCheckpoint() bool {
+	return (s.idx.own || s.idx.external != nil) && !s.ckpt.on && len(s.leaving) == 0 && !s.idx.moving()
+}
 
 // Checkpoint starts a checkpoint at full speed, to shorten an imminent reopen, unless there is
 // little to replay. Requests continue meanwhile. Checkpointing reports when it is done.
@@ -96,9 +108,9 @@ func (s *Store) Checkpoint() {
 	s.mu.Lock()
 	if s.failed == nil && !s.closed {
 		if s.mayCheckpoint() && s.checkpointLag() >= lateCheckpointBytes {
-			s.beginCheckpoint(s.ckpt.began)
+			s.beginCheckpoint()
 		}
-		s.ckpt.hurry = true
+		s.ckpt.hurry = s.ckpt.on
 		s.proceed(&out)
 	}
 	s.unlock(&out)
@@ -111,124 +123,99 @@ func (s *Store) Checkpointing() bool {
 	return s.ckpt.on && s.failed == nil
 }
 
-// beginCheckpoint determines which pages the checkpoint must save. The currently open batch will be
-// replayed in full.
-func (s *Store) beginCheckpoint(now time.Duration) {
-	x := &s.idx
-	if !x.summarized && s.upgraded.Load() && x.existing >= s.cfg.SummaryPages {
-		s.startSummaries()
+func (s *Store) beginCheckpoint() {
+	s.ckpt = checkpoint{on: true, loggedBefore: s.ckpt.loggedBefore, began: s.stepped}
+	if !s.idx.own {
+		s.idx.external.beginCheckpoint(s)
 	}
-	x.completeAt = 0
-	s.ckpt = checkpoint{on: true, from: s.lsn - 1, pages: x.pagesOut + uint64(len(x.queue)), deletions: x.deletionsOut + uint64(len(x.deletions)), loggedBefore: s.logged, began: now}
 }
 
-// checkpointStep runs on each tick. It begins and ends checkpoints, and grants credit for saving
-// pages.
-func (s *Store) checkpointStep(now time.Duration) error {
-	if s.mayCheckpoint() && s.checkpointDue(now) {
-		s.beginCheckpoint(now)
-	}
-	if s.ckpt.on {
-		s.ckpt.credit = max(savePace, (len(s.idx.queue)+len(s.idx.deletions)+len(s.idx.stale))/savePacePart)
-	}
-	s.idx.broken = nil // try again
-	return s.endCheckpoint()
-}
-
-// pagesSaved reports whether the pages of the checkpoint in progress are saved, or in flight.
-func (s *Store) pagesSaved() bool {
-	return s.ckpt.on && s.idx.pagesOut >= s.ckpt.pages && s.idx.deletionsOut >= s.ckpt.deletions
-}
-
-// endCheckpoint logs the root once everything is saved.
-func (s *Store) endCheckpoint() error {
-	x := &s.idx
-	if !s.pagesSaved() || x.busy || x.summarized && x.completeAt != x.at || !s.roomFor(0, reserveSystem) {
+// stepCheckpoint takes the next step of the checkpoint in progress, if it can.
+func (s *Store) stepCheckpoint() error {
+	k := &s.ckpt
+	if !k.on || !s.roomFor(0, reserveSystem) {
 		return nil
 	}
-	s.ckpt.on = false
-	if len(s.roots) > 0 && s.roots[0].at == x.at { // no page has changed, but the new root needs its own version
-		x.at++
+	switch {
+	case k.phase == checkpointUncut:
+		return s.cutCheckpoint()
+	case k.phase == checkpointWriting && s.area.written >= k.writes:
+		if err := s.makeRoom(batchRoom, 0); err != nil { // the sync of a new batch covers the area's writes
+			return err
+		}
+		k.phase = checkpointSyncing
+		s.whenDurable(func(*outbox) { k.phase = checkpointSynced })
+	case k.phase == checkpointSynced:
+		k.phase, k.root.at = checkpointSyncing, s.lsn
+		if _, err := s.append(new(k.root.record()), 0); err != nil {
+			return err
+		}
+		s.roots = slices.Insert(s.roots, 0, k.root)
+		s.whenDurable(s.endCheckpoint)
 	}
-	r := root{at: x.at, from: s.ckpt.from, count: x.count, sum: x.sum}
-	rec := r.record()
-	if _, err := s.append(&rec, 0); err != nil {
-		return err
-	}
-	s.roots = append([]root{r}, s.roots...)
-	s.whenDurable(func(*outbox) { s.keepRoots(r) })
 	return nil
 }
 
-// keepRoots discards the checkpoints older than r's predecessor. r must be durable.
-func (s *Store) keepRoots(r root) {
-	if i := slices.Index(s.roots, r); i >= 0 && i+2 <= len(s.roots) {
-		s.roots = s.roots[:i+2]
-		s.idx.pages.Keep(s.roots[i+1].at)
+func (s *Store) cutCheckpoint() error {
+	k, j := &s.ckpt, &s.journal
+	if !j.complete || len(s.leaving) > 0 || !s.areaHasRoom(maxWriteBytes) {
+		return nil
 	}
+	if j.endPiece(); !s.placeJournal() {
+		return nil
+	}
+	manifest, ok := s.addCheckedBlob(s.encodeManifest())
+	if !ok {
+		return nil
+	}
+	from := s.lsn
+	if err := s.makeRoom(batchRoom, 0); err != nil {
+		return err
+	}
+	from = min(from, s.lsn-1) // an empty batch stays open
+	s.area.filling = false
+	k.phase, k.root, k.writes = checkpointWriting, root{own: true, from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
+	k.frees, k.loggedBefore = s.area.takeUnused(), s.logged
+	return nil
 }
 
-// savePages starts saving a batch if memory is short, or if a checkpoint is in progress and has
-// credit.
-func (s *Store) savePages(out *outbox) {
-	x := &s.idx
-	if x.pages == nil || x.broken != nil || s.stopped() {
+// endCheckpoint is called once the root is durable.
+func (s *Store) endCheckpoint(out *outbox) {
+	k := &s.ckpt
+	if k.on, k.hurry = false, false; s.area.damaged {
 		return
 	}
-	paced, summaries := s.ckpt.on && (s.ckpt.credit > 0 || s.ckpt.hurry), s.summariesDue()
-	n := 0
-	if len(x.queue)+len(x.deletions) > 0 && (x.over() || paced && (!s.pagesSaved() || summaries && len(x.deletions) > 0)) {
-		n = saveBatch
+	if s.roots, s.idx.external = s.roots[:1], nil; len(k.frees) > 0 {
+		s.discardMarked(k.frees, out)
 	}
-	if n == 0 && !(paced && summaries) || n > 0 && !s.batchResident() || x.busy {
-		return
-	}
-	stale := len(x.stale)
-	batch := x.take(n)
-	if summaries {
-		batch = s.appendSummaries(batch, len(x.stale)-stale+saveBatch)
-	}
-	s.ckpt.credit -= len(batch)
-	at := x.at
-	out.saves = append(out.saves, func() { x.pages.Save(at, batch, s.savedPages) })
 }
 
-// batchResident reports whether the next batch has no stubs, and fetches their pages otherwise. That
-// overlaps with saving the previous batch.
-func (s *Store) batchResident() bool {
-	x := &s.idx
-	if x.evicted == 0 {
-		return true
+// encodeManifest returns the number of pieces, and for each its offset, size and checksum u32. For each
+// segment with marks follow its number, its marks and their records.
+func (s *Store) encodeManifest() []byte {
+	b := binary.AppendUvarint(nil, uint64(len(s.journal.pieces)))
+	for _, at := range s.journal.pieces {
+		b = le.AppendUint32(binary.AppendUvarint(binary.AppendUvarint(b, uint64(at.off)), uint64(at.size)), at.sum)
 	}
-	if x.gathering {
-		return false
-	}
-	ready := true
-	for _, p := range x.queue[:min(len(x.queue), saveBatch)] {
-		ready = ready && p.stub == nil
-		x.wantStub(p)
-	}
-	if x.gathering = x.miss() != nil; x.gathering {
-		s.await(func(*outbox) error { x.gathering = false; return nil })
-	}
-	return ready
-}
-
-// savedPages completes a batch.
-func (s *Store) savedPages(err error) {
-	var out outbox
-	s.mu.Lock()
-	s.idx.saved(err)
-	if err != nil { // the failed pages were requeued beyond the checkpoint's end
-		s.ckpt.on = false
-	}
-	if s.failed == nil && !s.closed {
-		s.idx.trim(2 * trimSteps)
-		if err := s.endCheckpoint(); err != nil {
-			s.fail(err, &out)
+	for _, g := range s.segs {
+		if g.marks > 0 {
+			b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, uint64(g.n)), g.marks), uint64(g.markRecords))
 		}
-		s.proceed(&out)
 	}
-	s.cond.Broadcast()
-	s.unlock(&out)
+	return b
+}
+
+// decodeManifest sets the marks of the segments, and returns the pieces.
+func (s *Store) decodeManifest(b []byte) (pieces []checkedBlob, ok bool) {
+	d := decoder{b: b}
+	for n := d.number(); n > 0 && !d.bad; n-- {
+		at := checkedBlob{blob{int64(d.upTo(math.MaxInt64)), uint32(d.upTo(math.MaxUint32))}, le.Uint32(d.bytes(sumBytes))}
+		pieces = append(pieces, at)
+		d.require(s.isBlob(at.blob))
+	}
+	for d.more() {
+		g := s.segs[d.upTo(uint64(len(s.segs)-1))]
+		g.marks, g.markRecords = d.number(), uint32(d.upTo(math.MaxUint32))
+	}
+	return pieces, !d.bad
 }

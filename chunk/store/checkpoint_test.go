@@ -22,8 +22,6 @@ type paged struct {
 	ctr   uint64
 	every int64 // CheckpointBytes
 	index int64 // IndexBytes
-
-	summaries int64 // SummaryPages
 }
 
 func newPaged(t *testing.T, every, index int64) *paged {
@@ -32,9 +30,49 @@ func newPaged(t *testing.T, every, index int64) *paged {
 	return p
 }
 
+// newOwn is newPaged for a store that has its index on its own disk.
+func newOwn(t *testing.T, every, index int64) *paged {
+	p := &paged{t: t, d: formatOwn(t, 40), pages: newMemPages(), every: every, index: index}
+	p.open("boot-1")
+	return p
+}
+
+// inBothPlaces runs a test with the index in Pages and on the store's disk.
+func inBothPlaces(t *testing.T, every, index int64, test func(*testing.T, *paged)) {
+	t.Run(inPages.String(), func(t *testing.T) { test(t, newPaged(t, every, index)) })
+	t.Run(onDisk.String(), func(t *testing.T) { test(t, newOwn(t, every, index)) })
+}
+
+// reopen is like kill, but reads no page itself.
+func (p *paged) reopen(boot string) {
+	p.t.Helper()
+	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
+	p.open(boot)
+}
+
+func (p *paged) wantCounters() {
+	p.t.Helper()
+	if why := figures(p.s); why != "" {
+		p.t.Fatal(why)
+	}
+}
+
+// evictAll merges all regions, and empties the cache.
+func (p *paged) evictAll() {
+	p.t.Helper()
+	limit := p.s.idx.limit
+	p.s.LimitMemory(1, 1<<30)
+	for i := 0; p.s.idx.memory() > 0; i++ {
+		if p.step(1); i == 100 {
+			p.t.Fatalf("%d bytes of the index stay in memory", p.s.idx.memory())
+		}
+	}
+	p.s.LimitMemory(uint64(limit), 1<<30)
+}
+
 func (p *paged) open(boot string) {
 	p.t.Helper()
-	s, err := Open(Config{Disk: p.d, BootID: boot, Pages: p.pages, CheckpointBytes: p.every, IndexBytes: p.index, SummaryPages: p.summaries})
+	s, err := Open(Config{Disk: p.d, BootID: boot, Pages: p.pages, CheckpointBytes: p.every, IndexBytes: p.index})
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -201,12 +239,9 @@ func TestLostIndexPageStopsStore(t *testing.T) {
 	p.checkpoint()
 	p.write(1, 0, 100, 5000)
 	p.checkpoint()
-	for i := range 20 { // other pages evict it
-		p.write(2, ids.Block(i*128), 1, uint64(i))
-		p.step(1)
-	}
+	p.evictAll()
 	c := p.s.vols[1].chunk(1, 0, false)
-	key := string((&page{c: c}).key())
+	key := string(c.regions[0].key(0))
 	if n := len(p.pages.keys[key]); n != 2 || !p.s.idx.evictedAt(c, 0) {
 		t.Fatalf("the page has %d versions, or is in memory", n)
 	}
@@ -223,8 +258,9 @@ func TestLostIndexPageStopsStore(t *testing.T) {
 }
 
 // A drop is remembered while a usable checkpoint predates it, even if no segment is older.
-func TestDropsOutliveCheckpoints(t *testing.T) {
-	p := newPaged(t, 1<<60, 0)
+func TestDropsOutliveCheckpoints(t *testing.T) { inBothPlaces(t, 1<<60, 0, dropsOutliveCheckpoints) }
+
+func dropsOutliveCheckpoints(t *testing.T, p *paged) {
 	p.write(1, 0, 40, 1)
 	p.write(2, 0, 40, 500)
 	p.checkpoint()
@@ -235,7 +271,7 @@ func TestDropsOutliveCheckpoints(t *testing.T) {
 		p.step(3)
 	}
 	for _, g := range p.s.segs {
-		if g.state != segFree && g.gen < lsn {
+		if g.gen != 0 && g.gen < lsn {
 			t.Fatalf("segment %d is as old as the drop", g.n)
 		}
 	}
@@ -261,7 +297,10 @@ func TestDropsOutliveCheckpoints(t *testing.T) {
 // No checkpoint begins while a dropped volume is being removed from the index. It would contain
 // pages of that volume although it follows the drop.
 func TestCheckpointWaitsForDropToFinish(t *testing.T) {
-	p := newPaged(t, 1<<60, 0)
+	inBothPlaces(t, 1<<60, 0, checkpointWaitsForDrop)
+}
+
+func checkpointWaitsForDrop(t *testing.T, p *paged) {
 	for c := ids.ChunkID(1); c <= 3; c++ { // 2,048 pages each
 		p.ctr++
 		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c, Count: maxChunkBlocks, Version: ids.MakeVersion(1, p.ctr)}))
@@ -288,74 +327,52 @@ func TestCheckpointWaitsForDropToFinish(t *testing.T) {
 // continue with much more memory, and wait only when that is exhausted too. Everything resumes when
 // there is space again.
 func TestIndexBackpressureWhenSaveFails(t *testing.T) {
-	const limit = 8 * pageBytes
-	p := newPaged(t, 1<<60, limit)
-	p.write(1, 0, 1, 0)
-	for i := range 200 { // the pages of existing blocks
-		p.write(1, ids.Block(i*128), 1, uint64(i))
+	const limit, blocks = 400, 12000
+	p := &paged{t: t, d: disk.NewMem(logStart*blockBytes + 160<<20), pages: newMemPages(), every: 1 << 60, index: limit}
+	if err := Make(p.d, Format{ID: testID, Incarnation: 1, SegmentBytes: 1 << 20}); err != nil {
+		t.Fatal(err)
 	}
-	p.step(50)
+	p.open(testBoot)
+	for b := ids.Block(0); b < blocks; b += 100 {
+		p.write(1, b, 100, uint64(b))
+	}
 	p.pages.fails = true
-	ver := p.ctr
-	write := func(i int, b ids.Block) *wire.Reply {
-		ver++
-		q := put(1, b, 1, ids.MakeVersion(1, ver), uint64(1000+i))
-		box := newInbox()
+	write := func(b ids.Block) *wire.Reply {
+		p.ctr++
+		q, box := put(1, b, 100, ids.MakeVersion(1, p.ctr), 1e6+uint64(b)), newInbox()
 		p.s.Submit([]*wire.Request{&q}, box)
 		return box.got[0]
 	}
-	for i := range 100 {
-		if r := write(i, ids.Block(i*128)); r == nil || r.Status != status.OK {
-			t.Fatalf("write %d over what is there: %+v", i, r)
+	for b := ids.Block(0); b < blocks/2; b += 100 {
+		if r := write(b); r == nil || r.Status != status.OK {
+			t.Fatalf("an overwrite at %d: %+v", b, r)
 		}
 	}
-	if r := write(0, 5); r == nil || r.Status != status.NoSpace || r.Room() != wire.RoomInPlace {
+	if r := write(blocks); r == nil || r.Status != status.NoSpace || r.Room() != wire.RoomInPlace {
 		t.Fatalf("a new block: %+v", r)
 	}
 	if u := p.s.Usage(); u.RoomBytes != 0 || !strings.HasPrefix(u.State, NoRoom) {
 		t.Errorf("%d bytes of room, %s", u.RoomBytes, u.State)
 	}
-	waits := 0
-	for i := 100; i < 200; i++ {
-		if write(i, ids.Block(i*128)) == nil {
-			waits++
-		}
+	for b := ids.Block(blocks / 2); b < blocks; b += 100 {
+		write(b)
 	}
-	if held := entryMemory(p.s); waits < 50 || held > unsavedLimits*limit+65*pageBytes {
-		t.Fatalf("%d changes wait, %d bytes of pages are in memory", waits, held)
+	if held := p.s.idx.memory(); len(p.s.waiting) == 0 || held > unsavedLimits*limit+maxRegionBytes*5/4 {
+		t.Fatalf("%d changes wait, and the index takes %d bytes", len(p.s.waiting), held)
 	}
 	mustOK(t, ask(p.s, readOf(1, 0, 1, 0)))
 	p.pages.fails = false
-	for i := 0; len(p.s.waiting) > 0; i++ {
-		if p.step(1); i == 1000 {
-			t.Fatalf("%d changes are not answered", len(p.s.waiting))
-		}
+	if p.step(50); len(p.s.waiting) > 0 || p.s.idx.memory() > limit {
+		t.Fatalf("%d changes are not answered, and the index takes %d bytes", len(p.s.waiting), p.s.idx.memory())
 	}
-	p.step(50)
-	for i := range 200 {
-		p.holds(1, ids.Block(i*128), 1, uint64(1000+i))
-	}
-	if held := entryMemory(p.s); held > limit+limit/4+65*pageBytes {
-		t.Fatalf("%d bytes of pages are in memory", held)
-	}
-	if r := write(0, 5); r == nil || r.Status != status.OK {
+	if r := write(blocks); r == nil || r.Status != status.OK {
 		t.Fatalf("a new block when there is room: %+v", r)
 	}
 	p.checkpoint()
 	p.kill()
-	for i := range 200 {
-		p.holds(1, ids.Block(i*128), 1, uint64(1000+i))
+	for b := ids.Block(0); b <= blocks; b += 100 {
+		p.holds(1, b, 100, 1e6+uint64(b))
 	}
-}
-
-// entryMemory returns the bytes of the entries that are in memory, or will be for deferred changes.
-func entryMemory(s *Store) (n int64) {
-	for _, p := range s.idx.table {
-		if p.slots != nil || p.stub != nil && len(p.stub.changes) > 0 {
-			n += pageBytes
-		}
-	}
-	return n
 }
 
 // Requests continue while a batch of pages is being saved. A page that changes meanwhile is saved
@@ -423,8 +440,8 @@ func TestCheckpointRootSharesBatchWithHead(t *testing.T) {
 		p.s.mu.Lock()
 		err := p.s.openSegment()
 		if err == nil {
-			p.s.beginCheckpoint(0)
-			err = p.s.endCheckpoint()
+			p.s.beginCheckpoint()
+			err = p.s.idx.external.endCheckpoint(p.s)
 		}
 		p.s.pump(&out)
 		p.s.unlock(&out)
@@ -521,11 +538,16 @@ func TestCheckpointTakenEarlyWhenCheap(t *testing.T) {
 // A slowly written store takes a checkpoint after a while, and one that is about to stop takes it
 // immediately. Neither does so for a short log.
 func TestCheckpointWhenIdleAndBeforeStop(t *testing.T) {
+	checkpointWhenIdle(t, newPaged)
+	checkpointWhenIdle(t, newOwn)
+}
+
+func checkpointWhenIdle(t *testing.T, newStore func(t *testing.T, every, index int64) *paged) {
 	for name, cause := range map[string]func(p *paged){
 		"time passes":     func(p *paged) { p.step(int(lateCheckpointAfter / time.Second)) },
 		"it is asked for": func(p *paged) { p.s.Checkpoint() },
 	} {
-		p := newPaged(t, 1<<60, 0)
+		p := newStore(t, 1<<60, 0)
 		before := p.checkpoint()
 		for i := range 300 {
 			p.write(ids.ChunkID(1+i), 0, 1, 7)

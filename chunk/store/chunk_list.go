@@ -44,7 +44,7 @@ func (x *index) listChunks(v *vol, q *wire.Request, rep *wire.Reply) {
 // changedAbove reports whether c may have an entry above a version.
 func (x *index) changedAbove(c *chunk, than ids.Version) bool {
 	for i := range c.pages {
-		if x.topAt(c, i) > than {
+		if c.pages[i].top > than {
 			return true
 		}
 	}

@@ -20,8 +20,10 @@ type chunk struct {
 	layer ids.LayerID
 	live  uint32 // data blocks
 	directory
+	regions []*region // sorted by n
 
-	ragged bool // on the defragmenter's list
+	leaving bool // dropped
+	ragged  bool // on the defragmenter's list
 }
 
 // vol is the store's state for one volume.
@@ -71,17 +73,23 @@ func (v *vol) chunk(id ids.ChunkID, layer ids.LayerID, create bool) *chunk {
 	c := v.chunks[k]
 	if c == nil && create {
 		c = &chunk{v: v, id: id, layer: layer}
-		v.chunks[k] = c
-		i, _ := slices.BinarySearchFunc(v.order, k, (*chunk).compare)
-		if !v.adjoins(i, id) {
-			v.distinct++
-		}
-		v.order = slices.Insert(v.order, i, c)
+		v.add(c)
 	}
 	if c != nil {
 		v.last = c
 	}
 	return c
+}
+
+// add adds a layer of a chunk that the volume does not have.
+func (v *vol) add(c *chunk) {
+	k := chunkKey{c.id, c.layer}
+	v.chunks[k] = c
+	i, _ := slices.BinarySearchFunc(v.order, k, (*chunk).compare)
+	if !v.adjoins(i, c.id) {
+		v.distinct++
+	}
+	v.order = slices.Insert(v.order, i, c)
 }
 
 // chunkOf returns a layer of a chunk, or nil if the store does not have it.

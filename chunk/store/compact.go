@@ -253,7 +253,7 @@ func (c *compaction) windowRead(buf []byte, unreadable []uint64, err error) {
 	s.mu.Lock()
 	c.unreadable = unreadable
 	want := func() {
-		if err == nil {
+		if err == nil && c.victim.marks > 0 {
 			c.want(buf)
 		}
 	}
@@ -289,10 +289,10 @@ func (c *compaction) verified(loc uint64) bool {
 	return loc-c.first < windowBlocks && c.intact[loc-c.first]
 }
 
-// want names the index pages of a window's records.
+// want names the index pages of a window's marks. Its data needs none (live_blocks.go).
 func (c *compaction) want(buf []byte) {
 	_, _ = c.eachRecord(buf, func(r *record, _ uint64, _ uint32, _ []byte) error { // copy reports a batch that does not decode
-		if r.kind <= kindPoison {
+		if r.kind <= kindPoison && r.kind != kindData {
 			c.s.idx.want(c.s.chunkOf(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer)), ids.Block(r.block), r.count)
 		}
 		return nil
@@ -377,16 +377,15 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 		return nil
 	}
 	ch := s.chunkOf(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer))
-	if ch == nil {
+	if ch == nil || r.kind != kindData && c.victim.marks == 0 {
 		return nil
 	}
 	live := func(i uint32) (bool, error) {
-		e, err := s.idx.get(ch, ids.Block(r.block+i))
-		want := at
 		if r.kind == kindData {
-			want = at + uint64(1+data+i)
+			return s.isLive(ch, ids.Block(r.block+i), at+uint64(1+data+i)), nil
 		}
-		return e.loc == want && e.kind == r.kind && uint64(e.version) == r.version, err
+		e, err := s.idx.get(ch, ids.Block(r.block+i))
+		return e.loc == at && e.kind == r.kind && uint64(e.version) == r.version, err
 	}
 	part := func(i, n uint32) []byte {
 		if r.kind != kindData {
@@ -415,7 +414,7 @@ func (c *compaction) copyRecord(r *record, at uint64, data uint32, blocks []byte
 			}
 		}
 		if n > 0 {
-			if err := c.move(ch, r, i, n, 0, part(i, n)); err != nil {
+			if err := c.move(ch, r, i, n, 0, at+uint64(1+data+i), part(i, n)); err != nil {
 				return err
 			}
 		}
@@ -433,15 +432,15 @@ func (c *compaction) copyBad(ch *chunk, r *record, i uint32, loc uint64, data []
 	case c.once:
 		return errUnconfirmed
 	}
-	return c.move(ch, r, i, 1, flagBad, data)
+	return c.move(ch, r, i, 1, flagBad, loc, data)
 }
 
-// move appends a copy of n blocks of a record, starting at block i.
-func (c *compaction) move(ch *chunk, r *record, i, n uint32, flags uint8, data []byte) error {
+// move appends a copy of n blocks of a record, starting at block i, whose data is at loc.
+func (c *compaction) move(ch *chunk, r *record, i, n uint32, flags uint8, loc uint64, data []byte) error {
 	w := run{kind: r.kind, flags: flags, block: ids.Block(r.block + i), n: n, version: ids.Version(r.version), data: data}
 	need := uint32(0) // a mark takes one record, whatever its length
 	if r.kind == kindData {
-		need = n
+		need, w.from = n, loc
 		for j := i; j < i+n; j++ {
 			if w.sums = append(w.sums, r.sum(j)); r.tagged() {
 				w.tags = append(w.tags, r.tag(j))

@@ -68,7 +68,7 @@ func (s *Store) largest(runs [][]*chunk) (out []*pb.StoredChunk) {
 	for _, c := range found[:min(len(found), contentsListed)] {
 		listed := &pb.StoredChunk{VolumeId: uint64(c.v.id), Id: uint64(c.id), Bytes: c.blocks * blockBytes}
 		if l := c.v.chunks[chunkKey{c.id | labelBase, labelLayer}]; l != nil && s.idx.has(l, 0) {
-			listed.Index = new(uint32(s.idx.topAt(l, 0) - 1))
+			listed.Index = new(uint32(l.pages[0].top - 1))
 		}
 		out = append(out, listed)
 	}

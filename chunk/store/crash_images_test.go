@@ -66,6 +66,7 @@ type camera struct {
 	loaded       *atomic.Int64 // opens that started from a checkpoint
 	busy         bool          // an image is being checked
 	encrypts     bool
+	place        indexPlace
 }
 
 // hooked is a disk that calls a hook before each operation and tracks unsynced writes.
@@ -155,21 +156,20 @@ func newCamera(t testing.TB, name string, seed uint64, shots, loaded *atomic.Int
 	for i := range c.regs {
 		c.regs[i].since = []state{{}}
 	}
-	c.d = &hooked{Mem: disk.NewMem(logStart*blockBytes + imageSegs*testSeg), before: c.shoot}
-	if err := Make(c.d.Mem, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+	c.place = [...]indexPlace{inPages, onDisk, onDisk, moved}[seed/3%4]
+	c.d = &hooked{Mem: disk.NewMem(logStart*blockBytes + (imageSegs+2*min(int64(c.place), 1))*testSeg), before: c.shoot}
+	if err := Make(c.d.Mem, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: c.place == onDisk}); err != nil {
 		t.Fatal(err)
 	}
 	c.pages = newMemPages()
 	c.pages.hook = c.shoot
-	// One page of memory forces constant eviction. The checkpoint interval varies.
-	c.cfg = Config{Disk: c.d, BootID: testBoot, Pages: c.pages, IndexBytes: pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10), SummaryPages: 1}
+	// So little memory forces constant merges and evictions. The checkpoint interval varies.
+	c.cfg = Config{Disk: c.d, BootID: testBoot, Pages: c.pages, IndexBytes: 1 + int64(seed/12%2)*pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10)}
 	s, err := Open(c.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.s = s; seed%4 != 0 {
-		s.UpgradeFinished()
-	}
+	c.s = s
 	return c
 }
 
@@ -300,7 +300,9 @@ func (c *camera) drop(ch ids.ChunkID) {
 }
 
 func (c *camera) step() {
-	c.now += 2 * time.Second
+	if c.now += 2 * time.Second; c.place == moved && c.now > time.Duration(c.seed%3)*2*time.Second {
+		c.s.MoveIndex()
+	}
 	c.s.Step(c.now)
 	c.s.Step(c.now + time.Millisecond)
 }
@@ -467,32 +469,45 @@ func (h *hooked) rewrite(to *disk.Mem) [][2]int64 {
 	return h.writes
 }
 
-// fromSummaries counts the images that were opened without reading their pages.
-var fromSummaries atomic.Int64
+// fromSummaries counts the images that were opened from a checkpoint on their own disk.
+var fromOwnIndex atomic.Int64
 
 func (c *camera) open(d *disk.Mem, pages *memPages, boot, what string) *Store {
 	cfg := c.cfg
 	cfg.Disk, cfg.Pages, cfg.BootID = d, pages, boot
+	checkpointed := hasOwnRoot(d)
 	s, err := Open(cfg)
-	if err == nil && pages.lied && s.idx.loadedAt > 0 && figures(s) != "" && pages.distrusted {
-		s, err = Open(cfg) // the store has stopped at a page that Open did not read
-	}
 	if err != nil {
 		c.fail("%s: %v", what, err)
 	}
 	if n := s.Usage().Note; n != "" {
 		c.fail("%s: recovery takes a crash for damage: %s", what, n)
 	}
+	if len(s.roots) == 0 && checkpointed {
+		c.fail("%s: recovery takes a crash for damage of the index", what)
+	}
 	if len(s.roots) > 0 {
 		c.loaded.Add(1)
 	}
-	if s.idx.loadedAt > 0 {
-		fromSummaries.Add(1)
+	if len(s.roots) > 0 && s.roots[0].own {
+		fromOwnIndex.Add(1)
 	}
 	if why := figures(s); why != "" {
 		c.fail("%s: %s", what, why)
 	}
 	return s
+}
+
+// hasOwnRoot reports whether the log on a disk names a checkpoint in its index area.
+func hasOwnRoot(d disk.Disk) bool {
+	p, _, err := readSuper(d)
+	if err != nil || p.format < formatIndex {
+		return false
+	}
+	s, c := newStore(Config{Disk: readOnly{d}}, *p), &recovery{w: newWindow(d), cut: 1<<64 - 1}
+	defer c.w.release()
+	c.uses = s.findUses(&c.w)
+	return s.survey(c) == nil && len(c.roots) > 0 && c.roots[0].own
 }
 
 type content [regs]state
@@ -643,8 +658,8 @@ func TestCrashImages(t *testing.T) {
 			})
 		}
 	})
-	t.Logf("%d images of %d workloads, %d openings from a checkpoint, %d from its summaries", shots.Load(), len(names), loaded.Load(), fromSummaries.Load())
-	if shots.Load() < least || loaded.Load() < shots.Load()/10 || fromSummaries.Load() < shots.Load()/100 {
+	t.Logf("%d images of %d workloads, %d openings from a checkpoint, %d from one on their own disk", shots.Load(), len(names), loaded.Load(), fromOwnIndex.Load())
+	if shots.Load() < least || loaded.Load() < shots.Load()/10 || fromOwnIndex.Load() < shots.Load()/20 {
 		t.Fatalf("that are less than %d, or hardly any from a checkpoint", least)
 	}
 }

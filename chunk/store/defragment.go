@@ -170,8 +170,7 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 			t.ents = make([]entry, size)
 		}
 		t.ents = t.ents[:size]
-		clear(t.ents)
-		if err := s.entries(t.c, t.first, t.ents); err != nil {
+		if err := s.idx.entries(t.c, t.first, t.ents); err != nil {
 			return err
 		}
 		if t.worth(s) {
@@ -261,7 +260,7 @@ func (t *defragmenter) verify() int {
 // copy appends the blocks that have not changed since they were looked up.
 func (t *defragmenter) copy(s *Store) error {
 	now := make([]entry, len(t.ents))
-	if err := s.entries(t.c, t.first, now); err != nil {
+	if err := s.idx.entries(t.c, t.first, now); err != nil {
 		return err
 	}
 	same := func(i int) bool { return now[i].kind == kindData && now[i] == t.ents[i] }

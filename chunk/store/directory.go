@@ -1,5 +1,5 @@
-// This file implements the directory, the part of the index that stays in memory. It has no pointers,
-// so the garbage collector does not scan it.
+// This file implements the directory, which stays in memory. It has no pointers, so the garbage
+// collector does not scan it.
 
 package store
 
@@ -18,31 +18,72 @@ type directory struct {
 	details []blockSet
 }
 
-// summary describes a page. While the page is in memory, only n and ref are valid.
+// summary describes a page. form and ref describe its base, which lacks the deltas.
 type summary struct {
-	top  ids.Version
-	ref  uint32 // in memory: the place in index.table; evicted: the low half of the saved page's hash
+	top  ids.Version // ≥ every version that the page has had
+	ref  pageSlice
 	n    uint16
 	form form
 	data uint8 // blocks
 }
 
-// packedPage is all that the directory keeps of a page that is not in memory.
-type packedPage struct {
-	summary
+// pageSlice is the offset and size of a stored page in the blob of its region.
+type pageSlice uint32
+
+const pageSizeBits = 14
+
+func (s pageSlice) offset() uint32 { return uint32(s >> pageSizeBits) }
+func (s pageSlice) size() uint32   { return uint32(s & (1<<pageSizeBits - 1)) }
+
+// base is all that the directory knows of a page as it was last merged.
+type base struct {
+	form    form
+	ref     pageSlice
 	details blockSet
 }
 
-// form says where a page's entries are, and what its details mean. Summaries store these values.
+// form says what the details of a base mean. The journal stores these values.
 type form uint8
 
 const (
-	inMemory      form = iota
-	packedUniform      // the details are the version, and the location and kind, of all its entries
-	evictedFull        // all its blocks are data
-	evictedPlain       // the details are its data blocks, and the rest are holes
-	evictedMixed       // the details are the blocks that are not holes, and some are not data
+	baseUniform form = iota // the version, and the location and kind, of all its entries; nothing else is stored
+	baseFull                // nothing: all its blocks are data
+	basePlain               // its data blocks; the rest were never written
+	baseMixed               // the blocks that are not holes; some entries are marks
 )
+
+func uniformBase(e entry) base {
+	return base{details: blockSet{uint64(e.version), e.loc<<8 | uint64(e.kind)}}
+}
+
+// one returns the entries of a uniform base.
+func (b base) one() entry {
+	return entry{version: ids.Version(b.details[0]), loc: b.details[1] >> 8, kind: kind(b.details[1] & 0xff)}
+}
+
+// filled returns the blocks that are not holes.
+func (b base) filled() blockSet {
+	switch {
+	case b.form == baseUniform && b.one().kind == kindHole:
+		return blockSet{}
+	case b.form == baseUniform || b.form == baseFull:
+		return allBlocks
+	}
+	return b.details
+}
+
+// asBase describes the entries of a page.
+func (p *page) asBase() base {
+	switch filled, plain := p.filled(); {
+	case p.uniform():
+		return uniformBase(p.one)
+	case !plain:
+		return base{form: baseMixed, details: filled}
+	case filled != allBlocks:
+		return base{form: basePlain, details: filled}
+	}
+	return base{form: baseFull}
+}
 
 // find returns the position of page n, or else that of the next page.
 func (d *directory) find(n uint32) (i int, ok bool) {
@@ -75,7 +116,7 @@ func (d *directory) end() ids.Block {
 	return (ids.Block(d.pages[len(d.pages)-1].n) + 1) * pageBlocks
 }
 
-// insert adds page n at position i.
+// insert adds page n, which was never written, at position i.
 func (d *directory) insert(i int, n uint32) {
 	d.pages = slices.Insert(withRoom(d.pages), i, summary{n: uint16(n)})
 	if d.details != nil {
@@ -93,122 +134,34 @@ func withRoom[T any](s []T) []T {
 	return append(make([]T, 0, min(n+n/8+1, (n/chunkPages+1)*chunkPages)), s...)
 }
 
-// removeLast removes the last page.
-func (d *directory) removeLast() {
-	d.pages = d.pages[:len(d.pages)-1]
+// remove removes the positions [i, j).
+func (d *directory) remove(i, j int) {
+	if d.pages = slices.Delete(d.pages, i, j); d.details != nil {
+		d.details = slices.Delete(d.details, i, j)
+	}
+}
+
+func (d *directory) baseAt(i int) base {
+	b := base{form: d.pages[i].form, ref: d.pages[i].ref}
 	if d.details != nil {
-		d.details = d.details[:len(d.pages)]
+		b.details = d.details[i]
 	}
+	return b
 }
 
-// packed returns the packed form of a page that is not a stub, and has just been saved or loaded.
-func (p *page) packed() packedPage {
-	s := packedPage{summary: summary{top: p.top, ref: uint32(p.hash), n: uint16(p.n), data: p.dataBlocks()}}
-	var plain bool
-	switch s.details, plain = p.filled(); {
-	case p.uniform():
-		s.form, s.details = packedUniform, blockSet{uint64(p.one.version), p.one.loc<<8 | uint64(p.one.kind)}
-	case !plain:
-		s.form = evictedMixed
-	case s.details != allBlocks:
-		s.form = evictedPlain
-	default:
-		s.form = evictedFull
-	}
-	return s
-}
-
-// put sets position i.
-func (d *directory) put(i int, p packedPage) {
-	if d.pages[i] = p.summary; p.form == evictedFull {
-		return
-	}
-	if d.details == nil {
+func (d *directory) setBase(i int, b base) {
+	d.pages[i].form, d.pages[i].ref = b.form, b.ref
+	if d.details == nil && b.details != (blockSet{}) {
 		d.details = make([]blockSet, len(d.pages), cap(d.pages))
 	}
-	d.details[i] = p.details
-}
-
-// packedAt returns position i, which must not refer to a page in memory.
-func (d *directory) packedAt(i int) packedPage {
-	if d.pages[i].form == evictedFull {
-		return packedPage{d.pages[i], allBlocks}
-	}
-	return packedPage{d.pages[i], d.details[i]}
-}
-
-// uniformEntry returns the entries of a packedUniform page.
-func (p packedPage) uniformEntry() entry {
-	return entry{version: ids.Version(p.details[0]), loc: p.details[1] >> 8, kind: kind(p.details[1] & 0xff)}
-}
-
-// The following methods answer for the page at position i of c, wherever its entries are.
-
-// filledAt is page.filled.
-func (x *index) filledAt(c *chunk, i int) (set blockSet, plain bool) {
-	switch s := c.pages[i]; s.form {
-	case inMemory:
-		return x.table[s.ref].filled()
-	case packedUniform:
-		return (&page{one: c.packedAt(i).uniformEntry()}).filled()
-	case evictedFull:
-		return allBlocks, true
-	default:
-		return c.details[i], s.form == evictedPlain
+	if d.details != nil {
+		d.details[i] = b.details
 	}
 }
 
-// topAt returns page.top.
-func (x *index) topAt(c *chunk, i int) ids.Version {
-	if s := c.pages[i]; s.form == inMemory {
-		return x.table[s.ref].top
+// trimDetails frees the details if no page needs them any more.
+func (d *directory) trimDetails() {
+	if !slices.ContainsFunc(d.details, func(s blockSet) bool { return s != blockSet{} }) {
+		d.details = nil
 	}
-	return c.pages[i].top
-}
-
-// uniformAt is page.uniform.
-func (x *index) uniformAt(c *chunk, i int) bool {
-	if s := c.pages[i]; s.form == inMemory {
-		return x.table[s.ref].uniform()
-	}
-	return c.pages[i].form == packedUniform
-}
-
-// evictedAt reports whether the entries have to be fetched.
-func (x *index) evictedAt(c *chunk, i int) bool {
-	if s := c.pages[i]; s.form == inMemory {
-		return x.table[s.ref].stub != nil
-	}
-	return c.pages[i].form != packedUniform
-}
-
-// nonHoles returns the blocks of page n that are not holes. It fetches no page.
-func (x *index) nonHoles(c *chunk, n uint32) (set blockSet) {
-	if i, ok := c.find(n); ok {
-		set, _ = x.filledAt(c, i)
-	}
-	return set
-}
-
-// has reports whether a block is not a hole. It fetches no page.
-func (x *index) has(c *chunk, b ids.Block) bool {
-	i, ok := c.find(uint32(b) / pageBlocks)
-	if !ok {
-		return false
-	}
-	if s := c.pages[i]; s.form == inMemory && x.table[s.ref].stub == nil {
-		return x.table[s.ref].at(uint32(b)%pageBlocks).kind != kindHole
-	}
-	set, _ := x.filledAt(c, i)
-	return set.has(uint32(b) % pageBlocks)
-}
-
-// empty reports whether every block of c is a hole. It fetches no page.
-func (x *index) empty(c *chunk) bool {
-	for i := range c.pages {
-		if set, _ := x.filledAt(c, i); set != (blockSet{}) {
-			return false
-		}
-	}
-	return true
 }

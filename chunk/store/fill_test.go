@@ -68,7 +68,7 @@ func TestFullAtHighestFill(t *testing.T) {
 		for write(end, flags).Status == status.OK {
 			end += 16
 		}
-		if got := s.live * 100 / s.super.dataBlocks(s.headBlocks()); got != percent {
+		if got := s.live * 100 / s.super.dataBlocks(s.headBlocks(), 0); got != percent {
 			t.Fatalf("with flags %x it is full at %d %%", flags, got)
 		}
 	}

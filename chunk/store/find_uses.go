@@ -2,6 +2,7 @@
 //
 //	empty     The segment is free.
 //	a head    It is or was in use.
+//	index     It is or was part of the index area.
 //	damaged   A block is unreadable or resembles a batch of this store. The segment is searched.
 //	foreign   It is a head that was destroyed without a trace, or what a used disk held before.
 //
@@ -56,13 +57,13 @@ func (s *Store) findUses(w *window) []use {
 			s.prefetch(w, s.segs[i:min(i+prefetchHeads, len(s.segs))])
 		}
 		u, damaged := s.readStart(w, g)
-		g.junk = g.stale && !u.headed
+		g.junk = g.stale && !u.headed && !g.wasIndex
 		switch {
 		case u.headed:
 			uses = append(uses, u)
 		case damaged:
 			uses = append(uses, s.search(w, g, s.super.segBlocks)...)
-		case g.stale:
+		case g.junk:
 			foreign = append(foreign, g)
 		}
 	}
@@ -122,13 +123,15 @@ func byGen(a, b use) int { return cmp.Compare(a.gen, b.gen) }
 
 // readStart sets g.stale, and returns the use whose head starts the segment, if there is one.
 func (s *Store) readStart(w *window, g *segment) (u use, damaged bool) {
-	w.count, g.stale = 0, false
+	w.count, g.stale, g.wasIndex = 0, false, false
 	for at := range uint32(startBlocks) {
 		b := w.block(s.locate(g, at), s.locate(g, startBlocks))
 		if b != nil && empty(b) {
 			continue
 		}
-		g.stale = true
+		if g.stale, g.wasIndex = true, at == 0 && s.isAreaHeader(b); g.wasIndex {
+			break
+		}
 		if h, ok := s.batchAt(b, g, at); ok && at == 0 && h.startsHead() {
 			return use{seg: g, gen: h.gen, opening: h.opening, headed: true}, false
 		}

@@ -260,7 +260,7 @@ func (s *Store) applyDrop(k dropKey, lsn uint64) {
 	if v == nil {
 		return
 	}
-	s.leaving = append(s.leaving, v.forget(func(c *chunk) bool { return k.chunk == 0 || c.id == k.chunk })...)
+	s.leave(v.forget(func(c *chunk) bool { return k.chunk == 0 || c.id == k.chunk }))
 	if k.chunk == 0 {
 		delete(s.vols, k.volume)
 		s.listed.known = false

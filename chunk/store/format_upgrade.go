@@ -6,8 +6,8 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// This file upgrades a store to a format that may hold encrypted blocks or long lists of layers,
-// which older releases refuse to open. The first request that needs the format starts the upgrade
+// This file upgrades a store to a format that may hold encrypted blocks, long lists of layers or the
+// index, which older releases refuse to open. The first request that needs the format starts the upgrade
 // and waits for it:
 //
 //  1. Sync, in case a scrub has repaired a superblock. Then read the second superblock. If it
@@ -53,7 +53,7 @@ func hasTags(q *wire.Request) bool {
 
 // raiseFormat starts the upgrade if it has been requested.
 func (s *Store) raiseFormat(out *outbox) {
-	if s.raise.wanted == 0 || s.raise.busy || s.closed || s.failed != nil {
+	if s.raise.wanted <= s.super.format || s.raise.busy || s.closed || s.failed != nil {
 		return
 	}
 	s.raise.busy = true

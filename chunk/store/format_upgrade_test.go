@@ -35,7 +35,7 @@ func misread(d disk.Disk) string {
 	old := false
 	for _, at := range []int{0, blockBytes} {
 		p, err := decodeSuper(b[at:][:blockBytes])
-		old = old || err == nil && p.format != formatTags
+		old = old || err == nil && p.format < formatTags
 	}
 	if !old {
 		return ""

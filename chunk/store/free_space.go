@@ -142,5 +142,5 @@ var errPagesFull = status.Errorf(status.NoSpace, "the index pages of the store c
 // spaceMayFree reports whether a write that does not fit now may fit later. It will not if the disk
 // cannot allocate, no segment is being freed and compaction gains nothing.
 func (s *Store) spaceMayFree() bool {
-	return !s.starved || !s.compact.idle || s.discards > 0 || len(s.dead) > 0 || s.idx.deferred > 0 || len(s.leaving) > 0 || len(s.free) > reserveWrites
+	return !s.starved || !s.compact.idle || s.discards > 0 || len(s.dead) > 0 || s.idx.unsettled > 0 || len(s.leaving) > 0 || len(s.free) > reserveWrites
 }

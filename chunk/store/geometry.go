@@ -1,6 +1,8 @@
 package store
 
 import (
+	"cmp"
+
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -16,7 +18,8 @@ const (
 	MaxBytes      = 64 << 40
 	MaxSmallBytes = 16 << 40
 
-	largeFromBytes    = 4 << 40 // above it, heads would take over 2.4 % of small segments
+	fullerFromBytes   = 512 << 30 // from here on, a new store has the reserves for MaxFillPercent
+	largeFromBytes    = 4 << 40   // above it, heads would take over 2.4 % of small segments
 	smallSegmentBytes = 64 << 20
 	largeSegmentBytes = 255 << 20 // a head has 16 bits for the used blocks of a segment
 )
@@ -28,8 +31,11 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 	}
 	p := &super{format: formatPlain, ID: f.ID, Incarnation: f.Incarnation, Cluster: f.Cluster}
 	space, seg := d.Size()-logStart*blockBytes, f.SegmentBytes
+	if f.OwnIndex && d.Size() >= fullerFromBytes {
+		p.fill = MaxFillPercent
+	}
 	switch {
-	case f.Large && (d.Size() > MaxSmallBytes || d.Size() > largeFromBytes && seg == 0 && f.Fill.Percent > DefaultFillPercent):
+	case f.Large && (d.Size() > MaxSmallBytes || d.Size() > largeFromBytes && seg == 0 && cmp.Or(f.Fill.Percent, int(p.fill)) > DefaultFillPercent):
 		p.format, seg = formatLarge, largeSegmentBytes
 	case seg == 0:
 		for seg = smallSegmentBytes; seg > 1<<20 && space/seg < 256; {
@@ -44,6 +50,9 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 			d.Size(), seg, minSegments, minSegBlocks*blockBytes>>10)
 	}
 	p.segBlocks, p.segments = uint32(seg/blockBytes), uint32(space/seg)
+	if f.OwnIndex {
+		p.format = formatIndex
+	}
 	return p, nil
 }
 

@@ -46,8 +46,12 @@ func (p *super) segmentBytes() int64 { return int64(p.segments) * int64(p.segBlo
 func (p *super) grownTo(size int64) (q super, err error) {
 	q = *p
 	blocks := size/blockBytes - logStart
-	if size > p.maxBytes() {
-		return q, status.Errorf(status.TooBig, "this store can grow to at most %s: add another store for more space", ids.FormatSize(uint64(p.maxBytes())))
+	most := p.maxBytes()
+	if p.format == formatIndex && offset(p.segBlocks) <= smallSegmentBytes { // its heads would take too much
+		most = MaxSmallBytes
+	}
+	if size > most {
+		return q, status.Errorf(status.TooBig, "this store can grow to at most %s: add another store for more space", ids.FormatSize(uint64(most)))
 	}
 	if q.segments = uint32(max(blocks, 0) / int64(p.segBlocks)); q.segments <= p.segments {
 		return q, status.Errorf(status.Invalid, "%d bytes are too few for another segment of %d: the store already has %d segments", size, offset(p.segBlocks), p.segments)

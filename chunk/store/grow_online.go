@@ -80,7 +80,7 @@ func (s *Store) adoptSegments(larger *Store) error {
 		added := larger.segs[len(s.segs):]
 		s.setSegments(slices.Concat(s.segs, added))
 		s.unallocated = append(s.unallocated, added...)
-		s.super.segments, s.idx.blocks = q.segments, q.blocks()
+		s.super.segments = q.segments
 		s.setCapacity()
 	}
 	s.proceed(&out)

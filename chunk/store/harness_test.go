@@ -82,6 +82,28 @@ func formatMem(t testing.TB) *disk.Mem {
 	return d
 }
 
+// formatOwn is formatMem for a store that has its index on its own disk.
+func formatOwn(t testing.TB, segments int64) *disk.Mem {
+	t.Helper()
+	d := disk.NewMem(logStart*blockBytes + segments*testSeg)
+	if err := Make(d, Format{ID: testID, Incarnation: 1, Cluster: "c", SegmentBytes: testSeg, OwnIndex: true}); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+// indexPlace says where a test's store keeps its index.
+type indexPlace int
+
+const (
+	inPages indexPlace = iota
+	onDisk
+	moved // from Pages to the disk, during the test
+	indexPlaces
+)
+
+func (p indexPlace) String() string { return [...]string{"in Pages", "on the disk", "moved"}[p] }
+
 func open(t testing.TB, d disk.Disk, boot string) *Store {
 	t.Helper()
 	s, err := Open(Config{Disk: d, BootID: boot})

@@ -1,205 +1,163 @@
-// This file implements the index, which maps each block to its newest record in the log. The index
-// consists of pages (page.go). Each has a summary in the directory (directory.go). Its entries are in
-// memory, or in Pages (index_pages.go), from where they are fetched on demand (page_fetch.go).
+// This file implements the index, which maps each block to its newest record in the log.
+//
+// The index consists of pages (page.go). A page is its base, which is how it was last merged, and its
+// deltas, which are the changes since (region.go). The directory (directory.go) and all deltas stay in
+// memory. Bases are on the store's disk (index_area.go), or with an older format in Config.Pages
+// (external_index.go). A cache holds the entries of pages that were fetched (page_fetch.go), with their
+// deltas applied, so it can evict any of them at once.
 
 package store
 
 import (
+	"slices"
+
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// index manages the pages in memory. It evicts saved pages to keep held below limit, and admits no
-// change while held is a quarter above it. Without Pages, everything stays in memory.
-//
-// A changed page is queued once. take builds a batch from the oldest queued pages, and saved
-// completes it. count and sum describe the content of Pages once the batch in flight is saved.
+// index is the state of the index. Cached pages and deltas share one limit. Without a place for bases,
+// nothing is merged, and the deltas grow with the data.
 type index struct {
+	s        *Store
+	own      bool           // regions are merged to the store's disk
+	external *externalIndex // nil unless Config.Pages is in use
+
 	limit     int64
-	pages     Pages
-	mark      uint64   // the store's mark
-	blocks    uint64   // size of the disk
-	table     []*page  // the pages in memory
-	held      int64    // the sum of their sizes
-	evictable pageList // those that are clean and not pinned, next victim first
-	evicted   int64    // pages whose entries are only in Pages
+	held      int64    // memory of the cached pages
+	evictable pageList // those that are neither pinned nor stubs, next victim first
 	misses    uint64   // pages fetched
 	fetcher
-	deferrals
-	summaries
 
-	loadedAt uint64 // version of the checkpoint, if it was loaded from its summaries
-	damaged  bool   // a fetch has failed
+	deltaMemory    int64
+	unsettled      uint64    // deltas
+	changed        []*region // those that need a merge, oldest first; may include some that do not
+	droppedChanged int       // at most so many of them were dropped
+	merger
 
-	existing    int64 // pages in any state
+	existing    int64 // pages
+	stored      int64 // pages whose base is not uniform
 	reserved    int64 // see reservePages
 	maxExisting int64 // see Store.LimitMemory; 0 for no limit
-
-	queue     []*page    // dirty pages, oldest change first
-	deletions []deletion // dropped pages; deleted before any page in queue is saved
-	batch     []*page    // pages in flight
-	deleting  []deletion // deletions in flight
-	busy      bool
-	gathering bool   // the stubs of the next batch are being fetched
-	broken    error  // error of the last batch, until the next retry
-	failing   bool   // the last batch failed
-	at        uint64 // version of the last batch
-	count     uint64 // number of pages
-	sum       uint64 // sum of their hashes
-
-	pagesOut, deletionsOut uint64 // totals taken from queue and deletions
 }
 
-// deletion is a page to delete from Pages. counted is set if count and sum include it.
-type deletion struct {
-	key     []byte
-	hash    uint64
-	counted bool
-}
+var errUnnamed = status.Errorf(status.Internal, "an index page was used without being fetched")
 
-// page returns page n of c with its entries. It returns nil if the page does not exist and create is
-// false. It blocks to fetch an evicted page, which callers avoid with want.
-func (x *index) page(c *chunk, n uint32, create bool) (*page, error) {
-	i, ok := c.find(n)
-	if !ok && !create {
-		return nil, nil
-	}
-	if !ok {
-		x.add(i, &page{c: c, n: n})
-	}
-	p := x.unpack(c, i)
-	if p.used = true; p.stub == nil {
+// pageAt returns the entries of the page at position i of c. While the store serves, one that has to be
+// fetched must have been named with want. Recovery blocks to fetch it.
+func (x *index) pageAt(c *chunk, i int) (*page, error) {
+	r, n := c.regionAt(i), uint32(c.pages[i].n)
+	if p := r.resident(n); p != nil {
 		return p, nil
 	}
-	b, err := x.pages.Get(p.key(), x.versionOf(p))
-	if err := x.restore(p, b, err); err != nil {
-		return nil, err
+	from := &page{one: c.baseAt(i).one()}
+	if c.pages[i].form != baseUniform {
+		if x.serving {
+			return nil, errUnnamed
+		}
+		var err error
+		if from, err = x.s.fetchNow(r, i); err != nil {
+			return nil, err
+		}
 	}
+	p := x.addStub(r, n)
+	x.restore(p, from)
 	return p, nil
 }
 
-// versionOf returns the version at which a page is fetched.
-func (x *index) versionOf(p *page) uint64 {
-	if p.superseded {
-		return x.loadedAt
+// addStub adds a page without entries to the cache.
+func (x *index) addStub(r *region, n uint32) *page {
+	p := &page{r: r, n: n, stub: true}
+	r.cached = slices.Insert(r.cached, r.cachedSet.rank(n), p)
+	r.cachedSet |= pageBit(n)
+	x.held += p.size()
+	return p
+}
+
+// restore gives a stub the entries of its base and its deltas, which it settles.
+func (x *index) restore(p, from *page) {
+	r := p.r
+	x.held -= p.size()
+	p.stub, p.slots, p.extents, p.tags, p.one = false, from.slots, from.extents, from.tags, from.one
+	if !p.uniform() {
+		if x.misses++; !x.serving || r.c.leaving {
+			x.s.clearDangling(p)
+		}
 	}
-	return Newest
-}
-
-// addEvicted appends a page that is only in Pages to its chunk.
-func (x *index) addEvicted(c *chunk, p packedPage) {
-	c.insert(len(c.pages), uint32(p.n))
-	c.put(len(c.pages)-1, p)
-	if x.existing++; p.form != packedUniform {
-		x.evicted++
+	for k, hi := r.deltasOf(p.n, 0, pageBlocks); k < hi && r.unsettled > 0; k++ {
+		if d := &r.deltas[k]; d.unsettled {
+			if old := p.at(uint32(d.block) % pageBlocks); old.kind == kindData && old.loc != d.entry().loc && x.s.sameUse(old.loc, r.asOf) {
+				x.s.uncount(old)
+			}
+			x.settle(r, k)
+		}
 	}
-}
-
-// add inserts a new page at position i of its chunk.
-func (x *index) add(i int, p *page) {
-	p.c.insert(i, p.n)
-	x.existing++
-	x.hold(i, p)
-}
-
-// hold makes position i of p's chunk refer to p.
-func (x *index) hold(i int, p *page) {
-	p.place = uint32(len(x.table))
-	p.c.pages[i] = summary{ref: p.place, n: uint16(p.n)}
-	x.table = append(x.table, p)
+	if r.overlay(p, p.n); p.slots != nil {
+		p.compress()
+	}
 	x.held += p.size()
 	x.relist(p)
 }
 
-// release removes a page from memory.
-func (x *index) release(p *page) {
-	last := x.table[len(x.table)-1]
-	i, _ := last.c.find(last.n)
-	x.table[p.place], last.place, last.c.pages[i].ref = last, p.place, p.place
-	x.table[len(x.table)-1] = nil
-	x.table = x.table[:len(x.table)-1]
+// evict removes a page from the cache.
+func (x *index) evict(p *page) {
+	r, k := p.r, p.r.cachedSet.rank(p.n)
+	r.cached = slices.Delete(r.cached, k, k+1)
+	if r.cachedSet &^= pageBit(p.n); r.cachedSet == 0 {
+		r.cached = nil
+	}
 	x.held -= p.size()
 	x.evictable.remove(p)
+	p.evicted = true
 }
 
-// unpack returns the page at position i of c. That is a stub if the page is evicted.
-func (x *index) unpack(c *chunk, i int) *page {
-	s := c.pages[i]
-	if s.form == inMemory {
-		return x.table[s.ref]
+// peek returns the entry and tag of a block, if they are known without a fetch.
+func (x *index) peek(c *chunk, b ids.Block) (e entry, tag wire.Tag, known bool) {
+	n, j := uint32(b)/pageBlocks, uint32(b)%pageBlocks
+	i, ok := c.find(n)
+	if !ok {
+		return e, tag, true
 	}
-	p := &page{c: c, n: uint32(s.n), top: s.top, hash: uint64(s.ref), saved: c.packedAt(i), known: true, clean: true}
-	if s.form == packedUniform {
-		p.one = p.saved.uniformEntry()
-		key := p.key()
-		p.hash = pageHash(x.mark, key, p.encode(key))
-	} else {
-		p.stub = &stub{top: s.top}
-		p.stub.filled, p.stub.plain = x.filledAt(c, i)
+	r := c.regionAt(i)
+	if p := r.resident(n); p != nil {
+		p.used = true
+		return p.at(j), p.tag(j), true
 	}
-	x.hold(i, p)
-	return p
+	if lo, hi := r.deltasOf(n, j, 1); lo < hi {
+		return r.deltas[lo].entry(), r.tag(lo), true
+	}
+	base := c.baseAt(i)
+	if base.form == baseUniform {
+		return base.one(), tag, true
+	}
+	return e, tag, base.form == basePlain && !base.details.has(j)
 }
 
-// evict leaves only the summary of a page that Pages has.
-func (x *index) evict(p *page) {
-	if p.slots != nil || p.extents != nil {
-		x.evicted++
+// lookUp returns the entry and tag of a block. It needs the page like pageAt.
+func (x *index) lookUp(c *chunk, b ids.Block) (entry, wire.Tag, error) {
+	if e, tag, known := x.peek(c, b); known {
+		return e, tag, nil
 	}
-	x.release(p)
-	i, _ := p.c.find(p.n)
-	p.c.put(i, p.saved)
-}
-
-// restore gives a stub its entries, from the result of a fetch.
-func (x *index) restore(p *page, b []byte, err error) error {
+	i, _ := c.find(uint32(b) / pageBlocks)
+	p, err := x.pageAt(c, i)
 	if err != nil {
-		return x.distrust(status.Errorf(status.IO, "fetch an index page: %w", err))
+		return entry{}, wire.Tag{}, err
 	}
-	key, saved := p.key(), page{}
-	hash := pageHash(x.mark, key, b)
-	if uint32(hash) != uint32(p.hash) || saved.decode(key, b, x.blocks) != nil || saved.top != p.stub.top { // damaged or outdated
-		return x.distrust(errPage)
-	}
-	changes := p.stub.changes
-	x.held -= p.size()
-	p.stub, p.slots, p.extents, p.tags, p.hash = nil, saved.slots, saved.extents, saved.tags, hash
-	x.applyDeferred(p, changes)
-	x.held += p.size()
-	x.evicted--
-	x.misses++
-	return nil
-}
-
-// distrust makes the next Open validate every page, and returns err.
-func (x *index) distrust(err error) error {
-	if !x.damaged {
-		x.damaged = true
-		x.pages.Distrust()
-	}
-	return err
+	return p.at(uint32(b) % pageBlocks), p.tag(uint32(b) % pageBlocks), nil
 }
 
 // get returns the entry of one block.
 func (x *index) get(c *chunk, b ids.Block) (entry, error) {
-	p, err := x.page(c, uint32(b)/pageBlocks, false)
-	if p == nil || err != nil {
-		return entry{}, err
-	}
-	return p.at(uint32(b) % pageBlocks), nil
+	e, _, err := x.lookUp(c, b)
+	return e, err
 }
 
 // tag returns the tag of one block, which is zero if the block is unencrypted.
-func (x *index) tag(c *chunk, b ids.Block) (wire.Tag, error) {
-	if !c.v.tagged {
-		return wire.Tag{}, nil
+func (x *index) tag(c *chunk, b ids.Block) (tag wire.Tag, err error) {
+	if c.v.tagged {
+		_, tag, err = x.lookUp(c, b)
 	}
-	p, err := x.page(c, uint32(b)/pageBlocks, false)
-	if p == nil || err != nil {
-		return wire.Tag{}, err
-	}
-	return p.tag(uint32(b) % pageBlocks), nil
+	return tag, err
 }
 
 // tags returns the tags of consecutive blocks.
@@ -219,65 +177,90 @@ func (x *index) tags(c *chunk, b ids.Block, n int) (out tags, err error) {
 	return out, nil
 }
 
-// apply changes the entries of a page that is not a stub.
-func (x *index) apply(p *page, w *pageChange) {
-	x.held -= p.size()
-	x.noteReplaced(p, w)
-	x.noteAdded(p, w)
-	p.apply(w)
-	x.held += p.size()
-	x.changed(p)
-}
-
-// changed queues a page to be saved.
-func (x *index) changed(p *page) {
-	p.clean = false
-	x.evictable.remove(p)
-	if !p.queue && x.pages != nil {
-		p.queue = true
-		x.queue = append(x.queue, p)
+// entries copies the entries of consecutive blocks. It names the pages that it lacks, and then returns errMiss.
+func (x *index) entries(c *chunk, b ids.Block, es []entry) error {
+	clear(es)
+	for i, end := c.span(b, uint32(len(es))); i < end; i++ {
+		n := uint32(c.pages[i].n)
+		p := c.regionAt(i).resident(n)
+		for at, known := max(b, ids.Block(n*pageBlocks)), true; known && at < min(b+ids.Block(len(es)), ids.Block((n+1)*pageBlocks)); at++ {
+			if p != nil {
+				es[at-b], p.used = p.at(uint32(at)%pageBlocks), true
+			} else if es[at-b], _, known = x.peek(c, at); !known {
+				x.wantAt(c, i)
+			}
+		}
 	}
+	return x.miss()
 }
 
-// drop discards the last page of a chunk.
-func (x *index) drop(p *page) {
-	x.release(p)
-	x.noteSaved(p)
-	p.c.removeLast()
-	p.slots, p.extents, p.tags, p.dead = nil, nil, nil, true
-	x.existing--
-	if p.known {
-		x.deletions = append(x.deletions, deletion{p.key(), p.hash, true})
+// The following methods fetch no page.
+
+// filledAt returns the blocks of the page at position i of c that are not holes.
+func (x *index) filledAt(c *chunk, i int) blockSet {
+	set, r := c.baseAt(i).filled(), c.regionAt(i)
+	for k, hi := r.deltasOf(uint32(c.pages[i].n), 0, pageBlocks); k < hi; k++ {
+		set.put(uint32(r.deltas[k].block)%pageBlocks, r.deltas[k].kind.kind() != kindHole)
 	}
+	return set
 }
 
-// over reports whether resident pages exceed the limit.
-func (x *index) over() bool { return x.pages != nil && x.held > x.limit }
-
-// full reports whether changes must wait until pages are saved. While saving fails, new blocks are
-// rejected (see short), and overwrites may use much more memory before they wait too.
-func (x *index) full() bool {
-	most := x.limit + x.limit/4
-	if x.failing {
-		most = max(most, x.limit+(unsavedLimits-1)*min(x.limit, DefaultIndexBytes))
+// uniformAt reports whether the page at position i of c has the same entry for all blocks.
+func (x *index) uniformAt(c *chunk, i int) bool {
+	if c.pages[i].form != baseUniform {
+		return false
 	}
-	// Pinned pages do not count. A write would otherwise fetch its page, wait because of it, and lose it again.
-	pinned := int64(x.pinned) * (pageStructBytes + pageBytes + tagsBytes)
-	return x.pages != nil && x.held-pinned-64*pageBytes > most && (x.busy || len(x.queue) > 0)
+	lo, hi := c.regionAt(i).deltasOf(uint32(c.pages[i].n), 0, pageBlocks)
+	return lo == hi
 }
 
-// unsavedLimits is the multiple of its limit that the index may use while no page can be saved. A
-// large index gets less, because the machine would not have that much memory to spare.
-const unsavedLimits = 8
+// evictedAt reports whether the page at position i of c would have to be fetched.
+func (x *index) evictedAt(c *chunk, i int) bool {
+	return c.pages[i].form != baseUniform && c.regionAt(i).resident(uint32(c.pages[i].n)) == nil
+}
 
-// short reports whether new blocks must be rejected, because pages cannot be saved and memory is
-// exhausted.
-func (x *index) short() bool { return x.failing && x.over() }
+// nonHoles returns the blocks of page n that are not holes.
+func (x *index) nonHoles(c *chunk, n uint32) (set blockSet) {
+	if i, ok := c.find(n); ok {
+		set = x.filledAt(c, i)
+	}
+	return set
+}
+
+// has reports whether a block is not a hole.
+func (x *index) has(c *chunk, b ids.Block) bool {
+	if e, _, known := x.peek(c, b); known {
+		return e.kind != kindHole
+	}
+	i, _ := c.find(uint32(b) / pageBlocks)
+	return c.baseAt(i).filled().has(uint32(b) % pageBlocks)
+}
+
+// isData reports whether a block is data. It takes a tombstone in an evicted page for data.
+func (x *index) isData(c *chunk, b ids.Block) bool {
+	if e, _, known := x.peek(c, b); known {
+		return e.kind == kindData
+	}
+	return x.has(c, b)
+}
+
+// empty reports whether every block of c is a hole.
+func (x *index) empty(c *chunk) bool {
+	for i := range c.pages {
+		if x.filledAt(c, i) != (blockSet{}) {
+			return false
+		}
+	}
+	return true
+}
+
+// memory returns what the cached pages and the deltas take.
+func (x *index) memory() int64 { return x.held + x.deltaMemory }
 
 // trim evicts pages until the rest fit, or it has examined steps of them. A page that was used gets a
 // second chance. trim runs between requests, so no page is evicted while in use.
 func (x *index) trim(steps int) {
-	for ; steps > 0 && x.over() && x.evictable.first != nil; steps-- {
+	for ; steps > 0 && x.memory() > x.limit && x.evictable.first != nil; steps-- {
 		p := x.evictable.first
 		if !p.used {
 			x.evict(p)
@@ -285,38 +268,48 @@ func (x *index) trim(steps int) {
 		}
 		p.used = false
 		x.evictable.remove(p)
-		x.evictable.add(p)
+		x.evictable.addLast(p)
 	}
 }
 
 // trimSteps is how many pages trim examines after a request.
-const trimSteps = 256
+const trimSteps = 512
 
-// round returns enough steps to evict every evictable page.
-func (x *index) round() int { return 2 * len(x.table) }
+// trimAll is trim without a limit.
+func (x *index) trimAll() { x.trim(2 * int(x.held/pageStructBytes)) }
 
-// relist updates whether a page is evictable.
+// relist updates whether a page is evictable. One that only background work has needed goes first.
 func (x *index) relist(p *page) {
-	if p.clean && p.pins == 0 && !p.dead {
-		x.evictable.add(p)
-	} else {
+	switch {
+	case p.stub || p.pins > 0 || p.evicted:
 		x.evictable.remove(p)
+	case p.listed:
+	case p.used:
+		x.evictable.addLast(p)
+	default:
+		x.evictable.addFirst(p)
 	}
 }
 
 // pageList is a queue of pages, linked through their prev and next.
 type pageList struct{ first, last *page }
 
-func (l *pageList) add(p *page) {
-	if p.listed {
-		return
-	}
+func (l *pageList) addLast(p *page) {
 	if p.listed, p.prev = true, l.last; l.last == nil {
 		l.first = p
 	} else {
 		l.last.next = p
 	}
 	l.last = p
+}
+
+func (l *pageList) addFirst(p *page) {
+	if p.listed, p.next = true, l.first; l.first == nil {
+		l.last = p
+	} else {
+		l.first.prev = p
+	}
+	l.first = p
 }
 
 func (l *pageList) remove(p *page) {
@@ -334,75 +327,4 @@ func (l *pageList) remove(p *page) {
 		p.next.prev = p.prev
 	}
 	p.listed, p.prev, p.next = false, nil, nil
-}
-
-// take builds the next batch of at most n pages and assigns it a version. Deletions go first, in
-// batches of their own, because a page with the same key may be recreated. A batch ends before a stub.
-func (x *index) take(n int) []SavedPage {
-	batch := make([]SavedPage, 0, min(n, max(len(x.deletions), len(x.queue))))
-	x.batch, x.deleting = x.batch[:0], nil
-	if m := min(n, len(x.deletions)); m > 0 {
-		x.deleting, x.deletions = x.deletions[:m:m], x.deletions[m:]
-		if x.deletionsOut += uint64(m); len(x.deletions) == 0 {
-			x.deletions = nil // an empty slice would keep all the keys
-		}
-		for _, g := range x.deleting {
-			if g.counted {
-				x.sum -= g.hash
-				x.count--
-			}
-			batch = append(batch, SavedPage{Key: g.key})
-		}
-	}
-	for len(x.deleting) == 0 && len(x.queue) > 0 && len(batch) < n && x.queue[0].stub == nil {
-		p := x.queue[0]
-		x.queue[0] = nil
-		x.queue = x.queue[1:]
-		x.pagesOut++
-		p.queue = false
-		if !p.dead {
-			batch = append(batch, x.encode(p))
-		}
-	}
-	x.busy = true
-	x.at++
-	return x.withJournal(batch)
-}
-
-func (x *index) encode(p *page) SavedPage {
-	key := p.key()
-	s := SavedPage{key, p.encode(key)}
-	if p.known {
-		x.sum -= p.hash
-		x.count--
-	}
-	p.hash, p.known = pageHash(x.mark, s.Key, s.Page), true
-	p.saved = p.packed()
-	x.held -= p.size()
-	x.noteSaved(p)
-	x.held += p.size()
-	x.sum += p.hash
-	x.count++
-	x.batch = append(x.batch, p)
-	return s
-}
-
-// saved completes the batch in flight. If it failed, its pages are queued again.
-func (x *index) saved(err error) {
-	x.busy, x.broken, x.failing = false, err, err != nil
-	x.summariesSaved(err)
-	if err != nil {
-		for i := range x.deleting {
-			x.deleting[i].counted = false
-		}
-		x.deletions = append(x.deleting, x.deletions...)
-	}
-	for i, p := range x.batch {
-		if p.clean = err == nil && !p.queue; err != nil && !p.dead {
-			x.changed(p)
-		}
-		x.relist(p)
-		x.batch[i] = nil
-	}
-	x.deleting = nil
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -36,6 +37,7 @@ type Report struct {
 	Segments        []SegmentReport `json:"segments"` // in use, in log order
 	FreeSegments    int             `json:"freeSegments"`
 	StaleSegments   int             `json:"staleSegments"` // free segments that still hold old data
+	IndexSegments   int             `json:"indexSegments"` // that hold the index, or did so last
 	Volumes         []VolumeReport  `json:"volumes"`
 	Drops           int             `json:"rememberedDrops"`
 	KnownGaps       int             `json:"knownGaps"` // previously reported damage
@@ -47,10 +49,10 @@ type Report struct {
 	Life uint32 `json:"-"`
 }
 
-// CheckpointRef is a checkpoint that the log refers to. Its pages are not on this disk.
+// CheckpointRef is a checkpoint that the log refers to.
 type CheckpointRef struct {
 	From  uint64 `json:"fromLsn"`
-	Pages uint64 `json:"pages"`
+	Pages uint64 `json:"pages"` // that are kept outside this disk
 }
 
 // SegmentReport is one segment in use.
@@ -133,7 +135,7 @@ func recoverReadOnly(d disk.Disk, p *super) (*Store, *recovery, error) {
 	if err := s.survey(c); err != nil {
 		return nil, nil, cmp.Or(c.w.err, err)
 	}
-	err := s.replay(c)
+	err := cmp.Or(s.replay(c), s.forget(math.MaxInt))
 	s.checkUnreadableEnd(c)
 	return s, c, cmp.Or(c.w.err, err)
 }
@@ -217,7 +219,9 @@ func (r *Report) log(s *Store, c *recovery) {
 		r.Checkpoints = append(r.Checkpoints, CheckpointRef{From: root.from, Pages: root.count})
 	}
 	for _, g := range s.segs {
-		if g.state == segFree {
+		if g.state == segFree && g.wasIndex {
+			r.IndexSegments++
+		} else if g.state == segFree {
 			r.FreeSegments++
 			if g.stale {
 				r.StaleSegments++

@@ -231,16 +231,16 @@ func (p tracedPages) Wipe() error {
 func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model, err error) {
 	p = newPlayer(t, seed, nil)
 	models = []model{{}}
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: seed == 2}); err != nil {
 		return p, models, err
 	}
 	for opening := range 2 {
-		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 3 * pageBytes, CheckpointBytes: 1 << 20, SummaryPages: 1, Run: uint64(opening) + 1})
+		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 1000, CheckpointBytes: 1<<20 + int64(min(seed, 1))<<(40*(1-opening)), Run: uint64(opening) + 1})
 		if err != nil {
 			return p, models, err
 		}
-		if seed == 0 {
-			s.UpgradeFinished()
+		if seed == 0 && opening == 1 {
+			s.MoveIndex()
 		}
 		if p.s = s; opening > 0 && d.failed != "" {
 			return p, models, nil
@@ -345,7 +345,7 @@ func failedGrowthCalls(t *testing.T) (sites []string) {
 // permanently: it writes, syncs and acknowledges nothing more. Flushed data survives any failure.
 func TestEveryIOFailureIsHandled(t *testing.T) {
 	failed := map[string]int{}
-	for seed := range uint64(2) {
+	for seed := range uint64(3) {
 		plan := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), pages: newMemPages()}
 		if _, _, err := wholeLife(t, plan, seed); err != nil {
 			t.Fatal(err)
@@ -412,7 +412,7 @@ func afterFailure(t *testing.T, d *tracer, p *player, models []model, err error)
 	what := fmt.Sprintf("seed %d, call %d (%s) failed", p.seed, d.fail, d.failed)
 	stops := !d.ofPages && d.kind != disk.Read
 	onTheWay := 0
-	if d.kind == disk.Allocate || d.kind == disk.Discard || d.failed == "rewroteSuper" {
+	if d.kind == disk.Allocate || d.kind == disk.Discard || d.failed == "rewroteSuper" || d.failed == "wroteArea" {
 		onTheWay = 1 // submitted together with other operations
 	}
 	if stops && d.after > onTheWay {

@@ -359,3 +359,16 @@ func TestDropChangesChunkGeneration(t *testing.T) {
 		t.Errorf("generation %d of another chunk became %d", other, again)
 	}
 }
+
+// Dropping a layer does not hide a chunk that has been dropped and readmitted before.
+func TestReadmittedChunkServesWhileALayerLeaves(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	mustOK(t, ask(s, put(1, 0, 1, ids.MakeVersion(1, 1), 1)))
+	mustOK(t, ask(s, wire.Request{Kind: wire.Drop, Volume: 1, Chunk: 1}))
+	mustOK(t, ask(s, wire.Request{Kind: wire.Digest, Flags: wire.FlagBackfill, Volume: 1, Chunk: 1, Count: 1}))
+	mustOK(t, ask(s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Count: 600 * pageBlocks, Version: ids.MakeVersion(1, 2)}))
+	if mustOK(t, ask(s, layersOf(1, [2]ids.LayerID{1}))); len(s.leaving) == 0 {
+		t.Fatal("the layer has left at once")
+	}
+	mustOK(t, ask(s, wire.Request{Kind: wire.Read, Volume: 1, Chunk: 1, Layer: 1, Count: 1}))
+}

@@ -26,12 +26,12 @@ func TestLayerSizesSampleALargeLayer(t *testing.T) {
 	for id := range ids.ChunkID(chunks) {
 		lower, upper := v.chunk(id+1, 0, true), v.chunk(id+1, 1, true)
 		for n := range pages {
-			lower.pages, lower.live = append(lower.pages, summary{n: uint16(n), form: evictedFull}), lower.live+pageBlocks
-			trimmed := &page{c: upper, n: uint32(n)}
-			if n < pages/8 {
-				trimmed.one.kind = kindZero
+			x.addPage(lower, uint32(n))
+			x.setBase(lower, n, base{form: baseFull})
+			lower.live += pageBlocks
+			if x.addPage(upper, uint32(n)); n < pages/8 {
+				x.setBase(upper, n, uniformBase(entry{kind: kindZero}))
 			}
-			x.add(n, trimmed)
 		}
 	}
 	if got := x.layerSizes(v, 0, 1); got[2] < got[0]*12/100 || got[2] > got[0]*13/100 {

@@ -143,7 +143,7 @@ func (v *vol) takeLayers(last ids.LayerID, marks []layerMark) bool {
 // dropLayers detaches the dropped layers from the volume. forget removes their pages later.
 func (s *Store) dropLayers(v *vol, out *outbox) {
 	s.abortMerges(func(m *merge) bool { return m.v == v && (v.layerDropped(m.from.layer) || v.layerDropped(m.into.layer)) }, status.NotFound, "the layer was dropped", out)
-	s.leaving = append(s.leaving, v.forget(func(c *chunk) bool { return v.layerDropped(c.layer) })...)
+	s.leave(v.forget(func(c *chunk) bool { return v.layerDropped(c.layer) }))
 }
 
 // marksOf decodes the entries of a Layers request that check has validated.

@@ -317,7 +317,7 @@ func TestLayersAgainstTheModel(t *testing.T) {
 		cfg := func() Config {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed%2 == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 2*pageBytes, 256<<10
+				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 1000, 256<<10
 			}
 			return c
 		}
@@ -327,6 +327,9 @@ func TestLayersAgainstTheModel(t *testing.T) {
 		}
 		p := newLayerPlayer(t, seed, s)
 		for round := range 8 {
+			if seed%4 == 1 && round >= 2 {
+				p.s.MoveIndex()
+			}
 			p.play(80)
 			p.mustBe("running")
 			if round%2 == 0 {

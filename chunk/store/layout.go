@@ -62,9 +62,12 @@ import (
 //	          flag 1 = the chunk has been readmitted
 //	volume    version = durable version, layer = epoch, flag 1 = intact   -
 //	free      block = segment, version = its gen: freed         -
-//	root      of a checkpoint: volume = version of its last     -
-//	          batch of pages, chunk = from, version = sum of
-//	          hashes, layer and block = pages (high, low)
+//	root      of a checkpoint: chunk = from. With flag 1,       -
+//	          volume = an LSN, and version, layer and block =
+//	          offset, size and checksum of its manifest.
+//	          Otherwise volume = version of its last batch of
+//	          pages, version = sum of hashes, layer and block =
+//	          pages (high, low)
 //	clean     the store was closed; nothing follows             -
 //	head      volume = incarnation, chunk = batches of the      boot id (count bytes)
 //	          head, block = crc of all its table entries
@@ -89,6 +92,7 @@ import (
 // accepts its first encrypted block (format_upgrade.go). 4 may also have long lists of layers, and
 // is reached likewise. 5 may also have larger segments and locations of more than 32 bits
 // (geometry.go), whose upper bits are in the high byte of a batch's flags; only a new store gets it.
+// 6 may also have index segments (index_area.go), and is reached like 3 (index_move.go).
 // 1 had no roots and no count of used blocks in its segment table; no release wrote it.
 //
 // Crash consistency: see docs/dev/formats.md.
@@ -97,6 +101,7 @@ const (
 	formatTags   = 3 // may hold encrypted blocks
 	formatLayers = 4 // may also hold long lists of layers
 	formatLarge  = 5 // may also have large segments, and more than 16 TiB
+	formatIndex  = 6 // may also have index segments
 
 	blockBytes = ids.BlockSize
 	logStart   = 16 // first block of segment 0
@@ -119,6 +124,7 @@ const (
 	flagBad    = 1 // data record: its block was already corrupt when it was moved
 	flagTags   = 2 // data record: it has tags
 	flagBack   = 1 // drop record: the chunk has been readmitted
+	flagOwn    = 1 // root record: the checkpoint is in the index area
 )
 
 // kind is the type of a record. The first four are also the states of a block.
@@ -150,17 +156,20 @@ var le = binary.LittleEndian
 
 // super is the superblock: the store's identity and geometry.
 type super struct {
-	format      uint32 // formatPlain to formatLarge
+	format      uint32 // formatPlain to formatIndex
 	ID          ids.StoreID
 	Incarnation ids.Incarnation
 	Cluster     string
 	segBlocks   uint32
 	segments    uint32
+	fill        uint8 // percent, if Fill sets none; 0 for DefaultFillPercent
 }
+
+const fillOffset = 256
 
 // encode returns one copy of the superblock:
 //
-//	magic 8 | version 4 | segment blocks 4 | segments 4 | id 16 | incarnation 8 | cluster length 4 | cluster … | crc 4
+//	magic 8 | version 4 | segment blocks 4 | segments 4 | id 16 | incarnation 8 | cluster length 4 | cluster … | at 256: fill 1 | crc 4
 func (p *super) encode() []byte {
 	b := make([]byte, 0, blockBytes)
 	b = append(b, superMagic...)
@@ -172,6 +181,7 @@ func (p *super) encode() []byte {
 	b = le.AppendUint32(b, uint32(len(p.Cluster)))
 	b = append(b, p.Cluster...)
 	b = b[:blockBytes]
+	b[fillOffset] = p.fill
 	le.PutUint32(b[blockBytes-4:], wire.Checksum(b[:blockBytes-4]))
 	return b
 }
@@ -186,11 +196,12 @@ func decodeSuper(b []byte) (*super, error) {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged")
 	}
 	format := le.Uint32(b[8:])
-	if format < formatPlain || format > formatLarge {
-		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatLarge)
+	if format < formatPlain || format > formatIndex {
+		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatIndex)
 	}
 	p := &super{format: format, segBlocks: le.Uint32(b[12:]), segments: le.Uint32(b[16:]), Incarnation: ids.Incarnation(le.Uint64(b[36:]))}
 	copy(p.ID[:], b[20:36])
+	p.fill = b[fillOffset]
 	n := le.Uint32(b[44:])
 	if n > maxCluster {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged: its cluster name has %d bytes", n)

@@ -192,10 +192,11 @@ func (s *Store) resolvePage(v *vol, c *longChain, ref pageRef) *resolvedPage {
 // fetchEntries fills in the entries that a page has from the layer at this depth.
 func (s *Store) fetchEntries(v *vol, p *resolvedPage, depth uint16) error {
 	ch := v.chunk(p.ref.chunk, p.of.layers[depth-1], false)
-	if s.idx.want(ch, ids.Block(p.ref.n*pageBlocks), 1); s.idx.miss() != nil {
+	i, _ := ch.find(p.ref.n)
+	if s.idx.wantAt(ch, i); s.idx.miss() != nil {
 		return errMiss
 	}
-	from, err := s.idx.page(ch, p.ref.n, false)
+	from, err := s.idx.pageAt(ch, i)
 	if err != nil {
 		return err
 	}

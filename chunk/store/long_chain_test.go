@@ -36,7 +36,7 @@ func TestDeepChainsAgainstTheModel(t *testing.T) {
 		reopen := func() *Store {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 8*pageBytes, 256<<10
+				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 1000, 256<<10
 			}
 			s, err := Open(c)
 			if err != nil || s.Usage().Note != "" {
@@ -46,6 +46,9 @@ func TestDeepChainsAgainstTheModel(t *testing.T) {
 		}
 		p := newLayerPlayer(t, seed, reopen())
 		for round := range 4 {
+			if seed == 1 && round >= 1 {
+				p.s.MoveIndex()
+			}
 			p.deepen(max(0, wire.FewLayers+10-len(p.t.layers)))
 			for range 60 {
 				p.play(1)
@@ -131,7 +134,7 @@ func TestDeepChainNoticesChanges(t *testing.T) {
 
 // A block that was read once is found again without the index page of its layer.
 func TestDeepChainFetchesEachPageOnce(t *testing.T) {
-	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, Pages: newMemPages(), IndexBytes: 4 * pageBytes})
+	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, Pages: newMemPages(), IndexBytes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,6 +144,7 @@ func TestDeepChainFetchesEachPageOnce(t *testing.T) {
 		mustOK(t, ask(s, layerPut(1, ids.LayerID(l), ids.Block(l), 1, ids.Version(l+1), uint64(l))))
 	}
 	mustOK(t, ask(s, list))
+	s.LimitMemory(4*pageBytes, 1<<30)
 	fetched := func() uint64 {
 		before := s.Usage().IndexMisses
 		for read.Block = range ids.Block(layers) {

@@ -10,8 +10,9 @@ import (
 // This file bounds the memory of the index. The entries of a page can be evicted, but its summary
 // stays. These summaries, the directory, grow with the data, so only refusing data bounds them.
 
-// directoryEntryBytes is the memory for a page's summary, its details and its share of a chunk.
-const directoryEntryBytes = 40
+// directoryEntryBytes is the memory for a page's summary and details, its share of a region and a chunk, and
+// the bits of its blocks.
+const directoryEntryBytes = 60
 
 var errMemoryFull = status.Errorf(status.NoSpace, "the store's index has used up its memory: raise the host's memory_limit, or delete volumes or snapshots")
 
@@ -24,7 +25,7 @@ func (s *Store) LimitMemory(cache, directory uint64) {
 	s.idx.maxExisting = max(int64(directory/directoryEntryBytes), 1)
 	if s.idx.limit != int64(cache) && s.failed == nil && !s.closed {
 		s.idx.limit = int64(cache)
-		s.idx.trim(s.idx.round())
+		s.idx.trimAll()
 		s.proceed(&out)
 	}
 	s.unlock(&out)

@@ -13,11 +13,10 @@ import (
 // The sizes that are accounted are at least the real ones.
 func TestIndexSizes(t *testing.T) {
 	for what, c := range map[string]struct{ size, accounted uintptr }{
-		"directoryEntryBytes": {unsafe.Sizeof(summary{}) + unsafe.Sizeof(blockSet{}), directoryEntryBytes},
+		"directoryEntryBytes": {unsafe.Sizeof(summary{}) + unsafe.Sizeof(blockSet{}) + unsafe.Sizeof(region{})/regionPages + pageBlocks/8, directoryEntryBytes},
 		"pageStructBytes":     {unsafe.Sizeof(page{}) + unsafe.Sizeof(&page{}), pageStructBytes},
 		"extentsBytes":        {unsafe.Sizeof(extents{}), extentsBytes},
-		"stubBytes":           {unsafe.Sizeof(stub{}), stubBytes},
-		"changeBytes":         {unsafe.Sizeof(pageChange{}), changeBytes},
+		"deltaBytes":          {unsafe.Sizeof(delta{}), deltaBytes},
 	} {
 		if c.size > c.accounted {
 			t.Errorf("%s is %d, but the size is %d: update it and the sizing page", what, c.accounted, c.size)
@@ -84,7 +83,7 @@ func TestDirectoryHeap(t *testing.T) {
 		runtime.ReadMemStats(&stats)
 		return int64(stats.HeapAlloc)
 	}
-	p := newPaged(t, 1<<60, pageBytes)
+	p := newOwn(t, 1<<60, pageBytes)
 	for c := range ids.ChunkID(chunks) {
 		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Count: chunkPages * pageBlocks, Version: 1, Durable: ids.Version(c + 1)}))
 	}
@@ -93,7 +92,7 @@ func TestDirectoryHeap(t *testing.T) {
 	p.open(testBoot)
 	with := heap()
 	p.s.vols, p.s.idx = nil, index{}
-	if n := (with - heap()) / (chunks * chunkPages); n > directoryEntryBytes || n < 32 {
+	if n := (with - heap()) / (chunks * chunkPages); n > directoryEntryBytes-pageBlocks/8 || n < 32 {
 		t.Errorf("a page takes %d bytes", n)
 	}
 	runtime.KeepAlive(p)

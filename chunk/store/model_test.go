@@ -203,12 +203,15 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 		seeds = 8
 	}
 	for seed := range seeds {
-		d := formatMem(t)
+		d, place := formatMem(t), indexPlace(seed%4)
+		if place == onDisk {
+			d = formatOwn(t, 40)
+		}
 		pages := newMemPages()
 		cfg := func(d disk.Disk) Config {
 			c := Config{Disk: d, BootID: testBoot}
-			if seed%2 == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = unlockedPages{pages, t}, 2*pageBytes, 1<<20
+			if place < indexPlaces {
+				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 2*pageBytes, 1<<20
 			}
 			return c
 		}
@@ -218,6 +221,9 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 		}
 		p := newPlayer(t, seed, s)
 		for round := range 8 {
+			if place == moved && round >= 3 {
+				p.s.MoveIndex()
+			}
 			p.play(60)
 			verify(t, p.s, p.m, p.epoch, "running")
 			p.checkQueries()
@@ -236,9 +242,12 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 			}
 			verify(t, p.s, p.m, p.epoch, "reopened")
 			p.checkQueries()
+			if why := figures(p.s); why != "" {
+				t.Fatalf("seed %d: %s", seed, why)
+			}
 		}
-		if seed%2 == 1 && (pages.saves == 0 || pages.gets == 0) {
-			t.Fatalf("seed %d: the pages were not used: %d saves, %d gets", seed, pages.saves, pages.gets)
+		if used := pages.saves > 0 && pages.gets > 0; used != (place == inPages || place == moved) || p.s.UsesPages() != (place == inPages) {
+			t.Fatalf("seed %d: %d saves and %d gets of Pages", seed, pages.saves, pages.gets)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func (s *Store) callerOf(sink wire.Sink) *caller {
 type outbox struct {
 	ops      []*disk.Op
 	reads    []*read
-	saves    []func() // batches of index pages to save
+	calls    []func() // of Config.Pages, and other work for the index
 	callers  []*caller
 	replies  []*wire.Reply // replies[i] is for callers[i]
 	keepOpen bool          // the open batch may stay open (partial_batch.go)
@@ -65,9 +65,8 @@ func (o *outbox) fail(c *caller, k wire.Kind, id uint64, err error) {
 
 // unlock releases the lock and performs the work in the outbox.
 func (s *Store) unlock(out *outbox) {
+	s.sendFetches(out)
 	must(len(s.idx.missed) == 0, "work that missed an index page was not parked")
-	fetches := s.idx.unsent
-	s.idx.unsent = nil
 	s.lastRoom.Store(uint32(s.room()))
 	s.mu.Unlock()
 	for _, op := range out.ops {
@@ -80,11 +79,8 @@ func (s *Store) unlock(out *outbox) {
 	for _, r := range out.reads {
 		s.startRead(r, out)
 	}
-	for _, save := range out.saves {
-		save()
-	}
-	for _, p := range fetches {
-		s.fetch(p, len(fetches) <= urgentFetches)
+	for _, call := range out.calls {
+		call()
 	}
 	out.deliver(s)
 }

@@ -82,39 +82,29 @@ func (s *slots) extents() *extents {
 	return new(x) // a copy, so that only success allocates
 }
 
-// page indexes pageBlocks consecutive blocks. At most one of slots, extents and stub is set. With
-// none of them the page is uniform: all its entries equal one.
+// page holds the entries of pageBlocks consecutive blocks. At most one of slots and extents is set. With
+// neither, the page is uniform: all its entries equal one.
 type page struct {
-	c       *chunk
-	n       uint32 // block / pageBlocks
-	place   uint32 // in index.table
+	r       *region
 	slots   *slots
 	extents *extents
-	stub    *stub                 // set while the entries are only in Pages
 	tags    *[pageBlocks]wire.Tag // nil if no block is encrypted, and in a uniform page
 	one     entry                 // never data
-	top     ids.Version           // ≥ every version in the page
-	hash    uint64                // of the last saved content, if known; a stub has only the low half
-	saved   packedPage            // likewise
-	unsaved []pageUse             // what has changed since, if the index is summarized
 
-	prev, next *page // in index.evictable, if listed
-	pins       int32 // waits that need the page (page_fetch.go)
+	prev, next *page  // in index.evictable, if listed
+	n          uint32 // block / pageBlocks
+	pins       int32  // waits that need the page (page_fetch.go)
 
-	known  bool // it was saved to Pages and not deleted since
-	clean  bool // Pages has the current entries
-	queue  bool // queued to be saved
-	dead   bool // dropped
-	used   bool // touched since it last was the next to be evicted
-	listed bool
-	// superseded means that Pages has a version that is newer than the checkpoint which was loaded.
-	// It may reflect records that the log has lost.
-	superseded bool
+	stub       bool // it is being fetched, and has no entries yet
+	background bool // only to settle its deltas
+	used       bool // touched since it last was the next to be evicted
+	listed     bool
+	evicted    bool
 }
 
 // The memory that the parts of a page take.
 const (
-	pageStructBytes = 184 // with its pointer in index.table
+	pageStructBytes = 112 // with its pointer in region.cached
 	pageBytes       = pageBlocks * entryBytes
 	extentsBytes    = 640
 	tagsBytes       = pageBlocks * tagBytes
@@ -122,14 +112,12 @@ const (
 
 // size returns the memory that the page takes.
 func (p *page) size() int64 {
-	n := int64(pageStructBytes + cap(p.unsaved)*pageUseBytes)
+	n := int64(pageStructBytes)
 	switch {
 	case p.slots != nil:
 		n += pageBytes
 	case p.extents != nil:
 		n += extentsBytes
-	case p.stub != nil:
-		n += p.stub.size()
 	}
 	if p.tags != nil {
 		n += tagsBytes
@@ -137,7 +125,7 @@ func (p *page) size() int64 {
 	return n
 }
 
-func (p *page) uniform() bool { return p.slots == nil && p.extents == nil && p.stub == nil }
+func (p *page) uniform() bool { return p.slots == nil && p.extents == nil }
 
 // at returns an entry of a page that is not a stub.
 func (p *page) at(i uint32) entry {
@@ -147,7 +135,7 @@ func (p *page) at(i uint32) entry {
 	if p.extents != nil {
 		return p.extents.at(i)
 	}
-	must(p.stub == nil, "an entry was read from an evicted page")
+	must(!p.stub, "an entry was read from an evicted page")
 	return p.one
 }
 
@@ -156,6 +144,15 @@ func (p *page) tag(i uint32) wire.Tag {
 		return wire.Tag{}
 	}
 	return p.tags[i]
+}
+
+func (p *page) setTag(i uint32, tag wire.Tag) {
+	if p.tags == nil && tag != (wire.Tag{}) {
+		p.tags = new([pageBlocks]wire.Tag)
+	}
+	if p.tags != nil {
+		p.tags[i] = tag
+	}
 }
 
 // expanded returns the page's slots, or a copy of its entries in that form.
@@ -187,37 +184,28 @@ var allBlocks = blockSet{^uint64(0), ^uint64(0)}
 
 func (s blockSet) has(i uint32) bool { return s[i/64]>>(i%64)&1 != 0 }
 
-// filled returns the blocks that are not holes, and whether all of those are data.
+func (s *blockSet) put(i uint32, set bool) {
+	if s[i/64] &^= 1 << (i % 64); set {
+		s[i/64] |= 1 << (i % 64)
+	}
+}
+
+// filled returns the blocks that are not holes, and whether the page has no marks.
 func (p *page) filled() (set blockSet, plain bool) {
 	switch {
 	case p.slots != nil:
 		plain = true
 		for i, k := range &p.slots.kind {
 			set[i/64] |= uint64(min(k.kind(), 1)) << (i % 64) // kindHole is 0
-			plain = plain && (k.kind() == kindHole || k.kind() == kindData)
+			plain = plain && (k.kind() == kindData || k.loc(p.slots.loc[i]) == 0)
 		}
 		return set, plain
 	case p.extents != nil:
 		return allBlocks, true
-	case p.stub != nil:
-		return p.stub.filled, p.stub.plain
 	case p.one.kind == kindHole:
-		return blockSet{}, true
+		return blockSet{}, p.one.loc == 0
 	}
 	return allBlocks, false
-}
-
-// dataBlocks counts the data blocks of a page that is not a stub.
-func (p *page) dataBlocks() (n uint8) {
-	if p.extents != nil {
-		return pageBlocks
-	}
-	for i := 0; p.slots != nil && i < pageBlocks; i++ {
-		if p.slots.kind[i].kind() == kindData {
-			n++
-		}
-	}
-	return n
 }
 
 // pageChange is the part of a record that concerns one page.
@@ -225,6 +213,26 @@ type pageChange struct {
 	entry             // of the first block, without its checksum
 	first, n   uint32 // the blocks, within the page
 	sums, tags []byte // as in the record
+	replaces   uint64 // for a copy, the location of its first block's original; otherwise 0
+}
+
+// marksPage reports whether the change makes its page uniform.
+func (w *pageChange) marksPage() bool { return w.n == pageBlocks && w.kind != kindData }
+
+// entryAt returns the entry of the change's block j.
+func (w *pageChange) entryAt(j uint32) entry {
+	e := w.entry
+	if e.kind == kindData {
+		e.loc, e.sum = e.loc+uint64(j), le.Uint32(w.sums[sumBytes*j:])
+	}
+	return e
+}
+
+func (w *pageChange) tagAt(j uint32) wire.Tag {
+	if w.tags == nil {
+		return wire.Tag{}
+	}
+	return wire.Tag(w.tags[tagBytes*j:])
 }
 
 // changeAt returns the part of r from its block i to the end of that block's page. loc is as in
@@ -244,29 +252,21 @@ func (r *record) changeAt(i uint32, loc uint64) pageChange {
 
 // apply changes the entries of a page that is not a stub.
 func (p *page) apply(w *pageChange) {
-	p.top = max(p.top, w.version)
-	if w.n == pageBlocks && w.kind != kindData {
+	if w.marksPage() {
 		p.slots, p.extents, p.tags, p.one = nil, nil, nil, w.entry
 		return
 	}
 	p.slots, p.extents = p.expanded(), nil
-	if p.tags == nil && w.tags != nil {
-		p.tags = new([pageBlocks]wire.Tag)
-		p.c.v.tagged = true
-	}
-	for j := range w.n {
-		e := w.entry
-		if e.kind == kindData {
-			e.loc, e.sum = e.loc+uint64(j), le.Uint32(w.sums[sumBytes*j:])
-		}
-		p.slots.put(w.first+j, e)
-		if w.tags != nil {
-			p.tags[w.first+j] = wire.Tag(w.tags[tagBytes*j:])
-		} else if p.tags != nil {
-			p.tags[w.first+j] = wire.Tag{}
-		}
-	}
-	if w.n >= pageBlocks/maxExtents || w.first+w.n == pageBlocks { // other writes rarely complete the extents
+	if p.fill(w); w.n >= pageBlocks/maxExtents || w.first+w.n == pageBlocks { // other writes rarely complete the extents
 		p.compress()
+	}
+}
+
+// fill is apply for a page that has slots, and keeps them.
+func (p *page) fill(w *pageChange) {
+	for j := range w.n {
+		if p.slots.put(w.first+j, w.entryAt(j)); w.tags != nil || p.tags != nil {
+			p.setTag(w.first+j, w.tagAt(j))
+		}
 	}
 }

@@ -2,28 +2,28 @@ package store
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-// This file fetches evicted index pages without holding the store's lock:
+// This file fetches index pages without holding the store's lock:
 //
 //  1. Before a piece of work changes anything, it names the pages that it needs with want. The
 //     evicted ones are pinned, and miss then returns errMiss.
 //  2. await parks the work, and unlock starts the fetches.
 //  3. Once the last page has arrived, the work runs again from its start. If it misses other pages
 //     by then, it keeps its pins and waits again, so it ends however small the cache is.
-//
-// A page that is used without being named is fetched with the lock held (index.page). Recovery does
-// that, because nothing else runs. So does rare work: surveys, the handling of damaged blocks, and
-// scans of more than MaxFetches/2 evicted pages.
 
-// MaxFetches limits the pins of all parked work, and so the fetches in flight. Further pages are
-// fetched with the lock held, which slows down the arrival of more work.
+// MaxFetches limits the fetches in flight.
 const MaxFetches = 8192
 
-// urgentFetches is the most that a guest's requests usually miss at once. Scans and housekeeping miss more.
-const urgentFetches = 32
+const (
+	// urgentPages is the most that a guest's requests usually miss at once. Scans and housekeeping miss
+	// more, and may have only bulkFetches in flight.
+	urgentPages = 24
+	bulkFetches = 16
+)
 
 // errMiss means that work has to wait for index pages. The caller must pass it to await before it
 // releases the lock.
@@ -31,11 +31,26 @@ var errMiss = errors.New("an index page is not in memory")
 
 // fetcher is the state of the index's fetches.
 type fetcher struct {
-	serving  bool                  // recovery has ended
-	missed   []*page               // pinned for the work that is running
-	unsent   []*page               // fetches that unlock will start
-	fetching map[*page][]*pageWait // unsent or in flight, with the work that waits
-	pinned   int                   // ≤ MaxFetches
+	serving     bool                  // the replay has ended
+	missed      []*page               // pinned for the work that is running
+	progressed  bool                  // that work no longer needs the pages of its earlier runs
+	fetching    map[*page][]*pageWait // all stubs, with the work that waits
+	unsent      []*page               // stubs that unlock will make a fetch for
+	backlog     []*fetch
+	inFlight    int
+	bulk        int      // the part of inFlight that is not urgent
+	retries     []*fetch // have failed (index_read.go)
+	pinned      int
+	prefetching int // stubs that are background
+	settleAt    int // position in index.changed
+}
+
+// fetch is one read of adjacent pages of a region.
+type fetch struct {
+	pages  []*page
+	urgent bool
+	source pageSource
+	retry  backoff
 }
 
 // pageWait is parked work.
@@ -46,7 +61,7 @@ type pageWait struct {
 }
 
 // mayMiss reports whether want can have any effect.
-func (x *index) mayMiss() bool { return x.serving && x.evicted > 0 }
+func (x *index) mayMiss() bool { return x.serving && x.stored > 0 }
 
 // want names the pages of n blocks from b on. c may be nil.
 func (x *index) want(c *chunk, b ids.Block, n uint32) {
@@ -60,21 +75,52 @@ func (x *index) want(c *chunk, b ids.Block, n uint32) {
 
 // wantAt names the page at position i of c.
 func (x *index) wantAt(c *chunk, i int) {
-	if s := c.pages[i]; s.form == inMemory {
-		x.table[s.ref].used = true
+	if p := x.pin(c, i); p != nil {
+		p.used = true
 	}
-	if !x.serving || !x.evictedAt(c, i) || x.pinned >= MaxFetches {
-		return
+}
+
+// wantRegion names the pages of a region, for work that does not count as their use.
+func (x *index) wantRegion(r *region) {
+	for i, j := r.positions(); i < j; i++ {
+		x.pin(r.c, i)
 	}
-	p := x.unpack(c, i)
+}
+
+// pin pins the page at position i of c if it is evicted. It returns the cached page or its stub, or nil.
+func (x *index) pin(c *chunk, i int) *page {
+	r, n := c.regionAt(i), uint32(c.pages[i].n)
+	p := r.cachedPage(n)
+	switch {
+	case !x.serving || c.pages[i].form == baseUniform || p != nil && !p.stub:
+		return p
+	case p == nil:
+		p = x.startFetch(r, n)
+	case len(x.retries) > 0:
+		x.retryFetches(func(f *fetch) bool { return slices.Contains(f.pages, p) })
+	}
 	p.pins++
 	x.pinned++
-	x.relist(p)
 	x.missed = append(x.missed, p)
-	if _, ok := x.fetching[p]; !ok {
-		x.fetching[p] = nil
-		x.unsent = append(x.unsent, p)
-	}
+	return p
+}
+
+// startFetch returns a new stub, whose fetch unlock will start.
+func (x *index) startFetch(r *region, n uint32) *page {
+	p := x.addStub(r, n)
+	x.fetching[p], x.unsent = nil, append(x.unsent, p)
+	return p
+}
+
+// retryFetches moves some of the fetches that have failed to the backlog.
+func (x *index) retryFetches(due func(*fetch) bool) {
+	x.retries = slices.DeleteFunc(x.retries, func(f *fetch) bool {
+		if !due(f) {
+			return false
+		}
+		f.urgent, x.backlog = false, append(x.backlog, f)
+		return true
+	})
 }
 
 // miss returns errMiss if a page that was named is evicted.
@@ -101,7 +147,7 @@ func (x *index) park(w *pageWait) {
 		x.fetching[p] = append(x.fetching[p], w)
 	}
 	w.pins, w.left = append(w.pins, x.missed...), len(x.missed)
-	x.missed = nil
+	x.missed, x.progressed = nil, false
 }
 
 // resident reports whether the pages that want names are in memory. If not, then is called once they
@@ -136,46 +182,139 @@ func (s *Store) withPages(want func(), then func(*outbox) error, out *outbox) {
 	}
 }
 
-// fetch starts a fetch. The caller does not hold the lock.
-func (s *Store) fetch(p *page, urgent bool) {
-	s.cfg.Pages.Fetch(p.key(), s.idx.versionOf(p), urgent, func(b []byte, err error) { s.fetched(p, b, err) })
+// waitForPages is withPages for a caller that may block and does not hold the lock. It returns the error of
+// work, or why the store has stopped.
+func (s *Store) waitForPages(want func(), work func() error) (err error) {
+	var out outbox
+	done := false
+	s.mu.Lock()
+	s.withPages(want, func(*outbox) error {
+		if err = s.refusal(); err == nil {
+			err = work()
+		}
+		done = true
+		return nil
+	}, &out)
+	s.unlock(&out)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for !done {
+		s.cond.Wait()
+	}
+	return err
 }
 
-// fetched completes a fetch, and resumes the work that needs no other page.
-func (s *Store) fetched(p *page, b []byte, err error) {
-	var out outbox
-	s.mu.Lock()
+// sendFetches adds the fetches that may start now to the outbox. In a store that has stopped, it ends them instead.
+func (s *Store) sendFetches(out *outbox) {
 	x := &s.idx
-	if p.stub != nil { // otherwise it was fetched with the lock held meanwhile
-		if err := x.restore(p, b, err); err != nil {
-			s.fail(err, &out)
+	if len(x.fetching) == 0 {
+		return
+	}
+	urgent := len(x.unsent) <= urgentPages
+	for len(x.unsent) > 0 {
+		f := s.nextFetch()
+		if f.urgent = urgent && !f.pages[0].background; f.urgent && x.inFlight < MaxFetches && !s.stopped() {
+			s.send(f, out)
+		} else {
+			f.urgent, x.backlog = false, append(x.backlog, f)
 		}
 	}
-	waits := x.fetching[p]
-	delete(x.fetching, p)
-	for _, w := range waits {
-		if w.left--; w.left == 0 {
-			s.resume(w, &out)
+	if s.stopped() {
+		x.retryFetches(func(*fetch) bool { return true })
+	}
+	for len(x.backlog) > 0 && (s.stopped() || x.bulk < bulkFetches && x.inFlight < MaxFetches) {
+		f := x.backlog[0]
+		if x.backlog[0], x.backlog = nil, x.backlog[1:]; s.stopped() {
+			s.endFetch(f, nil, out)
+		} else {
+			s.send(f, out)
 		}
 	}
-	s.proceed(&out)
+}
+
+// nextFetch takes the first stubs from unsent that one read covers.
+func (s *Store) nextFetch() *fetch {
+	x := &s.idx
+	n, r := 1, x.unsent[0].r
+	for r.external == nil && n < len(x.unsent) && x.unsent[n].r == r && x.unsent[n].n > x.unsent[n-1].n {
+		n++
+	}
+	f := &fetch{pages: x.unsent[:n:n]}
+	if x.unsent = x.unsent[n:]; len(x.unsent) == 0 {
+		x.unsent = nil
+	}
+	return f
+}
+
+func (s *Store) send(f *fetch, out *outbox) {
+	if s.idx.inFlight++; !f.urgent {
+		s.idx.bulk++
+	}
+	if f.pages[0].r.external != nil {
+		s.idx.external.fetch(f, out)
+	} else {
+		s.readPages(f, out)
+	}
+}
+
+// fetched completes a fetch. Without its bases, it calls failed with the lock held.
+func (s *Store) fetched(f *fetch, bases []*page, failed func(*outbox)) {
+	out := outboxes.Get().(*outbox)
+	s.mu.Lock()
+	if s.idx.inFlight--; !f.urgent {
+		s.idx.bulk--
+	}
+	if bases != nil {
+		s.endFetch(f, bases, out)
+	} else {
+		s.idx.retries = append(s.idx.retries, f)
+		failed(out)
+	}
+	s.proceed(out)
 	s.cond.Broadcast()
-	s.unlock(&out)
+	s.unlock(out)
+	out.recycle()
+}
+
+// endFetch resumes the work that needs no other page. bases is nil if the store has stopped.
+func (s *Store) endFetch(f *fetch, bases []*page, out *outbox) {
+	x := &s.idx
+	var ready []*pageWait
+	for k, p := range f.pages {
+		if bases != nil {
+			x.restore(p, bases[k])
+		} else {
+			x.evict(p)
+		}
+		if p.background {
+			x.prefetching--
+		}
+		for _, w := range x.fetching[p] {
+			if w.left--; w.left == 0 {
+				ready = append(ready, w)
+			}
+		}
+		delete(x.fetching, p)
+	}
+	for _, w := range ready {
+		s.resume(w, out)
+	}
+	s.cond.Broadcast()
 }
 
 func (s *Store) resume(w *pageWait, out *outbox) {
 	x := &s.idx
 	err := w.again(out)
+	if err != errMiss || x.progressed {
+		for _, p := range w.pins {
+			p.pins--
+			x.relist(p)
+		}
+		x.pinned, w.pins, x.progressed = x.pinned-len(w.pins), nil, false
+	}
 	if err == errMiss {
 		x.park(w)
-		return
-	}
-	if err != nil {
+	} else if err != nil {
 		s.fail(err, out)
 	}
-	for _, p := range w.pins {
-		p.pins--
-		x.relist(p)
-	}
-	x.pinned -= len(w.pins)
 }

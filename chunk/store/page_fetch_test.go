@@ -2,26 +2,33 @@ package store
 
 import (
 	"bytes"
-	"runtime/debug"
 	"slices"
+	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// unlockedPages fails the test if the store fetches a page with its lock held, other than in Open.
-type unlockedPages struct {
-	*memPages
-	t testing.TB
+// lateIndex is a disk that completes a read of the index when the test calls its function in pending.
+type lateIndex struct {
+	*disk.Mem
+	s       *Store
+	pending *[]func()
+	fails   bool // such reads fail at once
 }
 
-func (p unlockedPages) Get(key []byte, at uint64) ([]byte, error) {
-	if stack := debug.Stack(); !bytes.Contains(stack, []byte("store.Open(")) && !bytes.Contains(stack, []byte("store.figures(")) {
-		p.t.Errorf("a page was fetched with the lock held:\n%s", stack)
+func (d *lateIndex) Submit(op *disk.Op) {
+	switch {
+	case op.Kind != disk.Read || op.Off < offset(logStart) || d.s.segOf(uint64(op.Off/blockBytes)).state != segIndex:
+		d.Mem.Submit(op)
+	case d.fails:
+		op.Done(syscall.EIO)
+	default:
+		*d.pending = append(*d.pending, func() { d.Mem.Submit(op) })
 	}
-	return p.memPages.Get(key, at)
 }
 
 // latePages completes a fetch when the test calls its function in pending.
@@ -44,22 +51,26 @@ type evictedStore struct {
 }
 
 func newEvicted(t *testing.T) *evictedStore {
-	e := &evictedStore{paged: newPaged(t, 1<<60, 8*pageBytes), box: newInbox()}
+	e := &evictedStore{paged: newOwn(t, 1<<60, 8*pageBytes), box: newInbox()}
 	for c := range ids.ChunkID(3) {
 		e.write(c+1, 0, 10, 100*uint64(c+1))
 	}
 	e.evictAll()
-	e.s.cfg.Pages, e.s.idx.pages = latePages{e.pages, &e.pending}, unlockedPages{e.pages, t}
+	e.delay()
 	return e
 }
 
+// evictAll also writes the merged pages, so that they are fetched from the disk.
 func (e *evictedStore) evictAll() {
+	e.paged.evictAll()
 	e.checkpoint()
-	e.s.LimitMemory(1, 1<<30)
-	e.s.LimitMemory(uint64(e.index), 1<<30)
-	if n := len(e.s.idx.table); n > 0 {
-		e.t.Fatalf("%d pages are in memory", n)
-	}
+}
+
+// delay makes fetches wait for deliver.
+func (e *evictedStore) delay() *lateIndex {
+	d := &lateIndex{Mem: e.d, s: e.s, pending: &e.pending}
+	e.s.disk = d
+	return d
 }
 
 // send submits a request, and returns a function that returns its reply so far.
@@ -83,7 +94,7 @@ func (e *evictedStore) deliver() {
 // settle completes all fetches, and later ones at once.
 func (e *evictedStore) settle() {
 	e.deliver()
-	e.s.cfg.Pages = e.pages
+	e.s.disk = e.d
 }
 
 func TestMissBlocksNoOtherRequest(t *testing.T) {
@@ -122,28 +133,26 @@ func TestWriteDoesNotFetchItsPage(t *testing.T) {
 	if e.s.Resting() {
 		t.Error("the store rests with deferred changes")
 	}
-	e.step(1)
+	e.step(quietTicks)
 	e.settle()
-	if e.s.idx.deferred > 0 || figures(e.s) != "" {
-		t.Fatalf("after a tick, %d blocks are deferred; %s", e.s.idx.deferred, figures(e.s))
+	if e.s.idx.unsettled > 0 || figures(e.s) != "" {
+		t.Fatalf("after a tick, %d blocks are deferred; %s", e.s.idx.unsettled, figures(e.s))
 	}
 	check(e.paged)
 }
 
-// A checkpoint includes the deferred changes, because the log before it is not replayed.
-func TestCheckpointIncludesDeferredWrites(t *testing.T) {
+// A checkpoint saves the deltas as they are.
+func TestCheckpointFetchesNoPage(t *testing.T) {
 	e := newEvicted(t)
 	e.write(1, 0, 1, 500)
-	e.write(4, 0, 1, 7) // in a later batch
 	e.s.ckpt.loggedBefore -= lateCheckpointBytes
 	before := e.s.roots[0]
-	if e.s.Checkpoint(); e.s.roots[0] != before {
-		t.Fatal("the checkpoint has not waited for the page")
+	if e.s.Checkpoint(); e.s.roots[0] == before || len(e.pending) > 0 {
+		t.Fatalf("no checkpoint is made, or it has started %d fetches", len(e.pending))
 	}
-	if e.settle(); e.s.roots[0] == before {
-		t.Fatal("no checkpoint is made")
+	if e.kill(); e.s.Usage().ReplayedBytes > 4*blockBytes {
+		t.Errorf("%d bytes were replayed", e.s.Usage().ReplayedBytes)
 	}
-	e.kill()
 	e.holds(1, 0, 1, 500)
 	e.holds(1, 1, 9, 101)
 }
@@ -182,16 +191,19 @@ func TestWriteOverEvictedTombstoneIsCounted(t *testing.T) {
 	}
 }
 
-func TestDeferredWritesAreBounded(t *testing.T) {
+func TestUnsettledDeltasAreBounded(t *testing.T) {
 	e := newEvicted(t)
-	for range maxPageChanges {
-		e.write(1, 0, 1, 1)
+	most := int(e.s.capacity / unsettledPart)
+	e.write(4, 0, most+1, 1)
+	e.settle()
+	e.evictAll()
+	e.delay()
+	if e.write(4, 0, most, 1000); len(e.pending) > 0 {
+		t.Fatal("a page is fetched below the limit")
 	}
-	most := int(e.s.capacity / deferredPart)
-	for what, q := range map[string]wire.Request{"a page": put(1, 0, 1, ids.MakeVersion(2, 1), 1), "the store": put(2, 0, most, ids.MakeVersion(2, 1), 1)} {
-		if e.send(q)() != nil {
-			t.Errorf("a write was deferred beyond the limit of %s", what)
-		}
+	e.write(4, ids.Block(most), 1, 2000)
+	if e.deliver(); e.s.idx.unsettled > 0 {
+		t.Errorf("%d deltas are unsettled", e.s.idx.unsettled)
 	}
 }
 
@@ -284,27 +296,52 @@ func TestNewerListsDeferredWritesWithoutTheirPages(t *testing.T) {
 	if e.deliver(); len(older().Entries) != 5+9 {
 		t.Errorf("%d entries above an older version", len(older().Entries))
 	}
-	e.step(1)
+	e.step(quietTicks)
 	e.settle()
-	if fetched := newer(since)(); e.s.idx.deferred > 0 || !slices.Equal(fetched.Entries, deferred.Entries) {
+	if fetched := newer(since)(); e.s.idx.unsettled > 0 || !slices.Equal(fetched.Entries, deferred.Entries) {
 		t.Errorf("the deferred changes list %v, and their pages %v", deferred.Entries, fetched.Entries)
 	}
 }
 
-func TestScanLeavesPinsToGuests(t *testing.T) {
-	e := newEvicted(t)
-	e.settle()
-	for l := range ids.LayerID(MaxFetches/chunkPages/2 + 1) {
+// A scan of many layers holds only some of their pages at a time.
+func TestScanOfManyLayersIsBounded(t *testing.T) {
+	e := &evictedStore{paged: &paged{t: t, d: formatOwn(t, 400), pages: newMemPages(), every: 1 << 60, index: 8 * pageBytes}, box: newInbox()}
+	e.open(testBoot)
+	const layers = 2*scanPages/chunkPages + 1
+	for l := range ids.LayerID(layers) {
 		e.trimPages(9, l)
 	}
+	for _, q := range []wire.Request{{Kind: wire.Digest, Limit: ids.MaxVersion}, {Kind: wire.List}} {
+		q.Volume, q.Chunk, q.Count = 1, 9, chunkPages*pageBlocks
+		want := mustOK(t, ask(open(t, e.d.Crash(1, 100), testBoot), q))
+		e.evictAll()
+		e.delay()
+		reply := e.send(q)
+		for ; len(e.pending) > 0; e.pending = e.pending[1:] {
+			if e.s.idx.pinned > scanPages || len(e.pending) > bulkFetches {
+				t.Fatalf("a %s holds %d pins, and has %d fetches in flight", q.Kind, e.s.idx.pinned, len(e.pending))
+			}
+			e.pending[0]()
+		}
+		if got := mustOK(t, reply()); !slices.Equal(got.Digests, want.Digests) || !slices.Equal(got.Entries, want.Entries) || q.Kind == wire.List && len(got.Entries) != layers*chunkPages {
+			t.Errorf("a %s in parts has another result, with %d entries", q.Kind, len(got.Entries))
+		}
+		e.settle()
+	}
+}
+
+func TestMissIsOneRead(t *testing.T) {
+	e := newEvicted(t)
+	e.settle()
+	e.write(5, 0, 3*pageBlocks, 1)
 	e.evictAll()
-	e.s.cfg.Pages, e.s.idx.pages = latePages{e.pages, &e.pending}, e.pages
-	digest := e.send(wire.Request{Kind: wire.Digest, Volume: 1, Chunk: 9, Count: chunkPages * pageBlocks, Limit: 2})
-	if e.s.idx.pinned > MaxFetches/2 {
-		t.Errorf("a digest holds %d pins", e.s.idx.pinned)
+	e.delay()
+	read := e.send(readOf(5, 100, 2*pageBlocks, 0))
+	if len(e.pending) != 1 {
+		t.Errorf("three adjacent pages take %d reads", len(e.pending))
 	}
 	e.deliver()
-	mustOK(t, digest())
+	mustOK(t, read())
 }
 
 func TestReadIsParkedHoweverManyWritesWait(t *testing.T) {
@@ -319,7 +356,7 @@ func TestReadIsParkedHoweverManyWritesWait(t *testing.T) {
 func TestDeferredTagIsFoundThroughLongChain(t *testing.T) {
 	e := newEvicted(t)
 	e.write(1, 0, 1, encrypted|600)
-	e.s.idx.pages, e.s.idx.pinned = e.pages, MaxFetches // the page is fetched in the middle of the lookup
+	e.settle()
 	q := readOf(1, 0, 1, 0)
 	q.Layer, q.Chain = 9, []ids.LayerID{8, 7, 6, 5, 4, 3, 2, 1, 0}
 	if r := mustOK(t, ask(e.s, q)); r.Entries[0].Tag != tagFor(encrypted|600) {
@@ -327,32 +364,47 @@ func TestDeferredTagIsFoundThroughLongChain(t *testing.T) {
 	}
 }
 
-// Beyond MaxFetches, a request is not parked but fetches with the lock held. The fetch in flight for the
-// same page must not undo later changes.
-func TestFetchesAreBounded(t *testing.T) {
+func TestUnreadablePageIsFetchedLater(t *testing.T) {
 	e := newEvicted(t)
-	e.s.idx.pages = e.pages
-	for range MaxFetches {
-		e.send(readOf(1, 0, 1, 0))
+	d := e.delay()
+	d.fails = true
+	read := e.send(readOf(1, 0, 1, 0))
+	if e.step(5); read() != nil || e.s.Resting() {
+		t.Fatalf("the read got %v", read())
 	}
-	if len(e.box.got) > 0 {
-		t.Fatal("a read was not parked")
-	}
-	e.holds(1, 0, 10, 100)
-	e.write(1, 0, 1, 500)
+	d.fails = false
+	e.step(10)
 	e.deliver()
-	if e.holds(1, 0, 1, 500); len(e.box.got) != MaxFetches || e.s.idx.pinned > 0 {
-		t.Errorf("%d reads were answered, and %d pins are left", len(e.box.got), e.s.idx.pinned)
+	mustOK(t, read())
+}
+
+// The store stops, and the next Open rebuilds the index.
+func TestDamagedPageIsRebuilt(t *testing.T) {
+	for name, harm := range map[string]func(e *evictedStore){
+		"unreadable": func(e *evictedStore) { e.delay().fails = true },
+		"flipped":    func(e *evictedStore) { e.settle(); e.d.Flip(e.s.chunkOf(1, 1, 0).regions[0].blob.off+20, 1) },
+	} {
+		e := newEvicted(t)
+		harm(e)
+		read, stat := e.send(readOf(1, 0, 1, 0)), e.send(wire.Request{Kind: wire.Stat, Volume: 1})
+		if e.step(30); !e.s.IndexDamaged() || read().Status != status.Corrupt || stat().Status != status.Corrupt {
+			t.Fatalf("%s: the read got %v, and the request behind it %v", name, read(), stat())
+		}
+		e.d = e.d.Crash(1, 0)
+		if e.open("boot-2"); len(e.s.roots) > 0 || e.s.Incarnation() != 1 {
+			t.Errorf("%s: the checkpoints are %v, and the incarnation is %d", name, e.s.roots, e.s.Incarnation())
+		}
+		e.holds(1, 0, 10, 100)
+		e.wantCounters()
 	}
 }
 
-func TestFailedFetchAnswersParkedRequests(t *testing.T) {
+func TestCloseEndsFetchesThatHaveFailed(t *testing.T) {
 	e := newEvicted(t)
-	read, stat := e.send(readOf(1, 0, 1, 0)), e.send(wire.Request{Kind: wire.Stat, Volume: 1})
-	clear(e.pages.keys)
-	e.deliver()
-	if read().Status != status.IO || stat().Status != status.IO {
-		t.Errorf("the read got %v, and the request behind it %v", read().Err(), stat().Err())
+	e.delay().fails = true
+	read := e.send(readOf(1, 0, 1, 0))
+	if err := e.s.Close(); err != nil || read().Status != status.Shutdown {
+		t.Errorf("Close returned %v, and the read got %v", err, read().Err())
 	}
 }
 

@@ -18,14 +18,14 @@ func TestSequentialPagesAreCompact(t *testing.T) {
 	for b := ids.Block(0); b < pageBlocks; b += n {
 		p.write(1, b, n, 1000+uint64(b))
 	}
-	takes := func(when string, want uint64) {
+	takes := func(when string, want int64) {
 		t.Helper()
-		if p.holds(1, 0, pageBlocks, 1000); p.s.Usage().IndexBytes != pageStructBytes+want || figures(p.s) != "" {
-			t.Errorf("%s, the page takes %d bytes; %s", when, p.s.Usage().IndexBytes, figures(p.s))
+		if p.holds(1, 0, pageBlocks, 1000); p.s.idx.held != pageStructBytes+want || figures(p.s) != "" {
+			t.Errorf("%s, the page takes %d bytes; %s", when, p.s.idx.held, figures(p.s))
 		}
 	}
-	takes("written", extentsBytes)
 	p.checkpoint()
+	takes("merged", extentsBytes)
 	p.kill()
 	takes("loaded", extentsBytes)
 	if p.s.LimitMemory(1, 1<<30); p.s.vols[1].chunk(1, 0, false).details != nil {

@@ -16,6 +16,7 @@ type parked struct {
 	*held
 	started, done bool
 	granted       bool // it has already waited for its share of the disk
+	scan          layerScan
 }
 
 func overtakes(k wire.Kind) bool {
@@ -58,7 +59,8 @@ func (s *Store) awaitParked(p *parked) {
 func (s *Store) runParked(p *parked, out *outbox) {
 	s.waitingBytes -= p.bytes()
 	defer func(was bool) { s.fair.granted = was }(s.fair.granted)
-	s.fair.granted = p.granted
+	s.fair.granted, s.scanning = p.granted, &p.scan
+	defer func() { s.scanning = nil }()
 	err := s.refusal()
 	if err == nil {
 		if err = s.handle(p.c, &p.q, out); err == errMiss {
@@ -112,7 +114,7 @@ func (s *Store) wantForChange(q *wire.Request) error {
 	case q.Kind == wire.Zero:
 		s.idx.want(c, q.Block, q.Count)
 	case q.Kind == wire.Write && c != nil:
-		s.wantForWrite(c, q)
+		s.idx.wantForWrite(c, q)
 	}
 	return s.idx.miss()
 }

@@ -25,14 +25,14 @@ func (s *Store) query(c *caller, v *vol, q *wire.Request, out *outbox) error {
 	}
 	switch {
 	case q.Kind == wire.Digest:
-		rep.Digests, err = s.digests(v, q)
+		err = s.digests(v, q, rep)
 	case v == nil:
 	case q.Kind == wire.Newer:
 		err = s.newer(v, q, rep)
 	case q.Kind == wire.Chunks:
 		s.idx.listChunks(v, q, rep)
 	case q.Kind == wire.Damaged:
-		s.damaged(q, rep)
+		err = s.damaged(q, rep)
 	case q.Kind == wire.List && q.Chunk == 0:
 		s.listGenerations(v, rep)
 	case q.Kind == wire.List:
@@ -55,15 +55,15 @@ func (s *Store) eachEntry(c *chunk, from, to ids.Block, than ids.Version, f func
 
 // eachRange is eachEntry, but if ranges is set, a page that was trimmed as a whole yields one entry.
 func (s *Store) eachRange(c *chunk, from, to ids.Block, than ids.Version, ranges bool, f func(wire.Entry) bool) (bool, error) {
-	var scratch *slots
+	var scratch page
 	for at, end := c.span(from, uint32(to-from)); at < end; at++ {
-		if s.idx.topAt(c, at) <= than {
+		if c.pages[at].top <= than {
 			continue
 		}
-		n, evicted := uint32(c.pages[at].n), s.idx.evictedAt(c, at)
-		if v, ok := s.idx.trimmedAt(c, at); ok && ranges {
+		n := uint32(c.pages[at].n)
+		if e := c.baseAt(at).one(); ranges && s.idx.uniformAt(c, at) && e.kind == kindZero {
 			lo, hi := max(from, ids.Block(n*pageBlocks)), min(to, ids.Block((n+1)*pageBlocks))
-			if v > than && lo < hi && !f(wire.Entry{Chunk: c.id, Layer: c.layer, Block: lo, More: uint16(hi - lo - 1), Version: v, Kind: wire.EntryZero}) {
+			if e.version > than && lo < hi && !f(wire.Entry{Chunk: c.id, Layer: c.layer, Block: lo, More: uint16(hi - lo - 1), Version: e.version, Kind: wire.EntryZero}) {
 				return false, nil
 			}
 			continue
@@ -81,22 +81,34 @@ func (s *Store) eachRange(c *chunk, from, to ids.Block, than ids.Version, ranges
 				return false, nil
 			}
 		}
-		if evicted { // it was not pinned, and many more may follow
-			s.idx.trim(trimSteps)
-		}
 	}
 	return true, nil
 }
 
-// trimmedAt reports whether the page at position i of c is uniformly zeros, and of which version.
-func (x *index) trimmedAt(c *chunk, i int) (ids.Version, bool) {
-	var e entry
-	if s := c.pages[i]; s.form == packedUniform {
-		e = c.packedAt(i).uniformEntry()
-	} else if x.uniformAt(c, i) {
-		e = x.table[s.ref].one
+// needsBase reports whether the page at position i of c has a stored base that may have an entry above a version.
+// It has none after a kill, when the next writer lists the most recent writes while its guest waits.
+func (c *chunk) needsBase(i int, than ids.Version) bool {
+	return c.pages[i].form != baseUniform && c.regionAt(i).baseTop > than
+}
+
+// pageAbove returns a page that has the entries above a version of the page at position i of c. That may be scratch.
+func (x *index) pageAbove(c *chunk, i int, than ids.Version, scratch *page) (*page, error) {
+	r, n := c.regionAt(i), uint32(c.pages[i].n)
+	if c.needsBase(i, than) || r.resident(n) != nil {
+		return x.pageAt(c, i)
 	}
-	return e.version, e.kind == kindZero
+	var e entry
+	if c.pages[i].form == baseUniform {
+		e = c.baseAt(i).one()
+	}
+	if scratch.tags = nil; scratch.slots == nil {
+		scratch.slots = new(slots)
+	}
+	for j := range uint32(pageBlocks) {
+		scratch.slots.put(j, e)
+	}
+	r.overlay(scratch, n)
+	return scratch, nil
 }
 
 // entryList collects the entries of a reply.
@@ -122,21 +134,58 @@ func (l *entryList) add(e wire.Entry) bool {
 // newerBlocks bounds the work of a Newer with ranges: it begins no further chunk once it covers 4 GiB.
 const newerBlocks = 1 << 20
 
-// wantEntries names the pages that eachEntry reads, but leaves half of the pins to guests. It returns
-// the most entries that they can have, but counts only one for a uniform page, or a stub that needs no fetch.
+// wantEntries names the pages that eachEntry reads. It returns the most entries that they can have, but
+// counts only one for a page that needs no base.
 func (s *Store) wantEntries(c *chunk, from, to ids.Block, than ids.Version) (most int) {
-	x := &s.idx
-	for at, end := c.span(from, uint32(to-from)); at < end && x.mayMiss(); at++ {
-		if x.topAt(c, at) <= than {
-			continue
-		}
-		if x.uniformAt(c, at) || x.deferredAbove(c, at, than) {
+	for at, end := c.span(from, uint32(to-from)); at < end && s.idx.mayMiss(); at++ {
+		switch {
+		case c.pages[at].top <= than:
+		case c.needsBase(at, than):
+			most += pageBlocks
+			s.idx.wantAt(c, at)
+		default:
 			most++
-		} else if most += pageBlocks; x.pinned < MaxFetches/2 {
-			x.wantAt(c, at)
 		}
 	}
 	return most
+}
+
+// scanPages is about the most pages that a scan of layers keeps in memory at once.
+const scanPages = 4096
+
+// layerScan is the progress of a request that visits the layers of a chunk.
+type layerScan struct {
+	next uint64 // the layers below it are done
+	rep  wire.Reply
+}
+
+// scanLayers calls visit for each layer, until that returns false, when the pages of the request's blocks are
+// in memory. If it returns errMiss, the parked request continues where it was, with the same reply.
+func (s *Store) scanLayers(layers []*chunk, from, to ids.Block, rep *wire.Reply, visit func(*chunk) (bool, error)) error {
+	scan := s.scanning
+	if scan == nil {
+		scan = &layerScan{}
+	} else if scan.next > 0 {
+		*rep = scan.rep
+	}
+	layers = layers[sort.Search(len(layers), func(i int) bool { return uint64(layers[i].layer) >= scan.next }):]
+	for len(layers) > 0 {
+		n := 0
+		for entries := 0; n < len(layers) && entries < scanPages*pageBlocks; n++ {
+			entries += s.wantEntries(layers[n], from, to, 0)
+		}
+		if err := s.idx.miss(); err != nil {
+			return err
+		}
+		for _, c := range layers[:n] {
+			if more, err := visit(c); err != nil || !more {
+				return err
+			}
+		}
+		scan.next, scan.rep, layers = uint64(layers[n-1].layer)+1, *rep, layers[n:]
+		s.idx.progressed = s.scanning != nil
+	}
+	return nil
 }
 
 // newer lists the entries above a version, ordered by chunk, layer and block.
@@ -189,33 +238,23 @@ func (v *vol) layers(id ids.ChunkID) []*chunk {
 func (s *Store) list(v *vol, q *wire.Request, rep *wire.Reply) error {
 	layers := v.layers(q.Chunk)
 	layers = layers[sort.Search(len(layers), func(i int) bool { return layers[i].layer >= q.Layer }):]
-	for _, c := range layers {
-		s.wantEntries(c, q.Block, q.Block+ids.Block(q.Count), 0)
-	}
-	if err := s.idx.miss(); err != nil {
-		return err
-	}
 	l := entryList{rep: rep, ranges: q.Flags&wire.FlagRanges != 0, limit: wire.MaxEntries}
 	limited := l.ranges && q.Limit > 0
 	if limited {
 		l.limit = int(min(q.Limit, wire.MaxEntries))
 	}
-	for _, c := range layers {
+	return s.scanLayers(layers, q.Block, q.Block+ids.Block(q.Count), rep, func(c *chunk) (bool, error) {
 		fits, err := s.eachRange(c, q.Block, q.Block+ids.Block(q.Count), 0, l.ranges, l.add)
-		if err != nil {
-			return err
-		}
-		if !fits && limited {
+		switch {
+		case fits || err != nil:
+		case limited:
 			rep.Entries, rep.Flags = nil, rep.Flags|wire.FlagMore
-			return nil
-		}
-		if !fits {
+		default:
 			why := status.Errorf(status.TooBig, "the list of %d blocks is over the limit of %d entries: request fewer", q.Count, wire.MaxEntries)
 			*rep = wire.Reply{Kind: q.Kind, ID: q.ID, Status: status.TooBig, Detail: why.Error()}
-			return nil
 		}
-	}
-	return nil
+		return fits, err
+	})
 }
 
 // listGenerations returns the generation of each chunk of a volume, as many as fit in a reply.
@@ -230,28 +269,18 @@ func (s *Store) listGenerations(v *vol, rep *wire.Reply) {
 	}
 }
 
-// digests returns a digest of a chunk's entries below a version, for each range of blocks.
-func (s *Store) digests(v *vol, q *wire.Request) ([]uint64, error) {
-	out := make([]uint64, (q.Count+wire.DigestBlocks-1)/wire.DigestBlocks)
+// digests replies with a digest of a chunk's entries below a version, for each range of blocks.
+func (s *Store) digests(v *vol, q *wire.Request, rep *wire.Reply) error {
+	rep.Digests = make([]uint64, (q.Count+wire.DigestBlocks-1)/wire.DigestBlocks)
 	if v == nil {
-		return out, nil
+		return nil
 	}
-	for _, c := range v.layers(q.Chunk) {
-		s.wantEntries(c, 0, ids.Block(q.Count), 0)
-	}
-	if err := s.idx.miss(); err != nil {
-		return nil, err
-	}
-	for _, c := range v.layers(q.Chunk) {
-		_, err := s.eachEntry(c, 0, ids.Block(q.Count), 0, func(e wire.Entry) bool {
+	return s.scanLayers(v.layers(q.Chunk), 0, ids.Block(q.Count), rep, func(c *chunk) (bool, error) {
+		return s.eachEntry(c, 0, ids.Block(q.Count), 0, func(e wire.Entry) bool {
 			if e.Version < q.Limit {
-				out[e.Block/wire.DigestBlocks] += wire.EntryDigest(e)
+				rep.Digests[e.Block/wire.DigestBlocks] += wire.EntryDigest(e)
 			}
 			return true
 		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return out, nil
+	})
 }

@@ -81,6 +81,11 @@ func (s *Store) lookupAgain(r *read, out *outbox) error {
 	if err == nil {
 		err = s.lookup(s.vols[r.vol], r, out)
 	}
+	if err == errMiss && s.closed {
+		s.awaitNothing()
+		out.fail(r.c, wire.Read, r.id, errShutdown)
+		return nil
+	}
 	if err == nil || err == errMiss {
 		return err
 	}
@@ -165,10 +170,7 @@ func (s *Store) resolve(v *vol, r *read) error {
 	}
 	if r.depth == nil {
 		if ch := v.chunk(r.chunk, r.layer, false); ch != nil {
-			if s.idx.want(ch, r.block, uint32(len(r.ents))); s.idx.miss() != nil {
-				return errMiss
-			}
-			return s.entries(ch, r.block, r.ents)
+			return s.idx.entries(ch, r.block, r.ents)
 		}
 		return nil
 	}
@@ -206,10 +208,7 @@ func (s *Store) fill(ch *chunk, r *read, depth uint16) (found int, err error) {
 		if r.ents[i].kind != kindHole || !s.idx.has(ch, b) {
 			continue
 		}
-		if s.idx.want(ch, b, 1); s.idx.miss() != nil {
-			return found, errMiss
-		}
-		if r.ents[i], err = s.idx.get(ch, b); err != nil {
+		if err := s.idx.entries(ch, b, r.ents[i:i+1]); err != nil {
 			return found, err
 		}
 		r.depth[i] = depth
@@ -248,25 +247,6 @@ func (r *read) layerOf(i int) ids.LayerID {
 		return r.layer
 	}
 	return r.chain[r.depth[i]-1]
-}
-
-// entries copies the entries of consecutive blocks.
-func (s *Store) entries(c *chunk, b ids.Block, es []entry) error {
-	for i := uint32(0); i < uint32(len(es)); {
-		at := uint32(b) + i
-		p, err := s.idx.page(c, at/pageBlocks, false)
-		if err != nil {
-			return err
-		}
-		m := min(pageBlocks-at%pageBlocks, uint32(len(es))-i)
-		if p != nil {
-			for j := range m {
-				es[i+j] = p.at(at%pageBlocks + j)
-			}
-		}
-		i += m
-	}
-	return nil
 }
 
 // startRead reads the runs of a read whose segments are pinned.

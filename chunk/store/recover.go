@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -20,7 +21,7 @@ import (
 //  2. survey determines the log's segments from the newest head and what follows it. Their
 //     batches show how far the log must be complete (bound) and how far it is (cut). A gap
 //     below bound is damage. The first gap above it is the end of the log.
-//  3. restore loads the newest checkpoint whose pages are complete (checkpoint_load.go).
+//  3. The newest checkpoint of the index is loaded (checkpoint_load.go).
 //  4. replay applies the rest of the log in LSN order. The newest record of a block wins.
 //  5. A new segment is started, and its head is durable before any request is answered. It
 //     records where the log was cut, so that the next recovery cuts it there too.
@@ -56,15 +57,17 @@ type recovery struct {
 	sameBoot  bool   // no reboot or loss of the stage since the newest head was written
 	stageLost bool   // the stage has leftovers that cannot be used
 	roots     []root // of the checkpoints below cut, newest first
-	from      uint64 // LSN covered by the loaded checkpoint; 0 if none
+	tried     int    // so many of them have turned out to be unusable
+	root      *root  // the one that is loaded, or nil
+	from      uint64 // LSN covered by it; 0 if none
 	read      int64  // bytes of log after from
 
 	unsynced []unsynced // the batches above the highest durable mark, by LSN
 }
 
 // recover rebuilds the store from its log and makes it ready for requests.
-func (s *Store) recover() error {
-	c := &recovery{w: newWindow(s.disk), cut: 1<<64 - 1}
+func (s *Store) recover(c *recovery) error {
+	c.w, c.cut = newWindow(s.disk), 1<<64-1
 	defer c.w.release()
 	if err := s.readLog(c); err != nil {
 		return err
@@ -80,11 +83,6 @@ func (s *Store) recover() error {
 		return status.Errorf(status.IO, "sync the disk: %w", err)
 	}
 	s.adopt(c)
-	if s.freeSegments() <= reserveSystem+1 { // replenish will have to compact
-		if err := s.finishReplay(); err != nil {
-			return err
-		}
-	}
 	if err := s.allocateFree(s.least()); err != nil {
 		return err
 	}
@@ -116,10 +114,7 @@ func (s *Store) readLog(c *recovery) error {
 	if err := cmp.Or(s.checkReads(c), err); err != nil {
 		return err
 	}
-	if err := s.restore(c); err != nil {
-		return err
-	}
-	if err := s.replay(c); err != nil {
+	if err := s.restoreIndex(c); err != nil {
 		return err
 	}
 	return s.checkReads(c)
@@ -203,7 +198,7 @@ func (s *Store) chooseHead(c *recovery) error {
 			c.chain = append(c.chain, u)
 		}
 	}
-	slices.SortFunc(c.roots, func(a, b root) int { return cmp.Compare(b.at, a.at) })
+	slices.SortFunc(c.roots, newestFirst)
 	c.roots = slices.Compact(c.roots)
 	slices.SortFunc(c.chain, func(a, b use) int { return cmp.Compare(a.gen, b.gen) })
 	return nil
@@ -273,13 +268,14 @@ func (s *Store) replay(c *recovery) error {
 	s.gaps = c.head.gaps
 	for _, k := range slices.SortedFunc(maps.Keys(s.drops), dropKey.compare) {
 		if lsn := s.drops[k]; lsn > c.from { // the drop record may be gone, but the checkpoint still has the pages
-			if err := s.replayDrop(k, lsn); err != nil {
-				return err
-			}
+			s.applyDrop(k, lsn)
 		}
 	}
 	s.back = c.head.back
 	for i, u := range c.chain {
+		if s.cfg.Rebuilding != nil && c.from == 0 {
+			s.cfg.Rebuilding(i, len(c.chain))
+		}
 		if i%aheadSegments == 0 {
 			c.w.ahead = s.scanAhead(c.unread(c.chain[i:min(i+aheadSegments, len(c.chain))]))
 		}
@@ -322,51 +318,12 @@ func (s *Store) replay(c *recovery) error {
 			u.seg.last = c.cut - 1
 		}
 	}
-	if s.idx.loadedAt > 0 {
-		return nil
-	}
-	return s.finishReplay() // all pages have been read, so a few more make no difference
+	return nil
 }
 
 // unread returns the closed segments among uses that replay has yet to read.
 func (c *recovery) unread(uses []use) []use {
 	return slices.DeleteFunc(slices.Clone(uses), func(u use) bool { return u.last <= c.from || c.w.whole[u.key()] != nil })
-}
-
-// replayDrop applies a drop. A chunk may return later in the log, and its pages would overwrite those
-// that have not been fetched yet, so it is removed from the index at once. Volumes and layers never
-// return, and are left to Step.
-func (s *Store) replayDrop(k dropKey, lsn uint64) error {
-	later := s.leaving
-	s.leaving = nil
-	s.applyDrop(k, lsn)
-	if k.chunk != 0 {
-		if err := s.forgetAll(); err != nil {
-			return err
-		}
-	}
-	s.leaving = append(later, s.leaving...)
-	return nil
-}
-
-// forgetAll removes all dropped chunks from the index. Only recovery calls it.
-func (s *Store) forgetAll() error {
-	for len(s.leaving) > 0 {
-		if err := s.forget(1 << 20); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// finishReplay does what replay has left for later, which makes the segments' counters exact.
-func (s *Store) finishReplay() error {
-	for x := &s.idx; x.deferred > 0; {
-		if err := cmp.Or(x.fetchNow(x.stubs[:min(len(x.stubs), saveBatch)]), s.shrink()); err != nil {
-			return err
-		}
-	}
-	return s.forgetAll()
 }
 
 // gap is a range of LSNs that is known to be lost, in the segment that starts at gen.
@@ -386,14 +343,11 @@ func (s *Store) missing(c *recovery, from, to uint64, u use) {
 	}
 }
 
-// replayExcess is how many times its limit the index may hold during the replay after a checkpoint. Saving
-// pages takes far longer than replaying them, and can go on while the store serves reads.
-const replayExcess = 2
-
 // replayBatch applies the records of one batch.
 func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byte) error {
-	if s.idx.over() && (c.from == 0 || s.idx.held > replayExcess*s.idx.limit) {
-		if err := s.shrink(); err != nil {
+	if s.idx.trim(trimSteps); s.idx.external != nil && s.replayTo == nil {
+		// A dropped chunk may return later in the log, and its pages would then have the same keys.
+		if err := cmp.Or(s.forget(math.MaxInt), s.idx.external.shrink()); err != nil {
 			return err
 		}
 	}
@@ -413,7 +367,7 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			} else {
 				u.seg.markRecords++
 			}
-			return s.index(s.vol(v).chunk(ch, ids.LayerID(r.layer), true), r, loc)
+			return s.index(s.vol(v).chunk(ch, ids.LayerID(r.layer), true), r, loc, 0)
 		case r.kind == kindVolume && !s.dropped(v, 0, h.lsn):
 			s.applyVolume(r)
 		case r.kind == kindLayers && !s.dropped(v, 0, h.lsn):
@@ -430,9 +384,7 @@ func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byt
 			case r.flags&flagBack != 0:
 				back = back || h.lsn >= c.head.gen
 			case h.lsn > c.from:
-				if err := s.replayDrop(k, h.lsn); err != nil {
-					return err
-				}
+				s.applyDrop(k, h.lsn)
 			default:
 				s.drops[k] = max(s.drops[k], h.lsn)
 			}
@@ -459,7 +411,7 @@ func (s *Store) adopt(c *recovery) {
 	s.replayed = c.read
 	s.ckpt.loggedBefore = -c.read
 	if c.from == 0 { // no checkpoint was loaded, so take one soon
-		s.ckpt.loggedBefore = -s.cfg.CheckpointBytes
+		s.ckpt.loggedBefore = -cmp.Or(s.cfg.CheckpointBytes, externalCheckpointBytes)
 	}
 	s.lsn, s.recovered = max(c.top, c.bound, c.cut-1), c.cut-1
 	// durable is not s.lsn, because the head that explains the gap is not durable yet. It is
@@ -483,7 +435,7 @@ func (s *Store) adopt(c *recovery) {
 			s.pinned = append(s.pinned, g) // discarded once the head is durable
 		case g.state == segFree:
 			s.unallocated = append(s.unallocated, g)
-		case uint64(g.live)+g.marks == 0:
+		case g.state == segClosed && uint64(g.live)+g.marks == 0:
 			s.dead = append(s.dead, g)
 		}
 	}
@@ -498,12 +450,12 @@ func (s *Store) adopt(c *recovery) {
 // again.
 func (s *Store) replenish() error {
 	s.mu.Lock()
-	s.recovering = true
+	s.recovering, s.idx.serving = true, true
 	defer func() { s.recovering = false; s.mu.Unlock() }()
 	for s.failed == nil && s.freeSegments() <= reserveSystem {
 		var out outbox
 		lsn := s.lsn
-		err := s.releaseDead()
+		err := cmp.Or(s.forget(1<<20), s.releaseDead())
 		if err == nil {
 			err = s.compact.step(&out, true)
 		}
@@ -511,13 +463,13 @@ func (s *Store) replenish() error {
 			s.fail(err, &out)
 		}
 		s.proceed(&out)
-		idle := s.lsn == lsn && !s.compact.reading && s.discards == 0
+		idle := s.lsn == lsn && !s.compact.reading && s.discards == 0 && len(s.idx.fetching) == 0
 		s.unlock(&out)
 		s.mu.Lock()
-		for s.failed == nil && (s.writing != nil || s.syncing || s.compact.reading || s.discards > 0) {
+		for s.failed == nil && len(s.idx.retries) == 0 && (s.writing != nil || s.syncing || s.compact.reading || s.discards > 0 || s.idx.inFlight > 0) {
 			s.cond.Wait()
 		}
-		if idle {
+		if idle || len(s.idx.retries) > 0 {
 			break // nothing more can be freed
 		}
 	}

@@ -345,7 +345,11 @@ func TestRepairReplacesSameVersionOnly(t *testing.T) {
 
 // find returns the disk location of a block of volume 1.
 func (s *Store) find(c ids.ChunkID, b ids.Block) uint64 {
-	e, err := s.idx.get(s.vols[1].chunk(c, 0, false), b)
+	e, _, known := s.idx.peek(s.vols[1].chunk(c, 0, false), b)
+	var err error
+	if !known {
+		blocking(s, func() { e, err = s.idx.get(s.vols[1].chunk(c, 0, false), b) })
+	}
 	if err != nil {
 		panic(err)
 	}

@@ -241,27 +241,49 @@ func (s *Store) scrubbed(w scrubWindow, readErr error) {
 	s.mu.Lock()
 	c := &s.scrub
 	g := c.seg
-	c.busy = false
-	g.pins.Add(-1)
-	c.pacer.end(s)
-	if readErr != nil {
-		c.retry.failed(s.stepped)
-		c.least = uint32(len(w.data) / blockBytes) // a smaller window could succeed, and reset the pause
-	} else if len(w.unreadable) == 0 {
-		c.retry = backoff{}
-	}
-	if readErr == nil && s.failed == nil && !s.closed && g.gen == c.gen && g.state == segClosed {
-		err := c.verifyWindow(s, w)
-		if err == nil && c.rewrite == nil {
-			err = c.advance(s, &out)
-		}
-		if err != nil {
-			s.fail(err, &out)
+	want := func() {
+		if readErr == nil && g.marks > 0 {
+			c.wantPoison(s, w.data)
 		}
 	}
+	s.withPages(want, func(out *outbox) error {
+		c.busy = false
+		g.pins.Add(-1)
+		c.pacer.end(s)
+		if readErr != nil {
+			c.retry.failed(s.stepped)
+			c.least = uint32(len(w.data) / blockBytes) // a smaller window could succeed, and reset the pause
+		} else if len(w.unreadable) == 0 {
+			c.retry = backoff{}
+		}
+		if readErr != nil || s.stopped() || g.gen != c.gen || g.state != segClosed {
+			return nil
+		}
+		if err := c.verifyWindow(s, w); err != nil || c.rewrite != nil {
+			return err
+		}
+		return c.advance(s, out)
+	}, &out)
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)
+}
+
+// wantPoison names the index pages of the poison in a window.
+func (c *scrubber) wantPoison(s *Store, window []byte) {
+	for len(window) > 0 {
+		h, ok := parseBatch(window)
+		if !ok {
+			return
+		}
+		_ = eachRecord(window, &h, func(r *record, _ uint32) error { // verifyWindow reports a batch that does not decode
+			if r.kind == kindPoison {
+				s.idx.want(s.chunkOf(ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer)), ids.Block(r.block), r.count)
+			}
+			return nil
+		})
+		window = window[min(offset(1+uint32(h.blocks)), int64(len(window))):]
+	}
 }
 
 // verifyWindow checks the batches of a window. It stops at the first one that is incomplete or
@@ -313,9 +335,7 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once boo
 		for i := range r.count {
 			k := badKey{ids.VolumeID(r.volume), ids.ChunkID(r.chunk), ids.LayerID(r.layer), ids.Block(r.block + i)}
 			if r.kind == kindPoison {
-				if err := c.note(s, k, kindPoison, h.at); err != nil {
-					return err
-				}
+				c.note(s, k, entry{version: ids.Version(r.version), loc: h.at, kind: kindPoison})
 				continue
 			}
 			if r.holds(i, b[(1+data+i)*blockBytes:(2+data+i)*blockBytes]) {
@@ -327,32 +347,24 @@ func (c *scrubber) blocks(s *Store, b []byte, h *batchHead, pos uint32, once boo
 			if once {
 				return errUnconfirmed
 			}
-			if err := c.note(s, k, kindData, first+uint64(data+i)); err != nil {
-				return err
-			}
+			c.note(s, k, entry{ids.Version(r.version), first + uint64(data+i), r.sum(i), kindData})
 		}
 		return nil
 	})
 }
 
 // note records a bad block if the index points to it.
-func (c *scrubber) note(s *Store, k badKey, of kind, loc uint64) error {
-	ch := s.chunkOf(k.v, k.c, k.l)
-	if ch == nil {
-		return nil
+func (c *scrubber) note(s *Store, k badKey, e entry) {
+	if !s.mayPointTo(k, e) {
+		return
 	}
-	e, err := s.idx.get(ch, k.b)
-	if err != nil || e.loc != loc || e.kind != of {
-		return err
-	}
-	if of == kindData {
+	if e.kind == kindData {
 		if old, ok := s.bad.known[k]; !ok || old.version != e.version || old.pass != c.Passes {
 			c.BadBlocks++ // not counted again if this pass later finds its rewritten copy
 			s.badSums.Add(1)
 		}
 	}
 	s.bad.set(k, badEntry{e, c.Passes})
-	return nil
 }
 
 // scrubbedSuper ends a pass and rewrites a damaged copy of the superblock. It skips that if the

@@ -3,7 +3,6 @@
 package store
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -72,10 +71,7 @@ func (c *scrubber) lost(s *Store, w scrubWindow) {
 		c.BadHeads++
 	}
 	r := &rewrite{seg: g, gen: g.gen, first: first, end: first + uint64(n), gap: lost, window: scrubWindow{data: slices.Clone(buf[:n*blockBytes]), unreadable: w.unreadable}}
-	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
-		r.chunks = append(r.chunks, s.vols[id].order...)
-	}
-	c.rewrite = r
+	r.chunks, c.rewrite = s.allChunks(), r
 }
 
 // step processes a few pages, or finishes the rewrite.
@@ -87,12 +83,21 @@ func (r *rewrite) step(s *Store) error {
 	for n := rewritePages; n > 0 && len(r.chunks) > 0; n-- {
 		ch := r.chunks[0]
 		i, _ := ch.find(r.page)
-		if i == len(ch.pages) {
+		if i == len(ch.pages) || ch.leaving {
 			r.chunks, r.page = r.chunks[1:], 0
 			continue
 		}
 		r.page = uint32(ch.pages[i].n)
-		ok, err := r.rewritePage(s, ch, r.page)
+		s.scrub.busy = !s.resident(func() { r.want(s, ch, n) }, func(*outbox) error {
+			if s.scrub.busy = false; s.stopped() {
+				return nil
+			}
+			return r.step(s)
+		})
+		if s.scrub.busy {
+			return nil
+		}
+		ok, err := r.rewritePage(s, ch, i)
 		if err != nil {
 			return err
 		}
@@ -119,6 +124,15 @@ func (r *rewrite) step(s *Store) error {
 	return s.newSegment()
 }
 
+// want names the next n pages of a chunk, if the first one is evicted.
+func (r *rewrite) want(s *Store, ch *chunk, n int) {
+	if i, _ := ch.find(r.page); i < len(ch.pages) && s.idx.evictedAt(ch, i) {
+		for end := min(i+n, len(ch.pages)); i < end; i++ {
+			s.idx.pin(ch, i)
+		}
+	}
+}
+
 // wait counts a step without free space, and gives up after rewriteTries.
 func (r *rewrite) wait(s *Store) error {
 	if r.starved++; r.starved > rewriteTries {
@@ -133,12 +147,12 @@ func (r *rewrite) giveUp(s *Store) {
 	s.scrub.rewrite, s.scrub.partial = nil, r.gap.from
 }
 
-// rewritePage appends the entries of a page that point into the range. It returns false if there is
-// no space now.
-func (r *rewrite) rewritePage(s *Store, ch *chunk, n uint32) (bool, error) {
-	p, err := s.idx.page(ch, n, false)
-	if err != nil || p == nil {
-		return err == nil, err
+// rewritePage appends the entries that point into the range, of the page at a position. It returns false
+// if there is no space now.
+func (r *rewrite) rewritePage(s *Store, ch *chunk, at int) (bool, error) {
+	p, err := s.idx.pageAt(ch, at)
+	if err != nil {
+		return false, err
 	}
 	in := func(e entry) bool { return e.loc >= r.first && e.loc < r.end }
 	for i := uint32(0); i < pageBlocks; {
@@ -158,7 +172,7 @@ func (r *rewrite) rewritePage(s *Store, ch *chunk, n uint32) (bool, error) {
 		if !s.roomFor(need, reserveCopies) {
 			return false, nil
 		}
-		if err := r.append(s, ch, ids.Block(n*pageBlocks+i), m, e); err != nil {
+		if err := r.append(s, ch, ids.Block(p.n*pageBlocks+i), m, e); err != nil {
 			return false, err
 		}
 		i += m
@@ -184,15 +198,16 @@ func (r *rewrite) append(s *Store, ch *chunk, b ids.Block, n uint32, e entry) er
 	k := badKey{ch.v.id, ch.id, ch.layer, b}
 	if slices.Contains(r.window.unreadable, e.loc) {
 		s.scrub.partial = r.gap.from
-		return s.scrub.note(s, k, e.kind, e.loc)
+		s.scrub.note(s, k, e)
+		return nil
 	}
 	w.flags = flagBad
 	if err := s.appendRun(ch, w); err != nil {
 		return err
 	}
 	now, err := s.idx.get(ch, b)
-	if err != nil {
-		return err
+	if err == nil {
+		s.scrub.note(s, k, now)
 	}
-	return s.scrub.note(s, k, now.kind, now.loc)
+	return err
 }

@@ -1,4 +1,4 @@
-// This file implements the life cycle of segments and the accounting of their live blocks.
+// This file implements the life cycle of segments.
 
 package store
 
@@ -9,13 +9,13 @@ import (
 	"syscall"
 
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // segState is a segment's place in its life cycle:
 //
 //	free → open → closed → leaving (freed in the log) → free
+//	free → index → leaving (unused by a checkpoint) → free
 //
 // The last step happens once the record is durable, no read is in flight and the bytes are
 // discarded.
@@ -26,6 +26,7 @@ const (
 	segOpen
 	segClosed
 	segLeaving
+	segIndex // part of the index area
 )
 
 // segment is one fixed-size part of the log. 0 ≤ written ≤ tail ≤ segBlocks. live (≤ tail)
@@ -35,21 +36,24 @@ type segment struct {
 	n       uint32
 	state   segState
 	opening uint32
-	gen     uint64 // LSN of its first batch
+	gen     uint64 // LSN of its first batch; 0 unless it is part of the log
 	last    uint64 // LSN of its last batch, once closed
 	tail    uint32 // blocks assigned to batches
 	written uint32 // blocks written to the disk
 	live    uint32
+	bitmap  []uint64 // of the blocks in live; may be nil if there are none
 	marks   uint64
 	// markRecords is the number of records that originally held those marks.
 	markRecords uint32
 	score       float64 // from the last scan for compaction victims
 
-	pins  atomic.Int32 // reads in flight
-	retry backoff      // of compaction, if it could not read all of it
-	used  bool         // free, and not discarded since it was written
-	stale bool         // during recovery: not part of the log, but not empty
-	junk  bool         // during recovery: stale, and no batch of this store was found in it
+	area     *areaUse     // set in the state segIndex
+	pins     atomic.Int32 // reads in flight
+	retry    backoff      // of compaction, if it could not read all of it
+	used     bool         // free, and not discarded since it was written
+	stale    bool         // during recovery: not part of the log, but not empty
+	wasIndex bool         // during recovery: it begins like an index segment
+	junk     bool         // during recovery: stale, and no batch of this store was found in it
 }
 
 // segOf returns the segment that holds a block of the disk.
@@ -64,123 +68,6 @@ func (s *Store) base(g *segment) uint64 { return s.super.segmentStart(g.n) }
 func (s *Store) locate(g *segment, at uint32) uint64 { return s.base(g) + uint64(at) }
 
 func offset[N int | uint32 | uint64](block N) int64 { return int64(block) * blockBytes }
-
-// count adds n entries like e, which are all in one segment, to that segment's counters.
-func (s *Store) count(e entry, n uint32) {
-	if g := s.segOf(e.loc); e.kind == kindData {
-		g.live += n
-	} else {
-		g.marks += uint64(n)
-	}
-}
-
-// uncount removes an entry from its segment's counters.
-func (s *Store) uncount(e entry) {
-	if e.loc == 0 {
-		return
-	}
-	g := s.segOf(e.loc)
-	if e.kind == kindData {
-		g.live--
-	} else {
-		g.marks--
-	}
-	s.compact.deaths++
-	if g.live == 0 && g.marks == 0 && g.state == segClosed {
-		s.dead = append(s.dead, g)
-	}
-}
-
-// countLive adds n, which may be negative, to the data blocks of a chunk, its volume and the store.
-func (s *Store) countLive(c *chunk, n int32) {
-	c.live += uint32(n)
-	c.v.live += uint64(n)
-	s.live += uint64(n)
-}
-
-// uncountBlocks removes n entries of a page from all counters.
-func (s *Store) uncountBlocks(p *page, first, n uint32) {
-	for i := first; i < first+n; i++ {
-		e := p.at(i)
-		if s.uncount(e); e.kind == kindData {
-			s.countLive(p.c, -1)
-		}
-	}
-}
-
-// index points the index at a record's blocks. Data blocks are at loc, loc+1, …. For the other
-// kinds, loc is the batch.
-func (s *Store) index(c *chunk, r *record, loc uint64) error {
-	c.v.high = max(c.v.high, ids.Version(r.version))
-	if r.kind == kindPoison || r.kind == kindData && r.flags&flagBad != 0 {
-		s.bad.addRecord(c, r, loc)
-	}
-	for i := uint32(0); i < r.count; {
-		w := r.changeAt(i, loc)
-		if err := s.indexPage(c, (r.block+i)/pageBlocks, &w); err != nil {
-			return err
-		}
-		i += w.n
-	}
-	return nil
-}
-
-// indexPage applies a change to page n of c, or defers it.
-func (s *Store) indexPage(c *chunk, n uint32, w *pageChange) error {
-	c.v.pageChanged(c, n)
-	if i, ok := c.find(n); ok && w.kind == kindData && s.idx.defers(c, i) && (s.idx.serving || s.mayDefer(c, i, w.n)) {
-		s.countLive(c, s.idx.deferChange(c, i, w))
-		s.count(w.entry, w.n)
-		return nil
-	}
-	p, err := s.idx.page(c, n, true)
-	if err != nil {
-		return err
-	}
-	s.uncountBlocks(p, w.first, w.n)
-	if s.count(w.entry, w.n); w.kind == kindData {
-		s.countLive(c, int32(w.n))
-	}
-	s.idx.apply(p, w)
-	return nil
-}
-
-// forget removes dropped chunks from the index, at most pages pages per call.
-func (s *Store) forget(pages int) error {
-	for pages > 0 && len(s.leaving) > 0 && !s.forgetting {
-		c := s.leaving[0]
-		n := min(pages, len(c.pages))
-		want := func() {
-			for i := len(c.pages) - n; i < len(c.pages); i++ {
-				s.idx.wantAt(c, i)
-			}
-		}
-		if s.forgetting = !s.resident(want, s.resumeForget(pages)); s.forgetting {
-			return nil
-		}
-		for range n {
-			p, err := s.idx.page(c, uint32(c.pages[len(c.pages)-1].n), false)
-			if err != nil {
-				return err
-			}
-			s.uncountBlocks(p, 0, pageBlocks)
-			s.idx.drop(p)
-		}
-		if pages -= n; len(c.pages) == 0 {
-			s.leaving = s.leaving[1:]
-		}
-	}
-	return nil
-}
-
-func (s *Store) resumeForget(pages int) func(*outbox) error {
-	return func(*outbox) error {
-		if s.forgetting = false; s.stopped() {
-			return nil
-		}
-		return s.forget(pages)
-	}
-}
 
 // roomFor reports whether appending n data blocks leaves reserve segments free. If fewer are free,
 // the rest of the open segment is not available either, because it was taken from the reserve by an
@@ -272,7 +159,7 @@ func (s *Store) restockWith(g *segment) (surplus *segment) {
 
 // freed marks a segment as free and appends it to list.
 func (s *Store) freed(g *segment, list *[]*segment) {
-	g.state, g.tail, g.written, g.used = segFree, 0, 0, false
+	g.state, g.gen, g.tail, g.written, g.bitmap, g.used = segFree, 0, 0, 0, nil, false
 	*list = append(*list, g)
 	s.compact.blocked = false
 }

@@ -172,7 +172,7 @@ func (s *Store) pruneDrops() {
 		oldest = min(oldest, r.from+1)
 	}
 	for _, g := range s.segs {
-		if g.state != segFree {
+		if g.gen != 0 {
 			oldest = min(oldest, g.gen)
 		}
 	}

@@ -36,6 +36,9 @@ type Format struct {
 	// Large allows format 5, which older releases cannot open. See geometry.go.
 	Large bool
 	Fill  Fill // the level that the store will be used at
+
+	// OwnIndex selects format 6, which older releases cannot open. The store then needs no Config.Pages.
+	OwnIndex bool
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.
@@ -44,8 +47,8 @@ type Config struct {
 	Stage      *disk.Stage // Disk, or the part of it that stages the log; nil if there is none
 	BootID     string      // the system's boot ID; a change means that power may have been lost
 	Cluster    string      // if not empty, reject a store of another cluster
-	IndexBytes int64       // memory limit for index pages if Pages is set; 0 selects 64 MiB
-	Pages      Pages       // if nil, the whole index stays in memory and there are no checkpoints
+	IndexBytes int64       // memory limit for the index, without its directory; 0 selects 64 MiB
+	Pages      Pages       // for a store below format 6; if nil, its index stays in memory and has no checkpoints
 	Run        uint64      // random name for a new run; 0 if this opening is not registered in the metadata
 	Clock      Clock       // if nil, there is no fair queuing, and background work does not rest
 	KnownBad   []byte      // a result of EncodeBad from an earlier opening, if any
@@ -65,8 +68,13 @@ type Config struct {
 	// count as damaged, which is permanent.
 	Unreadable func(offsets []int64) error
 
-	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 512 MiB
-	SummaryPages    int64 // size of an index that gets summaries (summaries.go); 0 selects 16,384
+	// Rebuilding, if set, is called before each segment while Open has to replay the whole log.
+	Rebuilding func(done, of int)
+
+	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 128 MiB, or 512 MiB for Pages
+
+	// Deprecated: It has no effect.
+	SummaryPages int64
 }
 
 // NoRoom is the prefix of Usage.State for a store that accepts no new blocks because the underlying
@@ -78,7 +86,7 @@ type Usage struct {
 	RawBytes      uint64 // all segments
 	UsableBytes   uint64 // RoomBytes of the empty store
 	CapacityBytes uint64 // available for guest data
-	UsedBytes     uint64 // disk space of the segments in use
+	UsedBytes     uint64 // disk space of the segments in use, including the index
 	LiveBytes     uint64 // live guest data
 	RoomBytes     uint64 // available for new blocks; overwrites need none
 	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
@@ -93,22 +101,27 @@ type Usage struct {
 	LogBytes               uint64 // written to the log since Open: data, copies and records
 	CopiedBytes            uint64 // the part of LogBytes written by compaction and defragmentation; see WriteAmplification
 	ChecksumErrors         uint64 // blocks that failed verification since Open
-	IndexBytes             uint64 // index pages in memory
+	IndexBytes             uint64 // index pages and deltas in memory
 	DirectoryBytes         uint64 // the part of the index that cannot leave memory
 	IndexMisses            uint64 // index pages fetched since Open
 	ReplayedBytes          uint64 // log replayed by Open after its checkpoint
 	CheckpointLag          uint64 // bytes of log since the last checkpoint began
 
-	// Deprecated: It counts the changed index pages. CheckpointLag tells what a restart would replay.
+	IndexDiskBytes    uint64 // the index's part of UsedBytes; 0 if it is in Config.Pages
+	IndexWrittenBytes uint64 // written for it to the store's disk since Open
+	IndexMove         string // for users: how far MoveIndex has got, or what it needs; "" unless it is in progress
+	IndexMoveBlocked  bool   // it lacks space
+
+	// Deprecated: It counts the regions of the index that have changes. CheckpointLag tells what a restart would replay.
 	UnsavedPages uint64 `json:"-"`
 }
 
-// WriteAmplification returns LogBytes / (LogBytes - CopiedBytes), or 1 if nothing was written.
+// WriteAmplification returns (LogBytes + IndexWrittenBytes) / (LogBytes - CopiedBytes), or 1 if nothing was written.
 func (u *Usage) WriteAmplification() float64 {
 	if u.LogBytes <= u.CopiedBytes {
 		return 1
 	}
-	return float64(u.LogBytes) / float64(u.LogBytes-u.CopiedBytes)
+	return float64(u.LogBytes+u.IndexWrittenBytes) / float64(u.LogBytes-u.CopiedBytes)
 }
 
 // Reserves of free segments. Compaction leaves one, because the Open after any crash starts a new
@@ -140,6 +153,7 @@ type Store struct {
 	segTable   atomic.Pointer[[]*segment] // segs, for use without the lock
 	lastCaller atomic.Pointer[caller]
 	upgraded   atomic.Bool // see UpgradeFinished
+	mayMove    atomic.Bool // see MoveIndex
 
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
@@ -150,6 +164,7 @@ type Store struct {
 	lastRoom          atomic.Uint32 // result of room when mu was last released
 	closed            bool          // no more requests are accepted
 	recovering        bool          // Open is waiting for disk operations
+	serving           bool          // Open has returned
 
 	vols        map[ids.VolumeID]*vol
 	listed      listedLayers
@@ -168,6 +183,10 @@ type Store struct {
 	gaps        []gap            // known damage
 	roots       []root           // kept checkpoints, newest first; only the oldest two can be durable
 	ckpt        checkpoint
+	area        area
+	journal     journal
+	moveRegions int                                             // at the start of the index's move
+	replayTo    func(c *chunk, page uint32, w pageChange) error // if set, it gets the changes instead of the index
 
 	// The log. durable ≤ written ≤ lsn.
 	lsn        uint64 // last LSN assigned to a batch
@@ -197,6 +216,7 @@ type Store struct {
 	waiting      []*held                    // writes waiting for space or for the disk
 	waitingBytes int64                      // of waiting and parked requests; ≤ maxWaiting
 	parked       map[ids.VolumeID][]*parked // requests waiting for index pages, oldest first
+	scanning     *layerScan                 // of the parked request that is running, if any
 
 	dead       []*segment // segments that may have no live content
 	pinned     []*segment // freed segments waiting to be discarded
@@ -288,7 +308,7 @@ func newStore(cfg Config, p super) *Store {
 	s.now, _ = cfg.Disk.(disk.Immediate)
 	s.nameBoot()
 	s.parked = map[ids.VolumeID][]*parked{}
-	s.resetIndex()
+	s.idx = index{s: s, limit: cfg.IndexBytes, fetcher: fetcher{fetching: map[*page][]*pageWait{}}}
 	s.batch.used = batchRoom
 	for n := range p.segments {
 		g := &segment{n: n}
@@ -301,16 +321,6 @@ func newStore(cfg Config, p super) *Store {
 	return s
 }
 
-func (s *Store) resetIndex() {
-	s.idx = index{limit: s.cfg.IndexBytes, pages: s.cfg.Pages, mark: s.super.mark(), blocks: s.super.blocks()}
-	s.idx.segBlocks = s.super.segBlocks
-	s.idx.fetching = map[*page][]*pageWait{}
-	s.idx.replaced = func(e entry) {
-		s.uncount(e)
-		s.compact.idle = false
-	}
-}
-
 // Open opens the store on cfg.Disk and recovers it from any kind of shutdown.
 func Open(cfg Config) (*Store, error) {
 	most := maxBootBytes
@@ -321,8 +331,6 @@ func Open(cfg Config) (*Store, error) {
 		return nil, status.Errorf(status.Invalid, "a store cannot tell a kill from a power loss without the boot id of the system (1 to %d bytes)", most)
 	}
 	cfg.IndexBytes = cmp.Or(cfg.IndexBytes, DefaultIndexBytes)
-	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, defaultCheckpointBytes)
-	cfg.SummaryPages = cmp.Or(cfg.SummaryPages, defaultSummaryPages)
 	p, bad, err := readSuper(cfg.Disk)
 	if err != nil {
 		return nil, err
@@ -338,13 +346,9 @@ func Open(cfg Config) (*Store, error) {
 			return nil, err
 		}
 	}
-	s := newStore(cfg, *p)
-	if err = s.recover(); err != nil && s.idx.damaged && s.idx.loadedAt > 0 {
-		if s.headed > 0 {
-			_ = s.Close() // waits for what is in flight, and returns err again
-		}
-		s = newStore(cfg, *p) // this time every page is validated first
-		err = s.recover()
+	s, c := newStore(cfg, *p), &recovery{}
+	for err = s.recover(c); err == errCheckpoint; err = s.recover(c) {
+		s, c = newStore(cfg, *p), &recovery{tried: c.tried + 1}
 	}
 	if err != nil {
 		return nil, err
@@ -353,7 +357,7 @@ func Open(cfg Config) (*Store, error) {
 	defer s.mu.Unlock()
 	s.recallBad(cfg.KnownBad)
 	s.cfg.KnownBad = nil
-	s.idx.serving = true
+	s.serving = true
 	return s, nil
 }
 
@@ -395,8 +399,9 @@ func (s *Store) Usage() Usage {
 		}
 	}
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
-	u.IndexBytes, u.IndexMisses = uint64(s.idx.held), s.idx.misses
-	u.UnsavedPages = uint64(len(s.idx.queue))
+	u.IndexBytes, u.IndexMisses = uint64(s.idx.memory()), s.idx.misses
+	u.UnsavedPages, u.IndexDiskBytes, u.IndexWrittenBytes = uint64(len(s.idx.changed)), s.areaBytes(), s.area.bytes
+	u.IndexMove, u.IndexMoveBlocked = s.moveState()
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
 	u.NoSpace, u.Failed = s.starved || s.idx.short(), s.failed != nil
 	if s.starved {
@@ -455,7 +460,8 @@ func (s *Store) Step(now time.Duration) {
 func (s *Store) Resting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && s.idx.deferred == 0 && !s.ckpt.on && !s.scrub.Running
+	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running &&
+		s.idx.unsettled == 0 && len(s.idx.rewrites) == 0 && len(s.idx.retries) == 0 && s.journal.dump == nil
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {
@@ -463,7 +469,6 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 	if err := s.forget(2000); err != nil {
 		return err
 	}
-	s.fetchDeferred()
 	s.probe = true
 	pinned := s.pinned
 	s.pinned = nil
@@ -481,9 +486,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 			s.whenDurable(func(*outbox) {})
 		}
 	}
-	if err := s.checkpointStep(now); err != nil {
-		return err
-	}
+	s.tickIndex()
 	if err := s.scrub.step(s, now, out); err != nil {
 		return err
 	}
@@ -510,7 +513,7 @@ func (s *Store) Close() error {
 	s.unlock(&out)
 
 	s.mu.Lock()
-	for s.failed == nil && (s.compact.reading || s.scrub.busy || s.checking) || s.discards > 0 || s.idx.busy || len(s.idx.fetching) > 0 || s.reading > 0 || s.raise.busy {
+	for s.failed == nil && (s.compact.reading || s.scrub.busy || s.checking) || s.discards > 0 || s.savingIndex() || len(s.idx.fetching) > 0 || s.reading > 0 || s.raise.busy {
 		s.cond.Wait()
 	}
 	defer s.mu.Unlock()
@@ -525,6 +528,11 @@ func (s *Store) Close() error {
 		s.syncForClose(&last)
 	}
 	return s.failed
+}
+
+// savingIndex reports whether a write of the index is in flight.
+func (s *Store) savingIndex() bool {
+	return s.area.writing || s.idx.external != nil && s.idx.external.saving != nil
 }
 
 // syncForClose waits until everything staged is durable, or the store has failed, and until no write,

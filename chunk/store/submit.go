@@ -51,9 +51,8 @@ func (s *Store) settleDebts(out *outbox) error {
 	if err := s.stepMerges(out); err != nil {
 		return err
 	}
-	s.idx.trim(trimSteps)
-	s.savePages(out)
-	return nil
+	defer s.idx.trim(trimSteps)
+	return s.stepIndex(out)
 }
 
 // retry handles the waiting requests that fit now, in order. Requests that need only a smaller
@@ -396,12 +395,9 @@ func (s *Store) admits(q *wire.Request) error {
 func (s *Store) fresh(q *wire.Request) uint64 {
 	n := uint64(0)
 	count := func(layer ids.LayerID, b ids.Block) {
-		if c := s.chunkOf(q.Volume, q.Chunk, layer); c != nil {
-			if data, err := s.idx.isData(c, b); err == nil && data {
-				return // a lookup error is reported when the change is applied
-			}
+		if c := s.chunkOf(q.Volume, q.Chunk, layer); c == nil || !s.idx.isData(c, b) {
+			n++
 		}
-		n++
 	}
 	if q.Kind == wire.Write {
 		for i := range q.Count {
@@ -478,19 +474,19 @@ func (s *Store) sameOutcome(c *chunk, b ids.Block, n uint32, ver ids.Version) (r
 	for run < n {
 		at := uint32(b) + run
 		m := min(pageBlocks-at%pageBlocks, n-run)
-		if i, exists := c.find(at / pageBlocks); !exists || s.idx.topAt(c, i) <= ver {
+		if i, exists := c.find(at / pageBlocks); !exists || c.pages[i].top <= ver {
 			if run > 0 && !wins {
 				return run, wins, nil
 			}
 			wins, run = true, run+m
 			continue
 		}
-		p, err := s.idx.page(c, at/pageBlocks, false)
-		if err != nil {
-			return 0, false, err
-		}
 		for j := range m {
-			ok := p.at(at%pageBlocks+j).version <= ver
+			e, err := s.idx.get(c, ids.Block(at+j))
+			if err != nil {
+				return 0, false, err
+			}
+			ok := e.version <= ver
 			if run > 0 && ok != wins {
 				return run, wins, nil
 			}

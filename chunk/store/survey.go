@@ -98,61 +98,59 @@ func (s *Store) beginSurvey(id ids.VolumeID, after ids.ChunkID) (*pb.StoreSurvey
 // SurveyBlocks returns the version of each block in one layer of a chunk, up to the last one that was
 // written. That is at most 2 MiB.
 func (s *Store) SurveyBlocks(id ids.VolumeID, c ids.ChunkID, layer ids.LayerID) (versions []uint64, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	v := s.vols[id]
-	switch {
-	case s.failed != nil:
-		return nil, s.failed
-	case s.closed:
-		return nil, errShutdown
-	case v == nil || v.chunk(c, layer, false) == nil:
-		return nil, nil
-	}
-	_, err = s.eachEntry(v.chunk(c, layer, false), 0, maxChunkBlocks, 0, func(e wire.Entry) bool {
+	_, err = s.surveyLayer(id, c, layer, func(e wire.Entry) {
 		versions = append(versions, make([]uint64, int(e.Block)+1-len(versions))...)
 		versions[e.Block] = uint64(e.Version)
-		return true
 	})
 	return versions, err
 }
 
-// surveyChunk holds the lock for only one chunk, because other volumes are in use.
+// surveyLayer calls f for each entry of a layer, and reports whether the store has it. It holds the lock for only
+// that, because other volumes are in use.
+func (s *Store) surveyLayer(id ids.VolumeID, c ids.ChunkID, layer ids.LayerID, f func(wire.Entry)) (found bool, err error) {
+	err = s.waitForPages(func() { s.idx.want(s.chunkOf(id, c, layer), 0, maxChunkBlocks) }, func() (err error) {
+		if ch := s.chunkOf(id, c, layer); ch != nil {
+			found, err = s.eachEntry(ch, 0, maxChunkBlocks, 0, func(e wire.Entry) bool { f(e); return true })
+		}
+		return err
+	})
+	return found, err
+}
+
 func (s *Store) surveyChunk(id ids.VolumeID, c ids.ChunkID) (*pb.ChunkSurvey, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case s.failed != nil:
-		return nil, s.failed
-	case s.closed:
-		return nil, errShutdown
-	}
-	out, v := &pb.ChunkSurvey{Id: uint64(c)}, s.vols[id]
-	if v == nil {
-		return out, nil
-	}
-	if l := v.chunk(c|labelBase, labelLayer, false); l != nil {
-		e, err := s.idx.get(l, 0)
-		if err != nil {
-			return nil, err
+	out := &pb.ChunkSurvey{Id: uint64(c)}
+	_, err := s.surveyLayer(id, c|labelBase, labelLayer, func(e wire.Entry) {
+		if e.Block == 0 && e.Kind == wire.EntryZero {
+			out.Index = new(uint32(e.Version - 1))
 		}
-		if index := uint32(e.version - 1); e.kind == kindZero {
-			out.Index = &index
-		}
+	})
+	if err != nil {
+		return nil, err
 	}
-	for _, ch := range v.layers(c) {
-		l := &pb.LayerSurvey{Id: uint32(ch.layer)}
-		_, err := s.eachEntry(ch, 0, maxChunkBlocks, 0, func(e wire.Entry) bool {
+	for _, layer := range s.layersOf(id, c) {
+		l := &pb.LayerSurvey{Id: uint32(layer)}
+		found, err := s.surveyLayer(id, c, layer, func(e wire.Entry) {
 			if l.Entries == 0 || uint64(e.Version) < l.Oldest {
 				l.Oldest = uint64(e.Version)
 			}
 			l.Entries, l.Digest, l.Newest = l.Entries+1, l.Digest+wire.EntryDigest(e), max(l.Newest, uint64(e.Version))
-			return true
 		})
 		if err != nil {
 			return nil, err
+		} else if found {
+			out.Layers = append(out.Layers, l)
 		}
-		out.Layers = append(out.Layers, l)
 	}
 	return out, nil
+}
+
+func (s *Store) layersOf(id ids.VolumeID, c ids.ChunkID) (layers []ids.LayerID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if v := s.vols[id]; v != nil {
+		for _, ch := range v.layers(c) {
+			layers = append(layers, ch.layer)
+		}
+	}
+	return layers
 }

@@ -62,10 +62,10 @@ func (s *Store) tableMayGrow(sixteenths uint32) bool {
 }
 
 // dataLimit returns how many live blocks the store takes. That is its capacity, unless the
-// tables fill so much of each segment that compaction would be left with less than an eighth of the
+// tables and the index take so much that compaction would be left with less than an eighth of the
 // rest. Writes would then wait for ever.
 func (s *Store) dataLimit() uint64 {
-	if entries := len(s.segs) + len(s.vols) + s.layerEntries(); entries != s.limit.entries {
+	if entries := len(s.segs) + len(s.vols) + s.layerEntries(); entries != s.limit.entries || len(s.area.segs) != s.limit.indexSegments {
 		s.computeLimit(entries)
 	}
 	return s.limit.blocks
@@ -73,13 +73,14 @@ func (s *Store) dataLimit() uint64 {
 
 // knownLimit caches dataLimit, which each write needs several times. setCapacity clears it.
 type knownLimit struct {
-	entries int // of the tables
-	blocks  uint64
+	entries       int // of the tables
+	indexSegments int
+	blocks        uint64
 }
 
 func (s *Store) computeLimit(entries int) {
-	fits := s.super.dataBlocks(headBlocksFor(entries)) * 7 / 8
-	s.limit = knownLimit{entries, min(s.capacity, max(fits, s.overwriteReserve()))}
+	fits := s.super.dataBlocks(headBlocksFor(entries), uint32(len(s.area.segs))) * 7 / 8
+	s.limit = knownLimit{entries, len(s.area.segs), min(s.capacity, max(fits, s.overwriteReserve()))}
 }
 
 // headWithin reports whether a head is within a limit. Drops are forgotten in time, so they count only

@@ -1,4 +1,4 @@
-// This file defines how index pages are encoded and saved outside the log.
+// This file defines how the index pages of a store below format 6 are encoded and saved outside its disk.
 
 package store
 
@@ -8,12 +8,11 @@ import (
 	"math"
 
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// Pages stores index pages that do not fit in memory, and keeps them across restarts as
-// checkpoints. The store verifies everything it reads from Pages. Each page carries a checksum over
+// Pages stores the index pages of a store that does not keep them on its own disk, also across restarts
+// as checkpoints. The store verifies everything it reads from Pages. Each page carries a checksum over
 // its content and key, the store remembers the hash of each page it saved, and a checkpoint's root
 // in the log holds the sum of those hashes. If Pages loses keys, returns old versions or flips
 // bits, the store just replays its log instead.
@@ -23,7 +22,7 @@ type Pages interface {
 	// possibly before Save returns. A nil error means that the batch is durable. A crash or an error
 	// may leave any part of it that includes its first page. Save is called without the store's lock.
 	Save(at uint64, batch []SavedPage, done func(error))
-	// Get returns a page's newest version ≤ at. It may be called with the store's lock held.
+	// Get returns a page's newest version ≤ at. Only Open calls it.
 	Get(key []byte, at uint64) ([]byte, error)
 	// Fetch starts a Get, and does not wait for a disk. It calls done exactly once, from any goroutine,
 	// possibly before it returns. urgent means that a guest is probably waiting. Fetch is called without
@@ -34,8 +33,8 @@ type Pages interface {
 	// neither are skipped. The page is valid only until f returns. Load returns the highest stored
 	// version of these keys.
 	Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (top uint64, err error)
-	// Distrust reports a page that could not be read, or was wrong. A Load with a prefix then fails,
-	// also after a restart, until all keys have been loaded or wiped.
+	// Distrust makes a Load with a prefix fail, also after a restart, until all keys have been loaded or
+	// wiped. The store needs neither, because every Open validates all pages.
 	Distrust()
 	// Keep allows Pages to discard data that Load would not return for any version ≥ at. It is
 	// called with the store's lock held and must not block.
@@ -81,9 +80,9 @@ const (
 
 var be = binary.BigEndian
 
-// key returns the page's key, which sorts by volume, chunk, layer and page number.
-func (p *page) key() []byte {
-	return pageKey{p.c.v.id, p.c.id, p.c.layer, p.n}.appendTo(make([]byte, 0, keyBytes))
+// key returns the key of page n, which sorts by volume, chunk, layer and page number.
+func (r *region) key(n uint32) []byte {
+	return pageKey{r.c.v.id, r.c.id, r.c.layer, n}.appendTo(make([]byte, 0, keyBytes))
 }
 
 // pageKey is a decoded key.
@@ -108,10 +107,10 @@ func parseKey(b []byte) (k pageKey, ok bool) {
 	return k, k.volume != 0 && k.chunk != 0 && k.n < maxChunkBlocks/pageBlocks
 }
 
-// encode returns the page for Pages.
-func (p *page) encode(key []byte) []byte {
+// encodeExternal returns the page for Pages.
+func (p *page) encodeExternal(key []byte, top ids.Version) []byte {
 	if p.uniform() {
-		b := le.AppendUint64(append(make([]byte, 0, uniformSize), formUniform), uint64(p.top))
+		b := le.AppendUint64(append(make([]byte, 0, uniformSize), formUniform), uint64(top))
 		b = le.AppendUint64(b, uint64(p.one.version))
 		b = le.AppendUint32(b, uint32(p.one.loc))
 		b = le.AppendUint32(b, p.one.sum)
@@ -122,7 +121,7 @@ func (p *page) encode(key []byte) []byte {
 	if p.tags != nil {
 		form, size = formTags, TaggedPageBytes
 	}
-	b := le.AppendUint64(append(make([]byte, 0, size), form), uint64(p.top))
+	b := le.AppendUint64(append(make([]byte, 0, size), form), uint64(top))
 	for i := range s.version {
 		b = le.AppendUint64(b, uint64(s.version[i]))
 	}
@@ -150,17 +149,13 @@ func pageSum(key, b []byte) uint32 { return wire.Checksum(b) ^ wire.Checksum(key
 func pageHash(mark uint64, key, page []byte) uint64 {
 	h := uint64(wire.Checksum(page))<<32 | uint64(crc32.ChecksumIEEE(page))
 	h ^= mark ^ (uint64(wire.Checksum(key))<<32|uint64(crc32.ChecksumIEEE(key)))*0x9e3779b97f4a7c15
-	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
-	h = (h ^ h>>27) * 0x94d049bb133111eb
-	return h ^ h>>31
+	return mix(h)
 }
 
-var errPage = status.Errorf(status.Corrupt, "an index page is damaged or missing: restart the store to rebuild its index from the log")
-
-// decode fills p from an encoded page. It rejects locations beyond blocks, the size of the disk.
-func (p *page) decode(key, b []byte, blocks uint64) error {
+// decodeExternal fills p from an encoded page. It rejects locations beyond blocks, the size of the disk.
+func (p *page) decodeExternal(key, b []byte, blocks uint64) (top ids.Version, ok bool) {
 	if len(b) < uniformSize || le.Uint32(b[len(b)-4:]) != pageSum(key, b[:len(b)-4]) {
-		return errPage
+		return 0, false
 	}
 	form, top := b[0], ids.Version(le.Uint64(b[1:]))
 	good := func(loc uint64, k kind) bool {
@@ -171,13 +166,13 @@ func (p *page) decode(key, b []byte, blocks uint64) error {
 		k := packedKind(b[16])
 		e := entry{version: ids.Version(le.Uint64(b)), loc: k.loc(le.Uint32(b[8:])), sum: le.Uint32(b[12:]), kind: k.kind()}
 		if !good(e.loc, e.kind) || e.kind == kindData || e.sum != 0 {
-			return errPage
+			return 0, false
 		}
-		p.one, p.slots, p.extents, p.tags, p.top = e, nil, nil, nil, top
-		return nil
+		p.one, p.slots, p.extents, p.tags = e, nil, nil, nil
+		return top, true
 	}
 	if !(form == formFull && len(b) == pageBytes+4 || form == formTags && len(b) == pageBytes+tagsBytes+4) {
-		return errPage
+		return 0, false
 	}
 	s := &slots{}
 	for i := range s.version {
@@ -195,10 +190,10 @@ func (p *page) decode(key, b []byte, blocks uint64) error {
 	for i := range s.kind {
 		s.kind[i] = packedKind(b[i])
 		if !good(s.kind[i].loc(s.loc[i]), s.kind[i].kind()) {
-			return errPage
+			return 0, false
 		}
 	}
-	p.slots, p.extents, p.tags, p.top = s, nil, nil, top
+	p.slots, p.extents, p.tags = s, nil, nil
 	p.compress()
 	if form == formTags {
 		p.tags = new([pageBlocks]wire.Tag)
@@ -206,5 +201,5 @@ func (p *page) decode(key, b []byte, blocks uint64) error {
 			copy(p.tags[i][:], b[pageBlocks+tagBytes*i:])
 		}
 	}
-	return nil
+	return top, true
 }

@@ -2,10 +2,13 @@ package store
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"hash/fnv"
 	"maps"
 	"math/rand/v2"
+	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -22,7 +25,6 @@ type memPages struct {
 	keys   map[string][]pageVersion // by version
 	saves  int
 	gets   int
-	loads  int // of all keys
 	wipes  int
 	fails  bool            // Save fails halfway
 	hang   bool            // Save hangs until complete is called
@@ -31,9 +33,7 @@ type memPages struct {
 	at     uint64
 	hook   func() // called while a batch is in flight
 
-	first      string // key of the batch in flight
-	distrusted bool
-	lied       bool // a crash has damaged it
+	first string // key of the batch in flight
 }
 
 type pageVersion struct {
@@ -129,12 +129,6 @@ func (m *memPages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)
 func (m *memPages) Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (top uint64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if prefix != "" && m.distrusted {
-		return 0, errors.New("distrusted")
-	}
-	if prefix == "" {
-		m.loads++
-	}
 	for _, k := range slices.Sorted(maps.Keys(m.keys)) {
 		if !strings.HasPrefix(k, prefix) {
 			continue
@@ -155,15 +149,11 @@ func (m *memPages) Load(at uint64, prefix string, f func(p SavedPage, newer bool
 			return 0, err
 		}
 	}
-	m.at, m.distrusted = top, false
+	m.at = top
 	return top, nil
 }
 
-func (m *memPages) Distrust() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.distrusted = true
-}
+func (m *memPages) Distrust() {}
 
 func (m *memPages) Keep(at uint64) {
 	m.mu.Lock()
@@ -187,7 +177,7 @@ func (m *memPages) Wipe() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.wipes++
-	m.keys, m.at, m.distrusted = map[string][]pageVersion{}, 0, false
+	m.keys, m.at = map[string][]pageVersion{}, 0
 	return nil
 }
 
@@ -201,7 +191,6 @@ func (m *memPages) crash(seed uint64, keepPercent int, liar bool) *memPages {
 	for k, vs := range m.keys {
 		c.keys[k] = slices.Clone(vs)
 	}
-	c.distrusted, c.lied = m.distrusted, m.lied || liar
 	for k, v := range m.sent {
 		survives := func(k string) bool { return chance(seed, k, v.at, 0)%100 < uint64(keepPercent) }
 		if survives(k) && survives(m.first) {
@@ -238,67 +227,113 @@ func chance(seed uint64, key string, at, n uint64) uint64 {
 }
 
 // A page round-trips, and does not decode under another key.
-func TestPageEncoding(t *testing.T) {
-	c := &chunk{v: &vol{id: 3}, id: 4, layer: 5}
-	full := &page{c: c, n: 6, slots: &slots{}, top: 99}
+func TestExternalPageEncoding(t *testing.T) {
+	r := &region{c: &chunk{v: &vol{id: 3}, id: 4, layer: 5}}
+	key, other := r.key(6), r.key(7)
+	if k, ok := parseKey(key); !ok || k != (pageKey{3, 4, 5, 6}) {
+		t.Fatalf("key %+v %v", k, ok)
+	}
+	full := &page{slots: &slots{}}
 	for i := range uint32(pageBlocks) {
 		full.slots.put(i, entry{version: 7, loc: logStart + uint64(i), sum: i, kind: kind(i % 4)})
 	}
-	tagged := &page{c: c, n: 6, slots: full.slots, tags: new([pageBlocks]wire.Tag), top: 99}
+	tagged := &page{slots: full.slots, tags: new([pageBlocks]wire.Tag)}
 	for i := range tagged.tags {
 		tagged.tags[i] = tagFor(encrypted * uint64(i%2) * uint64(i))
 	}
-	for _, p := range []*page{full, tagged, {c: c, n: 6, top: 9, one: entry{version: 8, loc: 20, kind: kindZero}}, {c: c, n: 6}} {
-		key := p.key()
-		if k, ok := parseKey(key); !ok || k != (pageKey{3, 4, 5, 6}) {
-			t.Fatalf("key %+v %v", k, ok)
-		}
-		b := p.encode(key)
+	decodes := func(key, b []byte, blocks uint64) bool { _, ok := new(page).decodeExternal(key, b, blocks); return ok }
+	for _, p := range []*page{full, tagged, {one: entry{version: 8, loc: 20, kind: kindZero}}, {}} {
+		b := p.encodeExternal(key, 99)
 		if len(b) > TaggedPageBytes || p.tags == nil && len(b) > SavedPageBytes {
 			t.Fatalf("%d bytes", len(b))
 		}
-		q := &page{c: c, n: 6}
-		if err := q.decode(key, b, 1000); err != nil || q.top != p.top || q.one != p.one || (q.slots == nil) != (p.slots == nil) || p.slots != nil && *q.slots != *p.slots ||
-			(q.tags == nil) != (p.tags == nil) || p.tags != nil && *q.tags != *p.tags {
-			t.Fatalf("%+v comes back as %+v, %v", p, q, err)
+		q := &page{}
+		if top, ok := q.decodeExternal(key, b, 1000); !ok || top != 99 || !reflect.DeepEqual(p, q) {
+			t.Fatalf("%+v comes back as %+v", p, q)
 		}
-		other := (&page{c: c, n: 7}).key()
-		if q.decode(other, b, 1000) == nil || pageHash(1, key, b) == pageHash(1, other, b) || pageHash(1, key, b) == pageHash(2, key, b) {
+		if decodes(other, b, 1000) || pageHash(1, key, b) == pageHash(1, other, b) || pageHash(1, key, b) == pageHash(2, key, b) {
 			t.Fatal("a page of another place or store passes")
 		}
 		for i := range b {
-			b[i] ^= 4
-			if q.decode(key, b, 1000) == nil {
+			if b[i] ^= 4; decodes(key, b, 1000) {
 				t.Fatalf("a flipped bit in byte %d of %d passes", i, len(b))
 			}
 			b[i] ^= 4
 		}
 	}
-	if (&page{}).decode(full.key(), full.encode(full.key()), logStart+100) == nil {
+	if decodes(key, full.encodeExternal(key, 99), logStart+100) {
 		t.Fatal("a place beyond the disk passes")
 	}
 }
 
 // FuzzPage checks that decoding any page neither panics nor exceeds limits.
 func FuzzPage(f *testing.F) {
-	c := &chunk{v: &vol{id: 3}, id: 4}
-	key := (&page{c: c}).key()
-	f.Add((&page{c: c, one: entry{version: 8, loc: 20, kind: kindZero}}).encode(key))
-	f.Add((&page{c: c, slots: &slots{}}).encode(key))
-	f.Add((&page{c: c, slots: &slots{}, tags: &[pageBlocks]wire.Tag{3: {1}}}).encode(key))
+	key := pageKey{volume: 3, chunk: 4}.appendTo(nil)
+	f.Add((&page{one: entry{version: 8, loc: 20, kind: kindZero}}).encodeExternal(key, 0))
+	f.Add((&page{slots: &slots{}}).encodeExternal(key, 0))
+	f.Add((&page{slots: &slots{}, tags: &[pageBlocks]wire.Tag{3: {1}}}).encodeExternal(key, 0))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) < 4 {
 			return
 		}
 		b = le.AppendUint32(b[:len(b)-4:len(b)-4], pageSum(key, b[:len(b)-4])) // make the checksum valid
-		p := &page{c: c}
-		if p.decode(key, b, 1000) != nil {
-			return
-		}
-		for i := range uint32(pageBlocks) {
-			if e := p.at(i); e.loc >= 1000 || e.loc > 0 && e.loc < logStart || e.kind > kindPoison {
-				t.Fatalf("entry %d: %+v", i, e)
-			}
+		p := &page{}
+		if _, ok := p.decodeExternal(key, b, 1000); ok {
+			wantEntriesWithin(t, p, 1000)
 		}
 	})
+}
+
+func wantEntriesWithin(t *testing.T, p *page, blocks uint64) {
+	for i := range uint32(pageBlocks) {
+		if e := p.at(i); e.loc >= blocks || e.loc > 0 && e.loc < logStart || e.kind > kindPoison {
+			t.Fatalf("entry %d: %+v", i, e)
+		}
+	}
+}
+
+// A page that was saved after the checkpoint may reflect a write that the log has lost.
+func TestOpenIgnoresPagesNewerThanItsCheckpoint(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
+	p.write(1, 0, 2, 10)
+	p.checkpoint()
+	log := p.d.Crash(1, 100)
+	p.write(1, 0, 1, 666)
+	p.write(3, 0, 1, 666)
+	p.evictAll()
+	p.d, p.index = log, 1
+	for range 3 { // the second time from a checkpoint that is newer than the lost write
+		p.reopen("boot-1")
+		p.holds(1, 0, 2, 10)
+		p.checkpoint()
+	}
+	if p.reopen("boot-2"); p.pages.wipes != 0 || len(p.s.roots) < 2 || p.s.chunkOf(1, 3, 0) != nil {
+		t.Fatalf("the lost write has left a page behind: the checkpoints are %v", p.s.roots)
+	}
+}
+
+// The fixture has the summaries that 42b81ef5 adds to a checkpoint of format3.gz. That release would take
+// them for current after a rollback, so they are deleted before any page is saved.
+func TestSummariesFixture(t *testing.T) {
+	p := &paged{t: t, d: unpack(t, "testdata/format3.gz"), pages: newMemPages(), every: 1 << 60}
+	p.open("boot-1")
+	r := p.checkpoint()
+	var summaries []SavedPage
+	if b, err := os.ReadFile("testdata/summaries1.json"); err != nil || json.Unmarshal(b, &summaries) != nil || len(summaries) == 0 {
+		t.Fatal("the fixture is unreadable: ", err)
+	}
+	for _, s := range summaries {
+		p.pages.put(string(s.Key), pageVersion{r.at, s.Page})
+	}
+	_, m := archived(formatTags)
+	if p.reopen("boot-1"); p.pages.wipes != 0 {
+		t.Error("the checkpoint was not used")
+	}
+	verify(t, p.s, m, 2, "opened with summaries")
+	p.step(1)
+	for _, s := range summaries {
+		if _, err := p.pages.Get(s.Key, Newest); err == nil || !strings.HasPrefix(p.pages.first, summaryPrefix) {
+			t.Errorf("the summary %x is left, or the batch begins with %x", s.Key, p.pages.first)
+		}
+	}
 }
