@@ -16,7 +16,7 @@ func (p *player) cutRun(n int) []model {
 	for range n {
 		q, after := p.next()
 		epoch := p.epoch
-		r := ask(p.s, q)
+		r := askStepping(p.t, p.s, &p.now, q)
 		if r.Status != 0 {
 			p.epoch = epoch
 			return append(since, after)

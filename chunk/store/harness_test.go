@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -63,6 +64,26 @@ func ask(s *Store, q wire.Request) *wire.Reply {
 	r := b.got[id]
 	delete(b.got, id)
 	return r
+}
+
+// askStepping is ask for a disk that completes everything at once. It calls Step while the request waits.
+func askStepping(t testing.TB, s *Store, now *time.Duration, q wire.Request) *wire.Reply {
+	t.Helper()
+	q.ID = 1<<40 + asked.Add(1)
+	s.Submit([]*wire.Request{&q}, asker)
+	for range 200 {
+		asker.mu.Lock()
+		r := asker.got[q.ID]
+		delete(asker.got, q.ID)
+		asker.mu.Unlock()
+		if r != nil {
+			return r
+		}
+		*now += 2 * time.Second
+		s.Step(*now)
+	}
+	t.Fatalf("a %s request is never answered: %+v", q.Kind, s.Usage())
+	return nil
 }
 
 func mustOK(t testing.TB, r *wire.Reply) *wire.Reply {

@@ -258,7 +258,7 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 	}
 	for b := ids.Block(0); b < 6*pageBlocks; b += 64 { // of another chunk, to be dropped
 		q := put(9, b, 64, ids.MakeVersion(p.epoch, 1), 1)
-		if q.Epoch = p.epoch; ask(p.s, q).Status != status.OK {
+		if q.Epoch = p.epoch; askStepping(t, p.s, &p.now, q).Status != status.OK {
 			return p, models, nil
 		}
 	}
@@ -270,7 +270,7 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 	layers := layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1})
 	layers.Volume = 2
 	for _, q := range []wire.Request{merged, layers, {Kind: wire.Merge, Volume: 2, Chunk: 1}, {Kind: wire.Flush, Volume: 1}, {Kind: wire.Drop, Volume: 1, Chunk: 9}} {
-		if q.Epoch = p.epoch; ask(p.s, q).Status != status.OK {
+		if q.Epoch = p.epoch; askStepping(t, p.s, &p.now, q).Status != status.OK {
 			return p, models, nil
 		}
 	}
@@ -341,6 +341,78 @@ func failedGrowthCalls(t *testing.T) (sites []string) {
 	}
 }
 
+// writeWithoutSteps is play without compaction and checkpoints.
+func (p *player) writeWithoutSteps(n int) {
+	for range n {
+		q, after := p.next()
+		mustOK(p.t, ask(p.s, q))
+		p.m = after
+	}
+}
+
+// failedReplayCalls fails the calls of Pages by a replay of the whole log that has to save pages and get them
+// again. It returns their sites. Open fails, or the store has all data.
+func failedReplayCalls(t *testing.T) (sites []string) {
+	m := formatMem(t)
+	p := newPlayer(t, 1, open(t, m, testBoot))
+	for c := range ids.ChunkID(2 * saveBatch) { // twice as many pages as wait to be saved
+		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10 + c, Count: 1, Version: 1}))
+	}
+	mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10, Count: 2, Version: 2}))
+	p.writeWithoutSteps(12)
+	replay := func(call int) (*tracer, *Store, error) {
+		d := &tracer{Mem: m.Crash(1, 100), pages: newMemPages(), fail: call}
+		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 1})
+		return d, s, err
+	}
+	plan, _, err := replay(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, call := range chosen(plan.sites) {
+		if !strings.HasPrefix(plan.sites[call-1], "external_index.go") {
+			continue
+		}
+		d, s, err := replay(call)
+		if err == nil {
+			verify(t, s, p.m, p.epoch, "after "+d.failed+" failed")
+		} else if status.Of(err) != status.IO {
+			t.Fatalf("%s failed, and the replay ends with %v", d.failed, err)
+		}
+		sites = append(sites, d.failed)
+	}
+	return sites
+}
+
+// failedRebuildCalls fails calls of an Open that rebuilds the index in several runs, and returns their
+// sites. The next Open finds all data.
+func failedRebuildCalls(t *testing.T) (sites []string) {
+	m := formatOwn(t, 40)
+	p := newPlayer(t, 1, open(t, m, testBoot))
+	p.writeWithoutSteps(12)
+	rebuild := func(call int) (*tracer, error) {
+		d := &tracer{Mem: m.Crash(1, 100), pages: newMemPages(), fail: call}
+		_, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: 200})
+		return d, err
+	}
+	plan, err := rebuild(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, call := range chosen(plan.sites) {
+		d, err := rebuild(call)
+		if d.kind == disk.Read { // the sector stays bad, which afterFailure covers
+			continue
+		}
+		if status.Of(err) != status.IO {
+			t.Fatalf("%s failed, and the rebuild ends with %v", d.failed, err)
+		}
+		verify(t, open(t, d.Crash(1, 50), "boot-2"), p.m, p.epoch, "after "+d.failed+" failed")
+		sites = append(sites, d.failed)
+	}
+	return sites
+}
+
 // Every I/O site fails several times. A failed write, sync, allocation or discard stops the store
 // permanently: it writes, syncs and acknowledges nothing more. Flushed data survives any failure.
 func TestEveryIOFailureIsHandled(t *testing.T) {
@@ -371,7 +443,7 @@ func TestEveryIOFailureIsHandled(t *testing.T) {
 		failed[d.failed]++
 	}
 	failed[failedPeek(t)]++
-	for _, site := range append(failedLabelCalls(t), failedGrowthCalls(t)...) {
+	for _, site := range slices.Concat(failedLabelCalls(t), failedGrowthCalls(t), failedReplayCalls(t), failedRebuildCalls(t)) {
 		failed[site]++
 	}
 	all := ioSites(t)
