@@ -520,6 +520,42 @@ func TestCheckpointExcludesOpenBatch(t *testing.T) {
 	}
 }
 
+// A checkpoint is cut while the open batch is still empty. That batch stays open, and the records that it
+// takes afterwards must be replayed.
+func TestCheckpointExcludesEmptyBatch(t *testing.T) {
+	p := newOwn(t, 1<<60, 0)
+	p.write(1, 0, 10, 1)
+	p.checkpoint()
+	d, box := &lateWrites{Mem: p.d, late: true}, newInbox()
+	p.s.disk = d
+	write := func(c ids.ChunkID) {
+		q := put(c, 0, 10, ids.MakeVersion(2, uint64(c)), 1000*uint64(c))
+		q.ID = uint64(c)
+		p.s.Submit([]*wire.Request{&q}, box)
+	}
+	write(2) // in flight
+	var out outbox
+	p.s.mu.Lock()
+	err := p.s.makeRoom(batchRoom, 0)
+	empty := p.s.lsn
+	p.s.beginCheckpoint()
+	p.s.proceed(&out)
+	p.s.unlock(&out)
+	if write(3); err != nil || p.s.ckpt.phase != checkpointWriting || p.s.lsn != empty {
+		t.Fatalf("the last write is not in the batch that was open at the cut: the test shows nothing (%v)", err)
+	}
+	d.late = false
+	for _, op := range d.held {
+		d.Mem.Submit(op)
+	}
+	mustOK(t, box.got[3])
+	if p.kill(); len(p.s.roots) == 0 || p.s.roots[0].from+1 < empty {
+		t.Fatalf("the checkpoint was not used: %+v", p.s.roots)
+	}
+	p.holds(2, 0, 10, 2000)
+	p.holds(3, 0, 10, 3000)
+}
+
 // A checkpoint is taken early only if a few pages save replaying a lot of log.
 func TestCheckpointTakenEarlyWhenCheap(t *testing.T) {
 	for pages, early := range map[int]bool{8: true, 300: false} {
