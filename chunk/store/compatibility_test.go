@@ -37,7 +37,7 @@ func archived(format uint32) (qs []wire.Request, m model) {
 	return append([]wire.Request{{Kind: wire.Seal, Volume: 1, Epoch: 2}}, append(qs, wire.Request{Kind: wire.Flush, Volume: 1, Epoch: 2})...), m
 }
 
-func unpack(t *testing.T, name string) *disk.Mem {
+func unpack(t testing.TB, name string) *disk.Mem {
 	t.Helper()
 	b, err := os.ReadFile(name)
 	if err != nil {
@@ -114,4 +114,65 @@ func TestOpenStoreWithRunsAndSurveyRecords(t *testing.T) {
 		t.Error("chunk 1 has the wrong data")
 	}
 	mustOK(t, ask(s, put(3, 0, 1, 9, 9))) // refused unless the readmission was read
+}
+
+// archivedIndex returns the requests that built format6.gz, and its content. The first part was merged into
+// pages, the second was followed by a dump, the third by a checkpoint, and the last is only in the log.
+func archivedIndex() (parts [4][]wire.Request, m model) {
+	parts[0], m = archived(formatTags)
+	ver := ids.MakeVersion(2, 100)
+	add := func(part int, kind wire.EntryKind, c ids.ChunkID, b ids.Block, n int, val uint64) {
+		ver++
+		q := wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c, Block: b, Count: uint32(n), Version: ver}
+		if kind == wire.EntryData {
+			q = put(c, b, n, ver, val)
+		}
+		q.Epoch = 2
+		parts[part] = append(parts[part], q)
+		for i := range n {
+			m[blockID{c, b + ids.Block(i)}] = state{kind, ver, val + uint64(i)}
+		}
+	}
+	add(0, wire.EntryData, 3, 0, pageBlocks, 5000)
+	add(0, wire.EntryZero, 3, pageBlocks, pageBlocks, 0)
+	for part := 1; part < len(parts); part++ {
+		b, val := ids.Block(10*part), uint64(10000*part)
+		add(part, wire.EntryZero, 1, 50+b, 3, 0)
+		add(part, wire.EntryData, 2, b, 3, encrypted|val)
+		add(part, wire.EntryData, 3, b, 2, val+100)
+		add(part, wire.EntryData, 3, pageBlocks+b/2, 1, val+200)
+	}
+	return parts, m
+}
+
+// storeOfFormat6 opens the fixture from its checkpoint.
+func storeOfFormat6(t testing.TB) *Store {
+	t.Helper()
+	s, err := Open(Config{Disk: unpack(t, "testdata/format6.gz"), BootID: "boot-2", Rebuilding: func(int, int) { t.Fatal("the checkpoint is not used") }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestOpenStoreOfFormat6(t *testing.T) {
+	if rep, err := Inspect(unpack(t, "testdata/format6.gz"), nil); err != nil || len(rep.Damage) > 0 || rep.FormatVersion != formatIndex || rep.IndexSegments == 0 {
+		t.Fatalf("%+v, %v", rep, err)
+	}
+	s := storeOfFormat6(t)
+	forms, deltas, tagged := map[form]bool{}, 0, false
+	for _, c := range s.allChunks() {
+		for _, p := range c.pages {
+			forms[p.form] = true
+		}
+		deltas, tagged = deltas+len(c.regions[0].deltas), tagged || c.regions[0].tags != nil
+	}
+	if len(forms) != 4 || deltas != 27 || !tagged || s.idx.unsettled == 0 || s.Usage().ReplayedBytes == 0 {
+		t.Errorf("it has pages of the forms %v and %d deltas, %d of them unsettled; with tags: %v", forms, deltas, s.idx.unsettled, tagged)
+	}
+	_, want := archivedIndex()
+	verify(t, s, want, 2, "as it came")
+	if why := figures(s); why != "" || s.Incarnation() != 1 {
+		t.Errorf("incarnation %d; %s", s.Incarnation(), why)
+	}
 }
