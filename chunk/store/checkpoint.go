@@ -158,7 +158,7 @@ func (s *Store) stepCheckpoint() error {
 
 func (s *Store) cutCheckpoint() error {
 	k, j := &s.ckpt, &s.journal
-	if !j.complete || len(s.leaving) > 0 || !s.areaHasRoom(maxWriteBytes) {
+	if !j.complete || len(s.leaving) > 0 || !s.areaHasRoom(s.writeBytes()) {
 		return nil
 	}
 	if j.endPiece(); !s.placeJournal() {

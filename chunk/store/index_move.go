@@ -73,7 +73,7 @@ func (s *Store) moveState() (state string, blocked bool) {
 	switch lacks := s.moveLacks(); {
 	case x.own && x.external == nil, !x.own && !s.mayMove.Load():
 		return "", false
-	case s.starved && (!x.own || x.noSpace):
+	case s.starved && (!x.own || !s.roomToMerge()):
 		return fmt.Sprintf("needs %s of free space in the file system under the store", ids.FormatSize(lacks)), true
 	case !x.own && lacks > 0:
 		return fmt.Sprintf("needs %s less data in the store", ids.FormatSize((lacks+1<<20-1)>>20<<20)), true

@@ -325,6 +325,30 @@ func TestFullStoreKeepsTakingOverwrites(t *testing.T) {
 	}
 }
 
+// Merges between two ticks fill the free segments with garbage. Only a checkpoint frees it, so they must leave
+// room for one.
+func TestMergesLeaveRoomForACheckpoint(t *testing.T) {
+	for _, segment := range []int64{testSeg, 1 << 20} {
+		d := disk.NewMem(offset(logStart) + 14*segment)
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: segment, OwnIndex: true}); err != nil {
+			t.Fatal(err)
+		}
+		x := newSparse(t, d, 32, Config{IndexBytes: 100})
+		x.tagged = encrypted
+		x.fillUp()
+		x.step(10)
+		for range 600 {
+			x.ver++
+			x.s.Submit([]*wire.Request{{Kind: wire.Zero, Volume: 1, Chunk: 1, Block: 100, Count: 10, Version: x.ver}}, newInbox())
+		}
+		if len(x.s.area.segs) < 4 || len(x.s.free) >= reserveWrites {
+			t.Fatalf("the index has taken %d segments and left %d: the test shows nothing", len(x.s.area.segs), len(x.s.free))
+		}
+		x.overwrite(10, 1)
+		x.verify()
+	}
+}
+
 // An idle store stops writing.
 func TestIndexComesToRest(t *testing.T) {
 	x := newSparse(t, formatOwn(t, 80), 8, Config{IndexBytes: 4 << 10})

@@ -25,7 +25,6 @@ const (
 // merger is the state of the merges.
 type merger struct {
 	merges  int // waiting for their pages
-	noSpace bool
 	scratch []byte
 
 	// rewrites are merged at a limited pace, whatever their deltas take, unless they no longer need it.
@@ -45,7 +44,7 @@ func (x *index) deltaBudget() int64 {
 func (x *index) full() bool {
 	most := x.limit
 	switch {
-	case x.own && x.noSpace, !x.own && x.external == nil:
+	case x.own && !x.s.roomToMerge(), !x.own && x.external == nil:
 		return false
 	case x.failing():
 		most += (unsavedLimits - 1) * min(x.limit, DefaultIndexBytes)
@@ -101,8 +100,13 @@ func (s *Store) mayMerge() bool {
 	if !x.own {
 		return x.external != nil && x.external.takesPages(s)
 	}
-	x.noSpace = !s.areaHasRoom(maxRegionBytes)
-	return !x.noSpace && len(s.area.queue) < areaBacklog
+	return s.roomToMerge() && len(s.area.queue) < areaBacklog
+}
+
+// roomToMerge reports whether the area has room for a region. Merges leave the last segment that the area may
+// take to the journal, because only a checkpoint frees their garbage.
+func (s *Store) roomToMerge() bool {
+	return len(s.free) > reserveSystem+1 || len(s.free) > reserveSystem && s.areaFits(maxRegionBytes)
 }
 
 // mergeRegions starts the merges that are due.
