@@ -31,6 +31,9 @@ const (
 	// A store with a low write rate takes a checkpoint earlier, which keeps its next recovery short too.
 	lateCheckpointAfter = 30 * time.Second
 	lateCheckpointBytes = 8 << 20
+	// A replay merges no deltas, and a short log of trims can have many. So a checkpoint is also due when
+	// they would take a third of the deltas' memory, and at least minMarkMemory.
+	minMarkMemory = 1 << 20
 )
 
 // root identifies a checkpoint. It is a record in the log and is repeated in segment heads.
@@ -89,6 +92,9 @@ func (s *Store) checkpointLag() int64 { return s.logged - s.ckpt.loggedBefore }
 
 // checkpointDue reports whether enough has been logged since the last checkpoint, or whether one would free space.
 func (s *Store) checkpointDue() bool {
+	if s.idx.markMemory >= max(s.idx.deltaBudget()/3, minMarkMemory) {
+		return true
+	}
 	lag := s.checkpointLag()
 	late := s.stepped-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes
 	if x := s.idx.external; !s.idx.own {
@@ -175,7 +181,7 @@ func (s *Store) cutCheckpoint() error {
 	from = min(from, s.lsn-1) // an empty batch stays open
 	s.area.filling = false
 	k.phase, k.root, k.writes = checkpointWriting, root{own: true, from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
-	k.frees, k.loggedBefore = s.area.takeUnused(), s.logged
+	k.frees, k.loggedBefore, s.idx.markMemory = s.area.takeUnused(), s.logged, 0
 	return nil
 }
 

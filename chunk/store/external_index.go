@@ -291,7 +291,7 @@ func (e *externalIndex) checkpointDue(lag int64, late bool, every int64) bool {
 
 // beginCheckpoint lists the regions that the checkpoint must merge. The open batch will be replayed in full.
 func (e *externalIndex) beginCheckpoint(s *Store) {
-	s.ckpt.root.from, s.ckpt.loggedBefore = s.lsn-1, s.logged
+	s.ckpt.root.from, s.ckpt.loggedBefore, s.idx.markMemory = s.lsn-1, s.logged, 0
 	s.idx.rewriteLater(s.idx.changed, (*region).needsMerge)
 }
 

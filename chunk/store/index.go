@@ -31,6 +31,7 @@ type index struct {
 
 	deltaMemory    int64
 	unsettled      uint64    // deltas
+	markMemory     int64     // of the deltas for marks that were added since the last checkpoint began
 	changed        []*region // those that need a merge, oldest first; may include some that do not
 	droppedChanged int       // at most so many of them were dropped
 	merger

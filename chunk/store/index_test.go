@@ -283,6 +283,26 @@ func TestIndexMemoryStaysWithinItsSetting(t *testing.T) {
 	}
 }
 
+// A trim takes few bytes of the log, but one delta for each block, and the replay merges none.
+func TestReplayOfTrimsStaysWithinMemory(t *testing.T) {
+	const limit = 4 << 20
+	inBothPlaces(t, 0, limit, func(t *testing.T, p *paged) {
+		p.checkpoint()
+		p.s.cfg.CheckpointBytes = 0
+		for c := range ids.ChunkID(4096 / chunkPages) {
+			var qs []*wire.Request
+			for n := range ids.Block(chunkPages) {
+				qs = append(qs, &wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Block: n * pageBlocks, Count: pageBlocks - 1, Version: 1})
+			}
+			p.s.Submit(qs, newInbox())
+			p.step(1)
+		}
+		if p.reopen(testBoot); p.s.idx.existing != 4096 || p.s.idx.deltaMemory > limit {
+			t.Errorf("the deltas of %d pages take %d bytes", p.s.idx.existing, p.s.idx.deltaMemory)
+		}
+	})
+}
+
 // The index of a full store gets little memory, so it is merged all the time.
 func TestFullStoreKeepsTakingOverwrites(t *testing.T) {
 	rounds := 8

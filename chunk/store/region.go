@@ -186,7 +186,9 @@ func (x *index) put(r *region, i int, w *pageChange, unsettled blockSet) {
 			x.s.setBlob(r, blob{})
 		}
 	} else {
-		x.splice(r, lo, hi, int(w.n), w.tags != nil)
+		if x.splice(r, lo, hi, int(w.n), w.tags != nil); w.kind != kindData {
+			x.markMemory += int64(w.n) * deltaBytes
+		}
 		for j := range w.n {
 			d := &r.deltas[lo+int(j)]
 			d.set(w.entryAt(j))
