@@ -22,6 +22,9 @@ func (s *Store) stock() int {
 	return max(s.least(), (len(s.segs)-len(s.free)-len(s.unallocated))/6)
 }
 
+// understocked reports whether the disk cannot allocate the stock.
+func (s *Store) understocked() bool { return s.starved && len(s.free) < s.stock() }
+
 func (s *Store) least() int {
 	usable := s.super.segBlocks - s.headBlocks() - 1
 	return reserveWrites + 2 + int((wire.MaxIO+usable-1)/usable)
@@ -39,7 +42,7 @@ func (s *Store) room() wire.Room {
 	switch limit := s.dataLimit(); {
 	case s.starved && !s.roomFor(1, reserveWrites) && !s.spaceMayFree():
 		return wire.RoomNoWrites
-	case s.live >= limit, s.idx.short(), s.idx.directoryRoom() == 0, s.starved && len(s.free) < s.stock():
+	case s.live >= limit, s.idx.short(), s.idx.directoryRoom() == 0, s.understocked():
 		return wire.RoomInPlace
 	case s.live >= limit-s.overwriteReserve():
 		return wire.RoomShadow

@@ -54,16 +54,16 @@ func (s *Store) beginMove() {
 
 // moveLacks returns how many bytes would have to be freed for the index to fit, in the store or under it.
 func (s *Store) moveLacks() uint64 {
+	segment := uint64(offset(s.super.segBlocks))
+	if s.understocked() { // a complete stock is many times the index
+		return uint64(s.stock()-len(s.free)) * segment
+	}
 	perBlock := uint64(entryBytes)
 	if s.super.format >= formatTags {
 		perBlock += tagBytes
 	}
-	size, segment := s.live*perBlock+uint64(s.idx.existing)*directoryEntryBytes, uint64(offset(s.super.segBlocks))
-	segments := uint32(size/segment) + 2
-	if s.starved {
-		return uint64(segments) * segment
-	}
-	fits := s.super.dataBlocks(s.headBlocks(), segments) * 15 / 16
+	size := s.live*perBlock + uint64(s.idx.existing)*directoryEntryBytes
+	fits := s.super.dataBlocks(s.headBlocks(), uint32(size/segment)+2) * 15 / 16
 	return (s.live - min(s.live, fits)) * blockBytes
 }
 
@@ -73,7 +73,7 @@ func (s *Store) moveState() (state string, blocked bool) {
 	switch lacks := s.moveLacks(); {
 	case x.own && x.external == nil, !x.own && !s.mayMove.Load():
 		return "", false
-	case s.starved && (!x.own || !s.roomToMerge()):
+	case s.understocked() && (!x.own || !s.roomToMerge()):
 		return fmt.Sprintf("needs %s of free space in the file system under the store", ids.FormatSize(lacks)), true
 	case !x.own && lacks > 0:
 		return fmt.Sprintf("needs %s less data in the store", ids.FormatSize((lacks+1<<20-1)>>20<<20)), true

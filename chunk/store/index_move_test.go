@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -131,6 +132,33 @@ func TestStoreTooFullToMove(t *testing.T) {
 			x.finishMove()
 		})
 	}
+}
+
+// A store learns that its file system has space again only when it allocates a segment, and it allocates none
+// while it has enough free ones. Those are enough for the index too.
+func TestMoveAfterADropOnAFullFileSystem(t *testing.T) {
+	m := formatOld(t, 80)
+	x := newSparse(t, m, 32, Config{Disk: newThin(t, m, 40), Pages: newMemPages(), IndexBytes: 1000})
+	x.fillUp()
+	mustOK(t, x.ask(wire.Request{Kind: wire.Drop, Volume: 1, Chunk: 1}))
+	x.want = nil
+	x.until("the store has its free segments", x.s.stocked)
+	x.finishMove()
+}
+
+func TestMoveAsksForEnoughOfTheFileSystem(t *testing.T) {
+	m := formatOld(t, 80)
+	d := newThin(t, m, 40)
+	x := newSparse(t, m, 32, Config{Disk: d, Pages: newMemPages(), IndexBytes: 1000})
+	x.fillUp()
+	x.s.MoveIndex()
+	x.step(20)
+	lacks := x.s.moveLacks()
+	if u := x.s.Usage(); !u.IndexMoveBlocked || !strings.Contains(u.IndexMove, ids.FormatSize(lacks)) {
+		t.Fatalf("%d bytes are lacking: %+v", lacks, u)
+	}
+	d.room += int(lacks / testSeg)
+	x.finishMove()
 }
 
 // The fullest store that may move its index still takes overwrites afterwards.
