@@ -294,6 +294,44 @@ func dropsOutliveCheckpoints(t *testing.T, p *paged) {
 	}
 }
 
+// lateArea holds the writes of the index area.
+type lateArea struct {
+	*disk.Mem
+	s    *Store
+	held []*disk.Op
+}
+
+func (d *lateArea) Submit(op *disk.Op) {
+	if op.Kind == disk.Write && d.s.segOf(uint64(op.Off/blockBytes)).state == segIndex {
+		d.held = append(d.held, op)
+		return
+	}
+	d.Mem.Submit(op)
+}
+
+// The same holds for a store's first checkpoint, between its cut and its root.
+func TestDropsOutliveACheckpointInProgress(t *testing.T) {
+	p := newOwn(t, 1<<60, 0)
+	p.write(2, 0, 40, 500)
+	d := &lateArea{Mem: p.d, s: p.s}
+	p.s.disk = d
+	if p.step(1); len(d.held) != 1 || p.s.ckpt.phase != checkpointWriting || len(p.s.roots) > 0 {
+		t.Fatalf("the checkpoint is in phase %d: the test shows nothing", p.s.ckpt.phase)
+	}
+	mustOK(t, ask(p.s, wire.Request{Kind: wire.Drop, Volume: 1, Chunk: 2}))
+	for i := range 10 {
+		p.write(1, 0, 40, uint64(1000*i))
+		p.step(3)
+	}
+	p.s.disk = p.d
+	if p.d.Submit(d.held[0]); len(p.s.roots) != 1 {
+		t.Fatal("the checkpoint has not ended")
+	}
+	if p.kill(); p.s.Usage().LiveBytes != 40*blockBytes {
+		t.Errorf("the dropped chunk is back: %+v", p.s.Usage())
+	}
+}
+
 // No checkpoint begins while a dropped volume is being removed from the index. It would contain
 // pages of that volume although it follows the drop.
 func TestCheckpointWaitsForDropToFinish(t *testing.T) {

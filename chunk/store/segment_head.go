@@ -171,6 +171,9 @@ func (s *Store) pruneDrops() {
 	for _, r := range s.roots {
 		oldest = min(oldest, r.from+1)
 	}
+	if k := &s.ckpt; k.on && k.phase != checkpointUncut { // its root may not be among them yet
+		oldest = min(oldest, k.root.from+1)
+	}
 	for _, g := range s.segs {
 		if g.gen != 0 {
 			oldest = min(oldest, g.gen)
