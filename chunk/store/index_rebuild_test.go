@@ -67,6 +67,25 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 	}
 }
 
+// An Open that has to free segments does background work, which may find the damage. The caller learns of it as
+// at any later time.
+func TestDamageFoundWhileOpenFreesSegments(t *testing.T) {
+	x := newSparse(t, formatOwn(t, 16), 4, Config{})
+	x.add(10)
+	mustOK(t, x.ask(put(9, 0, 1, 1, 1)))
+	x.evictAll()
+	page := x.s.chunkOf(1, 9, 0).regions[0].blob.off
+	mustOK(t, x.ask(wire.Request{Kind: wire.Drop, Volume: 1, Chunk: 9})) // the next Open has to fetch the page again
+	x.d.Flip(page, 1)
+	x.cfg.Disk = newThin(t, x.d, 3)
+	if x.open(); !x.s.IndexDamaged() {
+		t.Fatalf("the damage is not reported: %+v", x.s.Usage())
+	}
+	x.cfg.Disk = nil
+	x.open()
+	x.verify()
+}
+
 // wantWrittenOnce checks that the area of a store that was just rebuilt has all pages, and no garbage.
 func wantWrittenOnce(t *testing.T, s *Store) {
 	t.Helper()

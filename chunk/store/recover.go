@@ -473,6 +473,9 @@ func (s *Store) replenish() error {
 			break // nothing more can be freed
 		}
 	}
+	if s.failed == errPage { // the caller of Open learns of it from IndexDamaged, as at any later time
+		return nil
+	}
 	return s.failed
 }
 
