@@ -307,7 +307,6 @@ type localLink struct {
 	p      *peer
 	n      *node
 	closed bool
-	tap    wire.Sink // receives the replies to a checker request
 }
 
 func (l *localLink) send(reqs []*wire.Request) {
@@ -319,11 +318,7 @@ func (l *localLink) send(reqs []*wire.Request) {
 
 // Replies implements wire.Sink.
 func (l *localLink) Replies(rs []*wire.Reply) {
-	if l.tap != nil {
-		l.tap.Replies(rs)
-		return
-	}
-	if l.closed || l.p.a.dead {
+	if rs = l.n.forGateway(rs); len(rs) == 0 || l.closed || l.p.a.dead {
 		return
 	}
 	l.p.replies(1, rs)

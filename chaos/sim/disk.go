@@ -28,6 +28,8 @@ type faultyDisk struct {
 	failFor   time.Duration // delay from that failure to the restart of the process
 	rot       Kind          // corruption to apply to the next write, or ""
 	sick      sickness
+	grown     bool // the store sees all of mem
+	inspected bool // a checker is waiting, so reads of the index complete at once
 }
 
 var (
@@ -36,7 +38,12 @@ var (
 )
 
 // Size implements disk.Disk.
-func (d *faultyDisk) Size() int64 { return d.mem.Size() }
+func (d *faultyDisk) Size() int64 {
+	if d.grown {
+		return d.mem.Size()
+	}
+	return d.mem.Size() - growthBytes
+}
 
 // Close implements disk.Disk.
 func (d *faultyDisk) Close() error { return nil }
@@ -53,6 +60,13 @@ func (d *faultyDisk) Submit(op *disk.Op) {
 	if d.now {
 		op.Done(d.apply(op))
 		return
+	}
+	if d.readsIndex(op) {
+		if d.inspected {
+			op.Done(d.direct(op))
+			return
+		}
+		d.countFetch()
 	}
 	if op.Kind == disk.Sync && d.w.chance(2) && !d.failNext {
 		d.apply(&disk.Op{Kind: disk.Sync})
@@ -124,8 +138,8 @@ func (d *faultyDisk) rotten(op *disk.Op, kind Kind) error {
 		return nil
 	}
 	wrong := *op
-	blocks := d.mem.Size() / 4096
-	wrong.Off = min((int64(d.w.rng.Int64N(blocks-16))+16)*4096, d.mem.Size()-length(op))
+	blocks := d.Size() / 4096
+	wrong.Off = min((int64(d.w.rng.Int64N(blocks-16))+16)*4096, d.Size()-length(op))
 	return d.apply(&wrong)
 }
 
@@ -137,15 +151,21 @@ func length(op *disk.Op) int64 {
 	return n
 }
 
-// apply performs op on the underlying memory disk.
-func (d *faultyDisk) apply(op *disk.Op) (err error) {
+// direct performs op on the underlying memory disk, without any fault.
+func (d *faultyDisk) direct(op *disk.Op) (err error) {
+	o := *op
+	o.Done = func(e error) { err = e }
+	d.mem.Submit(&o)
+	return err
+}
+
+// apply performs op as the disk's sickness allows.
+func (d *faultyDisk) apply(op *disk.Op) error {
 	if op.Kind == disk.Discard && d.sick.ignoresDiscards {
 		d.w.reached["discard ignored"]++
 		return nil
 	}
-	o := *op
-	o.Done = func(e error) { err = e }
-	d.mem.Submit(&o)
+	err := d.direct(op)
 	if err == nil && op.Kind == disk.Read && d.misreads(op.Off, length(op)) {
 		return d.misread(op)
 	}

@@ -23,15 +23,6 @@ const (
 	checkpointBytes = 512 << 10
 )
 
-// indexBytes returns the size of the stores' index caches. In every seventh seed they hold two pages,
-// so that most requests are parked or deferred.
-func (w *world) indexBytes() int64 {
-	if w.cfg.Seed%7 == 3 {
-		return 2 * store.TaggedPageBytes
-	}
-	return 64 << 10
-}
-
 // readCache returns a small cache in every seventh seed. Stores then read past their disk's.
 func (w *world) readCache() *blockcache.Cache {
 	if w.cfg.Seed%7 != 5 {
@@ -66,7 +57,7 @@ func (n *node) reportMarks() {
 			}
 		})
 	}
-	if n.w.shape.rot || !n.w.chance(15) {
+	if n.w.shape.rot || !n.w.chance(15) || n.indexState.damaged {
 		return
 	}
 	if len(n.images) == maxImages {
@@ -110,6 +101,7 @@ func (n *node) restore(f Fault, then func()) {
 		n.stop(99)
 		n.disk.mem, n.pages = im.mem.Crash(0, 100), &savedPages{n: n, keys: clonePages(im.pages)}
 		n.boot += int(f.Arg >> 16 & 1)
+		n.indexState = indexState{}
 		clear(n.forgot)
 		for range f.Arg >> 20 & 3 {
 			if _, err := n.open(); err != nil {
@@ -252,9 +244,6 @@ func (p *savedPages) Load(at uint64, prefix string, f func(sp store.SavedPage, n
 	for _, k := range slices.Sorted(maps.Keys(p.keys)) {
 		if !strings.HasPrefix(k, prefix) {
 			continue
-		}
-		if prefix != "" {
-			p.n.w.reached["index summary loaded"]++
 		}
 		vs := p.keys[k]
 		last := vs[len(vs)-1].at

@@ -51,6 +51,7 @@ import (
 //   - In runs with sick disks, a block is corrupted permanently only on one disk, and only while it has
 //     another replica in sync, which is not given up for being offline. All other faults of such
 //     disks pass.
+//   - An index is damaged on purpose only in runs without corruption, because its rebuild needs the log.
 type Kind string
 
 // The fault kinds. Their values appear in replay files.
@@ -188,6 +189,7 @@ type shape struct {
 	snapshots  int           // at a time; 0: fewSnapshots
 	imageCache bool          // clones read through their host's image cache
 	largeDisks bool          // twice the usual size
+	oldStores  bool          // every store is formatted with its index on the system disk
 	fewLayers  bool          // one host limits the volume to wire.FewLayers layers
 	think      time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
 }

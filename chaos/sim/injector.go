@@ -99,13 +99,18 @@ func (in *injector) begun(n int) {
 		if in.w.sick != nil {
 			f = in.w.sick.aim(f)
 		}
-		if !in.w.cfg.unfair && !in.fair(f) {
-			continue
-		}
-		in.count(f)
-		in.w.note("fault", string(f.Kind), f.String, uint64(f.Host), uint64(f.For))
-		in.do(f)
+		in.inject(f)
 	}
+}
+
+// inject injects a fault, unless that would be unfair.
+func (in *injector) inject(f Fault) {
+	if !in.w.cfg.unfair && !in.fair(f) {
+		return
+	}
+	in.count(f)
+	in.w.note("fault", string(f.Kind), f.String, uint64(f.Host), uint64(f.For))
+	in.do(f)
 }
 
 func (in *injector) count(f Fault) {

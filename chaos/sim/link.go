@@ -185,7 +185,6 @@ type conn struct {
 	clientGone bool // no replies are delivered; requests in toServer still arrive
 	serverDead bool
 
-	tap                wire.Sink // receives the replies to a checker request
 	toServer           []*wire.Request
 	toClient           []*wire.Reply
 	serverBusy, comeIn bool // a delivery is in progress
@@ -260,11 +259,7 @@ func (c *conn) arriveServer(in time.Duration) {
 
 // Replies implements wire.Sink for the store's replies.
 func (c *conn) Replies(rs []*wire.Reply) {
-	if c.tap != nil {
-		c.tap.Replies(rs)
-		return
-	}
-	if c.clientGone || c.serverDead {
+	if rs = c.l.n.forGateway(rs); len(rs) == 0 || c.clientGone || c.serverDead {
 		return
 	}
 	for _, r := range rs {

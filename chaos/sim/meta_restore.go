@@ -196,7 +196,9 @@ func (w *world) trust(v *pb.Volume) bool {
 		})
 	}
 	for _, n := range w.nodes {
-		has, err := n.store.Survey(ids.VolumeID(v.Id), 0)
+		var has *pb.StoreSurvey
+		var err error
+		n.immediately(func() { has, err = n.store.Survey(ids.VolumeID(v.Id), 0) })
 		if err != nil {
 			w.violate("sim", "cannot survey %s: %v", n.name, err)
 		}
@@ -227,9 +229,10 @@ type blockLister struct {
 }
 
 // Versions implements survey.BlockLister.
-func (b blockLister) Versions(st *survey.Store, chunk uint64, layer uint32) ([]uint64, error) {
+func (b blockLister) Versions(st *survey.Store, chunk uint64, layer uint32) (versions []uint64, err error) {
 	n := b.w.nodes[slices.IndexFunc(b.w.nodes, func(n *node) bool { return n.id == st.ID })]
-	return n.store.SurveyBlocks(b.volume, ids.ChunkID(chunk), ids.LayerID(layer))
+	n.immediately(func() { versions, err = n.store.SurveyBlocks(b.volume, ids.ChunkID(chunk), ids.LayerID(layer)) })
+	return versions, err
 }
 
 // findHeader looks for a volume's encryption header as a host does.

@@ -37,8 +37,9 @@ type sickness struct {
 	from, to int64         // the bytes whose reads go wrong
 	delay    time.Duration // of a slow operation
 
-	badReadAt time.Duration // when a read last failed, or returned wrong data
-	damaged   bool          // it has had a corrupt block, or its store was sent poison
+	badReadAt    time.Duration // when a read last failed, or returned wrong data
+	damaged      bool          // it has had a corrupt block, or its store was sent poison
+	indexMisread bool          // a read of the index has gone wrong
 
 	ignoresDiscards bool
 	used            bool // it is full of old data when it is formatted
@@ -82,7 +83,7 @@ func (d *faultyDisk) misreads(off, n int64) bool {
 
 // misread fails a read, or flips a bit in each of its blocks.
 func (d *faultyDisk) misread(op *disk.Op) error {
-	d.sick.badReadAt = d.w.now
+	d.sick.badReadAt, d.sick.indexMisread = d.w.now, d.sick.indexMisread || d.readsIndex(op)
 	if d.sick.kind != garbleReads {
 		return status.Errorf(status.IO, "the disk failed: %w", syscall.EIO)
 	}
@@ -96,7 +97,7 @@ func (d *faultyDisk) misread(op *disk.Op) error {
 
 // usedDisk is full of old data. Its copies share its pages.
 var usedDisk = sync.OnceValue(func() *disk.Mem {
-	m, old := disk.NewMem(diskBytes), make([]byte, diskBytes)
+	m, old := disk.NewMem(diskBytes+growthBytes), make([]byte, diskBytes+growthBytes)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(old) // never fails
 	m.Submit(&disk.Op{Kind: disk.Write, Bufs: [][]byte{old}, Durable: true, Done: func(err error) {
 		if err != nil {

@@ -34,6 +34,7 @@ func sickDisks(seed uint64) Config {
 // sickSystemDisks is like sickDisks, but three in four of the sick disks are system disks.
 func sickSystemDisks(seed uint64) Config {
 	cfg, r := sickDisks(seed), rand.New(rand.NewPCG(seed, 5))
+	cfg.shape.oldStores = true
 	for i, f := range cfg.Faults {
 		if slices.Contains(sickKinds, f.Kind) && r.IntN(4) > 0 {
 			cfg.Faults[i].Kind = systemKinds[r.IntN(len(systemKinds))]
@@ -105,7 +106,8 @@ func testSickCrowdedDisk(t *testing.T, seeds int) {
 }
 
 func TestLongSickDisks(t *testing.T) {
-	testSickCoverage(t, 90, sickDisks, sickKinds, "block corrupted", "store not opened", "wait reported", "compaction on a sick disk", "discard ignored")
+	testSickCoverage(t, 90, sickDisks, sickKinds, "block corrupted", "store not opened", "wait reported", "compaction on a sick disk", "discard ignored",
+		"index page read from a sick disk")
 }
 
 func TestLongSickSystemDisks(t *testing.T) {

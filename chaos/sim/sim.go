@@ -25,6 +25,8 @@
 //	healing_host.go    whole heartbeats, maintenance sessions and the leader's repairs
 //	full_disk.go       stores without free space
 //	store_node.go      a chunk server process with its connections and its store
+//	store_index.go     where a store's index is; moving, damaging and rebuilding it
+//	store_growth.go    stores that grow while they serve
 //	gc.go              the stores' garbage collection
 //	link.go            a connection: ordered, cut at any request, stalled in one direction
 //	gateway.go         the gateway process, as chunk/gateway in virtual time
@@ -133,7 +135,7 @@ func Run(cfg Config) *Result {
 	r := &Result{Config: cfg, Shape: shape, Faults: w.faults.plan, Hash: w.hash, Stats: w.stats, Failure: w.failed, Trace: w.traces, reached: w.reached}
 	w.endProcesses()
 	for _, n := range w.nodes {
-		if n.disk.Size() == diskBytes {
+		if n.disk.mem.Size() == diskBytes+growthBytes {
 			mems.Put(n.disk.mem)
 		}
 	}
@@ -157,6 +159,9 @@ func (w *world) play() {
 		return
 	}
 	w.faults.heal()
+	for _, n := range w.nodes {
+		n.exposeIndexDamage()
+	}
 	if w.sick != nil {
 		w.sick.checkOverwrites()
 	}

@@ -2,6 +2,8 @@ package sim
 
 import (
 	"fmt"
+	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +19,7 @@ import (
 const (
 	segmentBlocks = 64
 	diskSegments  = 40
-	diskBytes     = (16 + diskSegments*segmentBlocks) * ids.BlockSize
+	diskBytes     = firstSegment + diskSegments*segmentBytes
 	nodeStepEvery = 100 * time.Millisecond
 	cluster       = "sim"
 )
@@ -53,6 +55,11 @@ type node struct {
 	markedAt    time.Duration // when the metadata last recorded the store's mark
 	formats     int           // number of incarnations issued
 
+	indexPlan  indexPlan
+	indexState indexState
+	growAt     int        // the client operation at which the store grows
+	tap        *replySink // receives the reply to a checker's request
+
 	forgot map[copyKey]bool // replicas that the metadata considers dropped
 }
 
@@ -65,6 +72,8 @@ func newNode(w *world, i int) *node {
 	if w.shape.sick {
 		n.disk.sick = sickness{ignoresDiscards: w.chance(2), used: w.chance(2), badReadAt: -1}
 	}
+	n.indexPlan = drawIndexPlan(w, i)
+	n.growAt = n.planGrowth()
 	n.format()
 	return n
 }
@@ -72,13 +81,13 @@ func newNode(w *world, i int) *node {
 // format gives the node an empty disk with the next incarnation.
 func (n *node) format() {
 	n.formats++
-	n.forgot = map[copyKey]bool{}
+	n.forgot, n.indexState = map[copyKey]bool{}, indexState{}
 	switch {
 	case n.disk.mem != nil:
 	case n.w.shape.healing != nil:
-		n.disk.mem = disk.NewMem(unequalDisks[n.index/n.w.shape.hosts])
+		n.disk.mem = disk.NewMem(unequalDisks[n.index/n.w.shape.hosts] + growthBytes)
 	case n.w.shape.largeDisks:
-		n.disk.mem = disk.NewMem(2 * diskBytes)
+		n.disk.mem = disk.NewMem(2*diskBytes + growthBytes)
 	default:
 		n.disk.mem = mems.Get().(*disk.Mem)
 	}
@@ -89,7 +98,7 @@ func (n *node) format() {
 	n.pages = &savedPages{n: n, keys: map[string][]savedPage{}}
 	n.disk.now = true
 	err := store.Make(n.disk, store.Format{ID: n.id, Incarnation: ids.Incarnation(1000 * n.formats), Cluster: cluster,
-		SegmentBytes: segmentBlocks * ids.BlockSize})
+		SegmentBytes: segmentBytes, OwnIndex: n.indexPlan.own})
 	n.disk.now = false
 	if err != nil {
 		n.w.violate("sim", "cannot format %s: %v", n.name, err)
@@ -107,12 +116,18 @@ func (n *node) open() (*store.Store, error) {
 	n.disk.now = true
 	defer func() { n.disk.now = false }()
 	d, stage := n.stagedDisk()
+	wholeLog := false
 	s, err := store.Open(store.Config{Disk: d, Stage: stage, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.w.indexBytes(), Cache: n.w.readCache(), CheckpointBytes: checkpointBytes, SummaryPages: 1, Unreadable: unreadable, Clock: storeClock{n, n.life}})
-	if err == nil && n.index%2 == 0 { // the others have no summaries, and no fair queuing
+		Pages: n.pages, IndexBytes: n.indexPlan.bytes, Cache: n.w.readCache(), CheckpointBytes: checkpointBytes, Unreadable: unreadable, Clock: storeClock{n, n.life},
+		Rebuilding: func(_, _ int) { wholeLog = true }})
+	if err != nil {
+		return nil, err
+	}
+	if n.index%2 == 0 { // the others have no fair queuing
 		s.UpgradeFinished()
 	}
-	return s, err
+	n.openedIndex(s, wholeLog)
+	return s, nil
 }
 
 // storeClock is the store.Clock of one life of a node.
@@ -232,6 +247,10 @@ func (n *node) steps(life int) {
 		}
 		if n.pausedUntil <= n.w.now {
 			n.store.Step(n.w.now)
+			if !n.stepIndex() {
+				return
+			}
+			n.grow()
 			n.reportMarks()
 		}
 		n.steps(life)
@@ -324,30 +343,43 @@ func (n *node) submit(c wire.Sink, reqs []*wire.Request) {
 }
 
 // ask sends a checker's request to the store. It uses the connection of the attachment that sealed
-// the store last, because the store would refuse any other. The reply must not need disk I/O.
+// the store last, because the store would refuse any other. The reply must need no disk I/O
+// other than fetches of index pages.
 func (n *node) ask(a *attachment, q *wire.Request) *wire.Reply {
 	var got replySink
+	q.ID = checkerRequest
+	submit := func(c wire.Sink) {
+		n.tap = &got
+		n.immediately(func() { n.store.Submit([]*wire.Request{q}, c) })
+		n.tap = nil
+	}
 	for _, p := range a.peers {
 		switch {
 		case p.link != nil && p.link.n == n && p.link.conn != nil:
-			c := p.link.conn
-			n.pages.immediately(func() {
-				c.tap = &got
-				n.store.Submit([]*wire.Request{q}, c)
-				c.tap = nil
-			})
+			submit(p.link.conn)
 		case p.local != nil && p.local.n == n:
-			n.pages.immediately(func() {
-				p.local.tap = &got
-				n.store.Submit([]*wire.Request{q}, p.local)
-				p.local.tap = nil
-			})
+			submit(p.local)
 		}
 	}
 	if len(got) != 1 {
 		return &wire.Reply{Status: status.Internal, Detail: "the store did not reply"}
 	}
 	return got[0]
+}
+
+// checkerRequest is the ID of a checker's requests. No gateway reaches it.
+const checkerRequest = math.MaxUint64
+
+// forGateway returns the replies that are not for a checker. One that comes after ask has returned is dropped.
+func (n *node) forGateway(rs []*wire.Reply) []*wire.Reply {
+	i := slices.IndexFunc(rs, func(r *wire.Reply) bool { return r.ID == checkerRequest })
+	if i < 0 {
+		return rs
+	}
+	if n.tap != nil {
+		n.tap.Replies(rs[i : i+1])
+	}
+	return slices.Concat(rs[:i], n.forGateway(rs[i+1:]))
 }
 
 // replySink collects replies.
@@ -366,7 +398,7 @@ func (n *node) digest() uint64 {
 }
 
 // mems recycles the disks of finished runs, because a new one means clearing megabytes.
-var mems = sync.Pool{New: func() any { return disk.NewMem(diskBytes) }}
+var mems = sync.Pool{New: func() any { return disk.NewMem(diskBytes + growthBytes) }}
 
 func (n *node) picture() string {
 	if !n.up() {
