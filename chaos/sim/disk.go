@@ -103,6 +103,7 @@ func (d *faultyDisk) complete(op *disk.Op, life int, in time.Duration) {
 		}
 		d.pending = slices.DeleteFunc(d.pending, func(o *disk.Op) bool { return o == op })
 		op.Done(d.finish(op))
+		d.node.probeCheckpoint()
 	})
 }
 

@@ -21,6 +21,11 @@ const (
 	segmentBytes = segmentBlocks * ids.BlockSize
 	indexMagic   = "CAIRNIDX"
 
+	// One in so many checkpoints meets a crash. They are too short for the planned faults to hit.
+	crashedCheckpoints = 16
+	// One in so many disk operations during a checkpoint is followed by probeCheckpoint.
+	probedOperations = 8
+
 	// notPlanned is an operation that no run reaches.
 	notPlanned = math.MaxInt
 )
@@ -78,6 +83,9 @@ func (n *node) stepIndex() bool {
 		n.w.reached["index checkpoint on the disk"]++
 		x.checkpointed = n.disk.mem
 	}
+	if busy && !x.checkpointing && n.indexPlan.rng.IntN(crashedCheckpoints) == 0 {
+		n.crashAfter(0)
+	}
 	if x.checkpointing = busy; own && x.moving {
 		n.w.reached["index moved"]++
 		x.moving = false
@@ -102,12 +110,50 @@ func (n *node) moveIndex() {
 	n.indexState.moving = true
 	n.w.note(n.name, "index moves", func() string { return "" })
 	if r := n.indexPlan.rng; r.IntN(2) == 0 {
-		f := Fault{Kind: []Kind{KillStore, PowerHost}[r.IntN(2)], Host: n.index, For: 100 * ms, Arg: r.Uint64N(1 << 40)}
-		n.w.after(time.Duration(1+r.IntN(4))*nodeStepEvery+time.Duration(r.Int64N(int64(5*ms))), func() {
-			if n.w.faults.improvises() {
-				n.w.faults.inject(f)
-			}
-		})
+		n.crashAfter(1 + r.IntN(3))
+	}
+}
+
+// crashAfter kills the store or cuts its power, during the disk operations that follow so many further steps.
+func (n *node) crashAfter(steps int) {
+	r := n.indexPlan.rng
+	f := Fault{Kind: []Kind{KillStore, PowerHost}[r.IntN(2)], Host: n.index, For: 100 * ms, Arg: r.Uint64N(1 << 40)}
+	n.w.after(time.Duration(steps)*nodeStepEvery+time.Duration(r.Int64N(int64(3*ms))), func() {
+		if !n.w.faults.improvises() {
+			return
+		}
+		busy := n.up() && n.store.Checkpointing()
+		if n.w.faults.inject(f); busy && !n.up() {
+			n.w.reached["index checkpoint interrupted"]++
+		}
+	})
+}
+
+// probeCheckpoint sometimes opens what a power loss would leave of a store that is taking a checkpoint. That must
+// not need the whole log. It runs after each disk operation.
+func (n *node) probeCheckpoint() {
+	x, r, d := &n.indexState, n.indexPlan.rng, n.disk
+	if !x.checkpointing || !n.up() || !n.store.Checkpointing() || n.store.UsesPages() || n.mayLoseIndex() {
+		return
+	}
+	if !x.moving && (x.checkpointed != d.mem || r.IntN(probedOperations) > 0) {
+		return
+	}
+	lost := map[int64]bool{} // the segments that lose their unsynced writes
+	all := r.IntN(3) == 0
+	for off := int64(firstSegment); off < d.Size(); off += segmentBytes {
+		lost[off] = all || d.inIndex(off+ids.BlockSize)
+	}
+	left := d.mem.CrashKeeping(func(sector int64) bool {
+		off := sector * disk.SectorBytes
+		return !lost[off-(off-firstSegment)%segmentBytes]
+	})
+	wholeLog := false
+	_, err := store.Open(store.Config{Disk: left, BootID: "probe", Rebuilding: func(_, _ int) { wholeLog = true }})
+	if n.w.reached["index checkpoint probed"]++; err != nil {
+		n.w.violate("P3", "%s would not open after a power loss: %v", n.name, err)
+	} else if wholeLog {
+		n.w.violate("P3", "%s would have no checkpoint of its index after a power loss", n.name)
 	}
 }
 
