@@ -26,12 +26,14 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 		n.format()
 	}
 	var damage func()
-	damage = func() {
-		if n := w.nodes[0]; w.load.begun < 300 || len(n.disk.pending) > 0 {
-			w.after(ms, damage)
-		} else {
+	damage = func() { // repeatedly, because a merge may replace the pages before they are fetched
+		if w.reached["store stopped by its index"] > 0 || w.load.over() {
+			return
+		}
+		if n := w.nodes[0]; w.load.begun >= 300 && len(n.disk.pending) == 0 {
 			n.damageIndex()
 		}
+		w.after(10*ms, damage)
 	}
 	w.after(ms, damage)
 	if w.play(); w.failed != nil {
