@@ -22,12 +22,12 @@ func rotations(s shape, faults ...Fault) scenario {
 }
 
 // runRotations runs a trap with a few seeds, and with more until one merges downward. It returns the
-// counts of the merges.
+// counts of the merges. CAIRN_SIM_SEED chooses the first seed.
 func runRotations(t *testing.T, s scenario) (sum Stats) {
 	t.Helper()
 	least := uint64(envInt("CAIRN_SIM_ROTATIONS", 3))
 	for seed := uint64(0); seed < least || sum.MergedDown == 0 && seed < 3*least; seed++ {
-		r := s.run(seed + 1)
+		r := s.run(seed + uint64(envInt("CAIRN_SIM_SEED", 1)))
 		if r.Failure != nil {
 			report(t, r)
 		}
