@@ -246,7 +246,7 @@ func TestLostIndexPageStopsStore(t *testing.T) {
 		t.Fatalf("the page has %d versions, or is in memory", n)
 	}
 	p.pages.keys[key] = p.pages.keys[key][:1]
-	if r := ask(p.s, readOf(1, 0, 1, 0)); r.Status != status.Corrupt {
+	if r := ask(p.s, readOf(1, 0, 1, 0)); r.Status != status.Shutdown {
 		t.Fatalf("a read of it is answered %v", r.Err())
 	}
 	if u := p.s.Usage(); u.State == "ok" {

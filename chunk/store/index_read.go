@@ -14,7 +14,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-var errPage = status.Errorf(status.Corrupt, "an index page is damaged or missing: the index is rebuilt from the log when the store is opened again")
+// errPage tells a reader that the store will be back. Corrupt would mean that its block is damaged.
+var errPage = status.Errorf(status.Shutdown, "an index page is damaged or missing: the index is rebuilt from the log when the store is opened again")
 
 // pageSource is what is needed to read and decode some pages of a region without the lock.
 type pageSource struct {

@@ -49,7 +49,7 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 			}
 			c.harm(x)
 			if x.open(); !c.atOpen {
-				if r := x.ask(readOf(1, 0, pageBlocks, 0)); r.Status != status.Corrupt || !x.s.IndexDamaged() || calls > 0 {
+				if r := x.ask(readOf(1, 0, pageBlocks, 0)); r.Status != status.Shutdown || !x.s.IndexDamaged() || calls > 0 {
 					t.Fatalf("the read got %v, after %d reports of progress", r.Err(), calls)
 				}
 				x.open()

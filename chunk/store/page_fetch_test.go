@@ -387,7 +387,7 @@ func TestDamagedPageIsRebuilt(t *testing.T) {
 		e := newEvicted(t)
 		harm(e)
 		read, stat := e.send(readOf(1, 0, 1, 0)), e.send(wire.Request{Kind: wire.Stat, Volume: 1})
-		if e.step(30); !e.s.IndexDamaged() || read().Status != status.Corrupt || stat().Status != status.Corrupt {
+		if e.step(30); !e.s.IndexDamaged() || read().Status != status.Shutdown || stat().Status != status.Shutdown {
 			t.Fatalf("%s: the read got %v, and the request behind it %v", name, read(), stat())
 		}
 		e.d = e.d.Crash(1, 0)

@@ -8,12 +8,17 @@ import (
 // PlannedCapacity returns the capacity in bytes of a new store on a disk of size bytes, or the error
 // with which Make would refuse that disk. large is as in Format.
 func PlannedCapacity(size int64, large bool, fill Fill) (uint64, error) {
-	f := Format{ID: ids.StoreID{1}, Incarnation: 1, Large: large, Fill: fill}
+	return Format{Large: large, Fill: fill}.Capacity(size)
+}
+
+// Capacity is PlannedCapacity for any format. It ignores ID and Incarnation.
+func (f Format) Capacity(size int64) (uint64, error) {
+	f.ID, f.Incarnation = ids.StoreID{1}, 1
 	p, err := f.super(plannedDisk{size: size})
 	if err != nil {
 		return 0, err
 	}
-	s := Store{super: *p, level: fill}
+	s := Store{super: *p, level: f.Fill}
 	s.setCapacity()
 	return s.capacity * blockBytes, nil
 }

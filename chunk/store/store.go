@@ -86,7 +86,7 @@ type Usage struct {
 	RawBytes      uint64 // all segments
 	UsableBytes   uint64 // RoomBytes of the empty store
 	CapacityBytes uint64 // available for guest data
-	UsedBytes     uint64 // disk space of the segments in use, including the index
+	UsedBytes     uint64 // disk space of the log's segments in use
 	LiveBytes     uint64 // live guest data
 	RoomBytes     uint64 // available for new blocks; overwrites need none
 	RoomByMemory  bool   // RoomBytes is what LimitMemory allows
@@ -107,7 +107,7 @@ type Usage struct {
 	ReplayedBytes          uint64 // log replayed by Open after its checkpoint
 	CheckpointLag          uint64 // bytes of log since the last checkpoint began
 
-	IndexDiskBytes    uint64 // the index's part of UsedBytes; 0 if it is in Config.Pages
+	IndexDiskBytes    uint64 // disk space of the index, which CapacityBytes excludes; 0 if it is in Config.Pages
 	IndexWrittenBytes uint64 // written for it to the store's disk since Open
 	IndexMove         string // for users: how far MoveIndex has got, or what it needs; "" unless it is in progress
 	IndexMoveBlocked  bool   // it lacks space
@@ -391,7 +391,7 @@ func (s *Store) Usage() Usage {
 	u.DirectoryBytes = uint64(s.idx.charged()) * directoryEntryBytes
 	u.Segments, u.FreeSegments = len(s.segs), len(s.free)+len(s.unallocated)
 	for _, g := range s.segs {
-		if g.state != segFree {
+		if g.state != segFree && g.state != segIndex {
 			u.UsedBytes += uint64(g.tail) * blockBytes
 		}
 		if g.state == segClosed {
