@@ -32,7 +32,7 @@ func Create(cfg Config, id ids.StoreID) error {
 	if err := cfg.CheckLarge(); err != nil {
 		return err
 	}
-	form := store.Format{ID: id, Incarnation: 1, Cluster: cfg.Cluster, Large: cfg.Large, Fill: cfg.Fill}
+	form := cfg.format(id)
 	switch found.Content {
 	case NoFile:
 		return createFile(&cfg, form)
@@ -50,6 +50,10 @@ func Create(cfg Config, id ids.StoreID) error {
 		return errors.Join(store.Make(f, form), f.Close())
 	}
 	return status.Errorf(status.Exists, "cannot create a store at %s: it is not empty", cfg.Path)
+}
+
+func (c *Config) format(id ids.StoreID) store.Format {
+	return store.Format{ID: id, Incarnation: 1, Cluster: c.Cluster, Large: c.Large, Fill: c.Fill, OwnIndex: c.OwnIndex}
 }
 
 // createFile formats a store file under a temporary name and renames it, so that a crash leaves no

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -395,16 +396,14 @@ func TestPagesStartAndStopCompactors(t *testing.T) {
 	}
 }
 
-// After Prepare, a store has no log to replay and no page left for Close to write.
-func TestPrepareAvoidsReplay(t *testing.T) {
+// openFilled returns a store with 16 MiB of data, whose index is in Pages.
+func openFilled(t *testing.T) (*Store, Config) {
 	dir := t.TempDir()
 	cfg := Config{Path: filepath.Join(dir, "store"), SizeBytes: 256 << 20, Thin: true, Cluster: "c", Boot: "b", Dir: dir, Number: 1}
 	id := ids.NewStoreID()
 	must(t, Create(cfg, id))
 	s, err := Open(cfg, id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	data := bytes.Repeat([]byte{7}, ids.BlockSize)
 	for b := range ids.Block(16 << 20 / ids.BlockSize) {
 		k, ver := make(sink, 1), ids.MakeVersion(1, uint64(b+1))
@@ -413,19 +412,44 @@ func TestPrepareAvoidsReplay(t *testing.T) {
 			t.Fatal(r.Err())
 		}
 	}
-	s.Prepare(t.Context())
-	tables := len(s.pages.tables())
-	if err := s.Close(); err != nil || tables != 1 || len(s.pages.tables()) != 1 {
-		t.Fatalf("%d tables before Close, %d after it: %v", tables, len(s.pages.tables()), err)
-	}
-	if s, err = Open(cfg, id); err != nil {
-		t.Fatal(err)
-	}
+	return s, cfg
+}
+
+func opensWithoutReplay(t *testing.T, cfg Config, id ids.StoreID) {
+	t.Helper()
+	s, err := Open(cfg, id)
+	must(t, err)
 	if u := s.Usage(); u.ReplayedBytes > 1<<20 || u.LiveBytes != 16<<20 {
 		t.Errorf("%d bytes were replayed, and %d live", u.ReplayedBytes, u.LiveBytes)
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
+	must(t, s.Close())
+}
+
+// After Prepare, a store has no log to replay and no page left for Close to write.
+func TestPrepareAvoidsReplay(t *testing.T) {
+	s, cfg := openFilled(t)
+	s.Prepare(t.Context())
+	pages := s.pages.Load()
+	tables := len(pages.tables())
+	if err := s.Close(); err != nil || tables != 1 || len(pages.tables()) != 1 {
+		t.Fatalf("%d tables before Close, %d after it: %v", tables, len(pages.tables()), err)
+	}
+	opensWithoutReplay(t, cfg, s.ID())
+}
+
+func TestStoreWithMovedIndexNeedsNoDirectory(t *testing.T) {
+	s, cfg := openFilled(t)
+	s.MoveIndex()
+	for now := time.Duration(0); s.pages.Load() != nil; now += 100 * time.Millisecond {
+		must(t, s.Step(now))
+		s.Prepare(t.Context())
+	}
+	must(t, s.Close())
+	for _, cfg.Dir = range []string{cfg.Dir, t.TempDir()} { // the second is another machine's
+		opensWithoutReplay(t, cfg, s.ID())
+		if _, err := os.Stat(cfg.sideFile("pages")); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("the directory of pages: %v", err)
+		}
 	}
 }
 

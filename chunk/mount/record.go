@@ -1,7 +1,7 @@
 // Package mount opens a host's stores and manages the files that accompany them.
 //
-// A [Store] is a store in a file or on a device, together with its index pages ([Pages], in
-// Badger), its scrub progress, and a record of how far its log has advanced. The record detects an
+// A [Store] is a store in a file or on a device, together with its scrub progress, a record of how
+// far its log has advanced, and below format 6 its index pages ([Pages], in Badger). The record detects an
 // older copy of the store that was put in its place. The caller must give such a store a new
 // incarnation. The package also probes and creates stores, schedules scrubs, and remembers which
 // path held which store ([Inventory]).

@@ -58,10 +58,10 @@ func (s *Store) saveScrub() error {
 	if err != nil || s.scrub == (ScrubState{}) && changes == 0 {
 		return err
 	}
-	if err = linux.Replace(s.cfg.sideFile("scrub")+".json", b); err == nil {
+	if s.scrubErr = linux.Replace(s.cfg.sideFile("scrub")+".json", b); s.scrubErr == nil {
 		s.badSaved, s.badPause = changes, min(time.Duration(len(b))*time.Second/badSavePace, scrubSaveEvery)
 	}
-	return err
+	return s.scrubErr
 }
 
 // ScrubAge returns the time since the last complete pass ended. Before the first pass has ended, it
@@ -141,16 +141,17 @@ func (s *Store) stepScrub() error {
 	s.mu.Lock()
 	age := time.Since(s.scrubbed)
 	save := s.scrubbed.IsZero() || now.Running && age >= scrubSaveEvery || s.BadChanges() != s.badSaved && age >= s.badPause
+	failed := s.scrubErr
 	s.mu.Unlock()
 	switch {
-	case save:
+	case save || failed != nil && age >= time.Second:
 		s.adjustScrub()
 		return s.saveScrub()
 	case now.Running:
 	case st.Running:
-		return s.scrubFrom(st.Segment, max(st.Pace, 1<<20))
+		return errors.Join(failed, s.scrubFrom(st.Segment, max(st.Pace, 1<<20)))
 	case s.cfg.ScrubPace > 0 && (s.ScrubDue() || time.Since(time.Unix(0, st.Started)).Abs() >= cmp.Or(s.cfg.ScrubPeriod, scrubEvery)) && s.Usage().LiveBytes > 0:
-		return s.scrubFrom(0, s.cfg.ScrubPace)
+		return errors.Join(failed, s.scrubFrom(0, s.cfg.ScrubPace))
 	}
-	return nil
+	return failed
 }

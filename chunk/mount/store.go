@@ -48,6 +48,7 @@ type Config struct {
 	IndexBytes int64      // see store.Config
 	Large      bool       // see store.Format
 	Fill       store.Fill // likewise
+	OwnIndex   bool       // likewise
 
 	Cache *blockcache.Cache // see store.Config; used only where direct I/O is asynchronous
 
@@ -55,14 +56,15 @@ type Config struct {
 
 	NextRules func() (disk.Rules, bool) // see disk.Faulty.Follow; it also returns unchanged rules; nil if the rules are fixed
 
-	OnDisk func(*disk.File) // gets the disk before Open reads it, to see whether it responds; may be nil
+	OnDisk     func(*disk.File)   // gets the disk before Open reads it, to see whether it responds; may be nil
+	Rebuilding func(done, of int) // see store.Config
 }
 
 func (c *Config) sideFile(name string) string {
 	return filepath.Join(c.Dir, fmt.Sprintf("%s-%d", name, c.Number))
 }
 
-// Store is an open store with its disk, its index pages and its record.
+// Store is an open store with its disk and its side files.
 type Store struct {
 	*store.Store
 	cfg      Config
@@ -72,16 +74,18 @@ type Store struct {
 	faulty   *disk.Faulty // nil unless faults are injected
 	staging  *StageFile   // nil if unstaged is set
 	unstaged error
-	pages    *Pages
+	pages    atomic.Pointer[Pages] // nil if the index is on the store's disk
 	record   *record
 	older    string // why it may be an older copy and is not served; "" if trusted
 	saved    time.Time
-	moved    time.Duration         // time of the last Step at which the log had grown
+	stepped  sighting              // at the last Advance
+	moved    time.Duration         // time of the last one at which the log had grown
 	below    atomic.Pointer[Below] // nil if the store's space is reserved
 
 	mu       sync.Mutex // guards the fields below
 	scrub    ScrubState
 	scrubbed time.Time     // when scrub was last saved
+	scrubErr error         // the result
 	badSaved uint64        // BadChanges at that time
 	badPause time.Duration // from then until a change is saved; ≤ scrubSaveEvery
 }
@@ -130,18 +134,19 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	undo = append(undo, s.record.close)
-	if s.pages, err = OpenPages(cfg.sideFile("pages")); err != nil {
+	pages, err := s.openPages(label)
+	if err != nil {
 		return nil, err
 	}
-	undo = append(undo, s.pages.Close)
+	undo = append(undo, s.closePages)
 	bad, err := s.loadScrub()
 	if err != nil {
 		return nil, err
 	}
 	open := func() { // existing data must stay readable, even if that uses up the headroom
-		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: s.pages, Run: rand.Uint64() | 1,
+		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: pages, Run: rand.Uint64() | 1,
 			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: cfg.onUnreadable(id),
-			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position})
+			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position, Rebuilding: cfg.Rebuilding})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
@@ -150,6 +155,9 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if s.IndexDamaged() { // the next Open rebuilds it
+		return nil, s.Store.Close()
 	}
 	if s.readCache() != nil { // not earlier, because recovery reads ahead
 		f.BypassCache()
@@ -245,20 +253,31 @@ func (s *Store) seen() sighting {
 	return sighting{store: s.ID(), incarnation: s.Incarnation(), boot: s.Boot(), Position: s.Position()}
 }
 
-// Step drives the store's background work and updates its record.
+// Step is Advance and Record.
 func (s *Store) Step(now time.Duration) error {
+	s.Advance(now)
+	return s.Record()
+}
+
+// Advance drives the store's background work. It does not touch Config.Dir.
+func (s *Store) Advance(now time.Duration) {
 	s.Store.Step(now)
 	s.CheckDisk(now)
 	s.refreshBelow(now)
+	if seen := s.seen(); seen != s.stepped {
+		s.stepped, s.moved = seen, now
+	}
+}
+
+// Record updates the side files, and starts a scrub that is due. It waits for the disk under Config.Dir.
+// A call may overlap with Advance, but not with another one or with Close.
+func (s *Store) Record() error {
 	durable := time.Since(s.saved) >= recordDurably
-	if durable {
+	err := s.record.save(s.seen(), durable)
+	if durable && err == nil {
 		s.saved = time.Now()
 	}
-	seen := s.seen()
-	if seen != s.record.last() {
-		s.moved = now
-	}
-	return errors.Join(s.record.save(seen, durable), s.stepScrub())
+	return errors.Join(err, s.stepScrub(), s.removeUnusedPages())
 }
 
 // restsAfter is how long a store's log must stay unchanged before Step may be called less often.
@@ -275,7 +294,9 @@ func (s *Store) Prepare(ctx context.Context) {
 			return
 		}
 	}
-	s.pages.flush()
+	if p := s.pages.Load(); p != nil {
+		p.flush()
+	}
 }
 
 // Close closes the store, its disk and its side files.
@@ -285,5 +306,5 @@ func (s *Store) Close() error {
 	if err == nil && s.older == "" { // otherwise the next start would trust a suspect store
 		err = s.record.save(s.seen(), true)
 	}
-	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.staging.Close(clean), s.pages.Close(), s.record.close())
+	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.staging.Close(clean), s.removeUnusedPages(), s.closePages(), s.record.close())
 }

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -44,7 +43,7 @@ func Suitable(cfg Config, found Disk, dataBytes uint64) error {
 	if err := cfg.CheckLarge(); err != nil {
 		return err
 	}
-	capacity, err := store.PlannedCapacity(size, cfg.Large, cfg.Fill)
+	capacity, err := cfg.format(ids.StoreID{}).Capacity(size)
 	if err != nil {
 		return err
 	}
