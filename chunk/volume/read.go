@@ -181,7 +181,9 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			return
 		}
 		if k != status.NotFound {
-			rd.failedGen[pos] = r.gen
+			if k != status.Shutdown || r.readable() { // otherwise the read may wait for the store to return
+				rd.failedGen[pos] = r.gen
+			}
 			e.sendRead(rd)
 			return
 		}
@@ -263,8 +265,8 @@ func (e *Engine) splitRead(rd *read) {
 	p := rd.piece
 	middle := p.off - p.off%ids.BlockSize + uint64(half)*ids.BlockSize
 	rd.op.parts++
-	e.startRead(rd.c, piece{p.op, p.off, middle - p.off}, rd.first, half)
-	e.startRead(rd.c, piece{p.op, middle, p.off + p.n - middle}, rd.first+ids.Block(half), rd.count-half)
+	e.startRead(rd.c, piece{op: p.op, off: p.off, n: middle - p.off}, rd.first, half)
+	e.startRead(rd.c, piece{op: p.op, off: middle, n: p.off + p.n - middle}, rd.first+ids.Block(half), rd.count-half)
 	e.freeRead(rd)
 }
 

@@ -85,3 +85,19 @@ func TestReadRetriesReconnectedStore(t *testing.T) {
 	w.restart(1)
 	w.until("read", func() bool { return w.done[op] == nil })
 }
+
+// All stores stop to rebuild their indexes.
+func TestReadWaitsForStoresThatWillReturn(t *testing.T) {
+	w := filled(t, 4, 4)
+	for _, s := range w.stores {
+		s.tamper = func(q *wire.Request, r *wire.Reply) { *r = wire.Reply{Kind: q.Kind, ID: q.ID, Status: status.Shutdown} }
+	}
+	op := w.read(1)
+	if w.settleFor(time.Second); w.done[op] == nil {
+		w.fail("the read has ended")
+	}
+	for _, s := range w.stores {
+		s.tamper = nil
+	}
+	w.until("read", w.idle)
+}
