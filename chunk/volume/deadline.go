@@ -252,6 +252,9 @@ func (e *Engine) oldestWait() (age time.Duration, why string) {
 			note(j.fullAt, "write", func() string { return "its chunk to move off a full store" })
 		}
 	}
+	for _, s := range e.full.checks {
+		note(s.job.startedAt, "write", s.asked[0].name)
+	}
 	if j := e.inFlight.root.next; !e.inFlight.empty() {
 		for pos, r := range j.c.replicas {
 			if j.awaits(pos) {

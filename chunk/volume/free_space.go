@@ -60,7 +60,7 @@ func (e *Engine) plenty() wire.Room {
 // spaceCheck is a write for which the stores that are low on space are being queried.
 type spaceCheck struct {
 	job     *job
-	left    int        // outstanding replies
+	asked   []*replica // stores whose replies are outstanding
 	lacking []*replica // stores without space for the write
 }
 
@@ -83,9 +83,10 @@ func (e *Engine) findRoom(j *job) bool {
 			short = append(short, r)
 		}
 	}
-	if s.left = len(short); s.left == 0 {
+	if len(short) == 0 {
 		return true
 	}
+	s.asked, e.full.checks = slices.Clone(short), append(e.full.checks, s)
 	top := e.layers.top
 	for _, r := range short {
 		q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagNoData, Chunk: j.c.id, Layer: top, Chain: e.layers.chain, Block: j.first, Count: j.count}
@@ -95,7 +96,10 @@ func (e *Engine) findRoom(j *job) bool {
 			if rep.Status == status.OK && r.space.room > e.needs(j, top, rep.Entries) {
 				s.lacking = append(s.lacking, r)
 			}
-			if s.left--; s.left == 0 && e.state != Ended {
+			if s.asked = slices.DeleteFunc(s.asked, func(o *replica) bool { return o == r }); len(s.asked) > 0 {
+				return
+			}
+			if e.full.checks = slices.DeleteFunc(e.full.checks, func(o *spaceCheck) bool { return o == s }); e.state != Ended {
 				e.spaceChecked(s)
 			}
 		})
@@ -181,6 +185,7 @@ func (e *Engine) stillFull(r *replica) bool {
 
 // fullState holds the writes that wait for space. Its size is bounded by the operations in flight.
 type fullState struct {
+	checks []*spaceCheck // in progress
 	unsent []*job        // waiting for a move, for the exclusion of the only full store, or for a new key
 	jobs   []*job        // sent to a store that was full
 	at     time.Duration // when they were last sent

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -213,5 +214,18 @@ func TestFullStoreCanJoin(t *testing.T) {
 		w.fall(1)
 		w.until("in sync", w.allInSync)
 		w.same()
+	}
+}
+
+// A store that is low on space is slow to say which of a write's blocks it has.
+func TestWaitForSpaceCheckIsReported(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.e.replicas[1].space.room = wire.RoomInPlace
+	w.keep = func(i int, q *wire.Request) bool { return i == 1 && q.Kind == wire.Read }
+	w.write(1, 9)
+	w.until("the store is asked", func() bool { return len(w.kept) > 0 })
+	w.e.now += reportWaitAfter
+	if _, why := w.e.oldestWait(); !strings.Contains(why, w.e.replicas[1].name()) {
+		t.Errorf("the wait is reported as %q", why)
 	}
 }
