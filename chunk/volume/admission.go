@@ -90,9 +90,10 @@ func (e *Engine) admit(op *Op) {
 // piece is the part of an operation that fits into one request: bytes [off, off+n) of the volume,
 // all in one chunk.
 type piece struct {
-	op  *Op
-	off uint64
-	n   uint64
+	op      *Op
+	off     uint64
+	n       uint64
+	allZero bool // it is part of a write, but is stored as a zeroing (zero_blocks.go)
 }
 
 func (e *Engine) firstPiece(op *Op) (piece, bool) {
@@ -117,7 +118,10 @@ func (e *Engine) nextPiece(p piece) (piece, bool) {
 	} else if whole := stop - stop%ids.BlockSize; whole > off {
 		stop = whole
 	}
-	return piece{p.op, off, stop - off}, true
+	if p = (piece{op: p.op, off: off, n: stop - off}); e.dropsZeros(p.op) {
+		p = p.cutAtZeros()
+	}
+	return p, true
 }
 
 // blocks returns the piece's first block within its chunk and the number of blocks it touches.

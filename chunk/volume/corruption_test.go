@@ -148,7 +148,7 @@ func TestCorruptEverywhereFailsUntilOverwritten(t *testing.T) {
 			op := &Op{Kind: OpRead, Off: b * ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}
 			w.do(op, func(k status.Kind) { got[b] = k })
 		}
-		part := &Op{Kind: OpWrite, Off: 2*ids.BlockSize + 7, Len: 9, Data: make([]byte, 9)}
+		part := &Op{Kind: OpWrite, Off: 2*ids.BlockSize + 7, Len: 9, Data: ones(9)}
 		w.do(part, func(k status.Kind) { got[4] = k })
 		w.until("read", w.idle)
 		if got[2] != status.IO || got[4] != status.IO || got[0] != status.OK || got[1] != status.OK || got[3] != status.OK {

@@ -148,7 +148,7 @@ func TestOverdueRequestIsReported(t *testing.T) {
 		w := newWorld(t, 1)
 		w.addStores(1)
 		w.serving()
-		w.do(&Op{Kind: OpWrite, Len: 4096, Data: make([]byte, 4096)}, w.ok("write"))
+		w.do(&Op{Kind: OpWrite, Len: 4096, Data: ones(4096)}, w.ok("write"))
 		x := withLatency(w, func(int, *wire.Request) time.Duration { return never })
 		submit(w)
 		x.run(reportWaitAfter/2, func() bool { return true })
@@ -228,7 +228,7 @@ func TestAttachGoesOnWithoutDiskThatHangsAfterTheSeal(t *testing.T) {
 // The guest's requests wait during a handover, so its flush is one of theirs.
 func TestOverdueFlushOfHandoverIsReported(t *testing.T) {
 	w := drainable(t, 1, 1)
-	w.do(&Op{Kind: OpWrite, Len: 4096, Data: make([]byte, 4096)}, w.ok("write"))
+	w.do(&Op{Kind: OpWrite, Len: 4096, Data: ones(4096)}, w.ok("write"))
 	x := withLatency(w, func(int, *wire.Request) time.Duration { return never })
 	x.step(&HandOver{Host: "host-2"})
 	if x.run(reportWaitAfter, func() bool { return true }); x.e.Info().Oldest < reportWaitAfter {

@@ -41,9 +41,9 @@ func TestEpochEndCompletesEveryOperationOnce(t *testing.T) {
 			case 2:
 				op.Kind, op.FUA = OpWrite, true
 			case 3: // spans chunks, the later ones not allocated yet
-				op.Kind, op.Off, op.Len, op.Data = OpWrite, testChunk-ids.BlockSize, 2*testChunk, make([]byte, 2*testChunk)
+				op.Kind, op.Off, op.Len, op.Data = OpWrite, testChunk-ids.BlockSize, 2*testChunk, ones(2*testChunk)
 			case 4: // read-modify-write
-				op.Kind, op.Off, op.Len, op.Data = OpWrite, op.Off+100, 700, make([]byte, 700)
+				op.Kind, op.Off, op.Len, op.Data = OpWrite, op.Off+100, 700, ones(700)
 			case 5:
 				op.Kind, op.Len, op.Data = OpFlush, 0, nil
 			case 6: // waits for its chunk and nothing else
@@ -64,7 +64,7 @@ func TestEpochEndCompletesEveryOperationOnce(t *testing.T) {
 			for _, s := range w.stores {
 				s.epoch = 99 // another gateway has sealed them
 			}
-			w.tally(&Op{Kind: OpWrite, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, answers)
+			w.tally(&Op{Kind: OpWrite, Len: ids.BlockSize, Data: ones(ids.BlockSize)}, answers)
 		}
 		w.until("the end", func() bool { return w.e.Info().State == Ended })
 		for range 200 {
@@ -86,7 +86,7 @@ func TestDetachDrains(t *testing.T) {
 		w.until("serving", func() bool { return w.e.Info().State == Serving })
 		answers := map[*Op][]status.Kind{}
 		for i := range uint64(4) {
-			w.tally(&Op{Kind: OpWrite, Off: i * testChunk, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, answers)
+			w.tally(&Op{Kind: OpWrite, Off: i * testChunk, Len: ids.BlockSize, Data: ones(ids.BlockSize)}, answers)
 		}
 		w.step(&Detach{})
 		w.until("the end", func() bool { return w.e.Info().State == Ended })

@@ -104,7 +104,7 @@ func TestExclusionPingsSurvivorFirst(t *testing.T) {
 		if seed%2 == 0 {
 			w.restart(0)
 		}
-		w.do(&Op{Kind: OpWrite, Off: 0, Len: 4096, Data: make([]byte, 4096)}, func(k status.Kind) {
+		w.do(&Op{Kind: OpWrite, Off: 0, Len: 4096, Data: ones(4096)}, func(k status.Kind) {
 			if k != status.OK {
 				w.fail("the write ends with %v", k)
 			}

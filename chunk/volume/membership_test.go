@@ -140,7 +140,7 @@ func TestSingleReplicaPowerLoss(t *testing.T) {
 		w.flush()
 		w.until("flushed", func() bool { return w.idle() && !w.e.flush.running && !w.e.dirty() })
 		w.keep = func(_ int, q *wire.Request) bool { return q.Kind == wire.Flush || q.Kind == wire.Settle }
-		w.do(&Op{Kind: OpWrite, Off: 0, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, w.ok("write"))
+		w.do(&Op{Kind: OpWrite, Off: 0, Len: ids.BlockSize, Data: ones(ids.BlockSize)}, w.ok("write"))
 		if seed%2 == 0 { // accepted, not acknowledged, and lost
 			for len(w.stores[0].blocks) == 1 {
 				w.deliver()
@@ -446,7 +446,7 @@ func TestTransferCopiesInRuns(t *testing.T) {
 		w.fall(2)
 		w.until("excluded", func() bool { return !w.vol.Members[2].InSync })
 		n := uint64(40 * ids.BlockSize)
-		w.do(&Op{Kind: OpWrite, Off: 16 * ids.BlockSize, Len: n, Data: make([]byte, n)}, w.ok("write"))
+		w.do(&Op{Kind: OpWrite, Off: 16 * ids.BlockSize, Len: n, Data: ones(n)}, w.ok("write"))
 		w.until("written", w.idle)
 		installs := func(s *memStore) (requests, blocks int) {
 			for _, q := range s.log {
@@ -463,7 +463,7 @@ func TestTransferCopiesInRuns(t *testing.T) {
 			w.fail("the join took %d requests for %d blocks", r, b)
 		}
 		w.keep = only(0)
-		w.do(&Op{Kind: OpWrite, Off: 16 * ids.BlockSize, Len: n, Data: make([]byte, n)}, w.ok("write"))
+		w.do(&Op{Kind: OpWrite, Off: 16 * ids.BlockSize, Len: n, Data: ones(n)}, w.ok("write"))
 		w.until("at one member", func() bool { return len(w.kept) == 2 && w.e.replicas[0].busy == 0 })
 		w.life++
 		w.kept, w.keep = nil, nil

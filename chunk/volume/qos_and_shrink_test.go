@@ -112,14 +112,14 @@ func TestShrinkLimitAndCut(t *testing.T) {
 	if len(w.chunks) != 2 {
 		t.Fatalf("%d chunks", len(w.chunks))
 	}
-	slow := &Op{Kind: OpWrite, Off: last * ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}
+	slow := &Op{Kind: OpWrite, Off: last * ids.BlockSize, Len: ids.BlockSize, Data: ones(ids.BlockSize)}
 	answers := map[*Op][]status.Kind{}
 	w.tally(slow, answers)
 	w.step(&Limit{Bytes: testChunk})
 	if w.e.Beyond(testChunk) != 1 {
 		t.Fatal("the write beyond the limit is not seen")
 	}
-	late := &Op{Kind: OpWrite, Off: testChunk - ids.BlockSize, Len: 2 * ids.BlockSize, Data: make([]byte, 2*ids.BlockSize)}
+	late := &Op{Kind: OpWrite, Off: testChunk - ids.BlockSize, Len: 2 * ids.BlockSize, Data: ones(2 * ids.BlockSize)}
 	w.tally(late, answers)
 	if len(answers[late]) != 1 || answers[late][0] != status.Invalid {
 		t.Fatalf("a write over the limit: %v", answers[late])

@@ -200,7 +200,7 @@ func TestExclusionCommitsBeforeAcknowledgement(t *testing.T) {
 		w.until("the first write", w.idle)
 		w.until("all in sync", w.allInSync)
 		w.keep = func(i int, q *wire.Request) bool { return i == 2 && q.Kind == wire.Write }
-		w.do(&Op{Kind: OpWrite, Off: ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, func(k status.Kind) {
+		w.do(&Op{Kind: OpWrite, Off: ids.BlockSize, Len: ids.BlockSize, Data: ones(ids.BlockSize)}, func(k status.Kind) {
 			if k != status.OK || w.vol.Members[2].InSync {
 				w.fail("answered %v while the missing member counts as in-sync: %v", k, w.vol.Members[2].InSync)
 			}
@@ -385,7 +385,7 @@ func TestFailedFlushIsNotRetried(t *testing.T) {
 		w.fall(2)
 		w.until("excluded", func() bool { return !w.vol.Members[2].InSync })
 		w.e.cfg.Flush = 1 << 60
-		w.do(&Op{Kind: OpWrite, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, w.ok("write"))
+		w.do(&Op{Kind: OpWrite, Len: ids.BlockSize, Data: ones(ids.BlockSize)}, w.ok("write"))
 		w.until("written", func() bool { return w.idle() && !w.e.flush.running })
 		failed := false
 		w.stores[1].tamper = func(q *wire.Request, r *wire.Reply) {

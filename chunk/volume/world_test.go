@@ -154,7 +154,7 @@ func (w *world) serving() {
 func (w *world) known() *pb.Volume {
 	v := &pb.Volume{Id: w.vol.Id, Name: "v", Origin: w.vol.Origin, SizeBytes: w.vol.SizeBytes, ChunkBytes: testChunk, WrappedBy: w.vol.WrappedBy, Epoch: w.vol.Epoch, Revision: w.vol.Revision,
 		Qos: w.vol.Qos, ShrunkFrom: w.vol.ShrunkFrom, Cuts: w.vol.Cuts, CutUpto: w.vol.CutUpto,
-		Top: w.vol.Top, LastLayer: w.vol.LastLayer, Replicas: w.copies}
+		Top: w.vol.Top, LastLayer: w.vol.LastLayer, Replicas: w.copies, Thick: w.vol.Thick}
 	v.Comparison = w.vol.Comparison
 	for _, l := range w.vol.Layers {
 		v.Layers = append(v.Layers, proto.Clone(l).(*pb.Layer))
