@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/internal/machines"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
@@ -64,7 +63,7 @@ func RunIdle(ctx context.Context, cfg IdleConfig) error {
 				return nil, derr
 			}
 			defer func() { err = errors.Join(err, c.Close()) }()
-			if _, err := c.WriteAt(make([]byte, ids.BlockSize), 0); err != nil {
+			if _, err := c.WriteAt(someBlock, 0); err != nil {
 				return nil, err
 			}
 		}

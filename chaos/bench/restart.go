@@ -136,9 +136,8 @@ func (s *cairnSide) write(ctx context.Context, sizeBytes uint64, more func(n int
 	if err != nil {
 		return answered, err
 	}
-	block := make([]byte, ids.BlockSize)
 	for n := 0; err == nil && more(n); n++ {
-		if _, err = c.WriteAt(block, rand.Int64N(int64(sizeBytes/ids.BlockSize))*ids.BlockSize); err == nil {
+		if _, err = c.WriteAt(someBlock, rand.Int64N(int64(sizeBytes/ids.BlockSize))*ids.BlockSize); err == nil {
 			answered = time.Now()
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // secureJobs are writes, which are replicated over the network, and reads, which the local replica
@@ -94,7 +93,7 @@ func (b *bench) firstIO(ctx context.Context, dir string, args []string) (ms floa
 	if err != nil {
 		return 0, err
 	}
-	_, err = c.WriteAt(make([]byte, ids.BlockSize), 0)
+	_, err = c.WriteAt(someBlock, 0)
 	return float64(time.Since(begun).Microseconds()) / 1000, errors.Join(err, c.Close())
 }
 

@@ -67,8 +67,7 @@ var storeGroups = []struct {
 	{"memory", (*storeBench).memory},
 }
 
-// RunStore measures one file-backed store, with its index pages in Badger, and the underlying raw
-// disk in the same rounds.
+// RunStore measures one file-backed store and the underlying raw disk in the same rounds.
 func RunStore(ctx context.Context, cfg StoreConfig) error {
 	cfg.StoreBytes, cfg.Overwrites, cfg.KillBytes = cmp.Or(cfg.StoreBytes, 4<<30), cmp.Or(cfg.Overwrites, 10), cmp.Or(cfg.KillBytes, 10<<30)
 	if cfg.StoreBytes < 1<<30 || cfg.StoreBytes%(1<<20) != 0 {

@@ -42,7 +42,7 @@ func (b *storeBench) makeStore(name string, size, segmentBytes int64) (*openStor
 		return nil, err
 	}
 	if err = d.Reserve(); err == nil {
-		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, SegmentBytes: segmentBytes})
+		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, SegmentBytes: segmentBytes, OwnIndex: true})
 	}
 	if err = errors.Join(err, d.Close()); err != nil {
 		return nil, err
@@ -98,13 +98,9 @@ func runStoreWithTicks(path string, caches storeCaches, every time.Duration) (*o
 	if err != nil {
 		return nil, err
 	}
-	p, err := mount.OpenPages(path + "-pages")
+	s, err := store.Open(store.Config{Disk: d, Stage: d, BootID: benchBoot, IndexBytes: caches.index, Cache: cache})
 	if err != nil {
-		return nil, errors.Join(err, d.Close(), staging.Close(true))
-	}
-	s, err := store.Open(store.Config{Disk: d, Stage: d, BootID: benchBoot, Pages: p, IndexBytes: caches.index, Cache: cache})
-	if err != nil {
-		return nil, errors.Join(err, d.Close(), staging.Close(false), p.Close())
+		return nil, errors.Join(err, d.Close(), staging.Close(false))
 	}
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -123,12 +119,12 @@ func runStoreWithTicks(path string, caches storeCaches, every time.Duration) (*o
 	return &openStore{Store: s, path: path, close: sync.OnceValue(func() error {
 		close(stop)
 		<-done
-		return errors.Join(s.Close(), d.Close(), staging.Close(true), p.Close())
+		return errors.Join(s.Close(), d.Close(), staging.Close(true))
 	})}, nil
 }
 
 func (o *openStore) remove() error {
-	return errors.Join(o.close(), os.Remove(o.path), os.RemoveAll(o.path+"-pages"))
+	return errors.Join(o.close(), os.Remove(o.path))
 }
 
 // volumeID is the only volume of the benchmark's stores.

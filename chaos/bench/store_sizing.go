@@ -57,13 +57,16 @@ func (b *storeBench) overwriteFull(ctx context.Context, o *openStore, percent in
 		b.add(StoreFigure{Name: fmt.Sprintf("fill %d %%: %s", percent, name), Value: value, Unit: unit, Met: true})
 	}
 	add("live data", 100*float64(before.LiveBytes)/float64(before.RawBytes), "% of raw")
-	add("write amplification", float64(o.Usage().LogBytes-before.LogBytes)/float64(r.ops)/ids.BlockSize, "×")
+	add("write amplification", float64(written(o.Usage())-written(before))/float64(r.ops)/ids.BlockSize, "×")
 	add("4k random write, depth 32", r.perS(), "/s")
 	add("CPU per write", r.cpuUs(), "µs")
 	add("p99", took[len(took)*99/100].Seconds()*1000, "ms")
 	add("longest write", r.longest.Seconds()*1000, "ms")
 	return nil
 }
+
+// written returns the bytes that a store has written to its disk.
+func written(u store.Usage) uint64 { return u.LogBytes + u.IndexWrittenBytes }
 
 const (
 	indexPageBlocks  = 128
@@ -106,8 +109,8 @@ func (b *storeBench) memory(ctx context.Context) (err error) {
 }
 
 // indexHeap opens a store with a minimal cache. It returns the MiB that the store and its index take,
-// and those of the page database, whose buffers vary too much to be measured with them.
-func indexHeap(path string) (index, database float64, err error) {
+// and those of its buffers, which vary too much to be measured with them.
+func indexHeap(path string) (index, buffers float64, err error) {
 	o, err := runStoreWithTicks(path, storeCaches{index: memoryCacheBytes}, time.Hour) // compaction would allocate its buffer in only some runs
 	if err != nil {
 		return 0, 0, err

@@ -289,7 +289,7 @@ func (b *storeBench) sustained(ctx context.Context, o *openStore) error {
 		return err
 	}
 	after := o.Usage()
-	amp := float64(after.LogBytes-before.LogBytes) / (float64(full.ops) * 4096)
+	amp := float64(written(after)-written(before)) / (float64(full.ops) * 4096)
 	b.add(StoreFigure{Name: "write amplification, full store overwritten", Value: amp, Unit: "×", CPUUs: full.cpuUs(), Target: "≤ 2.5", Met: amp <= 2.5})
 	b.add(StoreFigure{Name: "IOPS when full, against an empty store", Value: full.perS(), Unit: "/s", CPUUs: full.cpuUs(), Bare: empty.perS(), Ratio: full.perS() / empty.perS(),
 		Target: "≥ 0.25 of baseline", Met: full.perS() >= empty.perS()/4})
