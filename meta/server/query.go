@@ -306,6 +306,6 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 	default:
 		return nil, status.Errorf(status.Unsupported, "unknown or missing query: is the client newer than this service?")
 	}
-	rep.ClusterId, rep.ClusterUuid = state.ClusterID(kv), state.ClusterUUID(kv)
+	rep.ClusterId, rep.ClusterUuid, rep.StateVersion = state.ClusterID(kv), state.ClusterUUID(kv), state.FormatOf(kv)
 	return rows, err
 }

@@ -10756,6 +10756,7 @@ type QueryReply struct {
 	Witnesses               *Witnesses             `protobuf:"bytes,270,opt,name=witnesses,proto3" json:"witnesses,omitempty"`                                                                                                              // hosts
 	Rebuild                 *Work                  `protobuf:"bytes,2400,opt,name=rebuild,proto3" json:"rebuild,omitempty"`                                                                                                                 // hosts: the sum of all rebuilds and drains, if any is running
 	KeyFingerprints         map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
+	StateVersion            uint32                 `protobuf:"varint,2600,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`                                                                                  // in use; 0 from an older leader
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
 }
@@ -11077,6 +11078,13 @@ func (x *QueryReply) GetKeyFingerprints() map[string]string {
 	return nil
 }
 
+func (x *QueryReply) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
+}
+
 // ChunkRun is a sequence of chunks with the same layout, and consecutive indexes and ids.
 type ChunkRun struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -11348,6 +11356,10 @@ type StoreUsage struct {
 	SyncsIdle           bool                   `protobuf:"varint,2103,opt,name=syncs_idle,json=syncsIdle,proto3" json:"syncs_idle,omitempty"`                                   // the disk has had no sync lately, so sync_us may be old
 	FileSystem          uint64                 `protobuf:"fixed64,2300,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`                               // identifies the one under a thin store, among all machines; 0 for other stores
 	FileSystemRoomBytes uint64                 `protobuf:"varint,2301,opt,name=file_system_room_bytes,json=fileSystemRoomBytes,proto3" json:"file_system_room_bytes,omitempty"` // the new data that it takes, for all its stores together
+	IndexBytes          uint64                 `protobuf:"varint,2600,opt,name=index_bytes,json=indexBytes,proto3" json:"index_bytes,omitempty"`                                // on its disk, in addition to used_bytes
+	IndexMove           string                 `protobuf:"bytes,2601,opt,name=index_move,json=indexMove,proto3" json:"index_move,omitempty"`                                    // how far the index has moved to the store's disk, or what that needs; "" unless it is moving
+	IndexMoveBlocked    bool                   `protobuf:"varint,2602,opt,name=index_move_blocked,json=indexMoveBlocked,proto3" json:"index_move_blocked,omitempty"`            // it lacks space
+	SideFilesError      string                 `protobuf:"bytes,2603,opt,name=side_files_error,json=sideFilesError,proto3" json:"side_files_error,omitempty"`                   // why the host cannot update the store's files in its directory; "" if it can
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -11541,6 +11553,34 @@ func (x *StoreUsage) GetFileSystemRoomBytes() uint64 {
 		return x.FileSystemRoomBytes
 	}
 	return 0
+}
+
+func (x *StoreUsage) GetIndexBytes() uint64 {
+	if x != nil {
+		return x.IndexBytes
+	}
+	return 0
+}
+
+func (x *StoreUsage) GetIndexMove() string {
+	if x != nil {
+		return x.IndexMove
+	}
+	return ""
+}
+
+func (x *StoreUsage) GetIndexMoveBlocked() bool {
+	if x != nil {
+		return x.IndexMoveBlocked
+	}
+	return false
+}
+
+func (x *StoreUsage) GetSideFilesError() string {
+	if x != nil {
+		return x.SideFilesError
+	}
+	return ""
 }
 
 type StoreState struct {
@@ -14779,7 +14819,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\x9b\x0e\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xc1\x0e\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -14826,7 +14866,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\vprotections\x18\xfb\x06 \x03(\v2\x1a.cairn.v1.ProtectionStatusR\vprotections\x122\n" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12)\n" +
 	"\arebuild\x18\xe0\x12 \x01(\v2\x0e.cairn.v1.WorkR\arebuild\x12U\n" +
-	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x1aB\n" +
+	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x12$\n" +
+	"\rstate_version\x18\xa8\x14 \x01(\rR\fstateVersion\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
@@ -14846,7 +14887,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05layer\x18\x02 \x01(\rR\x05layer\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12'\n" +
-	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\xe7\x06\n" +
+	"\x06chunks\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x06chunks\"\x83\b\n" +
 	"\n" +
 	"StoreUsage\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12%\n" +
@@ -14879,7 +14920,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"syncs_idle\x18\xb7\x10 \x01(\bR\tsyncsIdle\x12 \n" +
 	"\vfile_system\x18\xfc\x11 \x01(\x06R\n" +
 	"fileSystem\x124\n" +
-	"\x16file_system_room_bytes\x18\xfd\x11 \x01(\x04R\x13fileSystemRoomBytes\"H\n" +
+	"\x16file_system_room_bytes\x18\xfd\x11 \x01(\x04R\x13fileSystemRoomBytes\x12 \n" +
+	"\vindex_bytes\x18\xa8\x14 \x01(\x04R\n" +
+	"indexBytes\x12\x1e\n" +
+	"\n" +
+	"index_move\x18\xa9\x14 \x01(\tR\tindexMove\x12-\n" +
+	"\x12index_move_blocked\x18\xaa\x14 \x01(\bR\x10indexMoveBlocked\x12)\n" +
+	"\x10side_files_error\x18\xab\x14 \x01(\tR\x0esideFilesError\"H\n" +
 	"\tCondition\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x06\n" +
 	"\x02OK\x10\x01\x12\f\n" +

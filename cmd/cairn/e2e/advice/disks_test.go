@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
@@ -123,4 +124,23 @@ func TestLongStoreTableIsFull(t *testing.T) {
 	}
 	c.AwaitRecovery()
 	wantService(c, createVolume(c, "new", 1))
+}
+
+// A directory has the name of the file in which the host saves a scrub's progress.
+func TestLongHostDirectoryFails(t *testing.T) {
+	long(t)
+	c := start(t, 1, 1)
+	uri, known := createVolume(c, "v", 1), c.StoresOfHost("host-1")[0]
+	c.OK("store", "scrub", known.ID, "--wait")
+	records, err := filepath.Glob(filepath.Join(c.Dir, "*", "seen-1"))
+	if c.Must(err); len(records) != 1 {
+		t.Fatalf("the store's records: %v", records)
+	}
+	file := filepath.Join(filepath.Dir(records[0]), "scrub-1.json")
+	testkit.Until(t, "the file is replaced", func() bool { return os.Remove(file) == nil && os.Mkdir(file, 0o700) == nil })
+	c.Fails("scrub-1.json", "store", "scrub", known.ID)
+	c.AwaitFinding("host-directory-failing", "repair the file system")
+	wantService(c, uri)
+	c.Must(os.Remove(file))
+	c.AwaitRecovery()
 }

@@ -65,6 +65,13 @@ func (f fixtureCluster) checkContents() {
 	}
 }
 
+// indexPages returns the directories in which the host keeps indexes.
+func (f fixtureCluster) indexPages() []string {
+	dirs, err := filepath.Glob(f.path("*/pages-*"))
+	f.Must(err)
+	return dirs
+}
+
 func (f fixtureCluster) refusesFinish(says string) {
 	f.T.Helper()
 	if r := testkit.Run(f.T, testkit.Binary(f.T), "upgrade", "finish", "--meta", fixtureMeta); r.Status == testkit.ExitOK || !strings.Contains(r.Err, says) {
@@ -144,6 +151,9 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.Stop("host-1", syscall.SIGTERM)
 			f.Stop("meta-1", syscall.SIGTERM)
 		}
+		if len(f.indexPages()) == 0 {
+			t.Error("the index has moved before the upgrade is finished")
+		}
 		f.Start("meta-1")
 		if r == release.Second {
 			f.refusesFinish("host-1 does not respond")
@@ -158,6 +168,10 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.ok("upgrade", "finish")
 			f.checkThirdRelease()
 		}
+		testkit.Until(t, "the index has moved to the store", func() bool { return len(f.indexPages()) == 0 })
+		f.Stop("host-1", syscall.SIGKILL)
+		f.Start("host-1")
+		f.checkContents()
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
 		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")
 		f.holds("restored", 5)

@@ -34,6 +34,7 @@ type Room struct {
 	health.Space
 	Capacity uint64 `json:"capacityBytes"` // of the stores that are up and not retired
 	Used     uint64 `json:"usedBytes"`     // segments in use on those stores
+	Index    uint64 `json:"indexBytes"`    // their indexes, outside Capacity
 	Free     uint64 `json:"freeBytes"`     // capacity - used
 	Logical  uint64 `json:"logicalBytes"`  // sum of all volume sizes
 	Placed   uint64 `json:"placedBytes"`   // allocated chunks × replicas
@@ -104,6 +105,7 @@ func (s ClusterService) Capacity(ctx context.Context) (r Room, err error) {
 			if st.Up && !st.Store.Retired {
 				r.Capacity += st.Usage.GetCapacityBytes()
 				r.Used += st.Usage.GetUsedBytes()
+				r.Index += st.Usage.GetIndexBytes()
 			}
 		}
 	}
@@ -163,6 +165,7 @@ func (s ClusterService) liveBytes(ctx context.Context, p *Pool) (map[uint64]uint
 			if !down[string(u.Store)] {
 				p.Capacity += u.CapacityBytes
 				p.Used += u.UsedBytes
+				p.Index += u.IndexBytes
 			}
 		}
 	}

@@ -342,10 +342,11 @@ type Store struct {
 	Host        string  `json:"host"`
 	Incarnation uint64  `json:"incarnation"`
 	Capacity    uint64  `json:"capacityBytes"`
-	Used        uint64  `json:"usedBytes"`           // segments in use
-	Live        uint64  `json:"liveBytes"`           // blocks that can still be read
-	Room        *uint64 `json:"roomBytes,omitempty"` // space for new blocks; nil if an older host does not report it
-	Class       string  `json:"class"`               // fast, slow
+	Used        uint64  `json:"usedBytes"`            // segments in use
+	Index       uint64  `json:"indexBytes,omitempty"` // on its disk, in addition to Used
+	Live        uint64  `json:"liveBytes"`            // blocks that can still be read
+	Room        *uint64 `json:"roomBytes,omitempty"`  // space for new blocks; nil if an older host does not report it
+	Class       string  `json:"class"`                // fast, slow
 	State       string  `json:"state"`
 	Retired     bool    `json:"retired"`
 	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
@@ -363,6 +364,10 @@ type Store struct {
 	slowIO      bool   `json:"-"` // its disk works, but slowly
 	stalled     bool   `json:"-"` // its disk has just had an overdue operation
 	raw, usable uint64 `json:"-"` // 0 if not reported
+
+	indexMove        string `json:"-"` // these three as in pb.StoreUsage
+	indexMoveBlocked bool   `json:"-"`
+	sideFilesError   string `json:"-"`
 
 	fs      fileSystem `json:"-"`
 	lacking uint64     `json:"-"` // the part of usable that fs does not have; see withinFileSystems
@@ -386,6 +391,7 @@ func ViewHost(h *pb.HostState) Host {
 			fs: fileSystemOf(st.Usage), below: st.Usage.GetRoomBelow(), tableFull: st.Usage.GetTableFull(), Retired: st.Store.Retired, FillRate: int64(st.FillBytesPerSecond), WatchedMs: st.WatchedMs}
 		if st.Usage != nil {
 			v.Room, v.memory, v.raw, v.usable = st.Usage.RoomBytes, st.Usage.RoomMemory, st.Usage.RawBytes, st.Usage.UsableBytes
+			v.Index, v.indexMove, v.indexMoveBlocked, v.sideFilesError = st.Usage.IndexBytes, st.Usage.IndexMove, st.Usage.IndexMoveBlocked, st.Usage.SideFilesError
 		}
 		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
 		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)

@@ -99,7 +99,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	for _, h := range w.Hosts {
 		out = append(out, about("hosts/"+h.Name, hostHealth(w, h, now)...)...)
 	}
-	out = append(out, about("stores", diskHealth(w)...)...)
+	out = append(out, about("stores", slices.Concat(diskHealth(w), storeFileHealth(w))...)...)
 	out = append(out, about("hosts", slices.Concat(witnessHealth(w), kvmHealth(w), failoverHealth(w))...)...)
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
 		out = append(out, Finding{Severity: Info, What: "VMs run on hosts without a fencing agent (guard): " + units.Some(w.Unguarded), Object: "hosts",

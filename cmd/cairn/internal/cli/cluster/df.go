@@ -74,6 +74,7 @@ func printPool(p *admin.Pool) error {
 	line := func(name string, n uint64, what string) []string { return []string{name, ids.FormatSize(n), what} }
 	rows := [][]string{
 		line("raw", p.Raw, "stores that are up and in service"),
+		line("index", p.Index, "part of raw, but not of the capacity"),
 		line("usable", p.Usable, "for data, counting all replicas"),
 		line("capacity", p.Capacity, "usable, plus a reserve for overwrites"),
 		line("  stored", p.Live, "readable blocks, counting all replicas"),

@@ -17,7 +17,7 @@ import (
 
 // Sizing is part of a host's configuration.
 type Sizing struct {
-	FillPercent    int    `toml:"fill_percent,omitzero"`      // how full its stores may get (75)
+	FillPercent    int    `toml:"fill_percent,omitzero"`      // how full its stores may get (each store's default)
 	MemoryLimit    string `toml:"memory_limit,omitempty"`     // of the host process; empty for none
 	ReadCache      string `toml:"read_cache,omitempty"`       // memory for hot blocks; empty for the default
 	ImageCacheSize string `toml:"image_cache_size,omitempty"` // "0" for no cache

@@ -24,12 +24,13 @@ type diskTiming struct {
 	start      time.Duration // a store whose disk responds is reported as late if it takes so long to open at the start
 	close      time.Duration // the host waits so long for such a store to close
 	look       time.Duration // between two looks of watchDelays
+	sideFiles  time.Duration // an update of a store's files in the host's directory is reported when it has taken so long
 	oldest     func(*mount.Store) time.Duration
 	sync       func(*hostStore) time.Duration
 }
 
 var usualTiming = diskTiming{stall: 10 * time.Second, startStall: 3 * time.Second, create: 30 * time.Second, start: 10 * time.Second, close: 20 * time.Second,
-	announce: time.Second, look: time.Second, oldest: (*mount.Store).OldestOperation, sync: func(s *hostStore) time.Duration { return s.file.SyncTime() }}
+	announce: time.Second, look: time.Second, sideFiles: 30 * time.Second, oldest: (*mount.Store).OldestOperation, sync: func(s *hostStore) time.Duration { return s.file.SyncTime() }}
 
 const callPoll = 100 * time.Millisecond
 
@@ -149,9 +150,12 @@ func (h *Host) erase(d *hostDisk) (target string, err error) {
 // opening is a store that is being opened.
 type opening struct {
 	*diskCall[*hostStore]
-	id   ids.StoreID
-	file atomic.Pointer[disk.File] // nil until the kernel has opened the path
+	id      ids.StoreID
+	file    atomic.Pointer[disk.File] // nil until the kernel has opened the path
+	rebuilt atomic.Pointer[int]       // percent of its log, in steps of 10; nil unless its index is being rebuilt
 }
+
+func (o *opening) rebuilding(done, of int) { o.rebuilt.Store(new(10 * (10 * done / of))) }
 
 // waited returns how long the disk has been working on its oldest operation.
 func (o *opening) waited() time.Duration {

@@ -5,6 +5,7 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -15,7 +16,7 @@ import (
 // beginOpen starts to open the probed store.
 func (h *Host) beginOpen(d *hostDisk) {
 	o, cfg, class := &opening{id: d.found.Label.ID}, d.cfg, d.table.Class
-	cfg.IndexBytes, cfg.OnDisk = h.limitedCache(cfg.IndexBytes, len(h.disks.all())), o.file.Store
+	cfg.IndexBytes, cfg.OnDisk, cfg.Rebuilding = h.limitedCache(cfg.IndexBytes, len(h.disks.all())), o.file.Store, o.rebuilding
 	o.diskCall = callDisk(func() (*hostStore, error) {
 		s, err := mount.Open(cfg, o.id)
 		if err != nil {
@@ -52,7 +53,7 @@ func (h *Host) open(ctx context.Context, d *hostDisk) error {
 
 // overdue reports whether the host should stop waiting for a store to open.
 func (h *Host) overdue(o *opening) bool {
-	return o.waited() >= h.stall() || h.starting() && time.Since(o.began) >= h.timing.start
+	return o.waited() >= h.stall() || (h.starting() || o.rebuilt.Load() != nil) && time.Since(o.began) >= h.timing.start
 }
 
 // whyLate returns the problem of a store that the host has stopped waiting for.
@@ -60,7 +61,20 @@ func (h *Host) whyLate(o *opening) error {
 	if o.waited() >= h.timing.startStall {
 		return errNoResponse
 	}
+	if percent := o.rebuilt.Load(); percent != nil {
+		return mount.Refuse(status.Unavailable, fmt.Sprintf("its store is rebuilding its index from its log, and has read %d %%", *percent), "the host uses it as soon as that is done")
+	}
 	return errStillOpening
+}
+
+// reopenDamaged closes a store that has stopped because of its index. retryDisk opens it again, which rebuilds that.
+func (h *Host) reopenDamaged(d *hostDisk) {
+	if !d.inUse || !d.store.IndexDamaged() {
+		return
+	}
+	h.log.Error("a store's index is damaged, and is rebuilt from its log", "store", d.store.ID().Short(), "path", d.cfg.Path)
+	h.withdraw(d.store)
+	h.beginDrop(d)
 }
 
 // warnAbout logs what is wrong with a store that has just been opened.

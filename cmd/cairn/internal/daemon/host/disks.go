@@ -372,7 +372,7 @@ func (h *Host) retryDisks(ctx context.Context) {
 // retryDisk retries a disk if it has changed or its backoff has elapsed. It fails only when ctx
 // ends.
 func (h *Host) retryDisk(ctx context.Context, d *hostDisk) error {
-	if d.inUse || !slices.Contains(h.disks.all(), d) {
+	if h.reopenDamaged(d); d.inUse || !slices.Contains(h.disks.all(), d) {
 		return nil
 	}
 	if d.opening != nil && d.waits() { // its disk may have begun or ceased to hang

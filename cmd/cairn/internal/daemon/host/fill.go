@@ -10,10 +10,15 @@ import (
 // pastDowngrade reports whether the cluster has state version 7, with which it gets its id.
 func (h *Host) pastDowngrade() bool { return h.clusterUUID() != "" }
 
+// ownIndexVersion is the first state version whose releases all open store format 6.
+const ownIndexVersion = 8
+
+func (h *Host) allowsOwnIndex() bool { return h.stateVersion.Load() >= ownIndexVersion }
+
 // sized completes the settings for creating a store.
 func (h *Host) sized(cfg mount.Config) mount.Config {
 	if h.pastDowngrade() {
-		cfg.Large, cfg.Fill.Percent = true, h.cfg.FillPercent
+		cfg.Large, cfg.Fill.Percent, cfg.OwnIndex = true, h.cfg.FillPercent, h.allowsOwnIndex()
 	}
 	return cfg
 }
@@ -25,8 +30,8 @@ func (h *Host) enableFeatures(s *hostStore) {
 		s.UpgradeFinished()
 	}
 	switch {
-	case h.cfg.FillPercent <= store.DefaultFillPercent:
-	case h.pastDowngrade():
+	case h.cfg.FillPercent == 0:
+	case h.cfg.FillPercent == store.DefaultFillPercent || h.pastDowngrade():
 		s.SetFill(store.Fill{Percent: h.cfg.FillPercent})
 	default:
 		h.log.Info("fill_percent takes effect after `cairn upgrade finish`", "store", s.ID().Short())

@@ -74,6 +74,7 @@ type Host struct {
 	meta                *metaclient.Client
 	restores            *restores.Filter
 	uuid                atomic.Pointer[string] // the cluster's id; nil until it has one
+	stateVersion        atomic.Uint32          // that the cluster uses; 0 until it is known
 	disks               disks
 	start               *diskStart
 	timing              diskTiming

@@ -22,6 +22,7 @@ import (
 // clusterView is the metadata's list of hosts and stores at one point in time.
 type clusterView struct {
 	name, uuid string
+	version    uint32    // of the state
 	asked      time.Time // no later than that point
 	hosts      map[string]*pb.HostState
 	stores     map[ids.StoreID]*pb.StoreState
@@ -33,7 +34,7 @@ func (h *Host) queryCluster(ctx context.Context) (*clusterView, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.name, c.uuid = rep.ClusterId, rep.ClusterUuid
+	c.name, c.uuid, c.version = rep.ClusterId, rep.ClusterUuid, rep.StateVersion
 	for _, hs := range rep.Hosts {
 		c.hosts[hs.Host.Name] = hs
 		for _, st := range hs.Stores {
@@ -74,6 +75,7 @@ func (h *Host) viewCluster(ctx context.Context) (*clusterView, error) {
 	}
 	h.saveInventory()
 	h.uuid.Store(&c.uuid)
+	h.stateVersion.Store(c.version)
 	return c, nil
 }
 

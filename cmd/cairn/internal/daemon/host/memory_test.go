@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"testing"
@@ -39,12 +40,12 @@ func TestIndexCacheBoundsTheIndex(t *testing.T) {
 	cfg.Stores[0].Size, cfg.Stores[0].IndexCache = "2G", "1M"
 	s.must(cfg.Check())
 	h := s.host(cfg)
-	const size = 512 << 20 // its index has over 2 MiB
+	const size = 384 << 20 // its unmerged changes would take almost 2 MiB
 	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: size, Replicas: 1}}})
 	s.must(err)
-	dev := serve(t, s.admin, "v", "host-1")
-	for off := int64(0); off < size && err == nil; off += 512 << 10 {
-		_, err = dev.WriteAt(siteText[:4096], off)
+	dev, data := serve(t, s.admin, "v", "host-1"), bytes.Repeat([]byte{1}, 1<<20)
+	for off := int64(0); off < size && err == nil; off += int64(len(data)) {
+		_, err = dev.WriteAt(data, off)
 	}
 	s.must(errors.Join(err, dev.Flush(), dev.Close()))
 	if held := h.inUse.all()[0].Usage().IndexBytes; held < 512<<10 || held > 3<<19 {

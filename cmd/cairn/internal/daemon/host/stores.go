@@ -31,9 +31,10 @@ type hostStore struct {
 
 	damaged atomic.Pointer[[]uint64] // ids of volumes with unreadable blocks; nil before the first check
 
-	visitors sync.RWMutex // read-locked by Host.stores; locked permanently when the store is closed
-	growing  turn
-	stepping sync.Once // starts stepStore
+	visitors  sync.RWMutex // read-locked by Host.stores; locked permanently when the store is closed
+	growing   turn
+	stepping  sync.Once // starts stepStore
+	sideFiles sideFiles
 
 	file     *disk.File
 	syncs    syncHistory
@@ -141,9 +142,11 @@ func (h *Host) closeStores() (err error) {
 func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 	start := time.Now()
 	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil && s.visitors.TryRLock(); {
-		if err := s.Step(time.Since(start)); err != nil {
-			h.log.Warn("cannot record a store's position", "store", s.ID().Short(), "err", err)
+		if h.allowsOwnIndex() {
+			s.MoveIndex()
 		}
+		s.Advance(time.Since(start))
+		h.recordStore(s)
 		if every = stepEvery; s.Rests(time.Since(start)) {
 			every = volume.RestingTick
 		}

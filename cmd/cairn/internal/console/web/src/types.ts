@@ -676,6 +676,7 @@ export interface Pool {
   capacityBytes: number;
   clusterId?: string;
   freeBytes: number;
+  indexBytes: number;
   liveBytes: number;
   liveOfDeletedBytes: number;
   liveOfNobodyBytes: number;
@@ -973,6 +974,7 @@ export interface Store {
   host: string;
   id: string;
   incarnation: number;
+  indexBytes?: number;
   liveBytes: number;
   model: string;
   path: string;

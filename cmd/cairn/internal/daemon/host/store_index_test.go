@@ -1,0 +1,68 @@
+package host
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// damageIndex overwrites the segments of a store that hold its index, except for their headers.
+func (s *site) damageIndex(path string) {
+	s.t.Helper()
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	s.must(err)
+	const block, length = 4096, 512 << 10
+	found, magic := false, make([]byte, 8)
+	for off := int64(0); off < 256<<20; off += block {
+		_, err := f.ReadAt(magic, off)
+		if s.must(err); string(magic) == "CAIRNIDX" {
+			_, err = f.WriteAt(bytes.Repeat([]byte{0xa5}, length), off+block)
+			s.must(err)
+			found = true
+		}
+	}
+	if s.must(errors.Join(f.Sync(), f.Close())); !found {
+		s.t.Fatal("the store has no index on its disk")
+	}
+}
+
+func TestDamagedIndexIsRebuiltWithoutARestart(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("a"))
+	cfg.Stores[0].IndexBytes = 8 << 10
+	h := s.host(cfg)
+	s.write("host-1")
+	dev := serve(t, s.admin, "v", "host-1")
+	for off := int64(1 << 20); off <= 16<<20; off += 1 << 20 { // enough for merges and a checkpoint
+		_, err := dev.WriteAt(bytes.Repeat([]byte{7}, 1<<20), off)
+		s.must(err)
+	}
+	s.must(errors.Join(dev.Flush(), dev.Close()))
+	first := h.inUse.all()[0]
+	first.Prepare(t.Context())
+	s.damageIndex(s.path("a"))
+	s.read("host-1")
+	if all := h.inUse.all(); len(all) != 1 || all[0] == first || all[0].Incarnation() != first.Incarnation() {
+		t.Error("the store was not opened again, or has lost data")
+	}
+	s.absent(filepath.Join(cfg.Dir, "pages-1"))
+}
+
+func TestRebuildIsReportedInSteps(t *testing.T) {
+	h, o := &Host{timing: usualTiming}, &opening{diskCall: &diskCall[*hostStore]{began: time.Now()}}
+	h.timing.startStall = time.Hour
+	o.rebuilding(38, 100)
+	(&site{t: t}).says(h.whyLate(o).Error(), "rebuilding its index", "30 %")
+}
+
+func TestStalledSideFilesAreReported(t *testing.T) {
+	var f sideFiles
+	f.began.Store(new(time.Now().Add(-time.Hour)))
+	if f.problem(2*time.Hour) != "" || f.problem(time.Minute) == "" {
+		t.Errorf("after an hour: %q with a limit of two, and %q with one of a minute", f.problem(2*time.Hour), f.problem(time.Minute))
+	}
+}

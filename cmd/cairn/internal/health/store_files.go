@@ -1,0 +1,38 @@
+// This file reports on what a store keeps in its host's directory.
+
+package health
+
+import (
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// storeFileHealth reports side files that cannot be written, and indexes that are moving out of them.
+func storeFileHealth(w *Cluster) (out []Finding) {
+	var moving []string
+	for _, h := range w.Hosts {
+		reported := false
+		for _, s := range h.Stores {
+			if s.State == "down" {
+				continue
+			}
+			if s.sideFilesError != "" && !reported {
+				reported = true
+				out = append(out, Finding{Code: "host-directory-failing", Severity: Warning, What: fmt.Sprintf("host %s cannot write to its directory: %s", h.Name, s.sideFilesError),
+					Means: "stores that have their index on their own disk keep serving, but the host may fail to open a store or to start a VM",
+					Next:  "check the kernel log and the free space on that machine, and repair the file system of the `dir` in host.toml"})
+			}
+			if s.indexMoveBlocked {
+				out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("store %.8s on host %s cannot move its index to its own disk: it %s%s", s.ID, h.Name, s.indexMove, s.on()),
+					Means: "it keeps serving, with its index in the host's directory", Next: "free that space, or grow the store; the move then continues by itself"})
+			} else if s.indexMove != "" {
+				moving = append(moving, fmt.Sprintf("%.8s (%s)", s.ID, s.indexMove))
+			}
+		}
+	}
+	if len(moving) > 0 {
+		out = append(out, Finding{Severity: Info, What: "stores are moving their indexes to their own disks: " + units.Some(moving), Means: "they keep serving", Next: "nothing"})
+	}
+	return out
+}
