@@ -10,9 +10,9 @@ import (
 // This file bounds the memory of the index. The entries of a page can be evicted, but its summary
 // stays. These summaries, the directory, grow with the data, so only refusing data bounds them.
 
-// directoryEntryBytes is the memory for a page's summary, its share of a region and a chunk, and either the
-// bits of its blocks or, if it has few, its details. A page with both takes up to 16 more.
-const directoryEntryBytes = 40
+// directoryEntryBytes is the memory for a page's summary and details, its share of a region and a chunk, and
+// the bits of its blocks.
+const directoryEntryBytes = 60
 
 var errMemoryFull = status.Errorf(status.NoSpace, "the store's index has used up its memory: raise the host's memory_limit, or delete volumes or snapshots")
 

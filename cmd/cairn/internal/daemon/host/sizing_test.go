@@ -37,7 +37,7 @@ func TestSizingSettings(t *testing.T) {
 		}
 		room += st.Usage().RoomBytes
 	}
-	if room>>30 != 512*1024/80 { // half of the limit, at 80 MiB per TiB
+	if room>>30 != 512*1024/120 { // half of the limit, at 120 MiB per TiB
 		t.Errorf("the stores have room for %s", ids.FormatSize(room))
 	}
 }
