@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -156,7 +157,7 @@ func TestBudgetOfSystemCalls(t *testing.T) {
 	c, err := nbdclient.Dial(t.Context(), s.uris[0], nil)
 	must(t, err)
 	defer func() { must(t, c.Close()) }()
-	block := make([]byte, ids.BlockSize)
+	block := slices.Clone(someBlock)
 	for _, b := range budgets(t) {
 		calls, wakeUps := math.Inf(1), math.Inf(1)
 		for try := 0; try < 3 || try < batches && (calls > b.calls || wakeUps > b.wakeUps); try++ {

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 	"time"
 
@@ -60,12 +61,12 @@ func (d flat) Submit(op *disk.Op) {
 }
 
 func newCores(t *testing.T) *cores {
-	c := &cores{t: t, block: make([]byte, ids.BlockSize)}
+	c := &cores{t: t, block: slices.Clone(someBlock)}
 	c.frames, c.ops = stream.NewReader(&c.wire), []*volume.Op{&c.op}
 	v, chunk := &pb.Volume{Id: 1, Name: "v", SizeBytes: 64 << 20, ChunkBytes: 64 << 20, Epoch: 1, Revision: 1}, &pb.Chunk{Id: 1}
 	for i := range c.stores {
 		id, d := ids.StoreID{byte(i + 1)}, make(flat, 128<<20)
-		must(t, store.Make(d, store.Format{ID: id, Incarnation: 1, SegmentBytes: 4 << 20}))
+		must(t, store.Make(d, store.Format{ID: id, Incarnation: 1, SegmentBytes: 4 << 20, OwnIndex: true}))
 		s, err := store.Open(store.Config{Disk: d, BootID: "format"})
 		must(t, err)
 		c.stores[i] = &coreStore{Store: s}

@@ -95,6 +95,9 @@ func (l *badList) add(k badKey, e entry) {
 // another record replaces. loc is as for Store.index.
 func (l *badList) noteRecord(c *chunk, r *record, loc uint64) {
 	bad := r.kind == kindPoison || r.kind == kindData && r.flags&flagBad != 0
+	if !bad && len(l.known) == 0 {
+		return
+	}
 	if !bad && len(l.known) < int(r.count) {
 		for k := range l.known {
 			if k.v == c.v.id && k.c == c.id && k.l == c.layer && uint32(k.b)-r.block < r.count {

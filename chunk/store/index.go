@@ -261,6 +261,12 @@ func (x *index) memory() int64 { return x.held + x.deltaMemory }
 // trim evicts pages until the rest fit, or it has examined steps of them. A page that was used gets a
 // second chance. trim runs between requests, so no page is evicted while in use.
 func (x *index) trim(steps int) {
+	if x.memory() > x.limit {
+		x.evictSome(steps)
+	}
+}
+
+func (x *index) evictSome(steps int) {
 	for ; steps > 0 && x.memory() > x.limit && x.evictable.first != nil; steps-- {
 		p := x.evictable.first
 		if !p.used {

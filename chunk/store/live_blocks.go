@@ -49,7 +49,7 @@ func (s *Store) count(e entry, n uint32) {
 	if g.bitmap == nil {
 		g.bitmap = make([]uint64, s.super.bitmapWords())
 	}
-	for loc := e.loc; loc < min(e.loc+uint64(n), s.locate(g, s.super.segBlocks)); loc++ {
+	for loc, end := e.loc, min(e.loc+uint64(n), s.locate(g, s.super.segBlocks)); loc < end; loc++ {
 		if word, mask := s.bit(g, loc); g.bitmap[word]&mask == 0 {
 			g.bitmap[word] |= mask
 			g.live++

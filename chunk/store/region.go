@@ -219,6 +219,9 @@ func (x *index) splice(r *region, lo, hi, n int, tagged bool) {
 	for k := lo; k < hi && r.unsettled > 0; k++ {
 		x.settle(r, k)
 	}
+	if hi-lo == n && !tagged {
+		return
+	}
 	x.deltaMemory -= r.deltaMemory()
 	if tagged && r.tags == nil {
 		r.tags = make([]wire.Tag, len(r.deltas), cap(r.deltas))

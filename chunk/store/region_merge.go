@@ -24,8 +24,9 @@ const (
 
 // merger is the state of the merges.
 type merger struct {
-	merges  int // waiting for their pages
-	scratch []byte
+	merges     int // waiting for their pages
+	scratch    []byte
+	restsBelow int64 // deltaBudget at the last stepIndex with the index on the disk; 0 after a tick
 
 	// rewrites are merged at a limited pace, whatever their deltas take, unless they no longer need it.
 	rewrites     []*region
@@ -44,7 +45,7 @@ func (x *index) deltaBudget() int64 {
 func (x *index) full() bool {
 	most := x.limit
 	switch {
-	case x.own && !x.s.roomToMerge(), !x.own && x.external == nil:
+	case x.deltaMemory <= most, x.own && !x.s.roomToMerge(), !x.own && x.external == nil:
 		return false
 	case x.failing():
 		most += (unsavedLimits - 1) * min(x.limit, DefaultIndexBytes)
@@ -196,6 +197,14 @@ func (x *index) merged(r *region) {
 	r.c.trimDetails()
 }
 
+// indexRests is a quick test for the usual case in which stepIndex has nothing to do. What else may become
+// due, such as a dump that had no room, waits for the next tick.
+func (s *Store) indexRests() bool {
+	x, j, a := &s.idx, &s.journal, &s.area
+	return x.deltaMemory < x.restsBelow && !s.ckpt.on && len(x.rewrites)+len(j.unplaced) == 0 && j.dump == nil &&
+		(len(a.queue) == 0 || len(a.queue) == 1 && a.filling) && x.memory() <= x.limit && (x.unsettled == 0 || !s.settleDue())
+}
+
 // stepIndex does the index's background work that is due. It runs at the end of each critical section.
 func (s *Store) stepIndex(out *outbox) error {
 	x := &s.idx
@@ -211,6 +220,7 @@ func (s *Store) stepIndex(out *outbox) error {
 	if !x.own {
 		return x.external.step(s, out)
 	}
+	x.restsBelow = x.deltaBudget()
 	s.stepJournal()
 	err := s.stepCheckpoint()
 	s.pumpArea(out)
@@ -224,7 +234,7 @@ func (s *Store) tickIndex() {
 	if s.defrag.quiet >= quietTicks {
 		s.settleSome()
 	}
-	x.credit, s.journal.credit = rewritePace, max(dumpPace, s.journal.dumpBytes/dumpTicks)
+	x.restsBelow, x.credit, s.journal.credit = 0, rewritePace, max(dumpPace, s.journal.dumpBytes/dumpTicks)
 	if s.tickMove(); x.own {
 		s.cleanArea()
 	} else if x.external != nil {

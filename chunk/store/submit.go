@@ -45,10 +45,12 @@ func (s *Store) settleDebts(out *outbox) error {
 	}
 	s.idx.trim(trimSteps)
 	s.fair.beginRound(s.time.now)
-	if err := s.retry(out); err != nil {
-		return err
+	if len(s.waiting) > 0 {
+		if err := s.retry(out); err != nil {
+			return err
+		}
 	}
-	if err := s.stepMerges(out); err != nil {
+	if err := s.stepMerges(out); err != nil || s.indexRests() {
 		return err
 	}
 	defer s.idx.trim(trimSteps)
@@ -371,7 +373,7 @@ func (s *Store) admits(q *wire.Request) error {
 		blocks += uint32(coveredBlocks(q.Entries)/64) + 1
 	}
 	most := s.dataLimit()
-	if q.Flags&wire.FlagPlaced != 0 {
+	if q.Flags&wire.FlagPlaced != 0 && s.live+uint64(blocks) > most {
 		most = s.lateLimit()
 	}
 	if blocks > 0 && s.live+uint64(blocks) > most {

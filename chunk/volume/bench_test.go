@@ -28,7 +28,7 @@ func newBench(b *testing.B, depth int) *benchEngine {
 		v.Members = append(v.Members, &pb.Member{Store: id[:], Incarnation: 1, Host: string(rune('a' + i)), InSync: true})
 		c.Stores = append(c.Stores, id[:])
 	}
-	x := &benchEngine{data: make([]byte, maxPieceBlock*ids.BlockSize)}
+	x := &benchEngine{data: ones(maxPieceBlock * ids.BlockSize)}
 	e, err := New(0, Config{Host: "a", Volume: v, Chunks: []*pb.Chunk{c}}, &x.out)
 	if err != nil {
 		b.Fatal(err)
@@ -80,7 +80,7 @@ func (x *benchEngine) answer() {
 func (x *benchEngine) run(b *testing.B, kind OpKind, depth int) {
 	ops := make([]*Op, depth)
 	for i := range ops {
-		ops[i] = &Op{Data: make([]byte, ids.BlockSize)}
+		ops[i] = &Op{Data: ones(ids.BlockSize)}
 	}
 	block := uint64(0)
 	b.ReportAllocs()
