@@ -92,7 +92,7 @@ func (s *Store) checkpointLag() int64 { return s.logged - s.ckpt.loggedBefore }
 
 // checkpointDue reports whether enough has been logged since the last checkpoint, or whether one would free space.
 func (s *Store) checkpointDue() bool {
-	if s.idx.markMemory >= max(s.idx.deltaBudget()/3, minMarkMemory) {
+	if s.idx.markMemory >= max(s.idx.deltaBudget()/3, minMarkMemory) || s.journal.renewed() {
 		return true
 	}
 	lag := s.checkpointLag()
@@ -179,7 +179,7 @@ func (s *Store) cutCheckpoint() error {
 		return err
 	}
 	from = min(from, s.lsn-1) // an empty batch stays open
-	s.area.filling = false
+	s.area.filling, j.renewing = false, j.renewing && !j.renewed()
 	k.phase, k.root, k.writes = checkpointWriting, root{own: true, from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
 	k.frees, k.loggedBefore, s.idx.markMemory = s.area.takeUnused(), s.logged, 0
 	return nil

@@ -55,6 +55,17 @@ type areaUse struct {
 
 func (u *areaUse) bytes() int64 { return u.pageBytes + u.journalBytes }
 
+// distinctRegions returns a copy of regions without repeats.
+func (u *areaUse) distinctRegions() (all []*region) {
+	seen := map[*region]bool{}
+	for _, r := range u.regions {
+		if !seen[r] {
+			seen[r], all = true, append(all, r)
+		}
+	}
+	return all
+}
+
 // areaWrite is consecutive blobs that go to the disk at once.
 type areaWrite struct {
 	off int64

@@ -30,6 +30,7 @@ type rebuild struct {
 	numbers map[*chunk]uint64
 	buf     []byte
 	changes []collected
+	total   int // changes of all runs
 	runs    runHeap
 	spare   []*segment
 	synced  bool
@@ -64,7 +65,7 @@ type runPiece struct {
 // rebuildIndex replays the whole log into a new index.
 func (s *Store) rebuildIndex(c *recovery) error {
 	b := &rebuild{s: s, numbers: map[*chunk]uint64{}, spare: s.spareSegments(c)}
-	s.replayTo, s.area.spare = b.collect, b.takeSegment
+	s.replayTo, s.area.spare, c.mergeSteps = b.collect, b.takeSegment, len(c.chain)
 	defer func() { s.replayTo, s.area.spare = nil, nil }()
 	if err := s.replay(c); err != nil {
 		return err
@@ -77,7 +78,7 @@ func (s *Store) rebuildIndex(c *recovery) error {
 		return err
 	}
 	s.area.open, s.area.filling = nil, false // the runs' segments will be freed
-	if err := b.mergeRuns(); err != nil {
+	if err := b.mergeRuns(func(done int) { s.reportRebuild(c, len(c.chain)+c.mergeSteps*done/b.total) }); err != nil {
 		return err
 	}
 	s.area.filling, s.leaving = false, nil
@@ -88,6 +89,13 @@ func (s *Store) rebuildIndex(c *recovery) error {
 		g.state, g.tail, g.stale = segFree, 0, true
 	}
 	return b.err
+}
+
+// reportRebuild reports the steps up to one that begins now, if the whole log is being replayed.
+func (s *Store) reportRebuild(c *recovery, step int) {
+	for ; s.cfg.Rebuilding != nil && c.from == 0 && c.reported <= step; c.reported++ {
+		s.cfg.Rebuilding(c.reported, len(c.chain)+c.mergeSteps)
+	}
 }
 
 // spareSegments returns the free segments that may be overwritten before this opening has a head. Those are
@@ -149,6 +157,7 @@ func (b *rebuild) collect(c *chunk, n uint32, w pageChange) error {
 // endRun turns the collected changes into a run.
 func (b *rebuild) endRun(spill bool) error {
 	slices.SortFunc(b.changes, func(a, b collected) int { return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.from, b.from)) })
+	b.total += len(b.changes)
 	r := &sortedRun{order: len(b.runs)}
 	var content []byte
 	for i, c := range b.changes {
@@ -194,7 +203,7 @@ func (b *rebuild) advance(r *sortedRun) (more bool, err error) {
 }
 
 // mergeRuns applies the changes of all runs.
-func (b *rebuild) mergeRuns() error {
+func (b *rebuild) mergeRuns(progress func(changes int)) error {
 	s := b.s
 	var runs runHeap
 	for _, r := range b.runs {
@@ -205,7 +214,8 @@ func (b *rebuild) mergeRuns() error {
 		}
 	}
 	heap.Init(&runs)
-	for len(runs) > 0 {
+	for done := 0; len(runs) > 0; done++ {
+		progress(done)
 		r := runs[0]
 		key, c, n := r.key, b.chunks[r.key>>16], uint32(uint16(r.key))
 		if !c.leaving {

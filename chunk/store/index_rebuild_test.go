@@ -144,3 +144,13 @@ func TestRebuildOnFullFileSystem(t *testing.T) {
 		x.verify()
 	}
 }
+
+func TestRebuildReportsProgressWhileItWritesPages(t *testing.T) {
+	x := newIndexed(t)
+	x.d.Flip(x.s.roots[0].manifest.off, 1)
+	segments, last := len(x.s.segs)-x.s.Usage().FreeSegments, 0
+	x.cfg.Rebuilding = func(done, _ int) { last = done }
+	if x.open(); last <= segments {
+		t.Errorf("the last report is of step %d, while the %d segments are still being read", last, segments)
+	}
+}

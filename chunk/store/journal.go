@@ -65,6 +65,7 @@ type journal struct {
 	dumpBytes  int64 // of the last complete dump
 	dump       *dump // in progress, or nil
 	dumpWanted bool
+	renewing   bool  // a checkpoint is due after that dump
 	credit     int64 // bytes that it may write before the next tick
 }
 
@@ -229,6 +230,9 @@ func (s *Store) abandonJournal() {
 	s.dropPieces(len(s.journal.pieces))
 	s.journal = journal{dumpBytes: s.journal.dumpBytes}
 }
+
+// renewed reports whether the dump that renewJournal has asked for is complete.
+func (j *journal) renewed() bool { return j.renewing && !j.dumpWanted && j.dump == nil }
 
 // overdue returns how many times the journal has reached the length at which a dump is due.
 func (j *journal) overdue() int64 {

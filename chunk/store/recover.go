@@ -62,6 +62,9 @@ type recovery struct {
 	from      uint64 // LSN covered by it; 0 if none
 	read      int64  // bytes of log after from
 
+	mergeSteps int // of a rebuild's progress, after one for each segment of chain
+	reported   int // steps
+
 	unsynced []unsynced // the batches above the highest durable mark, by LSN
 }
 
@@ -273,9 +276,7 @@ func (s *Store) replay(c *recovery) error {
 	}
 	s.back = c.head.back
 	for i, u := range c.chain {
-		if s.cfg.Rebuilding != nil && c.from == 0 {
-			s.cfg.Rebuilding(i, len(c.chain))
-		}
+		s.reportRebuild(c, i)
 		if i%aheadSegments == 0 {
 			c.w.ahead = s.scanAhead(c.unread(c.chain[i:min(i+aheadSegments, len(c.chain))]))
 		}

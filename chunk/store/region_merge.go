@@ -120,20 +120,26 @@ func (s *Store) mergeRegions() error {
 		}
 		i, j := r.positions()
 		pages += j - i
-		r.merging = true
-		x.merges++
-		merge := func(*outbox) error {
-			r.merging = false
-			if x.merges--; s.stopped() || r.c.leaving {
-				return nil
-			}
-			return s.mergeRegion(r)
+		if err := s.startMerge(r); err != nil {
+			return err
 		}
-		if s.resident(func() { s.wantForRegionMerge(r) }, merge) {
-			if err := merge(nil); err != nil {
-				return err
-			}
+	}
+	return nil
+}
+
+// startMerge merges a region, now or once its pages have been fetched.
+func (s *Store) startMerge(r *region) error {
+	r.merging = true
+	s.idx.merges++
+	merge := func(*outbox) error {
+		r.merging = false
+		if s.idx.merges--; s.stopped() || r.c.leaving {
+			return nil
 		}
+		return s.mergeRegion(r)
+	}
+	if s.resident(func() { s.wantForRegionMerge(r) }, merge) {
+		return merge(nil)
 	}
 	return nil
 }

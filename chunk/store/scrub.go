@@ -22,6 +22,7 @@ import (
 //     Open does not report it as damage.
 //
 // At the end of a pass both copies of the superblock are read, and a damaged one is rewritten.
+// scrub_index.go has the segments of the index.
 
 const (
 	// scrubBurst limits the credit that accumulates during a pause between steps.
@@ -58,9 +59,10 @@ type scrubber struct {
 	last    time.Duration
 	busy    bool // a read or a rewrite is in progress
 	seg     *segment
-	gen     uint64 // gen of seg when its scrub began
-	at      uint32 // next block of seg
-	lsn     uint64 // last intact batch before at
+	gen     uint64    // gen of seg when its scrub began
+	at      uint32    // next block of seg
+	lsn     uint64    // last intact batch before at
+	regions []*region // that are left of an index segment
 	buf     []byte
 	rewrite *rewrite
 	sealing bool   // the open segment was closed for this pass
@@ -90,7 +92,7 @@ func (s *Store) StartScrub(from uint32, bytesPerSecond int64) error {
 	s.bad.setMissed(s.bad.missed && from > 0)
 	passes := c.Passes
 	c.Scrub = Scrub{Running: true, Segment: from, Segments: uint32(len(s.segs)), Passes: passes}
-	c.seg, c.sealing, c.credit, c.retry, c.partial = nil, false, 0, backoff{}, 0
+	c.seg, c.regions, c.sealing, c.credit, c.retry, c.partial = nil, nil, false, 0, backoff{}, 0
 	return nil
 }
 
@@ -136,17 +138,25 @@ func (c *scrubber) advance(s *Store, out *outbox) error {
 		return c.rewrite.step(s)
 	}
 	for c.credit > 0 {
-		if c.seg == nil || c.seg.gen != c.gen || c.seg.state != segClosed || c.at >= c.seg.tail {
+		r := c.nextRegion(s)
+		if r == nil && (c.seg == nil || c.seg.gen != c.gen || c.seg.state != segClosed || c.at >= c.seg.tail) {
 			if more, err := c.next(s, out); !more || err != nil {
 				return err
 			}
 			continue
 		}
-		if !s.guestsCommit() {
-			c.readWindow(s, windowBlocks, out)
-		} else if c.pacer.ready(s) {
+		n := uint32(windowBlocks)
+		if s.guestsCommit() {
+			if !c.pacer.ready(s) {
+				return nil
+			}
 			c.pacer.begin(s)
-			c.readWindow(s, min(max(smallWindow, c.least), windowBlocks), out)
+			n = min(max(smallWindow, c.least), n)
+		}
+		if r == nil {
+			c.readWindow(s, n, out)
+		} else {
+			c.readRegion(s, r, out)
 		}
 		return nil
 	}
@@ -172,7 +182,13 @@ func (c *scrubber) next(s *Store, out *outbox) (bool, error) {
 			c.Segment++
 			return true, nil
 		}
+		if g.state == segIndex {
+			c.regions = g.area.distinctRegions()
+			c.Segment++
+			return true, nil
+		}
 	}
+	s.renewJournal()
 	c.busy = true
 	b, was := disk.Aligned(2*blockBytes), s.super
 	out.ops = append(out.ops, &disk.Op{Kind: disk.Read, Direct: true, Bufs: [][]byte{b}, Done: func(err error) {

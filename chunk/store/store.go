@@ -68,7 +68,7 @@ type Config struct {
 	// count as damaged, which is permanent.
 	Unreadable func(offsets []int64) error
 
-	// Rebuilding, if set, is called before each segment while Open has to replay the whole log.
+	// Rebuilding, if set, is called before each step while Open has to replay the whole log.
 	Rebuilding func(done, of int)
 
 	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 128 MiB, or 512 MiB for Pages
@@ -461,7 +461,7 @@ func (s *Store) Resting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.queue) == 0 && len(s.leaving) == 0 && len(s.pinned) == 0 && len(s.waiting) == 0 && !s.ckpt.on && !s.scrub.Running &&
-		s.idx.unsettled == 0 && len(s.idx.rewrites) == 0 && len(s.idx.retries) == 0 && s.journal.dump == nil
+		s.idx.unsettled == 0 && len(s.idx.rewrites) == 0 && len(s.idx.retries) == 0 && s.journal.dump == nil && !s.journal.renewing
 }
 
 func (s *Store) step(now time.Duration, out *outbox) error {

@@ -62,7 +62,7 @@ func (h *Host) whyLate(o *opening) error {
 		return errNoResponse
 	}
 	if percent := o.rebuilt.Load(); percent != nil {
-		return mount.Refuse(status.Unavailable, fmt.Sprintf("its store is rebuilding its index from its log, and has read %d %%", *percent), "the host uses it as soon as that is done")
+		return mount.Refuse(status.Unavailable, fmt.Sprintf("its store is rebuilding its index from its log, and is %d %% done", *percent), "the host uses it as soon as that is done")
 	}
 	return errStillOpening
 }
