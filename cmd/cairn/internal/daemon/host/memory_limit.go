@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime/debug"
+	"runtime/metrics"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -14,18 +15,19 @@ import (
 
 // This file enforces memory_limit. Each large use of memory has a share:
 //
-//	1/2    the stores' index directories, which grow with the data; beyond it, stores count as full
-//	1/8    the stores' index caches
+//	3/4    the stores' index directories, which grow with the data; beyond it, stores count as full
+//	1/8    the stores' index caches, down to 1/32 if the live heap would otherwise exceed 3/4
 //	1/16   NBD and vhost-user-blk requests
 //	1/16   replication requests
 //	1/32   the read cache
 //
-// The rest is for everything else, and for garbage.
+// A directory is charged for its worst case, and usually takes a third less. The rest is for everything else, and
+// for garbage.
 const (
-	directoryShare = 2
-	cacheShare     = 8
-	requestShare   = 16
-	readCacheShare = 32
+	cacheShare      = 8
+	leastCacheShare = 32
+	requestShare    = 16
+	readCacheShare  = 32
 
 	limitPerStore   = 512 << 20 // a quarter of it holds the buffers of the store's index files
 	maxRequestBytes = 2 << 30   // the servers' default
@@ -79,17 +81,32 @@ func (h *Host) shareMemory() {
 	}
 	stores := h.inUse.all()
 	held, free := make([]uint64, len(stores)), make([]float64, len(stores))
-	left, allFree := h.cfg.MemoryLimitBytes/directoryShare, 0.0
+	left, allFree, others := h.cfg.MemoryLimitBytes/4*3, 0.0, liveHeap()
 	for i, s := range stores {
 		u := s.Usage()
 		held[i] = u.DirectoryBytes
 		left -= min(left, held[i])
+		others -= min(others, u.IndexBytes)
 		if stopped(s) == "" {
 			free[i] = float64(max(u.CapacityBytes-min(u.CapacityBytes, u.LiveBytes), u.CapacityBytes/100))
 			allFree += free[i]
 		}
 	}
 	for i, s := range stores {
-		s.LimitMemory(uint64(h.limitedCache(s.IndexCache(), len(stores))), held[i]+uint64(float64(left)*free[i]/max(allFree, 1)))
+		cache := min(uint64(s.IndexCache()), cacheRoom(h.cfg.MemoryLimitBytes, others)/uint64(len(stores)))
+		s.LimitMemory(cache, held[i]+uint64(float64(left)*free[i]/max(allFree, 1)))
 	}
+}
+
+// cacheRoom returns the memory for all index caches, if the rest of the heap takes so much.
+func cacheRoom(limit, others uint64) uint64 {
+	most := limit / 4 * 3
+	return min(max(most-min(most, others), limit/leastCacheShare), limit/cacheShare)
+}
+
+// liveHeap returns the bytes that the last garbage collection has kept.
+func liveHeap() uint64 {
+	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(sample)
+	return sample[0].Value.Uint64()
 }

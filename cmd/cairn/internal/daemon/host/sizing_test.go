@@ -37,7 +37,7 @@ func TestSizingSettings(t *testing.T) {
 		}
 		room += st.Usage().RoomBytes
 	}
-	if room>>30 != 512*1024/120 { // half of the limit, at 120 MiB per TiB
+	if room>>30 != 512*1024/80 { // as much as in release 42b81ef5, or an upgrade could make a host full
 		t.Errorf("the stores have room for %s", ids.FormatSize(room))
 	}
 }
@@ -64,5 +64,13 @@ func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
 	h.uuid.Store(&uuid)
 	if h.enableFeatures(d.store); d.store.Usage().CapacityBytes <= usual {
 		t.Error("the capacity did not rise afterwards")
+	}
+}
+
+func TestIndexCachesGiveWayToTheRestOfTheHeap(t *testing.T) {
+	for others, want := range map[uint64]uint64{0: 128, 640: 128, 700: 68, 768: 32, 2000: 32} {
+		if got := cacheRoom(1<<30, others<<20) >> 20; got != want {
+			t.Errorf("beside %d MiB, the caches get %d MiB of 1 GiB, want %d", others, got, want)
+		}
 	}
 }
