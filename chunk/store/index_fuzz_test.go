@@ -119,7 +119,7 @@ func hasLostLocations(piece []byte, of *Store) bool {
 		return false
 	}
 	for _, c := range l.chunks {
-		for _, r := range c.regions {
+		for _, r := range l.updated(c).regions {
 			if slices.ContainsFunc(r.deltas, func(d delta) bool { return !of.sameUse(d.entry().loc, of.lsn) }) {
 				return true
 			}

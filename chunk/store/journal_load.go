@@ -17,7 +17,14 @@ import (
 type journalLoader struct {
 	s      *Store
 	vols   map[ids.VolumeID]*vol
-	chunks map[pageKey]*chunk
+	chunks map[pageKey]*loadedChunk
+}
+
+// loadedChunk is a chunk and the changes that it has yet to get. One by one, each would miss the CPU's
+// caches several times.
+type loadedChunk struct {
+	*chunk
+	changes []byte // valid records, without their byte and key
 }
 
 // loadCheckpoint fills the index from a checkpoint. It returns errCheckpoint if that is damaged.
@@ -37,17 +44,18 @@ func (s *Store) loadCheckpoint(r root) error {
 	if err := s.readBlobs(pieces, l.apply); err != nil {
 		return err
 	}
+	ok = l.finish(r.from)
 	for _, at := range append(pieces, r.manifest) {
 		ok = ok && s.adoptBlob(at.blob)
 	}
-	if !ok || !l.finish(r.from) {
+	if !ok {
 		return errCheckpoint
 	}
 	return nil
 }
 
 func newJournalLoader(s *Store) *journalLoader {
-	return &journalLoader{s, map[ids.VolumeID]*vol{}, map[pageKey]*chunk{}}
+	return &journalLoader{s, map[ids.VolumeID]*vol{}, map[pageKey]*loadedChunk{}}
 }
 
 // isBlob reports whether a range lies in one segment, after its first block.
@@ -99,40 +107,48 @@ func (l *journalLoader) apply(piece []byte) error {
 	return nil
 }
 
-func (l *journalLoader) chunk(d *decoder) *chunk {
+func (l *journalLoader) chunk(d *decoder) *loadedChunk {
 	k := pageKey{volume: ids.VolumeID(d.number()), chunk: ids.ChunkID(d.number()), layer: ids.LayerID(d.upTo(math.MaxUint32))}
 	c := l.chunks[k]
 	if d.require(k.volume != 0 && k.chunk != 0); c == nil {
 		if l.vols[k.volume] == nil {
 			l.vols[k.volume] = &vol{id: k.volume}
 		}
-		c = &chunk{v: l.vols[k.volume], id: k.chunk, layer: k.layer}
+		c = &loadedChunk{chunk: &chunk{v: l.vols[k.volume], id: k.chunk, layer: k.layer}}
 		l.chunks[k] = c
 	}
 	return c
 }
 
 func (l *journalLoader) change(d *decoder) {
-	c, data := l.chunk(d), d.byte()
+	c := l.chunk(d)
+	record := d.b
+	d.require(d.byte() <= pageBlocks)
 	var w pageChange
-	n, unsettled := d.change(&w, 0, maxChunkBlocks)
-	if !d.require(data <= pageBlocks) {
+	if d.change(&w, 0, maxChunkBlocks); d.bad {
 		return
 	}
-	i := l.put(c, n, &w, unsettled)
-	if c.pages[i].data = data; w.kind == kindData {
+	if c.changes = append(c.changes, record[:len(record)-len(d.b)]...); w.kind == kindData {
 		l.s.count(w.entry, w.n)
 	}
 }
 
-func (l *journalLoader) put(c *chunk, n uint32, w *pageChange, unsettled bool) int {
-	var set blockSet
-	if unsettled {
-		set = allBlocks
+// updated applies the changes of a chunk.
+func (l *journalLoader) updated(c *loadedChunk) *chunk {
+	var w pageChange
+	for d := (decoder{b: c.changes, blocks: l.s.super.blocks()}); d.more(); {
+		data := d.byte()
+		n, unsettled := d.change(&w, 0, maxChunkBlocks)
+		var set blockSet
+		if unsettled {
+			set = allBlocks
+		}
+		i, r := l.s.idx.addPage(c.chunk, n)
+		l.s.idx.put(r, i, &w, set)
+		c.pages[i].data = data
 	}
-	i, r := l.s.idx.addPage(c, n)
-	l.s.idx.put(r, i, w, set)
-	return i
+	c.changes = nil
+	return c.chunk
 }
 
 func (l *journalLoader) bitmap(d *decoder) {
@@ -149,7 +165,7 @@ func (l *journalLoader) bitmap(d *decoder) {
 }
 
 func (l *journalLoader) region(d *decoder) {
-	x, c := &l.s.idx, l.chunk(d)
+	x, c := &l.s.idx, l.updated(l.chunk(d))
 	n, pages := uint32(d.upTo(maxChunkBlocks/regionBlocks-1)), le.Uint32(d.bytes(4))
 	if k, ok := c.findRegion(n); ok {
 		x.removeRegion(c.regions[k])
@@ -228,14 +244,18 @@ func (l *journalLoader) deltas(d *decoder, r *region) {
 // were freed after from are reset, and their entries lose their locations: the replay replaces them all.
 func (l *journalLoader) finish(from uint64) bool {
 	s, reset := l.s, false
+	keys := slices.SortedFunc(maps.Keys(l.chunks), pageKey.compare)
+	for _, k := range keys { // before any blob is counted
+		l.updated(l.chunks[k])
+	}
 	for _, g := range s.segs {
 		if g.gen == 0 || g.gen > from {
 			reset = reset || g.live > 0 || g.marks > 0
 			g.bitmap, g.live, g.marks, g.markRecords = nil, 0, 0, 0
 		}
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(l.chunks), pageKey.compare) {
-		c := l.chunks[k]
+	for _, k := range keys {
+		c := l.chunks[k].chunk
 		if len(c.pages) == 0 {
 			continue
 		}
