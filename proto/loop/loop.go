@@ -34,7 +34,6 @@ type Loop struct {
 	gauge  gauge
 	poller poller
 	aio    aio
-	watch  *time.Timer
 
 	hasWork  atomic.Bool // ready is not empty
 	working  atomic.Bool // the runner will look at later before it waits; changed under mu
@@ -47,11 +46,10 @@ type Loop struct {
 	ready   fifo.Queue[*Task]
 	later   fifo.Queue[func(*Loop)]
 	asleep  bool   // new work has to wake the runner
-	parked  bool   // the watchdog is stopped
 	runner  uint64 // number of the goroutine that runs the loop
 	current *Task  // being resumed by the runner, or nil
-	steps   uint64 // pieces of work started
-	watched uint64 // steps at the watchdog's last check
+
+	watchdog watchdog
 }
 
 // source receives the events of a descriptor, with Loop.mu held.
@@ -62,7 +60,9 @@ func newLoop(number int) (*Loop, error) {
 	if err := l.poller.open(); err != nil {
 		return nil, err
 	}
-	l.startWatchdog(time.AfterFunc)
+	if err := l.watchdog.start(l.checkStall); err != nil {
+		return nil, errors.Join(err, l.poller.close())
+	}
 	go l.run(0)
 	return l, nil
 }
@@ -116,9 +116,10 @@ func (l *Loop) run(runner uint64) {
 // releases l.mu meanwhile, and returns false if the runner was replaced.
 func (l *Loop) work(runner uint64) bool {
 	for n := l.ready.Len(); n > 0 || l.later.Len() > 0; n-- {
-		l.steps++
+		began := now()
+		l.watchdog.postpone(began)
 		if n > 0 {
-			l.resume(l.ready.Take())
+			l.resume(l.ready.Take(), began)
 		} else {
 			f := l.later.Take()
 			l.mu.Unlock()
@@ -143,57 +144,6 @@ func (l *Loop) enqueue(t *Task) {
 	if l.asleep {
 		l.asleep = false
 		l.poller.wake()
-	}
-}
-
-// startWatchdog holds l.mu, because on a busy machine the timer can fire before afterFunc returns.
-func (l *Loop) startWatchdog(afterFunc func(time.Duration, func()) *time.Timer) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.watch = afterFunc(stallAfter, l.checkStall)
-}
-
-// checkStall replaces the runner if it has been in one piece of work since the last check.
-func (l *Loop) checkStall() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.parked {
-		return
-	}
-	if l.working.Load() && l.steps == l.watched {
-		go l.run(l.dismissRunner())
-	} else {
-		l.watched = l.steps
-	}
-	l.watch.Reset(stallAfter)
-}
-
-// dismissRunner prepares the loop for a new runner, and returns its number. The caller must hold l.mu.
-func (l *Loop) dismissRunner() uint64 {
-	decideGathering(100, now()) // the next stall should not hold up every volume
-	if l.current != nil {
-		l.current.stalled()
-	}
-	for l.ready.Len() > 0 { // they may all be about to block on the same lock
-		t := l.ready.Take()
-		t.state, t.woken = taskRunning, false
-		go t.resumeAway()
-	}
-	l.working.Store(false) // the new runner must not be replaced before it has started
-	l.hasWork.Store(true)
-	l.current = nil
-	l.runner++
-	return l.runner
-}
-
-// setParked stops or restarts the watchdog, so that an idle loop costs nothing.
-func (l *Loop) setParked(parked bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.parked = parked; parked {
-		l.watch.Stop()
-	} else {
-		l.watch.Reset(stallAfter)
 	}
 }
 

@@ -169,7 +169,7 @@ func TestBlockedReaderHoldsUpNoOther(t *testing.T) {
 // A new runner that is slow to start is not replaced in turn: two of them would then share the loop. The
 // tasks that were ready do not wait for it.
 func TestNewRunnerIsNotReplacedBeforeItStarts(t *testing.T) {
-	l := &Loop{watch: time.NewTimer(time.Hour)}
+	l := &Loop{}
 	l.working.Store(true)
 	task, ran := l.NewTask(), make(chan struct{})
 	go task.Run(func() { close(ran) })
@@ -338,22 +338,18 @@ func TestDiskIOCompletesOnTheLoop(t *testing.T) {
 	}
 }
 
-func TestWatchdogFiresWhileItIsStarted(t *testing.T) {
-	l, checked := &Loop{}, make(chan struct{})
-	l.startWatchdog(func(_ time.Duration, check func()) *time.Timer {
-		go func() {
-			defer close(checked)
-			check() // panics if it gets ahead of the timer's assignment
-		}()
-		for range 100 {
-			runtime.Gosched()
+func TestWatchdogIsPostponedSeldom(t *testing.T) {
+	w, sets := watchdog{fd: -1}, 0
+	for at := time.Duration(0); at < 100*stallAfter; at += stallAfter / 7 {
+		before := w.due
+		if w.postpone(at); w.due != before {
+			sets++
 		}
-		return time.NewTimer(2 * patience)
-	})
-	<-checked
-	select {
-	case <-l.watch.C:
-	case <-time.After(patience):
-		t.Error("the check has not set the timer for the next one")
+		if left := w.due - at; left < stallAfter || left > 2*stallAfter {
+			t.Fatalf("a piece of work gets %v", left)
+		}
+	}
+	if sets > 100 {
+		t.Errorf("the timer is set %d times in 100 periods", sets)
 	}
 }

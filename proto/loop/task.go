@@ -119,9 +119,9 @@ func (t *Task) stalled() {
 }
 
 // resume runs a task until it pauses. It releases l.mu meanwhile.
-func (l *Loop) resume(t *Task) {
+func (l *Loop) resume(t *Task, began time.Duration) {
 	t.state, t.woken = taskRunning, false
-	began, runner := now(), l.runner
+	runner := l.runner
 	if l.rebalance(t, began) {
 		return
 	}

@@ -63,10 +63,12 @@ func (p *poller) open() (err error) {
 		err = p.outer.SetReadDeadline(time.Time{}) // fails unless Go's poller has taken it
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("start an event loop: %w", err), p.outer.Close(), closeAll(p.epoll, p.wakeFD))
+		return errors.Join(fmt.Errorf("start an event loop: %w", err), p.close())
 	}
 	return nil
 }
+
+func (p *poller) close() error { return errors.Join(p.outer.Close(), closeAll(p.epoll, p.wakeFD)) }
 
 func (p *poller) control(op, fd int, id int32, events uint32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(p.epoll, op, fd, &unix.EpollEvent{Events: events, Fd: id}))
@@ -89,11 +91,12 @@ func (p *poller) look(ms int) []unix.EpollEvent {
 }
 
 // wait returns once there are events or ready tasks.
-func (l *Loop) wait() []unix.EpollEvent {
+func (l *Loop) wait() (events []unix.EpollEvent) {
 	p := &l.poller
-	events := p.look(0)
-	if len(events) > 0 || l.hasWork.Load() {
-		return events
+	if p.short == busyWaits || p.lively < busyWaits || l.hasWork.Load() { // under light load, the sleep finds them as well
+		if events = p.look(0); len(events) > 0 || l.hasWork.Load() {
+			return events
+		}
 	}
 	began := now()
 	for waited := time.Duration(0); waited < p.window; waited = now() - began {
@@ -142,8 +145,9 @@ func (l *Loop) fallAsleep() bool {
 // park waits in Go's poller.
 func (l *Loop) park() (events []unix.EpollEvent) {
 	p := &l.poller
-	l.setParked(true)
-	defer l.setParked(false)
+	l.mu.Lock()
+	l.watchdog.stop()
+	l.mu.Unlock()
 	err := p.reportToGo(unix.EPOLLIN)
 	if err == nil {
 		err = errors.Join(p.parking.Read(func(uintptr) bool {
