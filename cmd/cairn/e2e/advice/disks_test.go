@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -14,18 +15,23 @@ import (
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // startWithSickHost returns a cluster whose last host's disks follow a rule of disk.Rules.
 func startWithSickHost(t *testing.T, hosts int) (c *testkit.Cluster, inject func(rule string)) {
 	c = start(t, 1, hosts-1)
+	return c, startSickHost(c, hosts)
+}
+
+func startSickHost(c *testkit.Cluster, n int) (inject func(rule string)) {
 	inject = func(rule string) {
 		c.Must(os.WriteFile(c.Beside("rules"), []byte(rule), 0o600))
 		awaitOpens(c, c.Beside("rules"), 2) // the host polls, and has applied the rule when it looks again
 	}
-	c.Start(configureHost(c, hosts), "CAIRN_DISK_RULES=@"+c.Beside("rules"))
-	return c, inject
+	c.Start(configureHost(c, n), "CAIRN_DISK_RULES=@"+c.Beside("rules"))
+	return inject
 }
 
 // awaitOpens waits until a file has been opened at least count times.
@@ -143,4 +149,41 @@ func TestLongHostDirectoryFails(t *testing.T) {
 	wantService(c, uri)
 	c.Must(os.Remove(file))
 	c.AwaitRecovery()
+}
+
+// The file system under a thin store is full when an upgrade is finished.
+func TestLongIndexMoveLacksSpace(t *testing.T) {
+	long(t)
+	c := testkit.NewMachines(t)
+	c.Program = testkit.ReleasedProgram(t, release.Third)
+	startMeta(c, 1)
+	c.Program = testkit.Binary(t)
+	inject := startSickHost(c, 1)
+	uri := createVolume(c, "v", 1)
+	wantService(c, uri)
+	c.Stop("meta-1", syscall.SIGTERM)
+	c.Start("meta-1")
+	inject("allocate fails ENOSPC")
+	testkit.Run(t, "qemu-io", "-f", "raw", uri, "-c", "write 2M 6M", "-c", "flush") // over a segment; the end may be refused
+	testkit.Until(t, "the store cannot allocate a segment", func() bool {
+		room := c.StoresOfHost("host-1")[0].Room
+		return room != nil && *room == 0
+	})
+	c.OK("upgrade", "finish")
+	says := func(text string) bool { return strings.Contains(c.Cairn("status").Out, text) }
+	moved := func() bool {
+		pages, err := filepath.Glob(filepath.Join(c.Dir, "*", "pages-1"))
+		c.Must(err)
+		return len(pages) == 0
+	}
+	testkit.Until(t, "the move is reported as blocked", func() bool {
+		return says("cannot move its index") && says("of free space in the file system under the store") && says("free that space")
+	})
+	if wantService(c, uri); moved() {
+		t.Error("the index has left the host's directory")
+	}
+	inject("")
+	testkit.Until(t, "the index has moved", func() bool { return moved() && !says("own disk") })
+	c.AwaitRecovery("no-space-errors")
+	wantService(c, uri)
 }

@@ -25,7 +25,7 @@ func storeFileHealth(w *Cluster) (out []Finding) {
 			}
 			if s.indexMoveBlocked {
 				out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("store %.8s on host %s cannot move its index to its own disk: it %s%s", s.ID, h.Name, s.indexMove, s.on()),
-					Means: "it keeps serving, with its index in the host's directory", Next: "free that space, or grow the store; the move then continues by itself"})
+					Means: "it keeps serving, with its index in the host's directory", Next: "free that space; the move then continues by itself"})
 			} else if s.indexMove != "" {
 				moving = append(moving, fmt.Sprintf("%.8s (%s)", s.ID, s.indexMove))
 			}

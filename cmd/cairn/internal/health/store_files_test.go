@@ -1,0 +1,41 @@
+package health
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+func TestFindingsOfMovingIndexes(t *testing.T) {
+	w := healthyCluster()
+	for i, usage := range []*pb.StoreUsage{
+		{IndexMove: "10 % done"},
+		{IndexMove: "needs 3 MiB less data in the store", IndexMoveBlocked: true},
+		{IndexMove: "70 % done"},
+	} {
+		seen := ViewHost(&pb.HostState{Host: &pb.Host{}, Stores: []*pb.StoreState{{Store: &pb.Store{}, Up: true, Usage: usage}}}).Stores[0]
+		s := &w.Hosts[i].Stores[0]
+		s.indexMove, s.indexMoveBlocked = seen.indexMove, seen.indexMoveBlocked
+	}
+	want := map[string]string{
+		Notice: "store 22222222 on host host-2 cannot move its index to its own disk: it needs 3 MiB less data in the store",
+		Info:   "11111111 (10 % done), 33333333 (70 % done)",
+	}
+	for _, f := range Findings(w, now) {
+		if says, ok := want[f.Severity]; !ok || !strings.HasSuffix(f.What, says) {
+			t.Errorf("unexpected finding %+v", f)
+		}
+		delete(want, f.Severity)
+	}
+	if len(want) > 0 {
+		t.Errorf("missing findings: %q", want)
+	}
+
+	for i := range w.Hosts {
+		w.Hosts[i].Stores[0].State = "down"
+	}
+	if fs := storeFileHealth(w); len(fs) > 0 {
+		t.Errorf("stores that are down are said to keep serving: %+v", fs)
+	}
+}
