@@ -46,6 +46,7 @@ type daemon struct {
 	deadDisks []string          // they have failed permanently, and stay in the configuration
 	sizes     map[string]string // by path, if not the cluster's storeSize
 
+	smallIndex bool   // its stores have the smallest index_cache
 	ownsConfig bool   // a command is changing its configuration, so a start must not rewrite that
 	program    string // not "": an upgrade has installed this one
 
@@ -71,6 +72,7 @@ type cluster struct {
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
 
+	hasCaches    bool     // the program has read_cache and index_cache
 	rebuildsSoon bool     // the hosts have a short replace_after
 	rebooted     []string // not nil: the command prefix that gives daemons another boot ID
 
@@ -222,11 +224,31 @@ func (c *cluster) configure(d *daemon) error {
 		}
 		d.config["name"], d.config["meta"], d.config["store"] = d.name, c.metaAddresses(), stores
 		d.config["data"], d.config["control"] = c.address(d.machine, 7110), c.address(d.machine, 7111)
+		if c.hasCaches {
+			d.varyCaches(stores)
+		}
 		if c.guarded {
 			d.config["guard"], d.config["bridges"] = c.address(d.machine, 7113), []string{guestBridge}
 		}
 	}
 	return d.writeConfig(d.config)
+}
+
+// varyCaches gives hosts, in turn, the default caches, the smallest ones, and the kernel's page cache.
+func (d *daemon) varyCaches(stores []map[string]any) {
+	switch d.machine % 3 {
+	case 1:
+		delete(d.config, "read_cache") // the configuration may be a copy of another host's
+	case 2:
+		d.config["read_cache"], d.smallIndex = "1M", true
+	default:
+		d.config["read_cache"] = "0"
+	}
+	if d.smallIndex {
+		for _, s := range stores {
+			s["index_cache"] = "1M"
+		}
+	}
 }
 
 // writeConfig omits consoles and metrics, which no step uses, and fencing agents unless a bridge needs them.

@@ -86,6 +86,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
 	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
 	run.hasProtection = strings.Contains(string(help), "\n  protect ")
+	sample, _ := exec.CommandContext(ctx, cfg.Program, "config", "sample", "host.toml").Output() // likewise
+	run.hasCaches = strings.Contains(string(sample), "read_cache")
 	if cfg.SickDisks && !run.hasProtection {
 		return nil, status.Errorf(status.Invalid, "--sick-disks needs a program that has `cairn protect`")
 	}
@@ -118,6 +120,7 @@ type run struct {
 	Config
 	dir           string
 	hasProtection bool
+	hasCaches     bool
 	hasQEMU       bool
 	nextRelease   func() (program string, err error)
 	looksFor      rule // of the failure that is being shrunk
@@ -170,7 +173,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		defer tracing.Unlock()
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
-	r.meanwhile = r.tendMeanwhile
+	r.meanwhile, r.hasCaches = r.tendMeanwhile, run.hasCaches
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
 	if run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick }) {
 		r.rules = &sick.Rules{File: filepath.Join(r.dir, "disk-rules")}

@@ -46,7 +46,7 @@ var operations []*operation
 func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
-	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations()) {
+	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations(), indexEvents()) {
 		op.protection, operations = true, append(operations, op)
 	}
 	for _, op := range slices.Concat(runningEvents(), runningOperations()) {

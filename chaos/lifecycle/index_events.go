@@ -1,0 +1,124 @@
+// This file checks that a store needs only its log: neither an intact index nor its host's directory.
+
+package lifecycle
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"syscall"
+
+	"github.com/cairnstore/cairn/chaos/internal/sick"
+)
+
+func indexEvents() []*operation {
+	return []*operation{
+		{name: "damage-index", args: []argument{argHost}, weight: 1, slow: true, event: withOwnIndex(damageIndex),
+			draw: func(g *generator) []string { return when(g.storeSize != smallStore && !g.restored, quietHost(g)) }},
+		{name: "read-only-directory", args: []argument{argHost}, sick: true, event: withOwnIndex(readOnlyDirectory)},
+	}
+}
+
+// withOwnIndex skips an event if the program keeps indexes in the host's directory.
+func withOwnIndex(event func(context.Context, *round, *daemon) error) func(context.Context, *round, []string) error {
+	return func(ctx context.Context, r *round, a []string) error {
+		d, err := r.subject(ctx, a[0])
+		if err != nil {
+			return err
+		}
+		var pool struct{ IndexBytes *uint64 }
+		if err := r.decode(ctx, &pool, "df"); err != nil {
+			return err
+		}
+		if pool.IndexBytes == nil {
+			return errSkipped
+		}
+		return event(ctx, r, d)
+	}
+}
+
+// damageIndex damages a host's indexes twice: a start finds the first damage, and a read the second.
+func damageIndex(ctx context.Context, r *round, d *daemon) error {
+	// Some store gets three chunks. Their changes exceed the smallest cache, so that it has to write pages.
+	b, before := ballast{r, d.name, int64(2*len(d.disks) + 1)}, r.incarnations(d)
+	d.smallIndex = true
+	restart := func(how syscall.Signal, meanwhile ...func(context.Context) error) func(context.Context) error {
+		return func(ctx context.Context) error {
+			stop(how, d)
+			return inOrder(ctx, append(meanwhile, func(context.Context) error { return r.start(d) }, r.settle)...)
+		}
+	}
+	damage := func(context.Context) error { return r.overwriteIndexes(d) }
+	damageRunning := func(ctx context.Context) error {
+		defer send(syscall.SIGCONT, d)
+		return errors.Join(freeze(ctx, d), damage(ctx))
+	}
+	err := inOrder(ctx, b.add, restart(syscall.SIGTERM, damage), b.check,
+		restart(syscall.SIGTERM), // empties the cache
+		damageRunning, b.check, r.resume,
+		restart(syscall.SIGKILL), // finds the damage that no read has met
+		b.check, b.remove)
+	if err != nil {
+		return err
+	}
+	if after := r.incarnations(d); !maps.Equal(before, after) {
+		return violated(data, "only their indexes were damaged, and the stores of %s count as older copies: %v became %v", d.name, before, after)
+	}
+	return r.verifyAll(ctx, d.name)
+}
+
+// overwriteIndexes overwrites what follows the header of each index segment (docs/dev/formats.md).
+func (r *round) overwriteIndexes(d *daemon) error {
+	const smallestSegment = 1 << 20
+	total, junk := 0, bytes.Repeat([]byte{0xa5}, blockBytes)
+	for _, path := range d.disks {
+		left := 0
+		n, err := sick.Corrupt(path, func(block []byte) bool {
+			switch left--; {
+			case bytes.HasPrefix(block, []byte("CAIRNIDX")):
+				left = smallestSegment / blockBytes
+			case bytes.HasPrefix(block, []byte("CBAT")): // Corrupt has skipped a hole, and this is the log
+				left = 0
+			case left > 0:
+				copy(block, junk) // one bit would miss most pages
+				return true
+			}
+			return false
+		})
+		if total += n; err != nil {
+			return err
+		}
+	}
+	if r.trace("  %d blocks of indexes are overwritten", total); total == 0 {
+		return fmt.Errorf("no store of %s has an index segment", d.name)
+	}
+	return nil
+}
+
+// readOnlyDirectory makes a host's directory refuse writes. Unlike the fault system-read-only, it spares the
+// metadata, so guests must be served and the host must keep running.
+func readOnlyDirectory(ctx context.Context, r *round, d *daemon) error {
+	reported := func() error {
+		res, err := r.cairn(ctx, nil, "status", "-o", "json")
+		if err != nil || strings.Contains(res.out, `"host-directory-failing"`) {
+			return final(err)
+		}
+		return violated(truth, "the directory of %s is read-only, and `status` does not say so", d.name)
+	}
+	b := ballast{r, d.name, 1}
+	err := inOrder(ctx, b.add,
+		func(ctx context.Context) error { return mountSystemDisks(ctx, r, d) },
+		func(context.Context) error { return d.system.MakeReadOnly() },
+		b.write,
+		func(ctx context.Context) error { return r.eventually(ctx, reported) },
+		b.write, r.resume, r.flushGuests, b.check,
+		func(context.Context) error { return r.checkDaemons() })
+	if err != nil {
+		return err
+	}
+	stop(syscall.SIGKILL, d)
+	return inOrder(ctx, d.system.Remount, func(context.Context) error { return r.start(d) }, r.resume, b.check, b.remove)
+}
