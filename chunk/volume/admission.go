@@ -189,7 +189,7 @@ func (e *Engine) start(p piece) {
 		e.startRead(c, p, first, count)
 		return
 	}
-	p.op.stored = true
+	p.op.stored, p.allZero = true, p.allZero && !e.keepsZeros(c, p)
 	j := e.newJob(c, p, first, count)
 	j.merging = !p.aligned() || j.rewrites()
 	for _, o := range c.jobs {

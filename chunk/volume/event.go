@@ -34,6 +34,8 @@ type Op struct {
 	Kind OpKind
 	FUA  bool // complete only once durable
 	Tail bool // may reach beyond the limit of a shrink
+	// Allocate marks a write of zeros that must take space, so that later writes there need none.
+	Allocate bool
 	// Header marks an operation on the encryption header (see HeaderOffset). Origin 0 selects the
 	// volume's own header; n selects that of the n-th origin, which can only be read.
 	Header bool

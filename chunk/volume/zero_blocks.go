@@ -2,7 +2,11 @@
 
 package volume
 
-import "github.com/cairnstore/cairn/proto/ids"
+import (
+	"slices"
+
+	"github.com/cairnstore/cairn/proto/ids"
+)
 
 // minZeroRun is the shortest run of zeros for which a write is split. A database's log has many shorter
 // ones, and a write that is split cannot commit in one round trip.
@@ -11,7 +15,13 @@ const minZeroRun = 8 * ids.BlockSize
 // dropsZeros reports whether the zeros of an operation need not be stored. An encrypted volume must not
 // show where they are, and a thick one was promised their space.
 func (e *Engine) dropsZeros(op *Op) bool {
-	return op.Kind == OpWrite && !op.Header && !e.thick && !e.crypt.on
+	return op.Kind == OpWrite && !op.Allocate && !op.Header && !e.thick && !e.crypt.on
+}
+
+// keepsZeros reports whether a piece of zeros is stored all the same. A file system soon rewrites a few blocks
+// that it clears, and a full store would refuse them as new ones.
+func (e *Engine) keepsZeros(c *chunk, p piece) bool {
+	return p.op.Len < minZeroRun && slices.ContainsFunc(c.replicas, func(r *replica) bool { return r.space.room > e.plenty() })
 }
 
 // cutAtZeros returns the start of a write's piece: the run of zero blocks with which it begins, or else

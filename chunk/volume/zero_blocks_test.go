@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // ones returns data that is stored, unlike zeros.
@@ -61,5 +62,23 @@ func TestWrittenZerosTakeNoSpace(t *testing.T) {
 				t.Errorf("%s, %s: %d blocks are stored, want %d", c.name, kind, got, want)
 			}
 		}
+	}
+}
+
+func TestAllocatedZerosTakeSpace(t *testing.T) {
+	w := newWorld(t, 1)
+	w.serving()
+	w.do(&Op{Kind: OpWrite, Allocate: true, Len: testChunk, Data: make([]byte, testChunk)}, w.ok("write"))
+	if w.until("written", w.idle); w.storedBlocks() != testChunk/ids.BlockSize {
+		t.Errorf("only %d blocks are stored", w.storedBlocks())
+	}
+}
+
+func TestClearedBlockOfAFullStoreCanBeOverwritten(t *testing.T) {
+	w := filledUp(t, 1)
+	w.do(&Op{Kind: OpWrite, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, w.ok("write"))
+	w.until("written", w.idle)
+	if got := w.ends(&Op{Kind: OpWrite, Len: ids.BlockSize}); got != status.OK {
+		t.Errorf("the overwrite gets %v", got)
 	}
 }

@@ -284,7 +284,7 @@ func (r *request) provision() {
 	next := func() volume.Op {
 		op := r.op
 		stop := min(end, off-off%provisionPiece+provisionPiece)
-		op.Kind, op.Off, op.Len, op.Data = volume.OpWrite, off, stop-off, zeros[:stop-off]
+		op.Kind, op.Allocate, op.Off, op.Len, op.Data = volume.OpWrite, true, off, stop-off, zeros[:stop-off]
 		off = stop
 		return op
 	}

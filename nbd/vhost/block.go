@@ -201,6 +201,7 @@ func (r *request) nextOp(user volume.Completer, fua bool) *volume.Op {
 		r.chain.read(requestHeadBytes+r.done, r.op.Data)
 	case nbd.CmdWriteZeroes:
 		clear(r.op.Data)
+		r.op.Allocate = r.kind == volume.OpWrite
 	}
 	return r.op
 }

@@ -63,12 +63,14 @@ func TestRequestsBecomeOperations(t *testing.T) {
 	}{
 		{virtio.Discard, 0, []volume.Op{{Kind: volume.OpTrim, Off: 512, Len: 3 * mib}}},
 		{virtio.WriteZeroes, rangeUnmap, []volume.Op{{Kind: volume.OpZero, Off: 512, Len: 3 * mib}}},
-		{virtio.WriteZeroes, 0, []volume.Op{{Kind: volume.OpWrite, Off: 512, Len: 2*mib - 512}, {Kind: volume.OpWrite, Off: 2 * mib, Len: mib + 512}}},
+		{virtio.WriteZeroes, 0, []volume.Op{{Kind: volume.OpWrite, Allocate: true, Off: 512, Len: 2*mib - 512}, {Kind: volume.OpWrite, Allocate: true, Off: 2 * mib, Len: mib + 512}}},
 	} {
 		r.ok(virtio.Write, 0, r.random(r.data(0, 4*mib)))
 		r.vol.submitted()
 		r.ok(c.kind, 0, r.span(512, 3*mib, c.flags))
-		same := func(a, b volume.Op) bool { return a.Kind == b.Kind && a.Off == b.Off && a.Len == b.Len }
+		same := func(a, b volume.Op) bool {
+			return a.Kind == b.Kind && a.Allocate == b.Allocate && a.Off == b.Off && a.Len == b.Len
+		}
 		if !slices.EqualFunc(r.vol.submitted(), c.want, same) || !bytes.Equal(r.vol.data[512:][:3*mib], make([]byte, 3*mib)) {
 			t.Errorf("type %d with flags %d: wrong operations, or the range is not zero", c.kind, c.flags)
 		}

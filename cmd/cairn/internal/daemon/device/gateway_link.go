@@ -96,7 +96,9 @@ func (r *request) prepare() {
 			r.Type, r.Data, r.Off, r.Len = nbd.CmdBlockStatus, nil, op.Off+at, uint32(op.Len-at)
 		}
 	case volume.OpWrite:
-		r.Type, r.Data = nbd.CmdWrite, op.Data
+		if r.Type, r.Data = nbd.CmdWrite, op.Data; op.Allocate {
+			r.Type, r.Flags, r.Data = nbd.CmdWriteZeroes, r.Flags|nbd.CmdNoHole, nil
+		}
 	case volume.OpZero:
 		r.Type = nbd.CmdWriteZeroes
 	case volume.OpTrim:
