@@ -12,7 +12,9 @@ import (
 type Below struct {
 	FS   unix.Fsid
 	Free uint64 // bytes, excluding the store's headroom
-	at   time.Duration
+
+	deficit uint64 // bytes of the headroom that other files have taken
+	at      time.Duration
 }
 
 const (
@@ -43,5 +45,14 @@ func (s *Store) refreshBelow(now time.Duration) {
 		s.below.Store(nil) // the store itself will report the error
 		return
 	}
-	s.below.Store(&Below{FS: fs.Fsid, Free: uint64(max(int64(fs.Bavail)*fs.Bsize-headroomAt(s.cfg.Path), 0)), at: now})
+	free := int64(fs.Bavail)*fs.Bsize - headroomAt(s.cfg.Path)
+	s.below.Store(&Below{FS: fs.Fsid, Free: uint64(max(free, 0)), deficit: uint64(max(-free, 0)), at: now})
+}
+
+// deficit implements store.Config.Deficit.
+func (s *Store) deficit() uint64 {
+	if b := s.Below(); b != nil {
+		return b.deficit
+	}
+	return 0
 }

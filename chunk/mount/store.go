@@ -146,7 +146,7 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 	open := func() { // existing data must stay readable, even if that uses up the headroom
 		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: pages, Run: rand.Uint64() | 1,
 			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: cfg.onUnreadable(id),
-			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position, Rebuilding: cfg.Rebuilding})
+			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position, Rebuilding: cfg.Rebuilding, Deficit: s.deficit})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)

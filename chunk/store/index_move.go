@@ -56,7 +56,11 @@ func (s *Store) beginMove() {
 func (s *Store) moveLacks() uint64 {
 	segment := uint64(offset(s.super.segBlocks))
 	if s.understocked() { // a complete stock is many times the index
-		return uint64(s.stock()-len(s.free)) * segment
+		lacks := uint64(s.stock()-len(s.free)) * segment
+		if s.cfg.Deficit != nil {
+			lacks += s.cfg.Deficit()
+		}
+		return lacks
 	}
 	perBlock := uint64(entryBytes)
 	if s.super.format >= formatTags {
@@ -70,13 +74,13 @@ func (s *Store) moveLacks() uint64 {
 // moveState returns Usage.IndexMove and Usage.IndexMoveBlocked.
 func (s *Store) moveState() (state string, blocked bool) {
 	x := &s.idx
-	switch lacks := s.moveLacks(); {
+	switch lacks := (s.moveLacks() + 1<<20 - 1) >> 20 << 20; {
 	case x.own && x.external == nil, !x.own && !s.mayMove.Load():
 		return "", false
 	case s.understocked() && (!x.own || !s.roomToMerge()):
 		return fmt.Sprintf("needs %s of free space in the file system under the store", ids.FormatSize(lacks)), true
 	case !x.own && lacks > 0:
-		return fmt.Sprintf("needs %s less data in the store", ids.FormatSize((lacks+1<<20-1)>>20<<20)), true
+		return fmt.Sprintf("needs %s less data in the store", ids.FormatSize(lacks)), true
 	case !x.own:
 		return "0 % done", false
 	}

@@ -149,15 +149,16 @@ func TestMoveAfterADropOnAFullFileSystem(t *testing.T) {
 func TestMoveAsksForEnoughOfTheFileSystem(t *testing.T) {
 	m := formatOld(t, 80)
 	d := newThin(t, m, 40)
-	x := newSparse(t, m, 32, Config{Disk: d, Pages: newMemPages(), IndexBytes: 1000})
+	const deficit = 30 // segments of the headroom that other files have taken
+	x := newSparse(t, m, 32, Config{Disk: d, Pages: newMemPages(), IndexBytes: 1000, Deficit: func() uint64 { return deficit * testSeg }})
 	x.fillUp()
 	x.s.MoveIndex()
 	x.step(20)
 	lacks := x.s.moveLacks()
-	if u := x.s.Usage(); !u.IndexMoveBlocked || !strings.Contains(u.IndexMove, ids.FormatSize(lacks)) {
+	if u := x.s.Usage(); !u.IndexMoveBlocked || !strings.Contains(u.IndexMove, ids.FormatSize((lacks+1<<20-1)>>20<<20)) {
 		t.Fatalf("%d bytes are lacking: %+v", lacks, u)
 	}
-	d.room += int(lacks / testSeg)
+	d.room += int(lacks/testSeg) - deficit
 	x.finishMove()
 }
 

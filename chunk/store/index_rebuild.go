@@ -67,6 +67,9 @@ func (s *Store) rebuildIndex(c *recovery) error {
 	b := &rebuild{s: s, numbers: map[*chunk]uint64{}, spare: s.spareSegments(c)}
 	s.replayTo, s.area.spare, c.mergeSteps = b.collect, b.takeSegment, len(c.chain)
 	defer func() { s.replayTo, s.area.spare = nil, nil }()
+	if len(c.roots) > 0 && c.roots[0].own { // the index was damaged, and not just missing
+		s.badSums.Add(1)
+	}
 	if err := s.replay(c); err != nil {
 		return err
 	}
@@ -114,7 +117,9 @@ func (s *Store) spareSegments(c *recovery) (spare []*segment) {
 		}
 	}
 	slices.SortStableFunc(spare, func(a, b *segment) int { return cmp.Compare(flagIf(b.stale, 1), flagIf(a.stale, 1)) }) // those have disk space
-	return spare[:max(len(spare)-reserveWrites, 0)]
+	spare = spare[:max(len(spare)-reserveWrites, 0)]
+	slices.SortStableFunc(spare, func(a, b *segment) int { return cmp.Compare(flagIf(a.wasIndex, 1), flagIf(b.wasIndex, 1)) }) // those may have a bad sector
+	return spare
 }
 
 // takeSegment implements area.spare.
@@ -133,10 +138,11 @@ func (b *rebuild) takeSegment() *segment {
 	if b.spare = b.spare[1:]; err == nil {
 		return g
 	}
-	if b.spare = nil; status.Of(err) != status.NoSpace {
+	if status.Of(err) != status.NoSpace {
 		b.err = status.Errorf(status.IO, "allocate space on the disk: %w", err)
 	}
-	return nil
+	b.spare = slices.DeleteFunc(b.spare, func(g *segment) bool { return !g.wasIndex })
+	return b.takeSegment()
 }
 
 // collect implements Store.replayTo.

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -54,7 +55,7 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 				}
 				x.open()
 			}
-			if calls < 10 || calls != total || x.s.IndexDamaged() || x.s.Usage().IndexBytes > uint64(x.cfg.IndexBytes) {
+			if calls < 10 || calls != total || x.s.IndexDamaged() || x.s.ChecksumErrors() != 1 || x.s.Usage().IndexBytes > uint64(x.cfg.IndexBytes) {
 				t.Errorf("%d reports of progress for %d segments: %+v", calls, total, x.s.Usage())
 			}
 			wantWrittenOnce(t, x.s)
@@ -152,5 +153,20 @@ func TestRebuildReportsProgressWhileItWritesPages(t *testing.T) {
 	x.cfg.Rebuilding = func(done, _ int) { last = done }
 	if x.open(); last <= segments {
 		t.Errorf("the last report is of step %d, while the %d segments are still being read", last, segments)
+	}
+}
+
+// A sector that stays bad would otherwise damage each new index.
+func TestRebuildAvoidsTheSegmentsOfTheDamagedIndex(t *testing.T) {
+	x := newIndexed(t)
+	for round := range 3 {
+		first := func() blob { return x.s.chunkOf(1, 1, 0).regions[0].blob }
+		old := slices.Clone(x.s.area.segs)
+		x.d.Flip(first().off+2, 1)
+		x.ask(readOf(1, 0, pageBlocks, 0))
+		if x.open(); slices.ContainsFunc(old, func(g *segment) bool { return g.n == x.s.segmentOf(first()).n }) {
+			t.Fatalf("round %d: the pages are in a segment of the damaged index", round)
+		}
+		x.evictAll()
 	}
 }

@@ -68,6 +68,9 @@ type Config struct {
 	// count as damaged, which is permanent.
 	Unreadable func(offsets []int64) error
 
+	// Deficit, if set, returns how many bytes must be freed under the disk before it allocates any. It must not block.
+	Deficit func() uint64
+
 	// Rebuilding, if set, is called before each step while Open has to replay the whole log.
 	Rebuilding func(done, of int)
 
