@@ -139,6 +139,7 @@ type DiskProblem struct {
 	Store         []byte                 `protobuf:"bytes,4,opt,name=store,proto3" json:"store,omitempty"`  // the store that the host last had at this path; empty: none
 	Disk          *Disk                  `protobuf:"bytes,1110,opt,name=disk,proto3" json:"disk,omitempty"` // what is at the path now
 	SinceUnixNs   int64                  `protobuf:"varint,5,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"`
+	DiskWorks     bool                   `protobuf:"varint,6,opt,name=disk_works,json=diskWorks,proto3" json:"disk_works,omitempty"` // the store waits for something else, so the disk must not be given up
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +214,13 @@ func (x *DiskProblem) GetSinceUnixNs() int64 {
 		return x.SinceUnixNs
 	}
 	return 0
+}
+
+func (x *DiskProblem) GetDiskWorks() bool {
+	if x != nil {
+		return x.DiskWorks
+	}
+	return false
 }
 
 type StoreRef struct {
@@ -5867,14 +5875,16 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
-	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xaa\x01\n" +
+	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xc9\x01\n" +
 	"\vDiskProblem\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\x12\x16\n" +
 	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x14\n" +
 	"\x05store\x18\x04 \x01(\fR\x05store\x12#\n" +
 	"\x04disk\x18\xd6\b \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\"\n" +
-	"\rsince_unix_ns\x18\x05 \x01(\x03R\vsinceUnixNs\" \n" +
+	"\rsince_unix_ns\x18\x05 \x01(\x03R\vsinceUnixNs\x12\x1d\n" +
+	"\n" +
+	"disk_works\x18\x06 \x01(\bR\tdiskWorks\" \n" +
 	"\bStoreRef\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\"S\n" +
 	"\x11ScrubStoreRequest\x12\x14\n" +

@@ -19,11 +19,13 @@ type DiskProblem struct {
 	Remedy string `json:"remedy"`
 	Store  string `json:"store,omitempty"` // the store that was last seen at this path
 	Since  string `json:"since"`
+
+	diskWorks bool
 }
 
 func viewDiskProblems(problems []*pb.DiskProblem) (out []DiskProblem) {
 	for _, p := range problems {
-		out = append(out, DiskProblem{Path: p.Path, Model: p.Disk.GetModel(), Serial: p.Disk.GetSerial(), Why: p.Why, Remedy: p.Remedy, Store: hex.EncodeToString(p.Store), Since: units.Time(p.SinceUnixNs)})
+		out = append(out, DiskProblem{Path: p.Path, Model: p.Disk.GetModel(), Serial: p.Disk.GetSerial(), Why: p.Why, Remedy: p.Remedy, diskWorks: p.DiskWorks, Store: hex.EncodeToString(p.Store), Since: units.Time(p.SinceUnixNs)})
 	}
 	return out
 }

@@ -264,6 +264,11 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 	if s.State == "down" {
 		f.Code, f.What = "store-not-open", fmt.Sprintf("store %s: host %s is up but has not opened it", s.ID[:8], h.Name)
 		f.Next = "connect or mount its disk, and the host opens it; if the disk is lost, " + f.Next
+		for _, p := range h.DiskProblems {
+			if p.diskWorks && (p.Store == s.ID || p.Store == "" && p.Path == s.Path) {
+				f.What, f.Next = f.What+": "+p.Why, p.Remedy
+			}
+		}
 	}
 	if s.condition == pb.StoreUsage_HUNG {
 		f.Code, f.Next = "store-hung", checkDiskAdvice+"; the store returns to service when its disk responds. Otherwise "+f.Next

@@ -39,3 +39,15 @@ func TestFindingsOfMovingIndexes(t *testing.T) {
 		t.Errorf("stores that are down are said to keep serving: %+v", fs)
 	}
 }
+
+func TestStoreThatRebuildsItsIndexIsNotToBeReplaced(t *testing.T) {
+	w := healthyCluster()
+	h, s := w.Hosts[0], w.Hosts[0].Stores[0]
+	s.State, s.Path = "down", "/dev/sdb"
+	for _, works := range []bool{true, false} {
+		h.DiskProblems = viewDiskProblems([]*pb.DiskProblem{{Path: s.Path, Why: "it is rebuilding", Remedy: "wait", DiskWorks: works}})
+		if f := storeHealth(w, h, s); strings.Contains(f.Next, "store replace") == works || strings.Contains(f.What, "rebuilding") != works {
+			t.Errorf("if the disk works is %v: %+v", works, f)
+		}
+	}
+}

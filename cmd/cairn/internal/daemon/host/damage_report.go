@@ -8,7 +8,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -71,6 +70,9 @@ func (n *scrubNews) news(stopped string, sc store.Scrub) string {
 	return fmt.Sprintf("a scrub has found %s%s: they are repaired from other replicas", units.Count(int(sc.BadBlocks), "damaged block"), so)
 }
 
+// checksumErrors does not fall when the store's index is rebuilt, so that monitoring sees each rebuild.
+func (s *hostStore) checksumErrors() uint64 { return s.earlierSums + s.ChecksumErrors() }
+
 // stopped returns why a store has failed, or "" if it has not.
 func stopped(s *hostStore) string {
 	if u := s.Usage(); u.Failed {
@@ -92,16 +94,14 @@ func (s *hostStore) noteDamage() {
 // reportDamage writes scrub findings and store failures to the log and to the cluster's event log,
 // until ctx ends.
 func (h *Host) reportDamage(ctx context.Context) {
-	told, sums := map[ids.StoreID]scrubNews{}, map[ids.StoreID]uint64{}
 	for linux.Sleep(ctx, time.Second); ctx.Err() == nil; linux.Sleep(ctx, linux.UntilNext(time.Second)) {
 		for _, s := range h.stores {
-			id := s.ID()
 			s.noteDamage()
-			if n := s.ChecksumErrors(); n > sums[id] {
-				h.log.Warn("checksum errors in a store", "store", s.ID().Short(), "blocks", n-sums[id])
-				sums[id] = n
+			if n := s.ChecksumErrors(); n > s.toldSums {
+				h.log.Warn("checksum errors in a store", "store", s.ID().Short(), "blocks", n-s.toldSums)
+				s.toldSums = n
 			}
-			next := told[id]
+			next := s.told
 			what := next.stageNews(s.StageLost())
 			if what == "" {
 				what = next.news(stopped(s), s.ScrubStatus())
@@ -115,7 +115,7 @@ func (h *Host) reportDamage(ctx context.Context) {
 				h.log.Warn("cannot write to the event log; will retry", "err", err)
 				continue // retry in the next iteration
 			}
-			told[id] = next
+			s.told = next
 		}
 	}
 }

@@ -42,8 +42,18 @@ var (
 			"if another program has the store open, stop it; the host uses the store as soon as it is released")
 	errStillPreparing = mount.Refuse(status.Timeout, "the disk is still being erased or formatted, and may hang",
 		"check the kernel log, the cable and the controller, then try again, or use another disk")
-	errStillOpening = mount.Refuse(status.Unavailable, "its store is still being opened", "the host uses it as soon as that is done")
+	errStillOpening = delayed("its store is still being opened", "the host uses it as soon as that is done")
+	errIndexDamaged = delayed("its store's index is damaged", "the host rebuilds it; if that does not begin, check the file system of the `dir` in host.toml")
 )
+
+// storeDelay is a reason why a store is not open although its disk works.
+type storeDelay struct{ error }
+
+func (d storeDelay) Unwrap() error { return d.error }
+
+func delayed(why, remedy string) error {
+	return storeDelay{mount.Refuse(status.Unavailable, why, remedy)}
+}
 
 // diskCall is a call in progress, or its result. The zero value is not valid.
 type diskCall[T any] struct {
@@ -152,7 +162,7 @@ type opening struct {
 	*diskCall[*hostStore]
 	id      ids.StoreID
 	file    atomic.Pointer[disk.File] // nil until the kernel has opened the path
-	rebuilt atomic.Pointer[int]       // percent of its log, in steps of 10; nil unless its index is being rebuilt
+	rebuilt atomic.Pointer[int]       // percent, in steps of 10; nil unless its index is being rebuilt
 }
 
 func (o *opening) rebuilding(done, of int) { o.rebuilt.Store(new(10 * (10 * done / of))) }

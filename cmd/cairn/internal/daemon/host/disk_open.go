@@ -15,7 +15,7 @@ import (
 
 // beginOpen starts to open the probed store.
 func (h *Host) beginOpen(d *hostDisk) {
-	o, cfg, class := &opening{id: d.found.Label.ID}, d.cfg, d.table.Class
+	o, cfg, class, sums := &opening{id: d.found.Label.ID}, d.cfg, d.table.Class, d.earlierSums
 	cfg.IndexBytes, cfg.OnDisk, cfg.Rebuilding = h.limitedCache(cfg.IndexBytes, len(h.disks.all())), o.file.Store, o.rebuilding
 	o.diskCall = callDisk(func() (*hostStore, error) {
 		s, err := mount.Open(cfg, o.id)
@@ -23,7 +23,7 @@ func (h *Host) beginOpen(d *hostDisk) {
 			return nil, err
 		}
 		h.warnAbout(s)
-		return &hostStore{Store: s, class: class, file: o.file.Load(), growing: make(turn, 1), drives: drive.Under(cfg.Path), device: drive.DeviceOf(cfg.Path)}, nil
+		return &hostStore{Store: s, class: class, earlierSums: sums, file: o.file.Load(), growing: make(turn, 1), drives: drive.Under(cfg.Path), device: drive.DeviceOf(cfg.Path)}, nil
 	})
 	d.opening = o
 }
@@ -62,7 +62,7 @@ func (h *Host) whyLate(o *opening) error {
 		return errNoResponse
 	}
 	if percent := o.rebuilt.Load(); percent != nil {
-		return mount.Refuse(status.Unavailable, fmt.Sprintf("its store is rebuilding its index from its log, and is %d %% done", *percent), "the host uses it as soon as that is done")
+		return delayed(fmt.Sprintf("its store is rebuilding its index from its log, and is %d %% done", *percent), "the host uses it as soon as that is done")
 	}
 	return errStillOpening
 }
@@ -73,6 +73,8 @@ func (h *Host) reopenDamaged(d *hostDisk) {
 		return
 	}
 	h.log.Error("a store's index is damaged, and is rebuilt from its log", "store", d.store.ID().Short(), "path", d.cfg.Path)
+	d.problem.Store(h.problemOf(d, errIndexDamaged, time.Now().UnixNano()))
+	d.earlierSums = d.store.checksumErrors()
 	h.withdraw(d.store)
 	h.beginDrop(d)
 }

@@ -6,6 +6,8 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -52,6 +54,8 @@ type hostDisk struct {
 	recorded *pb.Disk   // what the metadata knew about it at the start; may be nil
 	store    *hostStore // nil while not open
 	inUse    bool
+
+	earlierSums uint64 // for the next hostStore
 
 	probing   *diskCall[mount.Disk] // these four are nil once their results have been taken
 	opening   *opening
@@ -260,7 +264,7 @@ func (h *Host) enrolled(d *hostDisk, err error) error {
 	h.disks.inventory.Set(d.cfg.Path, mount.Entry{Store: d.store.ID().String(), Replaces: h.disks.inventory.Get(d.cfg.Path).Replaces})
 	h.disks.inventory.SetRemoved(d.store.ID(), false)
 	h.saveInventory()
-	d.inUse = true
+	d.inUse, d.earlierSums = true, 0
 	h.serveStore(d.store)
 	return nil
 }
@@ -315,7 +319,7 @@ func (h *Host) report(d *hostDisk, err error) {
 	}
 	d.retryAt = time.Now().Add(d.retry)
 	e := h.disks.inventory.Get(d.cfg.Path)
-	p := problemOf(h.cfg.Name, d.cfg.Path, err, cmp.Or(old.GetSinceUnixNs(), time.Now().UnixNano()))
+	p := h.problemOf(d, err, cmp.Or(old.GetSinceUnixNs(), time.Now().UnixNano()))
 	if d.found.Device || d.probing != nil && strings.HasPrefix(d.cfg.Path, "/dev/") {
 		p.Disk = drive.Describe(d.cfg.Path, drive.Under(d.cfg.Path))
 	}
@@ -337,11 +341,13 @@ func (h *Host) report(d *hostDisk, err error) {
 	}
 }
 
-func problemOf(host, path string, err error, sinceUnixNs int64) *pb.DiskProblem {
-	p := &pb.DiskProblem{Path: path, Why: err.Error(), SinceUnixNs: sinceUnixNs,
-		Remedy: "the host keeps trying; if the disk is damaged, replace it and run " + mount.FormatCommand(host, path, false)}
+func (h *Host) problemOf(d *hostDisk, err error, sinceUnixNs int64) *pb.DiskProblem {
+	p := &pb.DiskProblem{Path: d.cfg.Path, Why: err.Error(), DiskWorks: errors.As(err, &storeDelay{}), SinceUnixNs: sinceUnixNs,
+		Remedy: "the host keeps trying; if the disk is damaged, replace it and run " + mount.FormatCommand(h.cfg.Name, d.cfg.Path, false)}
 	if known := (*mount.Problem)(nil); errors.As(err, &known) {
 		p.Why, p.Remedy = known.Why, known.Remedy
+	} else if file := (*fs.PathError)(nil); errors.As(err, &file) && file.Path != d.cfg.Path && strings.HasPrefix(file.Path, filepath.Clean(h.cfg.Dir)+"/") {
+		p.DiskWorks, p.Remedy = true, "the host keeps trying; repair the file system of the `dir` in host.toml, and keep this disk"
 	}
 	return p
 }
@@ -352,7 +358,7 @@ func (h *Host) diskProblems() (out []*pb.DiskProblem) {
 		if p := d.problem.Load(); p != nil {
 			out = append(out, p)
 		} else if h.starting() && !slices.ContainsFunc(h.inUse.all(), func(s *hostStore) bool { return s.Path() == d.cfg.Path }) {
-			out = append(out, problemOf(h.cfg.Name, d.cfg.Path, errStillOpening, h.start.began.UnixNano()))
+			out = append(out, h.problemOf(d, errStillOpening, h.start.began.UnixNano()))
 		}
 	}
 	return out

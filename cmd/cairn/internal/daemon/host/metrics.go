@@ -28,7 +28,7 @@ func hostMetrics(h *Host) metrics.Collect {
 			s.diskMetrics(emit)
 			for f, v := range map[metrics.Family]float64{
 				metrics.StoreFull: float64(u.LiveBytes) / float64(u.CapacityBytes), metrics.StoreLog: float64(u.LogBytes), metrics.StoreCopied: float64(u.CopiedBytes), metrics.StoreAmp: u.WriteAmplification(),
-				metrics.StoreDebt: float64(u.DebtBytes), metrics.StoreFree: float64(u.FreeSegments), metrics.StoreSums: float64(u.ChecksumErrors), metrics.StoreBad: float64(len(s.BadBlocks())),
+				metrics.StoreDebt: float64(u.DebtBytes), metrics.StoreFree: float64(u.FreeSegments), metrics.StoreSums: float64(s.checksumErrors()), metrics.StoreBad: float64(len(s.BadBlocks())),
 				metrics.StoreScrubAge: s.ScrubAge().Seconds(), metrics.StoreIndex: float64(u.IndexBytes), metrics.StoreMisses: float64(u.IndexMisses), metrics.StoreLag: float64(u.CheckpointLag),
 				metrics.StoreIndexDisk: float64(u.IndexDiskBytes), metrics.StoreIndexWritten: float64(u.IndexWrittenBytes)} {
 				emit(f.Of(v, id))

@@ -5,8 +5,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/cairnstore/cairn/nbd"
 )
 
 // damageIndex overwrites the segments of a store that hold its index, except for their headers.
@@ -48,6 +51,8 @@ func TestDamagedIndexIsRebuiltWithoutARestart(t *testing.T) {
 	s.read("host-1")
 	if all := h.inUse.all(); len(all) != 1 || all[0] == first || all[0].Incarnation() != first.Incarnation() {
 		t.Error("the store was not opened again, or has lost data")
+	} else if all[0].checksumErrors() <= first.checksumErrors() {
+		t.Error("the rebuild leaves no trace in the metrics")
 	}
 	s.absent(filepath.Join(cfg.Dir, "pages-1"))
 }
@@ -64,5 +69,34 @@ func TestStalledSideFilesAreReported(t *testing.T) {
 	f.began.Store(new(time.Now().Add(-time.Hour)))
 	if f.problem(2*time.Hour) != "" || f.problem(time.Minute) == "" {
 		t.Errorf("after an hour: %q with a limit of two, and %q with one of a minute", f.problem(2*time.Hour), f.problem(time.Minute))
+	}
+}
+
+func TestOnlyTheDiskIsBlamedForItsOwnErrors(t *testing.T) {
+	s := newSite(t)
+	h, d := &Host{cfg: s.config("host-1", 1, s.path("a"))}, &hostDisk{}
+	d.cfg.Path = filepath.Join(h.cfg.Dir, "disk")
+	for err, works := range map[error]bool{
+		errIndexDamaged: true,
+		errStillOpening: true,
+		errNoResponse:   false,
+		&os.PathError{Path: filepath.Join(h.cfg.Dir, "seen-1"), Err: os.ErrPermission}: true,
+		&os.PathError{Path: d.cfg.Path, Err: os.ErrPermission}:                         false,
+	} {
+		if p := h.problemOf(d, err, 1); p.DiskWorks != works || strings.Contains(p.Remedy, "replace") == works {
+			t.Errorf("%v: %v", err, p)
+		}
+	}
+}
+
+func TestNoHoleAllocates(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	h := s.host(s.config("host-1", 1, s.path("a")))
+	s.write("host-1")
+	dev, before := serve(t, s.admin, "v", "host-1"), h.inUse.all()[0].Usage().LiveBytes
+	s.must(errors.Join(dev.WriteZeroes(4<<20, 3<<20, nbd.CmdNoHole), dev.Close()))
+	if got := h.inUse.all()[0].Usage().LiveBytes - before; got != 3<<20 {
+		t.Errorf("3 MiB take %d bytes", got)
 	}
 }

@@ -31,6 +31,10 @@ type hostStore struct {
 
 	damaged atomic.Pointer[[]uint64] // ids of volumes with unreadable blocks; nil before the first check
 
+	earlierSums uint64    // checksum errors before it was opened again to rebuild its index
+	told        scrubNews // these two belong to reportDamage
+	toldSums    uint64
+
 	visitors  sync.RWMutex // read-locked by Host.stores; locked permanently when the store is closed
 	growing   turn
 	stepping  sync.Once // starts stepStore
