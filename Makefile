@@ -33,6 +33,7 @@ bench: deps build # as root; AGAINST names other builds in place of the latest r
 	go build -o bin/cairn-floor ./chaos/floor
 	against="$(AGAINST)" && $(CAIRN) bench production $$against $(BENCH) && $(CAIRN) bench cases $$against
 	$(CAIRN) bench --beside floor,insecure,degraded,nbdkit,ceph,mirror,null
+	$(CAIRN) bench index
 	$(CAIRN) bench span
 	$(CAIRN) bench space
 	$(CAIRN) bench database

@@ -57,6 +57,7 @@ const (
 var (
 	hotWrite   = randomWrite(hotBytes, ids.BlockSize)
 	deepWrites = job{name: "random writes", rw: "randwrite", block: "4k", depth: 32}
+	deepReads  = job{name: "random reads", rw: "randread", block: "4k", depth: 32}
 )
 
 func (r *caseRun) addFilled(ctx context.Context, sizeBytes, filledBytes uint64) error {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,30 +20,43 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/internal/testbed"
 	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // hardware describes each host of a deployment.
 type hardware struct {
-	disks     int
-	diskBytes uint64
-	filesIn   string   // the directory of thin store files; empty for block devices
-	env       []string // of the host's process
+	disks      int
+	diskBytes  uint64
+	filesIn    string   // the directory of thin store files; empty for block devices
+	env        []string // of the host's process
+	indexCache uint64   // of each store; 0 for the default
+	alone      bool     // the cluster has no other machine
 }
 
-// A deployment is a cluster of three machines, with authentication. The machine of gatewayHost is at the
-// near end of the testbed's network, and the others are at the far end. It ends with its testbed.
+// A deployment is a cluster of three machines or one, with authentication. The machine of gatewayHost is at
+// the near end of the testbed's network, and the others are at the far end. It ends with its testbed.
 type deployment struct {
 	*cairnSide
 	hosts, metas []*machines.Daemon
 	devices      []*os.File
+	metricsAddr  string          // of gatewayHost
+	scraper      *http.Transport // set by logInForMetrics
 }
 
-// builds returns this program and the others, and checks the options of the benchmarks on a testbed.
+// checkLoad checks the options of the benchmarks on a testbed.
+func (c *Config) checkLoad(minSize, maxSize uint64) error {
+	if c.Rounds < 1 || c.Each < time.Millisecond || c.SizeBytes < minSize || c.SizeBytes > maxSize || c.SizeBytes%(1<<20) != 0 {
+		return status.Errorf(status.Invalid, "--rounds must be at least 1, --each at least 1ms, and --size a multiple of 1M from %s to %s", ids.FormatSize(minSize), ids.FormatSize(maxSize))
+	}
+	return nil
+}
+
+// builds returns this program and the others, and checks the options.
 func (c *Config) builds(others []string) ([]twin, error) {
-	if c.Rounds < 1 || c.Each < time.Millisecond || c.SizeBytes < 16<<20 || c.SizeBytes > 16<<30 || c.SizeBytes%(1<<20) != 0 {
-		return nil, status.Errorf(status.Invalid, "--rounds must be at least 1, --each at least 1ms, and --size a multiple of 1M from 16M to 16G")
+	if err := c.checkLoad(16<<20, 16<<30); err != nil {
+		return nil, err
 	}
 	builds := []twin{{name: "this build", bin: c.Bin}}
 	for _, program := range others {
@@ -69,8 +83,12 @@ func (c *Config) onTestbed(ctx context.Context, roundTrip time.Duration, measure
 
 // deploy starts a cluster with volumes of these sizes.
 func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, sizes ...uint64) (_ *deployment, err error) {
-	addresses := make([]string, replicas)
-	for i, end := range []machines.Starter{bed.Near, bed.Far, bed.Far} {
+	ends := []machines.Starter{bed.Near, bed.Far, bed.Far}
+	if hw.alone {
+		ends = ends[:1]
+	}
+	addresses := make([]string, len(ends))
+	for i, end := range ends {
 		if addresses[i], err = bed.NewAddress(end); err != nil {
 			return nil, err
 		}
@@ -79,7 +97,7 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 	// The user's logins and settings must not apply. Without a PATH, the hosts spend no time on probing QEMU.
 	env := []string{"HOME=" + testbed.Dir, "CAIRN_SMARTCTL="}
 	command := slices.Concat([]string{"env", "-i"}, env, []string{"CAIRN_META=" + strings.Join(addresses, ":7100,") + ":7100", build.bin})
-	d := &deployment{cairnSide: &cairnSide{Cluster: cluster.Reach(dir, command), name: build.name}}
+	d := &deployment{cairnSide: &cairnSide{Cluster: cluster.Reach(dir, command), name: build.name}, metricsAddr: addresses[0] + metricsPort}
 	if _, err := d.Cairn(ctx, "config", "new", "--machines", strings.Join(addresses, ","), "--to", dir); err != nil {
 		return nil, err
 	}
@@ -102,7 +120,7 @@ func deploy(ctx context.Context, bed *testbed.Bed, build twin, hw hardware, size
 	if err := machines.Start(ctx, slices.Concat(d.metas, d.hosts)...); err != nil {
 		return nil, err
 	}
-	if err := d.awaitStores(ctx, replicas*hw.disks); err != nil {
+	if err := d.awaitStores(ctx, len(ends)*hw.disks); err != nil {
 		return nil, err
 	}
 	if hw.disks > 1 { // chunks stay where they were placed
@@ -134,7 +152,14 @@ func (d *deployment) install(bed *testbed.Bed, address string, hw hardware) (*ma
 	if err := m.Install(filepath.Join(d.Dir(), address)); err != nil {
 		return nil, err
 	}
-	return m, machines.EditConfig(m.ConfigFile("host"), func(c machines.Config) { delete(c, "guard") }) // there are no VMs to fence
+	return m, machines.EditConfig(m.ConfigFile("host"), func(c machines.Config) {
+		delete(c, "guard") // there are no VMs to fence
+		for _, store := range c["store"].([]map[string]any) {
+			if hw.indexCache > 0 {
+				store["index_cache"] = fmt.Sprint(hw.indexCache)
+			}
+		}
+	})
 }
 
 // shrinkReadCache makes a host's data far larger than its read cache, if its build has one.

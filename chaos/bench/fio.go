@@ -97,7 +97,8 @@ type sample struct {
 	// Per I/O, and only from addDeferredCosts.
 	HousekeepingCPUUs, DiskKiB, ReadKiB float64
 
-	Neighbour Commits // if there is one
+	Neighbour   Commits // if there is one
+	IndexMisses float64 // per I/O, if the benchmark counts them
 }
 
 // fioReport is the part of fio's JSON that is used.

@@ -21,6 +21,7 @@ import (
 // The disks of each side. Jobs that would change each other's conditions use different ones.
 const (
 	randomDisk = iota // sparse in a cluster, as in span.go
+	readDisk          // likewise, but never overwritten: a store finds recent writes without its index pages
 	neighbourDisk
 	streamDisk
 	scanDisk
@@ -33,8 +34,8 @@ var productionJobs = []job{
 	{name: "4k write + flush, depth 1", rw: "randwrite", block: "4k", depth: 1, fsync: true},
 	{name: "64k random write, depth 8", rw: "randwrite", block: "64k", depth: 8, disk: streamDisk, once: true},
 	{name: "1M write, depth 4", rw: "write", block: "1M", depth: 4, disk: streamDisk, once: true},
-	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32},
-	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1},
+	{name: "4k random read, depth 32", rw: "randread", block: "4k", depth: 32, disk: readDisk},
+	{name: "4k random read, depth 1", rw: "randread", block: "4k", depth: 1, disk: readDisk},
 	{name: "1M read, depth 4", rw: "read", block: "1M", depth: 4, disk: scanDisk},
 	{name: "pgbench, 8 clients", depth: 8, disk: postgresDisk},
 }
@@ -70,7 +71,7 @@ type productionResult struct {
 type productionSide struct {
 	Name      string  `json:"name"`
 	MeanRatio float64 `json:"meanRatio,omitempty"` // geometric, of the fio jobs
-	// These describe a cluster's randomDisk.
+	// These describe a cluster's randomDisk and readDisk.
 	Stores       int     `json:"stores,omitempty"`
 	SharedStores int     `json:"storesSharedWithNeighbour,omitempty"`
 	IndexCached  float64 `json:"indexCached,omitempty"`
@@ -83,10 +84,11 @@ type productionJob struct {
 
 type productionFigures struct {
 	Figures
-	ReadKiB   float64 `json:"diskReadKiBPerIO"`
-	Neighbour Commits `json:"neighbour"`
-	Ratio     float64 `json:"ratio"`    // median of the per-round IOPS ratios, this build ÷ this side
-	CPURatio  float64 `json:"cpuRatio"` // likewise for server CPU per I/O
+	ReadKiB     float64 `json:"diskReadKiBPerIO"`
+	IndexMisses float64 `json:"indexMissesPerIO"` // on the volume's host
+	Neighbour   Commits `json:"neighbour"`
+	Ratio       float64 `json:"ratio"`    // median of the per-round IOPS ratios, this build ÷ this side
+	CPURatio    float64 `json:"cpuRatio"` // likewise for server CPU per I/O
 }
 
 // production is a run of RunProduction.
@@ -175,6 +177,10 @@ func (p *production) start(ctx context.Context, builds []twin) error {
 
 // run runs a job beside the neighbour. After writes it waits for the side's housekeeping.
 func (p *production) run(ctx context.Context, j job, s *contender) (x sample, err error) {
+	missed, err := s.indexMisses(ctx)
+	if err != nil {
+		return x, err
+	}
 	before, err := consumedBy(s)
 	if err != nil {
 		return x, err
@@ -185,8 +191,11 @@ func (p *production) run(ctx context.Context, j job, s *contender) (x sample, er
 	if err != nil {
 		return x, err
 	}
-	x.Neighbour = neighbour
-	err = x.addDeferredCosts(ctx, j, s, before)
+	if err := x.addDeferredCosts(ctx, j, s, before); err != nil {
+		return x, err
+	}
+	misses, err := s.indexMisses(ctx)
+	x.Neighbour, x.IndexMisses = neighbour, (misses-missed)/x.IOs
 	return x, err
 }
 
@@ -195,7 +204,7 @@ func (p *production) load(ctx context.Context, j job, s *contender) (sample, err
 	switch j.disk {
 	case postgresDisk:
 		return s.postgres.bench(ctx, s, j.depth, p.Each)
-	case randomDisk:
+	case randomDisk, readDisk:
 		j.options = append(j.options, fmt.Sprint("--blockalign=", s.stride))
 		return runFio(ctx, j, s, p.SizeBytes/ids.BlockSize*s.stride, p.Each)
 	}
@@ -225,7 +234,8 @@ func (p *production) result(samples map[string][][]sample, roundTrip time.Durati
 			for _, x := range runs {
 				neighbour = append(neighbour, x.Neighbour)
 			}
-			f := productionFigures{figures(runs), median(pick(runs, func(x sample) float64 { return x.ReadKiB })), medianCommits(neighbour),
+			f := productionFigures{figures(runs), median(pick(runs, func(x sample) float64 { return x.ReadKiB })),
+				median(pick(runs, sample.indexMisses)), medianCommits(neighbour),
 				ratioOf(own, runs, sample.ioPerS), ratioOf(own, runs, sample.serverCPU)}
 			if row.Sides = append(row.Sides, f); j.disk != postgresDisk {
 				logs[k] = append(logs[k], math.Log(f.Ratio))
@@ -246,20 +256,21 @@ func (r *productionResult) table() string {
 	fmt.Fprintf(&b, "%d hosts, block devices: %d each, %g ms of delay (a round trip takes %.2f ms), uncached reads,\n", replicas, r.Disks, r.DelayMs, r.RoundTripMs)
 	fmt.Fprintf(&b, "a neighbour with up to %d commits/s, %d MiB, medians of %d rounds of %g s\n\n", r.NeighbourRate, r.SizeBytes>>20, r.Rounds, r.RunS)
 	b.WriteString(columns(func(w io.Writer) {
-		fmt.Fprint(w, "\tIOPS\tp99 µs\tCPU µs\tlater µs\tKiB read\tneighbour/s\tits p99 ms\tratio\tCPU\t\n")
+		fmt.Fprint(w, "\tIOPS\tp99 µs\tCPU µs\tlater µs\tKiB read\tmisses\tneighbour/s\tits p99 ms\tratio\tCPU\t\n")
 		for _, j := range r.Jobs {
 			for k, f := range j.Sides {
 				name, ratios := j.Name, "\t"
 				if k > 0 {
 					name, ratios = "  "+r.Sides[k].Name, fmt.Sprintf("%.2f\t%.2f", f.Ratio, f.CPURatio)
 				}
-				fmt.Fprintf(w, "%-*s\t%.0f\t%.0f\t%.1f\t%.1f\t%.1f\t%.0f\t%.1f\t%s\t\n", nameWidth, name,
-					f.IOPerS, f.P99Us, f.ServerCPUUs, f.HousekeepingCPUUs, f.ReadKiB, f.Neighbour.PerSecond, f.Neighbour.P99Ms, ratios)
+				fmt.Fprintf(w, "%-*s\t%.0f\t%.0f\t%.1f\t%.1f\t%.1f\t%.2f\t%.0f\t%.1f\t%s\t\n", nameWidth, name,
+					f.IOPerS, f.P99Us, f.ServerCPUUs, f.HousekeepingCPUUs, f.ReadKiB, f.IndexMisses, f.Neighbour.PerSecond, f.Neighbour.P99Ms, ratios)
 			}
 		}
 	}))
 	b.WriteString("\nCPU µs: of all servers per I/O or transaction, with their work for the neighbour; later µs: of housekeeping after\n" +
-		"the run; KiB read: from disks, per I/O; ratio and CPU: this build's IOPS and CPU µs ÷ those of the row.\n\n")
+		"the run; KiB read: from disks, per I/O; misses: index pages that the volume's host read, per I/O;\n" +
+		"ratio and CPU: this build's IOPS and CPU µs ÷ those of the row.\n\n")
 	for _, s := range r.Sides {
 		if s.Stores > 0 {
 			fmt.Fprintf(&b, "%s: the 4k workloads use %d stores, %d of them with the neighbour; %.0f %% of their index is cached\n", s.Name, s.Stores, s.SharedStores, 100*s.IndexCached)

@@ -36,14 +36,25 @@ type contender struct {
 	side
 	about    productionSide
 	uris     []string   // by disk
-	stride   uint64     // between the blocks of randomDisk
+	stride   uint64     // between the blocks of randomDisk and readDisk
 	devices  []*os.File // that it may read through the page cache
 	postgres postgres
 }
 
+// indexMisses returns the number of index pages that the volumes' host has read. The floor has none.
+func (s *contender) indexMisses(ctx context.Context) (float64, error) {
+	d, ok := s.side.(*deployment)
+	if !ok {
+		return 0, nil
+	}
+	m, err := d.metrics(ctx)
+	return m[missesMetric], err
+}
+
 // sizes returns the sizes of a side's disks.
 func (p *production) sizes(stride uint64) []uint64 {
-	return []uint64{randomDisk: p.SizeBytes / ids.BlockSize * stride, neighbourDisk: neighbourBytes,
+	span := p.SizeBytes / ids.BlockSize * stride
+	return []uint64{randomDisk: span, readDisk: span, neighbourDisk: neighbourBytes,
 		streamDisk: p.SizeBytes, scanDisk: p.SizeBytes, postgresDisk: 2<<30 + p.SizeBytes}
 }
 
@@ -59,12 +70,21 @@ func (p *production) startCluster(ctx context.Context, build twin) error {
 	}
 	s := &contender{side: d, about: productionSide{Name: build.name}, uris: d.uris, stride: spanStride, devices: d.devices}
 	p.sides = append(p.sides, s)
-	if err := p.fillRandomDisk(ctx, s); err != nil {
+	if err := d.logInForMetrics(ctx); err != nil {
 		return err
 	}
-	placed, err := d.placed(ctx, randomDisk)
-	if err != nil {
+	if err := p.fillSparseDisks(ctx, s); err != nil {
 		return err
+	}
+	placed := map[string]uint64{}
+	for _, disk := range []int{randomDisk, readDisk} { // which use the caches in turn
+		parts, err := d.placed(ctx, disk)
+		if err != nil {
+			return err
+		}
+		for store, bytes := range parts {
+			placed[store] = max(placed[store], bytes)
+		}
 	}
 	neighbours, err := d.placed(ctx, neighbourDisk)
 	if err != nil {
@@ -84,22 +104,33 @@ func (p *production) startCluster(ctx context.Context, build twin) error {
 	return d.restartWithCaches(ctx, caches)
 }
 
-// fillRandomDisk also allocates the neighbour's chunks, in step, so that both spread over the stores.
-func (p *production) fillRandomDisk(ctx context.Context, s *contender) error {
-	writeBlocks := func(first, n, stride uint64) request {
+// fillSparseDisks also allocates the neighbour's chunks, in step, so that all spread over the stores.
+func (p *production) fillSparseDisks(ctx context.Context, s *contender) error {
+	writeBlocks := func(first, n, stride uint64, trimRest bool) request {
 		return func(dev *nbdclient.Client) error {
 			return inParts(32, int(n), 1, func(i, _ int) error {
-				_, err := dev.WriteAt(someBlock, int64((first+uint64(i))*stride))
+				at := (first + uint64(i)) * stride
+				_, err := dev.WriteAt(someBlock, int64(at))
+				if err == nil && trimRest {
+					err = dev.Trim(at+ids.BlockSize, stride-ids.BlockSize)
+				}
 				return errors.Join(err, ctx.Err())
 			})
 		}
 	}
 	blocks := p.SizeBytes / ids.BlockSize / neighbourChunks
 	for i := range uint64(neighbourChunks) {
-		if err := writeBlocks(i, 1, ids.DefaultChunkBytes).flushed().once(ctx, s.uris[neighbourDisk]); err != nil {
+		if err := writeBlocks(i, 1, ids.DefaultChunkBytes, false).flushed().once(ctx, s.uris[neighbourDisk]); err != nil {
 			return err
 		}
-		if err := writeBlocks(i*blocks, blocks, s.stride).flushed().once(ctx, s.uris[randomDisk]); err != nil {
+		if err := writeBlocks(i*blocks, blocks, s.stride, false).flushed().once(ctx, s.uris[randomDisk]); err != nil {
+			return err
+		}
+		if !p.uses(readDisk) {
+			continue
+		}
+		// The trims give the index as many changes as a full volume would. Fewer would all stay in memory.
+		if err := writeBlocks(i*blocks, blocks, s.stride, true).flushed().once(ctx, s.uris[readDisk]); err != nil {
 			return err
 		}
 	}
@@ -115,7 +146,7 @@ func indexCaches(stores []storeRow, placed map[string]uint64) (caches map[string
 		var index uint64
 		for id, bytes := range placed {
 			if strings.HasPrefix(store.ID, id) {
-				index = bytes / spanStride * indexPageBytes
+				index = indexBytes(bytes)
 			}
 		}
 		caches[store.Path] = max(minIndexCache, index/indexToCache)
@@ -152,7 +183,7 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 			return err
 		}
 	}
-	return d.awaitVolumes(ctx, randomDisk, neighbourDisk)
+	return d.awaitVolumes(ctx, randomDisk, readDisk, neighbourDisk)
 }
 
 // startFloor starts a floor for each disk, with a device for each replica.
@@ -189,7 +220,7 @@ func (p *production) startFloor(ctx context.Context) error {
 		s.uris = append(s.uris, nbd.UnixURI("v", socket))
 	}
 	p.sides = append(p.sides, s)
-	return fillDisk(ctx, s, randomDisk, p.SizeBytes)
+	return errors.Join(fillDisk(ctx, s, randomDisk, p.SizeBytes), fillDisk(ctx, s, readDisk, p.SizeBytes))
 }
 
 // prepare fills the other disks that the jobs use.

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -74,6 +75,7 @@ func TestTestbedBenchmarksRefuseBadOptions(t *testing.T) {
 		"no workload":           RunProduction(t.Context(), ProductionConfig{Disks: 1, Only: "8k"}),
 		"apt-get install fio":   RunProduction(t.Context(), ProductionConfig{Disks: 1, Only: "4k"}),
 		"choose from neighbour": RunCases(t.Context(), Config{}, []string{"kill", "typo"}, nil),
+		"from 640 MiB to":       RunIndex(t.Context(), Config{SizeBytes: 16 << 20}),
 		"--size a multiple":     builds(4096),
 		"compare with missing":  builds(0, "missing"),
 	} {
@@ -84,9 +86,10 @@ func TestTestbedBenchmarksRefuseBadOptions(t *testing.T) {
 }
 
 // shortRun returns the command for a short benchmark on a testbed, and the directory of its devices.
+// Flags after the two words of the command override the defaults.
 func shortRun(t *testing.T, program string, args ...string) (cmd *exec.Cmd, dir string) {
 	dir = t.TempDir()
-	return exec.CommandContext(t.Context(), program, append(args, "--dir", dir, "--rounds=1", "--each=200ms", "--size=32M", "-o", "json")...), dir
+	return exec.CommandContext(t.Context(), program, slices.Insert(args, 2, "--dir", dir, "--rounds=1", "--each=200ms", "--size=32M", "-o", "json")...), dir
 }
 
 func needTestbed(t *testing.T) {
@@ -134,6 +137,9 @@ func TestLongProduction(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	for _, j := range r.Jobs {
+		if misses := j.Sides[0].IndexMisses; strings.Contains(j.Name, "4k random read") && misses < 0.5 {
+			t.Errorf("%s: only %.2f index misses per read", j.Name, misses)
+		}
 		for k, f := range j.Sides {
 			if f.Ratio <= 0 || f.CPURatio <= 0 || f.P99Us <= 0 || f.Neighbour.PerSecond <= 0 || strings.Contains(j.Name, "read") && f.ReadKiB == 0 {
 				t.Errorf("%s on %s: %#v", j.Name, r.Sides[k].Name, f)

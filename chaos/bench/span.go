@@ -1,5 +1,6 @@
-// This file measures what a large index costs. A volume with one block in each page of a store's index
-// has the index of a full volume, but 1/128 of its data.
+// This file measures what a large address space costs. A volume with one block in each page of a store's
+// index has the chunks and pages of a full volume, but 1/128 of its data and entries. These fit in memory,
+// so misses are left to index.go.
 
 package bench
 

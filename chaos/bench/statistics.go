@@ -22,8 +22,9 @@ type Figures struct {
 	DiskKiB           float64 `json:"diskKiBPerIO,omitempty"`           // written during and after the run
 }
 
-func (s sample) ioPerS() float64    { return s.IOPerS }
-func (s sample) serverCPU() float64 { return s.ServerCPUUs }
+func (s sample) ioPerS() float64      { return s.IOPerS }
+func (s sample) serverCPU() float64   { return s.ServerCPUUs }
+func (s sample) indexMisses() float64 { return s.IndexMisses }
 
 // pick extracts one value from each run.
 func pick[T any](runs []T, of func(T) float64) (out []float64) {

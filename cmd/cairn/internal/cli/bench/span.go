@@ -20,7 +20,8 @@ func benchSpanCommand() *cobra.Command {
 		Use: "span", Short: "Compare random I/O over a large volume with that over a small one", Args: cobra.NoArgs,
 		Long: `Compare random I/O over a large volume with that over a full volume of --size, and measure the time
 until the first read after their hosts are killed. The large volume has one block in each 512 KiB. That
-gives its stores the index of a full volume, with 1/128 of the data.`,
+gives it as many chunks and index pages as a full volume, with 1/128 of the data. So few entries fit in
+memory; "cairn bench index" measures an index that does not.`,
 		Example: "  cairn bench span\n  cairn bench span --span 256G -o json",
 		RunE:    runBenchmark(&out, &cfg.Config, func(ctx context.Context, _ []string) error { return bench.RunSpan(ctx, cfg) }),
 	})
