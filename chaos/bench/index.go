@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	indexSizeRatio = 10
-	minIndexSize   = 640 << 20
-	maxIndexSize   = 1 << 40
+	indexSizeRatio  = 10
+	minIndexSize    = 640 << 20
+	maxIndexSize    = 1 << 40
+	leastIndexCache = 128 << 10 // that this build's hosts accept
 )
 
 // indexResult is what `cairn bench index -o json` prints.
@@ -112,7 +113,7 @@ func indexBytes(sizeBytes uint64) uint64 { return sizeBytes / spanStride * index
 // comparedCaches returns the two settings of index_cache. The second holds all pages even if the
 // unmerged changes take their three quarters.
 func comparedCaches(sizeBytes uint64) [2]uint64 {
-	return [2]uint64{max(minIndexCache, indexBytes(sizeBytes)/indexToCache), minIndexCache + 4*indexBytes(sizeBytes)}
+	return [2]uint64{max(leastIndexCache, indexBytes(sizeBytes)/indexToCache), minIndexCache + 4*indexBytes(sizeBytes)}
 }
 
 func (p indexPhase) run(ctx context.Context, cfg Config, sides []*indexSide) error {
@@ -184,8 +185,8 @@ func (r *indexResult) table() string {
 				fmt.Fprintf(w, name+"%s\t%s\t%s\t\n", f.Name, number(f.Part), number(f.All), ratio)
 			}
 		}))
-		if indexBytes(s.SizeBytes)/indexToCache < minIndexCache {
-			fmt.Fprintf(&b, "  More than a ninth of this index is cached, because index_cache cannot be less than %s.\n", ids.FormatSize(minIndexCache))
+		if indexBytes(s.SizeBytes)/indexToCache < leastIndexCache {
+			fmt.Fprintf(&b, "  More than a ninth of this index is cached, because index_cache cannot be less than %s.\n", ids.FormatSize(leastIndexCache))
 		}
 	}
 	return b.String()

@@ -20,7 +20,7 @@ func TestIndexTableStatesTheCachedShare(t *testing.T) {
 	if large := table(2 << 30); !want.MatchString(large) || strings.Contains(large, "More than a ninth") {
 		t.Error(large)
 	}
-	if small := table(409 << 20); !strings.Contains(small, "54 % cached") || !strings.Contains(small, "More than a ninth") {
+	if small := table(409 << 17); !strings.Contains(small, "54 % cached") || !strings.Contains(small, "More than a ninth") {
 		t.Error(small)
 	}
 }

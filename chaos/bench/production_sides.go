@@ -25,7 +25,7 @@ const (
 
 	indexPageBytes = 2360    // the memory for the index of one spanStride
 	indexToCache   = 9       // about that of a full host with default settings
-	minIndexCache  = 1 << 20 // that a host accepts
+	minIndexCache  = 1 << 20 // that the hosts of every release accept
 
 	// The floor's logs wrap around over live data. PostgreSQL would notice, so its logs are larger.
 	floorPostgresLogBytes = 256 << 30

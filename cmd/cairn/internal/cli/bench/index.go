@@ -21,7 +21,7 @@ func benchIndexCommand() *cobra.Command {
 memory for all of it. Measure random writes, uncached reads, overwrites at 70 % of the capacity, write
 amplification, the index's memory, and the time until the first read after the host is killed.
 
-Both are measured with full volumes of --size and of a tenth of that. A store with less than 2 GiB of
+Both are measured with full volumes of --size and of a tenth of that. A store with under 256 MiB of
 data caches more than a ninth. Requires root, fio, and disk space of about five times --size.`,
 		Example: "  cairn bench index\n  cairn bench index --size 20G -o json",
 		RunE: runBenchmark(&out, &cfg, func(ctx context.Context, _ []string) error {

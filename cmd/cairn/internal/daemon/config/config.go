@@ -138,7 +138,7 @@ const (
 	DefaultStoreSize = 64 << 30 // for a store file without a size
 	defaultScrubPace = 16 << 20 // bytes per second
 	defaultScrubTime = 7 * 24 * time.Hour
-	minIndexCache    = 1 << 20
+	minIndexCache    = 128 << 10
 	maxIndexCache    = 1 << 40
 )
 
@@ -374,7 +374,7 @@ func (c *Host) checkStores() (err error) {
 		if s.IndexCache != "" {
 			n, err := units.ParseSize(s.IndexCache)
 			if err != nil || n < minIndexCache || n > maxIndexCache {
-				return fmt.Errorf("store %s: index_cache must be a size from 1M to 1T, not %q", s.Path, s.IndexCache)
+				return fmt.Errorf("store %s: index_cache must be a size from 128K to 1T, not %q", s.Path, s.IndexCache)
 			}
 			s.IndexBytes = n
 		}
