@@ -229,6 +229,9 @@ func (e *Engine) replies(ev *Replies) {
 			return
 		}
 		e.answer(r, e.freeSlot(r, i), rep)
+		if storeStopped(rep) {
+			e.memberStopped(r, rep)
+		}
 	}
 }
 
