@@ -149,6 +149,7 @@ func (e *Engine) beginBackfill(f *backfill) bool {
 	from := ids.MakeVersion(e.epoch, e.counter+1)
 	sources := e.copySources(f.c, from)
 	slices.SortStableFunc(sources, func(a, b *replica) int { return a.backfilling - b.backfilling })
+	sources = e.slowSourcesLast(sources)
 	if len(sources) == 0 || sources[0].backfilling >= backfillsPerEnd {
 		return false
 	}
@@ -168,7 +169,7 @@ func (e *Engine) beginBackfill(f *backfill) bool {
 // backfillCopied ends the copy phase, once the replica that is to be removed is known to be redundant.
 // If it does not serve and may not be redundant, the new replica is added beside it.
 func (e *Engine) backfillCopied(f *backfill, k catchUp) {
-	f.keeps, f.loses = false, false
+	f.keeps, f.loses, k.copying = false, false, nil
 	k.done = func() { e.requireBackfill(f) }
 	check := &dropCheck{catchUp: k, c: f.c, leaving: f.replaces, justSent: true, loses: &f.loses, needed: func() { f.keeps = true; k.done() }}
 	serves := func(r *replica) bool { return r.readable() && f.c.heldBy(r) }

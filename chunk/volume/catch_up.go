@@ -21,6 +21,7 @@ type catchUp struct {
 	waits        func(source *replica) bool // see transfer
 	readFailures *int                       // counts the failures that failed disk reads have caused; may be nil
 	durable      ids.Version                // of a joiner, when it returned
+	copying      *chunk                     // set while any source of this chunk would do (see lateCopy)
 }
 
 // failed ends the catch-up after a transfer has failed.
@@ -58,11 +59,12 @@ func (e *Engine) pair(k *catchUp, c *chunk, s *replica, q wire.Request, then fun
 		qa.Flags, qa.Version = qa.Flags|wire.FlagBackfill, ids.Version(max(k.r.mark.lsn, k.r.lastDrop)+1)
 	}
 	e.call(k.r, &qa, func(rep *wire.Reply) { a = rep; got() })
-	e.call(s, &qb, func(rep *wire.Reply) { b = rep; got() })
+	e.callFor(k.copying, s, &qb, func(rep *wire.Reply) { b = rep; got() })
 }
 
 // compareChunk compares digests per 4 MiB and copies the ranges that differ.
 func (e *Engine) compareChunk(k *catchUp, c *chunk, sources []*replica) {
+	k.copying = c
 	q := wire.Request{Kind: wire.Digest, Chunk: c.id, Count: e.perChunk, Limit: k.from}
 	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
 		ranges := e.differingRanges([]*wire.Reply{mine, theirs})

@@ -145,7 +145,7 @@ func (e *Engine) stepJoin(r *replica, jn *join) {
 			}
 			jn.queue = jn.queue[1:]
 			jn.active++
-			e.compareChunk(e.joinCatchUp(r, jn), c, sources)
+			e.compareChunk(e.joinCatchUp(r, jn), c, e.slowSourcesLast(sources))
 		}
 		if r.join == jn && jn.active == 0 && len(jn.queue) == 0 {
 			e.require(r, jn)

@@ -113,3 +113,24 @@ func TestCopyAvoidsSourceThatClientReadsAvoid(t *testing.T) {
 		x.fail("in sync: %v, after %d reads from the slow replica", x.vol.Members[2].InSync, localReads)
 	}
 }
+
+// Digests and listings wait for the disk when they need an evicted index page.
+func TestRepairAvoidsSourceWhoseIndexHangs(t *testing.T) {
+	for name, begin := range repairs {
+		for _, kind := range []wire.Kind{wire.Digest, wire.List} {
+			t.Run(name+"/"+kind.String(), func(t *testing.T) {
+				w := degraded(t)
+				x := withLatency(w, func(i int, q *wire.Request) time.Duration {
+					if i == 0 && q.Kind == kind {
+						return never
+					}
+					return 0
+				})
+				done := begin(w)
+				if x.run(20*time.Second, func() bool { return !done() }); !done() {
+					x.fail("the repair has not finished")
+				}
+			})
+		}
+	}
+}
