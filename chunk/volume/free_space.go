@@ -137,6 +137,11 @@ func (e *Engine) spaceChecked(s *spaceCheck) {
 		e.issue(s.job)
 		return
 	}
+	if s.job.piece.keptZeros {
+		s.job.piece.keptZeros = false
+		e.issue(s.job)
+		return
+	}
 	dispensable := len(s.lacking) == 1 && e.mayExclude(s.lacking)
 	if r := s.lacking[0]; dispensable && !r.space.lacks { // the wait for a move counts towards spacePatience
 		r.space.lacks, r.space.since = true, e.now

@@ -64,7 +64,9 @@ func (j *job) overlaps(first ids.Block, count uint32) bool {
 	return first < j.first+ids.Block(j.count) && j.first < first+ids.Block(count)
 }
 
-func (j *job) zero() bool { return (j.op.Kind != OpWrite || j.piece.allZero) && j.merged == nil }
+func (j *job) zero() bool {
+	return (j.op.Kind != OpWrite || j.piece.allZero && !j.piece.keptZeros) && j.merged == nil
+}
 
 // jobList is a list of jobs in version order. Appending preserves the order because versions only
 // rise.

@@ -82,3 +82,12 @@ func TestClearedBlockOfAFullStoreCanBeOverwritten(t *testing.T) {
 		t.Errorf("the overwrite gets %v", got)
 	}
 }
+
+func TestFullStoreTakesZerosForAHole(t *testing.T) {
+	w := filledUp(t, 1)
+	before := w.storedBlocks()
+	w.do(&Op{Kind: OpWrite, Off: 6 * ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}, w.ok("write"))
+	if w.until("written", w.idle); w.storedBlocks() != before {
+		t.Error("the zeros take space")
+	}
+}
