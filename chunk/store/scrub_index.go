@@ -42,11 +42,14 @@ func (s *Store) scrubbedRegion(r *region, was blob, intact bool) {
 	s.scrub.busy = false
 	s.scrub.pacer.end(s)
 	var err error
-	if !s.stopped() && !intact && r.blob == was && !r.merging && s.roomToMerge() {
-		err = s.startMerge(r)
-	}
-	if !s.stopped() && err == nil && intact { // otherwise the next tick continues
+	switch {
+	case s.stopped():
+	case intact: // otherwise the next tick continues
 		err = s.scrub.advance(s, &out)
+	case r.blob == was:
+		if s.badSums.Add(1); !r.merging && s.roomToMerge() {
+			err = s.startMerge(r)
+		}
 	}
 	if err != nil {
 		s.fail(err, &out)

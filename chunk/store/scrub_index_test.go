@@ -35,7 +35,9 @@ func TestScrubRepairsTheIndexFromMemory(t *testing.T) {
 			x.s.LimitMemory(1<<30, 1<<30)
 			x.verify()
 			x.d.Flip(at(x.s), 1)
-			x.scrub()
+			if x.scrub(); name == "cached page" && x.s.ChecksumErrors() != 1 {
+				t.Errorf("%d checksum errors", x.s.ChecksumErrors())
+			}
 			x.cfg.Rebuilding = func(int, int) { t.Fatal("the index is rebuilt") }
 			x.open()
 			x.verify()
