@@ -78,6 +78,7 @@ type Host struct {
 	disks               disks
 	start               *diskStart
 	timing              diskTiming
+	heap                heapUse
 	paceChanged         chan struct{} // signals that a store's pace has changed
 	inUse               storeList
 	chunks              *chunkserver.Server

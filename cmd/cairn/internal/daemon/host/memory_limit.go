@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
@@ -21,8 +22,8 @@ import (
 //	1/16   replication requests
 //	1/32   the read cache
 //
-// A directory is charged for its worst case, and usually takes a third less. The rest is for everything else, and
-// for garbage.
+// A directory is charged for its worst case, and usually takes a third less. That and the rest are for everything else,
+// and for garbage.
 const (
 	cacheShare      = 8
 	leastCacheShare = 32
@@ -81,17 +82,18 @@ func (h *Host) shareMemory() {
 	}
 	stores := h.inUse.all()
 	held, free := make([]uint64, len(stores)), make([]float64, len(stores))
-	left, allFree, others := h.cfg.MemoryLimitBytes/4*3, 0.0, liveHeap()
+	left, allFree, cached := h.cfg.MemoryLimitBytes/4*3, 0.0, uint64(0)
 	for i, s := range stores {
 		u := s.Usage()
 		held[i] = u.DirectoryBytes
 		left -= min(left, held[i])
-		others -= min(others, u.IndexBytes)
+		cached += u.IndexBytes
 		if stopped(s) == "" {
 			free[i] = float64(max(u.CapacityBytes-min(u.CapacityBytes, u.LiveBytes), u.CapacityBytes/100))
 			allFree += free[i]
 		}
 	}
+	others := h.heap.besides(liveHeap(), cached)
 	for i, s := range stores {
 		cache := min(uint64(s.IndexCache()), cacheRoom(h.cfg.MemoryLimitBytes, others)/uint64(len(stores)))
 		s.LimitMemory(cache, held[i]+uint64(float64(left)*free[i]/max(allFree, 1)))
@@ -102,6 +104,17 @@ func (h *Host) shareMemory() {
 func cacheRoom(limit, others uint64) uint64 {
 	most := limit / 4 * 3
 	return min(max(most-min(most, others), limit/leastCacheShare), limit/cacheShare)
+}
+
+// heapUse is the heap as of the last garbage collection.
+type heapUse struct{ live, others atomic.Uint64 }
+
+// besides returns the live heap without the index caches. What they evict counts as live until the next collection.
+func (u *heapUse) besides(live, cached uint64) uint64 {
+	if u.live.Swap(live) != live {
+		u.others.Store(live - min(live, cached))
+	}
+	return u.others.Load()
 }
 
 // liveHeap returns the bytes that the last garbage collection has kept.

@@ -74,3 +74,10 @@ func TestIndexCachesGiveWayToTheRestOfTheHeap(t *testing.T) {
 		}
 	}
 }
+
+func TestEvictedPagesDoNotShrinkTheCachesFurther(t *testing.T) {
+	var u heapUse
+	if got := [3]uint64{u.besides(800, 100), u.besides(800, 60), u.besides(750, 60)}; got != [3]uint64{700, 700, 690} {
+		t.Errorf("the rest of the heap is taken for %d", got)
+	}
+}
