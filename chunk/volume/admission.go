@@ -94,8 +94,6 @@ type piece struct {
 	off     uint64
 	n       uint64
 	allZero bool // it is part of a write, but is stored as a zeroing (zero_blocks.go)
-
-	keptZeros bool // it is stored as data after all, unless that needs space
 }
 
 func (e *Engine) firstPiece(op *Op) (piece, bool) {
@@ -191,8 +189,9 @@ func (e *Engine) start(p piece) {
 		e.startRead(c, p, first, count)
 		return
 	}
-	p.op.stored, p.keptZeros = true, p.allZero && e.keepsZeros(c, p)
+	p.op.stored = true
 	j := e.newJob(c, p, first, count)
+	j.keptZeros = p.allZero && e.keepsZeros(c, p)
 	j.merging = !p.aligned() || j.rewrites()
 	for _, o := range c.jobs {
 		if o != j && o.overlaps(first, count) && j.waitsFor(o) {

@@ -137,8 +137,8 @@ func (e *Engine) spaceChecked(s *spaceCheck) {
 		e.issue(s.job)
 		return
 	}
-	if s.job.piece.keptZeros {
-		s.job.piece.keptZeros = false
+	if s.job.keptZeros {
+		s.job.keptZeros = false
 		e.issue(s.job)
 		return
 	}

@@ -229,7 +229,7 @@ func (e *Engine) replies(ev *Replies) {
 			return
 		}
 		e.answer(r, e.freeSlot(r, i), rep)
-		if storeStopped(rep) {
+		if rep.Status != status.OK && storeStopped(rep) {
 			e.memberStopped(r, rep)
 		}
 	}

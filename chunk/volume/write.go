@@ -42,6 +42,7 @@ type job struct {
 	unanswered int
 	done       bool
 	placed     bool // the stores have space for it
+	keptZeros  bool // its piece is allZero, but is stored as data unless that needs space
 	full       bool // listed in fullState
 	lastFull   bool // at its last retry, only one store had not accepted it
 	orphan     bool // a connection was lost with one of its requests, so the job is never reused
@@ -65,7 +66,7 @@ func (j *job) overlaps(first ids.Block, count uint32) bool {
 }
 
 func (j *job) zero() bool {
-	return (j.op.Kind != OpWrite || j.piece.allZero && !j.piece.keptZeros) && j.merged == nil
+	return (j.op.Kind != OpWrite || j.piece.allZero && !j.keptZeros) && j.merged == nil
 }
 
 // jobList is a list of jobs in version order. Appending preserves the order because versions only
