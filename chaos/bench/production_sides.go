@@ -77,7 +77,11 @@ func (p *production) startCluster(ctx context.Context, build twin) error {
 		return err
 	}
 	placed := map[string]uint64{}
-	for _, disk := range []int{randomDisk, readDisk} { // which use the caches in turn
+	sparse := []int{randomDisk} // they use the caches in turn
+	if p.uses(readDisk) {
+		sparse = append(sparse, readDisk)
+	}
+	for _, disk := range sparse {
 		parts, err := d.placed(ctx, disk)
 		if err != nil {
 			return err
@@ -101,7 +105,7 @@ func (p *production) startCluster(ctx context.Context, build twin) error {
 	}
 	var caches map[string]uint64
 	caches, s.about.IndexCached = indexCaches(stores, placed)
-	return d.restartWithCaches(ctx, caches)
+	return d.restartWithCaches(ctx, caches, append(sparse, neighbourDisk))
 }
 
 // fillSparseDisks also allocates the neighbour's chunks, in step, so that all spread over the stores.
@@ -155,7 +159,7 @@ func indexCaches(stores []storeRow, placed map[string]uint64) (caches map[string
 	return caches, float64(cached) / float64(total)
 }
 
-func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]uint64) error {
+func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]uint64, written []int) error {
 	for disk := range d.uris { // otherwise they would lose replicas, and resync them
 		if err := d.Detach(ctx, diskName(disk)); err != nil {
 			return err
@@ -183,7 +187,7 @@ func (d *deployment) restartWithCaches(ctx context.Context, caches map[string]ui
 			return err
 		}
 	}
-	return d.awaitVolumes(ctx, randomDisk, readDisk, neighbourDisk)
+	return d.awaitVolumes(ctx, written...)
 }
 
 // startFloor starts a floor for each disk, with a device for each replica.
