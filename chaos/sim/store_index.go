@@ -243,12 +243,17 @@ func (n *node) immediately(f func()) {
 	d := n.disk
 	d.inspected = true
 	n.pages.immediately(func() {
-		for i := slices.IndexFunc(d.pending, d.readsIndex); i >= 0; i = slices.IndexFunc(d.pending, d.readsIndex) {
-			op := d.pending[i]
-			d.pending = slices.Delete(d.pending, i, i+1)
-			op.Done(d.direct(op))
-		}
+		d.completeNow(d.readsIndex)
 		f()
 	})
 	d.inspected = false
+}
+
+// completeNow completes the pending operations that match, and those that they cause.
+func (d *faultyDisk) completeNow(match func(*disk.Op) bool) {
+	for i := slices.IndexFunc(d.pending, match); i >= 0; i = slices.IndexFunc(d.pending, match) {
+		op := d.pending[i]
+		d.pending = slices.Delete(d.pending, i, i+1)
+		op.Done(d.direct(op))
+	}
 }

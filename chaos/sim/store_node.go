@@ -351,6 +351,9 @@ func (n *node) ask(a *attachment, q *wire.Request) *wire.Reply {
 	submit := func(c wire.Sink) {
 		n.tap = &got
 		n.immediately(func() { n.store.Submit([]*wire.Request{q}, c) })
+		if len(got) == 0 && n.w.shape.rot { // an index segment whose header is corrupt is not recognized as one
+			n.immediately(func() { n.disk.completeNow(func(op *disk.Op) bool { return op.Kind == disk.Read && op.Direct }) })
+		}
 		n.tap = nil
 	}
 	for _, p := range a.peers {
