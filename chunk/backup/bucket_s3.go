@@ -108,7 +108,7 @@ func (s *S3) Get(ctx context.Context, name string) ([]byte, error) {
 
 // The largest objects that are read. A larger one is not cairn's, and must not exhaust the memory.
 const (
-	maxDataBytes  = 2 * PieceBytes
+	maxDataBytes  = 32 << 20
 	maxIndexBytes = 1 << 30
 )
 
@@ -136,6 +136,39 @@ func (s *S3) getInto(ctx context.Context, name, id string, buf []byte) ([]byte, 
 		return nil, s.translateError(name, err)
 	}
 	return b.Bytes(), nil
+}
+
+// getRange reads up to len(buf) bytes at off into buf. It returns fewer only if the object ends there.
+func (s *S3) getRange(ctx context.Context, name, versionID string, off int64, buf []byte) ([]byte, error) {
+	if len(buf) == 0 {
+		return buf, nil
+	}
+	o := minio.GetObjectOptions{VersionID: versionID}
+	o.Set("Range", fmt.Sprintf("bytes=%d-%d", off, off+int64(len(buf))-1))
+	body, info, header, err := minio.Core{Client: s.c}.GetObject(ctx, s.bucket, s.prefix+name, o)
+	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+		return buf[:0], nil
+	} else if err != nil {
+		return nil, s.translateError(name, err)
+	}
+	first, last, size := int64(0), int64(0), info.Size // if the server ignores Range
+	if r := header.Get("Content-Range"); r != "" {
+		if _, err = fmt.Sscanf(r, "bytes %d-%d/%d", &first, &last, &size); err != nil || first > off {
+			err = fmt.Errorf("the response has the wrong range %q", r)
+		}
+	}
+	if size >= 0 {
+		buf = buf[:max(0, min(size-off, int64(len(buf))))]
+	}
+	if err == nil && len(buf) > 0 {
+		if _, err = io.CopyN(io.Discard, body, off-first); err == nil {
+			_, err = io.ReadFull(body, buf)
+		}
+	}
+	if err = errors.Join(err, body.Close()); err != nil {
+		return nil, s.translateError(name, err)
+	}
+	return buf, nil
 }
 
 // Size returns the size of an object.
