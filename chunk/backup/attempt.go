@@ -11,10 +11,11 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A repository cannot stop a process that was given up for dead from writing. So in format 3 each
+// A repository cannot stop a process that was given up for dead from writing. So from format 3 on each
 // attempt at a backup has its own files, and only the highest counts:
 //
 //	running/NAME/ID@N            attempt N is running; attempt 1 has no suffix
@@ -50,6 +51,8 @@ type indexFile struct {
 func (x *Index) file(state fileState) indexFile {
 	return indexFile{x.Volume, x.ID, max(x.Attempt, 1), state}
 }
+
+func (f indexFile) name() string { return ids.SnapshotName(f.volume, f.id) }
 
 func (f indexFile) path() string {
 	path := f.state.dir() + f.volume + "/" + f.id
@@ -95,7 +98,7 @@ func (r *Repo) counted(a attempts) attempts {
 	switch {
 	case a.top().state == stateDropped:
 		return nil
-	case r.Format() == CurrentFormat && len(a) > 0:
+	case r.Format() >= attemptFormat && len(a) > 0:
 		return a[:1]
 	}
 	return a
@@ -137,12 +140,15 @@ func (r *Repo) attemptsOf(ctx context.Context, volume, id string) (attempts, err
 		return nil, nil
 	}
 	all, err := r.indexFiles(ctx, volume)
-	for _, a := range all {
-		if a[0].id == id {
-			return a, nil
-		}
+	return withID(all, id), err
+}
+
+// withID returns the files of one of a volume's backups.
+func withID(all []attempts, id string) attempts {
+	if i := slices.IndexFunc(all, func(a attempts) bool { return a[0].id == id }); i >= 0 {
+		return all[i]
 	}
-	return nil, err
+	return nil
 }
 
 // completeFile returns the file of a complete backup, or a status.NotFound error.
@@ -155,7 +161,7 @@ func (r *Repo) completeFile(ctx context.Context, volume, id string) (indexFile, 
 }
 
 // Begin records that a backup has started, so that it can be resumed. A command must hold the
-// volume's lock. A task, in format 3, needs no lock but gives its attempt; Begin and Create fail with
+// volume's lock. A task, from format 3 on, needs no lock but gives its attempt; Begin and Create fail with
 // status.Fenced once a later attempt has begun or the backup has been dropped.
 //
 // A later attempt takes the place of an earlier one even if that has completed. So it must not take
@@ -168,8 +174,10 @@ func (r *Repo) Begin(ctx context.Context, x *Index) error {
 	if err := r.CheckLockPeriod(); err != nil {
 		return err
 	}
-	x.Version = Version
-	if r.Format() == CurrentFormat {
+	if x.Version = Version; r.Format() >= packedFormat {
+		x.Version = packedIndexVersion
+	}
+	if r.Format() >= attemptFormat {
 		return r.beginAttempt(ctx, x)
 	}
 	if x.Attempt = 0; x.Chunks == nil {
@@ -178,7 +186,7 @@ func (r *Repo) Begin(ctx context.Context, x *Index) error {
 	return r.putIndex(ctx, stateRunning, x)
 }
 
-// beginAttempt writes an entry without progress. From then on, sweeps wait for the attempt, and
+// beginAttempt writes an entry without progress. From then on, sweeps respect the attempt, and
 // Create can rely on what it finds.
 func (r *Repo) beginAttempt(ctx context.Context, x *Index) error {
 	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
@@ -210,7 +218,7 @@ func (r *Repo) errOutranked(x *Index, top indexFile) error {
 // Drop deletes an incomplete backup. It keeps a complete one, even if a later attempt has begun since.
 // If x gives an attempt, later attempts are not affected.
 func (r *Repo) Drop(ctx context.Context, x *Index) error {
-	if r.Format() < CurrentFormat {
+	if r.Format() < attemptFormat {
 		return r.remove(ctx, indexFile{x.Volume, x.ID, 1, stateRunning}.path())
 	}
 	a, err := r.attemptsOf(ctx, x.Volume, x.ID)

@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -203,10 +204,26 @@ func (d *Dir) Get(_ context.Context, name string) ([]byte, error) { return d.get
 
 func (d *Dir) getInto(name string, buf []byte) ([]byte, error) {
 	b, err := readFile(filepath.Join(d.path, filepath.FromSlash(name)), buf)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cmp.Or(d.checkMounted(), status.Errorf(status.NotFound, "there is no %s/%s", d.path, name))
+	return b, d.readError(name, err)
+}
+
+func (d *Dir) getRange(name string, off int64, buf []byte) ([]byte, error) {
+	f, err := os.Open(filepath.Join(d.path, filepath.FromSlash(name)))
+	if err != nil {
+		return nil, d.readError(name, err)
 	}
-	return b, fileError(err, "")
+	n, err := f.ReadAt(buf, off)
+	if err == io.EOF {
+		err = nil
+	}
+	return buf[:n], d.readError(name, cmp.Or(err, f.Close()))
+}
+
+func (d *Dir) readError(name string, err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return cmp.Or(d.checkMounted(), status.Errorf(status.NotFound, "there is no %s/%s", d.path, name))
+	}
+	return fileError(err, "")
 }
 
 // readFile reads a file, into buf if that is large enough.
@@ -242,17 +259,12 @@ func (d *Dir) List(ctx context.Context, prefix string, each func(string) error) 
 	if err := d.checkMounted(); err != nil {
 		return err
 	}
-	err := d.walk(ctx, prefix[:strings.LastIndex(prefix, "/")+1], func(name string) error {
-		if !strings.HasPrefix(name, prefix) {
-			return nil
-		}
-		return each(name)
-	})
+	err := d.walk(ctx, prefix[:strings.LastIndex(prefix, "/")+1], prefix, each)
 	return cmp.Or(d.checkMounted(), fileError(err, ""))
 }
 
-// walk calls each for every file below dir, which is empty or ends with a slash.
-func (d *Dir) walk(ctx context.Context, dir string, each func(string) error) error {
+// walk calls each for every file with a prefix below dir, which is empty or ends with a slash.
+func (d *Dir) walk(ctx context.Context, dir, prefix string, each func(string) error) error {
 	entries, err := os.ReadDir(filepath.Join(d.path, filepath.FromSlash(dir)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.checkNoBrokenLink(dir)
@@ -265,12 +277,15 @@ func (d *Dir) walk(ctx context.Context, dir string, each func(string) error) err
 			continue
 		}
 		name, isDir := dir+e.Name(), e.IsDir()
+		if !strings.HasPrefix(name, prefix) {
+			continue
+		}
 		if e.Type()&fs.ModeSymlink != 0 {
 			target, err := os.Stat(filepath.Join(d.path, filepath.FromSlash(name)))
 			isDir = err == nil && target.IsDir() // a broken link is listed, and Get does not find it
 		}
 		if isDir {
-			err = d.walk(ctx, name+"/", each)
+			err = d.walk(ctx, name+"/", prefix, each)
 		} else {
 			err = each(name)
 		}

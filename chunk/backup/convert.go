@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -37,10 +35,23 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 	return ConvertOlderIf(ctx, b, passphrase, nil)
 }
 
-// ConvertOlderIf is Convert, but an empty bucket gets the format of earlier releases if older, which
+// ConvertOlderIf is Convert, but an empty bucket gets format 2 if older, which
 // may be nil, returns true.
 func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func() bool) (*Conversion, error) {
+	return ConvertOrInit(ctx, b, passphrase, func() int {
+		if older != nil && older() {
+			return encryptedVersion
+		}
+		return CurrentFormat
+	})
+}
+
+// ConvertOrInit is Convert, but an empty bucket gets the format that newFormat returns.
+func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat func() int) (*Conversion, error) {
 	now, err := findRecord(ctx, b)
+	if was, _ := orHidden(ctx, b, now, err); was != nil && was.hidden != nil {
+		return nil, was.hidden
+	}
 	if err == nil && now.encrypted() {
 		k, err := now.open(b.String(), passphrase)
 		return &Conversion{nil, newRepo(b, now, k), b, now}, err
@@ -61,11 +72,13 @@ func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func
 	if nerr == nil {
 		k, nerr = next.open(b.String(), passphrase)
 	}
-	current := now != nil && now.Version == CurrentFormat // an older repository keeps its generation
+	var format int
 	if now == nil {
-		current = older == nil || !older()
+		format = min(newFormat(), CurrentFormat)
+	} else {
+		format = now.Version // an older repository keeps its generation
 	}
-	if nerr == nil && now != nil && current != (next.Version == CurrentFormat) {
+	if nerr == nil && now != nil && next.Version != max(format, encryptedVersion) {
 		nerr = status.NotFound // it was upgraded after an interrupted conversion
 	}
 	switch status.Of(nerr) {
@@ -75,9 +88,7 @@ func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func
 		if next, err = newRecord(k, passphrase); err != nil {
 			return nil, err
 		}
-		if current {
-			next.upgrade()
-		}
+		next.upgrade(format)
 		if err := next.put(ctx, b, nextName); err != nil {
 			return nil, err
 		}
@@ -111,7 +122,7 @@ func (c *Conversion) Bytes(ctx context.Context) (n int64, err error) {
 	if c.Plain == nil {
 		return 0, nil
 	}
-	l, err := c.Plain.everyIndex(ctx)
+	l, err := c.Plain.everyIndex(ctx, func(*Index) {})
 	for _, x := range l.all() {
 		n += 2 * x.Bytes()
 	}
@@ -124,7 +135,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
 		return nil
 	}
-	gone := []string{"volumes/", "running/", condemnedDir}
+	gone := []string{"volumes/", "running/", condemnedDir, damagedDir}
 	if c.Plain == nil {
 		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
 	} else {
@@ -179,13 +190,20 @@ func removeAll(ctx context.Context, b Bucket, prefix string) error {
 // copy writes all backups to the encrypted repository and verifies them.
 func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 	lists, pieces := map[string]string{}, map[string]string{"": ""} // old name → new name
-	plain, err := c.Plain.everyIndex(ctx)
+	plain, err := c.Plain.everyIndex(ctx, func(*Index) {})
 	if err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(plain.Running, func(x *Index) bool { return x.Task != 0 }); i >= 0 {
 		x := plain.Running[i]
 		return errors.Join(status.Errorf(status.Held, "task %d is making backup %s: wait for it, or cancel it and delete that backup", x.Task, x.Name()), c.bucket.Remove(ctx, nextName))
+	}
+	packed, err := c.newPackConversion(ctx, step)
+	if err != nil {
+		return err
+	}
+	if err := removeAll(ctx, c.bucket, sealedDir+damagedDir); err != nil { // left by a failed verification
+		return err
 	}
 	var all []*Index
 	for state, xs := range [][]*Index{stateRunning: plain.Running, stateComplete: slices.Concat(plain.Complete, plain.Documents)} {
@@ -196,15 +214,20 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 		for _, x := range xs {
 			y := *x
 			y.Chunks, y.Avoids = map[uint32]string{}, nil
-			for _, chunk := range slices.Sorted(maps.Keys(x.Chunks)) {
-				old := x.Chunks[chunk]
-				if lists[old] == "" {
-					if lists[old], err = c.copyChunk(ctx, x, chunk, pieces); err != nil {
-						return fmt.Errorf("cannot encrypt backup %s: %w; run `cairn backup verify` to list all damaged objects", x.Name(), err)
-					}
+			if x.packed() {
+				err = packed.convert(ctx, x, &y)
+			} else {
+				err = c.convertLoose(ctx, x, &y, lists, pieces, step)
+			}
+			if err != nil {
+				return fmt.Errorf("cannot encrypt backup %s: %w; run `cairn backup verify` to list all damaged objects", x.Name(), err)
+			}
+			if m, err := c.Plain.getMark(ctx, x.Name()); err != nil {
+				return err
+			} else if m.Lasting {
+				if err := c.Encrypted.mark(ctx, &y, m.Why, true); err != nil {
+					return err
 				}
-				y.Chunks[chunk] = lists[old]
-				step(x.chunkBytes(chunk))
 			}
 			if err := c.Encrypted.putIndex(ctx, where, &y); err != nil {
 				return err
@@ -218,38 +241,4 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 			"that object and run the command again", bad[0].Why)
 	}
 	return err
-}
-
-// copyChunk encrypts the pieces of a chunk that have not been copied yet, then writes the chunk's
-// list.
-func (c *Conversion) copyChunk(ctx context.Context, x *Index, chunk uint32, pieces map[string]string) (string, error) {
-	names, err := c.Plain.list(ctx, x, chunk)
-	if err != nil {
-		return "", err
-	}
-	var mu sync.Mutex // guards pieces
-	w := &objectWriter{r: c.Encrypted}
-	err = c.Plain.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
-		mu.Lock()
-		name, ok := pieces[names[p]]
-		mu.Unlock()
-		if !ok {
-			data, err := c.Plain.object(ctx, names[p], nil)
-			if err != nil {
-				return err
-			}
-			if name, _, err = w.put(ctx, data); err != nil {
-				return err
-			}
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		pieces[names[p]] = name
-		names[p] = name // each goroutine writes its own element
-		return nil
-	})
-	if err != nil {
-		return "", err
-	}
-	return w.putList(ctx, names)
 }

@@ -6,26 +6,33 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"math/bits"
-	"slices"
 	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// backupRun is one call of Create. It works in rounds of about saveEvery. Between rounds nothing is
+// backupRun is one call of Create. It works in rounds of at least saveEvery. Between rounds nothing is
 // in flight, and the entry is saved.
 type backupRun struct {
-	r         *Repo
-	x         *Index
-	from      io.ReaderAt
-	step      func(int64)
-	condemned condemned
-	now       int64 // the storage's time before this round; only in an immutable repository
-	trusted   bool  // the last round has locked objects without reading them
+	r     *Repo
+	x     *Index
+	base  *Index
+	dirty Dirty
+	from  io.ReaderAt
+	step  func(int64)
+	began time.Time
+
+	found       *Damage
+	independent bool            // it has met damage, and shares no data unread
+	siblings    []attempts      // the volume's backups when the run began
+	sparse      map[string]bool // see sparsePacks
+	condemned   condemned
+	now         int64 // the storage's time before this round; only in an immutable repository
+	trusted     bool  // the last round has locked objects without reading them
 
 	mu sync.Mutex // guards x and step during a round
 }
@@ -35,30 +42,58 @@ type backupRun struct {
 // earlier call or attempt has stopped. step receives the number of bytes processed, and 0 for other
 // progress. If from has a method Unchanged(context.Context) error, the backup is published only if
 // that succeeds after the last read.
+//
+// If the data that it would share is damaged, it records that, and reads everything from the snapshot.
 func (r *Repo) Create(ctx context.Context, x, base *Index, dirty Dirty, from io.ReaderAt, step func(int64)) error {
-	b := &backupRun{r: r, x: x, from: from, step: step, condemned: condemned{}}
-	if r.Format() == CurrentFormat {
+	b := r.newBackupRun(x, base, dirty, from, step)
+	err := b.run(ctx)
+	if status.Of(err) != status.Corrupt || b.found.isEmpty() && !errors.Is(err, errSourceDamaged) {
+		return err
+	}
+	if err := b.found.record(ctx, nil, b.alive); err != nil {
+		return err
+	}
+	b.independent, b.now, b.trusted = true, 0, false
+	x.takeProgress(&Index{})
+	return b.run(ctx)
+}
+
+var errSourceDamaged = errors.New("its base is damaged")
+
+func (r *Repo) newBackupRun(x, base *Index, dirty Dirty, from io.ReaderAt, step func(int64)) *backupRun {
+	return &backupRun{r: r, x: x, base: base, dirty: dirty, from: from, step: step, began: r.now(), found: r.newDamage(), condemned: condemned{}}
+}
+
+func (b *backupRun) run(ctx context.Context) error {
+	r, x := b.r, b.x
+	if r.Format() >= attemptFormat && !b.independent {
 		if complete, err := b.resume(ctx); err != nil || complete {
 			return err
 		}
 	}
+	plan, copyRound, lockRound := b.planLoose, b.copyLooseRound, b.lockLooseRound
+	if x.packed() {
+		plan, copyRound, lockRound = b.planPacked, b.packRound, b.lockPacksRound
+	}
 	if x.Left == nil {
-		if err := b.plan(ctx, base, dirty); err != nil {
+		if err := plan(ctx); err != nil {
 			return err
 		}
 	}
-	step(max(0, dirty.Bytes()-x.Left.Read.Bytes()))
+	b.step(max(0, b.dirty.Bytes()-x.Left.Read.Bytes()))
 	for first := true; ; first = false {
 		if err := b.prepareRound(ctx); err != nil {
 			return err
 		}
-		round := b.copyRound
+		round := copyRound
 		if len(x.Left.Read) == 0 {
-			if round = b.lockRound; len(x.Left.Lock) == 0 {
+			if round = lockRound; len(x.Left.Lock) == 0 {
 				return b.publish(ctx)
 			}
+			b.trusted = x.Left.SafeUntilUnix > b.now+int64(maxClockSkew.Seconds())
 		}
-		if !first || len(b.condemned) > 0 { // a sweep may be waiting
+		// A sweep may be waiting, or may then free what earlier attempts have left.
+		if !first || len(b.condemned) > 0 || x.packed() && x.Attempt > 1 {
 			if err := r.putIndex(ctx, stateRunning, x); err != nil {
 				return err
 			}
@@ -67,6 +102,11 @@ func (r *Repo) Create(ctx context.Context, x, base *Index, dirty Dirty, from io.
 			return err
 		}
 	}
+}
+
+// hasProgress reports whether another attempt can continue from an entry.
+func (x *Index) hasProgress() bool {
+	return x.Left != nil && !x.Left.Unconfirmed || x.Left == nil && len(x.Done) > 0
 }
 
 // takeProgress replaces the work that x has done with that of another attempt.
@@ -86,10 +126,11 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 	if err := b.condemned.load(ctx, r); err != nil { // first, so that no sweep begins and ends unseen
 		return false, err
 	}
-	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
+	b.siblings, err = r.indexFiles(ctx, x.Volume)
 	if err = cmp.Or(err, r.checkRecord(ctx)); err != nil {
 		return false, err
 	}
+	a := withID(b.siblings, x.ID)
 	complete = a.top() == x.file(stateComplete)
 	if !complete && a.top() != x.file(stateRunning) {
 		return false, r.errOutranked(x, a.top())
@@ -108,15 +149,14 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 		}
 		if complete {
 			*x = *was
-			return true, nil
+			return true, r.loadState(ctx, x)
 		}
 		if f.state == stateComplete {
-			was.Left = &Work{Read: Dirty{}, Lock: map[uint32]bool{}, SafeUntilUnix: was.LockedUntilUnix}
+			was.Left = &Work{Read: Dirty{}, Lock: map[uint32]bool{}, SafeUntilUnix: was.LockedUntilUnix, From: was.Name()}
 		}
-		if was.Left != nil || len(was.Done) > 0 {
+		if was.hasProgress() {
 			if x.sameSource(was) {
-				x.takeProgress(was)
-				return false, b.confirmLocks(ctx)
+				return false, b.takeOver(ctx, f, was)
 			}
 			break
 		}
@@ -124,66 +164,29 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 	return false, nil
 }
 
-// sameSource reports whether two attempts copy the same data in the same way. The content of a
-// document may differ between attempts.
-func (x *Index) sameSource(y *Index) bool {
-	return x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.Restores == y.Restores && x.SizeBytes == y.SizeBytes && x.Base == y.Base && x.Rewrite == y.Rewrite && !isDocument(x.Volume)
-}
-
-// plan starts x as a copy of base in which the dirty pieces are yet to be read. It keeps the chunks
-// that an earlier release has finished.
-func (b *backupRun) plan(ctx context.Context, base *Index, dirty Dirty) error {
-	x, read := b.x, Dirty{}
-	maps.Copy(read, dirty)
-	maps.DeleteFunc(x.Chunks, func(c uint32, _ string) bool { return !x.Done[c] })
-	x.Avoids, x.LockedUntilUnix = nil, 0
-	if base != nil {
-		usable, err := b.canShare(ctx, base)
-		if err != nil {
+// takeOver continues from was, the content of a file, unless its packs may be gone.
+func (b *backupRun) takeOver(ctx context.Context, f indexFile, was *Index) error {
+	if b.x.takeProgress(was); b.x.packed() {
+		if claimed, err := b.claim(ctx, f); !claimed {
+			b.x.takeProgress(&Index{})
 			return err
 		}
-		if end := min(base.SizeBytes, x.SizeBytes); base.SizeBytes != x.SizeBytes {
-			read.Add(end, min(1, end%PieceBytes)) // a piece that spans either size changes
-			if base.Chunks[uint32(end/ChunkBytes)] != "" && end == x.SizeBytes {
-				read.Add(end, -end%ChunkBytes) // pieces beyond a smaller size are dropped
-			}
-		}
-		for c, list := range base.Chunks {
-			switch {
-			case x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes:
-			case usable:
-				x.Chunks[c] = list
-			default:
-				read[c] = wholeChunk
-			}
-		}
-		if usable && len(x.Done) == 0 {
-			x.Avoids = base.Avoids
-			if x.LockedUntilUnix, err = b.r.confirmedDate(ctx, base); err != nil {
-				return err
-			}
-		}
 	}
-	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes })
-	x.Left = &Work{Read: read, Lock: map[uint32]bool{}, SafeUntilUnix: x.LockedUntilUnix}
-	return nil
+	return b.confirmLocks(ctx)
 }
 
-// canShare reports whether the backup may use the objects of its base. If the base has expired, they
-// may be gone, and its chunks are read from the snapshot instead.
-func (b *backupRun) canShare(ctx context.Context, base *Index) (bool, error) {
-	if b.x.Rewrite || b.r.Format() < CurrentFormat {
-		return !b.x.Rewrite, nil
-	}
-	a, err := b.r.attemptsOf(ctx, base.Volume, base.ID)
-	return a.top() == base.file(stateComplete), err
+// sameSource reports whether x can continue the attempt y. The content of a document may differ between
+// attempts.
+func (x *Index) sameSource(y *Index) bool {
+	sameWay := x.Base == y.Base && x.Rewrite == y.Rewrite || y.packed() && y.Left != nil && y.Left.From == ""
+	return sameWay && x.Version == y.Version && x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.Restores == y.Restores && x.SizeBytes == y.SizeBytes && !isDocument(x.Volume)
 }
 
 // prepareRound checks that the backup may go on, and adds the work that sweeps and the passing of time
 // have caused.
 func (b *backupRun) prepareRound(ctx context.Context) error {
 	r, x := b.r, b.x
-	if r.Format() < CurrentFormat {
+	if r.Format() < attemptFormat {
 		return r.checkRecord(ctx)
 	}
 	if _, err := b.checkCounts(ctx, stateRunning); err != nil {
@@ -209,81 +212,11 @@ func (b *backupRun) checkCounts(ctx context.Context, state fileState) (attempts,
 	return a, err
 }
 
-// readAgain plans to read pieces of a chunk from the snapshot, although they are backed up.
-func (b *backupRun) readAgain(c uint32, pieces uint64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if pieces == wholeChunk { // its list may be gone
-		delete(b.x.Chunks, c)
-	}
-	if pieces != 0 {
-		b.x.Left.Read[c] |= pieces
-		delete(b.x.Done, c)
-	}
-}
-
-// listOf reads the list that the backup has for a chunk so far.
-func (b *backupRun) listOf(ctx context.Context, c uint32) ([]string, error) {
-	b.mu.Lock()
-	only := &Index{Chunks: map[uint32]string{c: b.x.Chunks[c]}}
-	b.mu.Unlock()
-	names, err := b.r.list(ctx, only, c)
-	if status.Of(err) == status.Corrupt && b.x.Base != "" {
-		err = fmt.Errorf("cannot use backup %s@%s as the base of an incremental backup: %w; use `--full` to make a full backup", b.x.Volume, b.x.Base, err)
-	}
-	return names, err
-}
-
 // chunkCopy is the part of a chunk that one round reads.
 type chunkCopy struct {
 	chunk  uint32
 	pieces uint64
-	names  [ChunkPieces]string
-	list   string // the name of the chunk's new list
-}
-
-// copyRound stores pieces until it is time to save the entry, and then the lists of their chunks.
-func (b *backupRun) copyRound(ctx context.Context) error {
-	x, chunks := b.x, slices.Sorted(maps.Keys(b.x.Left.Read))
-	w := &objectWriter{r: b.r, condemned: b.condemned, rewrite: x.Rewrite, check: x.Base == "", lockUntil: x.LockedUntilUnix}
-	copies := map[uint32]*chunkCopy{}
-	job := b.r.newJob(chunks)
-	job.Next = func(off int64) int64 {
-		return nextMarked(chunks, off, func(i int) uint64 { return x.Left.Read[chunks[i]] })
-	}
-	job.Copy = func(ctx context.Context, off, _ int64) error {
-		name, err := b.copyPiece(ctx, w, uint64(off))
-		c, p := uint32(off/ChunkBytes), off%ChunkBytes/PieceBytes
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if copies[c] == nil {
-			copies[c] = &chunkCopy{chunk: c}
-		}
-		copies[c].pieces |= 1 << p
-		copies[c].names[p] = name
-		return err
-	}
-	job.Flush = func() error { return b.updateLists(ctx, w, copies) }
-	job.Commit = func(int64) error {
-		for _, cc := range copies {
-			x.recordCopy(cc)
-		}
-		maps.DeleteFunc(x.Left.Read, func(_ uint32, pieces uint64) bool { return pieces == 0 })
-		return nil
-	}
-	_, err := job.Round(ctx)
-	return err
-}
-
-func (b *backupRun) updateLists(ctx context.Context, w *objectWriter, copies map[uint32]*chunkCopy) error {
-	g := b.r.newGroup(ctx)
-	for _, c := range slices.Sorted(maps.Keys(copies)) {
-		g.Start(func(ctx context.Context) (err error) {
-			copies[c].list, err = b.updateList(ctx, w, copies[c])
-			return err
-		})
-	}
-	return g.Wait()
+	list   string // the chunk's new value in the index
 }
 
 func (x *Index) recordCopy(cc *chunkCopy) {
@@ -296,59 +229,53 @@ func (x *Index) recordCopy(cc *chunkCopy) {
 			x.Done = map[uint32]bool{}
 		}
 		x.Done[c] = true
+		delete(x.Left.Read, c)
 	}
 }
 
-// copyPiece stores the piece at off and returns its name, or "" if it is all zeros.
-func (b *backupRun) copyPiece(ctx context.Context, w *objectWriter, off uint64) (name string, err error) {
-	x, stored := b.x, 0
+// withSpan lends the MiB at off to use. It is shorter, or empty, at the end of the snapshot.
+func (b *backupRun) withSpan(off uint64, use func([]byte) error) error {
+	x := b.x
 	size := min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes))
-	if size > 0 {
-		err = withBuffer(func(buf []byte) error {
-			n, err := b.from.ReadAt(buf[:size], int64(off))
-			if uint64(n) < size || err != nil && err != io.EOF {
-				return fmt.Errorf("snapshot %s of volume %s cannot be read at byte %d: %w", x.Snapshot, x.Volume, off, cmp.Or(err, io.ErrUnexpectedEOF))
-			}
-			if bytes.Equal(buf[:size], zeros[:size]) {
-				return nil
-			}
-			name, stored, err = w.put(ctx, buf[:size])
-			return err
-		})
+	if size == 0 {
+		return use(nil)
 	}
-	if err != nil {
-		return "", err
-	}
+	return withBuffer(func(buf []byte) error {
+		n, err := b.from.ReadAt(buf[:size], int64(off))
+		if uint64(n) < size || err != nil && err != io.EOF {
+			return fmt.Errorf("snapshot %s of volume %s cannot be read at byte %d: %w", x.Snapshot, x.Volume, off, cmp.Or(err, io.ErrUnexpectedEOF))
+		}
+		return use(buf[:size])
+	})
+}
+
+// count reports that a MiB is copied.
+func (b *backupRun) count(read, written, stored int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x.Read += size; stored > 0 {
-		x.Written += size
-		x.Stored += uint64(stored)
-	}
+	b.x.Read += uint64(read)
+	b.x.Written += uint64(written)
+	b.x.Stored += uint64(stored)
 	b.step(PieceBytes)
-	return name, nil
+}
+
+// alive reports progress that is not measured in bytes.
+func (b *backupRun) alive() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.step(0)
 }
 
 var zeros [PieceBytes]byte
 
-// updateList writes a chunk's list with the pieces that were read, and returns its name.
-func (b *backupRun) updateList(ctx context.Context, w *objectWriter, cc *chunkCopy) (string, error) {
-	if cc.pieces != wholeChunk {
-		old, err := b.listOf(ctx, cc.chunk)
-		if err != nil {
-			return "", err
-		}
-		for m := ^cc.pieces; m != 0; m &= m - 1 {
-			p := bits.TrailingZeros64(m)
-			cc.names[p] = old[p]
-		}
-	}
-	return w.putList(ctx, cc.names[:])
-}
+func isZero(data []byte) bool { return bytes.Equal(data, zeros[:len(data)]) }
 
 // publish writes the index of the complete backup, and removes the entry.
 func (b *backupRun) publish(ctx context.Context) error {
-	r, x := b.r, b.x
+	r, x, from := b.r, b.x, b.x.Left.From
+	if why, err := r.damageOfAny(ctx, from); err != nil || why != "" {
+		return cmp.Or(err, status.Errorf(status.Corrupt, "backup %s is incomplete: %w", x.Name(), errSourceDamaged))
+	}
 	if err := r.secureDependencies(ctx, x, x.LockedUntilUnix, b.now, b.step); err != nil {
 		return err
 	}
@@ -363,7 +290,14 @@ func (b *backupRun) publish(ctx context.Context) error {
 		return err
 	}
 	*x = full
-	if r.Format() == CurrentFormat {
+	why, err := r.damageOfAny(ctx, append([]string{from}, x.Parts...)...) // see Damage.record
+	if why != "" {
+		err = r.mark(ctx, x, why, false)
+	}
+	if err != nil {
+		return err
+	}
+	if r.Format() >= attemptFormat {
 		a, err := b.checkCounts(ctx, stateComplete)
 		if err == nil {
 			err = r.removeOutranked(ctx, a)

@@ -26,12 +26,12 @@ func (d Dirty) Bytes() (n int64) {
 // wholeChunk marks all pieces of a chunk.
 const wholeChunk = ^uint64(0)
 
-// nonZeroPieces returns the bitmap of the pieces that are not all zeros.
-func nonZeroPieces(names []string) (m uint64) {
-	for i, n := range names {
-		if n != "" {
-			m |= 1 << i
+// addResized marks the pieces in which a volume of a size differs from a backup of another size.
+func (d Dirty) addResized(from *Index, size uint64) {
+	if end := min(from.SizeBytes, size); from.SizeBytes != size {
+		d.Add(end, min(1, end%PieceBytes)) // a piece that spans either size changes
+		if from.Chunks[uint32(end/ChunkBytes)] != "" && end == size {
+			d.Add(end, -end%ChunkBytes) // pieces beyond a smaller size are dropped
 		}
 	}
-	return m
 }

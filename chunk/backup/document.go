@@ -5,6 +5,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"strings"
 
@@ -39,14 +40,14 @@ func (x *Index) Document() (kind, name string) {
 }
 
 // PutDocument stores a document as x, whose Volume comes from DocumentName. It fails unless the
-// backups in x.Parts are complete, and locks them for as long as the document. It requires format 3.
+// backups in x.Parts are complete, and locks them for as long as the document. It requires format 3 or 4.
 func (r *Repo) PutDocument(ctx context.Context, x *Index, content []byte) error {
 	return r.PutDocumentFrom(ctx, x, bytes.NewReader(content), int64(len(content)), func(int64) {})
 }
 
 // PutDocumentFrom is PutDocument for content that is not in memory.
 func (r *Repo) PutDocumentFrom(ctx context.Context, x *Index, content io.ReaderAt, size int64, step func(int64)) error {
-	if err := r.needCurrentFormat("hold backups of VMs or of the metadata"); err != nil {
+	if err := r.needAttemptFormat("hold backups of VMs or of the metadata"); err != nil {
 		return err
 	}
 	if !isDocument(x.Volume) {
@@ -67,8 +68,9 @@ func (r *Repo) ReadDocument(ctx context.Context, x *Index) ([]byte, error) {
 		return nil, status.Errorf(status.TooBig, "%s has %d bytes, which is too large to be read into memory", x.Name(), x.SizeBytes)
 	}
 	content := make([]byte, x.SizeBytes)
-	if _, err := r.NewReader(ctx, x).ReadAt(content, 0); err != nil {
-		return nil, err
+	reader := r.NewReader(ctx, x)
+	if _, err := reader.ReadAt(content, 0); err != nil {
+		return nil, errors.Join(err, reader.RecordDamage(ctx))
 	}
 	return content, nil
 }

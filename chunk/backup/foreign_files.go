@@ -40,9 +40,17 @@ func isSystemFile(path string) bool {
 	})
 }
 
-// strayIndexes returns an error for each index that was renamed or moved.
-func (r *Repo) strayIndexes(ctx context.Context) ([]error, error) {
-	l, err := r.List(ctx, "")
+// checkIndexes marks the damaged indexes of the volumes of xs, or of all volumes if xs is empty. It
+// returns an error for each index that was renamed or moved.
+func (r *Repo) checkIndexes(ctx context.Context, xs []*Index, step func()) ([]error, error) {
+	volumes := map[string]bool{}
+	for _, x := range xs {
+		volumes[x.Volume] = true
+	}
+	l, err := r.scanWith(ctx, "", func(f indexFile) bool { return len(xs) == 0 || volumes[f.volume] || !backupID.MatchString(f.id) }, func(x *Index) { x.Chunks = nil; step() })
+	if err == nil {
+		err = r.markIndexes(ctx, l.Damaged)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +58,11 @@ func (r *Repo) strayIndexes(ctx context.Context) ([]error, error) {
 		f, _ := parseIndexFile(path)
 		return slices.ContainsFunc(l.Damaged, func(d Damaged) bool { return d.Volume == f.volume && d.ID == f.id })
 	})
-	return r.straysBeside(ctx, l)
+	strays, err := r.straysBeside(ctx, l)
+	if len(strays) > 0 && len(xs) > 0 { // unless they are copies of other volumes' indexes
+		return r.checkIndexes(ctx, nil, step)
+	}
+	return strays, err
 }
 
 // straysBeside returns an error for each file among the indexes that may be a backup that l lacks,

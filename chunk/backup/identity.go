@@ -1,4 +1,4 @@
-// This file creates, upgrades and recognizes repositories of format 3.
+// This file creates, upgrades and recognizes repositories.
 
 package backup
 
@@ -37,8 +37,8 @@ func (r *Repo) Format() int {
 	return max(r.rec.Version, Version)
 }
 
-func (r *Repo) needCurrentFormat(to string) error {
-	if r.Format() == CurrentFormat {
+func (r *Repo) needAttemptFormat(to string) error {
+	if r.Format() >= attemptFormat {
 		return nil
 	}
 	return status.Errorf(status.Unsupported, "%s has format %d, which cannot %s: run `cairn repo upgrade %s`", r.b, r.Format(), to, ids.ShellWord(r.b.String()))
@@ -49,6 +49,11 @@ func (r *Repo) needCurrentFormat(to string) error {
 // none and the storage has one, the repository takes no backups.
 func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
+	if kind := status.Of(err); want.ID != "" && (kind == status.NotFound || kind == status.Corrupt || err == nil && rec.ID != want.ID) {
+		if was, _ := hiddenRecord(ctx, b, nil, func(rec *record, _ ObjectVersion) bool { return rec.ID == want.ID }); was != nil && was.hidden != nil {
+			rec, err = was, nil
+		}
+	}
 	if status.Of(err) == status.NotFound {
 		return nil, errVanished(b)
 	}
@@ -87,8 +92,7 @@ type InitOptions struct {
 	Recovery   string        // from NewRecoveryPhrase; if empty, a new one is chosen
 	Passphrase string        // if empty, only the recovery phrase opens the repository
 	Lock       time.Duration // see SetLock
-
-	older bool // in the format of earlier releases
+	Format     int           // 0 for CurrentFormat; of 1 and 2, encryption decides
 }
 
 // Init creates a repository in an empty bucket.
@@ -106,12 +110,11 @@ func Init(ctx context.Context, b Bucket, o InitOptions) (r *Repo, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := findRecord(ctx, b); err == nil {
-		return nil, status.Errorf(status.Exists, "%s holds an immutable repository, although its files are hidden: open it, or use another location", b)
+	was, err := findRecord(ctx, b)
+	if _, err := orHidden(ctx, b, was, err); err == nil {
+		return nil, status.Errorf(status.Exists, "%s holds a repository, although its files are hidden: open it, or use another location", b)
 	}
-	if !o.older {
-		rec.upgrade()
-	}
+	rec.upgrade(min(cmp.Or(o.Format, CurrentFormat), CurrentFormat))
 	r = newRepo(b, rec, k)
 	if o.Lock != 0 {
 		return r, r.SetLock(ctx, o.Lock)
@@ -134,21 +137,25 @@ func (r *Repo) putRecord(ctx context.Context) error {
 // full.
 func (r *Repo) prepare(ctx context.Context) error {
 	d, ok := r.raw().(*Dir)
-	if !ok || r.Format() < CurrentFormat {
+	if !ok || r.Format() < attemptFormat {
 		return nil
+	}
+	if r.Format() >= packedFormat {
+		return d.makeEmptyDirs(r.stored("locks/"))
 	}
 	return d.makeEmptyDirs(r.stored(condemnedDir), r.stored("locks/"))
 }
 
-// Upgrade turns the repository into one of format 3, which earlier releases refuse. Only the record
-// changes. The caller must hold the lock on the whole repository, and must not use r concurrently.
+// Upgrade turns the repository into one of CurrentFormat, which earlier releases refuse. Only the record
+// changes, and the next backup of each volume writes all its data.
+// The caller must hold the lock on the whole repository, and must not use r concurrently.
 func (r *Repo) Upgrade(ctx context.Context) error {
 	rec, err := findRecord(ctx, r.raw())
 	if err != nil {
 		return err
 	}
 	if rec.Version < CurrentFormat {
-		rec.upgrade()
+		rec.upgrade(CurrentFormat)
 		if r.Encrypted() { // first, so that the copy never leads back to the older format
 			err = rec.put(ctx, r.raw(), copyName)
 		}

@@ -82,7 +82,7 @@ func (r *Repo) SetLock(ctx context.Context, period time.Duration) error {
 	if period < MinLock || period > MaxLock {
 		return status.Errorf(status.Invalid, "the lock period must be between 1 hour and 20 years")
 	}
-	if err := cmp.Or(r.needCurrentFormat("make backups immutable"), r.checkWritable()); err != nil {
+	if err := cmp.Or(r.needAttemptFormat("make backups immutable"), r.checkWritable()); err != nil {
 		return err
 	}
 	now, err := r.storageTime(ctx)
@@ -194,82 +194,17 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 	return nil
 }
 
-// lockRound extends the locks of chunks until it is time to save the entry. What is missing or damaged
-// is read from the snapshot again.
-func (b *backupRun) lockRound(ctx context.Context) error {
-	r, x, due := b.r, b.x, b.r.newTimer()
-	b.trusted = x.Left.SafeUntilUnix > b.now+int64(maxClockSkew.Seconds())
-	for _, c := range slices.Sorted(maps.Keys(x.Left.Lock)) {
-		err := r.lockChunk(ctx, x, c, x.LockedUntilUnix, b.trusted, func(pieces uint64, _ error) error {
-			b.readAgain(c, pieces)
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-		delete(x.Left.Lock, c)
-		if b.alive(); due() {
-			break
-		}
-	}
-	return nil
-}
-
-// lockChunk locks the list and the pieces of a chunk. It passes those that are missing or damaged to
-// lost, which may be called concurrently.
-func (r *Repo) lockChunk(ctx context.Context, x *Index, c uint32, until int64, intact bool, lost func(pieces uint64, why error) error) error {
-	if x.Chunks[c] == "" {
-		return nil
-	}
-	names, err := r.list(ctx, x, c)
-	if err == nil {
-		err = r.lockObject(ctx, x.Chunks[c], until, intact)
-	}
-	if status.Of(err) == status.Corrupt {
-		return lost(wholeChunk, err)
-	}
-	if err != nil {
-		return err
-	}
-	return r.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
-		err := r.lockObject(ctx, names[p], until, intact)
-		if status.Of(err) == status.Corrupt {
-			return lost(1<<p, err)
-		}
-		return err
-	})
-}
-
-// lockObject locks an intact version of an object, and fails with status.Corrupt if there is none. If
-// the caller knows that one is still locked, a sole version need not be read.
-func (r *Repo) lockObject(ctx context.Context, name string, until int64, intact bool) error {
-	vs, err := versionsOf(ctx, r.versions(), objectPath(name))
-	if err != nil {
-		return err
-	}
-	var v ObjectVersion
-	if vs = withoutMarkers(vs); intact && len(vs) == 1 {
-		v = vs[0]
-	} else {
-		v, err = r.firstIntact(ctx, objectPath(name), vs, func(raw []byte) error {
-			return withBuffer(func(buf []byte) error { _, err := r.decodeObject(name, raw, buf); return err })
-		})
-	}
-	if err == nil {
-		err = r.lockVersion(ctx, v, until)
-	}
-	if status.Of(err) == status.NotFound {
-		return r.errMissing(name)
-	}
-	return err
-}
-
 // lockVersion locks a version until a date, unless it is locked for longer.
 func (r *Repo) lockVersion(ctx context.Context, v ObjectVersion, until int64) error {
 	is, err := r.versions().LockedUntil(ctx, v.Name, v.ID)
 	if err != nil || is.Unix() >= until {
 		return err
 	}
+	return r.extendLock(ctx, v, until)
+}
+
+// extendLock is lockVersion for a version that is most likely locked for less time.
+func (r *Repo) extendLock(ctx context.Context, v ObjectVersion, until int64) (err error) {
 	if err = r.versions().LockVersion(ctx, v.Name, v.ID, time.Unix(until, 0)); err != nil {
 		if is, again := r.versions().LockedUntil(ctx, v.Name, v.ID); again == nil && is.Unix() >= until {
 			return nil // another backup has locked it for longer meanwhile
@@ -350,7 +285,7 @@ func (b *backupRun) confirmLocks(ctx context.Context) error {
 	if len(chunks) == 0 {
 		return nil
 	}
-	vs, err := versionsOf(ctx, r.versions(), objectPath(x.Chunks[chunks[0]]))
+	vs, err := versionsOf(ctx, r.versions(), x.list(chunks[0]).path())
 	if err != nil {
 		return err
 	}
@@ -370,12 +305,12 @@ func (r *Repo) lockBackup(ctx context.Context, x *Index, until, now int64, step 
 	if err != nil || is >= until {
 		return err
 	}
-	intact := is > now+int64(maxClockSkew.Seconds())
-	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
-		if err := r.lockChunk(ctx, x, c, until, intact, func(_ uint64, why error) error { return why }); err != nil {
-			return err
-		}
-		step(0)
+	lock, found := r.lockLoose, r.newDamage()
+	if x.packed() {
+		lock = r.lockPacks
+	}
+	if err := lock(ctx, x, until, is > now+int64(maxClockSkew.Seconds()), found, step); err != nil {
+		return cmp.Or(found.record(ctx, []*Index{x}, func() { step(0) }), err)
 	}
 	if err := r.secureDependencies(ctx, x, until, now, step); err != nil {
 		return err

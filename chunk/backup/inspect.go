@@ -12,7 +12,7 @@ import (
 // bucket holds something else, and changes nothing.
 func Inspect(ctx context.Context, b Bucket) (exists, encrypted bool, err error) {
 	rec, err := findRecord(ctx, b)
-	if status.Of(err) == status.NotFound {
+	if rec, err = orHidden(ctx, b, rec, err); status.Of(err) == status.NotFound {
 		return false, false, checkEmpty(ctx, b)
 	}
 	return err == nil, err == nil && rec.encrypted(), err

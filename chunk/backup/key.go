@@ -4,6 +4,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hkdf"
@@ -110,15 +111,19 @@ type record struct {
 	first      *record // in an immutable repository: the oldest version, which cannot be forged
 	formerLock int64   // and the LockSeconds of an earlier version, if they differ
 	lockDoubt  string  // why no backup may rely on LockSeconds, and what to do; empty if it may
+	hidden     error   // why the repository can only be read as of a time
 }
 
 func (rec *record) encrypted() bool {
-	return rec.Version == encryptedVersion || rec.Version == CurrentFormat && rec.Argon2 != nil
+	return rec.Version == encryptedVersion || rec.Version >= attemptFormat && rec.Argon2 != nil
 }
 
-// upgrade turns the record into one of format 3. The ID of an encrypted repository follows from its
+// upgrade turns the record into one of a later format. The ID of an encrypted repository follows from its
 // key, so that a lost record can be recreated.
-func (rec *record) upgrade() {
+func (rec *record) upgrade(format int) {
+	if format < attemptFormat {
+		return
+	}
 	id := make([]byte, 16)
 	rand.Read(id) // never fails
 	if rec.encrypted() {
@@ -126,7 +131,7 @@ func (rec *record) upgrade() {
 	} else {
 		rec.Argon2, rec.Key, rec.Check = nil, nil, nil
 	}
-	rec.Version, rec.ID = CurrentFormat, hex.EncodeToString(id)
+	rec.Version, rec.ID = format, cmp.Or(rec.ID, hex.EncodeToString(id))
 }
 
 type argon struct {
@@ -211,7 +216,7 @@ func decodeRecord(name string, raw []byte) (*record, error) {
 	switch a := rec.Argon2; {
 	case rec.Version < Version || rec.Version > CurrentFormat:
 		return nil, status.Errorf(status.Unsupported, "%s has format version %d; this cairn supports %d to %d", name, rec.Version, Version, CurrentFormat)
-	case rec.Version == CurrentFormat && (!summed || rec.ID == "" || rec.LockSeconds != 0 && rec.LockSeconds < int64(MinLock.Seconds()) || rec.LockSeconds > int64(MaxLock.Seconds())):
+	case rec.Version >= attemptFormat && (!summed || rec.ID == "" || rec.LockSeconds != 0 && rec.LockSeconds < int64(MinLock.Seconds()) || rec.LockSeconds > int64(MaxLock.Seconds())):
 		return nil, status.Errorf(status.Corrupt, "%s is damaged: its checksum, ID or lock period is missing or invalid", name)
 	case !rec.encrypted():
 	case !summed || a == nil || a.Passes == 0 || a.Passes > argonMax.Passes || a.MemoryKiB > argonMax.MemoryKiB || a.Threads == 0:

@@ -5,6 +5,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -24,17 +25,47 @@ func (d Damaged) Name() string { return ids.SnapshotName(d.Volume, d.ID) }
 // scan reads the indexes that count, for one volume or all, if wanted accepts their files. The intact
 // ones are sorted by ByCut. Backup IDs cannot order them, because they come from the clocks of
 // different machines.
-func (r *Repo) scan(ctx context.Context, volume string, wanted func(indexFile) bool) (l Listing, err error) {
+func (r *Repo) scan(ctx context.Context, volume string, wanted func(indexFile) bool) (Listing, error) {
+	return r.scanWith(ctx, volume, wanted, func(*Index) {})
+}
+
+// scanWith is scan that passes the indexes to each as they arrive, one at a time.
+func (r *Repo) scanWith(ctx context.Context, volume string, wanted func(indexFile) bool, each func(*Index)) (l Listing, err error) {
 	all, err := r.indexFiles(ctx, volume)
 	if err != nil {
 		return l, err
 	}
-	for _, files := range all {
-		if slices.ContainsFunc(r.counted(files), wanted) {
-			if err := r.load(ctx, files, &l); err != nil {
-				return Listing{}, err
-			}
+	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !slices.ContainsFunc(r.counted(a), wanted) }), each)
+}
+
+func (r *Repo) loadAll(ctx context.Context, volume string, all []attempts, each func(*Index)) (l Listing, err error) {
+	var marked map[string]bool
+	if slices.ContainsFunc(all, func(a attempts) bool { return isComplete(a.top()) }) {
+		if marked, err = r.marked(ctx, volume); err != nil {
+			return l, err
 		}
+	}
+	g := r.newPipeline(ctx, listWorkers)
+	for _, files := range all {
+		g.startInOrder(func(ctx context.Context) (func() error, error) {
+			var one Listing
+			err := r.load(ctx, files, &one)
+			for _, x := range slices.Concat(one.Complete, one.Documents) {
+				if err == nil && marked[x.Name()] {
+					err = r.loadState(ctx, x)
+				}
+			}
+			return func() error {
+				for _, x := range one.all() {
+					each(x)
+				}
+				l.add(one)
+				return nil
+			}, err
+		})
+	}
+	if err := g.wait(); err != nil {
+		return Listing{}, err
 	}
 	for _, xs := range [][]*Index{l.Complete, l.Running, l.Documents} {
 		slices.SortFunc(xs, ByCut)
@@ -55,6 +86,7 @@ func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
 			}
 			if !slices.Contains(now, f) {
 				*l = before
+				l.vanished = l.vanished || len(r.counted(now)) == 0
 				return r.load(ctx, now, l)
 			}
 			err = status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", f.path(), r.b)
@@ -103,7 +135,7 @@ func ByCut(a, b *Index) int {
 	return cmp.Or(cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.CutUnixNs, b.CutUnixNs), cmp.Compare(a.ID, b.ID))
 }
 
-// Backups lists the complete backups of a volume, oldest first, without the damaged ones. An empty
+// Backups lists the complete backups of a volume, oldest first, without those whose index is damaged. An empty
 // name selects all volumes.
 func (r *Repo) Backups(ctx context.Context, volume string) ([]*Index, error) {
 	l, err := r.scan(ctx, volume, isComplete)
@@ -125,6 +157,14 @@ type Listing struct {
 	earlier    []indexFile // the lower files of incomplete backups
 	misplaced  []string    // files that hold the index of another backup
 	unreadable []string    // broken links
+	vanished   bool        // a backup was deleted before it could be read
+}
+
+func (l *Listing) add(m Listing) {
+	l.Complete, l.Running, l.Documents = append(l.Complete, m.Complete...), append(l.Running, m.Running...), append(l.Documents, m.Documents...)
+	l.Damaged, l.earlier = append(l.Damaged, m.Damaged...), append(l.earlier, m.earlier...)
+	l.misplaced, l.unreadable = append(l.misplaced, m.misplaced...), append(l.unreadable, m.unreadable...)
+	l.vanished = l.vanished || m.vanished
 }
 
 // all returns the intact backups and documents, complete or not.
@@ -133,24 +173,65 @@ func (l Listing) all() []*Index { return slices.Concat(l.Complete, l.Documents, 
 // List lists the backups of a volume, or of all volumes if the name is empty. A backup that
 // completes meanwhile is not missed.
 func (r *Repo) List(ctx context.Context, volume string) (Listing, error) {
-	return r.scan(ctx, volume, func(indexFile) bool { return true })
+	return r.scan(ctx, volume, anyFile)
 }
 
-// everyIndex is List for callers that must not overlook a backup. It fails if one is damaged or may
-// have been renamed.
-func (r *Repo) everyIndex(ctx context.Context) (Listing, error) {
-	l, err := r.List(ctx, "")
+func anyFile(indexFile) bool { return true }
+
+// Summaries is List in little memory. The values of each index's Chunks are empty, so it cannot be used
+// to read the backup. step, which may be nil, is called for each.
+func (r *Repo) Summaries(ctx context.Context, volume string, step func()) (Listing, error) {
+	var last map[uint32]string // the backups of a volume mostly have the same chunks
+	return r.scanWith(ctx, volume, anyFile, func(x *Index) {
+		for c := range x.Chunks {
+			x.Chunks[c] = ""
+		}
+		if !maps.Equal(last, x.Chunks) {
+			last = x.Chunks
+		}
+		if x.Chunks = last; step != nil {
+			step()
+		}
+	})
+}
+
+// ListSome is List that reads only the incomplete backups, and those complete ones that choose returns.
+// It gets the IDs of all complete ones, in ascending order.
+func (r *Repo) ListSome(ctx context.Context, volume string, choose func(ids []string) []string) (Listing, error) {
+	all, err := r.indexFiles(ctx, volume)
 	if err != nil {
-		return l, err
+		return Listing{}, err
 	}
+	var complete []string
+	for _, a := range all {
+		if isComplete(a.top()) {
+			complete = append(complete, a.top().id)
+		}
+	}
+	chosen := choose(complete)
+	wanted := func(f indexFile) bool { return !isComplete(f) || slices.Contains(chosen, f.id) }
+	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !slices.ContainsFunc(r.counted(a), wanted) }), func(*Index) {})
+}
+
+// everyIndex is List for callers that must not overlook a backup. each is as in scanWith.
+func (r *Repo) everyIndex(ctx context.Context, each func(*Index)) (Listing, error) {
+	l, err := r.scanWith(ctx, "", anyFile, each)
+	if err == nil {
+		err = r.checkNoneOverlooked(ctx, l)
+	}
+	return l, err
+}
+
+// checkNoneOverlooked fails if an index is damaged or may have been renamed.
+func (r *Repo) checkNoneOverlooked(ctx context.Context, l Listing) error {
 	if len(l.Damaged) > 0 {
-		return l, r.errDamaged(l.Damaged[0])
+		return cmp.Or(r.markIndexes(ctx, l.Damaged), r.errDamaged(l.Damaged[0]))
 	}
 	strays, err := r.straysBeside(ctx, l)
 	if err == nil && len(strays) > 0 {
 		err = strays[0]
 	}
-	return l, err
+	return err
 }
 
 // Find returns the backup VOLUME@ID, or the newest backup of VOLUME. It does not fall back to an
@@ -168,6 +249,9 @@ func (r *Repo) Find(ctx context.Context, name string) (*Index, error) {
 	if status.Of(err) == status.NotFound {
 		return nil, r.errNoBackup(name)
 	}
+	if err == nil {
+		err = r.loadState(ctx, x)
+	}
 	return x, err
 }
 
@@ -176,7 +260,15 @@ func (r *Repo) errNoBackup(name string) error {
 }
 
 func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
-	l, err := r.scan(ctx, volume, isComplete)
+	var last *Index
+	l, err := r.scanWith(ctx, volume, isComplete, func(x *Index) { // only one keeps its chunks in memory
+		if x.Left == nil && (last == nil || ByCut(last, x) < 0) {
+			x, last = last, x
+		}
+		if x != nil {
+			x.Chunks = nil
+		}
+	})
 	intact, damaged := slices.Concat(l.Complete, l.Documents), l.Damaged
 	switch {
 	case err != nil:
@@ -187,6 +279,9 @@ func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 		return nil, damaged[len(damaged)-1].Err
 	}
 	x := intact[len(intact)-1]
+	if x != last { // a new attempt at the newest has just begun
+		return r.Find(ctx, x.Name())
+	}
 	for _, d := range damaged {
 		if d.ID > x.ID { // the ID is the only time that a damaged backup still has
 			return nil, status.Errorf(status.Corrupt, "%w; to use the newest intact backup instead, name it: %s", d.Err, x.Name())

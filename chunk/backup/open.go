@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -43,16 +44,25 @@ func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, err
 	return openOrInit(ctx, b, create, p, InitOptions{})
 }
 
-// OpenOlder is Open with create, but a new repository gets the format of earlier releases.
+// OpenOlder is Open with create, but a new repository gets format 1.
 func OpenOlder(ctx context.Context, b Bucket, p *Passphrase) (*Repo, error) {
-	return openOrInit(ctx, b, true, p, InitOptions{older: true})
+	return OpenOrInit(ctx, b, p, Version)
+}
+
+// OpenOrInit is Open with create, but a new repository gets the given format.
+func OpenOrInit(ctx context.Context, b Bucket, p *Passphrase, format int) (*Repo, error) {
+	return openOrInit(ctx, b, true, p, InitOptions{Format: format})
 }
 
 func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o InitOptions) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	given := p != nil && p.Text != ""
-	if kind := status.Of(err); given && (kind == status.Corrupt || kind == status.NotFound) && isRecovery(p.Text) {
-		return openWithoutRecord(ctx, b, p.Text, err)
+	kind := status.Of(err)
+	rec, err = orHidden(ctx, b, rec, err)
+	if given && (kind == status.Corrupt || kind == status.NotFound) && isRecovery(p.Text) {
+		if r, lostErr := openWithoutRecord(ctx, b, p.Text, cmp.Or(err, error(kind))); lostErr == nil || err != nil {
+			return r, lostErr
+		}
 	}
 	if status.Of(err) == status.NotFound {
 		if !create {
@@ -69,10 +79,15 @@ func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o Ini
 			err = initErr
 		}
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case !rec.encrypted() && given:
+	}
+	return openRecord(ctx, b, rec, p)
+}
+
+func openRecord(ctx context.Context, b Bucket, rec *record, p *Passphrase) (*Repo, error) {
+	switch {
+	case !rec.encrypted() && p != nil && p.Text != "":
 		return nil, status.Errorf(status.Permission, "%s is not encrypted, but a passphrase was given: if it used to be encrypted, it has been tampered "+
 			"with; otherwise encrypt it with `cairn repo encrypt %s`", b, ids.ShellWord(b.String()))
 	case !rec.encrypted():
@@ -93,10 +108,10 @@ func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o Ini
 func newRepo(b Bucket, rec *record, k key) *Repo {
 	if rec.encrypted() {
 		s := newEncryptedBucket(b, k)
-		s.randomNonces = rec.Version == CurrentFormat
+		s.randomNonces = rec.Version >= attemptFormat
 		b = s
 	}
-	return &Repo{b: b, rec: *rec}
+	return &Repo{b: b, rec: *rec, unwritten: new(sync.Map)}
 }
 
 // openWithoutRecord opens an encrypted repository whose format record is unreadable. This works
@@ -108,7 +123,7 @@ func openWithoutRecord(ctx context.Context, b Bucket, recovery string, why error
 	}
 	rec := &record{Version: encryptedVersion, Argon2: &argon{}, Check: k.derive("check")}
 	r := newRepo(b, rec, k)
-	l, err := r.List(ctx, "")
+	l, err := r.Summaries(ctx, "", nil)
 	if err != nil || len(l.all()) == 0 { // the key does not match the contents
 		return nil, why
 	}
@@ -116,8 +131,10 @@ func openWithoutRecord(ctx context.Context, b Bucket, recovery string, why error
 	if err != nil {
 		return nil, err
 	}
-	if len(sweeps) > 0 || slices.ContainsFunc(l.all(), func(x *Index) bool { return x.Attempt > 0 }) {
-		rec.upgrade()
+	if slices.ContainsFunc(l.all(), (*Index).packed) {
+		rec.upgrade(packedFormat)
+	} else if len(sweeps) > 0 || slices.ContainsFunc(l.all(), func(x *Index) bool { return x.Attempt > 0 }) {
+		rec.upgrade(attemptFormat)
 	}
 	r = newRepo(b, rec, k)
 	r.lost = true
@@ -139,6 +156,8 @@ func (r *Repo) checkRecord(ctx context.Context) error {
 		return err
 	case rec.encrypted() && !r.Encrypted():
 		how = "encrypted"
+	case rec.Version != r.rec.Version && r.known: // a task's next attempt uses the new format
+		return outside(Unreachable, status.Errorf(status.Unavailable, "%s was upgraded in the meantime: try again", r.b))
 	case rec.Version != r.rec.Version:
 		how = "upgraded"
 	case rec.ID != r.rec.ID && (r.known || r.Encrypted()): // two first backups at once each write a record
@@ -270,8 +289,8 @@ func (r *Repo) SetPassphrase(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	if r.Format() == CurrentFormat {
-		rec.upgrade()
+	if r.Format() >= attemptFormat {
+		rec.upgrade(r.Format())
 		rec.LockSeconds = r.rec.LockSeconds
 	}
 	if err := r.checkRecord(ctx); err != nil {

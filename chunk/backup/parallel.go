@@ -1,11 +1,9 @@
-// This file sets up chunk/copier for the work on pieces, and lends buffers for them.
+// This file runs the work on pieces concurrently and within rate limits, and lends buffers for it.
 
 package backup
 
 import (
 	"context"
-	"math"
-	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -16,66 +14,106 @@ import (
 const (
 	// workers is the number of pieces in progress. Most of them wait for the storage.
 	workers = 8
+	// listWorkers is the number of indexes that are read, or of files that are deleted, at a time.
+	listWorkers = 16
 	// saveEvery is the interval at which a backup or a restore records its progress.
 	saveEvery = 4 * time.Second
 )
 
-// The copier's pieces must be those of the format.
-var _ [PieceBytes]struct{} = [copier.Piece]struct{}{}
-
-func (r *Repo) depth() int {
+func (r *Repo) depth(wanted int) int {
 	if r.sim != nil {
 		return 1
 	}
-	return workers
+	return wanted
 }
 
-func (r *Repo) newGroup(ctx context.Context) *copier.Group { return copier.NewGroup(ctx, r.depth()) }
+func (r *Repo) newGroup(ctx context.Context) *copier.Group {
+	return copier.NewGroup(ctx, r.depth(workers))
+}
 
-// Limited returns a view of the repository whose backups and restores together copy at most so many
-// bytes of volume data per second. 0 means no limit.
+// pipeline is a group whose functions can have a second part, which runs in the order of their start.
+type pipeline struct {
+	ctx  context.Context // ends with the first failure
+	fail context.CancelCauseFunc
+	g    *copier.Group
+	turn chan struct{} // closed when the last second part has run
+}
+
+func (r *Repo) newPipeline(ctx context.Context, depth int) *pipeline {
+	p := &pipeline{turn: make(chan struct{})}
+	p.ctx, p.fail = context.WithCancelCause(ctx)
+	p.g = copier.NewGroup(p.ctx, r.depth(depth))
+	close(p.turn)
+	return p
+}
+
+func (p *pipeline) failed() bool { return p.ctx.Err() != nil }
+
+func (p *pipeline) start(do func(context.Context) error) {
+	p.g.Start(func(ctx context.Context) error {
+		if err := do(ctx); err != nil {
+			p.fail(err)
+		}
+		return nil
+	})
+}
+
+func (p *pipeline) startInOrder(first func(context.Context) (second func() error, err error)) {
+	turn, next := p.turn, make(chan struct{})
+	p.turn = next
+	p.start(func(ctx context.Context) error {
+		second, err := first(ctx)
+		if err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+		case <-turn:
+			if err = second(); err == nil {
+				close(next)
+			}
+		}
+		return err
+	})
+}
+
+// wait ends the pipeline and returns its first error.
+func (p *pipeline) wait() error {
+	defer p.fail(nil)
+	_ = p.g.Wait() // see start
+	return context.Cause(p.ctx)
+}
+
+// Limited returns a view of the repository whose operations together copy or read at most so many
+// bytes of volume data per second. 0 adds no limit.
 func (r *Repo) Limited(bytesPerSecond uint64) *Repo {
+	return r.LimitedBy(copier.NewLimit(bytesPerSecond))
+}
+
+// LimitedBy is Limited with a limit that others may share. The limits of r apply too.
+func (r *Repo) LimitedBy(limit *copier.Limit) *Repo {
 	view := *r
-	view.limit = copier.NewLimit(bytesPerSecond)
+	view.limits = append(slices.Clip(r.limits), limit)
 	return &view
 }
 
-// newJob returns a job that ends with the last of the chunks, which are sorted.
-func (r *Repo) newJob(chunks []uint32) copier.Job {
-	job := copier.Job{Interval: saveEvery, Limit: r.limit, Depth: r.depth(), Now: r.now}
-	if len(chunks) > 0 {
-		job.End = (int64(chunks[len(chunks)-1]) + 1) * ChunkBytes
-	}
-	return job
-}
-
-// nextMarked returns the offset of the first marked piece that ends after off, or math.MaxInt64.
-// marked returns the pieces of chunks[i].
-func nextMarked(chunks []uint32, off int64, marked func(i int) uint64) int64 {
-	for i, _ := slices.BinarySearch(chunks, uint32(off/ChunkBytes)); i < len(chunks); i++ {
-		begin := int64(chunks[i]) * ChunkBytes
-		passed := max(0, off-begin) / PieceBytes
-		if m := marked(i) >> passed << passed; m != 0 {
-			return begin + int64(bits.TrailingZeros64(m))*PieceBytes
+// throttle returns when n more bytes may be copied. It fails only if ctx ends.
+func (r *Repo) throttle(ctx context.Context, n int64) error {
+	for ; n > 0; n -= PieceBytes {
+		for _, limit := range r.limits {
+			if err := limit.Wait(ctx, min(n, PieceBytes)); err != nil {
+				return err
+			}
 		}
 	}
-	return math.MaxInt64
+	return nil
 }
 
-// forEachPiece calls do concurrently for every marked piece and stops at the first error.
-func (r *Repo) forEachPiece(ctx context.Context, marked uint64, do func(ctx context.Context, piece int) error) error {
-	g := r.newGroup(ctx)
-	for m := marked; m != 0; m &= m - 1 {
-		g.Start(func(ctx context.Context) error { return do(ctx, bits.TrailingZeros64(m)) })
-	}
-	return g.Wait()
-}
-
-// newTimer returns a function that reports whether it is time to record progress. A clock that is
-// set back counts as well.
-func (r *Repo) newTimer() (due func() bool) {
+// newTimer returns a function that reports whether an interval has passed. A clock that is set back
+// counts as well.
+func (r *Repo) newTimer(interval time.Duration) (due func() bool) {
 	began := r.now()
-	return func() bool { return r.now().Sub(began).Abs() >= saveEvery }
+	return func() bool { return r.now().Sub(began).Abs() >= interval }
 }
 
 // buffer holds a piece in any encoding.

@@ -19,7 +19,10 @@ type pin struct {
 	Process *holder `json:"process,omitempty"`
 }
 
-const pinPrefix = "locks/pin-"
+const (
+	pinPrefix = "locks/pin-"
+	pinTries  = 2
+)
 
 var pinPath = regexp.MustCompile(`^` + pinPrefix + `[0-9A-Za-z]+$`)
 
@@ -29,8 +32,8 @@ func pinsOf(task TaskID) string {
 }
 
 // Pin finds a backup like Find, and keeps its data until Unpin. Later calls with the same name and
-// task return the same backup, even if it has expired since. A repository that is full or read-only
-// takes no pin, which is not an error.
+// task return the same backup, even if it has expired since. It is not an error if the repository
+// refuses the pin.
 func (r *Repo) Pin(ctx context.Context, name string, task TaskID) (*Index, error) {
 	if !r.asOf.IsZero() { // a pin would be from a later time
 		return r.Find(ctx, name)
@@ -39,6 +42,8 @@ func (r *Repo) Pin(ctx context.Context, name string, task TaskID) (*Index, error
 	p, _, err := r.getPin(ctx, path)
 	if kind := status.Of(err); kind == status.NotFound || kind == status.Corrupt {
 		p, err = r.putPin(ctx, path, name, task)
+	} else if err == nil {
+		err = r.loadState(ctx, p.Index)
 	}
 	if err != nil {
 		return nil, err
@@ -53,8 +58,10 @@ func (r *Repo) putPin(ctx context.Context, path, name string, task TaskID) (*pin
 		return nil, err
 	}
 	p := &pin{Index: x, Task: &task}
-	if err := r.putJSON(ctx, path, p, 0); err != nil && !cannotWrite(err) {
-		return nil, err
+	for try := 1; try <= pinTries; try++ {
+		if Outside(r.putJSON(ctx, path, p, 0)) != Unreachable {
+			break
+		}
 	}
 	// A sweep reads the pins after the indexes. So if the index still exists, it sees one of the two.
 	f, err := r.completeFile(ctx, x.Volume, x.ID)
@@ -68,10 +75,6 @@ func (r *Repo) putPin(ctx context.Context, path, name string, task TaskID) (*pin
 	return p, nil
 }
 
-func cannotWrite(err error) bool {
-	return isFull(err) || status.Of(err) == status.Permission || Outside(err) == Denied
-}
-
 // Unpin releases all pins of a task.
 func (r *Repo) Unpin(ctx context.Context, task TaskID) error {
 	paths, err := r.names(ctx, "locks/", regexp.MustCompile(`^`+pinsOf(task)).MatchString)
@@ -83,9 +86,9 @@ func (r *Repo) Unpin(ctx context.Context, task TaskID) error {
 	return err
 }
 
-// pinForProcess pins a backup until release is called. A restore must work on a repository that it
+// Hold pins a backup until release is called. A restore must work on a repository that it
 // cannot write, so errors are ignored: without a pin, a removal makes the restore fail.
-func (r *Repo) pinForProcess(ctx context.Context, x *Index) (release func()) {
+func (r *Repo) Hold(ctx context.Context, x *Index) (release func()) {
 	path, me := pinPrefix+r.randomName(), newHolder("", "")
 	if r.putJSON(ctx, path, &pin{Index: x, Process: &me}, 0) != nil {
 		return func() {}
@@ -116,6 +119,9 @@ func (r *Repo) getPin(ctx context.Context, path string) (*pin, []byte, error) {
 	}
 	if err == nil && (p.Index == nil || p.Task == nil && p.Process == nil) {
 		err = status.Errorf(status.Corrupt, "%s/%s is not a valid pin", r.b, path)
+	}
+	if err == nil {
+		err = r.checkIndex(path, p.Index)
 	}
 	return p, raw, err
 }

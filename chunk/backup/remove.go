@@ -42,7 +42,7 @@ func (r *Repo) removable(ctx context.Context, name string) (attempts, error) {
 func (r *Repo) expire(ctx context.Context, a attempts) error {
 	top := a.top()
 	switch {
-	case r.Format() < CurrentFormat:
+	case r.Format() < attemptFormat:
 		// A backup that was killed at its very end has two files. Only the entry is removed, so that
 		// cleaning up keeps the backup.
 		return r.remove(ctx, a[len(a)-1].path())
@@ -55,7 +55,7 @@ func (r *Repo) expire(ctx context.Context, a attempts) error {
 
 // Remove deletes the named backups (VOLUME@ID: complete, incomplete or damaged) and then all objects
 // that no remaining backup and no running restore needs. With no names it only deletes such objects.
-// It fails while any other backup is incomplete, unless a task is making it. freed is the number of
+// Before format 4, it fails while any other backup is incomplete, unless a task is making it. freed is the number of
 // objects deleted. The caller must hold the lock on the whole repository.
 func (r *Repo) Remove(ctx context.Context, names []string) (freed int, err error) {
 	running, err := r.Running(ctx, "")
@@ -63,7 +63,7 @@ func (r *Repo) Remove(ctx context.Context, names []string) (freed int, err error
 		return 0, err
 	}
 	for _, x := range running {
-		if !slices.Contains(names, x.Name()) && (x.Task == 0 || r.Format() < CurrentFormat) {
+		if !slices.Contains(names, x.Name()) && !x.packed() && (x.Task == 0 || r.Format() < attemptFormat) {
 			return 0, status.Errorf(status.Conflict, "backup %s is incomplete: resume it with `cairn backup create %[2]s %[3]s`, or delete it with `cairn "+
 				"backup rm %[3]s %[1]s`", x.Name(), x.Volume, ids.ShellWord(r.b.String()))
 		}
@@ -93,16 +93,8 @@ const removePatience = time.Minute
 // freeSpace deletes the objects that nothing references. The caller must hold the lock on the whole
 // repository.
 func (r *Repo) freeSpace(ctx context.Context) (freed int, err error) {
-	if r.Format() < CurrentFormat { // the lock keeps all backups out
-		s := &sweepRun{r: r, SweepOptions: SweepOptions{exclusive: true}}
-		names, err := s.unreferenced(ctx)
-		if err == nil {
-			err = s.deleteObjects(ctx, names)
-		}
-		return s.Freed, err
-	}
 	var waited time.Duration
-	s, err := r.Sweep(ctx, SweepOptions{exclusive: true, Waiting: func(xs []*Index) error {
+	s, err := r.sweep(ctx, SweepOptions{exclusive: true, Waiting: func(xs []*Index) error {
 		if waited += sweepPoll; waited < removePatience {
 			return nil
 		}

@@ -9,28 +9,27 @@
 // # Format (docs/dev/formats.md)
 //
 //	cairn-backup                 the format record
-//	data/ab/abcdef…              an object, named by its content: a piece (1 MiB
-//	                             of a volume), or a list (the names of a chunk's
-//	                             64 pieces, 32 bytes each)
+//	data/…                       packs, or in formats 1 to 3 single pieces and lists
 //	volumes/NAME/ID              the index of a complete backup
 //	running/NAME/ID              the entry of an incomplete backup, also an index
-//	condemned/N                  the objects that a sweep may delete
+//	damaged/NAME/ID              the mark of a damaged backup
 //	locks/ID                     a lock of a command, or the pin of a restore
 //
 // An index is a line of JSON followed by a line with its checksum. It references one list for each
-// chunk that is not all zeros. In a list, 32 zero bytes stand for a piece of zeros. Each index is
+// chunk that is not all zeros, and the list has the hashes of the chunk's pieces. Each index is
 // therefore self-contained, and unchanged data is shared between backups.
 //
-// Format 1 is unencrypted, and format 2 is the same, encrypted: see encryptedBucket and
-// [Conversion]. In both, locks keep backups and removals apart. Format 3, encrypted or not, adds
+// Format 4 keeps pieces of 64 KiB in packs (pack*.go). The older formats have a loose object for each
+// MiB, named by its content (loose*.go). Format 1 is unencrypted, and format 2 is the same, encrypted: see
+// encryptedBucket and [Conversion]. In both, locks keep backups and removals apart. From format 3 on, there are
 // compression (object.go), attempts that need no lock (attempt.go), a sweep that runs while backups
 // do (sweep.go), documents (document.go) and immutability (immutable.go).
 //
 // # Crash consistency
 //
-// Pieces are written before the list that references them, lists before the index, and each object
-// is written atomically. An interrupted backup leaves only its entry and unreferenced objects, which
-// the next backup reuses. A removal deletes the index first.
+// Pieces and lists are written before the index or the entry that references them, and each file is
+// written atomically. An interrupted backup leaves only its entry and its data, which the next backup
+// reuses. A removal deletes the index first.
 package backup
 
 import (
@@ -40,7 +39,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"fmt"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/copier"
@@ -50,12 +49,16 @@ import (
 
 // The formats of repositories. Other versions are rejected.
 const (
-	Version          = 1 // unencrypted; also the version of every index
+	Version          = 1 // unencrypted; also the version of the indexes of formats 1 to 3
 	encryptedVersion = 2
-	CurrentFormat    = 3 // encrypted or not; the format of new repositories
+	attemptFormat    = 3 // this and later ones are encrypted or not
+	packedFormat     = 4
+	CurrentFormat    = packedFormat // the format of new repositories
+
+	packedIndexVersion = 2
 )
 
-// Sizes of the format.
+// The units in which volumes are read. Format 4 divides each of these pieces further.
 const (
 	PieceBytes  = 1 << 20
 	ChunkPieces = 64
@@ -65,6 +68,9 @@ const (
 const (
 	formatName = "cairn-backup"
 	sumLine    = "sha256 "
+
+	compressJSONFrom = 16 << 10 // in format 4, a larger file is a zstd frame
+	zstdMagic        = "\x28\xb5\x2f\xfd"
 )
 
 // Bucket stores objects. Names are relative and slash-separated.
@@ -96,7 +102,7 @@ type Index struct {
 	SizeBytes uint64            `json:"sizeBytes"`
 	Written   uint64            `json:"writtenBytes"` // size of the new pieces
 	Read      uint64            `json:"readBytes"`    // from the volume
-	Chunks    map[uint32]string `json:"chunks"`       // chunk index → name of its list
+	Chunks    map[uint32]string `json:"chunks"`       // chunk index → name or location of its list
 	Done      map[uint32]bool   `json:"done,omitempty"`
 
 	// Earlier releases omit and ignore the remaining fields.
@@ -123,8 +129,14 @@ type Index struct {
 	// Left is the work that remains. It is nil in a complete backup, and before Create has run.
 	Left *Work `json:"left,omitempty"`
 
-	pinned bool       // by a task
-	lists  [][]string // of the first chunks in ascending order, where DataBytes has read them
+	// Similar names a backup, as VOLUME@ID, whose pieces are reused where they are equal. It counts only in
+	// format 4, and if there is no base.
+	Similar string `json:"-"`
+	// Damage says why a complete backup cannot be restored in full. It is empty unless damage was found.
+	Damage string `json:"-"`
+
+	pinned bool               // by a task
+	lists  map[uint32][]piece // those that DataBytes has read
 }
 
 // Work is what an incomplete backup has yet to do.
@@ -133,6 +145,10 @@ type Work struct {
 	Lock map[uint32]bool `json:"lock"` // chunks whose objects may not be locked until the backup's date
 	// SafeUntilUnix is a date until which all objects of the backup are locked already.
 	SafeUntilUnix int64 `json:"safeUntilUnix,omitempty"`
+	// From names the complete backup whose data this one shares.
+	From string `json:"from,omitempty"`
+	// Unconfirmed says that the packs may have been deleted before this entry named them.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 }
 
 // TaskID identifies a task among those of all clusters.
@@ -169,13 +185,15 @@ func (x *Index) Created() time.Time { return time.Unix(0, x.CutUnixNs).UTC() }
 
 // Repo is a backup repository in a bucket.
 type Repo struct {
-	limit *copier.Limit
-	b     Bucket
-	rec   record    // as it was when the repository was opened
-	lost  bool      // the repository was opened without its record
-	known bool      // OpenKnown has checked its ID
-	asOf  time.Time // of a view that AsOf returned
-	sim   *simulation
+	limits []*copier.Limit
+	b      Bucket
+	rec    record    // as it was when the repository was opened
+	lost   bool      // the repository was opened without its record
+	known  bool      // OpenKnown has checked its ID
+	asOf   time.Time // of a view that AsOf returned
+	sim    *simulation
+
+	unwritten *sync.Map // the marks that the storage has refused, by backup
 }
 
 // simulation replaces the clock and the random names, and runs all work on the caller's goroutine,
@@ -223,10 +241,16 @@ func (r *Repo) putJSON(ctx context.Context, path string, v any, lockUntil int64)
 		return err
 	}
 	raw = append(raw, '\n')
-	return r.write(ctx, path, append(raw, sumLine+r.nameOf(raw)+"\n"...), lockUntil)
+	if raw = append(raw, sumLine+r.nameOf(raw)+"\n"...); r.Format() >= packedFormat && len(raw) > compressJSONFrom {
+		raw = compressor().EncodeAll(raw, nil)
+	}
+	return r.write(ctx, path, raw, lockUntil)
 }
 
 func (r *Repo) decodeJSON(path string, raw []byte, v any) error {
+	if bytes.HasPrefix(raw, []byte(zstdMagic)) {
+		raw, _ = indexDecompressor().DecodeAll(raw, nil) // the checksum shows a failure
+	}
 	body, sum, ok := bytes.Cut(raw, []byte("\n"))
 	if !ok || string(sum) != sumLine+r.nameOf(raw[:len(body)+1])+"\n" || json.Unmarshal(body, v) != nil {
 		return status.Errorf(status.Corrupt, "%s/%s is damaged: checksum mismatch", r.b, path)
@@ -256,46 +280,20 @@ func (r *Repo) decodeIndex(path string, raw []byte) (*Index, error) {
 	if err := r.decodeJSON(path, raw, x); err != nil {
 		return nil, err
 	}
-	if x.Version != Version {
-		return nil, status.Errorf(status.Unsupported, "%s/%s has format version %d; this cairn supports %d", r.b, path, x.Version, Version)
+	if err := r.checkIndex(path, x); err != nil {
+		return nil, err
 	}
 	return x, nil
 }
 
-// list reads the names of a chunk's pieces. A piece of zeros has the name "".
-func (r *Repo) list(ctx context.Context, x *Index, chunk uint32) ([]string, error) {
-	names := make([]string, ChunkPieces)
-	if x == nil || x.Chunks[chunk] == "" {
-		return names, nil
+func (r *Repo) checkIndex(path string, x *Index) error {
+	if x.Version != Version && !x.packed() {
+		return status.Errorf(status.Unsupported, "%s/%s has format version %d; this cairn supports up to %d", r.b, path, x.Version, packedIndexVersion)
 	}
-	raw, err := r.object(ctx, x.Chunks[chunk], nil)
-	if err != nil {
-		return nil, err
-	}
-	if len(raw) != ChunkPieces*sha256.Size {
-		return nil, status.Errorf(status.Corrupt, "%s/%s is not a valid list of pieces", r.b, objectPath(x.Chunks[chunk]))
-	}
-	for i := range names {
-		if p := raw[i*sha256.Size : (i+1)*sha256.Size]; !bytes.Equal(p, make([]byte, sha256.Size)) {
-			names[i] = hex.EncodeToString(p)
+	for c := range x.Chunks {
+		if list := x.list(c); len(list.name) != 2*sha256.Size || x.packed() && !list.fitsPack() {
+			return status.Errorf(status.Corrupt, "%s/%s is damaged: chunk %d has no valid list", r.b, path, c)
 		}
 	}
-	return names, nil
-}
-
-// putList writes the list of a chunk's pieces and returns its name, or "" if all pieces are zeros.
-func (w *objectWriter) putList(ctx context.Context, names []string) (string, error) {
-	raw := make([]byte, ChunkPieces*sha256.Size)
-	for i, n := range names {
-		if n != "" {
-			if _, err := hex.Decode(raw[i*sha256.Size:], []byte(n)); err != nil {
-				return "", fmt.Errorf("invalid object name %q: %w", n, err)
-			}
-		}
-	}
-	if bytes.Equal(raw, make([]byte, len(raw))) {
-		return "", nil
-	}
-	name, _, err := w.put(ctx, raw)
-	return name, err
+	return nil
 }

@@ -1,4 +1,4 @@
-// This file restores backups, and reads them piece by piece.
+// This file restores backups.
 
 package backup
 
@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math"
 	"os"
 	"slices"
 	"sync"
@@ -35,73 +34,73 @@ func (x *Index) chunkBytes(c uint32) int64 {
 // restore of the same backup, pass its target as there (otherwise nil): pieces that already have
 // the right checksum are not fetched or written again. The backup is pinned meanwhile.
 func (r *Repo) Restore(ctx context.Context, x *Index, there io.ReaderAt, to io.WriterAt, step func(int64)) error {
-	return (&restoreRun{r: r, x: x, there: there, to: to, step: step}).run(ctx)
+	return r.RestoreWith(ctx, x, RestoreOptions{To: to, Step: step, There: there})
 }
 
 // RestoreFrom is Restore for a caller that keeps a cursor. It skips the pieces that end at or before
 // offset. Every few seconds and at the end, while no write is in flight, it calls reached with an offset
 // below which everything has been written. reached must flush the target before it stores the offset.
 func (r *Repo) RestoreFrom(ctx context.Context, x *Index, offset uint64, to io.WriterAt, step func(int64), reached func(offset uint64) error) error {
-	return (&restoreRun{r: r, x: x, from: offset, to: to, step: step, reached: reached}).run(ctx)
+	return r.RestoreWith(ctx, x, RestoreOptions{To: to, From: offset, Step: step, Reached: reached})
 }
 
 // Sparse wraps a new target, so that long runs of zeros within pieces are not written either.
 func Sparse(to io.WriterAt) io.WriterAt { return copier.Sparse{To: to, Block: 32 << 10} }
 
-type restoreRun struct {
-	r       *Repo
-	x       *Index
-	from    uint64
-	there   io.ReaderAt
-	to      io.WriterAt
-	step    func(int64)
-	reached func(uint64) error
-	limit   *copier.Limit // instead of the job's, so that the pieces that are there do not count
+// RestoreOptions describe the target of a restore. Only To is required.
+type RestoreOptions struct {
+	To      io.WriterAt
+	From    uint64 // see RestoreFrom
+	Step    func(int64)
+	Reached func(offset uint64) error
+
+	// If Zero is set, the target is not new. It equals Known, or zeros if that is nil, except in Changed,
+	// where it is read from There. Only the differences are downloaded, and Zero clears what the backup lacks.
+	// Without Zero, There is as in Restore.
+	Known   *Index
+	Changed Dirty
+	There   io.ReaderAt
+	Zero    func(off, n uint64) error
+
+	// If Lost is set, the restore skips what is missing or damaged, and passes those ranges to it, one at a
+	// time and in any order.
+	Lost func(off, n uint64)
 }
 
-func (s *restoreRun) run(ctx context.Context) (err error) {
-	r, x := s.r, s.x
-	if !x.pinned {
-		defer r.pinForProcess(ctx, x)()
+type restoreRun struct {
+	RestoreOptions
+	r      *Repo
+	x      *Index
+	found  *Damage
+	copies *pipeline // those since the last call of Reached
+	due    func() bool
+	mu     sync.Mutex // guards Lost
+}
+
+// RestoreWith is the general form of Restore. It records the damage that it meets.
+func (r *Repo) RestoreWith(ctx context.Context, x *Index, o RestoreOptions) (err error) {
+	s := &restoreRun{RestoreOptions: o, r: r, x: x, found: r.newDamage()}
+	if s.Known = cmp.Or(s.Known, &Index{}); s.Step == nil {
+		s.Step = func(int64) {}
 	}
-	if f, ok := s.to.(*os.File); ok {
+	if !x.pinned {
+		defer r.Hold(ctx, x)()
+	}
+	if f, ok := s.To.(*os.File); ok {
 		image := newImageFile(f)
 		defer func() { err = cmp.Or(err, image.close()) }()
-		if s.to = image; s.there == nil {
-			s.to = Sparse(image)
+		if s.To = image; s.There == nil && s.Zero == nil {
+			s.To = Sparse(image)
 		}
 	}
-	return r.explainLoss(ctx, x, s.copy(ctx))
-}
-
-// copy covers whole chunks, so that a piece beyond the backup's size is reported as damage.
-func (s *restoreRun) copy(ctx context.Context) error {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	pieces := s.r.newPieceFinder(s.x)
-	var names sync.Map // of the pieces in flight, by offset
-	job := s.r.newJob(pieces.chunks)
-	job.Start = int64(s.from)
-	if s.there != nil {
-		s.limit, job.Limit = job.Limit, nil
+	if err = s.copy(ctx); s.found.isEmpty() {
+		return err
 	}
-	job.Next = func(off int64) int64 {
-		off, name, err := pieces.next(ctx, off)
-		if err != nil {
-			fail(err)
-		}
-		names.Store(off, name)
-		return off
+	if gone := r.explainLoss(ctx, x, status.Corrupt); status.Of(gone) == status.NotFound {
+		return gone
 	}
-	job.Copy = func(ctx context.Context, off, _ int64) error {
-		name, _ := names.LoadAndDelete(off)
-		return s.restorePiece(ctx, name.(string), uint64(off))
-	}
-	if s.reached != nil {
-		job.Flush = func() error { return nil } // left to reached
-		job.Commit = func(cursor int64) error { return s.reached(min(uint64(cursor), s.x.SizeBytes)) }
-	}
-	return job.Run(ctx)
+	_ = s.found.record(ctx, []*Index{x}, func() { s.Step(0) }) // a restore needs no write, and reports the damage itself
+	return err
 }
 
 // explainLoss tells a backup that was deleted, because it could not be pinned, from a damaged one.
@@ -114,159 +113,133 @@ func (r *Repo) explainLoss(ctx context.Context, x *Index, err error) error {
 	return err
 }
 
-// pieceFinder finds the non-zero pieces of a backup. In ascending order, it reads each list once.
-type pieceFinder struct {
-	r      *Repo
-	x      *Index
-	chunks []uint32
-	at     int      // an index into chunks, or -1
-	names  []string // the list of that chunk
+func (x *Index) errLost(off uint64, why error) error {
+	return fmt.Errorf("backup %s cannot be restored at byte %d: %w", x.Name(), off, why)
 }
 
-func (r *Repo) newPieceFinder(x *Index) *pieceFinder {
-	return &pieceFinder{r: r, x: x, chunks: slices.Sorted(maps.Keys(x.Chunks)), at: -1}
+// lose reports a range that cannot be restored.
+func (s *restoreRun) lose(off, n uint64, why error) error {
+	if s.Lost == nil {
+		return s.x.errLost(off, why)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Lost(off, n)
+	return nil
 }
 
-// next returns the first piece that ends after from. If there is none, off is math.MaxInt64.
-func (f *pieceFinder) next(ctx context.Context, from int64) (off int64, name string, err error) {
-	off = nextMarked(f.chunks, from, func(i int) uint64 {
-		if i != f.at && err == nil {
-			if f.at = i; i < len(f.x.lists) && f.x.lists[i] != nil {
-				f.names = f.x.lists[i]
-			} else if f.names, err = f.r.list(ctx, f.x, f.chunks[i]); err != nil {
-				f.at, err = -1, fmt.Errorf("backup %s cannot be restored: %w", f.x.Name(), err)
+// copy reads the lists ahead of the pieces.
+func (s *restoreRun) copy(ctx context.Context) error {
+	chunks := slices.AppendSeq(slices.AppendSeq(slices.Collect(maps.Keys(s.x.Chunks)), maps.Keys(s.Known.Chunks)), maps.Keys(s.Changed))
+	slices.Sort(chunks)
+	s.copies, s.due = s.r.newPipeline(ctx, workers), s.r.newTimer(saveEvery)
+	lists := s.r.newPipeline(ctx, workers)
+	for _, c := range slices.Compact(chunks) {
+		if uint64(c) >= s.From/ChunkBytes && (s.x.Chunks[c] != s.Known.Chunks[c] || s.Changed[c] != 0) && !lists.failed() {
+			lists.startInOrder(func(listing context.Context) (func() error, error) {
+				plan, err := s.planChunk(listing, c)
+				return func() error { return s.copyChunk(ctx, c, plan) }, err
+			})
+		}
+	}
+	if err := lists.wait(); err != nil {
+		s.copies.fail(err)
+	}
+	if err := s.copies.wait(); err != nil || s.Reached == nil {
+		return err
+	}
+	return s.Reached(s.x.SizeBytes)
+}
+
+// restorePlan says what a chunk, or a part of one, should hold and what it does hold.
+type restorePlan struct {
+	want, have []piece
+	unknown    uint64 // the MiBs of which have says nothing
+}
+
+func (s *restoreRun) planChunk(ctx context.Context, c uint32) (plan restorePlan, err error) {
+	if plan.want = s.x.lists[c]; plan.want == nil {
+		plan.want, err = s.found.pieces(ctx, s.x, c)
+	}
+	if status.Of(err) == status.Corrupt {
+		err = s.lose(uint64(c)*ChunkBytes, uint64(s.x.chunkBytes(c)), err)
+	}
+	switch plan.unknown = s.Changed[c]; {
+	case err != nil:
+	case s.Zero == nil && s.There != nil:
+		for _, p := range plan.want {
+			plan.unknown |= spanBit(p.off)
+		}
+	case s.Known.Chunks[c] == s.x.Chunks[c]:
+		plan.have = plan.want
+	case s.Known.Chunks[c] != "":
+		if plan.have, err = s.r.pieces(ctx, s.Known, c); status.Of(err) == status.Corrupt || s.Known.packed() != s.x.packed() {
+			plan.have, plan.unknown, err = nil, wholeChunk, nil
+		}
+	}
+	return plan, err
+}
+
+func spanBit(off uint64) uint64 { return 1 << (off % ChunkBytes / PieceBytes) }
+
+// copyChunk starts a copy for each range that one request can read.
+func (s *restoreRun) copyChunk(ctx context.Context, c uint32, chunk restorePlan) error {
+	window := uint64(PieceBytes)
+	if s.x.packed() {
+		window = batchBytes
+	}
+	for end := uint64(c)*ChunkBytes + window; end <= (uint64(c)+1)*ChunkBytes && !s.copies.failed(); end += window {
+		begin := min(end, max(end-window, s.From-s.From%PieceBytes))
+		plan := restorePlan{want: within(chunk.want, begin, end), have: within(chunk.have, begin, end)}
+		for off := begin; off < end; off += PieceBytes {
+			plan.unknown |= chunk.unknown & spanBit(off)
+		}
+		isNew := len(plan.have) == 0 && plan.unknown == 0
+		if isNew && len(plan.want) == 0 {
+			continue
+		}
+		if isNew { // before the start, so that few copies are in flight when the cursor is due
+			_ = s.r.throttle(s.copies.ctx, sizeOf(plan.want)) // wait reports it
+		}
+		s.copies.start(func(ctx context.Context) (err error) {
+			if !isNew {
+				if plan.want, err = s.differences(plan, begin, end); err != nil {
+					return err
+				}
+				_ = s.r.throttle(ctx, sizeOf(plan.want)) // write reports it
 			}
-		}
-		return nonZeroPieces(f.names)
-	})
-	if off == math.MaxInt64 {
-		return off, "", err
-	}
-	return off, f.names[off%ChunkBytes/PieceBytes], nil
-}
-
-// eachPiece calls do in order for the non-zero pieces that end after from.
-func (r *Repo) eachPiece(ctx context.Context, x *Index, from uint64, do func(off uint64, name string) error) error {
-	for pieces := r.newPieceFinder(x); ; {
-		off, name, err := pieces.next(ctx, int64(from))
-		if name == "" {
+			return s.write(ctx, plan.want)
+		})
+		if err := s.saveCursor(ctx, end); err != nil {
 			return err
 		}
-		if err := do(uint64(off), name); err != nil {
-			return err
-		}
-		from = uint64(off) + PieceBytes
 	}
+	return context.Cause(s.copies.ctx)
 }
 
-func (s *restoreRun) restorePiece(ctx context.Context, name string, off uint64) error {
-	if same, err := s.isThere(name, off); err != nil || same {
-		return err
-	}
-	if err := s.limit.Wait(ctx, PieceBytes); err != nil {
-		return err
-	}
-	return s.r.withPiece(ctx, s.x, name, off, func(data []byte) error {
-		_, err := s.to.WriteAt(data, int64(off))
-		s.step(int64(len(data)))
-		return err
-	})
-}
-
-// isThere reports whether an interrupted restore has written a piece. It recognizes the usual salts.
-func (s *restoreRun) isThere(name string, off uint64) (same bool, err error) {
-	if s.there == nil || off >= s.x.SizeBytes {
-		return false, nil
-	}
-	err = withBuffer(func(buf []byte) error {
-		old := buf[:min(PieceBytes, s.x.SizeBytes-off)]
-		if _, err := s.there.ReadAt(old, int64(off)); err != nil {
-			return fmt.Errorf("cannot read previously restored data at byte %d: %w", off, err)
-		}
-		unsalted := s.r.nameOf(old)
-		for salt := uint32(0); salt < 4 && !same; salt++ {
-			same = s.r.salted(unsalted, salt) == name
-		}
-		if same {
-			s.step(int64(len(old)))
-		}
+func (s *restoreRun) saveCursor(ctx context.Context, off uint64) error {
+	if s.Reached == nil || !s.due() {
 		return nil
+	}
+	err := s.copies.wait()
+	if s.copies = s.r.newPipeline(ctx, workers); err == nil {
+		err = s.Reached(min(off, s.x.SizeBytes))
+	}
+	s.due = s.r.newTimer(saveEvery)
+	return err
+}
+
+func (s *restoreRun) write(ctx context.Context, pieces []piece) error {
+	lost, err := s.r.fetchAll(ctx, pieces, func(off uint64, data []byte) error {
+		_, err := s.To.WriteAt(data, int64(off))
+		s.Step(int64(len(data)))
+		return err
 	})
-	return same, err
-}
-
-// piece reads a piece and checks that its length is right for offset off. The result may be in buf.
-func (r *Repo) piece(ctx context.Context, x *Index, name string, off uint64, buf []byte) ([]byte, error) {
-	data, err := r.object(ctx, name, buf)
-	if err == nil && (off >= x.SizeBytes || uint64(len(data)) != min(PieceBytes, x.SizeBytes-off)) {
-		return nil, status.Errorf(status.Corrupt, "%s/%s has %d bytes, which is the wrong size for its offset", r.b, objectPath(name), len(data))
+	_ = s.found.add(lost) // lose decides
+	for _, p := range lost {
+		if err == nil {
+			err = s.lose(p.off, uint64(p.size), p.why)
+		}
 	}
-	return data, err
-}
-
-// withPiece reads a piece and lends it to use.
-func (r *Repo) withPiece(ctx context.Context, x *Index, name string, off uint64, use func([]byte) error) error {
-	return withBuffer(func(buf []byte) error {
-		data, err := r.piece(ctx, x, name, off, buf)
-		if err != nil {
-			return fmt.Errorf("backup %s cannot be restored at byte %d: %w", x.Name(), off, err)
-		}
-		return use(data)
-	})
-}
-
-// Reader reads a backup like a volume. It is safe for concurrent use, and efficient for whole pieces.
-// It does not pin the backup.
-type Reader struct {
-	ctx context.Context
-	r   *Repo
-	x   *Index
-
-	mu    sync.Mutex
-	lists map[uint32][]string // of at most cachedLists chunks
-}
-
-const cachedLists = 64
-
-// NewReader returns a Reader whose requests end with ctx.
-func (r *Repo) NewReader(ctx context.Context, x *Index) *Reader {
-	return &Reader{ctx: ctx, r: r, x: x, lists: map[uint32][]string{}}
-}
-
-// ReadAt implements io.ReaderAt.
-func (b *Reader) ReadAt(p []byte, at int64) (n int, err error) {
-	for n < len(p) {
-		off := uint64(at) + uint64(n)
-		if off >= b.x.SizeBytes {
-			return n, io.EOF
-		}
-		begin := off - off%PieceBytes
-		part := p[n:min(len(p), n+int(min(begin+PieceBytes, b.x.SizeBytes)-off))]
-		name, err := b.nameAt(begin)
-		if clear(part); err == nil && name != "" {
-			err = b.r.withPiece(b.ctx, b.x, name, begin, func(data []byte) error { copy(part, data[off-begin:]); return nil })
-		}
-		if err != nil {
-			return n, b.r.explainLoss(b.ctx, b.x, err)
-		}
-		n += len(part)
-	}
-	return n, nil
-}
-
-func (b *Reader) nameAt(off uint64) (string, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	c := uint32(off / ChunkBytes)
-	if b.lists[c] == nil {
-		names, err := b.r.list(b.ctx, b.x, c)
-		if err != nil {
-			return "", err
-		}
-		if len(b.lists) == cachedLists {
-			clear(b.lists)
-		}
-		b.lists[c] = names
-	}
-	return b.lists[c][off%ChunkBytes/PieceBytes], nil
+	return err
 }

@@ -3,7 +3,10 @@
 package backup
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -18,10 +21,15 @@ func (r *Repo) Simulate(now func() time.Time, random func() string) {
 // InitEncrypted creates a repository with a given key and no passphrase, which saves the time that
 // Init spends on deriving a key from one.
 func (s *MemStorage) InitEncrypted(ctx context.Context, master [16]byte) (*Repo, error) {
+	return s.InitEncryptedAs(ctx, master, CurrentFormat)
+}
+
+// InitEncryptedAs is InitEncrypted with a format.
+func (s *MemStorage) InitEncryptedAs(ctx context.Context, master [16]byte, format int) (*Repo, error) {
 	cost := argonCost
 	cost.Salt = make([]byte, 16)
 	rec := &record{Format: formatName, Version: encryptedVersion, Argon2: &cost, Key: make([]byte, 32), Check: key(master).derive("check")}
-	rec.upgrade()
+	rec.upgrade(format)
 	r := newRepo(s.Direct(), rec, master)
 	return r, r.putRecord(ctx)
 }
@@ -30,18 +38,28 @@ func (s *MemStorage) InitEncrypted(ctx context.Context, master [16]byte) (*Repo,
 // names of its pieces by offset.
 func (r *Repo) Files(ctx context.Context, x *Index) (files []string, pieces map[uint64]string, err error) {
 	files, pieces = []string{formatName, r.stored(x.file(stateComplete).path())}, map[uint64]string{}
-	for _, list := range slices.Sorted(maps.Values(x.Chunks)) {
-		files = append(files, objectPath(list))
+	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
+		files = append(files, x.list(c).path())
+		some, err := r.pieces(ctx, x, c)
+		if err != nil {
+			return files, pieces, err
+		}
+		for _, p := range some {
+			if files, pieces[p.off] = append(files, p.path()), p.name; p.pack != "" {
+				pieces[p.off] = fmt.Sprintln(p.name, p.size, p.pack, p.at, p.stored)
+			}
+		}
 	}
-	err = r.eachPiece(ctx, x, 0, func(off uint64, name string) error {
-		files, pieces[off] = append(files, objectPath(name)), name
-		return nil
-	})
-	return files, pieces, err
+	return files, pieces, nil
 }
 
-// ReadObject reads and verifies an object, and reports whether its name has a salt.
+// ReadObject reads and verifies a piece that Files has named, and reports whether its name has a salt.
 func (r *Repo) ReadObject(ctx context.Context, name string) (data []byte, salted bool, err error) {
+	var p piece
+	if _, err := fmt.Sscan(name, &p.name, &p.size, &p.pack, &p.at, &p.stored); err == nil {
+		lost, err := r.fetch(ctx, []piece{p}, func(_ uint64, content []byte) error { data = bytes.Clone(content); return nil })
+		return data, false, cmp.Or(err, r.newDamage().add(lost))
+	}
 	data, err = r.object(ctx, name, nil)
 	return data, err == nil && r.nameOf(data) != name, err
 }

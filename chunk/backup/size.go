@@ -3,9 +3,9 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"maps"
-	"math/bits"
 	"slices"
 )
 
@@ -16,28 +16,23 @@ const measuredChunks = 1024
 // that offset. A chunk counts as full if its list is not read, because of measuredChunks or of an
 // error, which is left to the restore to report. The lists stay in x for the restore.
 func (r *Repo) DataBytes(ctx context.Context, x *Index, offset uint64) (total, skipped int64) {
-	chunks := slices.Sorted(maps.Keys(x.Chunks))
-	pieces := slices.Repeat([]uint64{wholeChunk}, len(chunks))
-	x.lists = make([][]string, min(len(chunks), measuredChunks))
-	g := r.newGroup(ctx)
-	for i, c := range chunks[:len(x.lists)] {
-		g.Start(func(ctx context.Context) error {
-			names, err := r.list(ctx, x, c)
-			if err == nil {
-				x.lists[i], pieces[i] = names, nonZeroPieces(names)
-			}
-			return err
-		})
-	}
-	_ = g.Wait() // see above
-	for i, c := range chunks {
-		for m := pieces[i]; m != 0; m &= m - 1 {
-			off := uint64(c)*ChunkBytes + uint64(bits.TrailingZeros64(m))*PieceBytes
-			n := int64(min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes)))
-			if total += n; off+PieceBytes <= offset {
-				skipped += n
-			}
+	lists, g := map[uint32][]piece{}, r.newPipeline(ctx, workers)
+	for i, c := range slices.Sorted(maps.Keys(x.Chunks)) {
+		if !x.packed() && i < measuredChunks || offset%ChunkBytes != 0 && uint64(c) == offset/ChunkBytes { // a packed index has the sizes
+			g.startInOrder(func(ctx context.Context) (func() error, error) {
+				pieces, err := r.pieces(ctx, x, c)
+				return func() error { lists[c] = pieces; return nil }, err
+			})
 		}
+	}
+	_ = g.wait() // see above
+	x.lists = lists
+	for c := range x.Chunks {
+		n := cmp.Or(sizeOf(lists[c]), int64(x.ref(c).data), x.chunkBytes(c))
+		if total += n; uint64(c) >= offset/ChunkBytes {
+			n = sizeOf(within(lists[c], 0, offset-offset%PieceBytes))
+		}
+		skipped += n
 	}
 	return total, skipped
 }

@@ -7,7 +7,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,71 +18,111 @@ type Bad struct {
 	Why    string // names the object
 }
 
-// Verify reads every object that the backups need, once each, and returns those that are missing or
-// damaged, and the indexes that were renamed or moved. An error means that the bucket could not be read.
+// Verify reads every piece and list that the backups need, once each, and returns those that are missing or
+// damaged, and the indexes that were renamed or moved. It marks all backups that need a damaged one, and
+// clears the marks of those among xs that are intact. An error means that the bucket could not be read.
 func (r *Repo) Verify(ctx context.Context, xs []*Index, step func(int64)) (bad []Bad, objects int, err error) {
 	if err := r.checkCopy(ctx); err != nil {
 		return nil, 0, err
 	}
-	strays, err := r.strayIndexes(ctx)
+	alive, d := func() { step(0) }, r.newDamage()
+	strays, err := r.checkIndexes(ctx, xs, alive)
 	if err != nil {
 		return nil, 0, err
 	}
 	for _, s := range strays {
 		bad = append(bad, Bad{Why: s.Error()})
 	}
-	seen := map[string]error{}
-	damaged, err := r.verifyObjects(ctx, xs, seen, step)
-	bad = append(bad, damaged...)
+	objects, err = d.readAll(ctx, xs, step)
+	err = cmp.Or(err, d.record(ctx, xs, alive))
+	for _, x := range slices.SortedStableFunc(slices.Values(xs), func(a, b *Index) int { return len(a.Parts) - len(b.Parts) }) {
+		if err == nil {
+			var some []Bad
+			some, err = d.verdict(ctx, x, alive)
+			bad = append(bad, some...)
+		}
+	}
 	slices.SortFunc(bad, func(a, b Bad) int {
 		return cmp.Or(cmp.Compare(a.Backup, b.Backup), cmp.Compare(a.Offset, b.Offset))
 	})
-	return bad, len(seen), err
+	return bad, objects, err
 }
 
-// verifyObjects records in seen the result for each object that it reads, which is nil if it is intact.
-func (r *Repo) verifyObjects(ctx context.Context, xs []*Index, seen map[string]error, step func(int64)) (bad []Bad, err error) {
-	var mu sync.Mutex // guards bad, seen
-	look := func(x *Index, off uint64, name string, read func() error) error {
-		mu.Lock()
-		was, ok := seen[name]
-		mu.Unlock()
-		if !ok {
-			if was = read(); was != nil && status.Of(was) != status.Corrupt {
-				return was
-			}
+// verdict returns the damage of a backup that has been read, unless it was deleted meanwhile.
+func (d *Damage) verdict(ctx context.Context, x *Index, step func()) ([]Bad, error) {
+	bad, err := d.ranges(ctx, x, step)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(bad) > 0:
+		a, err := d.r.attemptsOf(ctx, x.Volume, x.ID)
+		if len(d.r.counted(a)) == 0 {
+			return nil, err
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		seen[name] = was
-		if was != nil {
-			bad = append(bad, Bad{x.Name(), off, was.Error()})
-		}
-		return nil
+		x.Damage = cmp.Or(x.Damage, bad[0].Why)
+	case x.Damage != "":
+		err = d.r.unmark(ctx, x)
 	}
+	return bad, err
+}
+
+// readAll reads the pieces and lists of the backups, and returns their number. It goes chunk by chunk:
+// a packed piece is shared only at the same offset, so it need not be remembered for long.
+func (d *Damage) readAll(ctx context.Context, xs []*Index, step func(int64)) (objects int, err error) {
+	users := map[uint32][]*Index{}
 	for _, x := range xs {
-		for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
-			var names []string
-			begin := uint64(c) * ChunkBytes
-			if err := look(x, begin, "list "+x.Chunks[c], func() error { _, err := r.list(ctx, x, c); return err }); err != nil {
-				return bad, err
-			}
-			if seen["list "+x.Chunks[c]] == nil {
-				if names, err = r.list(ctx, x, c); err != nil {
-					return bad, err
-				}
-			}
-			err := r.forEachPiece(ctx, nonZeroPieces(names), func(ctx context.Context, p int) error {
-				off := begin + uint64(p)*PieceBytes
-				return look(x, off, names[p], func() error {
-					return withBuffer(func(buf []byte) error { _, err := r.piece(ctx, x, names[p], off, buf); return err })
-				})
-			})
-			if err != nil {
-				return bad, err
-			}
-			step(x.chunkBytes(c))
+		for c := range x.Chunks {
+			users[c] = append(users[c], x)
 		}
 	}
-	return bad, nil
+	reads := d.r.newPipeline(ctx, workers)
+	lists, loose := d.r.newPipeline(reads.ctx, workers), map[piece]bool{}
+	for _, c := range slices.Sorted(maps.Keys(users)) {
+		listed, packed := map[string]bool{}, map[piece]bool{}
+		seen := func(p piece) (before bool) {
+			set := packed
+			if p.pack == "" {
+				set, p = loose, piece{name: p.name, size: p.size}
+			}
+			if before, set[p] = set[p], true; !before {
+				objects++
+			}
+			return before
+		}
+		for _, x := range users[c] {
+			again := listed[x.Chunks[c]]
+			listed[x.Chunks[c]] = true
+			lists.startInOrder(func(ctx context.Context) (_ func() error, err error) {
+				var pieces []piece
+				if !again {
+					if pieces, err = d.pieces(ctx, x, c); status.Of(err) == status.Corrupt {
+						err = nil
+					}
+				}
+				return func() error {
+					seen(x.list(c))
+					step(x.chunkBytes(c) - d.startReads(reads, slices.DeleteFunc(pieces, seen), step))
+					return nil
+				}, err
+			})
+		}
+	}
+	if err := lists.wait(); err != nil {
+		reads.fail(err)
+	}
+	return objects, reads.wait()
+}
+
+// startReads returns the bytes that it has passed to step.
+func (d *Damage) startReads(reads *pipeline, pieces []piece, step func(int64)) int64 {
+	for _, batch := range batches(pieces) {
+		_ = d.r.throttle(reads.ctx, sizeOf(batch)) // wait reports it
+		reads.start(func(ctx context.Context) error {
+			lost, err := d.r.fetch(ctx, batch, discard)
+			_ = d.add(lost) // the others are read too
+			return err
+		})
+		step(sizeOf(batch))
+	}
+	return sizeOf(pieces)
 }

@@ -95,7 +95,7 @@ func (r *Repo) checkWritable() error {
 	if !r.asOf.IsZero() {
 		return status.Errorf(status.Permission, "%s is opened as of %s, and cannot be changed", r.b, r.asOf.UTC().Format(time.RFC3339))
 	}
-	return nil
+	return r.rec.hidden
 }
 
 // versionsOf returns the versions of one object, the oldest first.
@@ -116,6 +116,8 @@ func withoutMarkers(vs []ObjectVersion) []ObjectVersion {
 // listNames calls each for the files below prefix, including hidden ones that count.
 func (r *Repo) listNames(ctx context.Context, prefix string, each func(string) error) error {
 	switch {
+	case r.rec.hidden != nil && r.asOf.IsZero():
+		return r.rec.hidden
 	case !r.versioned(), !writtenOnce(prefix) && r.asOf.IsZero():
 		return r.b.List(ctx, prefix, each)
 	case !writtenOnce(prefix):
@@ -199,17 +201,11 @@ func (r *Repo) firstIntact(ctx context.Context, name string, vs []ObjectVersion,
 
 // write writes a file, and locks it until a date other than 0.
 func (r *Repo) write(ctx context.Context, name string, data []byte, lockUntil int64) error {
-	if err := r.checkWritable(); err != nil {
-		return err
-	}
 	err := withBuffer(func(buf []byte) error {
 		if s, ok := r.b.(*encryptedBucket); ok {
 			data = s.seal(buf, name, data)
 		}
-		if lockUntil != 0 && r.versioned() {
-			return r.versions().PutLocked(ctx, r.stored(name), data, time.Unix(lockUntil, 0))
-		}
-		return r.raw().Put(ctx, r.stored(name), data)
+		return r.writeStored(ctx, name, data, lockUntil)
 	})
 	if err == nil && r.versioned() && !writtenOnce(name) { // entries are saved every few seconds
 		if err = r.removeVersions(ctx, name, 1); errors.Is(err, ErrLocked) {
@@ -219,12 +215,20 @@ func (r *Repo) write(ctx context.Context, name string, data []byte, lockUntil in
 	return err
 }
 
-// putEmpty writes a file whose name says everything. It fits on a full disk.
-func (r *Repo) putEmpty(ctx context.Context, name string) error {
+// writeStored is write for content that needs no more encryption.
+func (r *Repo) writeStored(ctx context.Context, name string, data []byte, lockUntil int64) error {
 	if err := r.checkWritable(); err != nil {
 		return err
 	}
-	return r.raw().Put(ctx, r.stored(name), nil)
+	if lockUntil != 0 && r.versioned() {
+		return r.versions().PutLocked(ctx, r.stored(name), data, time.Unix(lockUntil, 0))
+	}
+	return r.raw().Put(ctx, r.stored(name), data)
+}
+
+// putEmpty writes a file whose name says everything. It fits on a full disk.
+func (r *Repo) putEmpty(ctx context.Context, name string) error {
+	return r.writeStored(ctx, name, nil, 0)
 }
 
 // remove deletes a file with all its versions, or fails with ErrLocked.
@@ -298,7 +302,7 @@ func immutableRecords(ctx context.Context, b VersionedBucket) (recs []*record, v
 			return nil, nil, err
 		}
 		rec, err := decodeRecord(formatName, raw)
-		if err != nil || rec.Version != CurrentFormat || rec.LockSeconds == 0 {
+		if err != nil || rec.Version < attemptFormat || rec.LockSeconds == 0 {
 			continue
 		}
 		if len(recs) == 0 || rec.ID == recs[0].ID && rec.encrypted() == recs[0].encrypted() && slices.Equal(rec.Check, recs[0].Check) {
@@ -306,4 +310,17 @@ func immutableRecords(ctx context.Context, b VersionedBucket) (recs []*record, v
 		}
 	}
 	return recs, versions, nil
+}
+
+// getInto is b.Get with a buffer that it may use.
+func getInto(ctx context.Context, b Bucket, name string, buf []byte) ([]byte, error) {
+	switch b := b.(type) {
+	case *encryptedBucket:
+		return b.getInto(ctx, name, buf)
+	case *Dir:
+		return b.getInto(name, buf)
+	case *S3:
+		return b.getInto(ctx, name, "", buf)
+	}
+	return b.Get(ctx, name)
 }

@@ -59,7 +59,7 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, repository string, op
 	if err != nil {
 		return made, err
 	}
-	if repo.Format() < backup.CurrentFormat {
+	if repo.Identity().ID == "" {
 		return made, status.Errorf(status.Unsupported, "%s has format %d, which cannot hold backups of VMs: run `cairn repo upgrade %[1]s`, after which earlier releases refuse it", repo, repo.Format())
 	}
 	err = WithLock(ctx, repo, manifestName(vm.Name), s.Who, s.Say, r.BreakLock, func(ctx context.Context) (err error) {

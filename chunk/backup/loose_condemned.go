@@ -1,5 +1,5 @@
-// This file reads and writes the lists of objects that sweeps may delete, and keeps backups from
-// using them.
+// This file reads and writes the lists of objects that sweeps of format 3 may delete, and keeps
+// backups from using them.
 
 package backup
 
@@ -136,6 +136,9 @@ func (c condemned) has(name string) bool {
 
 // load adds the lists that c lacks. After an error, c must not be used.
 func (c condemned) load(ctx context.Context, r *Repo) error {
+	if r.Format() != attemptFormat {
+		return nil
+	}
 	all, err := r.sweeps(ctx)
 	if err != nil {
 		return err
@@ -196,11 +199,4 @@ func (b *backupRun) avoidCondemned(ctx context.Context) error {
 	}
 	x.Avoids = slices.Sorted(maps.Keys(b.condemned))
 	return nil
-}
-
-// alive reports progress that is not measured in bytes.
-func (b *backupRun) alive() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.step(0)
 }

@@ -1,0 +1,136 @@
+// This file deletes the packs that no backup needs.
+
+package backup
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A pack is used only by the backup that wrote it, and by those that claim it while another file still
+// names it (pack_share.go). So nothing can begin to use a pack without a reference, and a sweep waits for
+// nobody. It lists the packs, and then reads the entries, the indexes and the pins.
+//
+// Meanwhile a reference can move to a file that the listing lacks. The sweep therefore lists again, and reads
+// what is new, until it has made quietPasses in a row in which no backup vanished unread.
+const (
+	quietPasses = 2
+	maxPasses   = 50
+)
+
+type packSweep struct {
+	*sweepRun
+	needed  map[string]bool    // for each listed pack
+	absent  map[string]packUse // needed by a complete backup, and not listed
+	writers map[string]uint64  // for the tag of each running backup, the lowest attempt whose packs it may use
+	read    map[indexFile]bool // complete backups
+
+	loose, writingLoose bool // the repository has data of an older format, or a running backup of one
+}
+
+func (s *sweepRun) sweepPacks(ctx context.Context) error {
+	p := &packSweep{sweepRun: s, needed: map[string]bool{}, absent: map[string]packUse{}, writers: map[string]uint64{}, read: map[indexFile]bool{}}
+	err := s.listData(ctx, func(path string) {
+		if name := packAt(path); name != "" {
+			p.needed[name] = false
+		} else if dataPath.MatchString(path) {
+			p.loose = true
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if err := p.mark(ctx); err != nil {
+		return errUndetermined(err)
+	}
+	missing, err := s.r.missingPacks(ctx, p.absent) // most were written after the listing
+	if err != nil {
+		return err
+	}
+	for _, name := range missing {
+		_ = s.found.addMissing(packPath(name)) // the sweep goes on
+	}
+	if err := s.deleteFiles(ctx, p.unneeded()); err != nil || !p.loose || p.writingLoose {
+		return err
+	}
+	return s.deleteUnreferenced(ctx) // no new backup uses them
+}
+
+func (p *packSweep) mark(ctx context.Context) error {
+	for pass, quiet := 0, 0; quiet < quietPasses; pass++ {
+		if pass == maxPasses {
+			return status.Errorf(status.Unavailable, "backups keep being deleted from %s while they are read: try again", p.r.b)
+		}
+		l, err := p.r.scanWith(ctx, "", func(f indexFile) bool { return !p.read[f] }, p.keep)
+		if err == nil && (pass == 0 || len(l.Damaged) > 0) {
+			err = p.r.checkNoneOverlooked(ctx, l)
+		}
+		if err != nil {
+			return err
+		}
+		earlier, err := p.r.readEarlier(ctx, &l)
+		if err != nil {
+			return err
+		}
+		for _, x := range earlier {
+			p.keep(x)
+		}
+		if p.note(l); l.vanished {
+			quiet = 0
+		} else {
+			quiet++
+		}
+	}
+	pinned, err := p.r.pinned(ctx, p.SweepOptions)
+	for _, x := range pinned {
+		if p.keep(x); !p.read[x.file(stateComplete)] && !slices.Contains(p.Pinned, x.Name()) {
+			p.Pinned = append(p.Pinned, x.Name())
+		}
+	}
+	return err
+}
+
+// keep marks the packs of a backup as needed, and frees the memory of its chunks.
+func (p *packSweep) keep(x *Index) {
+	p.progress(func() {
+		for name, use := range x.packs() {
+			if needed, listed := p.needed[name]; listed && !needed {
+				p.needed[strings.Clone(name)] = true
+			} else if !listed && x.Left == nil {
+				p.absent[name] = use
+			}
+		}
+		x.Chunks, p.loose = nil, p.loose || !x.packed()
+	})
+}
+
+// note records which backups a pass has read. An attempt with progress of its own takes no more from
+// earlier ones.
+func (p *packSweep) note(l Listing) {
+	for _, x := range slices.Concat(l.Complete, l.Documents) {
+		p.read[x.file(stateComplete)] = true
+	}
+	for _, x := range l.Running {
+		tag := p.r.backupTag(x)
+		if _, seen := p.writers[tag]; !x.hasProgress() {
+			p.writers[tag] = 0
+		} else if !seen {
+			p.writers[tag] = x.Attempt
+		}
+		p.writingLoose = p.writingLoose || !x.packed() && (x.Task != 0 || !p.exclusive)
+	}
+}
+
+func (p *packSweep) unneeded() (paths []string) {
+	for name, needed := range p.needed {
+		tag, attempt := writerOf(name)
+		if lowest, running := p.writers[tag]; !needed && (!running || attempt < lowest) {
+			paths = append(paths, packPath(name))
+		}
+	}
+	slices.Sort(paths)
+	return paths
+}
