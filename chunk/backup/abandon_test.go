@@ -12,7 +12,7 @@ func TestAbandonedListEnds(t *testing.T) {
 	for _, passphrase := range []string{"", "secret"} {
 		dir, err := OpenDir(t.TempDir(), true)
 		ok(t, err)
-		ctx, now, r := t.Context(), time.Now(), newRepoIn(t, dir, passphrase)
+		ctx, now, r := t.Context(), time.Now(), newLooseRepoIn(t, dir, passphrase)
 		r.sim = &simulation{now: func() time.Time { return now }, random: rand.Text}
 		name := plainName([]byte("piece"))
 		killed, _, err := r.condemn(ctx, []string{name})
@@ -60,7 +60,7 @@ func TestAbandonedPinsEnd(t *testing.T) {
 	}
 	ok(t, r.Expire(ctx, "db@3"))
 	s, err := r.Sweep(ctx, SweepOptions{})
-	if slices.Sort(s.Pinned); err != nil || s.Freed != 2 || !slices.Equal(s.Pinned, []string{"db@2", "db@3"}) {
+	if slices.Sort(s.Pinned); err != nil || s.Freed != 1 || !slices.Equal(s.Pinned, []string{"db@2", "db@3"}) {
 		t.Errorf("swept %+v, %v", s, err)
 	}
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -21,7 +22,8 @@ func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 	for _, c := range []struct {
 		is string
 		p  *Passphrase
-	}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}, {"format3", nil}, {"format3-encrypted", given(passphrase)}} {
+	}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}, {"format3", nil}, {"format3-encrypted", given(passphrase)},
+		{"format4", nil}, {"format4-encrypted", given(passphrase)}} {
 		dir := t.TempDir()
 		if err := os.CopyFS(dir, os.DirFS("testdata/"+c.is)); err != nil {
 			t.Fatal(err)
@@ -75,10 +77,10 @@ func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 }
 
 // An upgrade changes only the record. Old backups stay readable, an interrupted one resumes, and new
-// ones share the old objects. A process that opened the repository before must not write to it.
+// ones share nothing with them. A process that opened the repository before must not write to it.
 func TestUpgrade(t *testing.T) {
 	ctx := t.Context()
-	for fixture, p := range map[string]*Passphrase{"format1": nil, "format2": given(passphrase)} {
+	for fixture, p := range map[string]*Passphrase{"format1": nil, "format2": given(passphrase), "format3": nil} {
 		dir := t.TempDir()
 		ok(t, os.CopyFS(dir, os.DirFS("testdata/"+fixture)))
 		b, err := OpenDir(dir, true)
@@ -89,13 +91,13 @@ func TestUpgrade(t *testing.T) {
 			return r
 		}
 		earlier := open()
-		if _, err := earlier.Sweep(ctx, SweepOptions{}); status.Of(err) != status.Unsupported {
+		if _, err := earlier.Sweep(ctx, SweepOptions{}); (status.Of(err) == status.Unsupported) != (earlier.Format() < attemptFormat) {
 			t.Errorf("%s is swept without a lock: %v", fixture, err)
 		}
 		ok(t, open().Upgrade(ctx))
 		r := open()
 		id := r.Identity().ID
-		if ok(t, r.Upgrade(ctx)); id == "" || open().Identity().ID != id {
+		if ok(t, r.Upgrade(ctx)); id == "" || id != cmp.Or(earlier.Identity().ID, id) || open().Identity().ID != id {
 			t.Errorf("%s: the ID %q does not last", fixture, id)
 		}
 		if _, _, err := earlier.Lock(ctx, "db", "me", false); status.Of(err) != status.Conflict {
@@ -105,7 +107,7 @@ func TestUpgrade(t *testing.T) {
 		ok(t, err)
 		d, x := &disk{data: restored(t, r, l.Complete[0])}, l.Running[0]
 		ok(t, errors.Join(r.Begin(ctx, x), r.Create(ctx, x, nil, Dirty{0: 1}, d, func(int64) {})))
-		if freed, err := removeLocked(t, r, namesOf(l.Complete)...); err != nil || freed != 2 || x.Written != 0 || !bytes.Equal(restored(t, r, x), d.data) {
+		if freed, err := removeLocked(t, r, namesOf(l.Complete)...); err != nil || freed != 4 || x.Written != 8192 || !bytes.Equal(restored(t, r, x), d.data) {
 			t.Errorf("%s: wrote %d bytes, freed %d objects: %v", fixture, x.Written, freed, err)
 		}
 	}
@@ -130,5 +132,18 @@ func TestIndexWithRestores(t *testing.T) {
 	ok(t, r.putJSON(ctx, path, x, 0))
 	if written, err := os.ReadFile(filepath.Join(dir, path)); err != nil || !bytes.Equal(written, fixture) {
 		t.Errorf("it is now written as %s: %v", written, err)
+	}
+}
+
+func TestCompressedIndexAndMarkOfFormat4(t *testing.T) {
+	b, err := OpenDir("testdata/format4", false)
+	ok(t, err)
+	r, err := Open(t.Context(), b, false, nil)
+	ok(t, err)
+	x, err := r.Find(t.Context(), "wide")
+	ok(t, err)
+	var got [1]byte
+	if _, err := r.NewReader(t.Context(), x).ReadAt(got[:], 199*ChunkBytes); err != nil || got[0] != 200 || x.Damage != "it differs from its snapshot" {
+		t.Errorf("read %v, %v; the damage is %q", got, err, x.Damage)
 	}
 }

@@ -4,7 +4,7 @@ import "testing"
 
 func TestDamageAffectsOnlyBackupsWithTheSamePiece(t *testing.T) {
 	b := newMemory()
-	r := newRepoIn(t, b, "")
+	r := newLooseRepoIn(t, b, "")
 	other, same, newest := backUpText(t, r, "1", "one"), backUpText(t, r, "2", "two"), backUpText(t, r, "3", "two")
 	pieces, err := r.list(t.Context(), newest, 0)
 	ok(t, err)

@@ -17,7 +17,7 @@ import (
 
 // forAllFormats runs a test on a repository of each format in a directory.
 func forAllFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
-	for _, format := range []string{"1", "2", "3", "3 encrypted"} {
+	for _, format := range []string{"1", "2", "3", "3 encrypted", "4", "4 encrypted"} {
 		t.Run(format, func(t *testing.T) {
 			dir := t.TempDir()
 			d, err := OpenDir(dir, true)
@@ -29,8 +29,12 @@ func forAllFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
 			case "2":
 				r = &Repo{b: newEncryptedBucket(d, newKey())}
 			case "3":
-				r = newRepoIn(t, d, "")
+				r = newLooseRepoIn(t, d, "")
 			case "3 encrypted":
+				r = newLooseRepoIn(t, d, "secret")
+			case "4":
+				r = newRepoIn(t, d, "")
+			case "4 encrypted":
 				r = newRepoIn(t, d, "secret")
 			}
 			test(t, r, dir)
@@ -113,7 +117,7 @@ func TestForeignFilesAreIgnored(t *testing.T) {
 		if l, err := r.List(t.Context(), ""); err != nil || len(l.Complete) != 2 || len(l.Running)+len(l.Damaged) > 0 {
 			t.Fatalf("listed %+v, %v", l, err)
 		}
-		if freed, err := removeLocked(t, r, "db@1"); err != nil || freed != 2 {
+		if freed, err := removeLocked(t, r, "db@1"); err != nil || freed != r.filesFor(1) {
 			t.Fatalf("freed %d objects, want a piece and a list: %v", freed, err)
 		}
 		if x, err := r.Find(t.Context(), "db"); err != nil || !bytes.HasPrefix(restored(t, r, x), []byte("two")) {
@@ -149,8 +153,8 @@ func TestADamagedIndexAffectsOnlyItsBackup(t *testing.T) {
 		if _, err := r.Find(ctx, "db"); status.Of(err) != status.Corrupt || !strings.HasSuffix(err.Error(), "db@3") {
 			t.Errorf("the newest backup is damaged: %v", err)
 		}
-		if freed, err := removeLocked(t, r, "db@1", "db@4"); err != nil || freed != 6 {
-			t.Errorf("freed %d objects, want 6: %v", freed, err)
+		if freed, err := removeLocked(t, r, "db@1", "db@4"); err != nil || freed != 3*r.filesFor(1) {
+			t.Errorf("freed %d objects, want those of three backups: %v", freed, err)
 		}
 		if x, err := r.Find(ctx, "db"); err != nil || !bytes.HasPrefix(restored(t, r, x), []byte("backup 3")) {
 			t.Errorf("the remaining backup: %+v, %v", x, err)
@@ -221,7 +225,7 @@ func TestConversionRefusesADamagedIndex(t *testing.T) {
 func TestRemoveStaysAmongIndexes(t *testing.T) {
 	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		backUpText(t, r, "1", "one")
-		if r.Format() < CurrentFormat {
+		if r.Format() < attemptFormat {
 			writeFile(t, filepath.Join(dir, formatName), `{"format":"cairn-backup","version":1}`)
 		}
 		for _, name := range []string{"..@" + formatName, "db@../../" + formatName, "db@", "db@2"} {
@@ -293,7 +297,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 			t.Error("a backup starts during the removal")
 		}
 		freed, err := full.Remove(ctx, []string{"db@1", "db@2", "db@3"})
-		if err := errors.Join(err, l.Unlock()); err != nil || freed != 6 {
+		if err := errors.Join(err, l.Unlock()); err != nil || freed != 3*r.filesFor(1) {
 			t.Errorf("freed %d objects: %v", freed, err)
 		}
 	})

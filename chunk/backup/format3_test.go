@@ -42,7 +42,22 @@ func newRepoIn(t *testing.T, b Bucket, passphrase string) *Repo {
 	return r
 }
 
-// countData returns the number of pieces and lists.
+func newLooseRepoIn(t *testing.T, b Bucket, passphrase string) *Repo {
+	t.Helper()
+	r, err := Init(t.Context(), b, InitOptions{Passphrase: passphrase, Format: attemptFormat})
+	ok(t, err)
+	return r
+}
+
+// filesFor returns the number of files that hold a few pieces and their list.
+func (r *Repo) filesFor(pieces int) int {
+	if r.Format() >= packedFormat {
+		return 1
+	}
+	return pieces + 1
+}
+
+// countData returns the number of files with pieces and lists.
 func (m *memory) countData() (n int) {
 	for name := range m.objects {
 		if strings.HasPrefix(name, dataDir) {
@@ -78,7 +93,7 @@ func TestObjectEncoding(t *testing.T) {
 // Writing a piece again repairs it, and never repeats a nonce.
 func TestRewrite(t *testing.T) {
 	b := newMemory()
-	r := newRepoIn(t, b, "secret")
+	r := newLooseRepoIn(t, b, "secret")
 	first := backUpText(t, r, "1", "one")
 	before := maps.Clone(b.objects)
 	for name := range b.objects {
@@ -101,7 +116,7 @@ func TestRewrite(t *testing.T) {
 func TestAFullBackupRepairsTheObjectsThatItShares(t *testing.T) {
 	for _, passphrase := range []string{"", "secret"} {
 		b := newMemory()
-		r := newRepoIn(t, b, passphrase)
+		r := newLooseRepoIn(t, b, passphrase)
 		first := backUpText(t, r, "1", "one")
 		if x := backUpText(t, r, "2", "one"); x.Written > 0 {
 			t.Errorf("%d intact bytes were written again", x.Written)
@@ -130,7 +145,7 @@ func (b badSectors) Get(ctx context.Context, name string) ([]byte, error) {
 }
 
 func TestAFullBackupReplacesUnreadableObjects(t *testing.T) {
-	r := newRepoIn(t, newMemory(), "")
+	r := newLooseRepoIn(t, newMemory(), "")
 	backUpText(t, r, "1", "one")
 	r.b = badSectors{r.b}
 	if x := backUpText(t, r, "2", "one"); x.Written == 0 {
@@ -165,7 +180,7 @@ func TestProgressIsSavedEveryFewSeconds(t *testing.T) {
 	const pieces, most, repeated = 30, 19, 5
 	ctx, now := t.Context(), time.Unix(0, 0)
 	r := newRepoIn(t, newMemory(), "")
-	r.sim = &simulation{now: func() time.Time { return now }}
+	r.sim = &simulation{now: func() time.Time { return now }, random: new(Repo).randomName}
 	from := &slowDisk{snapshot: snapshot{}, now: &now, most: most}
 	for p := range uint64(pieces) {
 		from.snapshot[p*PieceBytes] = byte(1 + p)
@@ -221,7 +236,7 @@ func TestRemoveDuringARestore(t *testing.T) {
 		if ok(t, r.Restore(t.Context(), x, nil, to, func(int64) {})); !bytes.Equal(to.image, d.data) {
 			t.Error("the restore differs")
 		}
-		if freed, err := removeLocked(t, &other); err != nil || freed != 3 {
+		if freed, err := removeLocked(t, &other); err != nil || freed != r.filesFor(2) {
 			t.Errorf("freed %d objects afterwards: %v", freed, err)
 		}
 	})
@@ -233,7 +248,7 @@ func TestStalePinIsRemoved(t *testing.T) {
 	x, killed := backUpText(t, r, "1", "one"), newHolder("", "")
 	killed.Pid = endedPid(t)
 	ok(t, r.putJSON(t.Context(), pinPrefix+"KILLED", &pin{Index: x, Process: &killed}, 0))
-	if freed, err := removeLocked(t, r, x.Name()); err != nil || freed != 2 {
+	if freed, err := removeLocked(t, r, x.Name()); err != nil || freed != 1 {
 		t.Errorf("freed %d objects: %v", freed, err)
 	}
 }
@@ -281,7 +296,7 @@ func TestDocuments(t *testing.T) {
 		t.Errorf("the end is %q, %v", tail[:n], err)
 	}
 	ok(t, r.Expire(ctx, docs[0].Name()))
-	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 3 || b.countData() != 2 {
+	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 1 || b.countData() != 1 {
 		t.Errorf("swept %+v, %v", s, err)
 	}
 }

@@ -117,8 +117,8 @@ func TestResumedBackupLocksAgainInACopiedRepository(t *testing.T) {
 	d.write(0, []byte("stored before the copy"))
 	x := &Index{Volume: "db", ID: "1", SizeBytes: 512}
 	ok(t, r.Begin(ctx, x))
-	first := &backupRun{r: r, x: x, from: d, step: func(int64) {}, condemned: condemned{}}
-	ok(t, errors.Join(first.plan(ctx, nil, d.dirty), first.prepareRound(ctx), first.copyRound(ctx), r.putIndex(ctx, stateRunning, x)))
+	first := r.newBackupRun(x, nil, d.dirty, d, func(int64) {})
+	ok(t, errors.Join(first.planPacked(ctx), first.prepareRound(ctx), first.packRound(ctx), r.putIndex(ctx, stateRunning, x)))
 	for _, vs := range b.objects {
 		vs[0].until = time.Time{}
 	}

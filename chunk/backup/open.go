@@ -41,20 +41,20 @@ func (p *Passphrase) of(ctx context.Context, repo string) (string, error) {
 // unless a passphrase is given: an attacker who controls the storage could otherwise cause the next
 // backup to be written unencrypted.
 func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, error) {
-	return openOrInit(ctx, b, create, p, InitOptions{})
+	return openOrInit(ctx, b, create, p, func() int { return CurrentFormat })
 }
 
 // OpenOlder is Open with create, but a new repository gets format 1.
 func OpenOlder(ctx context.Context, b Bucket, p *Passphrase) (*Repo, error) {
-	return OpenOrInit(ctx, b, p, Version)
+	return OpenOrInit(ctx, b, p, func() int { return Version })
 }
 
-// OpenOrInit is Open with create, but a new repository gets the given format.
-func OpenOrInit(ctx context.Context, b Bucket, p *Passphrase, format int) (*Repo, error) {
-	return openOrInit(ctx, b, true, p, InitOptions{Format: format})
+// OpenOrInit is Open with create, but a new repository gets the format that newFormat returns.
+func OpenOrInit(ctx context.Context, b Bucket, p *Passphrase, newFormat func() int) (*Repo, error) {
+	return openOrInit(ctx, b, true, p, newFormat)
 }
 
-func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o InitOptions) (*Repo, error) {
+func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, newFormat func() int) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	given := p != nil && p.Text != ""
 	kind := status.Of(err)
@@ -71,7 +71,7 @@ func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, o Ini
 		if given {
 			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
 		}
-		r, initErr := Init(ctx, b, o)
+		r, initErr := Init(ctx, b, InitOptions{Format: newFormat()})
 		if status.Of(initErr) != status.Exists {
 			return r, initErr
 		}

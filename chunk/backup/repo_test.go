@@ -112,7 +112,9 @@ func restored(t *testing.T, r *Repo, x *Index) []byte {
 // Each backup of a disk that is written, grown, shrunk and zeroed restores to its content at the
 // time. Removing backups in any order leaves the others intact, and removing the last leaves no
 // data.
-func TestRestoreMatchesEveryBackup(t *testing.T) {
+func TestRestoreMatchesEveryBackup(t *testing.T) { looseAndPacked(t, testRestoreMatchesEveryBackup) }
+
+func testRestoreMatchesEveryBackup(t *testing.T, format int) {
 	ctx := context.Background()
 	seeds := uint64(3)
 	if testing.Short() {
@@ -121,7 +123,7 @@ func TestRestoreMatchesEveryBackup(t *testing.T) {
 	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		b := newMemory()
-		r, err := Open(ctx, b, true, nil)
+		r, err := Init(ctx, b, InitOptions{Format: format})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,7 +185,9 @@ func TestRestoreMatchesEveryBackup(t *testing.T) {
 
 // A backup that is killed at any operation resumes and restores correctly, and the previous backup
 // is intact at all times.
-func TestBackupKilledAtEveryStep(t *testing.T) {
+func TestBackupKilledAtEveryStep(t *testing.T) { looseAndPacked(t, testBackupKilledAtEveryStep) }
+
+func testBackupKilledAtEveryStep(t *testing.T, format int) {
 	ctx := context.Background()
 	step := 1
 	if testing.Short() {
@@ -191,7 +195,7 @@ func TestBackupKilledAtEveryStep(t *testing.T) {
 	}
 	for n := 0; ; n += step {
 		b := newMemory()
-		r, err := Open(ctx, b, true, nil)
+		r, err := Init(ctx, b, InitOptions{Format: format})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -240,7 +244,7 @@ func TestBackupKilledAtEveryStep(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.Remove(ctx, nil); (err == nil) != (len(running) == 0) {
+		if _, err := r.Remove(ctx, nil); (err == nil) != (len(running) == 0 || format == packedFormat) {
 			t.Fatalf("killed at operation %d, %d running: removing says %v", n, len(running), err)
 		}
 		if err := backup("2", base); err != nil {
@@ -261,7 +265,7 @@ func TestVerifyAndRestoreReportDamage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := Open(ctx, dir, true, nil)
+	r, err := Init(ctx, dir, InitOptions{Format: attemptFormat})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -320,7 +324,7 @@ func TestVerifyAndRestoreReportDamage(t *testing.T) {
 	if err := dir.Put(ctx, formatName, []byte(`{"format":"cairn-backup","version":4}`)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(ctx, dir, true, nil); status.Of(err) != status.Unsupported {
+	if _, err := Init(ctx, dir, InitOptions{Format: attemptFormat}); status.Of(err) != status.Unsupported {
 		t.Fatalf("a version of the future: %v", err)
 	}
 	other := newMemory()
@@ -389,5 +393,11 @@ func TestRestoreResumesAfterKill(t *testing.T) {
 	}
 	if wrote := 1000 - int(h.left.Load()); wrote != all-most+1 {
 		t.Fatalf("%d pieces were written then, of %d after %d", wrote, all, most)
+	}
+}
+
+func looseAndPacked(t *testing.T, test func(t *testing.T, format int)) {
+	for _, format := range []int{attemptFormat, packedFormat} {
+		t.Run(fmt.Sprint(format), func(t *testing.T) { test(t, format) })
 	}
 }

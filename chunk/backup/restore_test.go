@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"maps"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -31,10 +32,15 @@ func repoInTempDir(t *testing.T) *Repo {
 func TestPiecesAreFoundFromAnyOffset(t *testing.T) {
 	r := repoInTempDir(t)
 	x := backUpOnes(t, r, 9*ChunkBytes, Dirty{1: 1 | 1<<63, 2: 1, 7: 4})
+	r.Simulate(time.Now, new(Repo).randomName) // one write at a time
 	all := []uint64{ChunkBytes, 2*ChunkBytes - PieceBytes, 2 * ChunkBytes, 7*ChunkBytes + 2*PieceBytes}
 	for from, passed := range map[uint64]int{0: 0, all[0] + 1: 0, all[0] + PieceBytes: 1, all[2]: 2, 4*ChunkBytes - 1: 3, x.SizeBytes: 4} {
-		var got []uint64
-		ok(t, r.eachPiece(t.Context(), x, from, func(off uint64, _ string) error { got = append(got, off); return nil }))
+		to := snapshot{}
+		ok(t, r.RestoreFrom(t.Context(), x, from, to, func(int64) {}, nil))
+		got := slices.Sorted(maps.Keys(to))
+		if total, skipped := r.DataBytes(t.Context(), x, from); total != 4*PieceBytes || skipped != int64(passed)*PieceBytes {
+			t.Errorf("from %d, %d of %d bytes are skipped", from, skipped, total)
+		}
 		if !slices.Equal(got, all[passed:]) {
 			t.Errorf("from %d: %v", from, got)
 		}

@@ -1,5 +1,4 @@
-// This file finds a volume's backups, and takes the snapshots for those that a command makes in its
-// own process.
+// This file finds a volume's backups, and the snapshots that they were made from.
 
 package admin
 
@@ -12,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -30,53 +28,6 @@ func WithLock(ctx context.Context, repo *backup.Repo, volume, who string, say fu
 		err = context.Cause(locked)
 	}
 	return errors.Join(err, l.Unlock())
-}
-
-// finishBackup completes backup x of one of the volumes, and passes it to made. The volumes are
-// backed up in order, so a failure also abandons the backups of those that follow.
-func (s BackupService) finishBackup(ctx context.Context, repo *backup.Repo, of []backupSource, x *backup.Index, made func(*backup.Index)) error {
-	i := slices.IndexFunc(of, func(o backupSource) bool { return o.v.Name == x.Volume })
-	o := of[i]
-	if err := s.copyChanges(ctx, repo, o, x); err != nil && x.Deferred { // the user has chosen that snapshot
-		return err
-	} else if err != nil {
-		return s.abandon(ctx, repo, of[i:], x.ID, err)
-	}
-	made(x)
-	s.sayCopied(repo, x)
-	if len(o.Complete) == 0 && !repo.Encrypted() {
-		s.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn repo encrypt %s`", repo, ids.ShellWord(repo.String()))
-	}
-	return s.replaceBases(ctx, repo, o, x)
-}
-
-// abandon deletes the snapshots of a backup that has failed with cause, and returns cause. The next
-// backup reuses the objects that were written. An interrupted backup is kept, to be resumed.
-func (s BackupService) abandon(ctx context.Context, repo *backup.Repo, of []backupSource, id string, cause error) error {
-	if ctx.Err() != nil {
-		return cause
-	}
-	ctx, cancel := uninterruptible(ctx)
-	defer cancel()
-	of = slices.DeleteFunc(slices.Clone(of), func(o backupSource) bool { return withID(o.Complete, id) != nil })
-	for _, o := range of {
-		if err := s.deleteBackupSnapshot(ctx, o.v.Name, backupSnapshot+id); err != nil {
-			s.Say("warning: snapshot %s stays until the next backup: %v", ids.SnapshotName(o.v.Name, backupSnapshot+id), err)
-			return cause
-		}
-	}
-	for _, o := range of {
-		_ = repo.Drop(ctx, &backup.Index{Volume: o.v.Name, ID: id}) // the repository may be what failed; the next backup drops it then
-	}
-	return cause
-}
-
-func (s BackupService) sayCopied(repo *backup.Repo, x *backup.Index) {
-	how := "encrypted"
-	if !repo.Encrypted() {
-		how = "not encrypted"
-	}
-	s.Say("%s read, %s written, %s", ids.FormatSize(x.Read), ids.FormatSize(x.Written), how)
 }
 
 // snapshotOf returns the layer of v that is a backup's snapshot, or nil.
@@ -107,7 +58,7 @@ func (s BackupService) backupSources(ctx context.Context, repo *backup.Repo, nam
 		if err != nil {
 			return nil, err
 		}
-		o, err := s.backupSourceOf(ctx, repo, v)
+		o, err := s.backupSourceOf(ctx, repo, v, "")
 		if err != nil {
 			return nil, err
 		}
@@ -131,13 +82,32 @@ func (s BackupService) backupSources(ctx context.Context, repo *backup.Repo, nam
 	return of, nil
 }
 
-// backupSourceOf lists the backups of a volume.
-func (s BackupService) backupSourceOf(ctx context.Context, repo *backup.Repo, v *pb.Volume) (o backupSource, err error) {
+// baseCandidates is how many of a volume's newest backed-up snapshots are considered as a base.
+const baseCandidates = 3
+
+// relevantBackups chooses among the IDs of a volume's complete backups: the last, those of its bases, and
+// those of its newest snapshots. So a backup does not read the volume's whole history.
+func relevantBackups(v *pb.Volume, complete []string) []string {
+	chosen, newer := slices.Clone(complete[max(0, len(complete)-1):]), 0
+	for _, l := range slices.SortedFunc(slices.Values(v.Layers), func(a, b *pb.Layer) int { return cmp.Compare(b.Id, a.Id) }) {
+		for _, id := range slices.Compact([]string{l.Name, strings.TrimPrefix(l.Name, backupSnapshot)}) {
+			if _, found := slices.BinarySearch(complete, id); found && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+				if newer++; newer <= baseCandidates || isBase(l) || id != l.Name {
+					chosen = append(chosen, id)
+				}
+			}
+		}
+	}
+	return chosen
+}
+
+// backupSourceOf lists a volume's incomplete backups, the relevant complete ones, and the one with an ID.
+func (s BackupService) backupSourceOf(ctx context.Context, repo *backup.Repo, v *pb.Volume, id string) (o backupSource, err error) {
 	o.v = v
 	if o.cluster, err = s.clusterUUID(ctx); err != nil {
 		return o, err
 	}
-	if o.Listing, err = repo.List(ctx, v.Name); err != nil {
+	if o.Listing, err = repo.ListSome(ctx, v.Name, func(complete []string) []string { return append(relevantBackups(v, complete), id) }); err != nil {
 		return o, err
 	}
 	return o, o.addRenamed(ctx, repo)
@@ -178,39 +148,20 @@ func newBackupID(now time.Time, older []*backup.Index) string {
 	}
 }
 
-// beginBackups takes one group snapshot, and records the backups as started in the repository.
-func (s BackupService) beginBackups(ctx context.Context, repo *backup.Repo, of []backupSource, r CreateBackup) (xs []*backup.Index, err error) {
-	if err := repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
-		return nil, err
-	}
-	var names []string
-	var all []*backup.Index
-	for _, o := range of {
-		names, all = append(names, o.v.Name), append(all, o.Complete...)
-	}
-	id := newBackupID(time.Now(), all)
-	if _, err := s.Snapshots().CreateOwned(ctx, backupSnapshot+id, names, BaseOwner(repo)); err != nil {
-		return nil, err
-	}
-	defer func() {
+// unusedBackupID returns the ID of a new backup of the volumes or documents with these names.
+func unusedBackupID(ctx context.Context, repo *backup.Repo, names ...string) (string, error) {
+	var used []*backup.Index
+	for _, name := range names {
+		l, err := repo.ListSome(ctx, name, func(complete []string) []string {
+			for _, id := range complete {
+				used = append(used, &backup.Index{ID: id})
+			}
+			return nil
+		})
 		if err != nil {
-			err = s.abandon(ctx, repo, of, id, err)
+			return "", err
 		}
-	}()
-	for _, o := range of {
-		if o.v, err = s.Meta.Volume(ctx, o.v.Name); err != nil {
-			return nil, err
-		}
-		l := snapshotNamed(o.v, backupSnapshot+id)
-		if l == nil {
-			return nil, errSnapshotGone(o.v, backupSnapshot+id)
-		}
-		x := o.newIndex(id, l, r.Full)
-		x.Deferred = r.BeginOnly
-		if err := repo.Begin(ctx, x); err != nil {
-			return nil, err
-		}
-		xs = append(xs, x)
+		used = append(used, l.Running...)
 	}
-	return xs, nil
+	return newBackupID(time.Now(), used), nil
 }

@@ -27,6 +27,8 @@ func repoOperations() map[string]repoOperation {
 		"inspect":  {RepoSetUp, inspectLocation},
 		"register": {RepoSetUp, prepareRepository},
 
+		"salvage":     {RepoUse, salvageBackup},
+		"upgrade":     {RepoSetUp, upgradeRegistered},
 		"vm-list":     {RepoList, listVMBackups},
 		"vm-manifest": {RepoList, readManifest},
 	}

@@ -8,13 +8,13 @@ import (
 
 // EncryptRepo creates an encrypted repository, converts an unencrypted one, or resumes an
 // interrupted conversion. No other process may write to the repository meanwhile. It does not
-// contact the cluster. older is as in backup.ConvertOlderIf.
-func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, older func() bool) (*backup.Repo, error) {
+// contact the cluster. newFormat is as in backup.ConvertOrInit.
+func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, newFormat func() int) (*backup.Repo, error) {
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err
 	}
-	c, err := backup.ConvertOlderIf(ctx, b, passphrase, older)
+	c, err := backup.ConvertOrInit(ctx, b, passphrase, newFormat)
 	if err != nil {
 		return nil, err
 	}

@@ -1,18 +1,20 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Export writes the backup VOLUME@ID, or the newest backup of VOLUME, to a new raw image file. The
-// file gets its final name only when it is complete.
-func (r RepoRef) Export(ctx context.Context, name, path string) error {
+// file gets its final name only when it is complete. With salvage, it may lack the ranges that the error is about.
+func (r RepoRef) Export(ctx context.Context, name, path string, salvage bool) error {
 	if path == "-" { // standard output, to `volume export`
 		return status.Errorf(status.Invalid, "a backup cannot be exported to standard output: specify a new file")
 	}
@@ -31,7 +33,10 @@ func (r RepoRef) Export(ctx context.Context, name, path string) error {
 	if err != nil {
 		return fmt.Errorf("cannot create the image: %w", err)
 	}
-	if err = f.Truncate(int64(b.SizeBytes)); err == nil {
+	var lost losses
+	if err = f.Truncate(int64(b.SizeBytes)); err == nil && salvage {
+		err = r.ask(ctx, "salvage", backupQuery{Name: b.Name()}, f, &lost.ranges)
+	} else if err == nil {
 		err = r.ask(ctx, "export", backupQuery{Name: b.Name()}, f, new(bool))
 	}
 	if err == nil {
@@ -41,26 +46,39 @@ func (r RepoRef) Export(ctx context.Context, name, path string) error {
 		err = renameNoReplace(part, path)
 	}
 	if err != nil {
-		return errors.Join(err, os.Remove(part))
+		return errors.Join(adviseSalvage(err), os.Remove(part))
 	}
-	return linux.SyncName(path)
+	return cmp.Or(linux.SyncName(path), lost.report(r.Say, path))
 }
 
-func exportBackup(ctx context.Context, c *repoCall) (any, error) {
+func exportBackup(ctx context.Context, c *repoCall) (any, error) { return true, c.export(ctx, nil) }
+
+func salvageBackup(ctx context.Context, c *repoCall) (any, error) {
+	var lost losses
+	err := c.export(ctx, &lost)
+	return lost.ranges, err
+}
+
+// export stops at the first damage if lost is nil.
+func (c *repoCall) export(ctx context.Context, lost *losses) error {
 	q, err := c.query()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	x, err := c.find(ctx, q)
 	if err == nil {
 		err = c.checkMayTouch(x.Name())
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	total, _ := c.repo.DataBytes(ctx, x, 0)
 	bar := c.Progress("writing "+x.Name(), total)
-	err = c.repo.Restore(ctx, x, nil, c.data, bar.Add)
+	o := backup.RestoreOptions{To: c.data, Step: bar.Add}
+	if lost != nil {
+		o.Lost = lost.of(x)
+	}
+	err = c.repo.RestoreWith(ctx, x, o)
 	bar.Finish(err)
-	return true, err
+	return err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -30,7 +31,8 @@ type CreateBackup struct {
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
 // one ID. They hold the data as of this call, or as of the call with BeginOnly that precedes it.
 func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
-	if _, err := s.Tasks().Here(notRegistered); err != nil {
+	steps, err := s.Tasks().Here(notRegistered)
+	if err != nil {
 		return err
 	}
 	names := r.Volumes
@@ -47,11 +49,11 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	if err != nil {
 		return err
 	}
-	repo = repo.Limited(r.Rate)
+	g := &groupBackup{BackupService: s, backupArguments: backupArguments{Full: r.Full, Rate: r.Rate}, steps: steps, repo: repo}
 	if slices.Sort(names); len(slices.Compact(slices.Clone(names))) != len(names) { // locking in sorted order prevents deadlocks
 		return status.Errorf(status.Invalid, "a volume is specified twice")
 	}
-	return s.locked(ctx, repo, names, r.BreakLock, func(ctx context.Context) error { return s.createLocked(ctx, repo, r) })
+	return s.locked(ctx, repo, names, r.BreakLock, func(ctx context.Context) error { return g.runHere(ctx, r) })
 }
 
 // locked runs f while holding the repository locks of all the named volumes.
@@ -64,63 +66,123 @@ func (s BackupService) locked(ctx context.Context, repo *backup.Repo, names []st
 	})
 }
 
-// createLocked first completes an interrupted backup, so that its work is not repeated. That backup
-// lacks everything written since, so a new one follows it.
-func (s BackupService) createLocked(ctx context.Context, repo *backup.Repo, r CreateBackup) error {
-	of, err := s.backupSources(ctx, repo, r.Volumes)
+// runHere first completes an interrupted backup, so that its work is not repeated. That backup lacks
+// everything written since, so a new one follows it, unless the user took its snapshot in advance.
+func (g *groupBackup) runHere(ctx context.Context, r CreateBackup) error {
+	of, err := g.backupSources(ctx, g.repo, r.Volumes)
 	if err != nil {
 		return err
 	}
-	if xs := resumable(of); len(xs) > 0 && !r.BeginOnly {
-		if err := s.resume(ctx, repo, of, xs, r); err != nil || xs[0].Deferred {
-			return err
-		}
-		if of, err = s.backupSources(ctx, repo, r.Volumes); err != nil {
-			return err
-		}
-	}
 	for _, o := range of {
-		if err := s.discardIncomplete(ctx, repo, o); err != nil {
+		g.Volumes = append(g.Volumes, o.v.Id)
+	}
+	if !g.repo.Encrypted() && !r.BeginOnly && slices.ContainsFunc(of, func(o backupSource) bool { return len(o.Complete) == 0 }) {
+		defer func() {
+			if g.at.Copied > 0 {
+				g.Say("anyone who can read %s can read the volume's data: encrypt the repository with `cairn repo encrypt %s`", g.repo, ids.ShellWord(g.repo.String()))
+			}
+		}()
+	}
+	if xs := resumable(of); len(xs) > 0 && !r.BeginOnly {
+		for _, x := range xs {
+			g.Say("resuming backup %s, which holds the data as of %s (%s done)", x.Name(), x.Created().Format(time.RFC3339), units.Count(len(x.Done), "chunk"))
+		}
+		if g.at.ID = xs[0].ID; xs[0].Deferred { // a failure keeps that snapshot
+			_, err := g.copy(ctx, r.Done)
+			return err
+		}
+		if _, err := g.copy(ctx, func(x *backup.Index) { g.Say("%s is complete; a backup of the current data follows", x.Name()) }); err != nil {
+			return g.abandon(ctx, of, err)
+		}
+		if of, err = g.backupSources(ctx, g.repo, r.Volumes); err != nil {
 			return err
 		}
 	}
-	xs, err := s.beginBackups(ctx, repo, of, r)
-	if err != nil || r.BeginOnly {
+	return g.runNew(ctx, of, r)
+}
+
+func (g *groupBackup) runNew(ctx context.Context, of []backupSource, r CreateBackup) error {
+	for _, o := range of {
+		if err := g.discardIncomplete(ctx, g.repo, o); err != nil {
+			return err
+		}
+	}
+	g.at = backupCursor{}
+	if err := g.snapshot(ctx); err != nil {
 		return err
 	}
-	for _, x := range xs {
-		if err := s.finishBackup(ctx, repo, of, x, r.Done); err != nil {
+	err := g.begin(ctx, of, r.BeginOnly)
+	if err == nil && !r.BeginOnly {
+		_, err = g.copy(ctx, r.Done)
+	}
+	return g.abandon(ctx, of, err)
+}
+
+// begin writes the entries of all volumes, by which the next command finds the snapshots.
+func (g *groupBackup) begin(ctx context.Context, of []backupSource, deferred bool) (err error) {
+	for i, o := range of {
+		if o.v, err = g.Meta.Volume(ctx, byID(o.v.Id)); err != nil {
+			return err
+		}
+		x, _, err := g.indexFor(o, g.part(i))
+		if err != nil {
+			return err
+		}
+		x.Deferred = deferred
+		if err := g.repo.Begin(ctx, x); err != nil {
 			return err
 		}
 	}
+	g.begun = true
 	return nil
 }
 
-// resume completes the backups xs. If the user took their snapshot in advance, they are the result of
-// the command, together with the parts of their group that were complete already.
-func (s BackupService) resume(ctx context.Context, repo *backup.Repo, of []backupSource, xs []*backup.Index, r CreateBackup) error {
-	done := r.Done
-	if !xs[0].Deferred {
-		done = func(x *backup.Index) { s.Say("%s is complete; a backup of the current data follows", x.Name()) }
+// abandon deletes the snapshots of the backups that cause has left incomplete, and returns cause, which
+// may be nil. An interrupted backup is kept, to be resumed.
+func (g *groupBackup) abandon(ctx context.Context, of []backupSource, cause error) error {
+	if cause == nil || ctx.Err() != nil {
+		return cause
+	}
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	id := g.at.ID
+	of = slices.DeleteFunc(slices.Clone(of[g.at.Copied:]), func(o backupSource) bool { return withID(o.Complete, id) != nil })
+	for _, o := range of {
+		if err := g.deleteBackupSnapshot(ctx, o.v.Name, backupSnapshot+id); err != nil {
+			g.Say("warning: snapshot %s stays until the next backup: %v", ids.SnapshotName(o.v.Name, backupSnapshot+id), err)
+			return cause
+		}
 	}
 	for _, o := range of {
-		if x := withID(o.Complete, xs[0].ID); x != nil {
-			done(x)
-			continue
-		}
-		x := withID(o.Running, xs[0].ID)
-		if base := withID(o.Complete, x.Base); x.Base != "" && (r.Full || base == nil || intactSnapshotOf(o.v, base) == nil) {
-			x.Base, x.Chunks, x.Done = "", nil, nil
-		}
-		s.Say("resuming backup %s, which holds the data as of %s (%s done)", x.Name(), x.Created().Format(time.RFC3339), units.Count(len(x.Done), "chunk"))
-		if err := repo.Begin(ctx, x); err != nil {
-			return err
-		}
-		if err := s.finishBackup(ctx, repo, of, x, done); err != nil {
-			return err
-		}
+		dropFailed(ctx, g.repo, o.v.Name, id, cause)
 	}
-	return nil
+	return cause
+}
+
+// dropFailed drops a backup that has failed with cause, unless the next one needs it and the repository has
+// room. The repository may be what failed; the next backup drops it then.
+func dropFailed(ctx context.Context, repo *backup.Repo, volume, id string, cause error) {
+	running, err := repo.Running(ctx, volume)
+	if x := withID(running, id); err == nil && x != nil && (!holdsPacks(x) || backup.Outside(cause) == backup.Full) {
+		_ = repo.Drop(ctx, x)
+	}
+}
+
+// holdsPacks reports whether an incomplete backup has written data that the next one finds only through
+// its entry. Then it stays until dropSuperseded.
+func holdsPacks(x *backup.Index) bool { return x.Version > backup.Version && x.Stored > 0 }
+
+// dropSuperseded drops the entries that commands have kept for the sake of the complete backup x.
+func (o *backupSource) dropSuperseded(ctx context.Context, repo *backup.Repo, x *backup.Index) (err error) {
+	o.Running = slices.DeleteFunc(o.Running, func(e *backup.Index) bool {
+		kept := e.Task == 0 && holdsPacks(e) && e.VolumeID == x.VolumeID && e.ClusterUUID == x.ClusterUUID && e.CutUnixNs < x.CutUnixNs &&
+			(snapshotOf(o.v, e) == nil || x.Task == 0 && x.VM != "" && e.VM == x.VM)
+		if kept && err == nil {
+			err = repo.Drop(ctx, e)
+		}
+		return kept
+	})
+	return err
 }
 
 // resumable returns the incomplete parts of a backup that covers all the volumes, or nil.
@@ -160,7 +222,7 @@ func withID(xs []*backup.Index, id string) *backup.Index {
 }
 
 // discardIncomplete deletes a volume's incomplete backups and their snapshots. The next backup
-// reuses the objects that they have written.
+// reuses the data that they have written.
 func (s BackupService) discardIncomplete(ctx context.Context, repo *backup.Repo, o backupSource) error {
 	for _, x := range o.Running {
 		if withID(o.Complete, x.ID) == nil && snapshotOf(o.v, x) != nil {
@@ -168,6 +230,9 @@ func (s BackupService) discardIncomplete(ctx context.Context, repo *backup.Repo,
 			if err := s.deleteBackupSnapshot(ctx, o.v.Name, x.Snapshot); err != nil {
 				return err
 			}
+		}
+		if holdsPacks(x) && x.VolumeID == o.v.Id && x.ClusterUUID == o.cluster {
+			continue
 		}
 		if err := repo.Drop(ctx, x); err != nil {
 			return err

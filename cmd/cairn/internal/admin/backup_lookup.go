@@ -45,7 +45,7 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 	if kind, name := x.Document(); kind == backup.DocumentVM {
 		what, subject = "VM", name
 	}
-	l, err := repo.List(ctx, x.Volume)
+	l, err := repo.Summaries(ctx, x.Volume, nil)
 	for _, o := range slices.Backward(slices.Concat(l.Complete, l.Documents)) {
 		if o.ClusterUUID != "" && o.ClusterUUID != x.ClusterUUID {
 			return status.Errorf(status.Conflict, "several clusters have backed up a %s named %s to %s: specify the backup, for example %s of %s or %s of %s",

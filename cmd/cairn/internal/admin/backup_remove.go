@@ -1,4 +1,4 @@
-// This file deletes backups, frees their space, and upgrades the format of a repository.
+// This file deletes backups and frees their space.
 
 package admin
 
@@ -346,17 +346,4 @@ func (s BackupService) sourceExists(ctx context.Context, x *backup.Index) (_ boo
 		return false, nil
 	}
 	return true, err
-}
-
-// Upgrade converts a repository that this process has opened to the newest format.
-func (r RepoRef) Upgrade(ctx context.Context, breakLock bool) error {
-	if r.Repo == nil || r.Repo.Identity().ID != "" { // every registered one has it
-		r.Say("%s already has the newest format", r)
-		return nil
-	}
-	err := WithLock(ctx, r.Repo, "", r.Who, r.Say, breakLock, r.Repo.Upgrade)
-	if err == nil {
-		r.Say("%s now has format %d: new data is compressed, and earlier releases refuse the repository", r, r.Repo.Format())
-	}
-	return err
 }

@@ -67,6 +67,18 @@ func OpenRepo(ctx context.Context, repo string, create bool, p *backup.Passphras
 	return backup.Open(ctx, b, create, p)
 }
 
+// OpenRepoAsOf opens a repository as it was at a time, or as it is if the time is zero.
+func OpenRepoAsOf(ctx context.Context, repo string, p *backup.Passphrase, t time.Time) (*backup.Repo, error) {
+	if t.IsZero() {
+		return OpenRepo(ctx, repo, false, p)
+	}
+	b, err := openBucket(repo, false)
+	if err != nil {
+		return nil, err
+	}
+	return backup.OpenAsOf(ctx, b, p, t)
+}
+
 // snapshotsLeftBy returns the snapshots, as VOLUME@SNAPSHOT, that no backup deletes once the named
 // backups are removed. A volume keeps the snapshot of its latest backup and of an incomplete one, and
 // the next backup finds them through their indexes.
@@ -76,7 +88,7 @@ func snapshotsLeftBy(ctx context.Context, repo *backup.Repo, names []string) (le
 		volume, id := ids.ParseName(n)
 		l, ok := listings[volume]
 		if !ok {
-			l, _ = repo.List(ctx, volume) // Remove reports any error
+			l, _ = repo.Summaries(ctx, volume, nil) // Remove reports any error
 			listings[volume] = l
 		}
 		latest := ""

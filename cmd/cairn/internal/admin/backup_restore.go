@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -32,6 +31,9 @@ type RestoreBackup struct {
 	Tags        map[string]string `json:"tags,omitempty"`           // in addition to the original's, and set from the start
 	Bare        bool              `json:"bare,omitempty"`           // without the original's tags, I/O limits, failure domain and reservation
 	Rate        uint64            `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
+	Salvage     bool              `json:"salvage,omitempty"`        // restore what is left of a damaged backup
+
+	lost *losses // receives what Salvage skips
 
 	// A task stores the points that Save is given in its cursor, and passes the last one as From. It
 	// must name the backup by its ID. Without them, a resumed restore compares what it has written.
@@ -41,8 +43,18 @@ type RestoreBackup struct {
 
 // RestorePoint says that a volume durably holds its backup's data below an offset.
 type RestorePoint struct {
-	Volume uint64 `json:"volume"`
-	Offset uint64 `json:"offset"`
+	Volume uint64      `json:"volume"`
+	Offset uint64      `json:"offset"`
+	Lost   []LostRange `json:"lost,omitempty"` // also of the volumes before it
+}
+
+// saveIn makes a task's restore keep its points in the cursor, which From must hold.
+func (r *RestoreBackup) saveIn(ctx context.Context, run *TaskRun) {
+	r.lost = &losses{ranges: r.From.Lost}
+	r.Save = func(at RestorePoint) error {
+		at.Lost = r.lost.bounded(lostInCursor)
+		return run.Commit(ctx, "copy", at)
+	}
 }
 
 func (r RestoreBackup) check() error {
@@ -193,27 +205,31 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
 	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()
-	to := io.WriterAt(failFastWriter{dev})
+	o := backup.RestoreOptions{To: failFastWriter{dev}, Step: s.stepOf(bar)}
 	if !again {
-		to = backup.Sparse(to)
+		o.To = backup.Sparse(o.To)
 	}
-	if r.Save == nil {
-		var there io.ReaderAt
-		if again {
-			// dev detects only the loss of its own writes, so those of the interrupted restore must be
-			// durable before they are trusted. Any that are lost before this flush read back wrong.
+	if r.Salvage && r.lost != nil {
+		o.Lost = r.lost.of(x)
+	}
+	if r.Save != nil {
+		bar.Add(skipped)
+		o.From, o.Reached = r.From.Offset, func(offset uint64) error {
 			if err := dev.Flush(); err != nil {
 				return err
 			}
-			there = dev
+			return r.Save(RestorePoint{Volume: r.From.Volume, Offset: offset})
 		}
-		return repo.Restore(ctx, x, there, to, bar.Add)
-	}
-	bar.Add(skipped)
-	return repo.RestoreFrom(ctx, x, r.From.Offset, to, bar.Add, func(offset uint64) error {
+	} else if again {
+		// dev detects only the loss of its own writes, so those of the interrupted restore must be
+		// durable before they are trusted. Any that are lost before this flush read back wrong.
 		if err := dev.Flush(); err != nil {
 			return err
 		}
-		return r.Save(RestorePoint{r.From.Volume, offset})
-	})
+		o.There = dev
+	}
+	if err = repo.RestoreWith(ctx, x, o); r.lost != nil {
+		return adviseSalvage(err)
+	}
+	return err
 }

@@ -1,16 +1,10 @@
-// This file backs up one snapshot, and maintains the snapshots that are the bases of incremental
-// backups.
+// This file backs up one snapshot.
 
 package admin
 
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"fmt"
-	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -27,7 +21,7 @@ func NewBackupID(now time.Time) string { return newBackupID(now, nil) }
 type SnapshotBackup struct {
 	Volume   uint64
 	Snapshot string
-	// ID names the backup. A renamed volume stays incremental if Snapshot is ID, or "backup-" and ID.
+	// ID names the backup. It can be a base if Snapshot is ID, or "backup-" and ID.
 	ID      string
 	Full    bool // read the whole volume, not only the changes
 	Rewrite bool // do not trust the objects that the repository has; implies Full
@@ -38,6 +32,8 @@ type SnapshotBackup struct {
 	Policy   string
 	Sequence uint64
 	Tiers    []string
+
+	begun bool // this command has written its entry
 }
 
 // CopySnapshot backs up a snapshot, incrementally from the newest backup in the repository whose
@@ -62,14 +58,14 @@ func (s BackupService) CopySnapshot(ctx context.Context, repo *backup.Repo, r Sn
 // baseTries limits how often a backup starts over because of its base.
 const baseTries = 3
 
-// copyFromAnyBase starts over if the base turns out to be damaged, or its snapshot is deleted.
+// copyFromAnyBase starts over if the base's snapshot is deleted. A command must hold the volume's lock.
 func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (*backup.Index, error) {
 	for try := 1; ; try++ {
 		v, err := s.Meta.Volume(ctx, byID(r.Volume))
 		if err != nil {
 			return nil, err
 		}
-		o, err := s.backupSourceOf(ctx, repo, v)
+		o, err := s.backupSourceOf(ctx, repo, v, r.ID)
 		if err != nil {
 			return nil, err
 		}
@@ -77,19 +73,47 @@ func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r
 		if err != nil || complete {
 			return x, err
 		}
-		if err = repo.Begin(ctx, x); err == nil {
+		if !r.begun || x != withID(o.Running, r.ID) {
+			err = repo.Begin(ctx, x)
+		}
+		if x.Base == "" && !r.Full {
+			x.Similar = s.similarBackup(ctx, o, r.ID)
+		}
+		if err == nil {
 			err = s.copyChanges(ctx, repo, o, x)
 		}
 		switch kind := status.Of(err); {
+		case err == nil && x.Damage != "":
+			return nil, status.Errorf(status.Corrupt, "backup %s cannot be restored: %s; run the backup again", x.Name(), x.Damage)
 		case err == nil:
 			return x, nil
-		case x.Base == "" || try == baseTries || kind != status.NotFound && kind != status.Conflict && kind != status.Corrupt:
+		case x.Base == "" || try == baseTries || kind != status.NotFound && kind != status.Conflict:
 			return nil, err
-		case kind == status.Corrupt:
-			s.Say("warning: the base of backup %s is damaged, so all data is written again; run `cairn backup verify`", x.Name())
-			r.Rewrite = true
 		}
 	}
+}
+
+// similarBackup names the backup that a volume without a base most likely shares data with: its last one,
+// or else the one that it was restored from, or else that of its origin.
+func (s BackupService) similarBackup(ctx context.Context, o backupSource, id string) string {
+	var last *backup.Index
+	for _, x := range o.Complete {
+		if x.ID != id {
+			last = x
+		}
+	}
+	from := o.v.Tags[restoredFrom]
+	if from != "" && checkBackupName(from) == nil && (last == nil || last.VolumeID != o.v.Id || last.ClusterUUID != o.cluster) {
+		return from
+	}
+	if last != nil {
+		return last.Name()
+	}
+	if o.v.Origin == nil {
+		return ""
+	}
+	origin, _ := s.Meta.Volume(ctx, byID(o.v.Origin.VolumeId)) // if it is hidden, all data is written
+	return origin.GetName()
 }
 
 // indexFor returns the index with which to begin or resume r, or the backup if it is complete. A
@@ -98,7 +122,7 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	l, done := snapshotNamed(o.v, r.Snapshot), withID(o.Complete, r.ID)
 	was := cmp.Or(done, withID(o.Running, r.ID))
 	switch {
-	case was != nil && (was.VolumeID != o.v.Id || was.ClusterUUID != o.cluster || l != nil && snapshotOf(o.v, was) != l):
+	case was != nil && (was.VolumeID != o.v.Id || cmp.Or(was.ClusterUUID, o.cluster) != o.cluster || l != nil && snapshotOf(o.v, was) != l):
 		return nil, false, status.Errorf(status.Exists, "the repository already has a backup %s of other data: run the backup again", was.Name())
 	case done != nil && (l == nil || s.run == nil || state.LossAffects(o.v, l)):
 		return done, true, nil
@@ -111,13 +135,15 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	x = o.newIndex(r.ID, l, r.Full || rewrite)
 	x.Rewrite, x.Policy, x.Sequence, x.Tiers, x.VM = rewrite, r.Policy, r.Sequence, r.Tiers, r.VM
 	if was != nil { // its progress is kept only with the same name and base
-		x.Volume = was.Volume
-		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && intactSnapshotOf(o.v, base) != nil {
+		x.Volume, x.Deferred = was.Volume, was.Deferred
+		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && base.Damage == "" && intactSnapshotOf(o.v, base) != nil {
 			x.Base = was.Base
 		}
 	}
 	if s.run != nil {
 		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
+	} else if was != nil && was.Task == 0 && x.Base == was.Base && x.Rewrite == was.Rewrite && intactSnapshotOf(o.v, was) != nil {
+		x = was // the oldest formats continue from it
 	}
 	return x, false, nil
 }
@@ -137,12 +163,15 @@ func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
 }
 
 // newIndex returns the index of a new backup of the snapshot l. Unless full is set, its base is the
-// newest earlier backup whose snapshot is intact.
+// newest earlier backup whose snapshot is intact. After a damaged backup there is none: not all of its
+// damage may be known.
 func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index {
 	x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: l.Name, CutUnixNs: l.CreatedUnixNs, SizeBytes: l.SizeBytes,
 		ClusterUUID: o.cluster, Settings: settingsOf(o.v), Restores: state.Restores(o.v)}
 	for _, older := range o.Complete {
-		if base := intactSnapshotOf(o.v, older); !full && base != nil && base.Id < l.Id {
+		if base := intactSnapshotOf(o.v, older); older.Damage != "" {
+			x.Base = ""
+		} else if !full && base != nil && base.Id < l.Id {
 			x.Base = older.ID
 		}
 	}
@@ -156,7 +185,7 @@ func (s BackupService) bytesToCopy(ctx context.Context, repo *backup.Repo, r Sna
 	if err != nil {
 		return 0
 	}
-	o, err := s.backupSourceOf(ctx, repo, v)
+	o, err := s.backupSourceOf(ctx, repo, v, r.ID)
 	if err != nil {
 		return 0
 	}
@@ -196,109 +225,18 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 	}
 	bar := s.Progress("backing up "+x.Name(), dirty.Bytes())
 	err = s.Volumes().withDevice(ctx, ids.SnapshotName(o.v.Name, x.Snapshot), func(dev Reader) error {
-		return repo.Create(ctx, x, base, dirty, watchedSnapshot{dev, s.Session, x}, func(n int64) {
-			if n == 0 && repo.Immutable() && s.run != nil {
-				s.run.heartbeat() // extending locks is progress too
-			}
-			bar.Add(n)
-		})
+		return repo.Create(ctx, x, base, dirty, watchedSnapshot{dev, s.Session, x}, s.stepOf(bar))
 	})
 	bar.Finish(err)
 	return err
 }
 
-// BaseOwner returns the owner of the snapshots that are the bases of backups in a repository. It
-// names the repository's location, and its id if it has one.
-func BaseOwner(repo *backup.Repo) string {
-	if id := repo.Identity().ID; id != "" {
-		return fmt.Sprintf("%s.%.16s", locationOwner(repo.String()), id)
-	}
-	return locationOwner(repo.String())
-}
-
-// locationOwner returns the beginning of BaseOwner for any repository at a location.
-func locationOwner(location string) string {
-	if !strings.HasPrefix(location, "s3://") {
-		if abs, err := filepath.Abs(location); err == nil { // without a working directory, the path stays relative
-			location = abs
+// stepOf returns a function that shows progress. Work without bytes, such as extending locks, keeps a task alive too.
+func (s BackupService) stepOf(bar Progress) func(int64) {
+	return func(n int64) {
+		if n == 0 && s.run != nil {
+			s.run.heartbeat()
 		}
+		bar.Add(n)
 	}
-	return fmt.Sprintf("%s:%.6x", state.OwnerBackup, sha256.Sum256([]byte(location)))
-}
-
-// KeepAsBase makes the snapshot of the complete backup x the base of the volume's next backup to
-// the repository, and deletes the bases that it replaces. It is idempotent.
-func (s BackupService) KeepAsBase(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, byID(x.VolumeID))
-	if err != nil {
-		return err
-	}
-	o, err := s.backupSourceOf(ctx, repo, v)
-	if err != nil {
-		return s.outsideCause(err)
-	}
-	return s.replaceBases(ctx, repo, o, x)
-}
-
-// replaceBases is KeepAsBase for a caller that has listed the volume's backups.
-func (s BackupService) replaceBases(ctx context.Context, repo *backup.Repo, o backupSource, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, byID(o.v.Id))
-	if err != nil {
-		return err
-	}
-	own, owner := snapshotOf(v, x), BaseOwner(repo)
-	if own == nil { // a later backup has replaced it
-		return nil
-	}
-	if own.Owner != owner && o.cluster != "" { // a cluster without an id has no owners yet
-		if err := s.Snapshots().SetOwner(ctx, byID(v.Id), own.Name, owner); err != nil {
-			return err
-		}
-	}
-	o.v = v
-	for _, l := range v.Layers {
-		if l.Id < own.Id && isBase(l) && o.obsolete(l, owner, x) {
-			if err := s.deleteBackupSnapshot(ctx, v.Name, l.Name); err != nil {
-				return fmt.Errorf("the backup is complete, but the snapshot of an older backup could not be deleted: %w", err)
-			}
-		}
-	}
-	return nil
-}
-
-// isBase reports whether a layer is a snapshot that exists only for backups by hand.
-func isBase(l *pb.Layer) bool {
-	return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && state.OwnerKind(state.OwnerOf(l)) == state.OwnerBackup
-}
-
-// obsolete reports whether the base l has lost its purpose, now that the later backup x is in the
-// repository whose bases have the given owner.
-func (o backupSource) obsolete(l *pb.Layer, owner string, x *backup.Index) bool {
-	of := func(x *backup.Index) bool { return snapshotOf(o.v, x) == l }
-	switch {
-	case slices.ContainsFunc(o.Complete, of):
-		return true
-	case slices.ContainsFunc(o.Running, of), slices.ContainsFunc(o.others, of):
-		return false
-	case slices.ContainsFunc(o.Damaged, func(d backup.Damaged) bool { return l.Name == backupSnapshot+d.ID }):
-		return true
-	case l.Owner != owner:
-		return false
-	}
-	// Its backup was removed or never begun. But disks that take turns at one mount point share an
-	// owner if their repositories have no ids, so then it gets one more turn.
-	base := withID(o.Complete, x.Base)
-	return strings.Contains(owner, ".") || base != nil && l.CreatedUnixNs < base.CutUnixNs
-}
-
-// deleteBackupSnapshot deletes a snapshot, unless it has a clone or a hold.
-func (s BackupService) deleteBackupSnapshot(ctx context.Context, volume, name string) error {
-	switch err := s.Snapshots().MarkDeleted(ctx, volume, name); status.Of(err) {
-	case status.Held:
-		s.Say("keeping snapshot %s@%s: %v", volume, name, err)
-	case status.NotFound: // a concurrent backup has deleted it
-	default:
-		return err
-	}
-	return nil
 }

@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -21,19 +22,6 @@ const (
 	MaxBackupGroup   = 128
 	backupResultSize = 60 << 10
 )
-
-// backupArguments are the arguments of a task of the kind "backup".
-type backupArguments struct {
-	Volumes []uint64 `json:"volumes"`
-	Full    bool     `json:"full,omitempty"`
-	Rate    uint64   `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
-}
-
-// backupCursor is its cursor.
-type backupCursor struct {
-	ID     string `json:"id"`
-	Copied int    `json:"copied"` // volumes whose backups are complete
-}
 
 // CreateIn backs volumes up to a registered repository, from snapshots that a task takes at the
 // same instant. It never joins an earlier task, whose snapshots would lack the latest writes.
@@ -64,106 +52,26 @@ func (s BackupService) CreateIn(ctx context.Context, repository string, names []
 }
 
 func runBackup(ctx context.Context, run *TaskRun) (any, error) {
-	var args backupArguments
-	var at backupCursor
-	if err := run.Arguments(&args); err != nil {
+	g := groupBackup{BackupService: run.Backups(), steps: run}
+	if err := cmp.Or(run.Arguments(&g.backupArguments), run.Cursor(&g.at)); err != nil {
 		return nil, err
 	}
-	if err := run.Cursor(&at); err != nil {
-		return nil, err
-	}
-	s := run.Backups()
-	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
-	if err != nil {
+	var err error
+	if g.repo, err = run.Repositories().Open(ctx, run.Task().Scope.GetRepository()); err != nil {
 		return nil, err
 	}
 	if run.Step() != "copy" {
-		if err := s.snapshotForTask(ctx, repo, args.Volumes, &at); err != nil {
+		if err := g.snapshot(ctx); err != nil {
 			return nil, err
 		}
 	}
-	repo = repo.Limited(args.Rate)
-	part := func(i int) SnapshotBackup {
-		return SnapshotBackup{Volume: args.Volumes[i], Snapshot: backupSnapshot + at.ID, ID: at.ID, Full: args.Full}
-	}
-	for i := range s.inParts(len(args.Volumes), func(i int) int64 { return s.bytesToCopy(ctx, repo, part(i)) }) {
-		if i < at.Copied {
-			continue
-		}
-		x, err := s.CopySnapshot(ctx, repo, part(i))
-		if err != nil {
-			return nil, err
-		}
-		s.sayCopied(repo, x)
-		at.Copied++
-		if err := run.Commit(ctx, "copy", at); err != nil {
-			return nil, err
-		}
-	}
-	made, err := s.keepBases(ctx, repo, args.Volumes, at.ID)
+	made, err := g.copy(ctx, func(*backup.Index) {})
 	if raw, _ := json.Marshal(made); len(raw) > backupResultSize { // the worker reports an error in encoding it
 		for i := range made {
 			made[i].Settings = nil
 		}
 	}
 	return made, err
-}
-
-// snapshotForTask takes the group snapshot of a backup task, unless an earlier attempt has. The
-// backup's ID is committed first, so that the snapshot is found again.
-func (s BackupService) snapshotForTask(ctx context.Context, repo *backup.Repo, volumes []uint64, at *backupCursor) error {
-	var names []string
-	var used []*backup.Index
-	taken := false
-	for _, id := range volumes {
-		v, err := s.Meta.Volume(ctx, byID(id))
-		if err != nil {
-			return err
-		}
-		l, err := repo.List(ctx, v.Name)
-		if err != nil {
-			return s.outsideCause(err)
-		}
-		taken = taken || snapshotNamed(v, backupSnapshot+at.ID).GetOwner() == s.run.Owner()
-		names, used = append(names, v.Name), slices.Concat(used, l.Complete, l.Running)
-	}
-	if !taken {
-		at.ID = newBackupID(time.Now(), used)
-		if err := s.run.Commit(ctx, "snapshot", at); err != nil {
-			return err
-		}
-		_, err := s.Snapshots().CreateOwned(ctx, backupSnapshot+at.ID, names, s.run.Owner())
-		if status.Of(err) == status.Exists { // another backup was started in the same millisecond
-			return Postpone(err)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return s.run.Commit(ctx, "copy", at)
-}
-
-// keepBases reads back the volumes' backups with this ID, and makes their snapshots the next bases.
-func (s BackupService) keepBases(ctx context.Context, repo *backup.Repo, volumes []uint64, id string) (made []Backup, err error) {
-	for _, volume := range volumes {
-		v, err := s.Meta.Volume(ctx, byID(volume))
-		if err != nil {
-			return nil, err
-		}
-		o, err := s.backupSourceOf(ctx, repo, v)
-		if err != nil {
-			return nil, s.outsideCause(err)
-		}
-		x := withID(o.Complete, id)
-		if x == nil {
-			return nil, status.Errorf(status.NotFound, "backup %s of volume %s was deleted from %s as soon as it was complete: run the backup again", id, v.Name, repo)
-		}
-		if err := s.replaceBases(ctx, repo, o, x); err != nil {
-			return nil, err
-		}
-		made = append(made, ViewBackup(x, true))
-	}
-	return made, nil
 }
 
 // restoreArguments are the arguments of a task of the kind "restore".
@@ -180,7 +88,9 @@ func (r RepoRef) Restore(ctx context.Context, req RestoreBackup) error {
 		if _, err := s.Tasks().Here(notRegistered); err != nil {
 			return err
 		}
-		return s.Restore(ctx, r.Repo, req)
+		req.lost = new(losses)
+		err := s.Restore(ctx, r.Repo, req)
+		return cmp.Or(err, req.lost.report(s.Say, "volume "+req.Name))
 	}
 	if err := req.check(); err != nil {
 		return err
@@ -205,7 +115,7 @@ func (r RepoRef) Restore(ctx context.Context, req RestoreBackup) error {
 	if err != nil {
 		return req.explain(err, was, v)
 	}
-	return s.Tasks().Follow(ctx, t, nil)
+	return s.followRestore(ctx, t, "volume "+req.Name)
 }
 
 // notRegistered is why an operation on a path or an address is not a task.
@@ -219,7 +129,7 @@ func runRestore(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Cursor(&args.From); err != nil {
 		return nil, err
 	}
-	args.Save = func(at RestorePoint) error { return run.Commit(ctx, "copy", at) }
+	args.saveIn(ctx, run)
 	repo, err := run.Repositories().OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
 	if err != nil {
 		return nil, err
@@ -228,14 +138,14 @@ func runRestore(ctx context.Context, run *TaskRun) (any, error) {
 		if err := run.Backups().Restore(ctx, repo, args.RestoreBackup); err != nil {
 			return nil, err
 		}
-		if err := run.Commit(ctx, "restored", nil); err != nil {
+		if err := run.Commit(ctx, "restored", RestorePoint{Lost: args.lost.bounded(lostInCursor)}); err != nil {
 			return nil, err
 		}
 	}
 	if id, err := run.Backups().taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pin
 	}
-	return map[string]string{"volume": args.Name, "backup": args.Backup}, nil
+	return restored{Volume: args.Name, Backup: args.Backup, Lost: args.lost.bounded(lostInResult)}, nil
 }
 
 // taskID returns the name of the session's task in repositories.

@@ -25,6 +25,7 @@ type repoSetup struct {
 	Stored      bool           `json:"stored"` // start from the secrets of the registered row
 	Credentials *S3Credentials `json:"credentials,omitempty"`
 	Passphrase  string         `json:"passphrase,omitempty"`
+	Format      int            `json:"format,omitempty"` // to create it with
 	Create      bool           `json:"create"`
 	NewPhrase   string         `json:"newPhrase,omitempty"` // the recovery phrase to create it with; "" for an unencrypted one
 }
@@ -98,6 +99,9 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 			return nil, err
 		}
 	}
+	if why := repo.Hidden(); why != nil {
+		c.Say("warning: %v", why)
+	}
 	is := repo.Identity()
 	row.Id, row.LockSeconds, secrets.Key = is.ID, units.Seconds(is.Lock), is.Key
 	if err := sealSecrets(ctx, c.Vault, row, secrets); err != nil {
@@ -116,7 +120,8 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 	case err != nil:
 		return nil, err
 	case setup.Create:
-		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock})
+		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock,
+			Format: max(setup.Format, thirdReleaseFormat)})
 	case setup.Stored:
 		return backup.OpenKnown(ctx, b, identityOf(c.row, secrets))
 	}

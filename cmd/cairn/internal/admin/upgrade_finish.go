@@ -5,11 +5,8 @@ package admin
 import (
 	"cmp"
 	"context"
-	"slices"
 
-	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -68,33 +65,4 @@ func (u *upgrader) checkMayFinish(version string, force bool) error {
 		return status.Errorf(status.Conflict, "an upgrade or a rollback has begun on %s, and has not verified it: run `cairn upgrade` again, or add --force; nothing was changed", m)
 	}
 	return nil
-}
-
-// MayDowngrade reports whether the cluster runs, or can return to, a release that refuses the newest
-// format of repositories.
-func (s ClusterService) MayDowngrade(ctx context.Context) (bool, error) {
-	if id, err := s.Backups().clusterUUID(ctx); err != nil || id != "" { // a cluster gets its ID with state version 7
-		return false, err
-	}
-	nodes := s.Meta.Nodes(ctx)
-	isNew := slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.FormatInUse == 1 })
-	id, err := s.Backups().clusterUUID(ctx) // a new cluster may have got it meanwhile
-	return !isNew && id == "" && err == nil, err
-}
-
-// OpenOrCreate opens the repository for a backup. If it is new, it gets a format that the cluster can
-// still read after a downgrade.
-func (s BackupService) OpenOrCreate(ctx context.Context, repo string, p *backup.Passphrase) (*backup.Repo, error) {
-	older, err := s.Cluster().MayDowngrade(ctx)
-	if err != nil {
-		return nil, err
-	}
-	b, err := openBucket(repo, true)
-	if err != nil {
-		return nil, err
-	}
-	if older {
-		return backup.OpenOlder(ctx, b, p)
-	}
-	return backup.Open(ctx, b, true, p)
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
@@ -80,12 +79,12 @@ func (s VMService) dropInterrupted(ctx context.Context, repo *backup.Repo, vm *p
 		}
 	}
 	for _, name := range append(state.VolumesOf(vm), manifestName(vm.Name)) {
-		l, err := repo.List(ctx, name)
+		running, err := repo.Running(ctx, name)
 		if err != nil {
 			return err
 		}
-		for _, x := range l.Running {
-			if x.VM != vm.Name || x.Task != 0 {
+		for _, x := range running {
+			if x.VM != vm.Name || x.Task != 0 || holdsPacks(x) && len(x.Parts) == 0 {
 				continue
 			}
 			s.Say("discarding the incomplete backup %s; a new snapshot replaces it", x.Name())
@@ -123,7 +122,7 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 		}
 		if _, err := s.BackUpSnapshot(ctx, repo.Limited(r.Rate), snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
 			if run.ID() == 0 && ctx.Err() == nil { // a task's snapshot is deleted with the task
-				s.abandonBackup(ctx, repo, snap)
+				s.abandonBackup(ctx, repo, snap, err)
 			}
 			return made, err
 		}
@@ -153,7 +152,7 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 }
 
 // abandonBackup deletes the snapshot and the incomplete parts of a backup that has failed.
-func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot) {
+func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, cause error) {
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if err := s.markSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
@@ -162,7 +161,7 @@ func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *p
 	}
 	id := strings.TrimPrefix(snap.Name, backupSnapshot)
 	for _, m := range snap.Volumes {
-		_ = repo.Drop(ctx, &backup.Index{Volume: m.Name, ID: id}) // the repository may be what failed; the next backup drops it then
+		dropFailed(ctx, repo, m.Name, id, cause)
 	}
 }
 
@@ -181,11 +180,10 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 	if err := repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
 		return nil, err
 	}
-	l, err := repo.List(ctx, manifestName(vm))
-	if err != nil {
+	var err error
+	if *id, err = unusedBackupID(ctx, repo, manifestName(vm)); err != nil {
 		return nil, err
 	}
-	*id = newBackupID(time.Now(), slices.Concat(l.Documents, l.Running))
 	if err := run.Commit(ctx, "snapshot", *id); err != nil {
 		return nil, err
 	}

@@ -57,7 +57,9 @@ func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
 		if _, err := s.Tasks().Here(notRegistered); err != nil {
 			return nil, err
 		}
-		return s.Restore(ctx, r.Repo, req)
+		req.lost = new(losses)
+		vm, err := s.Restore(ctx, r.Repo, req)
+		return vm, cmp.Or(err, req.lost.report(s.Say, "VM "+req.Name))
 	}
 	scope := &pb.TaskScope{Creates: true, Repository: r.Name}
 	var explain func(error) error
@@ -78,7 +80,7 @@ func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
 		return nil, explain(err)
 	}
 	if err == nil {
-		err = s.Tasks().Follow(ctx, t, nil)
+		err = s.Backups().followRestore(ctx, t, "VM "+req.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -117,7 +119,7 @@ func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
 	if err := cmp.Or(run.Arguments(&args), run.Cursor(&args.From)); err != nil {
 		return nil, err
 	}
-	args.Save = func(at RestorePoint) error { return run.Commit(ctx, "copy", at) }
+	args.saveIn(ctx, run)
 	repo, err := run.Repositories().OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
 	if err != nil {
 		return nil, err
@@ -128,7 +130,7 @@ func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
 	if id, err := run.Backups().taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
 	}
-	return map[string]string{"vm": args.Name, "backup": args.Backup}, nil
+	return restored{VM: args.Name, Backup: args.Backup, Lost: args.lost.bounded(lostInResult)}, nil
 }
 
 // vmRestore is a restore of a VM that has been checked.

@@ -98,17 +98,19 @@ type restoreSettings struct {
 	Key    string  `json:"encryptedWith,omitempty" doc:"encrypt the volume; the name of the key that wraps its key, such as default. Default: the original's key"`
 	Plain  bool    `json:"unencrypted,omitempty" doc:"do not encrypt the volume, although the original was"`
 	Tenant *string `json:"tenant,omitempty" doc:"tenant that owns the volume, or an empty string for none. Default: the original's"`
+
+	Salvage bool `json:"salvage,omitempty" doc:"write zeros for what is missing or damaged; the request then fails, but the volume stays"`
 }
 
 func (in restoreSettings) request() admin.RestoreBackup {
-	return admin.RestoreBackup{Backup: in.Backup, Name: in.New, Key: in.Key, Unencrypted: in.Plain, Tenant: in.Tenant}
+	return admin.RestoreBackup{Backup: in.Backup, Name: in.New, Key: in.Key, Unencrypted: in.Plain, Tenant: in.Tenant, Salvage: in.Salvage}
 }
 
 func (in restoreSettings) withFlags(line []string) []string {
 	if line = appendIf(line, in.Key != "", "--encrypt="+in.Key); in.Tenant != nil {
 		line = append(line, "--tenant="+*in.Tenant)
 	}
-	return appendIf(line, in.Plain, "--no-encrypt")
+	return appendIf(appendIf(line, in.Plain, "--no-encrypt"), in.Salvage, "--salvage")
 }
 
 // The repository holds every tenant's backups, so all these operations require cluster-wide access.

@@ -54,7 +54,7 @@ func backupCreate(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 		Long: `Back up volumes to a repository. The volumes may be in use.
 
 The command takes a snapshot and copies what has changed since the snapshot of the previous backup.
-Data that the repository already has is not written again. The snapshot is kept until the next
+Data that is equal in that backup is not written again. The snapshot is kept until the next
 backup. Several volumes are snapshotted at the same instant, and their backups get the same name.
 
 With a registered repository, the cluster runs the backup as a task (see "cairn task"), which continues
@@ -109,17 +109,7 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	if err := s.Backups().CheckRepoArgument(ctx, r.Location); err != nil {
 		return err
 	}
-	r.Open = func() (*backup.Repo, error) {
-		given, err := pass.Get()
-		if err != nil {
-			return nil, err
-		}
-		repo, err := s.Backups().OpenOrCreate(ctx, r.Location, given)
-		if err == nil {
-			admin.WarnOfPlainHTTP(command.Say, repo.Endpoint(), repo.Encrypted())
-		}
-		return repo, err
-	}
+	r.Open = func() (*backup.Repo, error) { return pass.OpenOrCreate(ctx, s, r.Location) }
 	r.Done = func(x *backup.Index) { done(admin.ViewBackup(x, true)) }
 	return s.Backups().Create(ctx, r)
 }
@@ -164,6 +154,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that owns the volume, or '' for none (default: the original's)")
 	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volume, although the original was; a tenant's own key still applies")
 	command.BwlimitFlag(cmd, &r.Rate)
+	command.SalvageFlag(cmd, &r.Salvage)
 	command.EncryptFlag(cmd, &r.Key, command.EncryptUsage)
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), command.Arg(2)))
@@ -286,16 +277,17 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 }
 
 func backupExport(arg *command.RepoArg) *cobra.Command {
-	return command.WithFile(arg.AsOfFlag(&cobra.Command{
+	var salvage bool
+	return command.SalvageFlag(command.WithFile(arg.AsOfFlag(&cobra.Command{
 		Use: "export REPO VOLUME[@BACKUP] FILE", Short: "Export a backup to a raw image file", Args: cobra.ExactArgs(3),
 		Long: `Export a backup to a new, sparse raw image file. Without @BACKUP, the latest backup is exported. With a
 directory or s3://, this command needs no cluster. To restore a backup to a volume, use "cairn backup
 restore".` + command.RepoHelp,
 		Example: "  cairn backup export /mnt/backup db db.raw",
 		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
-			return repo.Export(ctx, args[0], args[1])
+			return repo.Export(ctx, args[0], args[1], salvage)
 		}),
-	}))
+	})), &salvage)
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {

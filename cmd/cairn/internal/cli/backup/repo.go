@@ -13,7 +13,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Repo returns `cairn repo`. It cannot be mounted below `volume backup`, where "repo" could
@@ -56,7 +55,7 @@ func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
 a task that runs alongside backups and restores. This command starts a sweep now.
 
-A sweep that was killed leaves a list that every backup reads, and a lost cluster keeps the data of the
+In format 3 a killed sweep leaves a list that every backup reads. A lost cluster keeps the data of the
 backups that it was restoring. --abandon ends both. Use it only while no other sweep and no
 "cairn backup rm" is running or suspended, on any machine.` + command.RepoHelp,
 		Example: "  cairn repo sweep offsite",
@@ -80,13 +79,14 @@ func repoUpgrade(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var breakLock bool
 	cmd := &cobra.Command{
 		Use: "upgrade REPO", Short: "Upgrade a repository to the newest format", Args: cobra.ExactArgs(1),
-		Long: `Upgrade a repository to format 3, which compresses new data and is needed to register it. Only the
-repository's record is rewritten: existing backups stay readable and incremental. Earlier releases of
-cairn refuse the repository afterwards, and the upgrade cannot be undone.` + command.RepoHelp,
+		Long: `Upgrade a repository to format 4, which needs far fewer requests and uploads less for small changes.
+Existing backups stay restorable. The next backup of each volume writes all its data, so the repository
+needs room for that. Earlier releases of cairn refuse the repository afterwards, and the upgrade cannot
+be undone.` + command.RepoHelp,
 		Example: "  cairn repo upgrade /mnt/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if mayDowngrade(cmd.Context(), c) {
-				return status.Errorf(status.Conflict, "the cluster can still run a release that refuses upgraded repositories: run `cairn upgrade finish` first")
+			if newestFormat(cmd.Context(), c) < backup.CurrentFormat {
+				return admin.ErrMayDowngrade
 			}
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
 		},
@@ -98,13 +98,16 @@ cairn refuse the repository afterwards, and the upgrade cannot be undone.` + com
 // clusterWait limits a question to the cluster by a command that also works without one.
 const clusterWait = 5 * time.Second
 
-// mayDowngrade reports whether a cluster responds and can still run an earlier release.
-func mayDowngrade(ctx context.Context, c *command.Cluster) (may bool) {
+// newestFormat returns the newest format of repositories, or an older one for the sake of a cluster that responds.
+func newestFormat(ctx context.Context, c *command.Cluster) (format int) {
 	err := c.With(ctx, clusterWait, func(ctx context.Context, s *admin.Session) (err error) {
-		may, err = s.Cluster().MayDowngrade(ctx)
+		format, err = s.Cluster().RepositoryFormat(ctx)
 		return err
 	})
-	return err == nil && may
+	if err != nil {
+		return backup.CurrentFormat
+	}
+	return format
 }
 
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
@@ -131,7 +134,7 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 					return err
 				}
 			}
-			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, func() bool { return mayDowngrade(cmd.Context(), c) })
+			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, func() int { return newestFormat(cmd.Context(), c) })
 			if err != nil {
 				return err
 			}
@@ -156,7 +159,7 @@ The backups are not re-encrypted. Anyone who has a copy of the repository and kn
 passphrase can still read it.` + locationHelp,
 		Example: "  cairn repo passphrase /mnt/backup\n  cairn repo passphrase /mnt/backup --passphrase-file old --new-passphrase-file new",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			repo, err := pass.Open(cmd.Context(), args[0], false)
+			repo, err := pass.Open(cmd.Context(), args[0], time.Time{})
 			if err != nil {
 				return err
 			}
@@ -186,7 +189,7 @@ func repoRecovery(pass *command.Passphrase) *cobra.Command {
 accepted wherever a passphrase is required. If you mistype a group of digits, the error names it.` + locationHelp,
 		Example: "  cairn repo recovery /mnt/backup | lpr",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			repo, err := pass.Open(cmd.Context(), args[0], false)
+			repo, err := pass.Open(cmd.Context(), args[0], time.Time{})
 			if err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package command
 import (
 	"context"
 	"os"
+	"time"
 
 	"github.com/spf13/pflag"
 
@@ -37,13 +38,26 @@ func (p *Passphrase) Get() (*backup.Passphrase, error) {
 	return given, nil
 }
 
-// Open opens a repository. If create is set, it creates one that does not exist.
-func (p *Passphrase) Open(ctx context.Context, repo string, create bool) (*backup.Repo, error) {
+// Open opens a repository, as of a time unless that is zero.
+func (p *Passphrase) Open(ctx context.Context, repo string, asOf time.Time) (*backup.Repo, error) {
+	return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
+		return admin.OpenRepoAsOf(ctx, repo, given, asOf)
+	})
+}
+
+// OpenOrCreate opens the repository for a backup, and creates it if it does not exist.
+func (p *Passphrase) OpenOrCreate(ctx context.Context, s *admin.Session, repo string) (*backup.Repo, error) {
+	return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
+		return s.Backups().OpenOrCreate(ctx, repo, given)
+	})
+}
+
+func (p *Passphrase) open(with func(*backup.Passphrase) (*backup.Repo, error)) (*backup.Repo, error) {
 	given, err := p.Get()
 	if err != nil {
 		return nil, err
 	}
-	r, err := admin.OpenRepo(ctx, repo, create, given)
+	r, err := with(given)
 	if err == nil {
 		admin.WarnOfPlainHTTP(Say, r.Endpoint(), r.Encrypted())
 	}

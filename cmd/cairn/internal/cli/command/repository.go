@@ -48,9 +48,7 @@ func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref adm
 			return ref, err
 		}
 	}
-	if ref.Repo, err = a.Passphrase.Open(ctx, arg, false); err == nil && !ref.AsOf.IsZero() {
-		ref.Repo, err = ref.Repo.AsOf(ref.AsOf)
-	}
+	ref.Repo, err = a.Passphrase.Open(ctx, arg, ref.AsOf)
 	return ref, err
 }
 
@@ -97,4 +95,10 @@ func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err 
 func (c *Cluster) Offline() *admin.Session {
 	return &admin.Session{Who: Who(), Say: Say, TaskOptions: admin.TaskOptions{Detach: c.detach},
 		Progress: func(what string, total int64) admin.Progress { return NewBar(what, total) }}
+}
+
+// SalvageFlag adds --salvage to a command that restores or exports a backup.
+func SalvageFlag(cmd *cobra.Command, to *bool) *cobra.Command {
+	cmd.Flags().BoolVar(to, "salvage", false, "write zeros for what is missing or damaged, list those ranges, and fail if there are any")
+	return cmd
 }

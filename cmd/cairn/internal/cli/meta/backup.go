@@ -45,7 +45,7 @@ Use either with "cairn meta restore" when the other nodes' directories are perma
 			save := func(ctx context.Context, s *admin.Session) (err error) {
 				var repo *backup.Repo
 				if keyOf != "" {
-					if repo, err = pass.Open(ctx, keyOf, false); err != nil {
+					if repo, err = pass.Open(ctx, keyOf, time.Time{}); err != nil {
 						return err
 					}
 				}

@@ -57,7 +57,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 					if err := cmp.Or(s.Repositories().CheckNotMistyped(ctx, args[1]), s.Backups().CheckNotUnmounted(args[1], volumes...)); err != nil {
 						return nil, err
 					}
-					return arg.Passphrase.Open(ctx, args[1], true)
+					return arg.Passphrase.OpenOrCreate(ctx, s, args[1])
 				})
 				if err != nil {
 					return err
@@ -164,6 +164,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 	f.StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
 	f.Uint32Var(&r.Replicas, "replicas", 0, "number of replicas of each volume, 1 to 5 (default: as many as the original had)")
 	f.BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volumes, although the originals were; a tenant's own key still applies")
+	command.SalvageFlag(cmd, &r.Salvage)
 	command.EncryptFlag(cmd, &r.Key, "encrypt the volumes; the optional value names the [[key]] that wraps their keys")
 	arg.Passphrase.Register(f)
 	return c.AsTask(arg.AsOfFlag(cmd))
