@@ -44,7 +44,7 @@ func marked(t *testing.T, r *Repo, size int) (xs []*Index, shows [][]byte) {
 		if err := errors.Join(r.Begin(ctx, x), r.Create(ctx, x, base, d.dirty, d, func(int64) {})); err != nil {
 			t.Fatal(err)
 		}
-		if base != nil && int(x.Written) != min(PieceBytes, size) {
+		if base != nil && int(x.Written) != min(int(x.pieceBytes()), size) {
 			t.Fatalf("the second backup wrote %d bytes", x.Written)
 		}
 		base = x

@@ -321,10 +321,10 @@ func TestVerifyAndRestoreReportDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := dir.Put(ctx, formatName, []byte(`{"format":"cairn-backup","version":4}`)); err != nil {
+	if err := dir.Put(ctx, formatName, []byte(`{"format":"cairn-backup","version":5}`)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Init(ctx, dir, InitOptions{Format: attemptFormat}); status.Of(err) != status.Unsupported {
+	if _, err := Open(ctx, dir, true, nil); status.Of(err) != status.Unsupported {
 		t.Fatalf("a version of the future: %v", err)
 	}
 	other := newMemory()

@@ -68,3 +68,15 @@ func TestFullPool(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestBackupDoesNotReadItsWholeHistory(t *testing.T) {
+	v := &pb.Volume{Layers: []*pb.Layer{{Id: 1, Name: "backup-10", State: pb.LayerState_LAYER_STATE_SNAPSHOT}}}
+	all := []string{"10"}
+	for id := uint32(11); id < 50; id++ {
+		all = append(all, fmt.Sprint(id))
+		v.Layers = append(v.Layers, &pb.Layer{Id: id, Name: fmt.Sprint(id), State: pb.LayerState_LAYER_STATE_SNAPSHOT})
+	}
+	if got := fmt.Sprint(relevantBackups(v, append(all, "50"))); got != "[50 49 48 47 10]" {
+		t.Errorf("it reads %s", got)
+	}
+}

@@ -85,7 +85,7 @@ is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
 		},
 	})
 	cmd.Flags().BoolVar(&r.BeginOnly, "begin", false, "only take the snapshot, for programs that freeze the guest's file systems meanwhile")
-	cmd.Flags().BoolVar(&r.Full, "full", false, "read the whole volume, not only the changes")
+	cmd.Flags().BoolVar(&r.Full, "full", false, "back up the whole volume, not only the changes")
 	command.BwlimitFlag(cmd, &r.Rate)
 	breakLockFlag(cmd, &r.BreakLock)
 	return c.AsTask(cmd)
