@@ -23,6 +23,7 @@ var taskKinds = map[string]Role{
 	"restore":    own,
 	"flatten":    own,
 	"rekey":      own,
+	"survey":     own,
 	"sweep":      own,
 	"vm-backup":  own,
 	"vm-restore": own,

@@ -154,8 +154,7 @@ var commands = []command{
 	row[*pb.ResumeTasks]{since: 7, flags: unlimited, handler: (*apply).resumeTasks},
 	row[*pb.AssignTasks]{since: 7, flags: unlimited, handler: (*apply).assignTasks},
 	row[*pb.UpdateTask]{since: 7, flags: anyHost | anyTask | unlimited, handler: (*apply).updateTask},
-	row[*pb.ReportRun]{since: 7, flags: anyHost | anyTask,
-		handler: func(a *apply, op *pb.ReportRun) (*pb.Result, error) { return a.reportRun(a.task.GetId(), op) }},
+	row[*pb.ReportRun]{since: 7, flags: anyHost | anyTask, handler: (*apply).reportOfTask},
 
 	// Repositories and protection policies.
 	row[*pb.PutRepository]{since: 7, handler: (*apply).putRepository},

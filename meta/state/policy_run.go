@@ -49,6 +49,11 @@ func (a *apply) schedulePolicy(op *pb.SchedulePolicy) (*pb.Task, error) {
 	case pb.SchedulePolicy_DRILL:
 		err := a.startDrill(p, r, op)
 		return TaskByID(a.kv, r.Drill.Task), err
+	case pb.SchedulePolicy_VERIFY:
+		if FormatOf(a.kv) >= SurveyFormat {
+			err := a.startVerify(p, r, op)
+			return TaskByID(a.kv, r.Verify.GetTask()), err
+		}
 	case pb.SchedulePolicy_FORGET:
 		a.forgetProtection(r)
 		return nil, nil
@@ -104,7 +109,7 @@ func (a *apply) startPolicyTask(r *pb.Protection, spec *pb.Task) (uint64, error)
 
 // forgetProtection cancels a record's tasks and removes it. Its recovery points stay.
 func (a *apply) forgetProtection(r *pb.Protection) {
-	for _, id := range []uint64{r.Run.Task, r.Drill.Task} {
+	for _, id := range []uint64{r.Run.Task, r.Drill.Task, r.Verify.GetTask()} {
 		if t := TaskByID(a.kv, id); !TaskEnded(t) {
 			a.endTask(t, taskCancelled, "")
 		}
@@ -124,6 +129,8 @@ func (a *apply) policyTaskEnded(t *pb.Task) {
 		a.kv.Delete(drillKey)
 		o.Mismatch = t.State == taskFailed && status.Kind(t.Status) == status.Corrupt
 		policy.EndDrill(r, o, a.policyNow())
+	} else if t.Id == r.Verify.GetTask() {
+		policy.EndVerify(r, o)
 	} else {
 		policy.EndRun(r, o)
 	}
@@ -150,6 +157,9 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 	if r != nil && r.Drill.Task == task {
 		return a.reportDrill(r, op.DamagedBackups), nil
 	}
+	if r != nil && r.Verify.GetTask() == task {
+		return &pb.Result{Protection: r}, nil
+	}
 	if r == nil || r.Run.Task != task {
 		return nil, status.Errorf(status.Fenced, "task %d is not an unfinished run of a policy", task)
 	}
@@ -162,6 +172,7 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 	if op.BackedUp && !policy.BackedUp(p, r) {
 		return nil, status.Errorf(status.Invalid, "task %d reports a backup that it was not to make", task)
 	}
+	a.backupsReported(r, op)
 	expired := policy.ExpiredBackups(p, r, a.clock)
 	for _, sequence := range op.GoneBackups {
 		policy.Drop(r.Backups, sequence, !slices.Contains(expired, policy.Find(r.Backups, sequence)))

@@ -9702,6 +9702,7 @@ type Result struct {
 	DeletedVm     *DeletedVM             `protobuf:"bytes,831,opt,name=deleted_vm,json=deletedVm,proto3" json:"deleted_vm,omitempty"`         // delete_vm, if it can be undeleted
 	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                        // report_run
 	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                                // put_policy, report_run
+	Condition     *RepositoryCondition   `protobuf:"bytes,2650,opt,name=condition,proto3" json:"condition,omitempty"`                         // report_run that begins a survey
 	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
 	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`                               // not stored, so the answer to a retried command has none
 	unknownFields protoimpl.UnknownFields
@@ -9860,6 +9861,13 @@ func (x *Result) GetProtection() *Protection {
 func (x *Result) GetPolicy() *ProtectionPolicy {
 	if x != nil {
 		return x.Policy
+	}
+	return nil
+}
+
+func (x *Result) GetCondition() *RepositoryCondition {
+	if x != nil {
+		return x.Condition
 	}
 	return nil
 }
@@ -14727,7 +14735,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x82\x06\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xc0\x06\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -14751,7 +14759,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"protection\x18\xfa\x06 \x01(\v2\x14.cairn.v1.ProtectionR\n" +
 	"protection\x123\n" +
-	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\x12\"\n" +
+	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\x12<\n" +
+	"\tcondition\x18\xda\x14 \x01(\v2\x1d.cairn.v1.RepositoryConditionR\tcondition\x12\"\n" +
 	"\rformat_in_use\x18\n" +
 	" \x01(\rR\vformatInUse\x12)\n" +
 	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"Z\n" +
@@ -15383,31 +15392,32 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Task)(nil),                 // 198: cairn.v1.Task
 	(*Protection)(nil),           // 199: cairn.v1.Protection
 	(*ProtectionPolicy)(nil),     // 200: cairn.v1.ProtectionPolicy
-	(*Reason)(nil),               // 201: cairn.v1.Reason
-	(*LayersOf)(nil),             // 202: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 203: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 204: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 205: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 206: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 207: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 208: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 209: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 210: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 211: cairn.v1.Network
-	(*Repository)(nil),           // 212: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 213: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 214: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 215: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 216: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 217: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 218: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 219: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 220: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 221: cairn.v1.Paces
-	(*JoinRequest)(nil),          // 222: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 223: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 224: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 225: cairn.v1.ChangeKeyReply
+	(*RepositoryCondition)(nil),  // 201: cairn.v1.RepositoryCondition
+	(*Reason)(nil),               // 202: cairn.v1.Reason
+	(*LayersOf)(nil),             // 203: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 204: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 205: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 206: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 207: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 208: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 209: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 210: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 211: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 212: cairn.v1.Network
+	(*Repository)(nil),           // 213: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 214: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 215: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 216: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 217: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 218: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 219: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 220: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 221: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 222: cairn.v1.Paces
+	(*JoinRequest)(nil),          // 223: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 224: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 225: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 226: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	148, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -15598,119 +15608,120 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	25,  // 185: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
 	199, // 186: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
 	200, // 187: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	201, // 188: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	106, // 189: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	107, // 190: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	108, // 191: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	202, // 192: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	203, // 193: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	105, // 194: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	101, // 195: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	204, // 196: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	205, // 197: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	206, // 198: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	207, // 199: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	160, // 200: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	197, // 201: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 202: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 203: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	116, // 204: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 205: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 206: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	124, // 207: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 208: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 209: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 210: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	208, // 211: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	53,  // 212: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	209, // 213: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	113, // 214: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	210, // 215: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	112, // 216: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	110, // 217: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	195, // 218: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	197, // 219: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	211, // 220: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 221: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 222: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	198, // 223: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	212, // 224: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	213, // 225: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	214, // 226: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	215, // 227: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 228: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	147, // 229: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	10,  // 230: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 231: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 232: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	148, // 233: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	216, // 234: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 235: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 236: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	114, // 237: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 238: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	115, // 239: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	117, // 240: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	117, // 241: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	114, // 242: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	217, // 243: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	118, // 244: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	160, // 245: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	120, // 246: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	218, // 247: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	84,  // 248: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	219, // 249: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	121, // 250: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	117, // 251: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 252: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 253: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	220, // 254: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	195, // 255: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	197, // 256: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	117, // 257: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	160, // 258: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 259: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	221, // 260: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 261: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	124, // 262: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	124, // 263: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 264: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	125, // 265: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	129, // 266: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	127, // 267: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	124, // 268: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	160, // 269: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	31,  // 270: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	104, // 271: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	104, // 272: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	119, // 273: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	123, // 274: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	126, // 275: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	130, // 276: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	131, // 277: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	132, // 278: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	133, // 279: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	222, // 280: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	223, // 281: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	135, // 282: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	102, // 283: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	109, // 284: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	111, // 285: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	122, // 286: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	124, // 287: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	128, // 288: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	134, // 289: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	134, // 290: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	134, // 291: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	134, // 292: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	224, // 293: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	225, // 294: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	136, // 295: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	283, // [283:296] is the sub-list for method output_type
-	270, // [270:283] is the sub-list for method input_type
-	270, // [270:270] is the sub-list for extension type_name
-	270, // [270:270] is the sub-list for extension extendee
-	0,   // [0:270] is the sub-list for field type_name
+	201, // 188: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	202, // 189: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	106, // 190: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	107, // 191: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	108, // 192: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	203, // 193: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	204, // 194: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	105, // 195: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	101, // 196: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	205, // 197: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	206, // 198: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	207, // 199: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	208, // 200: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	160, // 201: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	197, // 202: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 203: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 204: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	116, // 205: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 206: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 207: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	124, // 208: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 209: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 210: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 211: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	209, // 212: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	53,  // 213: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	210, // 214: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	113, // 215: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	211, // 216: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	112, // 217: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	110, // 218: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	195, // 219: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	197, // 220: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	212, // 221: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 222: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 223: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	198, // 224: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	213, // 225: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	214, // 226: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	215, // 227: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	216, // 228: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	125, // 229: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	147, // 230: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	10,  // 231: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 232: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 233: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	148, // 234: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	217, // 235: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 236: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 237: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	114, // 238: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 239: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	115, // 240: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	117, // 241: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	117, // 242: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	114, // 243: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	218, // 244: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	118, // 245: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	160, // 246: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	120, // 247: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	219, // 248: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	84,  // 249: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	220, // 250: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	121, // 251: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	117, // 252: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 253: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 254: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	221, // 255: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	195, // 256: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	197, // 257: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	117, // 258: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	160, // 259: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 260: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	222, // 261: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 262: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	124, // 263: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	124, // 264: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 265: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	125, // 266: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	129, // 267: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	127, // 268: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	124, // 269: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	160, // 270: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	31,  // 271: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	104, // 272: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	104, // 273: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	119, // 274: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	123, // 275: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	126, // 276: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	130, // 277: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	131, // 278: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	132, // 279: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	133, // 280: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	223, // 281: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	224, // 282: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	135, // 283: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	102, // 284: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	109, // 285: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	111, // 286: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	122, // 287: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	124, // 288: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	128, // 289: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	134, // 290: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	134, // 291: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	134, // 292: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	134, // 293: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	225, // 294: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	226, // 295: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	136, // 296: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	284, // [284:297] is the sub-list for method output_type
+	271, // [271:284] is the sub-list for method input_type
+	271, // [271:271] is the sub-list for extension type_name
+	271, // [271:271] is the sub-list for extension extendee
+	0,   // [0:271] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }

@@ -133,7 +133,7 @@ type Backup struct {
 	ClusterID string `json:"clusterId,omitempty"` // the cluster that created it
 	// Settings are absent from the backups of earlier releases.
 	Settings *backup.VolumeSettings `json:"settings,omitempty"`
-	// Damaged says why the backup's index cannot be read. Only its volume and ID are known then.
+	// Damaged says why the backup cannot be restored. If its index is unreadable, only its volume and ID are known.
 	Damaged string `json:"damaged,omitempty"`
 
 	Policy      string   `json:"policy,omitempty"` // the policy that made it
@@ -147,7 +147,7 @@ func (b Backup) Name() string { return ids.SnapshotName(b.Volume, b.ID) }
 // ViewBackup converts a backup to its JSON form.
 func ViewBackup(x *backup.Index, complete bool) Backup {
 	b := Backup{Volume: x.Volume, ID: x.ID, Complete: complete, Created: x.Created().Format(time.RFC3339), SizeBytes: x.SizeBytes, Chunks: len(x.Chunks), Read: x.Read,
-		Written: x.Written, Base: x.Base, Snapshot: x.Snapshot, ClusterID: x.ClusterUUID, Settings: x.Settings, Policy: x.Policy, Tiers: x.Tiers}
+		Written: x.Written, Base: x.Base, Snapshot: x.Snapshot, ClusterID: x.ClusterUUID, Settings: x.Settings, Policy: x.Policy, Tiers: x.Tiers, Damaged: x.Damage}
 	if x.LockedUntilUnix != 0 {
 		b.LockedUntil = time.Unix(x.LockedUntilUnix, 0).UTC().Format(time.RFC3339)
 	}

@@ -138,6 +138,9 @@ func (s RepositoryService) OpenAsOf(ctx context.Context, name string, asOf time.
 		return nil, err
 	}
 	repo, err := openRegistered(ctx, s.Vault, row, asOf)
+	if asOf.IsZero() {
+		s.run.opened = repo
+	}
 	return repo, s.outsideCause(err)
 }
 
@@ -153,7 +156,8 @@ func (s *Session) outsideCause(err error) error {
 	name := s.run.task.Scope.GetRepository()
 	switch cause {
 	case backup.Full:
-		err = fmt.Errorf("repository %s is full: add space, or delete backups and run `cairn repo sweep %[1]s` (%w)", name, err)
+		err = status.Errorf(status.NoSpace, "repository %s is full: if the automatic sweep frees too little, add space, or delete older backups with "+
+			"`cairn backup rm %[1]s VOLUME@BACKUP --force` and run `cairn repo sweep %[1]s` (%w)", name, err)
 	case backup.Denied:
 		err = fmt.Errorf("%w; check the permissions of repository %s, or replace its credentials with `cairn repo set %[2]s --credentials`", err, name)
 	}

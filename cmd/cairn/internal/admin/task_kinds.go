@@ -22,7 +22,9 @@ func taskKinds() map[string]taskFunc {
 		"rekey":      runRekey,
 		"restore":    runRestore,
 		replaceKind:  runStoreReplace,
+		surveyKind:   runSurvey,
 		"sweep":      runSweep,
+		"verify":     runVerify,
 		"vm-backup":  runVMBackup,
 		"vm-restore": runVMRestore,
 	}

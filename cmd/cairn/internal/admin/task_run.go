@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -43,7 +44,8 @@ const (
 // Session is the command's.
 type TaskRun struct {
 	*Session
-	task *pb.Task // as it was when the attempt began
+	task   *pb.Task     // as it was when the attempt began
+	opened *backup.Repo // its repository, once its steps have opened that as it is now
 
 	// sending is held while progress is on its way to the metadata, so that an older cursor cannot
 	// overtake a newer one.
@@ -349,5 +351,7 @@ func (r *TaskRun) runKind(ctx context.Context, kinds map[string]taskFunc) (any, 
 	if f == nil {
 		return nil, Postpone(status.Errorf(status.Unsupported, "this version of cairn has no tasks of kind %q: upgrade host %s", r.task.Kind, r.host))
 	}
-	return f(ctx, r)
+	result, err := f(ctx, r)
+	r.reportRepository(ctx, err)
+	return result, err
 }

@@ -102,9 +102,9 @@ type VMBackup struct {
 	VM        string   `json:"vm"`
 	ID        string   `json:"id"`
 	Created   string   `json:"created,omitempty"` // time of the snapshot
-	Complete  bool     `json:"complete"`          // it has its manifest and all its volumes' backups
+	Complete  bool     `json:"complete"`          // it has its manifest and all its volumes' backups, and no damage
 	Manifest  bool     `json:"manifest"`          // false while the backup is running, or if it was cut short
-	Damaged   string   `json:"damaged,omitempty"` // why the manifest cannot be read
+	Damaged   string   `json:"damaged,omitempty"` // why it cannot be restored
 	Volumes   []string `json:"volumes"`           // their backups, as VOLUME@ID
 	Missing   []string `json:"missing,omitempty"` // backups that the manifest names, but that are deleted or damaged
 	SizeBytes uint64   `json:"sizeBytes"`
@@ -135,13 +135,15 @@ func vmBackupsOf(l backup.Listing) []VMBackup {
 		complete[x.Name()] = complete[x.Name()] || i < len(l.Complete)
 		if b := of(x.VM, x); x.Volume != manifestName(x.VM) && !slices.Contains(b.Volumes, x.Name()) {
 			b.Volumes, b.SizeBytes, b.Written = append(b.Volumes, x.Name()), b.SizeBytes+x.SizeBytes, b.Written+x.Written
+			b.Damaged = cmp.Or(b.Damaged, x.Damage)
 		}
 	}
 	for _, x := range l.Documents {
 		if kind, vm := x.Document(); kind == backup.DocumentVM {
 			b := of(vm, x)
 			b.Missing = slices.DeleteFunc(slices.Clone(x.Parts), func(part string) bool { return complete[part] })
-			b.Manifest, b.Complete = true, len(b.Missing) == 0
+			b.Damaged = cmp.Or(b.Damaged, x.Damage)
+			b.Manifest, b.Complete = true, len(b.Missing) == 0 && b.Damaged == ""
 		}
 	}
 	for _, d := range l.Damaged {
@@ -212,7 +214,7 @@ func (r RepoRef) VMBackups(ctx context.Context, name string) (all []VMBackup, er
 
 // RemoveVMBackups deletes backups of VMs, each given as VM@ID, with the backups of their volumes. If
 // it is interrupted, what is left is listed as incomplete and can be removed in the same way.
-func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, breakLock bool) (err error) {
+func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, o RemoveBackups) (err error) {
 	var parts []string
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	for _, name := range names {
@@ -225,21 +227,23 @@ func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, breakLock 
 		}
 		parts = append(parts, found[0].Volumes...)
 	}
-	var kept []string
+	var e expiry
 	if r.Repo == nil {
-		if kept, err = r.keptByPolicies(ctx, names); err != nil {
+		if e, err = r.expiryOf(ctx, names, o.Force); err != nil {
 			return err
 		}
 	}
 	for _, name := range names {
-		if err := r.Ask(ctx, "expire", expiry{[]string{manifestName(name)}, kept}, new([]*backup.Index)); err != nil && status.Of(err) != status.NotFound {
+		e.Names = []string{manifestName(name)}
+		if err := r.Ask(ctx, "expire", e, new([]*backup.Index)); err != nil && status.Of(err) != status.NotFound {
 			return err
 		}
 	}
 	if len(parts) == 0 {
+		r.noteDeleted(ctx, names)
 		return nil
 	}
-	return r.Remove(ctx, parts, breakLock)
+	return r.Remove(ctx, parts, o)
 }
 
 // ExpireBackup deletes the indexes of a VM's backup, whether or not it is complete, and leaves the data

@@ -104,9 +104,9 @@ func (in setPolicy) command() []string {
 			cmd = append(cmd, []string{"--tenant", "--to", "--backup-at"}[i], *text)
 		}
 	}
-	for i, seconds := range []*int64{in.EverySeconds, in.BackupEverySeconds, in.DrillEverySeconds} {
+	for i, seconds := range []*int64{in.EverySeconds, in.BackupEverySeconds, in.DrillEverySeconds, in.VerifyEverySeconds} {
 		if seconds != nil {
-			cmd = append(cmd, []string{"--every", "--backup-every", "--drill"}[i], units.Span(time.Duration(*seconds)*time.Second))
+			cmd = append(cmd, []string{"--every", "--backup-every", "--drill", "--verify"}[i], units.Span(time.Duration(*seconds)*time.Second))
 		}
 	}
 	for i, on := range []*bool{in.All, in.Metadata, in.Boot} {

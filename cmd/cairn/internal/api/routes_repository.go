@@ -85,6 +85,7 @@ type backupIn struct {
 
 type removeBackup struct {
 	named
+	Force  bool   `json:"-" query:"force" doc:"also if a policy keeps it, unless it is the newest good one; needs the admin role"`
 	Backup string `json:"-" path:"backup" doc:"VOLUME@ID"`
 }
 
@@ -171,9 +172,11 @@ var repositoryOps = []op{
 			return s.Backups().CreateIn(ctx, in.Name, in.Volumes, in.Full, 0)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/backups/{backup}", "removeBackup", "Delete a backup", useRepository,
-		func(in removeBackup) []string { return []string{"backup", "rm", in.Name, in.Backup} },
+		func(in removeBackup) []string {
+			return appendIf([]string{"backup", "rm", in.Name, in.Backup}, in.Force, "--force")
+		},
 		func(ctx context.Context, s *admin.Session, in removeBackup) (none, error) {
-			return none{}, admin.RepoRef{Session: s, Name: in.Name}.Remove(ctx, []string{in.Backup}, false)
+			return none{}, admin.RepoRef{Session: s, Name: in.Name}.Remove(ctx, []string{in.Backup}, admin.RemoveBackups{Force: in.Force})
 		}),
 	mutate(http.MethodPost, "/repositories/{name}/verify", "verifyBackups", "Verify the checksums of backups", useRepository,
 		func(in verifyBackups) []string { return appendIf(in.line("verify"), in.Backup != "", in.Backup) }, verifyRepository),

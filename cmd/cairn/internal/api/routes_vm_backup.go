@@ -24,6 +24,7 @@ type backUpVMTo struct {
 
 type removeVMBackup struct {
 	named
+	Force  bool   `json:"-" query:"force" doc:"also if a policy keeps it, unless it is the newest good one; needs the admin role"`
 	Backup string `json:"-" path:"backup" doc:"VM@ID"`
 }
 
@@ -62,9 +63,11 @@ var vmBackupOps = []op{
 			return s.VMs().BackUp(ctx, admin.BackUpVM{VM: in.VM, Full: in.Full}, in.Name, nil)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/vm-backups/{backup}", "removeVMBackup", "Delete a backup of a VM, with those of its volumes", useRepository,
-		func(in removeVMBackup) []string { return []string{"vm", "backup", "rm", in.Name, in.Backup} },
+		func(in removeVMBackup) []string {
+			return appendIf([]string{"vm", "backup", "rm", in.Name, in.Backup}, in.Force, "--force")
+		},
 		func(ctx context.Context, s *admin.Session, in removeVMBackup) (none, error) {
-			return none{}, admin.RepoRef{Session: s, Name: in.Name}.RemoveVMBackups(ctx, []string{in.Backup}, false)
+			return none{}, admin.RepoRef{Session: s, Name: in.Name}.RemoveVMBackups(ctx, []string{in.Backup}, admin.RemoveBackups{Force: in.Force})
 		}),
 	mutate(http.MethodPost, "/repositories/{name}/vm-restore", "restoreVM", "Restore a backup to a new, stopped VM", startsTask("vm-restore"), restoreVMFrom.command, restoreVM),
 }

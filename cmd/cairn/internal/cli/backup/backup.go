@@ -206,11 +206,13 @@ func ofSeveralClusters(all []admin.Backup) bool {
 }
 
 func backupRow(w admin.Backup) []string {
-	if w.Damaged != "" {
+	if w.Created == "" { // its index is unreadable
 		return []string{w.Name(), "-", "-", "-", "-", "-", "damaged", "-"}
 	}
 	state := "complete"
-	if !w.Complete {
+	if w.Damaged != "" {
+		state = "damaged"
+	} else if !w.Complete {
 		state = "cut short, or running"
 	}
 	return []string{w.Name(), w.Created, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Read), ids.FormatSize(w.Written), units.Dash(w.Base), state, units.Dash(w.ClusterID)}
@@ -230,6 +232,9 @@ func backupShow(arg *command.RepoArg) *cobra.Command {
 				{"read", ids.FormatSize(w.Read)}, {"written", ids.FormatSize(w.Written)}, {"base", units.Dash(w.Base)}, {"snapshot", w.Snapshot}, {"cluster id", units.Dash(w.ClusterID)}}
 			if w.Policy != "" {
 				rows = append(rows, []string{"policy", w.Policy}, []string{"tiers", units.Dash(strings.Join(w.Tiers, ", "))})
+			}
+			if w.Damaged != "" {
+				rows = append(rows, []string{"damaged", w.Damaged})
 			}
 			if w.LockedUntil != "" {
 				rows = append(rows, []string{"locked until", w.LockedUntil})
@@ -291,11 +296,11 @@ restore".` + command.RepoHelp,
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {
-	var breakLock bool
+	var o admin.RemoveBackups
 	cmd := &cobra.Command{
 		Use: "rm REPO [VOLUME@BACKUP…]", Short: "Delete backups and unreferenced data", Args: cobra.MinimumNArgs(1),
 		Long: `Delete backups, in any order. In a registered repository this works while other backups are running,
-and the next sweep frees the space (see "cairn repo sweep"). A backup that a policy keeps is refused.
+and the next sweep frees the space (see "cairn repo sweep"). A backup that a policy keeps needs --force.
 
 With a directory or s3://, the command also deletes all objects that no remaining backup needs, and is
 refused while a backup is running. If you name no backup, it only deletes unreferenced objects, such
@@ -303,9 +308,10 @@ as those left by interrupted backups.` + command.RepoHelp,
 		Example: "  cairn backup rm offsite db@20260102-030405-678",
 		PreRunE: func(_ *cobra.Command, args []string) error { return admin.CheckBackupNames(args[1:]) },
 		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, names []string) error {
-			return repo.Remove(ctx, names, breakLock)
+			return repo.Remove(ctx, names, o)
 		}),
 	}
-	breakLockFlag(cmd, &breakLock)
+	breakLockFlag(cmd, &o.BreakLock)
+	cmd.Flags().BoolVar(&o.Force, "force", false, "also delete backups that a policy keeps, except its newest good one; needs the admin role")
 	return cmd
 }

@@ -106,17 +106,17 @@ func backupState(b admin.VMBackup) string {
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {
-	var breakLock bool
+	var o admin.RemoveBackups
 	cmd := &cobra.Command{
 		Use: "rm REPO VM@BACKUP…", Short: "Delete backups of VMs, with those of their volumes", Args: cobra.MinimumNArgs(2),
 		Example: "  cairn vm backup rm offsite web@20260102-030405-678",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
-				return repo.RemoveVMBackups(ctx, args[1:], breakLock)
+				return repo.RemoveVMBackups(ctx, args[1:], o)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&breakLock, "break-lock", false, breakLockUsage)
+	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, breakLockUsage)
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) {
 		return map[string][]string{"removed": args[1:]}, nil
 	})
