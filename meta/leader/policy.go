@@ -121,6 +121,7 @@ func (t *Term) Protect(now time.Duration) error {
 		w := t.viewPolicies(kv, state.Policies(kv), now)
 		runs, more := w.dueRuns()
 		ops = slices.Concat(w.forgotten(), runs, w.dueDrill())
+		ops = append(ops, w.dueVerifications()...)
 		t.passes = policyPasses{now + w.rest(more), changes}
 	})
 	for _, op := range ops {

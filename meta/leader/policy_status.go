@@ -25,7 +25,7 @@ func (t *Term) Protection(kv state.KV, tenant string, q *pb.PolicyQuery, now tim
 			return nil, nil, state.NoPolicy(name)
 		}
 	}
-	report := &pb.PolicyReport{Paused: state.TasksPaused(kv)}
+	report := &pb.PolicyReport{Paused: state.TasksPaused(kv), Damaged: state.DamagedRepositories(kv, tenant), Surveys: state.FormatOf(kv) >= state.SurveyFormat}
 	if len(policies) == 0 { // a cluster without policies is spared the scan of its volumes
 		return report, nil, nil
 	}
@@ -91,6 +91,9 @@ func (w *policyView) assess(s protected, details, points bool) *pb.ProtectionSta
 	if !details {
 		st.Record = policy.NewRecord(r.Policy, r.Subject, r.SinceClockNs)
 		return st
+	}
+	if s.policy.VerifyEverySeconds == 0 { // a failure would be reported for ever
+		r.Verify = nil
 	}
 	if s.policy.Repository != "" {
 		st.DrillBlocked = w.drillBlocked(s)

@@ -35,8 +35,9 @@ const (
 
 // The kinds of a policy's tasks.
 const (
-	RunKind   = "protect"
-	DrillKind = "drill"
+	RunKind    = "protect"
+	DrillKind  = "drill"
+	VerifyKind = "verify"
 )
 
 // Run is the arguments of a run.
@@ -134,6 +135,8 @@ func checkBackups(p *pb.ProtectionPolicy) error {
 	switch {
 	case p.Repository == "" && needsRepository:
 		return status.Errorf(status.Invalid, "backups, drills and --metadata need a repository: specify one with --to")
+	case p.Repository == "" && p.VerifyEverySeconds != 0:
+		return status.Errorf(status.Invalid, "--verify needs a repository: specify one with --to")
 	case p.Repository == "" && len(p.Keep) == 0:
 		return status.Errorf(status.Invalid, "it keeps nothing: specify --keep for snapshots, or --to and --keep-backups for backups")
 	case p.Repository != "" && len(p.KeepBackups) == 0:
@@ -151,6 +154,8 @@ func checkIntervals(p *pb.ProtectionPolicy) error {
 	switch {
 	case !valid(p.EverySeconds), p.Repository != "" && !valid(p.BackupEverySeconds), p.DrillEverySeconds != 0 && !valid(p.DrillEverySeconds):
 		return status.Errorf(status.Invalid, "--every, --backup-every and --drill must be between %v and 366d", time.Duration(least)*time.Second)
+	case p.VerifyEverySeconds != 0 && !valid(p.VerifyEverySeconds):
+		return status.Errorf(status.Invalid, "--verify must be between %v and 366d", time.Duration(least)*time.Second)
 	case p.BackupEverySeconds%p.EverySeconds != 0:
 		return status.Errorf(status.Invalid, "the time between backups (%v) must be a multiple of --every (%v)", backupEvery(p), every(p))
 	case p.BackupAtSeconds != nil && (*p.BackupAtSeconds >= daySeconds || p.BackupEverySeconds%daySeconds != 0):

@@ -22,7 +22,8 @@ type Worker interface {
 	InUse(*pb.RecoveryPoint) bool
 	// BackUp makes or completes a backup.
 	BackUp(*pb.RecoveryPoint) error
-	// Missing returns those of the complete backups that the repository no longer has.
+	// Missing returns those of the complete backups that the repository no longer has. If the
+	// repository and the points disagree about damage, it first sends a survey to the metadata.
 	Missing([]*pb.RecoveryPoint) ([]*pb.RecoveryPoint, error)
 	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock protects it.
 	Expire(*pb.RecoveryPoint) (locked bool, err error)
@@ -100,7 +101,9 @@ func (s *steps) expireSnapshots() error {
 
 func (s *steps) backUp() error {
 	if point := Find(s.record.Backups, s.record.Sequence); point != nil && !point.Complete {
-		if err := s.BackUp(point); err != nil {
+		if err := s.BackUp(point); status.Of(err) == status.NoSpace {
+			return s.makeRoom(err)
+		} else if err != nil {
 			return err
 		}
 		if err := s.report(&pb.ReportRun{BackedUp: true}); err != nil {
@@ -114,6 +117,19 @@ func (s *steps) backUp() error {
 		return err
 	}
 	return s.expireBackups()
+}
+
+// makeRoom applies the retention although the backup has failed with full, so that a sweep can free
+// space for the next attempt.
+func (s *steps) makeRoom(full error) error {
+	err := s.forgetMissing()
+	if err == nil {
+		err = s.expireBackups()
+	}
+	if err != nil {
+		return fmt.Errorf("%w; expired backups could not be deleted: %s", full, status.Plain(err))
+	}
+	return full
 }
 
 // forgetMissing keeps a backup that was removed or damaged from taking a good one's place in a tier.
@@ -130,10 +146,8 @@ func (s *steps) forgetMissing() error {
 	if slices.Contains(op.GoneBackups, s.record.Sequence) {
 		op.GoneBackups = []uint64{s.record.Sequence}
 	}
-	if len(op.GoneBackups) > 0 {
-		if err := s.report(op); err != nil {
-			return err
-		}
+	if err := s.report(op); err != nil { // also to learn what a survey has changed
+		return err
 	}
 	if Find(s.record.Backups, s.record.Sequence) == nil {
 		return status.Errorf(status.NotFound, "backup %s is no longer in repository %s, or its volume was renamed meanwhile: the next run makes another", s.record.Current.Name, s.record.Repository)

@@ -74,7 +74,9 @@ func (a *apply) protection(name string, s *pb.PolicySubject) *pb.Protection {
 }
 
 func (a *apply) putProtection(r *pb.Protection) {
-	r.Revision++
+	if r.Revision++; !r.NeedsFull {
+		r.Damage = ""
+	}
 	put(a.kv, protectionKey(r.Policy, r.Subject), r)
 }
 

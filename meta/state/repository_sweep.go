@@ -16,6 +16,9 @@ const SweepKind = "sweep"
 const (
 	sweepInterval = 7 * 24 * time.Hour
 	sweepsPerLock = 6 // in a lock period, so that a few failures do not let the newest lock lapse
+
+	// fullSweepGap is the least time between two sweeps of a full repository in which nothing has expired.
+	fullSweepGap = 15 * time.Minute
 )
 
 // SweepTask returns the task that sweeps a repository.
@@ -63,6 +66,31 @@ func (a *apply) sweepRepository(op *pb.SweepRepository) (res *pb.Result, err err
 	return res, nil
 }
 
+// sweepFull starts a sweep of a repository in which a task has run out of space.
+func (a *apply) sweepFull(name string) error {
+	c := conditionOf(a.kv, name)
+	if TasksPaused(a.kv) || c.SweptClockNs != 0 && time.Duration(a.clock-c.SweptClockNs) < fullSweepGap {
+		return nil
+	}
+	if sweeps, _ := tasksOfRepository(a.kv, name); len(sweeps) > 0 {
+		return nil
+	}
+	if _, err := a.startTask(SweepTask(name)); err != nil {
+		return err
+	}
+	c.SweptClockNs = a.clock
+	put(a.kv, conditionKey(name), c)
+	return nil
+}
+
+// backupsDeleted notes that another sweep of a full repository would free space.
+func (a *apply) backupsDeleted(name string) {
+	if c := conditionOf(a.kv, name); c.SweptClockNs != 0 {
+		c.SweptClockNs = 0
+		put(a.kv, conditionKey(name), c)
+	}
+}
+
 // tasksOfRepository returns a repository's unfinished tasks. O(tasks).
 func tasksOfRepository(kv KV, name string) (sweeps, others []*pb.Task) {
 	for _, t := range Tasks(kv) {
@@ -77,8 +105,8 @@ func tasksOfRepository(kv KV, name string) (sweeps, others []*pb.Task) {
 	return sweeps, others
 }
 
-// endRepositoryTasks cancels the sweeps of a repository that is being removed. Any other task
-// prevents the removal.
+// endRepositoryTasks cancels the sweeps of a repository that is being removed, and forgets its condition.
+// Any other task prevents the removal.
 func (a *apply) endRepositoryTasks(name string) error {
 	sweeps, others := tasksOfRepository(a.kv, name)
 	if len(others) > 0 {
@@ -86,6 +114,9 @@ func (a *apply) endRepositoryTasks(name string) error {
 	}
 	for _, t := range sweeps {
 		a.endTask(t, taskCancelled, "repository "+name+" was removed")
+	}
+	if a.kv.Get(conditionKey(name)) != nil {
+		a.kv.Delete(conditionKey(name))
 	}
 	return nil
 }

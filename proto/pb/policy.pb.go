@@ -33,6 +33,7 @@ const (
 	SchedulePolicy_RUN                SchedulePolicy_Action = 1
 	SchedulePolicy_DRILL              SchedulePolicy_Action = 2
 	SchedulePolicy_FORGET             SchedulePolicy_Action = 3 // the subject no longer exists
+	SchedulePolicy_VERIFY             SchedulePolicy_Action = 4 // from state version 8 on
 )
 
 // Enum value maps for SchedulePolicy_Action.
@@ -42,12 +43,14 @@ var (
 		1: "RUN",
 		2: "DRILL",
 		3: "FORGET",
+		4: "VERIFY",
 	}
 	SchedulePolicy_Action_value = map[string]int32{
 		"ACTION_UNSPECIFIED": 0,
 		"RUN":                1,
 		"DRILL":              2,
 		"FORGET":             3,
+		"VERIFY":             4,
 	}
 )
 
@@ -75,7 +78,7 @@ func (x SchedulePolicy_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SchedulePolicy_Action.Descriptor instead.
 func (SchedulePolicy_Action) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_policy_proto_rawDescGZIP(), []int{21, 0}
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type ProtectionPolicy struct {
@@ -92,6 +95,7 @@ type ProtectionPolicy struct {
 	DrillEverySeconds  int64                  `protobuf:"varint,10,opt,name=drill_every_seconds,json=drillEverySeconds,proto3" json:"drill_every_seconds,omitempty"` // 0: only on request
 	Boot               bool                   `protobuf:"varint,11,opt,name=boot,proto3" json:"boot,omitempty"`                                                      // a drill of a VM also boots it
 	Paused             bool                   `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
+	VerifyEverySeconds int64                  `protobuf:"varint,13,opt,name=verify_every_seconds,json=verifyEverySeconds,proto3" json:"verify_every_seconds,omitempty"` // 0: never
 	// Set by the state:
 	Revision       uint64           `protobuf:"varint,20,opt,name=revision,proto3" json:"revision,omitempty"`
 	ChangedClockNs int64            `protobuf:"varint,21,opt,name=changed_clock_ns,json=changedClockNs,proto3" json:"changed_clock_ns,omitempty"`
@@ -212,6 +216,13 @@ func (x *ProtectionPolicy) GetPaused() bool {
 		return x.Paused
 	}
 	return false
+}
+
+func (x *ProtectionPolicy) GetVerifyEverySeconds() int64 {
+	if x != nil {
+		return x.VerifyEverySeconds
+	}
+	return 0
 }
 
 func (x *ProtectionPolicy) GetRevision() uint64 {
@@ -513,10 +524,12 @@ type RecoveryPoint struct {
 	ClockNs       int64                  `protobuf:"varint,4,opt,name=clock_ns,json=clockNs,proto3" json:"clock_ns,omitempty"`
 	Tiers         []string               `protobuf:"bytes,5,rep,name=tiers,proto3" json:"tiers,omitempty"`
 	Complete      bool                   `protobuf:"varint,6,opt,name=complete,proto3" json:"complete,omitempty"` // otherwise it is being made, or its run has failed
-	Bad           bool                   `protobuf:"varint,7,opt,name=bad,proto3" json:"bad,omitempty"`           // a drill found that this backup, or one that it builds on, is wrong
+	Bad           bool                   `protobuf:"varint,7,opt,name=bad,proto3" json:"bad,omitempty"`           // it is damaged, or a drill found that it or its base is wrong
 	Full          bool                   `protobuf:"varint,8,opt,name=full,proto3" json:"full,omitempty"`         // a backup that reads and writes everything
 	Volumes       []uint64               `protobuf:"varint,9,rep,packed,name=volumes,proto3" json:"volumes,omitempty"`
 	StoredAs      string                 `protobuf:"bytes,10,opt,name=stored_as,json=storedAs,proto3" json:"stored_as,omitempty"` // the subject's name at that time
+	Damaged       bool                   `protobuf:"varint,11,opt,name=damaged,proto3" json:"damaged,omitempty"`                  // it is bad because the repository says so, and only for that long
+	Survey        uint64                 `protobuf:"varint,12,opt,name=survey,proto3" json:"survey,omitempty"`                    // surveys up to this number began too early to judge it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -619,6 +632,20 @@ func (x *RecoveryPoint) GetStoredAs() string {
 		return x.StoredAs
 	}
 	return ""
+}
+
+func (x *RecoveryPoint) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
+func (x *RecoveryPoint) GetSurvey() uint64 {
+	if x != nil {
+		return x.Survey
+	}
+	return 0
 }
 
 // PointSeries is a subject's snapshots, or its backups.
@@ -858,13 +885,15 @@ type Protection struct {
 	Repository    string                 `protobuf:"bytes,9,opt,name=repository,proto3" json:"repository,omitempty"` // that holds the backups
 	Backups       *PointSeries           `protobuf:"bytes,10,opt,name=backups,proto3" json:"backups,omitempty"`
 	BackupSlot    *CalendarSlot          `protobuf:"bytes,11,opt,name=backup_slot,json=backupSlot,proto3" json:"backup_slot,omitempty"` // of the latest complete backup
-	NeedsFull     bool                   `protobuf:"varint,12,opt,name=needs_full,json=needsFull,proto3" json:"needs_full,omitempty"`   // a drill found a mismatch, and no full backup has followed yet
+	NeedsFull     bool                   `protobuf:"varint,12,opt,name=needs_full,json=needsFull,proto3" json:"needs_full,omitempty"`   // the newest backup was found bad, and no full backup has followed yet
 	Drill         *PolicyJob             `protobuf:"bytes,13,opt,name=drill,proto3" json:"drill,omitempty"`
 	Drilled       uint64                 `protobuf:"varint,14,opt,name=drilled,proto3" json:"drilled,omitempty"` // sequence of the backup that the latest drill restores or restored
 	Passed        uint64                 `protobuf:"varint,15,opt,name=passed,proto3" json:"passed,omitempty"`   // sequence of the last backup that passed a drill
 	PassedUnixNs  int64                  `protobuf:"varint,16,opt,name=passed_unix_ns,json=passedUnixNs,proto3" json:"passed_unix_ns,omitempty"`
 	PassedClockNs int64                  `protobuf:"varint,17,opt,name=passed_clock_ns,json=passedClockNs,proto3" json:"passed_clock_ns,omitempty"`
 	Current       *PolicyRun             `protobuf:"bytes,18,opt,name=current,proto3" json:"current,omitempty"` // the plan of run.task
+	Verify        *PolicyJob             `protobuf:"bytes,19,opt,name=verify,proto3" json:"verify,omitempty"`   // not set before the first verification
+	Damage        string                 `protobuf:"bytes,20,opt,name=damage,proto3" json:"damage,omitempty"`   // why a survey has set needs_full
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1023,6 +1052,20 @@ func (x *Protection) GetCurrent() *PolicyRun {
 		return x.Current
 	}
 	return nil
+}
+
+func (x *Protection) GetVerify() *PolicyJob {
+	if x != nil {
+		return x.Verify
+	}
+	return nil
+}
+
+func (x *Protection) GetDamage() string {
+	if x != nil {
+		return x.Damage
+	}
+	return ""
 }
 
 // PolicyRun is the leader's plan for one run.
@@ -1425,6 +1468,8 @@ type PolicyReport struct {
 	Unprotected      []string               `protobuf:"bytes,3,rep,name=unprotected,proto3" json:"unprotected,omitempty"` // the first few volumes that no policy selects
 	UnprotectedCount uint64                 `protobuf:"varint,4,opt,name=unprotected_count,json=unprotectedCount,proto3" json:"unprotected_count,omitempty"`
 	Missing          []*MissingName         `protobuf:"bytes,5,rep,name=missing,proto3" json:"missing,omitempty"`
+	Damaged          []*RepositoryCondition `protobuf:"bytes,6,rep,name=damaged,proto3" json:"damaged,omitempty"`  // the repositories that have damaged backups
+	Surveys          bool                   `protobuf:"varint,7,opt,name=surveys,proto3" json:"surveys,omitempty"` // the state version in use has them
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1492,6 +1537,20 @@ func (x *PolicyReport) GetMissing() []*MissingName {
 		return x.Missing
 	}
 	return nil
+}
+
+func (x *PolicyReport) GetDamaged() []*RepositoryCondition {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
+}
+
+func (x *PolicyReport) GetSurveys() bool {
+	if x != nil {
+		return x.Surveys
+	}
+	return false
 }
 
 // MissingName is a volume or VM that a policy names, and that does not exist.
@@ -1707,13 +1766,16 @@ func (x *RequestRun) GetDrill() bool {
 }
 
 // ReportRun is a report of the run or drill that Command.task names. Each part may be repeated.
+// Any task that uses a repository may send survey or repository_full instead.
 type ReportRun struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	SnapshotOf      []uint64               `protobuf:"varint,1,rep,packed,name=snapshot_of,json=snapshotOf,proto3" json:"snapshot_of,omitempty"`                // the snapshot exists on these volumes
 	BackedUp        bool                   `protobuf:"varint,2,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                             // the backup is complete
 	GoneBackups     []uint64               `protobuf:"varint,3,rep,packed,name=gone_backups,json=goneBackups,proto3" json:"gone_backups,omitempty"`             // by sequence: expired, or missing from the repository
 	ExpireSnapshots []uint64               `protobuf:"varint,4,rep,packed,name=expire_snapshots,json=expireSnapshots,proto3" json:"expire_snapshots,omitempty"` // by sequence: delete them unless the retention keeps them
-	DamagedBackups  []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; all that a drill may report
+	DamagedBackups  []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; sent by the drills of release 42b81ef5
+	Survey          *BackupSurvey          `protobuf:"bytes,6,opt,name=survey,proto3" json:"survey,omitempty"`
+	RepositoryFull  bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"` // starts a sweep
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1783,6 +1845,322 @@ func (x *ReportRun) GetDamagedBackups() []uint64 {
 	return nil
 }
 
+func (x *ReportRun) GetSurvey() *BackupSurvey {
+	if x != nil {
+		return x.Survey
+	}
+	return nil
+}
+
+func (x *ReportRun) GetRepositoryFull() bool {
+	if x != nil {
+		return x.RepositoryFull
+	}
+	return false
+}
+
+// BackupSurvey tells the cluster which backups a repository lists as good. A task first sends an empty
+// one, and gets its number in Result.condition. Only then does it read the repository, so that a slow
+// task cannot overrule what a later one has seen.
+type BackupSurvey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Subjects      []*SurveyedBackups     `protobuf:"bytes,2,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	Deleted       bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"` // a user has deleted backups, so recovery points that are absent are forgotten
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupSurvey) Reset() {
+	*x = BackupSurvey{}
+	mi := &file_proto_pb_policy_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSurvey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSurvey) ProtoMessage() {}
+
+func (x *BackupSurvey) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSurvey.ProtoReflect.Descriptor instead.
+func (*BackupSurvey) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *BackupSurvey) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *BackupSurvey) GetSubjects() []*SurveyedBackups {
+	if x != nil {
+		return x.Subjects
+	}
+	return nil
+}
+
+func (x *BackupSurvey) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+// SurveyedBackups has the ids of all complete backups that a repository lists under one name.
+type SurveyedBackups struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Summary       *BackupDamage          `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
+	Good          []string               `protobuf:"bytes,2,rep,name=good,proto3" json:"good,omitempty"`
+	Damaged       []string               `protobuf:"bytes,3,rep,name=damaged,proto3" json:"damaged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SurveyedBackups) Reset() {
+	*x = SurveyedBackups{}
+	mi := &file_proto_pb_policy_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SurveyedBackups) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SurveyedBackups) ProtoMessage() {}
+
+func (x *SurveyedBackups) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SurveyedBackups.ProtoReflect.Descriptor instead.
+func (*SurveyedBackups) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SurveyedBackups) GetSummary() *BackupDamage {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *SurveyedBackups) GetGood() []string {
+	if x != nil {
+		return x.Good
+	}
+	return nil
+}
+
+func (x *SurveyedBackups) GetDamaged() []string {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
+}
+
+// BackupDamage sums up the damaged backups of one volume, VM or cluster's metadata.
+type BackupDamage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`          // in the repository
+	Vm            string                 `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`              // set if they are a VM's
+	Metadata      bool                   `protobuf:"varint,3,opt,name=metadata,proto3" json:"metadata,omitempty"` // they are of this cluster's metadata
+	Tenant        string                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Count         uint32                 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	Id            string                 `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"` // of the newest damaged one
+	Why           string                 `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	Replaced      bool                   `protobuf:"varint,8,opt,name=replaced,proto3" json:"replaced,omitempty"` // a newer backup is good
+	Survey        uint64                 `protobuf:"varint,9,opt,name=survey,proto3" json:"survey,omitempty"`     // set by the state
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupDamage) Reset() {
+	*x = BackupDamage{}
+	mi := &file_proto_pb_policy_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupDamage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupDamage) ProtoMessage() {}
+
+func (x *BackupDamage) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupDamage.ProtoReflect.Descriptor instead.
+func (*BackupDamage) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *BackupDamage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *BackupDamage) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *BackupDamage) GetMetadata() bool {
+	if x != nil {
+		return x.Metadata
+	}
+	return false
+}
+
+func (x *BackupDamage) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *BackupDamage) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *BackupDamage) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BackupDamage) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *BackupDamage) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
+func (x *BackupDamage) GetSurvey() uint64 {
+	if x != nil {
+		return x.Survey
+	}
+	return 0
+}
+
+// RepositoryCondition is what tasks have reported about a registered repository.
+type RepositoryCondition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Repository    string                 `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	Damage        []*BackupDamage        `protobuf:"bytes,2,rep,name=damage,proto3" json:"damage,omitempty"`
+	Survey        uint64                 `protobuf:"varint,3,opt,name=survey,proto3" json:"survey,omitempty"`                                   // only in Result: the number of the survey that has begun
+	SweptClockNs  int64                  `protobuf:"varint,4,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"` // when it was last swept because it was full; 0 if backups have expired since
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepositoryCondition) Reset() {
+	*x = RepositoryCondition{}
+	mi := &file_proto_pb_policy_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepositoryCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepositoryCondition) ProtoMessage() {}
+
+func (x *RepositoryCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepositoryCondition.ProtoReflect.Descriptor instead.
+func (*RepositoryCondition) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *RepositoryCondition) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *RepositoryCondition) GetDamage() []*BackupDamage {
+	if x != nil {
+		return x.Damage
+	}
+	return nil
+}
+
+func (x *RepositoryCondition) GetSurvey() uint64 {
+	if x != nil {
+		return x.Survey
+	}
+	return 0
+}
+
+func (x *RepositoryCondition) GetSweptClockNs() int64 {
+	if x != nil {
+		return x.SweptClockNs
+	}
+	return 0
+}
+
 // SchedulePolicy is a decision of the leader; compare-and-set on the revisions.
 type SchedulePolicy struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1802,7 +2180,7 @@ type SchedulePolicy struct {
 
 func (x *SchedulePolicy) Reset() {
 	*x = SchedulePolicy{}
-	mi := &file_proto_pb_policy_proto_msgTypes[21]
+	mi := &file_proto_pb_policy_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +2192,7 @@ func (x *SchedulePolicy) String() string {
 func (*SchedulePolicy) ProtoMessage() {}
 
 func (x *SchedulePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_policy_proto_msgTypes[21]
+	mi := &file_proto_pb_policy_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +2205,7 @@ func (x *SchedulePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePolicy.ProtoReflect.Descriptor instead.
 func (*SchedulePolicy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_policy_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SchedulePolicy) GetAction() SchedulePolicy_Action {
@@ -1904,7 +2282,7 @@ var File_proto_pb_policy_proto protoreflect.FileDescriptor
 
 const file_proto_pb_policy_proto_rawDesc = "" +
 	"\n" +
-	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\"\x8a\x06\n" +
+	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\x1a\x16proto/pb/version.proto\"\xc2\x06\n" +
 	"\x10ProtectionPolicy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x124\n" +
@@ -1920,7 +2298,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x13drill_every_seconds\x18\n" +
 	" \x01(\x03R\x11drillEverySeconds\x12\x12\n" +
 	"\x04boot\x18\v \x01(\bR\x04boot\x12\x16\n" +
-	"\x06paused\x18\f \x01(\bR\x06paused\x12\x1a\n" +
+	"\x06paused\x18\f \x01(\bR\x06paused\x126\n" +
+	"\x14verify_every_seconds\x18\r \x01(\x03B\x04\xe8\xf0\x1b\bR\x12verifyEverySeconds\x12\x1a\n" +
 	"\brevision\x18\x14 \x01(\x04R\brevision\x12(\n" +
 	"\x10changed_clock_ns\x18\x15 \x01(\x03R\x0echangedClockNs\x121\n" +
 	"\x06former\x18\x16 \x01(\v2\x19.cairn.v1.FormerRetentionR\x06former\x1a7\n" +
@@ -1958,7 +2337,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\bmetadata\x18\x04 \x01(\bR\bmetadata\"A\n" +
 	"\fCalendarSlot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x12R\x06number\x12\x19\n" +
-	"\bclock_ns\x18\x02 \x01(\x03R\aclockNs\"\x82\x02\n" +
+	"\bclock_ns\x18\x02 \x01(\x03R\aclockNs\"\xb4\x02\n" +
 	"\rRecoveryPoint\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
@@ -1970,7 +2349,9 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x04full\x18\b \x01(\bR\x04full\x12\x18\n" +
 	"\avolumes\x18\t \x03(\x04R\avolumes\x12\x1b\n" +
 	"\tstored_as\x18\n" +
-	" \x01(\tR\bstoredAs\"\xc8\x01\n" +
+	" \x01(\tR\bstoredAs\x12\x18\n" +
+	"\adamaged\x18\v \x01(\bR\adamaged\x12\x16\n" +
+	"\x06survey\x18\f \x01(\x04R\x06survey\"\xc8\x01\n" +
 	"\vPointSeries\x12/\n" +
 	"\x06points\x18\x01 \x03(\v2\x17.cairn.v1.RecoveryPointR\x06points\x126\n" +
 	"\x05tiers\x18\x02 \x03(\v2 .cairn.v1.PointSeries.TiersEntryR\x05tiers\x1aP\n" +
@@ -1991,7 +2372,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\trequested\x18\x03 \x01(\bR\trequested\x12+\n" +
 	"\x04last\x18\x04 \x01(\v2\x17.cairn.v1.PolicyOutcomeR\x04last\x12\x14\n" +
 	"\x05ended\x18\x05 \x01(\x04R\x05ended\x12(\n" +
-	"\x10started_clock_ns\x18\x06 \x01(\x03R\x0estartedClockNs\"\xac\x05\n" +
+	"\x10started_clock_ns\x18\x06 \x01(\x03R\x0estartedClockNs\"\xf1\x05\n" +
 	"\n" +
 	"Protection\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x121\n" +
@@ -2016,7 +2397,9 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x06passed\x18\x0f \x01(\x04R\x06passed\x12$\n" +
 	"\x0epassed_unix_ns\x18\x10 \x01(\x03R\fpassedUnixNs\x12&\n" +
 	"\x0fpassed_clock_ns\x18\x11 \x01(\x03R\rpassedClockNs\x12-\n" +
-	"\acurrent\x18\x12 \x01(\v2\x13.cairn.v1.PolicyRunR\acurrent\"\x96\x01\n" +
+	"\acurrent\x18\x12 \x01(\v2\x13.cairn.v1.PolicyRunR\acurrent\x12+\n" +
+	"\x06verify\x18\x13 \x01(\v2\x13.cairn.v1.PolicyJobR\x06verify\x12\x16\n" +
+	"\x06damage\x18\x14 \x01(\tR\x06damage\"\x96\x01\n" +
 	"\tPolicyRun\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tstored_as\x18\x02 \x01(\tR\bstoredAs\x12\x18\n" +
@@ -2049,13 +2432,15 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\vPolicyQuery\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vwith_points\x18\x02 \x01(\bR\n" +
-	"withPoints\"\xde\x01\n" +
+	"withPoints\"\xb1\x02\n" +
 	"\fPolicyReport\x126\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1a.cairn.v1.ProtectionPolicyR\bpolicies\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\x12 \n" +
 	"\vunprotected\x18\x03 \x03(\tR\vunprotected\x12+\n" +
 	"\x11unprotected_count\x18\x04 \x01(\x04R\x10unprotectedCount\x12/\n" +
-	"\amissing\x18\x05 \x03(\v2\x15.cairn.v1.MissingNameR\amissing\"I\n" +
+	"\amissing\x18\x05 \x03(\v2\x15.cairn.v1.MissingNameR\amissing\x127\n" +
+	"\adamaged\x18\x06 \x03(\v2\x1d.cairn.v1.RepositoryConditionR\adamaged\x12\x18\n" +
+	"\asurveys\x18\a \x01(\bR\asurveys\"I\n" +
 	"\vMissingName\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -2068,14 +2453,41 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"RequestRun\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x123\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x17.cairn.v1.PolicySubjectR\bsubjects\x12\x14\n" +
-	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xc0\x01\n" +
+	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xa5\x02\n" +
 	"\tReportRun\x12\x1f\n" +
 	"\vsnapshot_of\x18\x01 \x03(\x04R\n" +
 	"snapshotOf\x12\x1b\n" +
 	"\tbacked_up\x18\x02 \x01(\bR\bbackedUp\x12!\n" +
 	"\fgone_backups\x18\x03 \x03(\x04R\vgoneBackups\x12)\n" +
 	"\x10expire_snapshots\x18\x04 \x03(\x04R\x0fexpireSnapshots\x12'\n" +
-	"\x0fdamaged_backups\x18\x05 \x03(\x04R\x0edamagedBackups\"\xb0\x03\n" +
+	"\x0fdamaged_backups\x18\x05 \x03(\x04R\x0edamagedBackups\x124\n" +
+	"\x06survey\x18\x06 \x01(\v2\x16.cairn.v1.BackupSurveyB\x04\xe8\xf0\x1b\bR\x06survey\x12-\n" +
+	"\x0frepository_full\x18\a \x01(\bB\x04\xe8\xf0\x1b\bR\x0erepositoryFull\"w\n" +
+	"\fBackupSurvey\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x125\n" +
+	"\bsubjects\x18\x02 \x03(\v2\x19.cairn.v1.SurveyedBackupsR\bsubjects\x12\x18\n" +
+	"\adeleted\x18\x03 \x01(\bR\adeleted\"q\n" +
+	"\x0fSurveyedBackups\x120\n" +
+	"\asummary\x18\x01 \x01(\v2\x16.cairn.v1.BackupDamageR\asummary\x12\x12\n" +
+	"\x04good\x18\x02 \x03(\tR\x04good\x12\x18\n" +
+	"\adamaged\x18\x03 \x03(\tR\adamaged\"\xd2\x01\n" +
+	"\fBackupDamage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x1a\n" +
+	"\bmetadata\x18\x03 \x01(\bR\bmetadata\x12\x16\n" +
+	"\x06tenant\x18\x04 \x01(\tR\x06tenant\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\x12\x0e\n" +
+	"\x02id\x18\x06 \x01(\tR\x02id\x12\x10\n" +
+	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
+	"\breplaced\x18\b \x01(\bR\breplaced\x12\x16\n" +
+	"\x06survey\x18\t \x01(\x04R\x06survey\"\xa3\x01\n" +
+	"\x13RepositoryCondition\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12.\n" +
+	"\x06damage\x18\x02 \x03(\v2\x16.cairn.v1.BackupDamageR\x06damage\x12\x16\n" +
+	"\x06survey\x18\x03 \x01(\x04R\x06survey\x12$\n" +
+	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\"\xbc\x03\n" +
 	"\x0eSchedulePolicy\x127\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1f.cairn.v1.SchedulePolicy.ActionR\x06action\x12\x16\n" +
 	"\x06policy\x18\x02 \x01(\tR\x06policy\x12'\n" +
@@ -2087,13 +2499,15 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x03run\x18\b \x01(\v2\x13.cairn.v1.PolicyRunR\x03run\x12\x14\n" +
 	"\x05point\x18\t \x01(\x04R\x05point\x12\x1a\n" +
 	"\breplaces\x18\n" +
-	" \x01(\x04R\breplaces\"@\n" +
+	" \x01(\x04R\breplaces\"L\n" +
 	"\x06Action\x12\x16\n" +
 	"\x12ACTION_UNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03RUN\x10\x01\x12\t\n" +
 	"\x05DRILL\x10\x02\x12\n" +
 	"\n" +
-	"\x06FORGET\x10\x03B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x06FORGET\x10\x03\x12\n" +
+	"\n" +
+	"\x06VERIFY\x10\x04B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_policy_proto_rawDescOnce sync.Once
@@ -2108,49 +2522,53 @@ func file_proto_pb_policy_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_policy_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_proto_pb_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_proto_pb_policy_proto_goTypes = []any{
-	(SchedulePolicy_Action)(0), // 0: cairn.v1.SchedulePolicy.Action
-	(*ProtectionPolicy)(nil),   // 1: cairn.v1.ProtectionPolicy
-	(*PolicySelector)(nil),     // 2: cairn.v1.PolicySelector
-	(*FormerRetention)(nil),    // 3: cairn.v1.FormerRetention
-	(*PolicySubject)(nil),      // 4: cairn.v1.PolicySubject
-	(*CalendarSlot)(nil),       // 5: cairn.v1.CalendarSlot
-	(*RecoveryPoint)(nil),      // 6: cairn.v1.RecoveryPoint
-	(*PointSeries)(nil),        // 7: cairn.v1.PointSeries
-	(*PolicyOutcome)(nil),      // 8: cairn.v1.PolicyOutcome
-	(*PolicyJob)(nil),          // 9: cairn.v1.PolicyJob
-	(*Protection)(nil),         // 10: cairn.v1.Protection
-	(*PolicyRun)(nil),          // 11: cairn.v1.PolicyRun
-	(*ProtectionStatus)(nil),   // 12: cairn.v1.ProtectionStatus
-	(*PointAge)(nil),           // 13: cairn.v1.PointAge
-	(*ProtectedVolume)(nil),    // 14: cairn.v1.ProtectedVolume
-	(*PolicyQuery)(nil),        // 15: cairn.v1.PolicyQuery
-	(*PolicyReport)(nil),       // 16: cairn.v1.PolicyReport
-	(*MissingName)(nil),        // 17: cairn.v1.MissingName
-	(*PutPolicy)(nil),          // 18: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),       // 19: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),         // 20: cairn.v1.RequestRun
-	(*ReportRun)(nil),          // 21: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),     // 22: cairn.v1.SchedulePolicy
-	nil,                        // 23: cairn.v1.ProtectionPolicy.KeepEntry
-	nil,                        // 24: cairn.v1.ProtectionPolicy.KeepBackupsEntry
-	nil,                        // 25: cairn.v1.PolicySelector.TagsEntry
-	nil,                        // 26: cairn.v1.FormerRetention.KeepEntry
-	nil,                        // 27: cairn.v1.FormerRetention.KeepBackupsEntry
-	nil,                        // 28: cairn.v1.PointSeries.TiersEntry
-	(*Task)(nil),               // 29: cairn.v1.Task
+	(SchedulePolicy_Action)(0),  // 0: cairn.v1.SchedulePolicy.Action
+	(*ProtectionPolicy)(nil),    // 1: cairn.v1.ProtectionPolicy
+	(*PolicySelector)(nil),      // 2: cairn.v1.PolicySelector
+	(*FormerRetention)(nil),     // 3: cairn.v1.FormerRetention
+	(*PolicySubject)(nil),       // 4: cairn.v1.PolicySubject
+	(*CalendarSlot)(nil),        // 5: cairn.v1.CalendarSlot
+	(*RecoveryPoint)(nil),       // 6: cairn.v1.RecoveryPoint
+	(*PointSeries)(nil),         // 7: cairn.v1.PointSeries
+	(*PolicyOutcome)(nil),       // 8: cairn.v1.PolicyOutcome
+	(*PolicyJob)(nil),           // 9: cairn.v1.PolicyJob
+	(*Protection)(nil),          // 10: cairn.v1.Protection
+	(*PolicyRun)(nil),           // 11: cairn.v1.PolicyRun
+	(*ProtectionStatus)(nil),    // 12: cairn.v1.ProtectionStatus
+	(*PointAge)(nil),            // 13: cairn.v1.PointAge
+	(*ProtectedVolume)(nil),     // 14: cairn.v1.ProtectedVolume
+	(*PolicyQuery)(nil),         // 15: cairn.v1.PolicyQuery
+	(*PolicyReport)(nil),        // 16: cairn.v1.PolicyReport
+	(*MissingName)(nil),         // 17: cairn.v1.MissingName
+	(*PutPolicy)(nil),           // 18: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 19: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),          // 20: cairn.v1.RequestRun
+	(*ReportRun)(nil),           // 21: cairn.v1.ReportRun
+	(*BackupSurvey)(nil),        // 22: cairn.v1.BackupSurvey
+	(*SurveyedBackups)(nil),     // 23: cairn.v1.SurveyedBackups
+	(*BackupDamage)(nil),        // 24: cairn.v1.BackupDamage
+	(*RepositoryCondition)(nil), // 25: cairn.v1.RepositoryCondition
+	(*SchedulePolicy)(nil),      // 26: cairn.v1.SchedulePolicy
+	nil,                         // 27: cairn.v1.ProtectionPolicy.KeepEntry
+	nil,                         // 28: cairn.v1.ProtectionPolicy.KeepBackupsEntry
+	nil,                         // 29: cairn.v1.PolicySelector.TagsEntry
+	nil,                         // 30: cairn.v1.FormerRetention.KeepEntry
+	nil,                         // 31: cairn.v1.FormerRetention.KeepBackupsEntry
+	nil,                         // 32: cairn.v1.PointSeries.TiersEntry
+	(*Task)(nil),                // 33: cairn.v1.Task
 }
 var file_proto_pb_policy_proto_depIdxs = []int32{
 	2,  // 0: cairn.v1.ProtectionPolicy.selector:type_name -> cairn.v1.PolicySelector
-	23, // 1: cairn.v1.ProtectionPolicy.keep:type_name -> cairn.v1.ProtectionPolicy.KeepEntry
-	24, // 2: cairn.v1.ProtectionPolicy.keep_backups:type_name -> cairn.v1.ProtectionPolicy.KeepBackupsEntry
+	27, // 1: cairn.v1.ProtectionPolicy.keep:type_name -> cairn.v1.ProtectionPolicy.KeepEntry
+	28, // 2: cairn.v1.ProtectionPolicy.keep_backups:type_name -> cairn.v1.ProtectionPolicy.KeepBackupsEntry
 	3,  // 3: cairn.v1.ProtectionPolicy.former:type_name -> cairn.v1.FormerRetention
-	25, // 4: cairn.v1.PolicySelector.tags:type_name -> cairn.v1.PolicySelector.TagsEntry
-	26, // 5: cairn.v1.FormerRetention.keep:type_name -> cairn.v1.FormerRetention.KeepEntry
-	27, // 6: cairn.v1.FormerRetention.keep_backups:type_name -> cairn.v1.FormerRetention.KeepBackupsEntry
+	29, // 4: cairn.v1.PolicySelector.tags:type_name -> cairn.v1.PolicySelector.TagsEntry
+	30, // 5: cairn.v1.FormerRetention.keep:type_name -> cairn.v1.FormerRetention.KeepEntry
+	31, // 6: cairn.v1.FormerRetention.keep_backups:type_name -> cairn.v1.FormerRetention.KeepBackupsEntry
 	6,  // 7: cairn.v1.PointSeries.points:type_name -> cairn.v1.RecoveryPoint
-	28, // 8: cairn.v1.PointSeries.tiers:type_name -> cairn.v1.PointSeries.TiersEntry
+	32, // 8: cairn.v1.PointSeries.tiers:type_name -> cairn.v1.PointSeries.TiersEntry
 	5,  // 9: cairn.v1.PolicyJob.slot:type_name -> cairn.v1.CalendarSlot
 	8,  // 10: cairn.v1.PolicyJob.last:type_name -> cairn.v1.PolicyOutcome
 	4,  // 11: cairn.v1.Protection.subject:type_name -> cairn.v1.PolicySubject
@@ -2160,26 +2578,32 @@ var file_proto_pb_policy_proto_depIdxs = []int32{
 	5,  // 15: cairn.v1.Protection.backup_slot:type_name -> cairn.v1.CalendarSlot
 	9,  // 16: cairn.v1.Protection.drill:type_name -> cairn.v1.PolicyJob
 	11, // 17: cairn.v1.Protection.current:type_name -> cairn.v1.PolicyRun
-	10, // 18: cairn.v1.ProtectionStatus.record:type_name -> cairn.v1.Protection
-	14, // 19: cairn.v1.ProtectionStatus.volumes:type_name -> cairn.v1.ProtectedVolume
-	13, // 20: cairn.v1.ProtectionStatus.snapshot:type_name -> cairn.v1.PointAge
-	13, // 21: cairn.v1.ProtectionStatus.backup:type_name -> cairn.v1.PointAge
-	13, // 22: cairn.v1.ProtectedVolume.snapshot:type_name -> cairn.v1.PointAge
-	13, // 23: cairn.v1.ProtectedVolume.backup:type_name -> cairn.v1.PointAge
-	1,  // 24: cairn.v1.PolicyReport.policies:type_name -> cairn.v1.ProtectionPolicy
-	17, // 25: cairn.v1.PolicyReport.missing:type_name -> cairn.v1.MissingName
-	1,  // 26: cairn.v1.PutPolicy.policy:type_name -> cairn.v1.ProtectionPolicy
-	4,  // 27: cairn.v1.RequestRun.subjects:type_name -> cairn.v1.PolicySubject
-	0,  // 28: cairn.v1.SchedulePolicy.action:type_name -> cairn.v1.SchedulePolicy.Action
-	4,  // 29: cairn.v1.SchedulePolicy.subject:type_name -> cairn.v1.PolicySubject
-	29, // 30: cairn.v1.SchedulePolicy.task:type_name -> cairn.v1.Task
-	11, // 31: cairn.v1.SchedulePolicy.run:type_name -> cairn.v1.PolicyRun
-	5,  // 32: cairn.v1.PointSeries.TiersEntry.value:type_name -> cairn.v1.CalendarSlot
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	9,  // 18: cairn.v1.Protection.verify:type_name -> cairn.v1.PolicyJob
+	10, // 19: cairn.v1.ProtectionStatus.record:type_name -> cairn.v1.Protection
+	14, // 20: cairn.v1.ProtectionStatus.volumes:type_name -> cairn.v1.ProtectedVolume
+	13, // 21: cairn.v1.ProtectionStatus.snapshot:type_name -> cairn.v1.PointAge
+	13, // 22: cairn.v1.ProtectionStatus.backup:type_name -> cairn.v1.PointAge
+	13, // 23: cairn.v1.ProtectedVolume.snapshot:type_name -> cairn.v1.PointAge
+	13, // 24: cairn.v1.ProtectedVolume.backup:type_name -> cairn.v1.PointAge
+	1,  // 25: cairn.v1.PolicyReport.policies:type_name -> cairn.v1.ProtectionPolicy
+	17, // 26: cairn.v1.PolicyReport.missing:type_name -> cairn.v1.MissingName
+	25, // 27: cairn.v1.PolicyReport.damaged:type_name -> cairn.v1.RepositoryCondition
+	1,  // 28: cairn.v1.PutPolicy.policy:type_name -> cairn.v1.ProtectionPolicy
+	4,  // 29: cairn.v1.RequestRun.subjects:type_name -> cairn.v1.PolicySubject
+	22, // 30: cairn.v1.ReportRun.survey:type_name -> cairn.v1.BackupSurvey
+	23, // 31: cairn.v1.BackupSurvey.subjects:type_name -> cairn.v1.SurveyedBackups
+	24, // 32: cairn.v1.SurveyedBackups.summary:type_name -> cairn.v1.BackupDamage
+	24, // 33: cairn.v1.RepositoryCondition.damage:type_name -> cairn.v1.BackupDamage
+	0,  // 34: cairn.v1.SchedulePolicy.action:type_name -> cairn.v1.SchedulePolicy.Action
+	4,  // 35: cairn.v1.SchedulePolicy.subject:type_name -> cairn.v1.PolicySubject
+	33, // 36: cairn.v1.SchedulePolicy.task:type_name -> cairn.v1.Task
+	11, // 37: cairn.v1.SchedulePolicy.run:type_name -> cairn.v1.PolicyRun
+	5,  // 38: cairn.v1.PointSeries.TiersEntry.value:type_name -> cairn.v1.CalendarSlot
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_policy_proto_init() }
@@ -2188,6 +2612,7 @@ func file_proto_pb_policy_proto_init() {
 		return
 	}
 	file_proto_pb_task_proto_init()
+	file_proto_pb_version_proto_init()
 	file_proto_pb_policy_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2195,7 +2620,7 @@ func file_proto_pb_policy_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_policy_proto_rawDesc), len(file_proto_pb_policy_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
