@@ -272,7 +272,7 @@ groups:
         expr: cairn_policy_subjects{state="bad_backup"} > 0
         labels: {severity: critical}
         annotations:
-          summary: A restore drill of policy {{ $labels.policy }} has found a wrong backup.
+          summary: A backup of policy {{ $labels.policy }} is damaged or wrong.
           description: That backup and the later ones cannot be trusted. The next backup reads and writes everything.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnbackupwrong
       - alert: CairnDrillFailed

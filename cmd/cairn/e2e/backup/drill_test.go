@@ -49,6 +49,10 @@ func TestDrillFindsABackupThatLacksChanges(t *testing.T) {
 	if r := n.Cairn("protect", "drill", "prod"); r.Status != testkit.ExitFailed || !strings.Contains(r.Err, "differs from its snapshot: byte 0 ") {
 		t.Fatalf("the drill of a wrong backup: %+v", r)
 	}
+	if b := testkit.Decode[admin.Backup](t, n.OK("backup", "show", n.Beside("repo"), "db", "-o", "json")); !strings.Contains(b.Damaged, "differs") {
+		t.Errorf("the repository lacks the verdict: %+v", b)
+	}
+	n.Cairn("backup", "verify", "nas") // right checksums do not overrule it
 	n.AwaitStatus(2, "differs from its snapshot")
 	drill := n.AwaitFinding("backup-bad", "the next backup").Command("protect drill")
 
@@ -79,9 +83,8 @@ func TestDrillMarksOlderBackupsThatShareADamagedObject(t *testing.T) {
 	intact := objects()
 	n.WriteTo("db", 1)
 	n.WriteTo("os", 1)
-	n.OK("protect", "run", "prod", "db")
+	n.OK("protect", "run", "prod")
 	shared := slices.DeleteFunc(objects(), func(path string) bool { return slices.Contains(intact, path) })
-	n.OK("protect", "run", "prod", "web")
 	n.OK("protect", "run", "prod")
 	for _, path := range shared {
 		n.Must(os.Remove(path))

@@ -7,6 +7,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -83,9 +84,20 @@ func errNoBackup(repo, name string) error {
 	return status.Errorf(status.NotFound, "%s has no backup %s: list backups with `cairn backup ls %s`", repo, name, ids.ShellWord(repo))
 }
 
-// list lists the backups of a volume, or of all volumes, that the caller may see.
+// listingNotice is the number of indexes after which a listing says how far it is.
+const listingNotice = 2000
+
+// list returns summaries of the backups of a volume, or of all volumes, that the caller may see.
 func (c *repoCall) list(ctx context.Context, volume string) (backup.Listing, error) {
-	l, err := c.repo.List(ctx, volume)
+	var read atomic.Int64
+	return c.visible(c.repo.Summaries(ctx, volume, func() {
+		if n := read.Add(1); n%listingNotice == 0 {
+			c.Say("%d backups listed so far", n)
+		}
+	}))
+}
+
+func (c *repoCall) visible(l backup.Listing, err error) (backup.Listing, error) {
 	if tenant := c.row.GetTenant(); tenant != "" {
 		for _, xs := range []*[]*backup.Index{&l.Complete, &l.Running, &l.Documents} {
 			*xs = slices.DeleteFunc(*xs, func(x *backup.Index) bool { return !ofTenant(tenant, x) })
@@ -180,6 +192,19 @@ type verified struct {
 	Damaged []string `json:"damaged"` // the backups whose index is unreadable; the last entries of Bad
 	// Lacking names the backups of VMs that lack a volume, as VM@ID. Each has one entry in Bad.
 	Lacking []string `json:"lacking,omitempty"`
+	// Intact names the other backups that were read.
+	Intact map[string]bool `json:"intact,omitempty"`
+}
+
+// report brings the cluster up to date with the verification of the backups that selected names.
+func (v verified) report(ctx context.Context, r RepoRef, selected string) {
+	s := surveyRequest{Names: slices.Clone(v.Damaged), Damaged: len(v.Bad) > 0}
+	for _, name := range v.Lacking {
+		s.Names = append(s.Names, manifestName(name))
+	}
+	r.updateCluster(ctx, s, func(name string, bad bool) bool {
+		return (selected == "" || name == selected || strings.HasPrefix(name, selected+"@")) && v.Intact[name] == bad
+	})
 }
 
 // Verify reads the backup VOLUME@ID, the backups of VOLUME, or all backups if name is empty, and
@@ -189,10 +214,11 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	if err := r.Ask(ctx, "verify", backupQuery{Name: name}, &v); err != nil {
 		return nil, err
 	}
+	v.report(ctx, r, name)
 	var err error
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
 	if ranges := len(v.Bad) - len(v.Damaged) - len(v.Lacking) - len(renamed); ranges > 0 {
-		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up with --full",
+		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up again, and otherwise restore what is left with --salvage",
 			units.Count(ranges, "range"), units.Count(v.Backups-len(v.Damaged), "backup"))
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
@@ -215,17 +241,12 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	xs, total := slices.Concat(l.Complete, l.Documents), int64(0)
-	for _, x := range xs {
-		total += x.Bytes()
-	}
-	v := verified{Verification: Verification{Backups: len(xs) + len(l.Damaged), Bad: []BadBackup{}}}
+	xs := slices.Concat(l.Complete, l.Documents)
+	v := verified{Verification: Verification{Backups: len(xs) + len(l.Damaged), Bad: []BadBackup{}}, Intact: map[string]bool{}}
 	if err := v.checkParts(ctx, c.repo, xs); err != nil {
 		return nil, err
 	}
-	bar := c.Progress("verifying", total)
-	bad, objects, err := c.repo.Verify(ctx, xs, bar.Add)
-	bar.Finish(err)
+	bad, objects, err := c.verifyIndexes(ctx, c.repo, xs)
 	v.Objects = objects
 	for _, b := range bad {
 		v.Bad = append(v.Bad, BadBackup{b.Backup, b.Offset, b.Why})
@@ -233,7 +254,35 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	for _, d := range l.Damaged {
 		v.Bad, v.Damaged = append(v.Bad, BadBackup{Backup: d.Name(), Why: d.Err.Error()}), append(v.Damaged, d.Name())
 	}
+	for _, x := range xs {
+		v.Intact[x.Name()] = true
+	}
+	for _, b := range v.Bad {
+		delete(v.Intact, b.Backup)
+	}
+	for _, x := range xs {
+		if err == nil && v.Intact[x.Name()] && x.Damage != "" {
+			c.Say("warning: backup %s has the right checksums, but stays marked as damaged: %s", x.Name(), x.Damage)
+			delete(v.Intact, x.Name())
+		}
+	}
 	return v, err
+}
+
+// verifyIndexes is Repo.Verify with a progress display.
+func (s *Session) verifyIndexes(ctx context.Context, repo *backup.Repo, xs []*backup.Index) (bad []backup.Bad, objects int, err error) {
+	total := int64(0)
+	for _, x := range xs {
+		total += x.Bytes()
+	}
+	bar := s.Progress("verifying", total)
+	bad, objects, err = repo.Verify(ctx, xs, func(n int64) {
+		if bar.Add(n); n == 0 && s.run != nil {
+			s.run.heartbeat()
+		}
+	})
+	bar.Finish(err)
+	return bad, objects, err
 }
 
 // checkParts records the manifests among xs that name a backup which the repository does not have.
@@ -266,7 +315,7 @@ func (v *verified) checkParts(ctx context.Context, repo *backup.Repo, xs []*back
 
 func (c *repoCall) toVerify(ctx context.Context, q backupQuery) (backup.Listing, error) {
 	if !ids.IsSnapshot(q.Name) {
-		if l, err := c.list(ctx, q.Name); err != nil || q.Name == "" || len(l.Complete)+len(l.Documents)+len(l.Damaged) > 0 {
+		if l, err := c.visible(c.repo.List(ctx, q.Name)); err != nil || q.Name == "" || len(l.Complete)+len(l.Documents)+len(l.Damaged) > 0 {
 			if err == nil && q.Name != "" {
 				err = c.addParts(ctx, &l)
 			}

@@ -7,10 +7,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -27,27 +30,34 @@ func CheckBackupNames(names []string) error {
 	return nil
 }
 
+// RemoveBackups holds the options for deleting backups.
+type RemoveBackups struct {
+	BreakLock bool
+	Force     bool // an administrator may also delete a policy's recovery points, except the newest good one
+}
+
 // Remove deletes backups. In a registered repository the next sweep frees their space, and without
 // names Remove runs one. In any other, Remove frees the space itself.
-func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) error {
+func (r RepoRef) Remove(ctx context.Context, names []string, o RemoveBackups) error {
 	if err := CheckBackupNames(names); err != nil {
 		return err
 	}
 	if r.Repo != nil {
-		return WithLock(ctx, r.Repo, "", r.Who, r.Say, breakLock, func(ctx context.Context) error { return r.removeHere(ctx, names) })
+		return WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) error { return r.removeHere(ctx, names) })
 	}
 	if len(names) == 0 {
 		_, err := r.Sweep(ctx, SweepRepository{})
 		return err
 	}
-	kept, err := r.keptByPolicies(ctx, names)
+	e, err := r.expiryOf(ctx, names, o.Force)
 	if err != nil {
 		return err
 	}
 	var removed []*backup.Index
-	if err := r.Ask(ctx, "expire", expiry{names, kept}, &removed); err != nil {
+	if err := r.Ask(ctx, "expire", e, &removed); err != nil {
 		return err
 	}
+	r.noteDeleted(ctx, names)
 	r.Say("%s deleted; the next sweep frees the space, or run `cairn repo sweep %s`", units.Count(len(names), "backup"), r.Name)
 	for _, x := range removed {
 		if err := r.Session.Backups().dropBaseOf(ctx, x); err != nil {
@@ -57,9 +67,18 @@ func (r RepoRef) Remove(ctx context.Context, names []string, breakLock bool) err
 	return nil
 }
 
-// keptByPolicies returns the good recovery points of what policies still select, as far as they have
-// the ID of one of the names. They are named as by pointOf.
-func (r RepoRef) keptByPolicies(ctx context.Context, names []string) (kept []string, err error) {
+// noteDeleted updates the cluster after backups were deleted. The parts of a VM's backup have its ID.
+func (r RepoRef) noteDeleted(ctx context.Context, names []string) {
+	r.updateCluster(ctx, surveyRequest{Deleted: true}, func(point string, _ bool) bool {
+		_, id := ids.ParseName(point)
+		return slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, "@"+id) })
+	})
+}
+
+// expiryOf returns the request to delete backups. It protects the good recovery points of what policies
+// still select, as far as they have the ID of one of the names.
+func (r RepoRef) expiryOf(ctx context.Context, names []string, force bool) (expiry, error) {
+	e := expiry{Names: names, Force: force}
 	rep, err := r.Policies().query(ctx, "", true)
 	named := map[string]bool{}
 	for _, name := range names {
@@ -72,11 +91,14 @@ func (r RepoRef) keptByPolicies(ctx context.Context, names []string) (kept []str
 				if p.Record.Subject.GetMetadata() {
 					point.StoredAs = ""
 				}
-				kept = append(kept, point.StoredAs+"@"+point.Name)
+				name := point.StoredAs + "@" + point.Name
+				if e.Kept = append(e.Kept, name); point != policy.NewestGood(p.Record.Backups) {
+					e.Older = append(e.Older, name)
+				}
 			}
 		}
 	}
-	return kept, err
+	return e, err
 }
 
 // pointOf names the recovery point that a backup belongs to: VM@ID, VOLUME@ID, or @ID for the metadata.
@@ -119,7 +141,23 @@ func (s BackupService) dropBaseOf(ctx context.Context, x *backup.Index) error {
 // expiry is the argument of expireBackups.
 type expiry struct {
 	Names []string `json:"names"`
-	Kept  []string `json:"kept"` // recovery points that may be removed only if they are damaged
+	Kept  []string `json:"kept"`            // recovery points, named as by pointOf
+	Older []string `json:"older,omitempty"` // those of them that a newer good one follows
+	Force bool     `json:"force,omitempty"`
+}
+
+// check refuses to delete a backup that a policy keeps. limited is as in repoCall.
+func (e expiry) check(x *backup.Index, limited bool) error {
+	advice := "an administrator can delete it with --force"
+	switch {
+	case !slices.Contains(e.Kept, pointOf(x)):
+		return nil
+	case !slices.Contains(e.Older, pointOf(x)):
+		advice = "the newest good one stays for as long as the policy selects its volume or VM"
+	case e.Force && !limited:
+		return nil
+	}
+	return status.Errorf(status.Held, "nothing was deleted: backup %s is a recovery point of policy %s; %s", x.Name(), x.Policy, advice)
 }
 
 // expireBackups removes the indexes of backups, and returns what identifies their snapshots. It
@@ -142,10 +180,10 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		}
 		x := withID(slices.Concat(l.Complete, l.Documents, l.Running), id)
 		switch {
-		case x != nil && slices.Contains(e.Kept, pointOf(x)):
-			return nil, status.Errorf(status.Held, "nothing was deleted: backup %s is a recovery point of policy %s; shorten its retention with `cairn protect set %[2]s "+
-				"--keep-backups`, or remove the policy first", name, x.Policy)
 		case x != nil:
+			if err := e.check(x, c.limited); err != nil {
+				return nil, err
+			}
 			found = append(found, &backup.Index{Volume: x.Volume, VolumeID: x.VolumeID, Snapshot: x.Snapshot, CutUnixNs: x.CutUnixNs})
 		case !slices.ContainsFunc(l.Damaged, func(d backup.Damaged) bool { return d.ID == id }):
 			return nil, fmt.Errorf("nothing was deleted: %w", errNoBackup(c.name, name))
@@ -237,7 +275,10 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 		}
 	}
 	steps, committed := 0, time.Now()
+	var mu sync.Mutex // guards them during parallel listings
 	alive := func() {
+		mu.Lock()
+		defer mu.Unlock()
 		if steps++; time.Since(committed) >= CommitInterval {
 			_ = run.Commit(ctx, "sweep", steps) // only to show progress; the next report finds out if the attempt is over
 			committed = time.Now()
@@ -305,7 +346,7 @@ func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, 
 	if err != nil {
 		return err
 	}
-	l, err := repo.List(ctx, "")
+	l, err := repo.Summaries(ctx, "", alive)
 	if err != nil {
 		return err
 	}
@@ -321,7 +362,10 @@ func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, 
 		} else if !exists {
 			continue
 		}
-		_, err := repo.RenewLockWithProgress(ctx, x, func(int64) { alive() })
+		whole, err := repo.Find(ctx, x.Name())
+		if err == nil {
+			_, err = repo.RenewLockWithProgress(ctx, whole, func(int64) { alive() })
+		}
 		if k := status.Of(err); k == status.Corrupt || k == status.NotFound { // the others must not lapse because of it
 			s.Say("warning: the lock of backup %s was not renewed: %v", x.Name(), err)
 		} else if err != nil {

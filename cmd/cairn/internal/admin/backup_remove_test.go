@@ -19,3 +19,10 @@ func TestPointOfTellsSubjectsApart(t *testing.T) {
 		}
 	}
 }
+
+func TestForcedRemovalNeedsAnAdministrator(t *testing.T) {
+	e, x := expiry{Kept: []string{"db@1"}, Older: []string{"db@1"}, Force: true}, &backup.Index{Volume: "db", ID: "1"}
+	if byAdmin, byOther := e.check(x, false), e.check(x, true); byAdmin != nil || byOther == nil {
+		t.Errorf("an administrator gets %v, and another user %v", byAdmin, byOther)
+	}
+}

@@ -1,85 +1,60 @@
-// This file finds the older recovery points that share the damage that a drill has met.
+// This file records a drill's verdict in the repository, from where the cluster and all others learn it.
 
 package admin
 
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/meta/policy"
-	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// traceDamage marks the older backups that need an object for which the restore has failed. Its error
-// keeps the kind of cause, so that the drilled backup is given up in any case.
+// traceDamage records why a drill has failed, if the backup is the cause. Its error keeps the kind of
+// cause, so that the policy gives the backup up in any case.
 func (d *drill) traceDamage(ctx context.Context, cause error) error {
-	if status.Of(cause) != status.Corrupt || d.Step() == "compare" { // by then all objects were read
+	if status.Of(cause) != status.Corrupt || len(d.parts) != len(d.args.Volumes) || d.at.Part >= len(d.parts) {
 		return cause
 	}
-	if err := d.markOlder(ctx); err != nil {
-		return fmt.Errorf("%w; check the older backups with `cairn backup verify %s`, because the drill could not: %s", cause, d.args.Repository, status.Plain(err))
+	if err := d.recordVerdict(ctx, status.Plain(cause)); err != nil {
+		return fmt.Errorf("%w; run `cairn backup verify %s`, because the drill could not record this there: %s", cause, d.args.Repository, status.Plain(err))
 	}
 	return cause
 }
 
-func (d *drill) markOlder(ctx context.Context) error {
-	record, err := d.reportDamaged(ctx)
-	if err != nil {
-		return err
-	}
+// recordVerdict verifies the drilled backup, which marks all backups that share a damaged object. If
+// all checksums are right, then the part that was being compared is wrong, and so is all that builds on it.
+func (d *drill) recordVerdict(ctx context.Context, why string) error {
 	var drilled []*backup.Index
 	for _, p := range d.parts {
 		drilled = append(drilled, p.Index)
 	}
-	damage, err := d.repo.FindDamage(ctx, drilled, func(int64) { d.heartbeat() })
-	if err != nil {
+	part := drilled[d.at.Part]
+	bad, _, err := d.repo.Verify(ctx, drilled, func(int64) { d.heartbeat() })
+	if err != nil || slices.ContainsFunc(bad, func(b backup.Bad) bool { return b.Backup != "" }) {
 		return err
 	}
-	for _, point := range record.GetBackups().GetPoints() {
-		if point.Sequence >= record.Drilled || !policy.Good(point) {
-			continue
-		}
-		name := ids.SnapshotName(point.StoredAs, point.Name)
-		affected, err := d.pointAffected(ctx, damage, name)
-		if affected {
-			d.Say("backup %s is damaged too, and no longer counts as a recovery point", name)
-			_, err = d.reportDamaged(ctx, point.Sequence)
-		}
-		if err != nil {
-			return err
+	c, wrong := newCatalog(d.repo, d.heartbeat), map[string]bool{}
+	for _, x := range c.complete(ctx, part.Volume) {
+		if wrong[x.ID] = x.ID == part.ID || wrong[x.Base]; wrong[x.ID] {
+			if err := markWrong(ctx, d.repo, x.Name(), why); err != nil {
+				return err
+			}
 		}
 	}
-	return nil
+	return c.err
 }
 
-// pointAffected reports whether the backup of a volume, or that of any disk of a VM, has the damage.
-func (d *drill) pointAffected(ctx context.Context, damage *backup.Damage, name string) (bool, error) {
-	names := []string{name}
-	if d.args.VM != "" {
-		names[0] = manifestName(name)
+// markWrong records damage that checksums do not show, unless the backup has been deleted. A mark
+// needs the whole index, not a summary.
+func markWrong(ctx context.Context, repo *backup.Repo, name, why string) error {
+	x, err := repo.Find(ctx, name)
+	if err == nil {
+		return repo.MarkDamaged(ctx, x, why)
 	}
-	for i := 0; i < len(names); i++ {
-		x, err := d.repo.Find(ctx, names[i])
-		if k := status.Of(err); k == status.Corrupt || k == status.NotFound && backup.Outside(err) == "" {
-			return true, nil
-		} else if err != nil {
-			return false, err
-		}
-		if affected, err := damage.Affects(ctx, x, d.heartbeat); affected || err != nil {
-			return affected, err
-		}
-		if i == 0 {
-			names = append(names, x.Parts...)
-		}
+	if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
+		return nil
 	}
-	return false, nil
-}
-
-// reportDamaged marks backups as bad, and returns the subject's record.
-func (d *drill) reportDamaged(ctx context.Context, sequences ...uint64) (*pb.Protection, error) {
-	res, err := d.Meta.Do(ctx, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: &pb.ReportRun{DamagedBackups: sequences}}})
-	return res.GetProtection(), err
+	return err
 }

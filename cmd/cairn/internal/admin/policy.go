@@ -42,6 +42,7 @@ type SetPolicy struct {
 	BackupAt           *string           `json:"backupAt,omitempty" doc:"time of day at which backups start, as HH:MM in UTC"`
 	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty" doc:"backups to keep, by tier"`
 	DrillEverySeconds  *int64            `json:"drillEverySeconds,omitempty" doc:"time between restore drills; 0 for none"`
+	VerifyEverySeconds *int64            `json:"verifyEverySeconds,omitempty" doc:"time between verifications of all backups; 0 for none"`
 	Boot               *bool             `json:"boot,omitempty" doc:"a drill of a VM also boots it, without NICs"`
 }
 
@@ -89,11 +90,11 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 	return out, err
 }
 
-// forStatus is List for `cairn status`. It returns nil if there are no policies, or if the metadata
-// leader is too old to have any.
+// forStatus is List for `cairn status`. It returns nil if there are no policies and no damaged backups,
+// or if the metadata leader is too old to have any.
 func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
 	w, err := s.List(ctx)
-	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes) == 0 { // a tenant sees only its own policies
+	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged) == 0 { // a tenant sees only its own policies
 		return nil, nil
 	}
 	return w, err
@@ -111,6 +112,11 @@ func (s PolicyService) Get(ctx context.Context, name string, points bool) (*heal
 // Set changes a policy, and creates it if it does not exist.
 func (s PolicyService) Set(ctx context.Context, name string, r SetPolicy) (*health.Policy, error) {
 	p := &pb.ProtectionPolicy{Name: name, Selector: &pb.PolicySelector{}}
+	if valueOr(r.VerifyEverySeconds, 0) != 0 { // an older metadata leader would store it, and never act on it
+		if rep, err := s.query(ctx, "", false); !rep.GetPolicies().GetSurveys() {
+			return nil, cmp.Or(err, errNoSurveys)
+		}
+	}
 	switch rep, err := s.one(ctx, name, false); status.Of(err) {
 	case status.OK:
 		p = rep.Policies.Policies[0]
@@ -178,7 +184,7 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 	}
 	sel.Tenant, sel.All, sel.Metadata = valueOr(r.Tenant, sel.Tenant), valueOr(r.All, sel.All), valueOr(r.Metadata, sel.Metadata)
 	if p.Repository = valueOr(r.Repository, p.Repository); p.Repository == "" {
-		p.BackupEverySeconds, p.BackupAtSeconds, p.KeepBackups, p.DrillEverySeconds, p.Boot = 0, nil, nil, 0, false
+		p.BackupEverySeconds, p.BackupAtSeconds, p.KeepBackups, p.DrillEverySeconds, p.VerifyEverySeconds, p.Boot = 0, nil, nil, 0, 0, false
 	}
 	if r.Keep != nil {
 		p.Keep = r.Keep
@@ -187,6 +193,7 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 		p.KeepBackups = r.KeepBackups
 	}
 	p.DrillEverySeconds, p.Boot = valueOr(r.DrillEverySeconds, p.DrillEverySeconds), valueOr(r.Boot, p.Boot)
+	p.VerifyEverySeconds = valueOr(r.VerifyEverySeconds, p.VerifyEverySeconds)
 	everyRun := p.BackupAtSeconds == nil && p.BackupEverySeconds == p.EverySeconds
 	if r.BackupAt != nil {
 		var err error

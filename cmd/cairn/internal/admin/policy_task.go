@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -18,11 +19,12 @@ import (
 // policyRun implements policy.Worker for one attempt.
 type policyRun struct {
 	*TaskRun
-	ctx     context.Context
-	args    policy.Run
-	repo    *backup.Repo // opened after the snapshot, which must not depend on it
-	cluster string
-	expired []uint64 // volumes that may have lost a snapshot
+	ctx      context.Context
+	args     policy.Run
+	repo     *backup.Repo // opened after the snapshot, which must not depend on it
+	cluster  string
+	expired  []uint64 // volumes that may have lost a snapshot
+	surveyed []string // the names in the repository among whose backups it has met damage
 }
 
 var _ policy.Worker = (*policyRun)(nil)
@@ -44,6 +46,9 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 		}
 	}
 	err := w.args.Do(w)
+	if err == nil && len(w.surveyed) > 0 { // the damaged ones may have expired
+		err = w.outsideCause(run.survey(ctx, w.repo, surveyRequest{Names: w.surveyed}))
+	}
 	slices.Sort(w.expired)
 	for _, id := range slices.Compact(w.expired) { // a detached volume merges nothing by itself
 		if v, verr := run.Meta.Volume(ctx, byID(id)); verr == nil && v.DeletedUnixNs == 0 {
@@ -57,7 +62,7 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 
 // Report implements policy.Worker.
 func (w *policyRun) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protection, error) {
-	res, err := w.Meta.Do(w.ctx, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: op}})
+	res, err := w.reportRun(w.ctx, op)
 	return res.GetPolicy(), res.GetProtection(), err
 }
 
@@ -163,15 +168,9 @@ func (w *policyRun) copy(r SnapshotBackup) error {
 	return err
 }
 
-// storedAs returns the name under which the repository lists a point.
-func (w *policyRun) storedAs(point *pb.RecoveryPoint) string {
-	switch {
-	case w.args.Metadata:
-		return backup.DocumentName(backup.DocumentMeta, w.cluster)
-	case w.args.VM != "":
-		return backup.DocumentName(backup.DocumentVM, point.StoredAs)
-	}
-	return point.StoredAs
+// nameOf returns the name under which the repository lists a point.
+func (w *policyRun) nameOf(point *pb.RecoveryPoint) string {
+	return storedName(&pb.PolicySubject{Vm: w.args.VM, Metadata: w.args.Metadata}, point, w.cluster)
 }
 
 // isOwn reports whether a backup is the one that this cluster and policy have made for a point.
@@ -184,21 +183,27 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 	if err := w.open(); err != nil {
 		return nil, err
 	}
-	listed := map[string][]*backup.Index{}
-	find := func(name string) *backup.Index {
-		volume, id := ids.ParseName(name)
-		if _, read := listed[volume]; !read && err == nil {
-			var l backup.Listing
-			l, err = w.repo.List(w.ctx, volume)
-			listed[volume] = slices.Concat(l.Complete, l.Documents)
-		}
-		return withID(listed[volume], id)
-	}
+	c := newCatalog(w.repo, w.heartbeat)
+	var damaged []*pb.RecoveryPoint
 	for _, point := range points {
-		x := find(ids.SnapshotName(w.storedAs(point), point.Name))
-		if x == nil || !w.isOwn(x, point) || slices.ContainsFunc(x.Parts, func(part string) bool { return find(part) == nil }) {
+		x := c.find(w.ctx, w.nameOf(point))
+		switch {
+		case x == nil || !w.isOwn(x, point) || slices.ContainsFunc(x.Parts, func(part string) bool { return c.find(w.ctx, part) == nil }):
 			missing = append(missing, point)
+		case c.damage(w.ctx, x) != "":
+			damaged = append(damaged, point)
+		case point.Bad && !point.Damaged: // it was under way during the drill, or an earlier release has run that
+			if err := markWrong(w.ctx, w.repo, x.Name(), "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {
+				w.Say("warning: backup %s is wrong, and that cannot be recorded in the repository: %v", x.Name(), err)
+			}
 		}
+	}
+	if err = c.err; err == nil && (c.metDamage() || len(missing) > 0 || slices.ContainsFunc(points, (*pb.RecoveryPoint).GetBad)) {
+		w.surveyed = slices.Collect(maps.Keys(c.listed))
+		err = w.survey(w.ctx, w.repo, surveyRequest{Names: w.surveyed})
+	}
+	if errors.Is(err, errNoSurveys) { // forgetting them also keeps them from counting
+		missing, w.surveyed, err = append(missing, slices.DeleteFunc(damaged, (*pb.RecoveryPoint).GetBad)...), nil, nil
 	}
 	if err != nil {
 		return nil, w.outsideCause(err)
@@ -211,7 +216,7 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 
 // Expire implements policy.Worker.
 func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
-	name := ids.SnapshotName(w.storedAs(point), point.Name)
+	name := w.nameOf(point)
 	switch x, err := w.repo.Find(w.ctx, name); {
 	case err == nil && !w.isOwn(x, point):
 		return false, nil

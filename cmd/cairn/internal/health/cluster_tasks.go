@@ -95,7 +95,7 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 				Next: "it starts when a host can run it; or stop it with " + cancel})
 		}
 	}
-	if w.TasksPaused && (paused > 0 || w.Protection == nil) { // otherwise the policies report it
+	if w.TasksPaused && (paused > 0 || w.Protection == nil || len(w.Protection.Policies) == 0) { // otherwise the policies report it
 		f := Finding{Severity: Info, What: "policies are paused, because the metadata was restored from a backup", Means: "no scheduled snapshot or backup is made",
 			Next: "make sure that the original cluster no longer runs, then run `cairn task resume`"}
 		if paused > 0 {
@@ -117,7 +117,7 @@ func (w *Protection) reportedTasks() map[uint64]bool {
 			if s.Selected && s.Waiting != "" {
 				tasks[s.Task] = true
 			}
-			for _, o := range []*Outcome{s.LastRun, s.LastDrill} {
+			for _, o := range []*Outcome{s.LastRun, s.LastDrill, s.LastVerification} {
 				if s.Selected && o.failed() {
 					tasks[o.Task] = true
 				}

@@ -23,6 +23,7 @@ type Protection struct {
 	Unprotected      []string          `json:"unprotected"` // the first 100 volumes that no policy selects
 	UnprotectedCount uint64            `json:"unprotectedCount"`
 	Paused           bool              `json:"pausedByRestore"`
+	Damaged          []DamagedBackups  `json:"damagedBackups,omitempty"`
 }
 
 // Policy is a protection policy.
@@ -42,6 +43,7 @@ type Policy struct {
 	BackupAt           string            `json:"backupAt,omitempty"` // HH:MM in UTC
 	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty"`
 	DrillEverySeconds  int64             `json:"drillEverySeconds,omitempty"`
+	VerifyEverySeconds int64             `json:"verifyEverySeconds,omitempty"`
 	Boot               bool              `json:"boot"`
 	Paused             bool              `json:"paused"`
 	// The longer retention that still applies during the 24 hours after a change.
@@ -76,7 +78,10 @@ type Subject struct {
 	DrillTask    uint64   `json:"drillTask,omitempty"`
 	LastDrill    *Outcome `json:"lastDrill,omitempty"`
 	LastPassed   string   `json:"lastPassed,omitempty"` // when a drill last passed
-	NeedsFull    bool     `json:"needsFullBackup"`      // a drill found a wrong backup, and no good one has followed
+	NeedsFull    bool     `json:"needsFullBackup"`      // the newest backup is damaged or wrong, and no full one has followed
+
+	Damage           string   `json:"damage,omitempty"`           // what the repository has recorded about that backup
+	LastVerification *Outcome `json:"lastVerification,omitempty"` // it has failed only if it could not read everything
 
 	Points []RecoveryPoint `json:"points,omitempty"` // only from `cairn protect show`
 }
@@ -121,7 +126,7 @@ type ProtectedVolume struct {
 func ViewProtection(rep *pb.QueryReply) *Protection {
 	report := rep.GetPolicies()
 	w := &Protection{Policies: []Policy{}, Volumes: []ProtectedVolume{}, Unprotected: append([]string{}, report.GetUnprotected()...),
-		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused()}
+		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused(), Damaged: viewDamage(report.GetDamaged())}
 	subjects, volumes := map[string][]Subject{}, map[uint64]*ProtectedVolume{}
 	for _, st := range rep.GetProtections() {
 		name := st.Record.Policy
@@ -162,7 +167,7 @@ func (w *Protection) Volume(id uint64) *ProtectedVolume {
 func viewPolicy(p *pb.ProtectionPolicy) Policy {
 	s := p.GetSelector()
 	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
-		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups,
+		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups, VerifyEverySeconds: p.VerifyEverySeconds,
 		DrillEverySeconds: p.DrillEverySeconds, Boot: p.Boot, Paused: p.Paused, FormerKeep: p.Former.GetKeep(), FormerKeepBackups: p.Former.GetKeepBackups()}
 	if at := p.BackupAtSeconds; at != nil {
 		w.BackupAt = fmt.Sprintf("%02d:%02d", *at/3600, *at/60%60)
@@ -176,7 +181,7 @@ func ViewSubject(st *pb.ProtectionStatus) Subject {
 	w := Subject{Kind: "volume", Name: st.Name, Selected: st.Selected, Snapshot: viewAge(st.Snapshot), Backup: viewAge(st.Backup),
 		SnapshotOverdue: st.SnapshotOverdue, BackupOverdue: st.BackupOverdue, Task: r.Run.GetTask(), Waiting: st.Waiting, LastRun: viewOutcome(r.Run.GetLast()),
 		Runs: r.Sequence, MissedRuns: r.Missed, DrillOverdue: st.DrillOverdue, DrillBlocked: st.DrillBlocked, DrillTask: r.Drill.GetTask(),
-		LastDrill: viewOutcome(r.Drill.GetLast()), NeedsFull: r.NeedsFull}
+		LastDrill: viewOutcome(r.Drill.GetLast()), NeedsFull: r.NeedsFull, Damage: r.Damage, LastVerification: viewOutcome(r.Verify.GetLast())}
 	switch {
 	case r.Subject.GetMetadata():
 		w.Kind = "metadata"

@@ -3,6 +3,7 @@
 package health
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -24,8 +25,8 @@ type protectionTrouble struct {
 // protectionTroubles is ordered from the worst to the mildest.
 var protectionTroubles = []protectionTrouble{
 	{code: "backup-bad", state: "bad backup", severity: Critical, has: func(s Subject) bool { return s.NeedsFull },
-		what: "a restore drill found a wrong backup of", means: "that backup and the later ones cannot be trusted", why: drillReason,
-		next: "the next backup reads and writes everything; then check it with `cairn protect drill POLICY`"},
+		what: "a check found a wrong backup of", means: "the newest backup cannot be restored correctly", why: func(s Subject) string { return cmp.Or(s.Damage, drillReason(s)) },
+		next: "the next backup reads and writes everything, and `cairn protect run POLICY` starts it if none is running; then check it with `cairn protect drill POLICY`"},
 	{code: "policy-run-failed", state: "failed", severity: Warning, has: func(s Subject) bool { return s.LastRun.failed() },
 		what: "the last run failed for", means: "the newest recovery point is older than planned", why: func(s Subject) string { return s.LastRun.Reason },
 		next: "fix the cause, then wait for the next run or start it with `cairn protect run POLICY`"},
@@ -41,6 +42,9 @@ var protectionTroubles = []protectionTrouble{
 	{code: "drill-overdue", state: "drill overdue", severity: Warning, has: func(s Subject) bool { return s.DrillOverdue && !s.LastDrill.failed() },
 		what: "the restore drill is overdue for", means: "it is not proven that the recent backups can be restored", why: func(s Subject) string { return s.DrillBlocked },
 		next: "run it with `cairn protect drill POLICY`"},
+	{state: "not verified", severity: Notice, has: func(s Subject) bool { return s.LastVerification.failed() },
+		what: "the last verification could not be finished for", means: "damage to the backups may go unnoticed", why: func(s Subject) string { return s.LastVerification.Reason },
+		next: "fix the cause; the verification is repeated within 12 hours"},
 }
 
 func drillReason(s Subject) string {
@@ -61,10 +65,13 @@ func overdueReason(s Subject) string {
 	return fmt.Sprintf("its newest good %s is %v old", kind, age)
 }
 
-// Findings returns the problems of the policies. A cluster without policies has none. w may be nil.
+// Findings returns the problems of the policies and the backups. w may be nil.
 func (w *Protection) Findings() (out []Finding) {
-	if w == nil || len(w.Policies) == 0 {
+	if w == nil {
 		return nil
+	}
+	if out = w.damageFindings(); len(w.Policies) == 0 {
+		return out
 	}
 	if w.Paused {
 		out = append(out, Finding{Code: "policies-paused", Severity: Warning, What: "all policies are paused, because the metadata was restored from a backup",

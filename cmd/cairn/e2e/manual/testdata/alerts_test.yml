@@ -238,7 +238,7 @@ tests:
       - eval_time: 80m
         alertname: CairnBackupWrong
         exp_alerts: [{exp_labels: {severity: critical, policy: prod, state: bad_backup}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnbackupwrong',
-          summary: A restore drill of policy prod has found a wrong backup.,
+          summary: A backup of policy prod is damaged or wrong.,
           description: "That backup and the later ones cannot be trusted. The next backup reads and writes everything."}}]
       - eval_time: 80m
         alertname: CairnDrillFailed

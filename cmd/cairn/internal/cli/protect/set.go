@@ -20,7 +20,7 @@ type setFlags struct {
 	volumes, vms, tags                      []string
 	tenant, to, backupAt, keep, keepBackups string
 	all, metadata, boot                     bool
-	every, backupEvery, drill               time.Duration
+	every, backupEvery, drill, verify       time.Duration
 }
 
 func set(c *command.Cluster) *cobra.Command {
@@ -68,6 +68,7 @@ effect after 24 hours. All times are UTC.`,
 	f.StringVar(&o.backupAt, "backup-at", "", "time of day, as HH:MM in UTC; the backups start within the following hour")
 	f.StringVar(&o.keepBackups, "keep-backups", "", "backups to keep, as in daily=7,weekly=4,monthly=12")
 	units.SpanVar(f, &o.drill, "drill", 0, "time between restore drills; 0 for none")
+	units.SpanVar(f, &o.verify, "verify", 0, "time between verifications of all backups; 0 for none")
 	f.BoolVar(&o.boot, "boot", false, "a drill of a VM also boots it without NICs, and waits for its guest agent")
 	return out.On(cmd)
 }
@@ -84,7 +85,8 @@ func (o setFlags) request(cmd *cobra.Command) (r admin.SetPolicy, err error) {
 	r = admin.SetPolicy{Tenant: changed(cmd, "tenant", o.tenant), All: changed(cmd, "all", o.all), Metadata: changed(cmd, "metadata", o.metadata),
 		EverySeconds: changed(cmd, "every", units.Seconds(o.every)), Repository: changed(cmd, "to", o.to),
 		BackupEverySeconds: changed(cmd, "backup-every", units.Seconds(o.backupEvery)), BackupAt: changed(cmd, "backup-at", o.backupAt),
-		DrillEverySeconds: changed(cmd, "drill", units.Seconds(o.drill)), Boot: changed(cmd, "boot", o.boot)}
+		DrillEverySeconds: changed(cmd, "drill", units.Seconds(o.drill)), VerifyEverySeconds: changed(cmd, "verify", units.Seconds(o.verify)),
+		Boot: changed(cmd, "boot", o.boot)}
 	given := cmd.Flags().Changed
 	if given("volume") {
 		r.Volumes = append([]string{}, o.volumes...)

@@ -147,6 +147,9 @@ func printSettings(p *health.Policy) {
 			drills += ", booting VMs"
 		}
 		line("drills", "%s", drills)
+		if p.VerifyEverySeconds > 0 {
+			line("verifies", "every %s", span(p.VerifyEverySeconds))
+		}
 	}
 	if len(p.Missing) > 0 {
 		line("missing", "%s", strings.Join(p.Missing, ", "))
@@ -180,6 +183,14 @@ func printSubjects(subjects []health.Subject) error {
 		}
 		if o := s.LastDrill; o != nil && o.Failed {
 			output.Printf("%s: the drill of %s failed: %s\n", s.Label(), units.Dash(o.Point), output.Cell(o.Reason))
+		}
+		if s.Damage != "" {
+			output.Printf("%s: its newest backup is damaged: %s\n", s.Label(), output.Cell(s.Damage))
+		}
+		if o := s.LastVerification; o != nil && o.Failed {
+			output.Printf("%s: the verification that ended %s failed: %s\n", s.Label(), o.Ended, output.Cell(o.Reason))
+		} else if o != nil && len(s.Points) > 0 {
+			output.Printf("%s: its backups were last verified %s\n", s.Label(), o.Ended)
 		}
 		if s.DrillOverdue && s.DrillBlocked != "" {
 			output.Printf("%s: its drill cannot start: %s\n", s.Label(), s.DrillBlocked)
