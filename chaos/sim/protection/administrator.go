@@ -28,6 +28,9 @@ func (s *site) randomKeep() map[string]uint32 {
 func (s *site) createPolicy() {
 	p := metarig.Hourly("safe")
 	p.Keep, p.KeepBackups, p.DrillEverySeconds, p.BackupEverySeconds = s.randomKeep(), s.randomKeep(), 6*3600, 3600<<s.w.rng.IntN(2)
+	if s.w.cfg.Damage {
+		p.VerifyEverySeconds = 3 * 3600
+	}
 	s.happens("new policy")
 	s.Do(metarig.PutPolicy(p))
 	s.knowledge = knowledge{own: map[string]bool{}, builtOnBad: map[string]bool{}, retentions: []retentionUntil{{p.Keep, p.KeepBackups, 1 << 62}}}
@@ -132,6 +135,8 @@ func (s *site) endDrill() {
 		name := s.drilled()
 		at := slices.IndexFunc(s.backups, func(k knownPoint) bool { return k.name == name })
 		switch {
+		case at >= 0 && s.backups[at].damaged: // since the drill began
+			s.End(t, status.Errorf(status.IO, "the drill has failed"))
 		case at < 0 || s.backups[at].bad:
 			s.fail("the drill restores %s, which is not a good backup", name)
 		case s.w.chance(4):

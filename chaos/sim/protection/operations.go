@@ -20,7 +20,11 @@ type snapshot map[uint64]byte
 
 func (s snapshot) ReadAt(p []byte, off int64) (int, error) {
 	clear(p)
-	p[0] = s[uint64(off)]
+	for at, v := range s {
+		if i := int64(at) - off; i >= 0 && i < int64(len(p)) {
+			p[i] = v
+		}
+	}
 	return len(p), nil
 }
 
@@ -77,6 +81,7 @@ func (w *world) attempt(t *backupTask) *process {
 		if current := !t.ended && t.Attempt == x.Attempt; current && err == nil {
 			t.ended, t.reported, t.at = true, &x, w.storage.Time
 			w.reached[fmt.Sprint("backup by attempt ", min(x.Attempt, 2))]++
+			w.vouchFor(&x)
 			w.check()
 		} else if !current && status.Of(err) == status.Fenced {
 			w.reached["stale attempt"]++
@@ -85,7 +90,17 @@ func (w *world) attempt(t *backupTask) *process {
 	})
 }
 
+// backUp writes all data again if it meets damage.
 func (w *world) backUp(r *backup.Repo, t *backupTask, x *backup.Index, usable func(base *backup.Index) bool) error {
+	err := w.copyChanges(r, t, x, usable)
+	if w.excused(err) {
+		x.Rewrite = true
+		err = w.copyChanges(r, t, x, func(*backup.Index) bool { return false })
+	}
+	return err
+}
+
+func (w *world) copyChanges(r *backup.Repo, t *backupTask, x *backup.Index, usable func(base *backup.Index) bool) error {
 	ctx := w.ctx
 	older, err := r.Backups(ctx, t.Volume)
 	if err != nil {
@@ -98,6 +113,10 @@ func (w *world) backUp(r *backup.Repo, t *backupTask, x *backup.Index, usable fu
 		if usable(y) {
 			base, x.Base, was = y, y.ID, w.byName[y.Name()].data
 		}
+	}
+	if base != nil && base.Damage != "" {
+		base, x.Base, was, x.Rewrite = nil, "", snapshot{}, true
+		w.reached["backup after damage"]++
 	}
 	for off, v := range t.data {
 		if was[off] != v {
@@ -137,7 +156,8 @@ func (w *world) restore(t *backupTask) *process {
 			w.interrupt = true
 		}
 		err = r.RestoreFrom(ctx, x, 0, got, func(int64) {}, func(uint64) error { return nil })
-		if err != nil && !p.unlucky && !w.attacked || err == nil && fmt.Sprint(got) != fmt.Sprint(t.data) {
+		harmed := w.excused(err) || w.harms > 0 && t.expiring // then the error blames the expiry
+		if err != nil && !p.unlucky && !w.attacked && !harmed || err == nil && fmt.Sprint(got) != fmt.Sprint(t.data) {
 			w.fail("%s has restored %v instead of %v: %v", p.name, got, t.data, err)
 		}
 		if !w.listed(t) {

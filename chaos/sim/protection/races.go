@@ -42,6 +42,11 @@ func (w *world) event() *process {
 		return nil
 	}
 	switch n := w.rng.IntN(24); {
+	case w.cfg.Damage && w.rng.IntN(6) == 0:
+		w.harm()
+		return nil
+	case w.cfg.Damage && w.rng.IntN(4) == 0:
+		return w.verify()
 	case n < 4 && w.pick(unfinished) == nil || n == 0:
 		return w.attempt(w.newTask())
 	case n < 7:
@@ -102,6 +107,10 @@ func (w *world) converge() {
 				w.fail("backup %s cannot be completed: %v", t.Name(), w.lastError)
 			}
 		}
+	}
+	if w.cfg.Damage {
+		w.checkVouched()
+		w.finish(w.verify())
 	}
 	w.storage.Time = w.storage.Time.Add(2 * w.lock)
 	for _, t := range w.tasks {

@@ -50,6 +50,9 @@ func (w *world) check() {
 	for _, x := range l.Complete {
 		w.complete[x.Name()] = true
 		w.checkContent(r, x)
+		if x.Damage != "" && w.harms == 0 {
+			w.fail("backup %s is shown as damaged, although no object was harmed: %s", x.Name(), x.Damage)
+		}
 	}
 	for _, t := range w.tasks {
 		if t.reported == nil || t.expiring && !w.isLocked(t) {
@@ -67,7 +70,7 @@ func (w *world) check() {
 // checkContent fails unless a backup equals its snapshot, and all its objects exist.
 func (w *world) checkContent(r *backup.Repo, x *backup.Index) {
 	for _, path := range w.compare(r, x) {
-		if _, exists := w.storage.Keeps(path); !exists {
+		if _, exists := w.storage.Keeps(path); !exists && !w.harmed[path] {
 			w.fail("backup %s is listed, but %s is missing", x.Name(), path)
 		}
 	}
@@ -81,7 +84,9 @@ func (w *world) compare(r *backup.Repo, x *backup.Index) []string {
 		return t.files
 	}
 	files, pieces, err := r.Files(w.ctx, x)
-	if err != nil {
+	if w.excused(err) {
+		return nil
+	} else if err != nil {
 		w.fail("backup %s is listed, but %v", x.Name(), err)
 	}
 	got := snapshot{}
@@ -89,6 +94,9 @@ func (w *world) compare(r *backup.Repo, x *backup.Index) []string {
 		name := pieces[off]
 		if _, known := w.pieces[name]; !known {
 			data, salted, err := r.ReadObject(w.ctx, name)
+			if w.excused(err) {
+				return files
+			}
 			w.must(err)
 			if w.pieces[name] = data[0]; salted {
 				w.reached["salted name"]++

@@ -17,10 +17,11 @@ import (
 
 // knownPoint is a recovery point that the cluster was told is complete.
 type knownPoint struct {
-	name  string // SUBJECT@ID
-	tiers []string
-	clock int64
-	bad   bool
+	name    string // SUBJECT@ID
+	tiers   []string
+	clock   int64
+	bad     bool
+	damaged bool // a survey has made it bad
 }
 
 // retentionUntil is a retention, and the cluster time at which it was replaced.
@@ -99,7 +100,7 @@ func (s *site) learn(known *[]knownPoint, point *pb.RecoveryPoint, bad bool, exi
 			}
 		}
 	}
-	*known = append(*known, knownPoint{metarig.StoredName(point), point.Tiers, point.ClockNs, bad})
+	*known = append(*known, knownPoint{metarig.StoredName(point), point.Tiers, point.ClockNs, bad, false})
 	return true
 }
 

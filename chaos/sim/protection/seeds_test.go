@@ -20,8 +20,8 @@ func forSeeds(n uint64, run func(seed uint64)) (all bool) {
 }
 
 // config prints the trace of a seed that is replayed.
-func config(t *testing.T, seed uint64, rounds int) Config {
-	cfg := Config{Seed: seed, Rounds: rounds}
+func config(t *testing.T, seed uint64, cfg Config) Config {
+	cfg.Seed = seed
 	if os.Getenv("CAIRN_BACKUP_SEED") != "" {
 		cfg.Note = func(at time.Duration, who, what, text string) { t.Log(at, who, what, text) }
 	}
@@ -35,14 +35,25 @@ func report(t *testing.T, seed uint64, v *Violation) {
 	}
 }
 
+// script runs in a repository of format 3.
 func script(t *testing.T, seed uint64, do func(*world)) {
 	t.Helper()
-	report(t, seed, play(config(t, seed, 0), map[string]int{}, do))
+	scriptIn(t, Config{Unpacked: true}, seed, do)
 }
 
-func runSeeds(t *testing.T, n uint64, rounds int, wanted ...string) {
+func scriptIn(t *testing.T, like Config, seed uint64, do func(*world)) {
+	t.Helper()
+	report(t, seed, play(config(t, seed, like), map[string]int{}, do))
+}
+
+func inBothFormats(t *testing.T, test func(t *testing.T, like Config)) {
+	t.Run("format3", func(t *testing.T) { test(t, Config{Unpacked: true}) })
+	t.Run("format4", func(t *testing.T) { test(t, Config{}) })
+}
+
+func runSeeds(t *testing.T, n uint64, like Config, wanted ...string) {
 	reached := map[string]int{}
-	if !forSeeds(n, func(seed uint64) { report(t, seed, Run(config(t, seed, rounds), reached)) }) {
+	if !forSeeds(n, func(seed uint64) { report(t, seed, Run(config(t, seed, like), reached)) }) {
 		return
 	}
 	t.Log(reached)
@@ -64,20 +75,52 @@ func TestLongRepositorySeeds(t *testing.T) {
 }
 
 func testRepositorySeeds(t *testing.T, n uint64) {
-	runSeeds(t, n, 0, "backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "waiting sweep", "freed object",
-		"salted name", "renewal", "restore after an attack")
+	inBothFormats(t, func(t *testing.T, like Config) {
+		wanted := []string{"backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "freed object", "renewal", "restore after an attack"}
+		if like.Unpacked {
+			wanted = append(wanted, "waiting sweep", "salted name")
+		}
+		runSeeds(t, n, like, wanted...)
+	})
 }
 
 func TestPolicySeeds(t *testing.T) {
-	testPolicySeeds(t, 3, 200)
+	testPolicySeeds(t, 3, Config{Rounds: 200})
 }
 
 func TestLongPolicySeeds(t *testing.T) {
 	testenv.Long(t)
-	testPolicySeeds(t, 40, 500)
+	inBothFormats(t, func(t *testing.T, like Config) {
+		like.Rounds = 500
+		testPolicySeeds(t, 20, like)
+	})
 }
 
-func testPolicySeeds(t *testing.T, n uint64, rounds int) {
-	runSeeds(t, n, rounds, "backup of east", "backup of west", "expiry by a policy", "expiry that meets a lock", "object freed beside policies", "fenced run",
+func testPolicySeeds(t *testing.T, n uint64, like Config) {
+	runSeeds(t, n, like, "backup of east", "backup of west", "expiry by a policy", "expiry that meets a lock", "object freed beside policies", "fenced run",
 		"calendar jump", "metadata restore", "backup removed by hand", "passed drill", "mismatch in a drill")
+}
+
+func TestDamageSeeds(t *testing.T) {
+	testDamageSeeds(t, 15)
+}
+
+func TestLongDamageSeeds(t *testing.T) {
+	testenv.Long(t)
+	testDamageSeeds(t, 400)
+}
+
+func testDamageSeeds(t *testing.T, n uint64) {
+	inBothFormats(t, func(t *testing.T, like Config) {
+		like.Damage = true
+		runSeeds(t, n, like, "damage found by a verification", "backup on a verified base", "backup after damage")
+	})
+}
+
+func TestLongPolicySeedsWithDamage(t *testing.T) {
+	testenv.Long(t)
+	inBothFormats(t, func(t *testing.T, like Config) {
+		like.Damage, like.Rounds = true, 100
+		runSeeds(t, 4, like, "damaged recovery point", "expiry by a policy")
+	})
 }

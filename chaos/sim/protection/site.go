@@ -1,4 +1,4 @@
-// This file runs the policies of two clusters, whose backups share objects in the repository.
+// This file runs the policies of two clusters, which share the repository.
 
 package protection
 
@@ -70,6 +70,9 @@ func (w *world) round() time.Duration {
 	d := time.Duration(5+w.rng.IntN(40)) * time.Minute
 	w.turn++
 	w.storage.Time = w.storage.Time.Add(d)
+	if w.cfg.Damage && w.chance(4) {
+		w.harm()
+	}
 	if w.chance(50) {
 		w.skew = time.Duration(w.rng.IntN(21)-10) * 365 * day
 		w.note("fault", "clocks", fmt.Sprint("the hosts are off by ", w.skew))
@@ -117,6 +120,8 @@ func (s *site) startTasks(d time.Duration) {
 			s.w.must(json.Unmarshal(t.Arguments, &k.args))
 			s.own[s.volume+"@"+k.args.Point] = true
 			s.work(t, k.run)
+		case policy.VerifyKind:
+			s.work(t, func(p *process) error { return s.verify(t, p) })
 		case state.SweepKind:
 			s.work(t, s.sweep)
 		case policy.DrillKind: // endDrill gives the verdict

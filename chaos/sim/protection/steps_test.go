@@ -10,7 +10,9 @@ import (
 
 // Each kind of process is stopped before each of its requests, while others do whole operations. Then
 // it is killed, or wakes up.
-func TestProcessesStoppedAtEveryStep(t *testing.T) {
+func TestProcessesStoppedAtEveryStep(t *testing.T) { inBothFormats(t, testProcessesStoppedAtEveryStep) }
+
+func testProcessesStoppedAtEveryStep(t *testing.T, like Config) {
 	victims := []func(w *world, last *backupTask) *process{
 		func(w *world, _ *backupTask) *process { return w.attempt(w.newTask()) },
 		func(w *world, _ *backupTask) *process { return w.sweep() },
@@ -18,7 +20,7 @@ func TestProcessesStoppedAtEveryStep(t *testing.T) {
 		(*world).restore,
 	}
 	stop := func(seed uint64, victim, step int, kill bool) (ended bool) {
-		script(t, seed, func(w *world) {
+		scriptIn(t, like, seed, func(w *world) {
 			for range 3 {
 				w.finish(w.attempt(w.newTask()))
 			}
@@ -66,9 +68,11 @@ func (w *world) unchanged() *backupTask {
 }
 
 // A backup is frozen at each step while its base expires, and all traces of the sweep vanish.
-func TestBaseExpiresAtEveryStep(t *testing.T) {
+func TestBaseExpiresAtEveryStep(t *testing.T) { inBothFormats(t, testBaseExpiresAtEveryStep) }
+
+func testBaseExpiresAtEveryStep(t *testing.T, like Config) {
 	stop := func(step int) (ended bool) {
-		script(t, 1, func(w *world) {
+		scriptIn(t, like, 1, func(w *world) {
 			w.finish(w.attempt(w.unchanged()))
 			p := w.attempt(w.unchanged())
 			ended = w.run(p, step)
@@ -152,5 +156,31 @@ func TestSweepThatGivesUpLeavesNoList(t *testing.T) {
 			t.Errorf("after %d waits, %v are left", w.reached["waiting sweep"], lists)
 		}
 		w.converge()
+	})
+}
+
+// A backup is frozen at each step while a verification finds its base damaged, and the other way round.
+func TestBaseIsFoundDamagedAtEveryStep(t *testing.T) {
+	inBothFormats(t, func(t *testing.T, like Config) {
+		like.Damage = true
+		stop := func(seed uint64, step int) (ended bool) {
+			scriptIn(t, like, seed, func(w *world) {
+				w.finish(w.attempt(w.unchanged()))
+				w.harm()
+				both := []*process{w.attempt(w.unchanged()), w.verify()}
+				ended = w.run(both[seed%2], step)
+				w.finish(both[1-seed%2])
+				if w.finishAll(); w.tasks[1].reported != nil {
+					w.vouchFor(w.tasks[1].reported)
+				}
+				w.converge()
+			})
+			return ended
+		}
+		forSeeds(8, func(seed uint64) {
+			for step := 1; !stop(seed, step); {
+				step++
+			}
+		})
 	})
 }

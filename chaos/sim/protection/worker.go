@@ -89,6 +89,7 @@ func (k *worker) Report(op *pb.ReportRun) (p *pb.ProtectionPolicy, r *pb.Protect
 			t := w.byName[k.made.Name()]
 			t.reported, t.at, w.changed = k.made, w.storage.Time, true
 			w.reached["backup of "+s.name]++
+			w.vouchFor(k.made)
 		}
 		s.checkRecord(r)
 		k.told = s.now()
@@ -132,6 +133,9 @@ func (k *worker) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryPoin
 		missing = slices.DeleteFunc(points, func(point *pb.RecoveryPoint) bool {
 			return slices.ContainsFunc(all, func(x *backup.Index) bool { return x.ID == point.Name })
 		})
+		if err == nil && w.cfg.Damage {
+			err = k.s.survey(k.task, k.p, k.repo)
+		}
 		return err
 	})
 	return missing, err

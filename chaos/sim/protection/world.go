@@ -23,8 +23,10 @@ const (
 
 // Config describes a run.
 type Config struct {
-	Seed   uint64
-	Rounds int // of the policies under faults, about 25 minutes each; 0: no clusters
+	Seed     uint64
+	Rounds   int  // of the policies under faults, about 25 minutes each; 0: no clusters
+	Unpacked bool // the repository has format 3
+	Damage   bool // it loses and damages objects, and is verified; it then has no Object Lock
 	// Note, unless it is nil, receives every event, with the time that has passed at the storage.
 	Note func(at time.Duration, who, what, text string)
 }
@@ -75,9 +77,10 @@ type world struct {
 	interrupt bool  // the running process ends its turn
 	lastError error // of the process that ended last
 
-	changed   bool            // since the last check
-	complete  map[string]bool // the backups that the last check has listed
-	pieces    map[string]byte // the first byte of each piece that was read
+	changed  bool            // since the last check
+	complete map[string]bool // the backups that the last check has listed
+	pieces   map[string]byte // the first byte of each piece that was read
+	decay
 	reached   map[string]int
 	violation *Violation
 }
@@ -101,21 +104,26 @@ func play(cfg Config, reached map[string]int, script func(*world)) (v *Violation
 		}
 		v = w.violation
 	}()
+	w.decay = decay{harmed: map[string]bool{}, vouched: map[string]bool{}}
 	w.createRepository()
 	script(w)
 	return nil
 }
 
-func (w *world) immutable() bool { return w.cfg.Seed%3 == 0 }
+func (w *world) immutable() bool { return w.cfg.Seed%3 == 0 && !w.cfg.Damage }
 
 func (w *world) createRepository() {
 	w.storage = backup.NewMemStorage(w.immutable(), firstDay)
 	var r *backup.Repo
 	var err error
+	format := backup.CurrentFormat
+	if w.cfg.Unpacked {
+		format = 3
+	}
 	if w.cfg.Seed%4 == 0 {
-		r, err = w.storage.InitEncrypted(w.ctx, [16]byte{byte(w.cfg.Seed)})
+		r, err = w.storage.InitEncryptedAs(w.ctx, [16]byte{byte(w.cfg.Seed)}, format)
 	} else {
-		r, err = backup.Init(w.ctx, w.storage.Direct(), backup.InitOptions{})
+		r, err = backup.Init(w.ctx, w.storage.Direct(), backup.InitOptions{Format: format})
 	}
 	if w.must(err); w.immutable() {
 		r.Simulate(w.hostTime, w.randomName)
