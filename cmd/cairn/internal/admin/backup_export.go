@@ -38,7 +38,9 @@ func (r RepoRef) Export(ctx context.Context, name, path string, salvage bool) er
 		err = r.ask(ctx, "salvage", backupQuery{Name: b.Name()}, f, &lost.ranges)
 	} else if err == nil {
 		err = r.ask(ctx, "export", backupQuery{Name: b.Name()}, f, new(bool))
-		r.noteDamage(ctx, b.Name(), err)
+	}
+	if status.Of(err) == status.Corrupt || len(lost.ranges) > 0 {
+		r.updateCluster(ctx, surveyRequest{Damaged: true}, nil)
 	}
 	if err == nil {
 		err = f.Sync()

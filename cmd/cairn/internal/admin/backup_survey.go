@@ -262,10 +262,3 @@ func (r RepoRef) awaitSurveys(ctx context.Context, s surveyRequest) error {
 	}
 	return nil
 }
-
-// noteDamage updates the cluster if err says that a command has met damage in the named backup.
-func (r RepoRef) noteDamage(ctx context.Context, name string, err error) {
-	if status.Of(err) == status.Corrupt {
-		r.updateCluster(ctx, surveyRequest{Names: []string{name}, Damaged: true}, nil)
-	}
-}
