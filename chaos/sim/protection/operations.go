@@ -41,6 +41,7 @@ type backupTask struct {
 	reported *backup.Index // the backup, once the current attempt has succeeded
 	at       time.Time     // of that report
 	expiring bool
+	harms    int // that the repository had suffered when it was created
 
 	compared *backup.Index // the last that the checker has read
 	files    []string      // that it needs
@@ -64,6 +65,7 @@ func (w *world) newTask() *backupTask {
 }
 
 func (w *world) add(t *backupTask) *backupTask {
+	t.harms = w.harms
 	w.tasks, w.byName[t.Name()] = append(w.tasks, t), t
 	return t
 }

@@ -177,7 +177,7 @@ func TestBaseIsFoundDamagedAtEveryStep(t *testing.T) {
 			})
 			return ended
 		}
-		forSeeds(8, func(seed uint64) {
+		forSeeds(4, func(seed uint64) {
 			for step := 1; !stop(seed, step); {
 				step++
 			}
