@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/md5"
-	"crypto/x509"
 	"encoding/base64"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -48,8 +46,10 @@ func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
 	if err != nil {
 		return nil, err
 	}
-	secure := cfg.endpoint.Scheme == "https"
-	c, err := minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: secure, Region: cfg.region, Transport: dateReader{cfg.transport}})
+	via := cfg.transport.Clone()
+	via.MaxIdleConnsPerHost, via.ResponseHeaderTimeout = s3Connections, 0
+	c, err := minio.New(cfg.endpoint.Host, &minio.Options{Creds: cfg.keys, Secure: cfg.endpoint.Scheme == "https", Region: cfg.region,
+		BucketLookup: addressing[cfg.endpoint.RawQuery], MaxRetries: s3Tries, Transport: s3Transport{via}})
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the S3 endpoint %s: %w", cfg.endpoint, err)
 	}
@@ -57,32 +57,6 @@ func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
 }
 
 func (s *S3) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
-
-// translateError turns an S3 error into a one-sentence status error.
-func (s *S3) translateError(name string, err error) error {
-	var r minio.ErrorResponse
-	errors.As(err, &r)
-	switch r.Code {
-	case minio.NoSuchKey, minio.NoSuchVersion:
-		return status.Errorf(status.NotFound, "there is no %s/%s", s, name)
-	case minio.NoSuchBucket:
-		return outside(Missing, status.Errorf(status.Unavailable, "there is no bucket %s at %s: create it first", s.bucket, s.c.EndpointURL()))
-	case minio.AccessDenied, "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired", "AllAccessDisabled", "AccountProblem":
-		return outside(Denied, status.Errorf(status.Permission, "the S3 endpoint %s rejected the credentials for bucket %s (%s)", s.c.EndpointURL(), s.bucket, r.Code))
-	case "RequestTimeTooSkewed":
-		return outside(WrongClock, status.Errorf(status.Unavailable, "the S3 endpoint %s reports that this machine's clock is wrong: check it with `date -u`", s.c.EndpointURL()))
-	case "AuthorizationHeaderMalformed", "PermanentRedirect":
-		return status.Errorf(status.Invalid, "bucket %s is in another region (%s): set AWS_REGION to it", s.bucket, r.Message)
-	}
-	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return outside(Unreachable, status.Errorf(status.Unavailable, "the certificate of the S3 endpoint %s is signed by an unknown authority: add that to the system's "+
-			"certificates (for a registered repository, on its hosts), or for an s3:// argument set AWS_CA_BUNDLE", s.c.EndpointURL()))
-	}
-	if r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") || strings.Contains(r.Code, "StorageFull") {
-		return outside(Full, status.Errorf(status.NoSpace, "bucket %s at %s is full (%s): free some space or raise its quota", s.bucket, s.c.EndpointURL(), r.Code))
-	}
-	return outside(Unreachable, status.Errorf(status.Unavailable, "S3 request to %s failed for %s: %v", s.c.EndpointURL(), name, err))
-}
 
 // Put implements Bucket. S3 writes objects atomically.
 func (s *S3) Put(ctx context.Context, name string, data []byte) error {
@@ -117,23 +91,44 @@ func (s *S3) GetVersion(ctx context.Context, name, id string) ([]byte, error) {
 	return s.getInto(ctx, name, id, nil)
 }
 
-func (s *S3) getInto(ctx context.Context, name, id string, buf []byte) ([]byte, error) {
-	body, info, _, err := minio.Core{Client: s.c}.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{VersionID: id})
+// download passes the response to receive, again after each broken transfer.
+func (s *S3) download(ctx context.Context, name string, o minio.GetObjectOptions, receive receiver) error {
+	body, _, _, err := minio.Core{Client: s.c}.GetObject(context.WithValue(ctx, receiverKey{}, receive), s.bucket, s.prefix+name, o)
 	if err != nil {
-		return nil, s.translateError(name, err)
+		return err
 	}
+	return body.Close()
+}
+
+func (s *S3) getInto(ctx context.Context, name, id string, buf []byte) ([]byte, error) {
 	limit := int64(maxIndexBytes)
 	if strings.HasPrefix(name, dataDir) {
 		limit = maxDataBytes
 	}
-	if info.Size > limit {
-		return nil, errors.Join(status.Errorf(status.Corrupt, "%s/%s is damaged: it has %d bytes", s, name, info.Size), body.Close())
-	}
+	var size int64
 	b := bytes.NewBuffer(buf[:0])
-	b.Grow(int(max(info.Size, 0)) + bytes.MinRead)
-	_, err = b.ReadFrom(io.LimitReader(body, limit))
-	if err = errors.Join(err, body.Close()); err != nil {
+	err := s.download(ctx, name, minio.GetObjectOptions{VersionID: id}, func(resp *http.Response, body io.Reader) error {
+		if size = resp.ContentLength; size > limit {
+			return nil
+		}
+		b.Reset()
+		b.Grow(int(max(size, 0)) + bytes.MinRead)
+		n, err := b.ReadFrom(io.LimitReader(body, limit))
+		if err != nil || size >= 0 {
+			return err
+		}
+		// Without a length, a broken response looks complete.
+		info, err := s.c.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{VersionID: id})
+		if size = info.Size; err == nil && n < min(size, limit) {
+			return io.ErrUnexpectedEOF
+		}
+		return err
+	})
+	if err != nil {
 		return nil, s.translateError(name, err)
+	}
+	if size > limit {
+		return nil, status.Errorf(status.Corrupt, "%s/%s is damaged: it has %d bytes", s, name, size)
 	}
 	return b.Bytes(), nil
 }
@@ -143,32 +138,39 @@ func (s *S3) getRange(ctx context.Context, name, versionID string, off int64, bu
 	if len(buf) == 0 {
 		return buf, nil
 	}
-	o := minio.GetObjectOptions{VersionID: versionID}
+	o, n := minio.GetObjectOptions{VersionID: versionID}, 0
 	o.Set("Range", fmt.Sprintf("bytes=%d-%d", off, off+int64(len(buf))-1))
-	body, info, header, err := minio.Core{Client: s.c}.GetObject(ctx, s.bucket, s.prefix+name, o)
+	err := s.download(ctx, name, o, func(resp *http.Response, body io.Reader) (err error) {
+		n, err = receiveRange(resp, body, off, buf)
+		return err
+	})
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return buf[:0], nil
 	} else if err != nil {
 		return nil, s.translateError(name, err)
 	}
-	first, last, size := int64(0), int64(0), info.Size // if the server ignores Range
-	if r := header.Get("Content-Range"); r != "" {
-		if _, err = fmt.Sscanf(r, "bytes %d-%d/%d", &first, &last, &size); err != nil || first > off {
-			err = fmt.Errorf("the response has the wrong range %q", r)
+	return buf[:n], nil
+}
+
+// receiveRange fills buf, unless the headers say that the object ends earlier.
+func receiveRange(resp *http.Response, body io.Reader, off int64, buf []byte) (int, error) {
+	first, size := int64(0), resp.ContentLength // if the server ignores Range
+	if r := resp.Header.Get("Content-Range"); r != "" || resp.StatusCode == http.StatusPartialContent {
+		size = -1 // if it is given as *
+		if n, _ := fmt.Sscanf(r, "bytes %d-%d/%d", &first, new(int64), &size); n < 2 || first > off {
+			return 0, fmt.Errorf("the response has the wrong range %q", r)
 		}
 	}
 	if size >= 0 {
-		buf = buf[:max(0, min(size-off, int64(len(buf))))]
-	}
-	if err == nil && len(buf) > 0 {
-		if _, err = io.CopyN(io.Discard, body, off-first); err == nil {
-			_, err = io.ReadFull(body, buf)
+		if size <= off {
+			return 0, nil
 		}
+		buf = buf[:min(size-off, int64(len(buf)))]
 	}
-	if err = errors.Join(err, body.Close()); err != nil {
-		return nil, s.translateError(name, err)
+	if _, err := io.CopyN(io.Discard, body, off-first); err != nil {
+		return 0, err
 	}
-	return buf, nil
+	return io.ReadFull(body, buf)
 }
 
 // Size returns the size of an object.
@@ -193,7 +195,7 @@ func (s *S3) Has(ctx context.Context, name string) (bool, error) {
 func (s *S3) List(ctx context.Context, prefix string, each func(string) error) error {
 	ctx, cancel := context.WithCancel(ctx) // stops the listing on an early return
 	defer cancel()
-	for o := range s.c.ListObjects(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true}) {
+	for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true}) {
 		if o.Err != nil {
 			return s.translateError(prefix, o.Err)
 		}
@@ -204,9 +206,9 @@ func (s *S3) List(ctx context.Context, prefix string, each func(string) error) e
 	return ctx.Err() // a canceled listing may just end
 }
 
-// Remove implements Bucket.
+// Remove implements Bucket. Google Cloud Storage reports a missing object, unlike S3.
 func (s *S3) Remove(ctx context.Context, name string) error {
-	if err := s.c.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{}); err != nil {
+	if err := s.c.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{}); err != nil && minio.ToErrorResponse(err).Code != minio.NoSuchKey {
 		return s.translateError(name, err)
 	}
 	return nil

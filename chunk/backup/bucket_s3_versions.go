@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"net/http"
 	"regexp"
 	"slices"
@@ -139,25 +138,4 @@ func (s *S3) Now(ctx context.Context) (time.Time, error) {
 		return now, nil
 	}
 	return now, cmp.Or(err, status.Errorf(status.Unsupported, "the S3 endpoint %s does not report its time", s.c.EndpointURL()))
-}
-
-// dateReader stores the date of a response where the request's context says under dateKey. It also
-// corrects the name that Versity's gateway gives to the XML element of a retention.
-type dateReader struct{ http.RoundTripper }
-
-type dateKey struct{}
-
-func (d dateReader) RoundTrip(req *http.Request) (*http.Response, error) {
-	resp, err := d.RoundTripper.RoundTrip(req)
-	if now, ok := req.Context().Value(dateKey{}).(*time.Time); ok && err == nil {
-		*now, _ = http.ParseTime(resp.Header.Get("Date")) // zero if it is missing
-	}
-	if err == nil && req.Method == http.MethodGet && req.URL.Query().Has("retention") {
-		body, rerr := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
-		if err := errors.Join(rerr, resp.Body.Close()); err != nil {
-			return nil, err
-		}
-		resp.Body = io.NopCloser(strings.NewReader(strings.ReplaceAll(string(body), "ObjectLockRetention", "Retention")))
-	}
-	return resp, err
 }

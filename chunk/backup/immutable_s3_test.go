@@ -9,16 +9,14 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// s3Buckets starts an S3 server, and returns a bucket with Object Lock and one without.
-func s3Buckets(t *testing.T) (locking, plain *S3) {
+// s3Buckets creates a bucket with Object Lock and one without.
+func s3Buckets(t *testing.T, server S3Config) (locking, plain *S3) {
 	t.Helper()
-	server := testenv.StartS3(t)
 	open := func(bucket string, lock bool) *S3 {
-		b, err := OpenS3With("s3://"+bucket+"/some/prefix", S3Config{Endpoint: server.Endpoint, Region: server.Region, AccessKey: server.AccessKey, SecretKey: server.SecretKey})
+		b, err := OpenS3With("s3://"+bucket+"/some/prefix", server)
 		if err == nil {
 			err = b.c.MakeBucket(t.Context(), bucket, minio.MakeBucketOptions{ObjectLocking: lock})
 		}
@@ -60,10 +58,11 @@ func ransack(t *testing.T, b *S3) (deleted int) {
 
 // On a real S3 server, nothing that the repository's own credentials can do destroys a locked backup,
 // not even one that reuses objects from before the lock.
-func TestLongImmutableBackupsOnS3(t *testing.T) {
-	testenv.Long(t)
+func TestLongImmutableBackupsOnS3(t *testing.T) { onS3Servers(t, checkImmutableBackups) }
+
+func checkImmutableBackups(t *testing.T, server S3Config) {
 	ctx := t.Context()
-	b, plain := s3Buckets(t)
+	b, plain := s3Buckets(t, server)
 	if _, err := Init(ctx, plain, InitOptions{Lock: day}); status.Of(err) != status.Unsupported || checkEmpty(ctx, plain) != nil {
 		t.Errorf("a bucket without Object Lock: %v", err)
 	}
@@ -134,9 +133,9 @@ func TestLongImmutableBackupsOnS3(t *testing.T) {
 }
 
 // Failures of a real S3 server and of its surroundings are told from damage.
-func TestLongOutsideCausesOnS3(t *testing.T) {
-	testenv.Long(t)
-	server := testenv.StartS3(t)
+func TestLongOutsideCausesOnS3(t *testing.T) { onS3Servers(t, checkOutsideCauses) }
+
+func checkOutsideCauses(t *testing.T, server S3Config) {
 	for want, secret := range map[Cause]string{Missing: server.SecretKey, Denied: "expired"} {
 		b, err := OpenS3With("s3://absent", S3Config{Endpoint: server.Endpoint, Region: server.Region, AccessKey: server.AccessKey, SecretKey: secret})
 		ok(t, err)
@@ -148,9 +147,12 @@ func TestLongOutsideCausesOnS3(t *testing.T) {
 
 // A shorter period covers the locked record with a new version, and a delete marker covers an index.
 func TestLongCoveredVersionsKeepTheirLocksOnS3(t *testing.T) {
-	testenv.Long(t)
+	onS3Servers(t, checkCoveredVersionsKeepTheirLocks)
+}
+
+func checkCoveredVersionsKeepTheirLocks(t *testing.T, server S3Config) {
 	ctx := t.Context()
-	b, _ := s3Buckets(t)
+	b, _ := s3Buckets(t, server)
 	r, err := Init(ctx, b, InitOptions{Lock: day})
 	ok(t, err)
 	first := backUpText(t, r, "1", "old")

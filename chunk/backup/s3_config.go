@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -20,7 +21,7 @@ import (
 
 // S3Config is an S3 endpoint and the credentials for it.
 type S3Config struct {
-	Endpoint                           string // https://HOST[:PORT]; empty for AWS
+	Endpoint                           string // https://HOST[:PORT][?addressing=virtual|path]; empty for AWS
 	Region                             string // if empty, the server is queried
 	AccessKey, SecretKey, SessionToken string
 	Expires                            time.Time // of temporary credentials, if known
@@ -73,6 +74,9 @@ func readS3Config() (c s3Config, err error) {
 	if c.endpoint, err = parseEndpoint(from, at); err != nil {
 		return c, err
 	}
+	if c.endpoint.RawQuery == "" && p.addressingStyle() == "virtual" && net.ParseIP(c.endpoint.Hostname()) == nil {
+		c.endpoint.RawQuery = virtualAddressing
+	}
 	if c.region = env("AWS_REGION", "AWS_DEFAULT_REGION"); c.region == "" {
 		c.region = p.get("region")
 	}
@@ -116,13 +120,24 @@ func env(names ...string) string {
 	return ""
 }
 
+const virtualAddressing = "addressing=virtual"
+
+// addressing has the queries that an endpoint may have. Earlier releases refuse any query.
+var addressing = map[string]minio.BucketLookupType{"": minio.BucketLookupAuto, virtualAddressing: minio.BucketLookupDNS, "addressing=path": minio.BucketLookupPath}
+
 func parseEndpoint(from, at string) (*url.URL, error) {
 	u, err := url.Parse(at)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 		return nil, status.Errorf(status.Invalid, "%s %q is not a valid S3 endpoint: use https://HOST[:PORT]", from, at)
 	}
-	if strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
+	if strings.Trim(u.Path, "/") != "" || u.User != nil {
 		return nil, status.Errorf(status.Invalid, "%s %s must contain only a host: use %s://%s, and give the bucket as s3://BUCKET", from, u.Redacted(), u.Scheme, u.Host)
+	}
+	if _, ok := addressing[u.RawQuery]; !ok {
+		return nil, status.Errorf(status.Invalid, "%s %s has an unknown option: use ?addressing=virtual, ?addressing=path or none", from, u)
+	}
+	if u.RawQuery == virtualAddressing && net.ParseIP(u.Hostname()) != nil {
+		return nil, status.Errorf(status.Invalid, "%s %s is an IP address: virtual-hosted addressing needs a host name", from, u)
 	}
 	return u, nil
 }
@@ -170,12 +185,21 @@ func (p profile) get(key string) string {
 
 // endpoint returns the profile's endpoint for a service, or else that for all services.
 func (p profile) endpoint(service string) string {
-	if s, err := p.files.GetSection("services " + p.get("services")); err == nil {
+	return cmp.Or(p.nested("services "+p.get("services"), service, "endpoint_url"), p.get("endpoint_url"))
+}
+
+func (p profile) addressingStyle() string {
+	return cmp.Or(p.nested(p.name, "s3", "addressing_style"), p.nested("profile "+p.name, "s3", "addressing_style"))
+}
+
+// nested returns a setting that is indented below the name of a service.
+func (p profile) nested(section, service, key string) string {
+	if s, err := p.files.GetSection(section); err == nil {
 		for _, line := range s.Key(service).NestedValues() {
-			if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == "endpoint_url" {
+			if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == key {
 				return strings.TrimSpace(v)
 			}
 		}
 	}
-	return p.get("endpoint_url")
+	return ""
 }

@@ -80,6 +80,7 @@ type keyFinder struct {
 // that source fails, no other is tried: it would have another identity.
 func findKeys(c s3Config, p profile) (*credentials.Credentials, error) {
 	f := keyFinder{c, cmp.Or(env("AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"), p.endpoint("sts"), defaultSTS(c.region))}
+	f.sts, _, _ = strings.Cut(f.sts, "?addressing=")
 	s, err := f.fromEnvironment()
 	if s == nil && err == nil {
 		s, err = f.fromProfile(p, 0)
