@@ -15,16 +15,19 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/internal/s3lab"
 )
 
 const (
-	backupSpeedTarget = 1.5 // at least, relative to restic
-	backupSpaceTarget = 1.1 // at most
-	backupPassphrase  = "benchmark"
+	backupSpeedTarget  = 1.5  // at least, relative to restic
+	backupSpaceTarget  = 1.1  // at most
+	distantSpaceTarget = 1.15 // with RoundTrip
+	backupPassphrase   = "benchmark"
 )
 
 // ResticConfig configures RunRestic.
@@ -33,6 +36,8 @@ type ResticConfig struct {
 	Image   string // the data (generated)
 	S3      string // s3://BUCKET[/PREFIX], with the endpoint and credentials in the environment (a directory)
 	Volumes bool   // read from and write to volumes of a cluster instead of files
+	// RoundTrip, if set, puts the repositories on a local MinIO server, behind a proxy with this delay.
+	RoundTrip time.Duration
 }
 
 // ResticResult is what `cairn bench restic -o json` prints.
@@ -56,13 +61,19 @@ func (r *ResticResult) table() string {
 	return fmt.Sprintf("%d MiB, encrypted, compared with %s\n", r.SizeBytes>>20, r.Restic) + columns(func(w io.Writer) {
 		fmt.Fprintln(w, "\tCAIRN\tRESTIC\tRATIO\tTARGET\t\t")
 		for i, row := range r.Rows {
-			fmt.Fprintf(w, "%s\t%.0f\t%.0f\t%.2f\t%s\t\n", row.Name, row.Cairn, row.Restic, row.Ratio, verdict([]string{"≥", "≥", "≤"}[i], row.Target, row.Met))
+			fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%.2f\t%s\t\n", row.Name, row.Cairn, row.Restic, row.Ratio, verdict([]string{"≥", "≥", "≤"}[min(i, 2)], row.Target, row.Met))
 		}
 	})
 }
 
 // resticSample is one round of one tool.
-type resticSample struct{ backupMiBs, restoreMiBs, storedMiB float64 }
+type resticSample struct {
+	backup, restore transferCost
+	storedMiB       float64
+}
+
+// transferCost describes one backup or restore.
+type transferCost struct{ miBPerS, cpuSPerGiB, requestsPerGiB float64 }
 
 // backupTool creates a repository at a location, backs the data up to it, and restores that.
 type backupTool struct {
@@ -75,10 +86,15 @@ type resticBench struct {
 	sum     []byte // of the data
 	s3      backup.S3Config
 	cluster *cluster.Cluster // only with Volumes
+	server  *s3lab.Server    // only with RoundTrip
+	env     []string         // of commands, for that server
 }
 
 // RunRestic measures a full backup and its restore. Each restore is compared with the data.
 func RunRestic(ctx context.Context, cfg ResticConfig) error {
+	if cfg.RoundTrip < 0 || cfg.RoundTrip > 0 && cfg.S3 != "" {
+		return errors.New("--round-trip must be positive, and cannot be combined with --s3: it starts its own S3 server")
+	}
 	if err := cfg.defaults("restic"); err != nil {
 		return err
 	}
@@ -89,6 +105,12 @@ func RunRestic(ctx context.Context, cfg ResticConfig) error {
 		b := &resticBench{ResticConfig: cfg, dir: dir}
 		if err := b.prepare(); err != nil {
 			return nil, err
+		}
+		if cfg.RoundTrip > 0 {
+			if err := b.startServer(ctx); err != nil {
+				return nil, err
+			}
+			defer func() { err = errors.Join(err, b.server.Close()) }()
 		}
 		tools := []backupTool{b.cairnOnFiles(), b.resticOnFiles()}
 		if cfg.Volumes {
@@ -135,6 +157,56 @@ func (b *resticBench) prepare() (err error) {
 	return err
 }
 
+func (b *resticBench) startServer(ctx context.Context) error {
+	s, err := s3lab.StartMinIO(ctx, "minio", filepath.Join(b.dir, "minio"))
+	if err != nil {
+		return err
+	}
+	b.server, b.env, b.S3 = s, s.Env(), "s3://"+s3lab.Bucket
+	b.s3 = backup.S3Config{Endpoint: s.URL, Region: s.Region, AccessKey: s.AccessKey, SecretKey: s.SecretKey}
+	return nil
+}
+
+// cpuTime returns the time of this process with its proxy, of its finished commands, and of the cluster.
+func (b *resticBench) cpuTime() (time.Duration, error) {
+	var commands syscall.Rusage
+	err := syscall.Getrusage(syscall.RUSAGE_CHILDREN, &commands)
+	sum := ownCPU() + time.Duration(commands.Utime.Nano()+commands.Stime.Nano())
+	if err != nil || b.cluster == nil {
+		return sum, err
+	}
+	pids, err := b.cluster.Pids()
+	if err != nil {
+		return 0, err
+	}
+	daemons, err := cpuWithWorkers(pids)
+	return sum + daemons, err
+}
+
+func (b *resticBench) measure(ctx context.Context, repo string, do func(context.Context, string) error) (c transferCost, err error) {
+	settle, gib := (&bench{cfg: b.Config}).settle, float64(b.SizeBytes)/(1<<30)
+	if err := settle(); err != nil {
+		return c, err
+	}
+	if b.server != nil {
+		b.server.Take()
+		b.server.Inject(s3lab.Every(1, s3lab.Fault{Delay: b.RoundTrip}))
+		defer func() {
+			b.server.Inject(nil)
+			c.requestsPerGiB = float64(b.server.Take().Requests) / gib
+		}()
+	}
+	before, err := b.cpuTime()
+	began := time.Now()
+	if err = cmp.Or(err, do(ctx, repo), settle()); err != nil { // restic leaves a restored file in the page cache
+		return c, err
+	}
+	c.miBPerS = 1024 * gib / time.Since(began).Seconds()
+	after, err := b.cpuTime()
+	c.cpuSPerGiB = (after - before).Seconds() / gib
+	return c, err
+}
+
 func sumOfFile(path string) (sum []byte, size uint64, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -156,22 +228,13 @@ func (b *resticBench) round(ctx context.Context, tool backupTool) (s resticSampl
 		stored, removeErr := b.removeRepo(context.WithoutCancel(ctx), repo)
 		s.storedMiB, err = float64(stored)/(1<<20), errors.Join(err, removeErr, os.RemoveAll(filepath.Dir(b.restored())))
 	}()
-	speed := func(do func(context.Context, string) error) (float64, error) {
-		settle := (&bench{cfg: b.Config}).settle
-		if err := settle(); err != nil {
-			return 0, err
-		}
-		began := time.Now()
-		err := cmp.Or(do(ctx, repo), settle()) // restic leaves a restored file in the page cache
-		return float64(b.SizeBytes) / (1 << 20) / time.Since(began).Seconds(), err
-	}
 	if err := errors.Join(tool.create(ctx, repo), os.Mkdir(filepath.Dir(b.restored()), 0o700)); err != nil {
 		return s, err
 	}
-	if s.backupMiBs, err = speed(tool.backUp); err != nil {
+	if s.backup, err = b.measure(ctx, repo, tool.backUp); err != nil {
 		return s, err
 	}
-	if s.restoreMiBs, err = speed(tool.restore); err != nil {
+	if s.restore, err = b.measure(ctx, repo, tool.restore); err != nil {
 		return s, err
 	}
 	if b.Volumes {
@@ -267,10 +330,11 @@ func (b *resticBench) cairnOnFiles() backupTool {
 // restic returns a command with restic's default settings.
 func (b *resticBench) restic(ctx context.Context, repo string, args ...string) *exec.Cmd {
 	if rest, ok := strings.CutPrefix(repo, "s3://"); ok {
-		repo = "s3:" + strings.TrimSuffix(b.s3.Endpoint, "/") + "/" + rest
+		endpoint, _, _ := strings.Cut(b.s3.Endpoint, "?")
+		repo = "s3:" + strings.TrimSuffix(endpoint, "/") + "/" + rest
 	}
 	cmd := exec.CommandContext(ctx, "restic", append(args, "--quiet", "--repo", repo, "--cache-dir", filepath.Join(b.dir, "cache"))...)
-	cmd.Dir, cmd.Env = filepath.Dir(b.Image), append(os.Environ(), "RESTIC_PASSWORD="+backupPassphrase)
+	cmd.Dir, cmd.Env = filepath.Dir(b.Image), append(append(os.Environ(), b.env...), "RESTIC_PASSWORD="+backupPassphrase)
 	return cmd
 }
 
@@ -283,7 +347,7 @@ func (b *resticBench) resticOnFiles() backupTool {
 
 func (b *resticBench) cairn(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := b.cluster.Command(ctx, args...)
-	cmd.Env = append(cmd.Environ(), "CAIRN_PASSPHRASE="+backupPassphrase)
+	cmd.Env = append(append(cmd.Environ(), b.env...), "CAIRN_PASSPHRASE="+backupPassphrase)
 	return cmd
 }
 
@@ -338,10 +402,20 @@ func (b *resticBench) result(ctx context.Context, cairn, restic []resticSample) 
 		return ResticRow{name, median(pick(cairn, of)), median(pick(restic, of)), ratio, target, ratio >= target}
 	}
 	space := row("repository, MiB", backupSpaceTarget, func(s resticSample) float64 { return s.storedMiB })
+	if b.server != nil {
+		space.Target = distantSpaceTarget
+	}
 	space.Met = space.Ratio <= space.Target
-	return &ResticResult{b.SizeBytes, strings.TrimSpace(name), []ResticRow{
-		row("backup, MiB/s", backupSpeedTarget, func(s resticSample) float64 { return s.backupMiBs }),
-		row("restore, MiB/s", backupSpeedTarget, func(s resticSample) float64 { return s.restoreMiBs }),
+	rows := []ResticRow{
+		row("backup, MiB/s", backupSpeedTarget, func(s resticSample) float64 { return s.backup.miBPerS }),
+		row("restore, MiB/s", backupSpeedTarget, func(s resticSample) float64 { return s.restore.miBPerS }),
 		space,
-	}}, err
+		row("backup, CPU s/GiB", 0, func(s resticSample) float64 { return s.backup.cpuSPerGiB }),
+		row("restore, CPU s/GiB", 0, func(s resticSample) float64 { return s.restore.cpuSPerGiB }),
+	}
+	if b.server != nil {
+		rows = append(rows, row("backup, requests/GiB", 0, func(s resticSample) float64 { return s.backup.requestsPerGiB }),
+			row("restore, requests/GiB", 0, func(s resticSample) float64 { return s.restore.requestsPerGiB }))
+	}
+	return &ResticResult{b.SizeBytes, strings.TrimSpace(name), rows}, err
 }
