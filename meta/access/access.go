@@ -260,6 +260,7 @@ var rights = map[string]Role{
 	"Meta/Query/repositories":     Host | see | Tenant,
 	"HostControl/ListRepository":  see | Tenant,
 	"HostControl/UseRepository":   own,
+	"HostControl/AttachBackup":    own,
 	"HostControl/SetUpRepository": Admin,
 
 	"Meta/Do/share_image":      work,

@@ -66,6 +66,10 @@ type repoCall struct {
 	limited   bool           // the caller is known not to be an administrator
 	arguments []byte
 	data      io.WriterAt // receives bulk data; safe for concurrent use
+
+	// Only on a host:
+	input  io.Reader // what the caller sends after its call
+	output *frameWriter
 }
 
 // Arguments decodes the operation's arguments into v.
@@ -95,11 +99,17 @@ type repoFrame struct {
 	Offset int64
 	Data   []byte
 
+	Attached *backupLayout
+	Read     *readReply
+
 	Ended  bool
 	Result []byte // JSON
 	Kind   status.Kind
 	Error  string
 }
+
+// repoSink receives the bulk data of an operation. It is nil, an io.WriterAt or a *remoteBackup.
+type repoSink any
 
 // Ask runs the operation op, a key of repoOperations, and decodes its result into result.
 func (r RepoRef) Ask(ctx context.Context, op string, arguments, result any) error {
@@ -123,7 +133,7 @@ func (r RepoRef) ask(ctx context.Context, op string, arguments any, data io.Writ
 }
 
 // askAnyHost tries the repository's hosts in turn, until one can reach it.
-func (r RepoRef) askAnyHost(ctx context.Context, op string, arguments any, data io.WriterAt, result any) error {
+func (r RepoRef) askAnyHost(ctx context.Context, op string, arguments any, data repoSink, result any) error {
 	row, err := r.Repositories().get(ctx, r.Name)
 	if err != nil {
 		return err
@@ -167,7 +177,7 @@ func (s RepositoryService) hostsUp(ctx context.Context, row *pb.Repository) ([]*
 }
 
 // askThrough lets a host have the repository's secrets for a short time, and runs an operation there.
-func (r RepoRef) askThrough(ctx context.Context, h *pb.Host, op string, arguments any, data io.WriterAt, result any) error {
+func (r RepoRef) askThrough(ctx context.Context, h *pb.Host, op string, arguments any, data repoSink, result any) error {
 	if _, err := r.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{Name: r.Name, ForHost: h.Name})); err != nil {
 		return err
 	}
@@ -178,7 +188,7 @@ func (r RepoRef) askThrough(ctx context.Context, h *pb.Host, op string, argument
 const repoOpenWait = 20 * time.Second
 
 // askHost runs an operation on one host.
-func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments any, data io.WriterAt, result any) (err error) {
+func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments any, data repoSink, result any) (err error) {
 	call := &pb.RepositoryCall{Repository: r.Name, Operation: op}
 	args, err := json.Marshal(arguments)
 	if err == nil {
@@ -200,6 +210,9 @@ func (r RepoRef) askHost(ctx context.Context, h *pb.Host, op string, arguments a
 	open := [...]func(pb.HostControlClient, context.Context, *pb.RepositoryCall, ...grpc.CallOption) (grpc.ServerStreamingClient[pb.RepositoryReply], error){
 		RepoList: pb.HostControlClient.ListRepository, RepoUse: pb.HostControlClient.UseRepository, RepoSetUp: pb.HostControlClient.SetUpRepository,
 	}[repoOperations()[op].needs]
+	if b, ok := data.(*remoteBackup); ok {
+		open = b.connect
+	}
 	var stream grpc.ServerStreamingClient[pb.RepositoryReply]
 	next := func(hc pb.HostControlClient, ctx context.Context, call *pb.RepositoryCall, _ ...grpc.CallOption) (_ *pb.RepositoryReply, err error) {
 		if stream == nil {
@@ -237,7 +250,9 @@ func (r *replyReader) Read(p []byte) (int, error) {
 }
 
 // readFrames acts on the output of an operation, and returns the operation's error.
-func (r RepoRef) readFrames(from io.Reader, host string, data io.WriterAt, result any) error {
+func (r RepoRef) readFrames(from io.Reader, host string, data repoSink, result any) error {
+	file, _ := data.(io.WriterAt)
+	attached, _ := data.(*remoteBackup)
 	var bar Progress
 	defer func() {
 		if bar != nil {
@@ -249,6 +264,8 @@ func (r RepoRef) readFrames(from io.Reader, host string, data io.WriterAt, resul
 		switch err := frames.Decode(&f); {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			return status.Errorf(status.Unavailable, "host %s did not finish its work on the repository: see the host's log, and run the command again", host)
+		case status.Of(err) == status.Unsupported && attached != nil:
+			return status.Errorf(status.Unsupported, "the cairn version on host %s cannot attach backups: upgrade it, or name the repository's location", host)
 		case status.Of(err) == status.Unsupported:
 			return status.Errorf(status.Unsupported, "the cairn version on host %s cannot use registered repositories: upgrade it", host)
 		case err != nil:
@@ -259,8 +276,10 @@ func (r RepoRef) readFrames(from io.Reader, host string, data io.WriterAt, resul
 			return status.New(f.Kind, f.Error)
 		case f.Ended:
 			return json.Unmarshal(f.Result, result)
-		case f.Data != nil && data != nil:
-			if _, err := data.WriteAt(f.Data, f.Offset); err != nil {
+		case attached != nil && (f.Attached != nil || f.Read != nil):
+			attached.receive(f)
+		case f.Data != nil && file != nil:
+			if _, err := file.WriteAt(f.Data, f.Offset); err != nil {
 				return fmt.Errorf("cannot write the data of the backup: %w", err)
 			}
 		case f.Say != "":

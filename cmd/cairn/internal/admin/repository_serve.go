@@ -33,13 +33,14 @@ type RepositoryJob struct {
 // operation's own error is part of that output.
 func ServeRepositoryJob(ctx context.Context, in io.Reader, out io.Writer) error {
 	var job RepositoryJob
-	if err := json.NewDecoder(in).Decode(&job); err != nil {
+	head := json.NewDecoder(in)
+	if err := head.Decode(&job); err != nil {
 		return status.Errorf(status.Invalid, "only a host can run this command: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w := &frameWriter{to: gob.NewEncoder(out), failed: cancel}
-	result, err := job.run(ctx, w)
+	result, err := job.run(ctx, io.MultiReader(head.Buffered(), in), w)
 	last := repoFrame{Ended: true}
 	if err == nil {
 		last.Result, err = json.Marshal(result)
@@ -50,7 +51,7 @@ func ServeRepositoryJob(ctx context.Context, in io.Reader, out io.Writer) error 
 	return w.send(last)
 }
 
-func (job RepositoryJob) run(ctx context.Context, w *frameWriter) (any, error) {
+func (job RepositoryJob) run(ctx context.Context, input io.Reader, w *frameWriter) (any, error) {
 	op, known := repoOperations()[job.Operation]
 	if !known {
 		return nil, status.Errorf(status.Unsupported, "the cairn version on the repository's host does not support the operation %q: upgrade it", job.Operation)
@@ -65,6 +66,7 @@ func (job RepositoryJob) run(ctx context.Context, w *frameWriter) (any, error) {
 	}
 	s := &Session{Who: "host", Vault: vault.New(job.Keys), Say: w.say, Progress: w.startProgress}
 	c := &repoCall{Session: s, name: row.Name, row: row, limited: !job.Admin, arguments: req.Arguments, data: w}
+	c.input, c.output = input, w
 	if op.needs < RepoSetUp {
 		var err error
 		if c.repo, err = openRegistered(ctx, s.Vault, row, req.AsOf); err != nil {

@@ -62,23 +62,47 @@ type repositoryStream = grpc.ServerStreamingServer[pb.RepositoryReply]
 
 // ListRepository implements pb.HostControlServer.
 func (c *control) ListRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoList, r, out)
+	return c.h.callRepository(admin.RepoList, r, nil, out)
 }
 
 // UseRepository implements pb.HostControlServer.
 func (c *control) UseRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoUse, r, out)
+	return c.h.callRepository(admin.RepoUse, r, nil, out)
 }
 
 // SetUpRepository implements pb.HostControlServer.
 func (c *control) SetUpRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoSetUp, r, out)
+	return c.h.callRepository(admin.RepoSetUp, r, nil, out)
 }
 
-func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, out repositoryStream) error {
+// AttachBackup implements pb.HostControlServer.
+func (c *control) AttachBackup(st grpc.BidiStreamingServer[pb.RepositoryCall, pb.RepositoryReply]) error {
+	r, err := st.Recv()
+	if err != nil {
+		return err
+	}
+	return c.h.callRepository(admin.RepoUse, r, st.Recv, st)
+}
+
+// laterInput receives the next message of a call. It is nil if the call has only one.
+type laterInput func() (*pb.RepositoryCall, error)
+
+// feed writes a job and its later input, until the process or the call ends.
+func (next laterInput) feed(to io.WriteCloser, job []byte) {
+	_, err := to.Write(job)
+	for err == nil && next != nil {
+		var r *pb.RepositoryCall
+		if r, err = next(); err == nil {
+			_, err = to.Write(r.Arguments)
+		}
+	}
+	_ = to.Close() // the process recognizes incomplete input
+}
+
+func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, later laterInput, out repositoryStream) error {
 	input, err := h.repositoryJob(out.Context(), allowed, r)
 	if err == nil {
-		err = h.runRepositoryJob(input, out)
+		err = h.runRepositoryJob(input, later, out)
 	}
 	if err != nil && out.Context().Err() == nil {
 		return out.Send(&pb.RepositoryReply{Status: uint32(status.Of(err)), Detail: err.Error()})
@@ -106,7 +130,7 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 
 // runRepositoryJob runs a process and sends its output. It returns as soon as the caller has gone,
 // even if the process hangs in the kernel.
-func (h *Host) runRepositoryJob(input []byte, out repositoryStream) error {
+func (h *Host) runRepositoryJob(input []byte, later laterInput, out repositoryStream) error {
 	ctx, cancel := context.WithCancel(out.Context())
 	defer cancel()
 	queued, stop := context.WithTimeout(ctx, repositoryJobQueue)
@@ -125,12 +149,17 @@ func (h *Host) runRepositoryJob(input []byte, out repositoryStream) error {
 		defer release()
 		var said bytes.Buffer
 		cmd := exec.CommandContext(ctx, "/proc/self/exe")
-		cmd.Args, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{repositoryJobName, h.cfg.Name}, bytes.NewReader(input), to, &said
+		cmd.Args, cmd.Stdout, cmd.Stderr = []string{repositoryJobName, h.cfg.Name}, to, &said
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 		cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, repositoryJobExit
 		runtime.LockOSThread() // Pdeathsig is sent when the starting thread ends
 		defer runtime.UnlockOSThread()
-		if err := cmd.Run(); err != nil && ctx.Err() == nil {
+		stdin, err := cmd.StdinPipe()
+		if err == nil {
+			go later.feed(stdin, input)
+			err = cmd.Run()
+		}
+		if err != nil && ctx.Err() == nil {
 			h.log.Error("a request to a repository has failed", "err", err, "output", said.String())
 		}
 		_ = to.Close() // the caller recognizes incomplete output
