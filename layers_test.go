@@ -61,6 +61,7 @@ var layers = map[string]int{
 	"cmd/cinder":                         5,
 
 	"cmd/cairn/internal/daemon/peers": 4,
+	"cmd/cairn/internal/readonly":     4,
 
 	"chunk/internal/signature":  0,
 	"chunk/internal/imagecache": 3,
@@ -166,6 +167,7 @@ var layers = map[string]int{
 	"internal/reason":     0,
 	"internal/backlog":    0,
 	"internal/resolve":    0,
+	"internal/s3lab":      0,
 	"internal/runner":     0,
 	"internal/release":    0,
 	"internal/machines":   0,

@@ -29,7 +29,7 @@ var readOnly = []string{
 	"store dump", "store ls", "store show", "tenant ls", "user ls",
 	"protect ls", "protect show", "repo ls", "repo show", "task ls", "task show", "vm backup ls", "vm snapshot ls",
 	"vm console", "vm display", "vm logs", "vm ls", "vm network ls", "vm show", "vm xml",
-	"volume backup export", "volume backup ls", "volume backup show", "volume backup verify",
+	"backup attach", "volume backup export", "volume backup ls", "volume backup show", "volume backup verify",
 	"volume diff", "volume ls", "volume map", "volume show", "volume snapshot ls", "volume stats", "volume xml",
 }
 

@@ -22,6 +22,7 @@ func repoOperations() map[string]repoOperation {
 		"find":     {RepoList, findBackup},
 		"verify":   {RepoUse, verifyBackups},
 		"export":   {RepoUse, exportBackup},
+		"attach":   {RepoUse, serveReads},
 		"expire":   {RepoUse, expireBackups},
 		"check":    {RepoList, func(context.Context, *repoCall) (any, error) { return true, nil }}, // opening it is the check
 		"inspect":  {RepoSetUp, inspectLocation},

@@ -18,7 +18,7 @@ var withoutRoute = map[string][]string{
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
 		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
 		"store dump", "support", "up", "upgrade rollback", "version",
-		"volume backup export", "volume export", "volume import",
+		"backup attach", "volume backup export", "volume export", "volume import",
 	},
 	"a client polls GET /tasks/{id}": {"task wait"},
 	"served by a streaming endpoint": {"vm console", "vm display"},

@@ -24,7 +24,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	var pass command.Passphrase
 	cmd := &cobra.Command{Use: "backup", Short: "Back up volumes to a repository, and restore them"}
 	pass.Register(cmd.PersistentFlags())
-	return command.Group(cmd, append(subcommands(c, &pass), Restore(c), command.Alias("repo", "cairn repo", Repo(c)))...)
+	return command.Group(cmd, append(subcommands(c, &pass), Restore(c), backupAttach(c, &pass), command.Alias("repo", "cairn repo", Repo(c)))...)
 }
 
 // VolumeBackup returns `cairn volume backup`, which both creates a backup and has subcommands.
