@@ -6411,7 +6411,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\fGuestFailure\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\x12\x17\n" +
-	"\aunix_ns\x18\x03 \x01(\x03R\x06unixNs2\xd3\x1c\n" +
+	"\aunix_ns\x18\x03 \x01(\x03R\x06unixNs2\x9c\x1d\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -6479,7 +6479,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\fReleaseStore\x12\x12.cairn.v1.StoreRef\x1a\x13.cairn.v1.HostReply\x12G\n" +
 	"\x0eListRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12F\n" +
 	"\rUseRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12H\n" +
-	"\x0fSetUpRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x0fSetUpRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12G\n" +
+	"\fAttachBackup\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply(\x010\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_host_proto_rawDescOnce sync.Once
@@ -6706,68 +6707,70 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	92,  // 106: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
 	92,  // 107: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
 	92,  // 108: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	16,  // 109: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	12,  // 110: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	18,  // 111: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	14,  // 112: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	12,  // 113: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	12,  // 114: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	12,  // 115: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	12,  // 116: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	12,  // 117: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	12,  // 118: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	12,  // 119: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	12,  // 120: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	23,  // 121: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	12,  // 122: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	12,  // 123: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	93,  // 124: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	24,  // 125: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	25,  // 126: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	12,  // 127: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	28,  // 128: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	30,  // 129: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	71,  // 130: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	33,  // 131: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	12,  // 132: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	12,  // 133: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	12,  // 134: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	12,  // 135: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	12,  // 136: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	12,  // 137: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	37,  // 138: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	12,  // 139: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	43,  // 140: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	67,  // 141: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	67,  // 142: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	12,  // 143: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	12,  // 144: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	56,  // 145: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	56,  // 146: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	56,  // 147: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	20,  // 148: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	12,  // 149: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	12,  // 150: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	12,  // 151: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	94,  // 152: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	95,  // 153: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	51,  // 154: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	46,  // 155: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	12,  // 156: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	58,  // 157: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	62,  // 158: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	65,  // 159: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	5,   // 160: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	12,  // 161: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	5,   // 162: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	96,  // 163: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	97,  // 164: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	12,  // 165: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	98,  // 166: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	98,  // 167: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	98,  // 168: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	109, // [109:169] is the sub-list for method output_type
-	49,  // [49:109] is the sub-list for method input_type
+	92,  // 109: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
+	16,  // 110: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 111: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 112: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 113: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 114: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 115: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 116: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 117: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 118: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 119: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 120: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 122: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 123: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 124: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	93,  // 125: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 126: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 127: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 128: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 129: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 130: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	71,  // 131: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 132: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 133: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 134: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 135: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 136: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 137: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 138: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 139: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 140: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 141: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	67,  // 142: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	67,  // 143: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 144: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 145: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	56,  // 146: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	56,  // 147: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	56,  // 148: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 149: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 150: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 151: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 152: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	94,  // 153: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	95,  // 154: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	51,  // 155: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 156: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 157: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	58,  // 158: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	62,  // 159: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	65,  // 160: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	5,   // 161: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 162: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 163: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	96,  // 164: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	97,  // 165: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 166: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	98,  // 167: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	98,  // 168: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	98,  // 169: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	98,  // 170: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
+	110, // [110:171] is the sub-list for method output_type
+	49,  // [49:110] is the sub-list for method input_type
 	49,  // [49:49] is the sub-list for extension type_name
 	49,  // [49:49] is the sub-list for extension extendee
 	0,   // [0:49] is the sub-list for field type_name

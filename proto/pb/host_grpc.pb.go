@@ -81,6 +81,7 @@ const (
 	HostControl_ListRepository_FullMethodName  = "/cairn.v1.HostControl/ListRepository"
 	HostControl_UseRepository_FullMethodName   = "/cairn.v1.HostControl/UseRepository"
 	HostControl_SetUpRepository_FullMethodName = "/cairn.v1.HostControl/SetUpRepository"
+	HostControl_AttachBackup_FullMethodName    = "/cairn.v1.HostControl/AttachBackup"
 )
 
 // HostControlClient is the client API for HostControl service.
@@ -199,6 +200,8 @@ type HostControlClient interface {
 	ListRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
 	UseRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
 	SetUpRepository(ctx context.Context, in *RepositoryCall, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RepositoryReply], error)
+	// AttachBackup is UseRepository for an operation with input: the arguments of the later messages.
+	AttachBackup(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RepositoryCall, RepositoryReply], error)
 }
 
 type hostControlClient struct {
@@ -860,6 +863,19 @@ func (c *hostControlClient) SetUpRepository(ctx context.Context, in *RepositoryC
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControl_SetUpRepositoryClient = grpc.ServerStreamingClient[RepositoryReply]
 
+func (c *hostControlClient) AttachBackup(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RepositoryCall, RepositoryReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &HostControl_ServiceDesc.Streams[7], HostControl_AttachBackup_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RepositoryCall, RepositoryReply]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_AttachBackupClient = grpc.BidiStreamingClient[RepositoryCall, RepositoryReply]
+
 // HostControlServer is the server API for HostControl service.
 // All implementations must embed UnimplementedHostControlServer
 // for forward compatibility.
@@ -976,6 +992,8 @@ type HostControlServer interface {
 	ListRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
 	UseRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
 	SetUpRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error
+	// AttachBackup is UseRepository for an operation with input: the arguments of the later messages.
+	AttachBackup(grpc.BidiStreamingServer[RepositoryCall, RepositoryReply]) error
 	mustEmbedUnimplementedHostControlServer()
 }
 
@@ -1165,6 +1183,9 @@ func (UnimplementedHostControlServer) UseRepository(*RepositoryCall, grpc.Server
 }
 func (UnimplementedHostControlServer) SetUpRepository(*RepositoryCall, grpc.ServerStreamingServer[RepositoryReply]) error {
 	return status.Error(codes.Unimplemented, "method SetUpRepository not implemented")
+}
+func (UnimplementedHostControlServer) AttachBackup(grpc.BidiStreamingServer[RepositoryCall, RepositoryReply]) error {
+	return status.Error(codes.Unimplemented, "method AttachBackup not implemented")
 }
 func (UnimplementedHostControlServer) mustEmbedUnimplementedHostControlServer() {}
 func (UnimplementedHostControlServer) testEmbeddedByValue()                     {}
@@ -2210,6 +2231,13 @@ func _HostControl_SetUpRepository_Handler(srv interface{}, stream grpc.ServerStr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControl_SetUpRepositoryServer = grpc.ServerStreamingServer[RepositoryReply]
 
+func _HostControl_AttachBackup_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(HostControlServer).AttachBackup(&grpc.GenericServerStream[RepositoryCall, RepositoryReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControl_AttachBackupServer = grpc.BidiStreamingServer[RepositoryCall, RepositoryReply]
+
 // HostControl_ServiceDesc is the grpc.ServiceDesc for HostControl service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2467,6 +2495,12 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "SetUpRepository",
 			Handler:       _HostControl_SetUpRepository_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "AttachBackup",
+			Handler:       _HostControl_AttachBackup_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "proto/pb/host.proto",
