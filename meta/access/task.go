@@ -26,6 +26,8 @@ var taskKinds = map[string]Role{
 	"sweep":      own,
 	"vm-backup":  own,
 	"vm-restore": own,
+
+	"restore-in-place": own,
 }
 
 // checkNewTask refuses a task that would do what its creator may not.

@@ -71,7 +71,7 @@ var commands = []command{
 		task: func(r taskRights, op *pb.RenameVolume) error { return r.volume(op.Volume, mayAll) }},
 	row[*pb.ResizeVolume]{since: 1, handler: (*apply).resizeVolume,
 		tenant: func(s scope, op *pb.ResizeVolume) error { return s.volume(op.Volume) },
-		task:   func(r taskRights, op *pb.ResizeVolume) error { return r.volume(op.Volume, mayAll) }},
+		task:   taskRights.grow},
 	row[*pb.UndoShrink]{since: 1, handler: (*apply).undoShrink,
 		tenant: func(s scope, op *pb.UndoShrink) error { return s.volume(op.Volume) }},
 	row[*pb.UpdateVolume]{since: 1, handler: (*apply).updateVolume,

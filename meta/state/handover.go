@@ -29,7 +29,7 @@ func (a *apply) handOver(op *pb.HandOver) (*pb.Result, error) {
 			return nil, status.Errorf(status.Invalid, "volume %s is listed twice in a handover", v.Name)
 		}
 		if v.Owner != "" && op.Bind == nil {
-			return nil, unfinished("volume", v.Name, v.Owner)
+			return nil, a.unfinished("volume", v.Name, v.Owner)
 		}
 		if err := cmp.Or(a.checkOpens(v, op.Host, false), a.nextEpoch(v)); err != nil {
 			return nil, err

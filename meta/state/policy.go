@@ -82,13 +82,16 @@ func (a *apply) putProtection(r *pb.Protection) {
 func Inventory(kv KV) (inv policy.Inventory) {
 	byName := map[string]*pb.Volume{}
 	EachVolume(kv, func(v *pb.Volume) {
+		if beingRestored(kv, v) { // it stays protected
+			v.Owner = ""
+		}
 		if v.DeletedUnixNs == 0 && v.Owner == "" {
 			inv.Volumes, byName[v.Name] = append(inv.Volumes, WithOriginKeys(kv, v)), v
 			byName[idName(v.Id)] = v // older versions stored a VM's disk id:N as it was typed
 		}
 	})
 	for _, vm := range VMs(kv) {
-		if vm.Owner == "" {
+		if vm.Owner == "" || inPlace(owningTask(kv, vm.Owner)) {
 			inv.VMs = append(inv.VMs, vmSubject(vm, func(name string) *pb.Volume { return byName[name] }))
 		}
 	}

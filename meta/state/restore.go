@@ -144,7 +144,8 @@ func (l lost) has(id uint64) bool {
 
 func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
-	if err != nil {
+	restoring := owningTask(a.kv, v.GetOwner())
+	if err != nil && (!inPlace(restoring) || restoring.State != taskPaused) {
 		return nil, err
 	}
 	if op.AcceptHeader {
@@ -172,6 +173,7 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 	}
 	v.RestoredUnixNs, v.Recovered = 0, nil
 	put(a.kv, key(tVolume, v.Id), v)
+	a.settleInPlace(restoring)
 	return &pb.Result{Volume: v}, nil
 }
 

@@ -193,6 +193,7 @@ func (a *apply) startTask(t *pb.Task) (*pb.Task, error) {
 	t = proto.CloneOf(t)
 	t.Scope = cmp.Or(t.Scope, &pb.TaskScope{})
 	t.Id, t.State, t.Who, t.CreatedUnixNs = nextID(a.kv, "task"), taskQueued, a.who, a.now
+	a.takeOver(t)
 	a.storeTask(t)
 	a.countTask(t, 1)
 	if t.Policy == "" { // policies would crowd out all other events
@@ -226,9 +227,12 @@ func (a *apply) checkTask(t *pb.Task) error {
 		}
 	}
 	for _, id := range slices.Concat(s.GetReadVolumes(), s.GetWriteVolumes()) {
-		if _, err := a.find(idName(id)); err != nil {
+		if v, err := a.find(idName(id)); err != nil && (t.Policy == "" || !beingRestored(a.kv, v)) { // a policy's task waits for a restore
 			return err
 		}
+	}
+	if err := a.checkInPlace(s); err != nil {
+		return err
 	}
 	if s.GetRepository() == "" {
 		return nil
@@ -263,6 +267,7 @@ func (a *apply) cancelTasksOf(user string) {
 // otherwise, so that no worker is needed to clean up.
 func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 	a.detachOwned(t)
+	a.endInPlace(t)
 	if how == taskDone {
 		a.releaseOwned(t)
 	} else {

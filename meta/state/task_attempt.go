@@ -168,8 +168,8 @@ func TaskBlocked(kv KV, t *pb.Task, promised map[string]bool) (lock string) {
 			return lock
 		}
 	}
-	if t.Kind != policy.RunKind {
-		return ""
+	if lock := restoreLock(kv, t); lock != "" || t.Kind != policy.RunKind {
+		return lock
 	}
 	for _, id := range t.Scope.GetReadVolumes() {
 		if TaskByID(kv, LockHolder(kv, idName(id))).GetKind() == FlattenKind {
@@ -313,6 +313,11 @@ func (a *apply) updateTask(op *pb.UpdateTask) (*pb.Result, error) {
 		t.Waits, t.Crashes = t.Waits+1, 0
 		a.storeTask(t)
 	case taskDone:
+		if err := a.commitInPlace(t, a.cmd.InPlace); err != nil {
+			t.Status = uint32(status.Of(err))
+			a.endTask(t, taskFailed, shortened("the restore was rolled back: "+err.Error()))
+			break
+		}
 		if t.Result = op.Result; op.Discard {
 			a.detachOwned(t)
 			a.removeOwned(t)

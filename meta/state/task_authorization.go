@@ -50,10 +50,10 @@ func (r taskRights) volume(name string, need right) error {
 	switch {
 	case v == nil || r.t.Tenant != "" && v.Tenant != r.t.Tenant:
 		return NoVolume(name)
+	case slices.Contains(r.t.Scope.WriteVolumes, v.Id): // even if it owns the volume, to restore it
+		has = mayWrite
 	case v.Owner == TaskOwner(r.t.Id):
 		has = mayAll
-	case slices.Contains(r.t.Scope.WriteVolumes, v.Id):
-		has = mayWrite
 	case slices.Contains(r.t.Scope.ReadVolumes, v.Id), slices.Contains(r.t.MarkedVolumes, v.Id): // a disk may have left the VM since
 		has = mayRead
 	case v.DeletedUnixNs == 0 && slices.Contains(VolumesOf(VMByName(r.kv, r.t.Scope.Vm)), v.Name):
@@ -70,10 +70,18 @@ func (r taskRights) vm(name string, need right) error {
 	switch {
 	case vm == nil || r.t.Tenant != "" && vm.GetNeeds().GetTenant() != r.t.Tenant:
 		return NoVM(name)
-	case vm.Owner == TaskOwner(r.t.Id), name == r.t.Scope.Vm && need == mayRead:
+	case vm.Owner == TaskOwner(r.t.Id) && !inPlace(r.t), name == r.t.Scope.Vm && need == mayRead:
 		return nil
 	}
 	return r.refuse("do this with VM %s", name)
+}
+
+// grow allows a task to grow a volume that it has created, or whose growth would be rolled back.
+func (r taskRights) grow(op *pb.ResizeVolume) error {
+	if v := VolumeByName(r.kv, op.Volume); v != nil && inPlace(r.t) && hasUndo(r.t, v) {
+		return r.volume(op.Volume, mayWrite)
+	}
+	return r.volume(op.Volume, mayAll)
 }
 
 func (r taskRights) creates() error {

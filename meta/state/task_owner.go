@@ -73,10 +73,15 @@ func (a *apply) checkNotOwned(what, name, owner string) error {
 	if owner == "" || owner == a.owner() || FormatOf(a.kv) < TaskFormat {
 		return nil
 	}
-	return unfinished(what, name, owner)
+	return a.unfinished(what, name, owner)
 }
 
-func unfinished(what, name, owner string) error {
+func (a *apply) unfinished(what, name, owner string) error {
+	if t := owningTask(a.kv, owner); inPlace(t) && t.State == taskPaused {
+		return status.Errorf(status.Held, "%s %s was being restored by task %d, and %s", what, name, t.Id, t.Reason)
+	} else if inPlace(t) {
+		return status.Errorf(status.Held, "%s %s is being restored by task %d: wait with `cairn task wait %[3]d`, or undo the restore with `cairn task cancel %[3]d`", what, name, t.Id)
+	}
 	id := strings.TrimPrefix(owner, OwnerTask+":")
 	return status.Errorf(status.Held, "%s %s belongs to task %s, which has not finished: wait with `cairn task wait %[3]s`, or remove the %[1]s with `cairn task cancel %[3]s`", what, name, id)
 }
@@ -100,7 +105,7 @@ func (a *apply) findToAttach(op *pb.Attach) (*pb.Volume, error) {
 	if slices.ContainsFunc(VMsOn(a.kv, op.Host), func(vm *pb.VM) bool { return vm.Owner == v.Owner && slices.Contains(VolumesOf(vm), v.Name) }) {
 		return v, nil
 	}
-	return nil, unfinished("volume", v.Name, v.Owner)
+	return nil, a.unfinished("volume", v.Name, v.Owner)
 }
 
 // ownVM sets the owner of a VM that is being defined, and refuses other tasks' VMs and volumes.
@@ -141,7 +146,7 @@ func (a *apply) ownedVMs(t *pb.Task) (out []*pb.VM) {
 // detachOwned ends the epochs in which an attempt wrote its volumes, as ForceDetach does. The next
 // attach seals the stores against them.
 func (a *apply) detachOwned(t *pb.Task) {
-	for _, v := range a.ownedVolumes(t) {
+	for _, v := range slices.Concat(a.ownedVolumes(t), a.overwritten(t)) {
 		if v.Borrowed {
 			v.Moved = true
 			clearHolder(v)

@@ -19,7 +19,7 @@ const repeatDrillFormat = 8
 
 const pausedReason = "the metadata was restored from a backup; once you are sure that the original cluster no longer runs, use `cairn task resume`"
 
-// UnfinishedTag marks a volume that a task was still creating when a metadata backup was made.
+// UnfinishedTag marks a volume that a task was still creating or restoring when a metadata backup was made.
 const UnfinishedTag = "unfinished-task"
 
 var pausedKey = key(tMeta, "tasks-paused")
@@ -37,6 +37,8 @@ func (a *apply) pauseTasks(random uint64) {
 	for _, t := range Tasks(a.kv) {
 		switch {
 		case TaskEnded(t):
+		case inPlace(t):
+			a.pauseInPlace(t)
 		case t.Id == Drilling(a.kv).GetId() && FormatOf(a.kv) >= repeatDrillFormat:
 			a.repeatDrill(t)
 		case len(t.OwnedVolumes)+len(t.OwnedVms) > 0:
@@ -72,19 +74,21 @@ func (a *apply) repeatDrill(t *pb.Task) {
 // after the backup, and its volumes may hold newer data, which resuming would overwrite and
 // cancelling would remove.
 func (a *apply) abandonRestored(t *pb.Task) {
-	var names []string
+	names := a.keepUnfinished(t)
+	t.Status = uint32(status.Conflict)
+	a.endTask(t, taskFailed, fmt.Sprintf("the metadata was restored from a backup that was made while this task ran, so what it created may be "+
+		"incomplete, or may have been in use since: check and keep, or remove, %s", listed(append(names, t.OwnedVms...))))
+}
+
+// keepUnfinished releases what a task has created, and tags the volumes. It returns their names.
+func (a *apply) keepUnfinished(t *pb.Task) (names []string) {
 	for _, v := range a.ownedVolumes(t) {
-		if v.Tags == nil {
-			v.Tags = map[string]string{}
-		}
-		v.Tags[UnfinishedTag] = fmt.Sprint(t.Id)
+		setTag(v, UnfinishedTag, fmt.Sprint(t.Id))
 		put(a.kv, key(tVolume, v.Id), v)
 		names = append(names, v.Name)
 	}
 	a.releaseOwned(t)
-	t.Status = uint32(status.Conflict)
-	a.endTask(t, taskFailed, fmt.Sprintf("the metadata was restored from a backup that was made while this task ran, so what it created may be "+
-		"incomplete, or may have been in use since: check and keep, or remove, %s", listed(append(names, t.OwnedVms...))))
+	return names
 }
 
 func (a *apply) resumeTasks(*pb.ResumeTasks) (*pb.Result, error) {
@@ -93,7 +97,7 @@ func (a *apply) resumeTasks(*pb.ResumeTasks) (*pb.Result, error) {
 	}
 	a.kv.Delete(pausedKey)
 	for _, t := range Tasks(a.kv) {
-		if t.State == taskPaused {
+		if t.State == taskPaused && !inPlace(t) {
 			t.State, t.Reason = taskQueued, ""
 			a.storeTask(t)
 		}

@@ -76,6 +76,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - Rebuild rates and the comparison period are settings. The progress of both is recorded.
 	//   - VMs: CPU vendors and flags, recorded accelerators, pvpanic, an overhead that grows with the memory,
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
+	//   - Tasks: restores in place.
 	8: {(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision},
 }
 

@@ -326,7 +326,7 @@ func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreUsage_Condition.Descriptor instead.
 func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110, 0}
 }
 
 type Store struct {
@@ -1113,7 +1113,7 @@ type Volume struct {
 	Parting            bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                                    // a clone that reads with another tenant's key, and is being flattened
 	Client             string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                                       // the external client that has it open, through one gateway at a time; "" if none
 	Unleased           bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                                  // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
-	Owner              string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                                         // "task:ID" while a task is creating it; it is removed unless that task completes
+	Owner              string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                                         // "task:ID" while a task is creating or restoring it; it is removed or rolled back unless that task completes
 	SharedWith         []string               `protobuf:"bytes,1600,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`                            // of an image: the tenants that may clone it, or "*" for all
 	Health             *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                                       // only in replies to with_health; never stored
 	Prolonged          bool                   `protobuf:"varint,1620,opt,name=prolonged,proto3" json:"prolonged,omitempty"`                                               // it is deleted, and the minimum undelete period keeps it for longer than was asked
@@ -3360,6 +3360,7 @@ type Command struct {
 	Owner        string                 `protobuf:"bytes,280,opt,name=owner,proto3" json:"owner,omitempty"`                                   // set by the leader: the session's owner; "" for a metadata node, or without authentication
 	Task         *TaskAttempt           `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                     // set by a worker: the command acts with this task's rights
 	TaskProgress *TaskProgress          `protobuf:"bytes,805,opt,name=task_progress,json=taskProgress,proto3" json:"task_progress,omitempty"` // with task: recorded in the same entry if the command succeeds
+	InPlace      *InPlaceResult         `protobuf:"bytes,2600,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`               // with the UpdateTask that completes a restore in place
 	NotAdmin     bool                   `protobuf:"varint,1621,opt,name=not_admin,json=notAdmin,proto3" json:"not_admin,omitempty"`           // set by the leader: the minimum undelete period applies to the caller
 	ByTenant     bool                   `protobuf:"varint,1622,opt,name=by_tenant,json=byTenant,proto3" json:"by_tenant,omitempty"`           // set by the leader: the caller is a tenant's user or task
 	// Types that are valid to be assigned to Op:
@@ -3537,6 +3538,13 @@ func (x *Command) GetTask() *TaskAttempt {
 func (x *Command) GetTaskProgress() *TaskProgress {
 	if x != nil {
 		return x.TaskProgress
+	}
+	return nil
+}
+
+func (x *Command) GetInPlace() *InPlaceResult {
+	if x != nil {
+		return x.InPlace
 	}
 	return nil
 }
@@ -9474,6 +9482,59 @@ func (x *DeleteVMSnapshot) GetName() string {
 	return ""
 }
 
+// InPlaceResult is what a task with TaskScope.in_place stores when it is done.
+type InPlaceResult struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Backups       map[uint64]string      `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume id: the backup that it equals, as VOLUME@ID
+	Vm            *VM                    `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`                                                                                      // the restored definition of the task's VM
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InPlaceResult) Reset() {
+	*x = InPlaceResult{}
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InPlaceResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InPlaceResult) ProtoMessage() {}
+
+func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InPlaceResult.ProtoReflect.Descriptor instead.
+func (*InPlaceResult) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *InPlaceResult) GetBackups() map[uint64]string {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *InPlaceResult) GetVm() *VM {
+	if x != nil {
+		return x.Vm
+	}
+	return nil
+}
+
 // RollbackVM reverts the definition and the volumes of a stopped VM to a snapshot, atomically.
 type RollbackVM struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9487,7 +9548,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9499,7 +9560,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9512,7 +9573,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -9559,7 +9620,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9571,7 +9632,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9584,7 +9645,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -9640,7 +9701,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9652,7 +9713,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9665,7 +9726,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -9710,7 +9771,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9722,7 +9783,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9735,7 +9796,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -9889,7 +9950,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9901,7 +9962,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9914,7 +9975,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -9987,7 +10048,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9999,7 +10060,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10012,7 +10073,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -10505,7 +10566,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10517,7 +10578,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10530,7 +10591,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -10557,7 +10618,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10569,7 +10630,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10582,7 +10643,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -10603,7 +10664,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10615,7 +10676,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10628,7 +10689,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -10664,7 +10725,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10676,7 +10737,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10689,7 +10750,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -10763,7 +10824,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10775,7 +10836,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10788,7 +10849,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -11096,7 +11157,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11108,7 +11169,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11121,7 +11182,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -11153,7 +11214,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11165,7 +11226,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11178,7 +11239,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -11220,7 +11281,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11232,7 +11293,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11245,7 +11306,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -11275,7 +11336,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11287,7 +11348,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11300,7 +11361,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -11366,7 +11427,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11378,7 +11439,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11391,7 +11452,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -11598,7 +11659,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11610,7 +11671,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11623,7 +11684,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -11690,7 +11751,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11702,7 +11763,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11715,7 +11776,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -11778,7 +11839,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11790,7 +11851,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11803,7 +11864,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -11840,7 +11901,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11852,7 +11913,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11865,7 +11926,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -11925,7 +11986,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11937,7 +11998,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11950,7 +12011,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -12110,7 +12171,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12122,7 +12183,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12135,7 +12196,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -12159,7 +12220,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12171,7 +12232,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12184,7 +12245,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -12262,7 +12323,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12274,7 +12335,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12287,7 +12348,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -12477,7 +12538,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12489,7 +12550,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12502,7 +12563,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -12583,7 +12644,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12595,7 +12656,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12608,7 +12669,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *NodeReply) GetId() string {
@@ -12922,7 +12983,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12934,7 +12995,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12947,7 +13008,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Work) GetWhat() string {
@@ -13016,7 +13077,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13028,7 +13089,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13041,7 +13102,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -13072,7 +13133,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13084,7 +13145,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13097,7 +13158,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -13251,7 +13312,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13263,7 +13324,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13276,7 +13337,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -13320,7 +13381,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13332,7 +13393,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13345,7 +13406,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -13387,7 +13448,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13399,7 +13460,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13412,7 +13473,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -13447,7 +13508,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13459,7 +13520,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13472,7 +13533,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -13504,7 +13565,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13516,7 +13577,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13529,7 +13590,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
 }
 
 type ElectRequest struct {
@@ -13541,7 +13602,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13553,7 +13614,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13566,7 +13627,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -13588,7 +13649,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13600,7 +13661,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13613,7 +13674,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -13654,7 +13715,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13666,7 +13727,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13679,7 +13740,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -13708,7 +13769,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13720,7 +13781,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13733,7 +13794,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -13773,7 +13834,7 @@ type Layouts_Set struct {
 
 func (x *Layouts_Set) Reset() {
 	*x = Layouts_Set{}
-	mi := &file_proto_pb_meta_proto_msgTypes[137]
+	mi := &file_proto_pb_meta_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13785,7 +13846,7 @@ func (x *Layouts_Set) String() string {
 func (*Layouts_Set) ProtoMessage() {}
 
 func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[137]
+	mi := &file_proto_pb_meta_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14179,7 +14240,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x9d+\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xd8+\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14189,7 +14250,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x1b\n" +
 	"\x05owner\x18\x98\x02 \x01(\tB\x04\xf0\xf0\x1b\x06R\x05owner\x120\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptB\x04\xe8\xf0\x1b\aR\x04task\x12B\n" +
-	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressB\x04\xe8\xf0\x1b\aR\ftaskProgress\x12\"\n" +
+	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressB\x04\xe8\xf0\x1b\aR\ftaskProgress\x129\n" +
+	"\bin_place\x18\xa8\x14 \x01(\v2\x17.cairn.v1.InPlaceResultB\x04\xe8\xf0\x1b\bR\ainPlace\x12\"\n" +
 	"\tnot_admin\x18\xd5\f \x01(\bB\x04\xf0\xf0\x1b\aR\bnotAdmin\x12\"\n" +
 	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12:\n" +
 	"\fopen_session\x18\n" +
@@ -14710,7 +14772,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06frozen\x18\x04 \x01(\bR\x06frozen\"6\n" +
 	"\x10DeleteVMSnapshot\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"w\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xa9\x01\n" +
+	"\rInPlaceResult\x12>\n" +
+	"\abackups\x18\x01 \x03(\v2$.cairn.v1.InPlaceResult.BackupsEntryR\abackups\x12\x1c\n" +
+	"\x02vm\x18\x02 \x01(\v2\f.cairn.v1.VMR\x02vm\x1a:\n" +
+	"\fBackupsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
 	"\n" +
 	"RollbackVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
@@ -15180,7 +15248,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 143)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 145)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Repair)(0),     // 1: cairn.v1.VolumeHealth.Repair
@@ -15281,166 +15349,168 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*UndeleteVM)(nil),           // 96: cairn.v1.UndeleteVM
 	(*SnapshotVM)(nil),           // 97: cairn.v1.SnapshotVM
 	(*DeleteVMSnapshot)(nil),     // 98: cairn.v1.DeleteVMSnapshot
-	(*RollbackVM)(nil),           // 99: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 100: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 101: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 102: cairn.v1.Result
-	(*MemberResult)(nil),         // 103: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 104: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 105: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 106: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 107: cairn.v1.Events
-	(*PlaceVM)(nil),              // 108: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 109: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 110: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 111: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 112: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 113: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 114: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 115: cairn.v1.StoreState
-	(*HostState)(nil),            // 116: cairn.v1.HostState
-	(*Lease)(nil),                // 117: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 118: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 119: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 120: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 121: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 122: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 123: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 124: cairn.v1.NodeReply
-	(*Work)(nil),                 // 125: cairn.v1.Work
-	(*WatchRequest)(nil),         // 126: cairn.v1.WatchRequest
-	(*Change)(nil),               // 127: cairn.v1.Change
-	(*WatchReply)(nil),           // 128: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 129: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 130: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 131: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 132: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 133: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 134: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 135: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 136: cairn.v1.BackupPiece
-	nil,                          // 137: cairn.v1.Host.LabelsEntry
-	nil,                          // 138: cairn.v1.Host.WrapsEntry
-	nil,                          // 139: cairn.v1.Volume.TagsEntry
-	nil,                          // 140: cairn.v1.VM.RolesEntry
-	nil,                          // 141: cairn.v1.VM.TransportsEntry
-	(*Layouts_Set)(nil),          // 142: cairn.v1.Layouts.Set
-	nil,                          // 143: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 144: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 145: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 146: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 147: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 148: cairn.v1.Disk
-	(*HostPromise)(nil),          // 149: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 150: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 151: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 152: cairn.v1.Layer
-	(*Origin)(nil),               // 153: cairn.v1.Origin
-	(*Comparison)(nil),           // 154: cairn.v1.Comparison
-	(*VMNeeds)(nil),              // 155: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 156: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 157: cairn.v1.NIC
-	(*VMHardware)(nil),           // 158: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 159: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 160: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 161: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 162: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 163: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 164: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 165: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 166: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 167: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 168: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 169: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 170: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 171: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 172: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 173: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 174: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 175: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 176: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 177: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 178: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 179: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 180: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 181: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 182: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 183: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 184: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 185: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 186: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 187: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 188: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 189: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 190: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 191: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 192: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 193: cairn.v1.Join
-	(*KeyChange)(nil),            // 194: cairn.v1.KeyChange
-	(*Trust)(nil),                // 195: cairn.v1.Trust
-	(*Cut)(nil),                  // 196: cairn.v1.Cut
-	(*Grant)(nil),                // 197: cairn.v1.Grant
-	(*Task)(nil),                 // 198: cairn.v1.Task
-	(*Protection)(nil),           // 199: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 200: cairn.v1.ProtectionPolicy
-	(*Reason)(nil),               // 201: cairn.v1.Reason
-	(*LayersOf)(nil),             // 202: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 203: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 204: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 205: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 206: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 207: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 208: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 209: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 210: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 211: cairn.v1.Network
-	(*Repository)(nil),           // 212: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 213: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 214: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 215: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 216: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 217: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 218: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 219: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 220: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 221: cairn.v1.Paces
-	(*JoinRequest)(nil),          // 222: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 223: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 224: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 225: cairn.v1.ChangeKeyReply
+	(*InPlaceResult)(nil),        // 99: cairn.v1.InPlaceResult
+	(*RollbackVM)(nil),           // 100: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 101: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 102: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 103: cairn.v1.Result
+	(*MemberResult)(nil),         // 104: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 105: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 106: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 107: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 108: cairn.v1.Events
+	(*PlaceVM)(nil),              // 109: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 110: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 111: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 112: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 113: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 114: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 115: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 116: cairn.v1.StoreState
+	(*HostState)(nil),            // 117: cairn.v1.HostState
+	(*Lease)(nil),                // 118: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 119: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 120: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 121: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 122: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 123: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 124: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 125: cairn.v1.NodeReply
+	(*Work)(nil),                 // 126: cairn.v1.Work
+	(*WatchRequest)(nil),         // 127: cairn.v1.WatchRequest
+	(*Change)(nil),               // 128: cairn.v1.Change
+	(*WatchReply)(nil),           // 129: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 130: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 131: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 132: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 133: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 134: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 135: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 136: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 137: cairn.v1.BackupPiece
+	nil,                          // 138: cairn.v1.Host.LabelsEntry
+	nil,                          // 139: cairn.v1.Host.WrapsEntry
+	nil,                          // 140: cairn.v1.Volume.TagsEntry
+	nil,                          // 141: cairn.v1.VM.RolesEntry
+	nil,                          // 142: cairn.v1.VM.TransportsEntry
+	(*Layouts_Set)(nil),          // 143: cairn.v1.Layouts.Set
+	nil,                          // 144: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 145: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 146: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 147: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 148: cairn.v1.InPlaceResult.BackupsEntry
+	nil,                          // 149: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 150: cairn.v1.Disk
+	(*HostPromise)(nil),          // 151: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 152: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 153: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 154: cairn.v1.Layer
+	(*Origin)(nil),               // 155: cairn.v1.Origin
+	(*Comparison)(nil),           // 156: cairn.v1.Comparison
+	(*VMNeeds)(nil),              // 157: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 158: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 159: cairn.v1.NIC
+	(*VMHardware)(nil),           // 160: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 161: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 162: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 163: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 164: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 165: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 166: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 167: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 168: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 169: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 170: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 171: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 172: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 173: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 174: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 175: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 176: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 177: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 178: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 179: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 180: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 181: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 182: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 183: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 184: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 185: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 186: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 187: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 188: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 189: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 190: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 191: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 192: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 193: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 194: cairn.v1.SchedulePolicy
+	(*Join)(nil),                 // 195: cairn.v1.Join
+	(*KeyChange)(nil),            // 196: cairn.v1.KeyChange
+	(*Trust)(nil),                // 197: cairn.v1.Trust
+	(*Cut)(nil),                  // 198: cairn.v1.Cut
+	(*Grant)(nil),                // 199: cairn.v1.Grant
+	(*Task)(nil),                 // 200: cairn.v1.Task
+	(*Protection)(nil),           // 201: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 202: cairn.v1.ProtectionPolicy
+	(*Reason)(nil),               // 203: cairn.v1.Reason
+	(*LayersOf)(nil),             // 204: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 205: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 206: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 207: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 208: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 209: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 210: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 211: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 212: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 213: cairn.v1.Network
+	(*Repository)(nil),           // 214: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 215: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 216: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 217: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 218: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 219: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 220: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 221: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 222: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 223: cairn.v1.Paces
+	(*JoinRequest)(nil),          // 224: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 225: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 226: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 227: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	148, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	137, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	149, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	138, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	150, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	151, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	150, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	138, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	151, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	139, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	152, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	153, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	11,  // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	9,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	139, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	140, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	16,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	152, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	153, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	154, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	155, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	14,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	13,  // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	16,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
 	38,  // 16: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 17: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	154, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	156, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
 	2,   // 19: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
 	1,   // 20: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
 	39,  // 21: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	155, // 22: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	156, // 23: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	157, // 24: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	140, // 25: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	157, // 22: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	158, // 23: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	159, // 24: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	141, // 25: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	22,  // 26: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	141, // 27: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	158, // 28: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	142, // 27: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	160, // 28: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	21,  // 29: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	159, // 30: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	161, // 30: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
 	20,  // 31: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	24,  // 32: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
 	20,  // 33: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
@@ -15449,268 +15519,271 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	29,  // 36: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
 	30,  // 37: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
 	30,  // 38: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	160, // 39: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	161, // 40: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	66,  // 41: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	67,  // 42: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	69,  // 43: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	73,  // 44: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	75,  // 45: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	76,  // 46: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	77,  // 47: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	79,  // 48: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	88,  // 49: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	90,  // 50: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	93,  // 51: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	94,  // 52: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	95,  // 53: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	65,  // 54: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	42,  // 55: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	43,  // 56: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	44,  // 57: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	45,  // 58: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	46,  // 59: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	47,  // 60: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	49,  // 61: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	50,  // 62: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	51,  // 63: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	52,  // 64: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	55,  // 65: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	56,  // 66: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	61,  // 67: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	78,  // 68: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	62,  // 69: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	54,  // 70: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	86,  // 71: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	87,  // 72: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	82,  // 73: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	162, // 74: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	163, // 75: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	164, // 76: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	165, // 77: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	166, // 78: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	167, // 79: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	168, // 80: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	169, // 81: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	91,  // 82: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	170, // 83: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	171, // 84: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	40,  // 85: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	41,  // 86: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	72,  // 87: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	172, // 88: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	74,  // 89: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	81,  // 90: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	36,  // 91: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	89,  // 92: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	37,  // 93: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	60,  // 94: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	173, // 95: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	174, // 96: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	175, // 97: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	176, // 98: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	177, // 99: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	178, // 100: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	34,  // 101: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	35,  // 102: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	33,  // 103: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	32,  // 104: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	57,  // 105: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	58,  // 106: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	68,  // 107: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	179, // 108: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	180, // 109: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	181, // 110: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	182, // 111: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	183, // 112: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	184, // 113: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	97,  // 114: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	98,  // 115: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	99,  // 116: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	100, // 117: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	96,  // 118: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	185, // 119: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	186, // 120: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	187, // 121: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	188, // 122: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	189, // 123: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	190, // 124: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	191, // 125: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	192, // 126: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	142, // 127: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 128: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	71,  // 129: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	48,  // 130: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 131: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	154, // 132: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	193, // 133: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	194, // 134: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	195, // 135: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	53,  // 136: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	143, // 137: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 138: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	144, // 139: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	59,  // 140: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	64,  // 141: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	63,  // 142: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	152, // 143: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 144: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	8,   // 145: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 146: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	70,  // 147: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	71,  // 148: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	145, // 149: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 150: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	73,  // 151: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	146, // 152: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	160, // 153: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	80,  // 154: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 155: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	151, // 156: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	82,  // 157: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	170, // 158: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 159: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	85,  // 160: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	83,  // 161: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	151, // 162: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	151, // 163: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 164: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 165: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 166: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 167: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	151, // 168: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	92,  // 169: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 170: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	163, // 171: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	196, // 172: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	165, // 173: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	73,  // 174: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	55,  // 175: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	94,  // 176: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 177: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 178: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	103, // 179: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 180: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 181: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	197, // 182: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	198, // 183: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 184: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 185: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	199, // 186: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	200, // 187: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	201, // 188: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	106, // 189: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	107, // 190: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	108, // 191: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	202, // 192: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	203, // 193: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	105, // 194: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	101, // 195: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	204, // 196: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	205, // 197: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	206, // 198: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	207, // 199: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	160, // 200: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	197, // 201: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 202: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 203: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	116, // 204: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 205: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 206: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	124, // 207: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 208: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 209: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 210: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	208, // 211: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	53,  // 212: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	209, // 213: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	113, // 214: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	210, // 215: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	112, // 216: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	110, // 217: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	195, // 218: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	197, // 219: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	211, // 220: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 221: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 222: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	198, // 223: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	212, // 224: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	213, // 225: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	214, // 226: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	215, // 227: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	125, // 228: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	147, // 229: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	10,  // 230: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 231: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 232: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	148, // 233: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	216, // 234: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 235: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 236: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	114, // 237: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 238: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	115, // 239: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	117, // 240: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	117, // 241: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	114, // 242: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	217, // 243: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	118, // 244: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	160, // 245: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	120, // 246: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	218, // 247: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	84,  // 248: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	219, // 249: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	121, // 250: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	117, // 251: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 252: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 253: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	220, // 254: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	195, // 255: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	197, // 256: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	117, // 257: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	160, // 258: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 259: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	221, // 260: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 261: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	124, // 262: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	124, // 263: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 264: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	125, // 265: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	129, // 266: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	127, // 267: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	124, // 268: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	160, // 269: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	31,  // 270: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	104, // 271: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	104, // 272: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	119, // 273: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	123, // 274: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	126, // 275: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	130, // 276: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	131, // 277: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	132, // 278: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	133, // 279: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	222, // 280: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	223, // 281: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	135, // 282: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	102, // 283: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	109, // 284: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	111, // 285: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	122, // 286: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	124, // 287: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	128, // 288: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	134, // 289: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	134, // 290: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	134, // 291: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	134, // 292: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	224, // 293: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	225, // 294: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	136, // 295: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	283, // [283:296] is the sub-list for method output_type
-	270, // [270:283] is the sub-list for method input_type
-	270, // [270:270] is the sub-list for extension type_name
-	270, // [270:270] is the sub-list for extension extendee
-	0,   // [0:270] is the sub-list for field type_name
+	162, // 39: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	163, // 40: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	99,  // 41: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	66,  // 42: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	67,  // 43: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	69,  // 44: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	73,  // 45: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	75,  // 46: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	76,  // 47: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	77,  // 48: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	79,  // 49: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	88,  // 50: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	90,  // 51: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	93,  // 52: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	94,  // 53: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	95,  // 54: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	65,  // 55: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	42,  // 56: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	43,  // 57: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	44,  // 58: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	45,  // 59: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	46,  // 60: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	47,  // 61: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	49,  // 62: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	50,  // 63: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	51,  // 64: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	52,  // 65: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	55,  // 66: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	56,  // 67: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	61,  // 68: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	78,  // 69: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	62,  // 70: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	54,  // 71: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	86,  // 72: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	87,  // 73: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	82,  // 74: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	164, // 75: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	165, // 76: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	166, // 77: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	167, // 78: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	168, // 79: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	169, // 80: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	170, // 81: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	171, // 82: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	91,  // 83: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	172, // 84: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	173, // 85: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	40,  // 86: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	41,  // 87: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	72,  // 88: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	174, // 89: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	74,  // 90: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	81,  // 91: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	36,  // 92: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	89,  // 93: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	37,  // 94: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	60,  // 95: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	175, // 96: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	176, // 97: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	177, // 98: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	178, // 99: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	179, // 100: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	180, // 101: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	34,  // 102: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	35,  // 103: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	33,  // 104: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	32,  // 105: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	57,  // 106: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	58,  // 107: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	68,  // 108: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	181, // 109: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	182, // 110: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	183, // 111: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	184, // 112: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	185, // 113: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	186, // 114: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	97,  // 115: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	98,  // 116: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	100, // 117: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	101, // 118: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	96,  // 119: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	187, // 120: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	188, // 121: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	189, // 122: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	190, // 123: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	191, // 124: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	192, // 125: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	193, // 126: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	194, // 127: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	143, // 128: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 129: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	71,  // 130: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	48,  // 131: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 132: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	156, // 133: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	195, // 134: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	196, // 135: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	197, // 136: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	53,  // 137: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	144, // 138: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 139: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	145, // 140: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	59,  // 141: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	64,  // 142: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	63,  // 143: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	154, // 144: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 145: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	8,   // 146: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 147: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	70,  // 148: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	71,  // 149: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	146, // 150: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 151: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	73,  // 152: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	147, // 153: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	162, // 154: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	80,  // 155: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 156: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	153, // 157: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	82,  // 158: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	172, // 159: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 160: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	85,  // 161: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	83,  // 162: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	153, // 163: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	153, // 164: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 165: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 166: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 167: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 168: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	153, // 169: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	92,  // 170: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 171: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	165, // 172: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	148, // 173: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 174: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	198, // 175: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	167, // 176: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	73,  // 177: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	55,  // 178: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	94,  // 179: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 180: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 181: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	104, // 182: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 183: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 184: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	199, // 185: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	200, // 186: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 187: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 188: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	201, // 189: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	202, // 190: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	203, // 191: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	107, // 192: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	108, // 193: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	109, // 194: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	204, // 195: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	205, // 196: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	106, // 197: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	102, // 198: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	206, // 199: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	207, // 200: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	208, // 201: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	209, // 202: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	162, // 203: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	199, // 204: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 205: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 206: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	117, // 207: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 208: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 209: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	125, // 210: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 211: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 212: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 213: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	210, // 214: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	53,  // 215: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	211, // 216: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	114, // 217: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	212, // 218: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	113, // 219: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	111, // 220: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	197, // 221: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	199, // 222: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	213, // 223: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 224: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 225: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	200, // 226: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	214, // 227: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	215, // 228: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	216, // 229: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	217, // 230: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	126, // 231: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	149, // 232: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	10,  // 233: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 234: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 235: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	150, // 236: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	218, // 237: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 238: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 239: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	115, // 240: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 241: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	116, // 242: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	118, // 243: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	118, // 244: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	115, // 245: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	219, // 246: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	119, // 247: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	162, // 248: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	121, // 249: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	220, // 250: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	84,  // 251: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	221, // 252: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	122, // 253: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	118, // 254: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 255: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 256: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	222, // 257: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	197, // 258: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	199, // 259: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	118, // 260: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	162, // 261: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 262: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	223, // 263: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 264: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	125, // 265: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	125, // 266: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 267: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	126, // 268: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	130, // 269: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	128, // 270: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	125, // 271: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	162, // 272: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	31,  // 273: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	105, // 274: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	105, // 275: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	120, // 276: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	124, // 277: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	127, // 278: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	131, // 279: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	132, // 280: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	133, // 281: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	134, // 282: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	224, // 283: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	225, // 284: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	136, // 285: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	103, // 286: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	110, // 287: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	112, // 288: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	123, // 289: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	125, // 290: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	129, // 291: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	135, // 292: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	135, // 293: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	135, // 294: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	135, // 295: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	226, // 296: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	227, // 297: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	137, // 298: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	286, // [286:299] is the sub-list for method output_type
+	273, // [273:286] is the sub-list for method input_type
+	273, // [273:273] is the sub-list for extension type_name
+	273, // [273:273] is the sub-list for extension extendee
+	0,   // [0:273] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -15831,7 +15904,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_meta_proto_msgTypes[50].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[56].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[80].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[99].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[100].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -15858,8 +15931,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Policies)(nil),
 		(*QueryRequest_SharedImages)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[109].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[122].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[110].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[123].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -15875,7 +15948,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   143,
+			NumMessages:   145,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -109,16 +109,18 @@ type Task struct {
 	LogLines        uint64                 `protobuf:"varint,17,opt,name=log_lines,json=logLines,proto3" json:"log_lines,omitempty"` // messages so far, including those that were dropped
 	CreatedUnixNs   int64                  `protobuf:"varint,18,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
 	EndedUnixNs     int64                  `protobuf:"varint,19,opt,name=ended_unix_ns,json=endedUnixNs,proto3" json:"ended_unix_ns,omitempty"`
-	StartedUnixNs   int64                  `protobuf:"varint,20,opt,name=started_unix_ns,json=startedUnixNs,proto3" json:"started_unix_ns,omitempty"`       // of its first attempt
-	Who             string                 `protobuf:"bytes,21,opt,name=who,proto3" json:"who,omitempty"`                                                   // the creator as the event log names it
-	OwnedVolumes    []uint64               `protobuf:"varint,22,rep,packed,name=owned_volumes,json=ownedVolumes,proto3" json:"owned_volumes,omitempty"`     // the volumes that it has created, oldest first
-	OwnedVms        []string               `protobuf:"bytes,23,rep,name=owned_vms,json=ownedVms,proto3" json:"owned_vms,omitempty"`                         // likewise
-	MarkedVolumes   []uint64               `protobuf:"varint,24,rep,packed,name=marked_volumes,json=markedVolumes,proto3" json:"marked_volumes,omitempty"`  // volumes on which it may own or hold snapshots
-	Begun           bool                   `protobuf:"varint,25,opt,name=begun,proto3" json:"begun,omitempty"`                                              // a worker has begun the current attempt
-	Crashes         uint32                 `protobuf:"varint,26,opt,name=crashes,proto3" json:"crashes,omitempty"`                                          // of its worker, since it last made progress
-	Waits           uint32                 `protobuf:"varint,27,opt,name=waits,proto3" json:"waits,omitempty"`                                              // attempts that ended in WAITING, since it last made progress
-	ProgressClockNs int64                  `protobuf:"varint,28,opt,name=progress_clock_ns,json=progressClockNs,proto3" json:"progress_clock_ns,omitempty"` // cluster time of its last progress or assignment
-	RetryClockNs    int64                  `protobuf:"varint,29,opt,name=retry_clock_ns,json=retryClockNs,proto3" json:"retry_clock_ns,omitempty"`          // cluster time at which a waiting task is tried again
+	StartedUnixNs   int64                  `protobuf:"varint,20,opt,name=started_unix_ns,json=startedUnixNs,proto3" json:"started_unix_ns,omitempty"`        // of its first attempt
+	Who             string                 `protobuf:"bytes,21,opt,name=who,proto3" json:"who,omitempty"`                                                    // the creator as the event log names it
+	OwnedVolumes    []uint64               `protobuf:"varint,22,rep,packed,name=owned_volumes,json=ownedVolumes,proto3" json:"owned_volumes,omitempty"`      // the volumes that it has created, oldest first
+	OwnedVms        []string               `protobuf:"bytes,23,rep,name=owned_vms,json=ownedVms,proto3" json:"owned_vms,omitempty"`                          // likewise
+	MarkedVolumes   []uint64               `protobuf:"varint,24,rep,packed,name=marked_volumes,json=markedVolumes,proto3" json:"marked_volumes,omitempty"`   // volumes on which it may own or hold snapshots
+	Begun           bool                   `protobuf:"varint,25,opt,name=begun,proto3" json:"begun,omitempty"`                                               // a worker has begun the current attempt
+	Crashes         uint32                 `protobuf:"varint,26,opt,name=crashes,proto3" json:"crashes,omitempty"`                                           // of its worker, since it last made progress
+	Waits           uint32                 `protobuf:"varint,27,opt,name=waits,proto3" json:"waits,omitempty"`                                               // attempts that ended in WAITING, since it last made progress
+	ProgressClockNs int64                  `protobuf:"varint,28,opt,name=progress_clock_ns,json=progressClockNs,proto3" json:"progress_clock_ns,omitempty"`  // cluster time of its last progress or assignment
+	RetryClockNs    int64                  `protobuf:"varint,29,opt,name=retry_clock_ns,json=retryClockNs,proto3" json:"retry_clock_ns,omitempty"`           // cluster time at which a waiting task is tried again
+	Overwrites      bool                   `protobuf:"varint,2600,opt,name=overwrites,proto3" json:"overwrites,omitempty"`                                   // set by the state: it has taken over its volumes, as scope.in_place asks
+	WrittenLayers   []uint32               `protobuf:"varint,2601,rep,packed,name=written_layers,json=writtenLayers,proto3" json:"written_layers,omitempty"` // after a restore of the metadata: the top of each of those volumes in the backup
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -356,19 +358,35 @@ func (x *Task) GetRetryClockNs() int64 {
 	return 0
 }
 
+func (x *Task) GetOverwrites() bool {
+	if x != nil {
+		return x.Overwrites
+	}
+	return false
+}
+
+func (x *Task) GetWrittenLayers() []uint32 {
+	if x != nil {
+		return x.WrittenLayers
+	}
+	return nil
+}
+
 // TaskScope lists what a task may touch. The creator's rights to all of it are checked once, when
 // the task is created.
 type TaskScope struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ReadVolumes   []uint64               `protobuf:"varint,1,rep,packed,name=read_volumes,json=readVolumes,proto3" json:"read_volumes,omitempty"`    // it may read them, and create and delete snapshots of its own
-	WriteVolumes  []uint64               `protobuf:"varint,2,rep,packed,name=write_volumes,json=writeVolumes,proto3" json:"write_volumes,omitempty"` // it may also write them; only one task at a time does
-	Creates       bool                   `protobuf:"varint,3,opt,name=creates,proto3" json:"creates,omitempty"`                                      // it may create volumes and VMs, which it owns until it is done
-	Vm            string                 `protobuf:"bytes,4,opt,name=vm,proto3" json:"vm,omitempty"`                                                 // it may read this VM's definition and volumes, and freeze its file systems
-	Repository    string                 `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`                                 // it is given this repository's credentials
-	Metadata      bool                   `protobuf:"varint,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                                    // it may back up the metadata
-	Keys          []string               `protobuf:"bytes,7,rep,name=keys,proto3" json:"keys,omitempty"`                                             // encryption keys that its host needs, besides those of its volumes
-	Locks         []string               `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`                                           // of a tenant's tasks with the same lock, only one at a time is under way
-	Stores        [][]byte               `protobuf:"bytes,1110,rep,name=stores,proto3" json:"stores,omitempty"`                                      // it may inspect and scrub them, and remove those that have a successor
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	ReadVolumes  []uint64               `protobuf:"varint,1,rep,packed,name=read_volumes,json=readVolumes,proto3" json:"read_volumes,omitempty"`    // it may read them, and create and delete snapshots of its own
+	WriteVolumes []uint64               `protobuf:"varint,2,rep,packed,name=write_volumes,json=writeVolumes,proto3" json:"write_volumes,omitempty"` // it may also write them; only one task at a time does
+	Creates      bool                   `protobuf:"varint,3,opt,name=creates,proto3" json:"creates,omitempty"`                                      // it may create volumes and VMs, which it owns until it is done
+	Vm           string                 `protobuf:"bytes,4,opt,name=vm,proto3" json:"vm,omitempty"`                                                 // it may read this VM's definition and volumes, and freeze its file systems
+	Repository   string                 `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`                                 // it is given this repository's credentials
+	Metadata     bool                   `protobuf:"varint,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                                    // it may back up the metadata
+	Keys         []string               `protobuf:"bytes,7,rep,name=keys,proto3" json:"keys,omitempty"`                                             // encryption keys that its host needs, besides those of its volumes
+	Locks        []string               `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`                                           // of a tenant's tasks with the same lock, only one at a time is under way
+	Stores       [][]byte               `protobuf:"bytes,1110,rep,name=stores,proto3" json:"stores,omitempty"`                                      // it may inspect and scrub them, and remove those that have a successor
+	// It owns write_volumes and vm until it ends, and its writes are rolled back unless it is done.
+	InPlace       bool `protobuf:"varint,2600,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -464,6 +482,13 @@ func (x *TaskScope) GetStores() [][]byte {
 		return x.Stores
 	}
 	return nil
+}
+
+func (x *TaskScope) GetInPlace() bool {
+	if x != nil {
+		return x.InPlace
+	}
+	return false
 }
 
 // TaskProgress is the point from which the next attempt resumes.
@@ -1083,7 +1108,7 @@ var File_proto_pb_task_proto protoreflect.FileDescriptor
 
 const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/task.proto\x12\bcairn.v1\"\xe2\x06\n" +
+	"\x13proto/pb/task.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xb7\a\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -1114,7 +1139,11 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\acrashes\x18\x1a \x01(\rR\acrashes\x12\x14\n" +
 	"\x05waits\x18\x1b \x01(\rR\x05waits\x12*\n" +
 	"\x11progress_clock_ns\x18\x1c \x01(\x03R\x0fprogressClockNs\x12$\n" +
-	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\"\xfc\x01\n" +
+	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\x12%\n" +
+	"\n" +
+	"overwrites\x18\xa8\x14 \x01(\bB\x04\xf0\xf0\x1b\bR\n" +
+	"overwrites\x12,\n" +
+	"\x0ewritten_layers\x18\xa9\x14 \x03(\rB\x04\xf0\xf0\x1b\bR\rwrittenLayers\"\x9e\x02\n" +
 	"\tTaskScope\x12!\n" +
 	"\fread_volumes\x18\x01 \x03(\x04R\vreadVolumes\x12#\n" +
 	"\rwrite_volumes\x18\x02 \x03(\x04R\fwriteVolumes\x12\x18\n" +
@@ -1126,7 +1155,8 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\bmetadata\x18\x06 \x01(\bR\bmetadata\x12\x12\n" +
 	"\x04keys\x18\a \x03(\tR\x04keys\x12\x14\n" +
 	"\x05locks\x18\b \x03(\tR\x05locks\x12\x17\n" +
-	"\x06stores\x18\xd6\b \x03(\fR\x06stores\"\x8e\x01\n" +
+	"\x06stores\x18\xd6\b \x03(\fR\x06stores\x12 \n" +
+	"\bin_place\x18\xa8\x14 \x01(\bB\x04\xe8\xf0\x1b\bR\ainPlace\"\x8e\x01\n" +
 	"\fTaskProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\fR\x06cursor\x12\x1d\n" +
@@ -1233,6 +1263,7 @@ func file_proto_pb_task_proto_init() {
 	if File_proto_pb_task_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
