@@ -18,6 +18,7 @@ func taskKinds() map[string]taskFunc {
 		"drill":      runDrill,
 		"flatten":    runFlatten,
 		"import":     runImport,
+		inPlaceKind:  runRestoreInPlace,
 		"protect":    runPolicy,
 		"rekey":      runRekey,
 		"restore":    runRestore,

@@ -48,7 +48,8 @@ type TaskRun struct {
 	// sending is held while progress is on its way to the metadata, so that an older cursor cannot
 	// overtake a newer one.
 	sending sync.Mutex
-	wake    chan struct{} // there is something to report
+	wake    chan struct{}     // there is something to report
+	inPlace *pb.InPlaceResult // stored if the task is done; guarded by sending
 
 	mu       sync.Mutex // guards the fields below
 	progress *pb.TaskProgress
@@ -135,7 +136,7 @@ func (r *TaskRun) send(ctx context.Context, u *pb.UpdateTask) error {
 	r.mu.Lock()
 	u.Log, r.unsent = r.unsent, nil
 	r.mu.Unlock()
-	err := r.Do(ctx, &pb.Command{Op: &pb.Command_UpdateTask{UpdateTask: u}})
+	err := r.Do(ctx, &pb.Command{InPlace: r.inPlace, Op: &pb.Command_UpdateTask{UpdateTask: u}})
 	if err != nil && status.Of(err) != status.Unknown {
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -126,9 +126,10 @@ func restore(c *command.Cluster) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: &command.Passphrase{}}
 	var r admin.RestoreVM
 	var flags copyFlags
+	var into string
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
-		Use: "restore REPO VM[@BACKUP] [NEW]", Short: "Restore a backup to a new, stopped VM", Args: cobra.RangeArgs(2, 3),
+		Use: "restore REPO VM[@BACKUP] [NEW]", Short: "Restore a backup to a new, stopped VM, or into an existing one", Args: cobra.RangeArgs(2, 3),
 		Long: `Restore a VM with all its volumes, in this cluster or another. Without @BACKUP, the latest backup is
 restored. Without NEW, the VM and its volumes get their old names.
 
@@ -136,9 +137,12 @@ The VM gets its old MAC and IP addresses. If the original still exists, the VM g
 new cloud-init identity instead, as a clone does. Encrypted volumes are encrypted with this cluster's
 key of the same name.
 
+With --into, an existing, stopped VM gets the backup's definition and data, and keeps its NICs. Only the
+differences are downloaded, and a snapshot keeps the previous state. This needs a registered repository.
+
 From a registered repository, the cluster restores the VM as a task (see "cairn task"). Otherwise, run
 the same command again to resume an interrupted restore.` + command.RepoHelp,
-		Example: "  cairn vm restore offsite web\n  cairn vm restore offsite web@20260102-030405-678 web-then --no-nics",
+		Example: "  cairn vm restore offsite web\n  cairn vm restore offsite web@20260102-030405-678 web-then --no-nics\n  cairn vm restore offsite web --into web",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			r.Backup, r.Name = args[1], strings.Join(args[2:], "")
 			if r.NICs, r.Tenant, err = flags.parse(cmd); err != nil {
@@ -148,6 +152,12 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 				repo, err := arg.In(ctx, s, args[0])
 				if err != nil {
 					return err
+				}
+				if into != "" {
+					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, Rate: r.Rate}); err != nil {
+						return err
+					}
+					return showResult(ctx, s, &out, into)
 				}
 				vm, err := repo.RestoreVM(ctx, r)
 				if err != nil {
@@ -166,6 +176,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 	f.BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volumes, although the originals were; a tenant's own key still applies")
 	command.SalvageFlag(cmd, &r.Salvage)
 	command.EncryptFlag(cmd, &r.Key, "encrypt the volumes; the optional value names the [[key]] that wraps their keys")
+	command.IntoFlag(cmd, &into, "VM", "bwlimit", "without", "output")
 	arg.Passphrase.Register(f)
 	return c.AsTask(arg.AsOfFlag(cmd))
 }

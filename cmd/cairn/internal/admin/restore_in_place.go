@@ -1,0 +1,203 @@
+// This file starts and runs the task that restores backups into existing volumes. The metadata
+// service makes it atomic: see meta/state/task_in_place.go.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+const inPlaceKind = "restore-in-place"
+
+// RestoreInPlace describes a restore into an existing volume or VM.
+type RestoreInPlace struct {
+	Backup  string   `json:"backup"` // NAME@ID, or NAME for its newest backup
+	Into    string   `json:"into"`
+	Without []string `json:"without,omitempty"`        // volumes of a VM's backup to leave out
+	Rate    uint64   `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
+}
+
+// RestoredInPlace is the result of a restore in place.
+type RestoredInPlace struct {
+	Backup   string `json:"backup"`
+	Snapshot string `json:"snapshot"` // VOLUME@NAME or VM@NAME, with the previous contents
+	Undo     string `json:"undo"`     // the command that returns to it
+}
+
+// inPlaceArguments are the arguments of the task. Its scope names the volumes and the VM.
+type inPlaceArguments struct {
+	RestoreInPlace
+	AsOf time.Time `json:"asOf,omitzero"`
+}
+
+// inPlaceCursor is its cursor.
+type inPlaceCursor struct {
+	Copied int `json:"copied"` // parts that are complete
+	RestorePoint
+}
+
+// inPlacePlan is the work of a restore in place. Every attempt makes the same plan.
+type inPlacePlan struct {
+	parts []inPlacePart
+	vm    *pb.VM // the definition to store; nil for a volume
+}
+
+// inPlacePart is the backup of one volume, and its target.
+type inPlacePart struct {
+	backup string
+	into   *pb.Volume    // nil for a disk that the VM no longer has
+	create RestoreBackup // describes that disk
+}
+
+// RestoreInto replaces the contents of a detached volume with those of a backup.
+func (r RepoRef) RestoreInto(ctx context.Context, req RestoreInPlace) (done RestoredInPlace, err error) {
+	if err := cmp.Or(r.checkRegistered(), RestoreBackup{Backup: req.Backup, Name: req.Into}.check()); err != nil {
+		return done, err
+	}
+	v, err := r.Meta.Volume(ctx, req.Into)
+	if err != nil {
+		return done, err
+	}
+	b, err := r.choose(ctx, req.Backup)
+	if err != nil {
+		return done, err
+	}
+	req.Backup = b.Name()
+	return r.startInPlace(ctx, req, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil)
+}
+
+func (r RepoRef) checkRegistered() error {
+	if r.Repo == nil {
+		return nil
+	}
+	return status.Errorf(status.Invalid, "--into needs a registered repository, because only a task is rolled back if it is interrupted: "+
+		"register this one with `cairn repo add NAME %s --hosts all`, and use its name", ids.ShellWord(r.Repo.String()))
+}
+
+// startInPlace starts or joins the task, and follows it. what is "volume" or "VM".
+func (r RepoRef) startInPlace(ctx context.Context, req RestoreInPlace, what string, scope *pb.TaskScope, check func() error) (done RestoredInPlace, err error) {
+	scope.InPlace, scope.Repository = true, r.Name
+	t, err := r.Tasks().Start(ctx, TaskSpec{Kind: inPlaceKind, Arguments: inPlaceArguments{req, r.AsOf}, Scope: scope, Join: true, Check: check,
+		Summary: fmt.Sprintf("restore %s from %s into %s %s", req.Backup, r.Name, what, req.Into)})
+	if err != nil {
+		return done, err
+	}
+	if !t.Overwrites { // an older leader has ignored the request
+		_ = r.Tasks().Cancel(ctx, t.Id) // otherwise its worker refuses it
+		return done, errNotInPlace
+	}
+	if err := r.Tasks().Follow(ctx, t, &done); err != nil {
+		return done, err
+	}
+	r.Say("%s %s is restored; to undo that, run `%s`", what, req.Into, done.Undo)
+	return done, nil
+}
+
+var errNotInPlace = status.Errorf(status.Unsupported, "this cluster cannot restore in place yet: upgrade every machine, then run `cairn upgrade finish`")
+
+func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
+	var args inPlaceArguments
+	if err := run.Arguments(&args); err != nil {
+		return nil, err
+	}
+	if !run.task.Overwrites {
+		return nil, errNotInPlace
+	}
+	scope := run.task.Scope
+	repo, err := run.Repositories().OpenAsOf(ctx, scope.Repository, args.AsOf)
+	if err != nil {
+		return nil, err
+	}
+	plan, command := run.planVolumeInPlace, "cairn volume rollback "
+	if scope.Vm != "" {
+		plan, command = run.planVMInPlace, "cairn vm rollback "
+	}
+	p, err := plan(ctx, repo, args.RestoreInPlace)
+	if err == nil {
+		err = run.restoreInPlace(ctx, repo.Limited(args.Rate), p)
+	}
+	if err != nil {
+		return nil, run.outsideCause(err)
+	}
+	if id, err := run.Backups().taskID(ctx); err == nil {
+		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
+	}
+	snapshot := ids.SnapshotName(args.Into, state.UndoSnapshot(run.ID()))
+	return RestoredInPlace{Backup: args.Backup, Snapshot: snapshot, Undo: command + snapshot}, nil
+}
+
+func (r *TaskRun) planVolumeInPlace(ctx context.Context, _ *backup.Repo, req RestoreInPlace) (inPlacePlan, error) {
+	if err := (RestoreBackup{Backup: req.Backup, Name: req.Into}).check(); err != nil {
+		return inPlacePlan{}, err
+	}
+	v, err := r.Meta.Volume(ctx, byID(r.task.Scope.WriteVolumes[0]))
+	return inPlacePlan{parts: []inPlacePart{{backup: req.Backup, into: v}}}, err
+}
+
+// restoreInPlace carries out a plan, or resumes it. It takes effect when the task is done.
+func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPlacePlan) error {
+	var at inPlaceCursor
+	if err := r.Cursor(&at); err != nil {
+		return err
+	}
+	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Backups: map[uint64]string{}}
+	var indexes []*backup.Index
+	for _, part := range p.parts {
+		x, err := s.findToRestore(ctx, repo, part.backup)
+		if err != nil {
+			return err
+		}
+		if indexes = append(indexes, x); part.into != nil {
+			result.Backups[part.into.Id] = x.Name()
+		}
+	}
+	if err := r.takeUndoSnapshot(ctx); err != nil {
+		return err
+	}
+	for i := range s.inParts(len(p.parts), func(i int) int64 { return indexes[i].Bytes() }) {
+		if i < at.Copied {
+			continue
+		}
+		save := func(point RestorePoint) error { return r.Commit(ctx, "copy", inPlaceCursor{i, point}) }
+		var err error
+		if part := p.parts[i]; part.into != nil {
+			err = s.overwrite(ctx, repo, indexes[i], part.into, at.Offset, save)
+		} else {
+			part.create.From, part.create.Save = at.RestorePoint, save
+			err = s.Restore(ctx, repo, part.create)
+		}
+		if at = (inPlaceCursor{Copied: i + 1}); err == nil {
+			err = r.Commit(ctx, "copy", at)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	r.sending.Lock()
+	defer r.sending.Unlock()
+	r.inPlace = result
+	return nil
+}
+
+// takeUndoSnapshot takes the snapshot of the task's volume or VM, unless an earlier attempt has.
+func (r *TaskRun) takeUndoSnapshot(ctx context.Context) error {
+	scope, name := r.task.Scope, state.UndoSnapshot(r.ID())
+	v, err := r.Meta.Volume(ctx, byID(scope.WriteVolumes[0]))
+	switch {
+	case err != nil, snapshotNamed(v, name).GetOwner() == r.Owner():
+	case scope.Vm != "":
+		_, err = r.VMs().Snapshot(ctx, SnapshotVM{VM: scope.Vm, Name: name, Owner: r.Owner()})
+	default:
+		_, err = r.Snapshots().CreateOwned(ctx, name, []string{v.Name}, r.Owner())
+	}
+	return err
+}
