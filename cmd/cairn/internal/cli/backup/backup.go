@@ -123,13 +123,16 @@ func Restore(c *command.Cluster) *cobra.Command {
 	var pass command.Passphrase
 	arg := command.RepoArg{Cluster: c, Passphrase: &pass}
 	var r admin.RestoreBackup
-	var tenant string
+	var tenant, into string
 	var cmd *cobra.Command
 	cmd = &cobra.Command{
-		Use: "restore REPO VOLUME[@BACKUP] NEW", Short: "Restore a backup to a new volume", Args: cobra.ExactArgs(3),
+		Use: "restore REPO VOLUME[@BACKUP] [NEW]", Short: "Restore a backup to a new volume, or into an existing one", Args: cobra.ExactArgs(3),
 		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored.
 
-The volume gets the settings that the original had: encryption key, tenant, replicas, failure domain,
+With --into instead of NEW, an existing, detached volume gets the backup's data. Only the differences are
+downloaded, and a snapshot keeps the previous data. This needs a registered repository.
+
+A new volume gets the settings that the original had: encryption key, tenant, replicas, failure domain,
 thick provisioning, I/O limits and tags. The flags override them. If the cluster lacks the key, the
 restore is refused. If it cannot place the replicas as before, the command warns and continues.
 
@@ -141,6 +144,10 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			repo, err := arg.In(ctx, s, args[0])
 			if err != nil {
+				return err
+			}
+			if into != "" {
+				_, err := repo.RestoreInto(ctx, admin.RestoreInPlace{Backup: args[1], Into: into, Rate: r.Rate})
 				return err
 			}
 			if r.Backup, r.Name = args[1], args[2]; cmd.Flags().Changed("tenant") {
@@ -156,8 +163,9 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 	command.BwlimitFlag(cmd, &r.Rate)
 	command.SalvageFlag(cmd, &r.Salvage)
 	command.EncryptFlag(cmd, &r.Key, command.EncryptUsage)
+	command.IntoFlag(cmd, &into, "volume", "bwlimit")
 	pass.Register(cmd.Flags())
-	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), command.Arg(2)))
+	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), func(args []string) string { return into + strings.Join(args[2:], "") }))
 }
 
 // noCompletion leaves the completion of arguments to the shell.
