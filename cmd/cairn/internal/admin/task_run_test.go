@@ -101,6 +101,16 @@ func (m *taskMeta) attempt(id uint64, f taskFunc) *pb.Task {
 	return m.row(id)
 }
 
+// Two repositories can have different backups with the same name.
+func TestTaskOfAnotherRepositoryIsNotJoined(t *testing.T) {
+	m, other := newTaskMeta(t, state.FeatureTasks), testSpec
+	m.start()
+	other.Scope, other.Check = &pb.TaskScope{Repository: "other"}, func() error { return status.Errorf(status.Exists, "the name is taken") }
+	if task, err := m.session(nil).Tasks().Start(t.Context(), other); status.Of(err) != status.Exists {
+		t.Errorf("got task %v, %v", task, err)
+	}
+}
+
 func TestErrorsOfStepsDecideTheTasksState(t *testing.T) {
 	m := newTaskMeta(t, state.FeatureTasks)
 	full, down := status.Errorf(status.NoSpace, "full \xff"), status.Errorf(status.Unavailable, "down")

@@ -43,7 +43,7 @@ type TaskSpec struct {
 	Arguments any    // encoded as JSON; it should name volumes by id
 	Summary   string // one line for listings, such as "flatten volume db"
 	Scope     *pb.TaskScope
-	// Join makes an unfinished task of the same kind with the same arguments stand in for a new one,
+	// Join makes an unfinished task with the same kind, arguments and repository stand in for a new one,
 	// so that repeating an interrupted command continues it. A task that a restore of the metadata has
 	// paused does not: the command would wait until an administrator resumes it.
 	Join bool
@@ -117,7 +117,8 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 	}
 	if spec.Join {
 		t, err := s.Unfinished(ctx, func(t *pb.Task) bool {
-			return t.Kind == row.Kind && bytes.Equal(t.Arguments, row.Arguments) && t.State != pb.TaskState_TASK_STATE_PAUSED
+			return t.Kind == row.Kind && bytes.Equal(t.Arguments, row.Arguments) && t.Scope.GetRepository() == row.Scope.GetRepository() &&
+				t.State != pb.TaskState_TASK_STATE_PAUSED
 		})
 		if t != nil {
 			s.Say("task %d is already doing this: %s", t.Id, t.Summary)

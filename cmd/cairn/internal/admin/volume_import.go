@@ -178,6 +178,11 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	}
 	ret, err := s.writeVolume(ctx, id, op.Name, func(dev *copier.Target) error { return f(dev, again) })
 	defer ret()
+	if err != nil { // it must not be removed if another command has completed it
+		ctx, cancel := uninterruptible(ctx)
+		defer cancel()
+		_ = s.checkNotReplaced(ctx, id, op.Name, func(replaced error) { err = replaced }) // after another error, the first one stands
+	}
 	switch k := status.Of(err); {
 	case err == nil:
 		ret()
@@ -340,12 +345,12 @@ func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *
 	return err
 }
 
-var errReplaced = errors.New("it was removed meanwhile, or replaced by another import")
+var errReplaced = errors.New("it was removed meanwhile, or replaced by another import or restore")
 
-// checkNotReplaced returns an error unless the volume still exists. If it does not, abort is called.
+// checkNotReplaced returns an error unless the volume still has this name. If it does not, abort is called.
 func (s VolumeService) checkNotReplaced(ctx context.Context, id uint64, name string, abort context.CancelCauseFunc) error {
-	_, err := s.Meta.Volume(ctx, byID(id))
-	if status.Of(err) == status.NotFound {
+	v, err := s.Meta.Volume(ctx, byID(id))
+	if status.Of(err) == status.NotFound || err == nil && v.Name != name {
 		err = status.Errorf(status.Conflict, "cannot fill volume %s: %w", name, errReplaced)
 		abort(err)
 	}

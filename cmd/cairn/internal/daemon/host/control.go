@@ -132,7 +132,10 @@ func (c *control) BorrowVolume(st grpc.BidiStreamingServer[pb.BorrowRequest, pb.
 	if err != nil {
 		return say(errors.Join(err, giveBack()))
 	}
-	ticket, void := c.h.external.issue(st.Context(), r, l)
+	ticket, void, err := c.h.external.issue(st.Context(), r, l)
+	if err != nil {
+		return say(errors.Join(err, giveBack()))
+	}
 	if err = st.Send(&pb.BorrowReply{Uri: c.h.uri(r.Volume), Ticket: ticket, SocketId: linux.FileID(c.h.cfg.NBD)}); err == nil {
 		_, err = st.Recv() // blocks until the command has finished or disconnected
 	}

@@ -27,9 +27,10 @@ type loanTicket struct {
 
 // issue returns a ticket for the loan that the call ctx has requested. void invalidates the ticket and
 // cuts its connection. A task gets none, because its scope does not reach the export protocol.
-func (o *externalClients) issue(ctx context.Context, r *pb.BorrowRequest, l *gateway.Loan) (ticket string, void func()) {
+// Only one command at a time may write to a volume.
+func (o *externalClients) issue(ctx context.Context, r *pb.BorrowRequest, l *gateway.Loan) (ticket string, void func(), err error) {
 	if access.CallingTask(ctx) != nil {
-		return "", func() {}
+		return "", func() {}, nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	t := &loanTicket{ctx: ctx, caller: keyring.Caller(ctx).Name, volume: r.Volume, loan: l, access: nbdserver.AccessRead}
@@ -39,6 +40,13 @@ func (o *externalClients) issue(ctx context.Context, r *pb.BorrowRequest, l *gat
 	ticket = rand.Text()
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	for _, other := range o.tickets {
+		if r.Write && other.access == nbdserver.AccessFull && other.loan.Volume == l.Volume && other.ctx.Err() == nil {
+			cancel()
+			// After most other kinds of error, the command of an earlier release removes the volume.
+			return "", nil, status.Errorf(status.Unavailable, "another command is writing to volume %s: wait until it has ended, or stop it", r.Volume)
+		}
+	}
 	if o.tickets == nil {
 		o.tickets = map[string]*loanTicket{}
 	}
@@ -48,7 +56,7 @@ func (o *externalClients) issue(ctx context.Context, r *pb.BorrowRequest, l *gat
 		defer o.mu.Unlock()
 		delete(o.tickets, ticket)
 		cancel()
-	}
+	}, nil
 }
 
 // redeem is admit for a connection that presents a ticket.
