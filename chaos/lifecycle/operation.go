@@ -46,7 +46,8 @@ var operations []*operation
 func init() {
 	operations = slices.Concat(volumeOperations(), settingOperations(), snapshotOperations(), backupOperations(),
 		clusterOperations(), machineEvents(), identityEvents(), metadataEvents())
-	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations(), indexEvents()) {
+	for _, op := range slices.Concat(protectionOperations(), vmOperations(), diskOperations(), upgradeOperations(), joinOperations(), trimOperations(), indexEvents(),
+		inPlaceOperations(), repositoryDamage()) {
 		op.protection, operations = true, append(operations, op)
 	}
 	for _, op := range slices.Concat(runningEvents(), runningOperations()) {

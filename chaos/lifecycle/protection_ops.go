@@ -170,7 +170,7 @@ func planCancel(r *round, a []string) *command {
 }
 
 func planSweep(r *round, _ []string) *command {
-	return when(r.canRunTasks(), &command{args: []string{"repo", "sweep", registered}, volumes: []string{}, promised: true, setup: r.register,
+	return when(r.canRunTasks(), &command{args: []string{"repo", "sweep", registered}, volumes: []string{}, promised: !r.repositoryDamaged, setup: r.register,
 		then: func(ctx context.Context, _ string) error { return r.verifyBackups(ctx) }})
 }
 

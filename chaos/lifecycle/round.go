@@ -78,18 +78,19 @@ type round struct {
 	guestVolumes []*pb.Volume      // likewise, and not in volumes; by age
 	lastEvent    uint64            // the last one that was searched for failovers
 
-	down            *daemon         // the host that is off or hangs
-	stranded        map[string]bool // volumes that have data on that host alone
-	admitted        string          // the last verdict that the cluster has admitted during this outage
-	full            bool            // the stores are full
-	lostStores      []string        // the ids of those that have failed permanently
-	lostMeta        string          // the metadata node that has
-	sick            *sickness
-	failedExports   []string // those whose requests a sick disk was allowed to fail
-	image           *daemon  // the host of which an image was saved
-	saved           *metaBackup
-	repositoryHosts []string // of the registered repository; nil if that is not certain
-	restored        bool     // the metadata has gone back, so stores keep data that it does not know
+	down              *daemon         // the host that is off or hangs
+	stranded          map[string]bool // volumes that have data on that host alone
+	admitted          string          // the last verdict that the cluster has admitted during this outage
+	full              bool            // the stores are full
+	lostStores        []string        // the ids of those that have failed permanently
+	lostMeta          string          // the metadata node that has
+	sick              *sickness
+	failedExports     []string // those whose requests a sick disk was allowed to fail
+	image             *daemon  // the host of which an image was saved
+	saved             *metaBackup
+	repositoryHosts   []string // of the registered repository; nil if that is not certain
+	repositoryDamaged bool     // the registered repository has had damaged backups
+	restored          bool     // the metadata has gone back, so stores keep data that it does not know
 }
 
 // begin starts the cluster.

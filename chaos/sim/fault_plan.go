@@ -184,6 +184,7 @@ type shape struct {
 	// No seed draws these; only tests set them.
 	quota      bool          // the volume's tenant has a physical quota
 	tasks      bool          // the run has tasks; it cannot have VMs or corruption too
+	inPlace    bool          // some of the tasks are restores in place
 	sick       bool          // the run has sick disks; it cannot have VMs, tasks or rot too
 	healing    *healingPlan  // hosts have several disks, and failures never end; excludes VMs, tasks, sick and rot
 	snapshots  int           // at a time; 0: fewSnapshots

@@ -118,7 +118,7 @@ func (c *checker) rolledBack(s *snapshot) {
 
 // layersChanged updates the models of snapshots and clones for a committed command.
 func (c *checker) layersChanged(cmd *pb.Command) {
-	if nm := cmd.GetNameSnapshots(); nm != nil && !nm.GiveUp {
+	if nm := cmd.GetNameSnapshots(); nm != nil && !nm.GiveUp && cmd.Task == nil { // tasks have their own volumes and models
 		at := slices.IndexFunc(c.wanted, func(s *snapshot) bool { return s.name == nm.Name })
 		c.snaps = append(c.snaps, c.wanted[at])
 		c.wanted = slices.Delete(c.wanted, at, at+1)

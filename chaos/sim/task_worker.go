@@ -23,7 +23,10 @@ const (
 	workerWait = 2 * time.Minute   // for an answer
 )
 
-var errStopped = errors.New("the worker was stopped, or got no answer")
+var (
+	errStopped = errors.New("the worker was stopped, or got no answer")
+	errNotCut  = errors.New("the snapshot was given up")
+)
 
 // worker runs one attempt as a coroutine. It dies with its host's gateway.
 type worker struct {
@@ -34,13 +37,15 @@ type worker struct {
 	model *taskModel
 	a     *attachment // nil while detached
 
+	target string // the volume to attach
+
 	stopped bool // it ends at its next step
 	frozen  bool // heartbeats do not list it
 	deaf    bool // its host cannot stop it
 }
 
 func (ts *tasks) newWorker(g *gateway, at *pb.TaskAttempt) *worker {
-	return &worker{w: ts.w, g: g, life: g.life, at: at, model: ts.model(at.Id)}
+	return &worker{w: ts.w, g: g, life: g.life, at: at, model: ts.model(at.Id), target: taskVolume(at.Id)}
 }
 
 func (k *worker) String() string {
@@ -72,6 +77,9 @@ func (k *worker) run() error {
 	res, err := k.do(&pb.Command{Task: k.at, Op: &pb.Command_UpdateTask{UpdateTask: &pb.UpdateTask{Begin: true}}})
 	if err != nil {
 		return err
+	}
+	if res.Task.Overwrites {
+		return k.overwrite(res.Task)
 	}
 	p := res.Task.Progress
 	if p == nil {
@@ -194,7 +202,7 @@ func (k *worker) submit(o *volume.Op) error {
 // attach borrows the task's volume for an attempt, or takes it over for a user if at is nil.
 func (k *worker) attach(at *pb.TaskAttempt) error {
 	g := k.g
-	op := &pb.Attach{Volume: taskVolume(k.at.Id), Host: g.host, Session: g.session, Borrow: true, Takeover: at == nil, Task: at}
+	op := &pb.Attach{Volume: k.target, Host: g.host, Session: g.session, Borrow: true, Takeover: at == nil, Task: at}
 	res, err := k.do(&pb.Command{Op: &pb.Command_Attach{Attach: op}})
 	if err != nil {
 		return err

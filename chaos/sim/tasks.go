@@ -88,7 +88,7 @@ func (ts *tasks) keepCreating() {
 	if !ts.creating && ts.active() < tasksAtOnce {
 		ts.creating = true
 		ts.asked++
-		op := &pb.CreateTask{Task: &pb.Task{Kind: "fill", Scope: &pb.TaskScope{Creates: true}}}
+		op := &pb.CreateTask{Task: ts.nextTask()}
 		w.operator.ask(&pb.Command{Op: &pb.Command_CreateTask{CreateTask: op}}, func(error) { ts.creating = false })
 	}
 	w.after(time.Second, ts.keepCreating)
@@ -220,6 +220,8 @@ func (ts *tasks) finish() {
 		stored := func(n *node) bool { return !n.up() || slices.Contains(n.held(), m.volume) }
 		w.reached[t.State.String()]++
 		switch {
+		case t.Overwrites:
+			ts.checkRestore(t)
 		case t.State == pb.TaskState_TASK_STATE_DONE:
 			if v == nil || v.Owner != "" || v.HolderHost != "" {
 				w.violate("task", "task %d is done, but its volume is missing, owned or attached: %v", t.Id, v)
@@ -241,7 +243,7 @@ func (ts *tasks) readResults() {
 	}
 	w := ts.w
 	for _, t := range state.Tasks(w.meta.kv) {
-		if t.State != pb.TaskState_TASK_STATE_DONE {
+		if t.State != pb.TaskState_TASK_STATE_DONE || t.Overwrites {
 			continue
 		}
 		err := errStopped
@@ -270,7 +272,11 @@ func (k *worker) readResult() error {
 		if err := k.submit(o); err != nil {
 			return err
 		}
-		if got, whole := decode(o.Data); !whole || got < uint64(max(least, 1)) {
+		got, whole := decode(o.Data)
+		if want := k.w.tasks.lastRestore(uint64(k.model.volume)); got>>restoreShift != want {
+			k.w.violate("task", "piece %d of volume %s is from restore %d instead of %d (0: none)", piece, k.target, got>>restoreShift, want)
+		}
+		if !whole || got < uint64(max(least, 1)) {
 			k.w.violate("task", "task %d is done, but piece %d is from attempt %d (0: missing; intact: %v), and attempt %d has flushed it", k.at.Id, piece, got, whole, least)
 		}
 	}

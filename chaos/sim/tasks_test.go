@@ -58,3 +58,23 @@ func TestSameSeedSameHashWithTasks(t *testing.T) {
 		t.Errorf("hashes %016x and %016x", a.Hash, b.Hash)
 	}
 }
+
+func TestRestoresInPlace(t *testing.T) { testRestoresInPlace(t, 2) }
+
+func TestLongRestoresInPlace(t *testing.T) {
+	testenv.Long(t)
+	testRestoresInPlace(t, 40)
+}
+
+func testRestoresInPlace(t *testing.T, seeds int) {
+	reached := runShaped(t, seeds, func(seed uint64) Config {
+		c := taskRun(seed)
+		c.shape.inPlace = true
+		return c
+	}, func(*Result) {})
+	for _, what := range []string{"restore committed", "restore rolled back"} {
+		if reached[what] == 0 {
+			t.Errorf("no run has reached %q", what)
+		}
+	}
+}
