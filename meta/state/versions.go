@@ -77,6 +77,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - VMs: CPU vendors and flags, recorded accelerators, pvpanic, an overhead that grows with the memory,
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
 	//   - Backups: surveys of damage, scheduled verifications, sweeps of full repositories.
+	//   - Tasks: restores in place.
 	8: {(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision},
 }
 
