@@ -32,3 +32,19 @@ func TestCopyCancelledWhileLimitedKeepsItsCursor(t *testing.T) {
 		}
 	})
 }
+
+func TestNewRateAppliesToAWaitingCopy(t *testing.T) {
+	for rate, want := range map[uint64]time.Duration{0: 4 * time.Second, 50: 16 * time.Second, 100: 10 * time.Second, 200: 7 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			l, began := &Limit{}, time.Now()
+			unlimited := l.Wait(t.Context(), 1<<40)
+			l.SetRate(100)
+			time.AfterFunc(4*time.Second, func() { l.SetRate(rate) })
+			first := l.Wait(t.Context(), 1000)
+			delayed := l.Delaying()
+			if err := errors.Join(unlimited, first, l.Wait(t.Context(), 0)); err != nil || time.Since(began) != want || !delayed || l.Delaying() {
+				t.Errorf("at %d: %v after %v of virtual time; delayed: %v, then %v", rate, err, time.Since(began), delayed, l.Delaying())
+			}
+		})
+	}
+}
