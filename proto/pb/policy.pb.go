@@ -245,6 +245,7 @@ type PolicySelector struct {
 	Tenant        string                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	All           bool                   `protobuf:"varint,5,opt,name=all,proto3" json:"all,omitempty"`
 	Metadata      bool                   `protobuf:"varint,6,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Without       []string               `protobuf:"bytes,7,rep,name=without,proto3" json:"without,omitempty"` // volumes that no rule matches, and data disks that VMs' backups leave out
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,6 +320,13 @@ func (x *PolicySelector) GetMetadata() bool {
 		return x.Metadata
 	}
 	return false
+}
+
+func (x *PolicySelector) GetWithout() []string {
+	if x != nil {
+		return x.Without
+	}
+	return nil
 }
 
 // FormerRetention still applies for a while after a retention was shortened.
@@ -1904,7 +1912,7 @@ var File_proto_pb_policy_proto protoreflect.FileDescriptor
 
 const file_proto_pb_policy_proto_rawDesc = "" +
 	"\n" +
-	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\"\x8a\x06\n" +
+	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\x1a\x16proto/pb/version.proto\"\x8a\x06\n" +
 	"\x10ProtectionPolicy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x124\n" +
@@ -1930,14 +1938,15 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x10KeepBackupsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01B\x14\n" +
-	"\x12_backup_at_seconds\"\xf3\x01\n" +
+	"\x12_backup_at_seconds\"\x93\x02\n" +
 	"\x0ePolicySelector\x12\x18\n" +
 	"\avolumes\x18\x01 \x03(\tR\avolumes\x12\x10\n" +
 	"\x03vms\x18\x02 \x03(\tR\x03vms\x126\n" +
 	"\x04tags\x18\x03 \x03(\v2\".cairn.v1.PolicySelector.TagsEntryR\x04tags\x12\x16\n" +
 	"\x06tenant\x18\x04 \x01(\tR\x06tenant\x12\x10\n" +
 	"\x03all\x18\x05 \x01(\bR\x03all\x12\x1a\n" +
-	"\bmetadata\x18\x06 \x01(\bR\bmetadata\x1a7\n" +
+	"\bmetadata\x18\x06 \x01(\bR\bmetadata\x12\x1e\n" +
+	"\awithout\x18\a \x03(\tB\x04\xe8\xf0\x1b\bR\awithout\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb8\x02\n" +
@@ -2188,6 +2197,7 @@ func file_proto_pb_policy_proto_init() {
 		return
 	}
 	file_proto_pb_task_proto_init()
+	file_proto_pb_version_proto_init()
 	file_proto_pb_policy_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

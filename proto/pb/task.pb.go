@@ -119,6 +119,8 @@ type Task struct {
 	Waits           uint32                 `protobuf:"varint,27,opt,name=waits,proto3" json:"waits,omitempty"`                                              // attempts that ended in WAITING, since it last made progress
 	ProgressClockNs int64                  `protobuf:"varint,28,opt,name=progress_clock_ns,json=progressClockNs,proto3" json:"progress_clock_ns,omitempty"` // cluster time of its last progress or assignment
 	RetryClockNs    int64                  `protobuf:"varint,29,opt,name=retry_clock_ns,json=retryClockNs,proto3" json:"retry_clock_ns,omitempty"`          // cluster time at which a waiting task is tried again
+	Restarts        uint32                 `protobuf:"varint,40,opt,name=restarts,proto3" json:"restarts,omitempty"`                                        // attempts that had begun, and then stalled, crashed or lost their host
+	RestartReason   string                 `protobuf:"bytes,41,opt,name=restart_reason,json=restartReason,proto3" json:"restart_reason,omitempty"`          // of the last one
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -354,6 +356,20 @@ func (x *Task) GetRetryClockNs() int64 {
 		return x.RetryClockNs
 	}
 	return 0
+}
+
+func (x *Task) GetRestarts() uint32 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *Task) GetRestartReason() string {
+	if x != nil {
+		return x.RestartReason
+	}
+	return ""
 }
 
 // TaskScope lists what a task may touch. The creator's rights to all of it are checked once, when
@@ -1083,7 +1099,7 @@ var File_proto_pb_task_proto protoreflect.FileDescriptor
 
 const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/task.proto\x12\bcairn.v1\"\xe2\x06\n" +
+	"\x13proto/pb/task.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xb1\a\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -1114,7 +1130,9 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\acrashes\x18\x1a \x01(\rR\acrashes\x12\x14\n" +
 	"\x05waits\x18\x1b \x01(\rR\x05waits\x12*\n" +
 	"\x11progress_clock_ns\x18\x1c \x01(\x03R\x0fprogressClockNs\x12$\n" +
-	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\"\xfc\x01\n" +
+	"\x0eretry_clock_ns\x18\x1d \x01(\x03R\fretryClockNs\x12 \n" +
+	"\brestarts\x18( \x01(\rB\x04\xf0\xf0\x1b\bR\brestarts\x12+\n" +
+	"\x0erestart_reason\x18) \x01(\tB\x04\xf0\xf0\x1b\bR\rrestartReason\"\xfc\x01\n" +
 	"\tTaskScope\x12!\n" +
 	"\fread_volumes\x18\x01 \x03(\x04R\vreadVolumes\x12#\n" +
 	"\rwrite_volumes\x18\x02 \x03(\x04R\fwriteVolumes\x12\x18\n" +
@@ -1233,6 +1251,7 @@ func file_proto_pb_task_proto_init() {
 	if File_proto_pb_task_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
