@@ -29,7 +29,7 @@ const (
 	// stuckWaits is the number of attempts without progress after which a task gives way to the next.
 	stuckWaits = 5
 
-	// DrillPoolPercent is the usage of the pool from which on no drill starts.
+	// DrillPoolPercent is the usage of the stores within which a drill's scratch volumes must fit.
 	DrillPoolPercent = 70
 	// Near these limits a policy takes only the snapshots that its backups need.
 	scarceStorePercent, scarceLayersPercent = 90, 90
@@ -60,32 +60,36 @@ type policyView struct {
 	subjects  []protected
 	missing   []*pb.MissingName
 
-	hosts       []*pb.Host      // up and in service
-	fullStores  map[string]bool // by id
-	poolPercent uint64
-	layerLimit  int
+	hosts      []*pb.Host          // up and in service
+	olderHosts []string            // without state.FeatureBackupLimits
+	fullStores map[string]bool     // by id
+	drillRoom  uint64              // bytes, until the stores reach DrillPoolPercent
+	drills     map[string]*pb.Task // the unfinished ones, by state.DrillSlot
+	layerLimit int
 }
 
 // viewPolicies pairs the subjects of policies with their records.
 func (t *Term) viewPolicies(kv state.KV, policies []*pb.ProtectionPolicy, now time.Duration) *policyView {
 	w := &policyView{kv: kv, inventory: state.Inventory(kv), fullStores: map[string]bool{}, layerLimit: state.LayerLimit(kv)}
 	w.now = policy.Now{Unix: t.cfg.Today(now), Clock: t.clusterTime(kv, now)}
-	var used, capacity uint64
 	for _, h := range t.Hosts(kv, now) {
 		if h.Up && !state.TakesNothing(h.Host) {
 			w.hosts = append(w.hosts, h.Host)
 		}
+		if !state.HasFeature(h.Host, state.FeatureBackupLimits) {
+			w.olderHosts = append(w.olderHosts, h.Host.Name)
+		}
 		for _, st := range h.Stores {
 			if size := st.Usage.GetCapacityBytes(); st.Up && size > 0 && !st.Store.Retired {
 				w.fullStores[string(st.Store.Id)] = inUse(st.Usage)*100 >= size*scarceStorePercent
-				used, capacity = used+inUse(st.Usage), capacity+size
+				w.drillRoom += drillRoomOn(h.Host, st.Usage)
 			}
 		}
 	}
-	w.poolPercent = used * 100 / max(capacity, 1)
 	for _, p := range policies {
 		w.add(p)
 	}
+	w.drills = w.unfinishedDrills()
 	return w
 }
 
@@ -120,7 +124,7 @@ func (t *Term) Protect(now time.Duration) error {
 		}
 		w := t.viewPolicies(kv, state.Policies(kv), now)
 		runs, more := w.dueRuns()
-		ops = slices.Concat(w.forgotten(), runs, w.dueDrill())
+		ops = slices.Concat(w.forgotten(), runs, w.dueDrills())
 		t.passes = policyPasses{now + w.rest(more), changes}
 	})
 	for _, op := range ops {
@@ -331,8 +335,8 @@ func (w *policyView) drillBlocked(s protected) string {
 		return "a backup of the metadata is verified when it is made"
 	case point == nil || slices.ContainsFunc(point.Volumes, func(id uint64) bool { return state.PolicySnapshot(s.volume(id), s.policy.Name, point.Name) == nil }):
 		return fmt.Sprintf("it has no good backup whose snapshot still exists: make one with `cairn protect run %s`", s.policy.Name)
-	case w.poolPercent >= DrillPoolPercent:
-		return fmt.Sprintf("drills run only while the pool is less than %d %% full: free or add space", DrillPoolPercent)
+	case w.needsScratch(s) && !w.scratchFits(point):
+		return fmt.Sprintf("its temporary volumes would fill the stores beyond %d %%: free or add space, or turn off --boot", DrillPoolPercent)
 	}
 	if err := w.runnable(&pb.TaskScope{Repository: s.policy.Repository}); err != nil {
 		return err.Error()
@@ -348,22 +352,8 @@ func (s protected) volume(id uint64) *pb.Volume {
 	return nil
 }
 
-// dueDrill returns the drill to start now, if there is one.
-func (w *policyView) dueDrill() []*pb.SchedulePolicy {
-	current := state.Drilling(w.kv)
-	if current != nil && !w.stuck(current) {
-		return nil
-	}
-	var due []protected
-	for _, s := range w.subjects {
-		if s.selected && policy.DrillDue(s.policy, s.record, w.now) != nil && w.drillBlocked(s) == "" {
-			due = append(due, s)
-		}
-	}
-	if len(due) == 0 {
-		return nil
-	}
-	s := slices.MinFunc(due, func(a, b protected) int { return longestWaiting(a.record.Drill, b.record.Drill) })
+// planDrill starts a subject's drill in place of current, which may be nil.
+func (w *policyView) planDrill(s protected, current *pb.Task) *pb.SchedulePolicy {
 	point := policy.Drillable(s.policy, s.record)
 	args := policy.Drill{Policy: s.policy.Name, Repository: s.policy.Repository, Volume: point.StoredAs, Volumes: point.Volumes, Point: point.Name}
 	if s.ID.Vm != "" {
@@ -371,8 +361,8 @@ func (w *policyView) dueDrill() []*pb.SchedulePolicy {
 	}
 	op := s.decision(pb.SchedulePolicy_DRILL)
 	op.Point, op.Replaces, op.Reason = point.Sequence, current.GetId(), w.stranded(current)
-	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: true})
-	return []*pb.SchedulePolicy{op}
+	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: w.needsScratch(s)})
+	return op
 }
 
 // Sweep starts the sweeps of repositories that are due. They also renew Object Locks.

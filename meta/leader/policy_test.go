@@ -130,12 +130,12 @@ func TestFullStoresLeaveOnlyTheSnapshotsOfBackups(t *testing.T) {
 	v := state.VolumeByName(r.KV, "v")
 	r.Do(&pb.Command{Op: &pb.Command_Allocate{Allocate: &pb.Allocate{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Indices: []uint32{0}, Chunks: []*pb.Chunk{{Stores: [][]byte{storeOf('a')}}}}}})
 	p := metarig.Hourly("safe")
-	p.BackupEverySeconds, p.DrillEverySeconds = 4*3600, 3600
+	p.BackupEverySeconds = 4 * 3600
 	r.Percent = 95
 	r.Do(metarig.PutPolicy(p))
 	r.run(10*time.Hour, 5*time.Minute)
 	st := r.Status("v")
-	if len(r.Snapshots("v")) != 1 || st.BackupOverdue || st.Record.Missed == 0 || state.Drilling(r.KV) != nil || !strings.Contains(st.DrillBlocked, "70 %") || !st.DrillOverdue {
+	if len(r.Snapshots("v")) != 1 || st.BackupOverdue || st.Record.Missed == 0 || st.DrillBlocked != "" {
 		t.Fatalf("snapshots %v: %v", r.Snapshots("v"), st)
 	}
 }

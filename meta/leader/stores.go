@@ -104,7 +104,10 @@ func (t *Term) place(kv state.KV, op *pb.Allocate, now time.Duration) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	views := t.storeViews(kv, v, now)
+	views, err := spareForGuests(kv, v, t.storeViews(kv, v, now))
+	if err != nil {
+		return err
+	}
 	places, err := t.cfg.Placer.PlaceChunks(ChunkRequest{Volume: ids.VolumeID(v.Id), Count: len(missing), Replicas: int(v.Replicas),
 		ChunkBytes: v.ChunkBytes, PreferHost: op.PreferHost, Stores: views, Layouts: state.SomeLayouts(kv, v.Id)})
 	if err != nil {

@@ -42,12 +42,14 @@ type taskTracker struct {
 type taskSighting struct {
 	attempt uint32
 	at      time.Duration
+	claim   *claim // nil until the task's row has been read
 }
 
 // taskNeeds is what a queued task is waiting for.
 type taskNeeds struct {
 	lock  string   // held by another task
 	hosts []string // or a free slot on one of these
+	claim claim
 	until time.Duration
 }
 
@@ -57,7 +59,7 @@ func (k *taskTracker) heard(runs, assigned []*pb.TaskAttempt, now time.Duration)
 	defer k.mu.Unlock()
 	for _, at := range assigned {
 		if k.seen != nil && slices.ContainsFunc(runs, func(r *pb.TaskAttempt) bool { return r.Id == at.Id && r.Attempt == at.Attempt }) {
-			k.seen[at.Id] = taskSighting{at.Attempt, now}
+			k.seen[at.Id] = taskSighting{attempt: at.Attempt, at: now}
 		}
 	}
 }
@@ -70,8 +72,9 @@ func (k *taskTracker) unseenFor(running []*pb.Task, now time.Duration) (out []ti
 	for _, task := range running {
 		s := k.seen[task.Id]
 		if s.attempt != task.Attempt {
-			s = taskSighting{task.Attempt, now}
+			s = taskSighting{attempt: task.Attempt, at: now}
 		}
+		s.claim = new(claimOf(task))
 		seen[task.Id], out = s, append(out, now-s.at)
 	}
 	k.seen = seen
@@ -128,20 +131,21 @@ func (t *Term) lostAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 
 // taskHosts are the hosts that take tasks now.
 type taskHosts struct {
-	hosts   []*pb.Host
-	free    map[string]int      // slots, by name; only hosts that have some
-	callers map[string][]string // of the tasks on each host
+	hosts     []*pb.Host
+	free      map[string]int      // slots, by name; only hosts that have some
+	callers   map[string][]string // of the tasks on each host
+	scheduled map[string][]string // likewise, of the scheduled ones
 }
 
 func (t *Term) taskHosts(kv state.KV, now time.Duration) taskHosts {
-	v := taskHosts{free: map[string]int{}, callers: map[string][]string{}}
+	v := taskHosts{free: map[string]int{}, callers: map[string][]string{}, scheduled: map[string][]string{}}
 	for _, h := range state.Hosts(kv) {
 		if b, up := t.host(h.Name, now); b == nil || !up || t.stopped(h.Name, b) || state.TakesNothing(h) {
 			continue
 		}
 		v.hosts, v.callers[h.Name] = append(v.hosts, h), state.CallersOn(kv, h.Name)
 		if n := state.TasksPerHost - len(v.callers[h.Name]); n > 0 && state.HasFeature(h, state.FeatureTasks) {
-			v.free[h.Name] = n
+			v.free[h.Name], v.scheduled[h.Name] = n, t.tasks.scheduledOn(kv, h.Name)
 		}
 	}
 	return v
@@ -173,10 +177,11 @@ func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 		if n, known := k.needs[d.ID]; known && n.lock != "" && (taken[n.lock] || state.LockHolder(kv, n.lock) != 0) {
 			taken[n.lock] = true
 			return false
-		} else if known && n.lock == "" && !v.hasSlotOn(n.hosts, d.Caller) {
+		} else if known && n.lock == "" && !v.hasSlotOn(n.hosts, n.claim) {
 			return false
 		}
-		task, n := state.TaskByID(kv, d.ID), taskNeeds{until: now + taskRecheck}
+		task := state.TaskByID(kv, d.ID)
+		n := taskNeeds{claim: claimOf(task), until: now + taskRecheck}
 		if n.lock = state.TaskBlocked(kv, task, taken); n.lock == "" {
 			n.hosts, _ = state.TaskHosts(kv, task, v.hosts) // TaskExplainer reports the error
 		}
@@ -186,7 +191,7 @@ func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 			return false
 		}
 		delete(k.needs, d.ID)
-		v.take(host, d.Caller)
+		v.take(host, n.claim)
 		for _, lock := range state.TaskLocks(task) {
 			taken[lock] = true
 		}
@@ -200,7 +205,7 @@ func (t *Term) nextAttempts(kv state.KV, now time.Duration) (out []*pb.TaskAssig
 // of the task's volume, or else to the least busy host, preferably one with a replica. Later attempts
 // take the hosts in turn, because the cause of a failure may be the host.
 func (v taskHosts) choose(kv state.KV, task *pb.Task, able []string) string {
-	able = slices.DeleteFunc(slices.Clone(able), func(host string) bool { return !v.hasSlot(host, state.TaskCaller(task)) })
+	able = slices.DeleteFunc(slices.Clone(able), func(host string) bool { return !v.hasSlot(host, claimOf(task)) })
 	if len(able) == 0 {
 		return ""
 	}
@@ -239,9 +244,9 @@ func (t *Term) TaskExplainer(now time.Duration) func(state.KV, *pb.Task) {
 			task.Reason = fmt.Sprintf("task %d is working on the same data, and must end first", state.LockHolder(kv, lock))
 		} else if able, err := state.TaskHosts(kv, task, v.hosts); err != nil {
 			task.Reason = err.Error()
-		} else if !v.hasSlotOn(able, "") {
+		} else if !v.hasSlotOn(able, claim{}) {
 			task.Reason = fmt.Sprintf("every host that can run it is already running %d tasks", state.TasksPerHost)
-		} else if !v.hasSlotOn(able, state.TaskCaller(task)) {
+		} else if !v.hasSlotOn(able, claimOf(task)) {
 			task.Reason = "every host that can run it keeps its last slot for the tasks of other users and tenants"
 		}
 	}

@@ -7,22 +7,66 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// hasSlot reports whether a host can take a task of a caller. Tasks can run for hours, so a tenant or
-// user gets a host's last slot only for its first task there.
-func (v taskHosts) hasSlot(host, caller string) bool {
-	return v.free[host] > 1 || v.free[host] == 1 && (caller == "" || !slices.Contains(v.callers[host], caller))
+// scheduledPerHost limits the tasks on one host that the cluster has started by itself.
+const scheduledPerHost = state.TasksPerHost - 1
+
+// claim is what decides which slots a task may take.
+type claim struct {
+	caller    string
+	scheduled bool
 }
 
-// hasSlotOn reports whether one of the hosts can take a task of a caller.
-func (v taskHosts) hasSlotOn(hosts []string, caller string) bool {
-	return slices.ContainsFunc(hosts, func(host string) bool { return v.hasSlot(host, caller) })
+func claimOf(t *pb.Task) claim {
+	return claim{state.TaskCaller(t), t.Policy != "" || t.Creator == "" && t.Who == Name}
+}
+
+// scheduledOn returns the caller of each scheduled task that a host runs.
+func (k *taskTracker) scheduledOn(kv state.KV, host string) (callers []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, at := range state.TasksOn(kv, host) {
+		c := k.seen[at.Id].claim
+		if c == nil {
+			c = new(claimOf(state.TaskByID(kv, at.Id)))
+		}
+		if c.scheduled {
+			callers = append(callers, c.caller)
+		}
+	}
+	return callers
+}
+
+// hasSlot reports whether a host can take a task. Tasks can run for hours, so a tenant or user gets a
+// host's last slot only for its first task there.
+func (v taskHosts) hasSlot(host string, c claim) bool {
+	if c.scheduled && !v.takesScheduled(host, c.caller) {
+		return false
+	}
+	return v.free[host] > 1 || v.free[host] == 1 && (c.caller == "" || !slices.Contains(v.callers[host], c.caller))
+}
+
+// takesScheduled keeps a slot for users' tasks, and one of the others from a single tenant's policies. A
+// caller's first scheduled task may take a host's last slot, so that users' tasks cannot stop its backups.
+func (v taskHosts) takesScheduled(host, caller string) bool {
+	left := scheduledPerHost - len(v.scheduled[host])
+	last := v.free[host] == 1 || left == 1 && caller != ""
+	return left > 0 && (!last || !slices.Contains(v.scheduled[host], caller))
+}
+
+// hasSlotOn reports whether one of the hosts can take a task.
+func (v taskHosts) hasSlotOn(hosts []string, c claim) bool {
+	return slices.ContainsFunc(hosts, func(host string) bool { return v.hasSlot(host, c) })
 }
 
 // take uses a slot of a host.
-func (v taskHosts) take(host, caller string) {
-	v.callers[host] = append(v.callers[host], caller)
+func (v taskHosts) take(host string, c claim) {
+	v.callers[host] = append(v.callers[host], c.caller)
+	if c.scheduled {
+		v.scheduled[host] = append(v.scheduled[host], c.caller)
+	}
 	if v.free[host]--; v.free[host] == 0 {
 		delete(v.free, host)
 	}

@@ -105,7 +105,9 @@ func checkSelector(p *pb.ProtectionPolicy) error {
 	switch {
 	case names == 0 && !matchesByRule(s) && !s.GetMetadata():
 		return status.Errorf(status.Invalid, "it selects nothing: specify --volume, --vm, --tag, --tenant, --all or --metadata")
-	case names > MaxNames:
+	case slices.ContainsFunc(s.Without, func(name string) bool { return slices.Contains(s.Volumes, name) }):
+		return status.Errorf(status.Invalid, "a volume is named in both --volume and --without: choose one")
+	case names+len(s.Without) > MaxNames:
 		return status.Errorf(status.TooBig, "it names more than %d volumes and VMs: select them with --tag", MaxNames)
 	case s.All && (len(s.Tags) > 0 || s.Tenant != ""):
 		return status.Errorf(status.Invalid, "--all cannot be combined with --tag or --tenant")

@@ -113,7 +113,7 @@ func TestShorterRetentionWaitsForADay(t *testing.T) {
 func TestSelect(t *testing.T) {
 	prod := map[string]string{"env": "prod"}
 	volumes := []*pb.Volume{{Name: "db", Tags: prod}, {Name: "web-os"}, {Name: "web-data", Tags: prod}, {Name: "acme.x", Tenant: "acme", Tags: prod},
-		{Name: "debian", Tags: map[string]string{"cairn.image": "d", "env": "prod"}}, {Name: "scratch"}}
+		{Name: "debian", Layers: []*pb.Layer{{Name: "image"}}, Tags: map[string]string{"cairn.image": "d", "env": "prod"}}, {Name: "scratch"}}
 	for i, v := range volumes {
 		v.Id = uint64(i + 1)
 	}
@@ -129,6 +129,7 @@ func TestSelect(t *testing.T) {
 		{"", &pb.PolicySelector{Tags: map[string]string{"env": ""}}, "[] 0"},
 		{"", &pb.PolicySelector{Volumes: []string{"web-data", "debian", "gone"}}, "[volume web-data volume debian] 1"},
 		{"", &pb.PolicySelector{Volumes: []string{"web-data"}, Vms: []string{"web"}}, "[VM web] 0"},
+		{"", &pb.PolicySelector{All: true, Without: []string{"scratch", "web-data", "typo"}}, "[VM web volume db volume acme.x] 1"},
 		{"acme", &pb.PolicySelector{All: true, Volumes: []string{"db"}, Vms: []string{"web"}}, "[volume acme.x] 2"},
 	} {
 		subjects, missing := Select(&pb.ProtectionPolicy{Tenant: c.owner, Selector: c.s}, inv)

@@ -4,6 +4,7 @@ package policy
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -67,27 +68,40 @@ type Inventory struct {
 	Volumes []*pb.Volume
 }
 
-// HoldsUserData reports whether a volume needs protection. Images, cloud-init seeds and the parts of
-// unfinished imports can be made again, so only their name or their VM selects them.
+// HoldsUserData reports whether a volume needs protection of its own. Images and unfinished imports can
+// be made again, and auxiliary volumes are protected with their VM.
 func HoldsUserData(v *pb.Volume) bool {
-	return !slices.ContainsFunc([]string{"cairn.image", "cairn.seed", "part-of"}, func(tag string) bool {
-		_, has := v.Tags[tag]
-		return has
-	})
+	_, auxiliary := v.Tags["cairn.seed"]
+	return !auxiliary && (wasAttached(v) || !isImage(v) && !isPartial(v))
 }
+
+// wasAttached reports whether a guest or a client may have written to a volume.
+func wasAttached(v *pb.Volume) bool { return v.WriterHost != "" }
+
+func isImage(v *pb.Volume) bool {
+	_, tagged := v.Tags["cairn.image"]
+	return tagged && slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == "image" })
+}
+
+var partialName = regexp.MustCompile(`\.part\d?$`)
+
+// isPartial reports whether an import or a restore is filling a volume. Unfinished alone does not tell:
+// it is also set if a user creates a volume with a tag named part-of.
+func isPartial(v *pb.Volume) bool { return v.Unfinished && partialName.MatchString(v.Name) }
 
 func matchesByRule(s *pb.PolicySelector) bool {
 	return s.GetAll() || len(s.GetTags()) > 0 || s.GetTenant() != ""
 }
 
-// matches reports whether a volume is selected by the rule, as opposed to its name.
+// matches reports whether a volume is selected by the rule, as opposed to its name. No tag hides a
+// volume that has been in use.
 func matches(s *pb.PolicySelector, v *pb.Volume) bool {
 	for name, want := range s.Tags {
 		if value, has := v.Tags[name]; !has || value != want {
 			return false
 		}
 	}
-	return matchesByRule(s) && (s.Tenant == "" || v.Tenant == s.Tenant) && HoldsUserData(v)
+	return matchesByRule(s) && (s.Tenant == "" || v.Tenant == s.Tenant) && (wasAttached(v) || HoldsUserData(v)) && !slices.Contains(s.Without, v.Name)
 }
 
 // Select returns a policy's subjects, and the names in it that select nothing. A rule that matches a
@@ -99,7 +113,7 @@ func Select(p *pb.ProtectionPolicy, inv Inventory) (subjects []Subject, missing 
 		subjects = append(subjects, Metadata())
 	}
 	theirs := func(tenant string) bool { return p.Tenant == "" || tenant == p.Tenant }
-	vms, volumes := setOf(s.Vms), setOf(s.Volumes) // names that are not found yet
+	vms, volumes, without := setOf(s.Vms), setOf(s.Volumes), setOf(s.Without) // names that are not found yet
 	covered := map[uint64]bool{}
 	for _, vm := range inv.VMs {
 		byRule := slices.ContainsFunc(vm.Volumes, func(v *pb.Volume) bool { return theirs(v.Tenant) && matches(s, v) })
@@ -113,6 +127,9 @@ func Select(p *pb.ProtectionPolicy, inv Inventory) (subjects []Subject, missing 
 		}
 	}
 	for _, v := range inv.Volumes {
+		if theirs(v.Tenant) {
+			delete(without, v.Name)
+		}
 		if !theirs(v.Tenant) || !volumes[v.Name] && !matches(s, v) {
 			continue
 		}
@@ -125,8 +142,8 @@ func Select(p *pb.ProtectionPolicy, inv Inventory) (subjects []Subject, missing 
 			missing = append(missing, &pb.MissingName{Policy: p.Name, Name: name, Vm: true})
 		}
 	}
-	for _, name := range s.Volumes {
-		if volumes[name] {
+	for _, name := range slices.Concat(s.Volumes, s.Without) {
+		if volumes[name] || without[name] {
 			missing = append(missing, &pb.MissingName{Policy: p.Name, Name: name})
 		}
 	}

@@ -22,6 +22,7 @@ const (
 	FeatureMigrationControl = "migration-control" // it limits a live migration's bandwidth, and leaves an evicted VM running if that fails
 	FeatureReplaceOffline   = "replace-offline"   // it follows a placement hint that replaces an out-of-sync replica
 	FeatureHeaderMAC        = "header-mac"        // it keeps the MAC of an encryption header
+	FeatureBackupLimits     = "backup-limits"     // it obeys a repository's bandwidth limit, leaves disks out of backups, and drills without scratch volumes
 	featurePausedMigration  = "paused-migration"  // it keeps a paused VM paused through a live migration
 )
 
@@ -39,6 +40,7 @@ func Features() []string {
 		FeatureGuestDevices,
 		FeatureMigrationControl,
 		FeatureHeaderMAC,
+		FeatureBackupLimits,
 		featurePausedMigration,
 	}
 }

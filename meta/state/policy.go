@@ -194,7 +194,7 @@ func (a *apply) putPolicy(op *pb.PutPolicy) (*pb.Result, error) {
 
 func checkSelectorNames(s *pb.PolicySelector) error {
 	err := checkTags(s.Tags)
-	for _, name := range s.Volumes {
+	for _, name := range slices.Concat(s.Volumes, s.Without) {
 		err = cmp.Or(err, CheckName("volume", name))
 	}
 	for _, name := range s.Vms {

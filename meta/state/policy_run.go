@@ -12,14 +12,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// drillKey holds the id of the cluster's one unfinished drill.
-var drillKey = key(tMeta, "drill")
-
 // policyTaskKey holds the key of the record that an unfinished task belongs to.
 func policyTaskKey(id uint64) []byte { return key(tMeta, "policy-task/", id) }
-
-// Drilling returns the unfinished drill, or nil.
-func Drilling(kv KV) *pb.Task { return TaskByID(kv, u64(kv.Get(drillKey))) }
 
 func (a *apply) policyNow() policy.Now { return policy.Now{Unix: a.now, Clock: a.clock} }
 
@@ -75,7 +69,7 @@ func (a *apply) startRun(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.Schedu
 }
 
 func (a *apply) startDrill(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.SchedulePolicy) error {
-	if t := Drilling(a.kv); t != nil {
+	if t := drillOf(a.kv, p.Tenant); t != nil {
 		return status.Errorf(status.Conflict, "the drill in task %d has not ended", t.Id)
 	}
 	if op.Task == nil {
@@ -86,7 +80,7 @@ func (a *apply) startDrill(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.Sche
 		if err != nil {
 			return err
 		}
-		a.kv.Set(drillKey, put64(id))
+		a.kv.Set(drillKey(DrillSlot(a.kv, p.Tenant)), put64(id))
 		policy.BeginDrill(p, r, op.Point, id, a.policyNow())
 	}
 	a.putProtection(r)
@@ -121,7 +115,7 @@ func (a *apply) policyTaskEnded(t *pb.Task) {
 	a.kv.Delete(policyTaskKey(t.Id))
 	o := &pb.PolicyOutcome{Task: t.Id, UnixNs: a.now, Failed: t.State != taskDone, Reason: t.Reason}
 	if t.Id == r.Drill.Task {
-		a.kv.Delete(drillKey)
+		a.kv.Delete(drillKey(DrillSlot(a.kv, t.Tenant)))
 		o.Mismatch = t.State == taskFailed && status.Kind(t.Status) == status.Corrupt
 		policy.EndDrill(r, o, a.policyNow())
 	} else {
@@ -204,6 +198,7 @@ func (a *apply) takeSnapshotReport(p *pb.ProtectionPolicy, r *pb.Protection, vol
 	}
 	since := min(max(0, a.now-l.CreatedUnixNs), a.clock-r.Run.StartedClockNs) // the wall clock may have jumped meanwhile
 	policy.TookSnapshot(p, r, volumes, policy.Now{Unix: l.CreatedUnixNs, Clock: a.clock - since})
+	a.leaveOutDisks(p, r)
 	return nil
 }
 

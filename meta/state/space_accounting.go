@@ -49,6 +49,9 @@ func recount(kv KV, old, v *pb.Volume) {
 	if was.snapshots+is.snapshots > 0 && FormatOf(kv) < 7 {
 		was.snapshots, is.snapshots = 0, 0
 	}
+	if before, after := clusterSnapshots(old), clusterSnapshots(v); before+after > 0 && FormatOf(kv) >= limitsFormat {
+		was.snapshots, is.snapshots = was.snapshots-before, is.snapshots-after
+	}
 	if was == is && old.GetTenant() == v.GetTenant() {
 		return
 	}

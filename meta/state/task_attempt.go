@@ -189,7 +189,7 @@ func (a *apply) assignTasks(op *pb.AssignTasks) (*pb.Result, error) {
 		case t == nil || t.Attempt != as.Task.GetAttempt():
 		case as.Host == "" && t.State == taskRunning:
 			a.taskEvent(t, &pb.Event{What: fmt.Sprintf("task %d is queued again: %s", t.Id, as.Reason)})
-			a.requeue(t, as.Reason, as.Crashed)
+			a.restart(t, as.Reason, as.Crashed)
 		case as.Host != "" && (t.State == taskQueued || t.State == taskWaiting):
 			a.beginAttempt(t, as.Host)
 		}
@@ -216,6 +216,14 @@ func (a *apply) beginAttempt(t *pb.Task, host string) {
 	t.State, t.Host, t.Begun = taskRunning, host, false
 	t.StartedUnixNs, t.ProgressClockNs, t.RetryClockNs = cmp.Or(t.StartedUnixNs, a.now), a.clock, 0
 	a.storeTask(t)
+}
+
+// restart is requeue for an attempt that its worker has not ended.
+func (a *apply) restart(t *pb.Task, reason string, crashed bool) {
+	if t.Begun && FormatOf(a.kv) >= limitsFormat {
+		t.Restarts, t.RestartReason = t.Restarts+1, reason
+	}
+	a.requeue(t, reason, crashed)
 }
 
 // requeue ends an attempt so that the next one can start at once.
@@ -295,7 +303,7 @@ func (a *apply) updateTask(op *pb.UpdateTask) (*pb.Result, error) {
 	case !slices.Contains([]pb.TaskState{0, taskRunning, taskQueued, taskWaiting, taskDone, taskFailed}, op.State):
 		return nil, status.Errorf(status.Invalid, "a worker cannot give a task the state %v", op.State)
 	case op.Begin && t.Begun:
-		a.requeue(t, "its worker on host "+t.Host+" ended unexpectedly", true)
+		a.restart(t, "its worker on host "+t.Host+" ended unexpectedly", true)
 		return failed(status.Errorf(status.Fenced, "attempt %d of task %d had already begun, and has ended", t.Attempt, t.Id)), nil
 	case op.Begin:
 		t.Begun = true

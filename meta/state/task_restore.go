@@ -37,7 +37,7 @@ func (a *apply) pauseTasks(random uint64) {
 	for _, t := range Tasks(a.kv) {
 		switch {
 		case TaskEnded(t):
-		case t.Id == Drilling(a.kv).GetId() && FormatOf(a.kv) >= repeatDrillFormat:
+		case t.Id == drillOf(a.kv, t.Tenant).GetId() && FormatOf(a.kv) >= repeatDrillFormat:
 			a.repeatDrill(t)
 		case len(t.OwnedVolumes)+len(t.OwnedVms) > 0:
 			a.abandonRestored(t)

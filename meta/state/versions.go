@@ -76,7 +76,12 @@ var migrations = [Format + 1][]func(*apply){
 	//   - Rebuild rates and the comparison period are settings. The progress of both is recorded.
 	//   - VMs: CPU vendors and flags, recorded accelerators, pvpanic, an overhead that grows with the memory,
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
-	8: {(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision},
+	//   - Backups: bandwidth limits of repositories, disks that a policy leaves out, one drill for each tenant,
+	//     a count of a task's restarts. The snapshots of the cluster's policies do not count for tenants.
+	8: {
+		(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision,
+		(*apply).moveTenantsDrill, (*apply).dischargeClusterSnapshots,
+	},
 }
 
 // The first state versions of the features about which other packages ask.

@@ -24,24 +24,26 @@ const (
 )
 
 type Repository struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Url           string                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`           // an absolute path on its hosts, or s3://BUCKET[/PREFIX]
-	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"` // of an S3 repository
-	Region        string                 `protobuf:"bytes,4,opt,name=region,proto3" json:"region,omitempty"`
-	Id            string                 `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`                                       // as in the repository's record
-	Hosts         []string               `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`                                 // only these run its tasks
-	Tenant        string                 `protobuf:"bytes,7,opt,name=tenant,proto3" json:"tenant,omitempty"`                               // it holds only this tenant's volumes, and the tenant's users may use it
-	LockSeconds   int64                  `protobuf:"varint,8,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"` // how long S3 Object Lock protects a backup; 0 if it does not
-	Encrypted     bool                   `protobuf:"varint,9,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
-	WrappedBy     string                 `protobuf:"bytes,10,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // name of the hosts' key that protects secrets; "" if there are none
-	Secrets       *RepositorySecrets     `protobuf:"bytes,11,opt,name=secrets,proto3" json:"secrets,omitempty"`                      // only in replies to with_secrets
-	Revision      uint64                 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`                   // increases with every change by an administrator
-	CreatedUnixNs int64                  `protobuf:"varint,13,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
-	SweptUnixNs   int64                  `protobuf:"varint,14,opt,name=swept_unix_ns,json=sweptUnixNs,proto3" json:"swept_unix_ns,omitempty"`    // when the last scheduled sweep was started
-	SweptClockNs  int64                  `protobuf:"varint,15,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"` // the same in cluster time, or the time of registration
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Url            string                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`           // an absolute path on its hosts, or s3://BUCKET[/PREFIX]
+	Endpoint       string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"` // of an S3 repository
+	Region         string                 `protobuf:"bytes,4,opt,name=region,proto3" json:"region,omitempty"`
+	Id             string                 `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`                                       // as in the repository's record
+	Hosts          []string               `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`                                 // only these run its tasks
+	Tenant         string                 `protobuf:"bytes,7,opt,name=tenant,proto3" json:"tenant,omitempty"`                               // it holds only this tenant's volumes, and the tenant's users may use it
+	LockSeconds    int64                  `protobuf:"varint,8,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"` // how long S3 Object Lock protects a backup; 0 if it does not
+	Encrypted      bool                   `protobuf:"varint,9,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	WrappedBy      string                 `protobuf:"bytes,10,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // name of the hosts' key that protects secrets; "" if there are none
+	Secrets        *RepositorySecrets     `protobuf:"bytes,11,opt,name=secrets,proto3" json:"secrets,omitempty"`                      // only in replies to with_secrets
+	Revision       uint64                 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`                   // increases with every change by an administrator
+	CreatedUnixNs  int64                  `protobuf:"varint,13,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
+	SweptUnixNs    int64                  `protobuf:"varint,14,opt,name=swept_unix_ns,json=sweptUnixNs,proto3" json:"swept_unix_ns,omitempty"`          // when the last scheduled sweep was started
+	SweptClockNs   int64                  `protobuf:"varint,15,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"`       // the same in cluster time, or the time of registration
+	BytesPerSecond uint64                 `protobuf:"varint,30,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"` // of volume data, for all its tasks together; 0 for no limit
+	SharingTasks   uint32                 `protobuf:"varint,31,opt,name=sharing_tasks,json=sharingTasks,proto3" json:"sharing_tasks,omitempty"`         // running tasks that share that limit; only in replies
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Repository) Reset() {
@@ -175,6 +177,20 @@ func (x *Repository) GetSweptUnixNs() int64 {
 func (x *Repository) GetSweptClockNs() int64 {
 	if x != nil {
 		return x.SweptClockNs
+	}
+	return 0
+}
+
+func (x *Repository) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Repository) GetSharingTasks() uint32 {
+	if x != nil {
+		return x.SharingTasks
 	}
 	return 0
 }
@@ -555,7 +571,7 @@ var File_proto_pb_repository_proto protoreflect.FileDescriptor
 
 const file_proto_pb_repository_proto_rawDesc = "" +
 	"\n" +
-	"\x19proto/pb/repository.proto\x12\bcairn.v1\"\xc9\x03\n" +
+	"\x19proto/pb/repository.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xa4\x04\n" +
 	"\n" +
 	"Repository\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -574,7 +590,9 @@ const file_proto_pb_repository_proto_rawDesc = "" +
 	"\brevision\x18\f \x01(\x04R\brevision\x12&\n" +
 	"\x0fcreated_unix_ns\x18\r \x01(\x03R\rcreatedUnixNs\x12\"\n" +
 	"\rswept_unix_ns\x18\x0e \x01(\x03R\vsweptUnixNs\x12$\n" +
-	"\x0eswept_clock_ns\x18\x0f \x01(\x03R\fsweptClockNs\"L\n" +
+	"\x0eswept_clock_ns\x18\x0f \x01(\x03R\fsweptClockNs\x12.\n" +
+	"\x10bytes_per_second\x18\x1e \x01(\x04B\x04\xe8\xf0\x1b\bR\x0ebytesPerSecond\x12)\n" +
+	"\rsharing_tasks\x18\x1f \x01(\rB\x04\xe8\xf0\x1b\bR\fsharingTasks\"L\n" +
 	"\x11RepositorySecrets\x12\x1f\n" +
 	"\vwrapped_key\x18\x01 \x01(\fR\n" +
 	"wrappedKey\x12\x16\n" +
@@ -640,6 +658,7 @@ func file_proto_pb_repository_proto_init() {
 	if File_proto_pb_repository_proto != nil {
 		return
 	}
+	file_proto_pb_version_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
