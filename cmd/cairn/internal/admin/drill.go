@@ -1,11 +1,12 @@
-// This file runs a restore drill: it restores a policy's backup to scratch volumes, compares them
-// with the snapshots that were backed up, and may boot the restored VM.
+// This file runs a restore drill: it compares a policy's backup with the snapshots that were backed up.
+// Only a drill that boots a VM restores it to scratch volumes first.
 
 package admin
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -45,7 +46,7 @@ type drill struct {
 	args    policy.Drill
 	at      drillCursor
 	repo    *backup.Repo
-	scratch string // the name of the restored volume or VM
+	scratch string // the name of the restored VM
 	parts   []drillPart
 }
 
@@ -116,7 +117,7 @@ func (d *drill) findParts(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		disks, seed = m.Disks, state.VolumeWithRole(vm, state.RoleSeed)
+		disks, seed = slices.DeleteFunc(m.Disks, manifestDisk.leftOut), state.VolumeWithRole(vm, state.RoleSeed)
 	}
 	for _, disk := range disks {
 		x, err := d.find(ctx, disk.Backup)
@@ -139,11 +140,11 @@ func (d *drill) findParts(ctx context.Context) error {
 }
 
 // restore creates the scratch volumes with one replica each, and a VM without NICs.
-func (d *drill) restore(ctx context.Context) (err error) {
-	if step := d.Step(); step != "" && step != "restore" {
+func (d *drill) restore(ctx context.Context) error {
+	if step := d.Step(); !d.args.Boot || step != "" && step != "restore" {
 		return nil
 	}
-	r := RestoreBackup{Name: d.scratch, Replicas: 1, Bare: true, From: d.at.Restored,
+	r := RestoreBackup{Backup: ids.SnapshotName(d.args.VM, d.args.Point), Name: d.scratch, Replicas: 1, Bare: true, From: d.at.Restored,
 		Save: func(at RestorePoint) error { return d.Commit(ctx, "restore", drillCursor{Restored: at}) }}
 	if d.Task().Tenant == "" { // the cluster's drills do not use up a tenant's quota
 		r.Tenant = new(string)
@@ -151,21 +152,14 @@ func (d *drill) restore(ctx context.Context) (err error) {
 			r.Key = cmp.Or(r.Key, p.source.WrappedBy)
 		}
 	}
-	if d.args.VM == "" {
-		r.Backup = d.parts[0].Name()
-		err = d.Backups().Restore(ctx, d.repo, r)
-	} else {
-		r.Backup = ids.SnapshotName(d.args.VM, d.args.Point)
-		_, err = d.VMs().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true, neverStarts: !d.args.Boot})
-	}
-	if err != nil {
+	if _, err := d.VMs().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true}); err != nil {
 		return err
 	}
 	d.at = drillCursor{}
 	return d.Commit(ctx, "compare", d.at)
 }
 
-// compare compares each restored volume with its snapshot.
+// compare compares each backup, or the volume restored from it, with its snapshot.
 func (d *drill) compare(ctx context.Context) error {
 	for i := range d.inParts(len(d.parts), func(i int) int64 { return int64(d.parts[i].SizeBytes) }) {
 		if i < d.at.Part {
@@ -186,6 +180,9 @@ func (d *drill) compare(ctx context.Context) error {
 		if differs != nil {
 			return status.Errorf(status.Corrupt, "backup %s differs from its snapshot: %w", p.Name(), differs)
 		}
+		if damage, ok := errors.AsType[damagedBackup](err); ok {
+			return damage
+		}
 		if err != nil {
 			return notMismatch(d.outsideCause(err))
 		}
@@ -197,11 +194,11 @@ func (d *drill) compare(ctx context.Context) error {
 	return nil
 }
 
-// withRestored opens the restored volume of a part. A restore may rewrite a cloud-init seed, so that
-// is read from the repository again.
+// withRestored opens the restored volume of a part, or else its backup. A restore may rewrite a
+// cloud-init seed, so that is always read from the repository.
 func (d *drill) withRestored(ctx context.Context, p drillPart, f func(Reader) error) error {
-	if p.seed {
-		return f(denseReader{d.repo.NewReader(ctx, p.Index), p.SizeBytes})
+	if p.seed || !d.args.Boot {
+		return f(drilledBackup{d.repo.NewReader(ctx, p.Index), p.Index})
 	}
 	t, err := d.Tasks().Get(ctx, d.ID())
 	if err != nil {

@@ -36,13 +36,14 @@ type Repository struct {
 	Encrypted   bool     `json:"encrypted"`
 	LockSeconds int64    `json:"lockSeconds"`              // 0 if backups are not locked
 	Key         string   `json:"credentialsKey,omitempty"` // the hosts' key that protects its credentials
+	Rate        uint64   `json:"bytesPerSecond,omitempty"` // limit of all its tasks together
 	Created     string   `json:"created"`
 	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
 }
 
 func viewRepository(r *pb.Repository) Repository {
 	view := Repository{Name: r.Name, URL: r.Url, Endpoint: r.Endpoint, Region: r.Region, ID: r.Id, Hosts: append([]string{}, r.Hosts...), Tenant: r.Tenant,
-		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Created: units.Time(r.CreatedUnixNs)}
+		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Rate: r.BytesPerSecond, Created: units.Time(r.CreatedUnixNs)}
 	if r.SweptUnixNs != 0 {
 		view.Swept = units.Time(r.SweptUnixNs)
 	}
@@ -134,11 +135,17 @@ func (s RepositoryService) OpenAsOf(ctx context.Context, name string, asOf time.
 		return nil, status.Errorf(status.Unsupported, "only a task can open the registered repository %s", name)
 	}
 	row, err := s.query(ctx, &pb.RepositoryQuery{Name: name, WithSecrets: true})
+	if err == nil {
+		err = s.run.learnShare(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}
 	repo, err := openRegistered(ctx, s.Vault, row, asOf)
-	return repo, s.outsideCause(err)
+	if err != nil {
+		return nil, s.outsideCause(err)
+	}
+	return repo.LimitedBy(&s.run.bandwidth), nil
 }
 
 // outsideCause makes a task wait after an error that the repository's surroundings have caused, such

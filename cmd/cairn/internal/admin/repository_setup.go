@@ -44,6 +44,7 @@ type AddRepository struct {
 	Tenant      string
 	Lock        time.Duration
 	Key         string // the hosts' key that protects the credentials; "" for the default
+	Rate        uint64 // bytes per second for all its tasks together; 0 for no limit
 	Unencrypted bool
 	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
 	// once the user has proved to have a copy. It may be nil.
@@ -60,7 +61,7 @@ type AddedRepository struct {
 // Add registers the repository at a location, and first creates it if the location is empty. By the
 // time that a repository is created, the user has a way to open it without the cluster.
 func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepository, error) {
-	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: units.Seconds(r.Lock), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted}
+	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: units.Seconds(r.Lock), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted, BytesPerSecond: r.Rate}
 	if r.Lock != 0 && (r.Lock < backup.MinLock || r.Lock > backup.MaxLock) { // before a recovery phrase is typed in vain
 		return nil, status.Errorf(status.Invalid, "the lock period must be between %s and %s", units.Span(backup.MinLock), units.Span(backup.MaxLock))
 	}
@@ -273,6 +274,7 @@ type SetRepository struct {
 	Hosts       []string
 	Tenant      *string
 	Lock        *time.Duration
+	Rate        *uint64
 	Key         string
 	Credentials *S3Credentials
 	// Location replaces the location, the credentials and the key. The stored ones are not used, so
@@ -289,7 +291,8 @@ func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository
 	if err != nil {
 		return Repository{}, err
 	}
-	if len(r.Hosts) > 0 || r.Tenant != nil { // first, because only the repository's hosts are given its secrets
+	if len(r.Hosts) > 0 || r.Tenant != nil || r.Rate != nil { // first, because only the repository's hosts are given its secrets
+		row.BytesPerSecond = valueOr(r.Rate, row.BytesPerSecond)
 		if row.Tenant = valueOr(r.Tenant, row.Tenant); len(r.Hosts) > 0 {
 			err = s.setHosts(ctx, row, r.Hosts)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/vault"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -44,6 +45,8 @@ const (
 type TaskRun struct {
 	*Session
 	task *pb.Task // as it was when the attempt began
+
+	bandwidth copier.Limit // its share of its repository's limit
 
 	// sending is held while progress is on its way to the metadata, so that an older cursor cannot
 	// overtake a newer one.
@@ -349,5 +352,5 @@ func (r *TaskRun) runKind(ctx context.Context, kinds map[string]taskFunc) (any, 
 	if f == nil {
 		return nil, Postpone(status.Errorf(status.Unsupported, "this version of cairn has no tasks of kind %q: upgrade host %s", r.task.Kind, r.host))
 	}
-	return f(ctx, r)
+	return r.withinShare(ctx, f)
 }

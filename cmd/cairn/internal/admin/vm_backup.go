@@ -23,6 +23,8 @@ type BackUpVM struct {
 	Full bool   `json:"full,omitempty"`           // read the whole volumes, not only the changes
 	Rate uint64 `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
 
+	Without []string `json:"without,omitempty"` // data disks to leave out
+
 	BreakLock bool `json:"-"` // proceed even if another command holds the repository's locks
 }
 
@@ -37,6 +39,10 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, repository string, op
 	if _, err := s.SnapshotNamed(ctx, r.VM, backupSnapshot); status.Of(err) == status.Unsupported { // before a repository is created
 		return made, err
 	}
+	kind, err := r.taskKind(vm)
+	if err != nil {
+		return made, err
+	}
 	scope := &pb.TaskScope{Vm: vm.Name, Locks: []string{fmt.Sprintf("back up VM %s to %s", vm.Name, repository)}}
 	var volumes []*pb.Volume
 	for _, name := range state.VolumesOf(vm) {
@@ -47,7 +53,7 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, repository string, op
 		volumes, scope.ReadVolumes = append(volumes, v), append(scope.ReadVolumes, v.Id)
 	}
 	if repository != "" {
-		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: "vm-backup", Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
+		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: kind, Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
 		return made, err
 	}
 	run, err := s.Tasks().Here(notRegistered)
@@ -120,7 +126,11 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 		if err != nil {
 			return made, err
 		}
-		if _, err := s.BackUpSnapshot(ctx, repo.Limited(r.Rate), snap, SnapshotBackup{ID: id, Full: r.Full}); err != nil {
+		volumes, err := s.trimSnapshot(ctx, snap, r.Without)
+		if err == nil {
+			_, err = s.BackUpSnapshot(ctx, repo.Limited(r.Rate), snap, volumes, SnapshotBackup{ID: id, Full: r.Full})
+		}
+		if err != nil {
 			if run.ID() == 0 && ctx.Err() == nil { // a task's snapshot is deleted with the task
 				s.abandonBackup(ctx, repo, snap, err)
 			}
@@ -198,20 +208,21 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 	return snap, run.Commit(ctx, "copy", *id)
 }
 
-// BackUpSnapshot backs up the volumes of a VM's snapshot, and then writes the manifest, whose index it
+// BackUpSnapshot backs up the given volumes of a VM's snapshot, and then writes the manifest, whose index it
 // returns. like gives the ID and the options; its Volume, Snapshot and VM are ignored. If it is
 // repeated, it resumes. It deletes no snapshot.
-func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, like SnapshotBackup) (*backup.Index, error) {
-	m := vmManifest{Version: manifestVersion, ID: like.ID, Frozen: snap.Frozen}
+func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, volumes []uint64, like SnapshotBackup) (*backup.Index, error) {
+	m := vmManifest{Version: 1, ID: like.ID, Frozen: snap.Frozen}
 	x := &backup.Index{Volume: manifestName(snap.Vm.Name), ID: like.ID, Snapshot: snap.Name, CutUnixNs: snap.CreatedUnixNs,
 		VM: snap.Vm.Name, Policy: like.Policy, Sequence: like.Sequence, Tiers: like.Tiers, Rewrite: like.Rewrite}
 	like.Snapshot, like.VM = snap.Name, snap.Vm.Name
+	members := slices.DeleteFunc(slices.Clone(snap.Volumes), func(m *pb.VMVolume) bool { return !slices.Contains(volumes, m.VolumeId) })
 	disk := func(i int) SnapshotBackup {
-		like.Volume = snap.Volumes[i].VolumeId
+		like.Volume = members[i].VolumeId
 		return like
 	}
-	for i := range s.inParts(len(snap.Volumes), func(i int) int64 { return s.Backups().bytesToCopy(ctx, repo, disk(i)) }) {
-		member := snap.Volumes[i]
+	for i := range s.inParts(len(members), func(i int) int64 { return s.Backups().bytesToCopy(ctx, repo, disk(i)) }) {
+		member := members[i]
 		part, err := s.Backups().CopySnapshot(ctx, repo, disk(i))
 		if err != nil {
 			return nil, fmt.Errorf("cannot back up volume %s of VM %s: %w", member.Name, snap.Vm.Name, err)
@@ -219,6 +230,14 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 		settings := valueOr(part.Settings, backup.VolumeSettings{})
 		m.Disks = append(m.Disks, manifestDisk{Name: member.Name, Backup: part.Name(), Tenant: settings.Tenant, Key: settings.Key})
 		x.Parts, x.ClusterUUID = append(x.Parts, part.Name()), part.ClusterUUID
+	}
+	for _, member := range snap.Volumes {
+		if slices.Contains(members, member) {
+			continue
+		}
+		if err := s.leaveOut(ctx, &m, member); err != nil {
+			return nil, err
+		}
 	}
 	x.Settings = &backup.VolumeSettings{Tenant: m.Disks[0].Tenant} // a tenant's repository shows only that tenant's backups
 	if s.run != nil {

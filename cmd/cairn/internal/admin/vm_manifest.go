@@ -24,8 +24,9 @@ import (
 // manifest is a document of the kind backup.DocumentVM. It is written last and removed first, so the
 // backup exists exactly while the manifest does.
 
-// manifestVersion rises when a reader that ignores the new fields would restore a wrong VM.
-const manifestVersion = 1
+// manifestVersion rises when a reader that ignores the new fields would restore a wrong VM. Version 2
+// has disks without a backup, and is written only for those.
+const manifestVersion = 2
 
 // vmManifest is the content of a manifest, in JSON.
 type vmManifest struct {
@@ -38,10 +39,14 @@ type vmManifest struct {
 
 type manifestDisk struct {
 	Name   string `json:"name"`   // in the definition
-	Backup string `json:"backup"` // VOLUME@ID
+	Backup string `json:"backup"` // VOLUME@ID; "" if the disk was left out
 	Tenant string `json:"tenant,omitempty"`
 	Key    string `json:"encryptedWith,omitempty"`
+
+	Empty *emptyDisk `json:"empty,omitempty"` // what replaces a disk that was left out
 }
+
+func (d manifestDisk) leftOut() bool { return d.Empty != nil }
 
 // manifestName returns the name in a repository of VM@ID, or of VM.
 func manifestName(name string) string { return backup.DocumentName(backup.DocumentVM, name) }
@@ -56,7 +61,11 @@ func parseManifest(name string, content []byte) (m vmManifest, vm *pb.VM, err er
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(m.Definition, vm)
 	}
 	for _, d := range m.Disks {
-		if err == nil && (!slices.Contains(state.VolumesOf(vm), d.Name) || CheckBackupNames([]string{d.Backup}) != nil) {
+		valid := slices.Contains(state.VolumesOf(vm), d.Name) && CheckBackupNames([]string{d.Backup}) == nil
+		if d.leftOut() {
+			valid = state.IsDataDisk(vm, d.Name) && d.Backup == ""
+		}
+		if err == nil && !valid {
 			err = fmt.Errorf("it lists %.64q as the backup of %.64q", d.Backup, d.Name)
 		}
 	}

@@ -39,7 +39,7 @@ func TestVMManifestFormat(t *testing.T) {
 		kind     status.Kind
 	}{
 		{`"cpus"`, `"laterField": 1, "cpus"`, status.OK},
-		{`"version": 1`, `"version": 2`, status.Unsupported},
+		{`"version": 1`, `"version": 3`, status.Unsupported},
 		{`"version": 1,`, ``, status.Corrupt},
 		{`"backup": "web@`, `"backup": "web`, status.Corrupt},
 		{`{"name": "web-tpm"`, `{"name": "other"`, status.Corrupt},

@@ -10,7 +10,6 @@ import (
 	"io"
 
 	"github.com/cairnstore/cairn/chunk/copier"
-	"github.com/cairnstore/cairn/nbd"
 )
 
 // differenceAt is the offset of a byte in which two devices differ.
@@ -75,12 +74,3 @@ type hiddenProgress struct{}
 
 func (hiddenProgress) Add(int64)    {}
 func (hiddenProgress) Finish(error) {}
-
-// denseReader is a Reader whose holes are unknown.
-type denseReader struct {
-	io.ReaderAt
-	size uint64
-}
-
-func (r denseReader) Size() uint64                   { return r.size }
-func (denseReader) Extents(_, _ uint64) []nbd.Extent { return nil }

@@ -42,6 +42,7 @@ type addRepository struct {
 	Tenant      string   `json:"tenant,omitempty"`
 	LockSeconds uint32   `json:"lockSeconds,omitempty" doc:"period for which S3 Object Lock makes each backup undeletable"`
 	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects the stored credentials"`
+	Rate        uint64   `json:"bytesPerSecond,omitempty" doc:"limit of volume data for all its tasks together; 0 for none"`
 	Unencrypted bool     `json:"unencrypted,omitempty" doc:"do not encrypt a new repository"`
 	repositoryAccess
 }
@@ -52,6 +53,7 @@ type setRepository struct {
 	Tenant      *string  `json:"tenant,omitempty" doc:"an empty string for none"`
 	LockSeconds uint32   `json:"lockSeconds,omitempty" doc:"period for which S3 Object Lock makes each new backup undeletable"`
 	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects the stored credentials"`
+	Rate        *uint64  `json:"bytesPerSecond,omitempty" doc:"limit of volume data for all its tasks together; 0 for none"`
 	URL         string   `json:"url,omitempty" doc:"new location of the same repository; needs its endpoint, credentials and passphrase again"`
 	repositoryAccess
 }
@@ -129,7 +131,7 @@ var repositoryOps = []op{
 	mutate(http.MethodPost, "/repositories", "addRepository", "Register a new or existing repository", setUpRepository, addRepository.command,
 		func(ctx context.Context, s *admin.Session, in addRepository) (*admin.AddedRepository, error) {
 			return s.Repositories().Add(ctx, admin.AddRepository{Name: in.Name, RepoLocation: in.at(in.URL), Hosts: in.Hosts, Tenant: in.Tenant,
-				Lock: time.Duration(in.LockSeconds) * time.Second, Key: in.Key, Unencrypted: in.Unencrypted})
+				Lock: time.Duration(in.LockSeconds) * time.Second, Key: in.Key, Rate: in.Rate, Unencrypted: in.Unencrypted})
 		}),
 	mutate(http.MethodPost, "/repositories/{name}", "setRepository", "Change the given settings of a repository", setUpRepository, setRepository.command, changeRepository),
 	mutate(http.MethodDelete, "/repositories/{name}", "removeRepository", "Remove a repository's registration; its backups stay",
@@ -185,11 +187,15 @@ var repositoryOps = []op{
 
 func (in addRepository) command() []string {
 	cmd := settingFlags([]string{"repo", "add", in.Name, in.URL}, in.Hosts, in.LockSeconds, in.Key)
+	cmd = appendIf(cmd, in.Rate != 0, "--bwlimit", fmt.Sprint(in.Rate))
 	return appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Unencrypted, "--no-encrypt")
 }
 
 func (in setRepository) command() []string {
 	cmd := settingFlags([]string{"repo", "set", in.Name}, in.Hosts, in.LockSeconds, in.Key)
+	if in.Rate != nil {
+		cmd = append(cmd, "--bwlimit", fmt.Sprint(*in.Rate))
+	}
 	if in.Tenant != nil {
 		cmd = append(cmd, "--tenant", *in.Tenant)
 	}
@@ -203,7 +209,7 @@ func settingFlags(cmd, hosts []string, lockSeconds uint32, key string) []string 
 }
 
 func changeRepository(ctx context.Context, s *admin.Session, in setRepository) (admin.Repository, error) {
-	r, location := admin.SetRepository{Name: in.Name, Hosts: in.Hosts, Tenant: in.Tenant, Key: in.Key}, in.at(in.URL)
+	r, location := admin.SetRepository{Name: in.Name, Hosts: in.Hosts, Tenant: in.Tenant, Key: in.Key, Rate: in.Rate}, in.at(in.URL)
 	if in.LockSeconds != 0 {
 		r.Lock = new(time.Duration(in.LockSeconds) * time.Second)
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/meta/state"
@@ -20,6 +21,8 @@ type backUpVMTo struct {
 	named
 	VM   string `json:"vm" doc:"VM to back up"`
 	Full bool   `json:"full,omitempty" doc:"read the whole volumes, not only the changes"`
+
+	Without []string `json:"without,omitempty" doc:"data disks to leave out; a restore creates them empty"`
 }
 
 type removeVMBackup struct {
@@ -53,13 +56,14 @@ var vmBackupOps = []op{
 		}),
 	mutate(http.MethodPost, "/repositories/{name}/vm-backups", "backUpVM", "Back up a VM's definition and all its volumes", startsTask("vm-backup"),
 		func(in backUpVMTo) []string {
-			return appendIf([]string{"vm", "backup", "create", in.VM, in.Name}, in.Full, "--full")
+			line := appendIf([]string{"vm", "backup", "create", in.VM, in.Name}, in.Full, "--full")
+			return appendIf(line, len(in.Without) > 0, "--without", strings.Join(in.Without, ","))
 		},
 		func(ctx context.Context, s *admin.Session, in backUpVMTo) (admin.VMBackup, error) {
 			if err := state.CheckName("repository", in.Name); err != nil {
 				return admin.VMBackup{}, err
 			}
-			return s.VMs().BackUp(ctx, admin.BackUpVM{VM: in.VM, Full: in.Full}, in.Name, nil)
+			return s.VMs().BackUp(ctx, admin.BackUpVM{VM: in.VM, Full: in.Full, Without: in.Without}, in.Name, nil)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/vm-backups/{backup}", "removeVMBackup", "Delete a backup of a VM, with those of its volumes", useRepository,
 		func(in removeVMBackup) []string { return []string{"vm", "backup", "rm", in.Name, in.Backup} },

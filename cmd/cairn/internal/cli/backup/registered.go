@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -27,6 +28,7 @@ const (
 	hostsUsage  = `hosts that can reach the repository and run its tasks, separated by commas, or "all" for the current ones`
 	tenantUsage = "tenant whose users may use the repository; it then takes only that tenant's volumes"
 	lockUsage   = "period for which S3 Object Lock makes each backup undeletable, such as 30d"
+	rateUsage   = "bytes of volume data per second for all the repository's tasks together, such as 50M; 0 for no limit"
 	keyUsage    = `the hosts' [[key]] that protects the stored credentials`
 )
 
@@ -105,6 +107,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
 	cmd.Flags().StringVar(&r.Tenant, "tenant", "", tenantUsage)
 	units.SpanVar(cmd.Flags(), &r.Lock, "lock", 0, lockUsage)
+	units.RateVar(cmd.Flags(), &r.Rate, "bwlimit", "", rateUsage)
 	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage+` (default "default")`)
 	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "create, or accept, an unencrypted repository")
 	return cmd
@@ -137,7 +140,7 @@ func confirmPhrase(ctx context.Context, phrase string, ask func(ctx context.Cont
 	return status.Errorf(status.Invalid, "the recovery phrase was not typed back, so no repository was created: run the command again")
 }
 
-// protection describes a repository's encryption and lock.
+// protection describes a repository's encryption, lock and bandwidth limit.
 func protection(r admin.Repository) string {
 	text := "not encrypted"
 	if r.Encrypted {
@@ -146,7 +149,17 @@ func protection(r admin.Repository) string {
 	if r.LockSeconds > 0 {
 		text += ", locked for " + lockPeriod(r)
 	}
+	if r.Rate > 0 {
+		text += ", limited to " + bandwidth(r)
+	}
 	return text
+}
+
+func bandwidth(r admin.Repository) string {
+	if r.Rate == 0 {
+		return "-"
+	}
+	return ids.FormatSize(r.Rate) + "/s"
 }
 
 func lockPeriod(r admin.Repository) string {
@@ -192,7 +205,8 @@ func repoShow(c *command.Cluster) *cobra.Command {
 				rows = append(rows, []string{"endpoint", r.Endpoint}, []string{"region", units.Dash(r.Region)})
 			}
 			return out.Show(r, nil, append(rows, [][]string{{"id", r.ID}, {"hosts", units.Dash(strings.Join(r.Hosts, ", "))}, {"tenant", units.Dash(r.Tenant)},
-				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"credentials key", units.Dash(r.Key)}, {"registered", r.Created}, {"last scheduled sweep", units.Dash(r.Swept)}}...))
+				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"bandwidth limit", bandwidth(r)},
+				{"credentials key", units.Dash(r.Key)}, {"registered", r.Created}, {"last scheduled sweep", units.Dash(r.Swept)}}...))
 		}),
 	})
 }
@@ -201,12 +215,14 @@ func repoSet(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var r admin.SetRepository
 	var tenant, url string
 	var lock time.Duration
+	var rate uint64
 	var credentials bool
 	var out output.Flag
 	var cmd *cobra.Command
 	cmd = out.On(&cobra.Command{
-		Use: "set NAME", Short: "Change a repository's hosts, tenant, lock period, credentials or location", Args: cobra.ExactArgs(1),
+		Use: "set NAME", Short: "Change a repository's hosts, tenant, lock period, bandwidth limit, credentials or location", Args: cobra.ExactArgs(1),
 		Long: `Change a registered repository. Tasks that are waiting use the new settings at their next attempt.
+--bwlimit also applies to running tasks.
 
 --credentials stores the S3 credentials from the AWS_ variables or AWS_PROFILE, if they open the
 repository. --url is for a repository that has moved, and for stored credentials whose key is lost. It
@@ -216,6 +232,9 @@ needs the credentials and the recovery phrase or passphrase again.`,
 			changed := cmd.Flags().Changed
 			if r.Name = args[0]; changed("tenant") {
 				r.Tenant = &tenant
+			}
+			if changed("bwlimit") {
+				r.Rate = &rate
 			}
 			switch r.Lock = command.IfGiven(cmd, "lock", lock); {
 			case url != "":
@@ -228,7 +247,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 				if r.Credentials = new(credentialsOf(cfg)); err != nil {
 					return err
 				}
-			case len(r.Hosts) == 0 && r.Tenant == nil && r.Lock == nil && r.Key == "":
+			case len(r.Hosts) == 0 && r.Tenant == nil && r.Lock == nil && r.Rate == nil && r.Key == "":
 				return command.Usagef("nothing to change: see `%s --help`", cmd.CommandPath())
 			}
 			saved, err := s.Repositories().Set(ctx, r)
@@ -242,6 +261,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
 	cmd.Flags().StringVar(&tenant, "tenant", "", tenantUsage+"; '' for none")
 	units.SpanVar(cmd.Flags(), &lock, "lock", 0, lockUsage+"; existing locks stay")
+	units.RateVar(cmd.Flags(), &rate, "bwlimit", "", rateUsage)
 	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage)
 	cmd.Flags().BoolVar(&credentials, "credentials", false, "replace the S3 credentials with those in the environment")
 	cmd.Flags().StringVar(&url, "url", "", "new location of the same repository")
