@@ -97,6 +97,9 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 		return err
 	}
 	created, err := s.restoreAsBest(ctx, repo, x, r, was, restoreChoices(v, was))
+	if err == nil {
+		return s.applyPartOf(ctx, r.Name, was)
+	}
 	if created {
 		return s.outsideCause(err)
 	}

@@ -28,7 +28,7 @@ func settingsOf(v *pb.Volume) *backup.VolumeSettings {
 // describesIdentity reports whether cairn uses a tag to recognise one particular volume, such as an
 // image or the volume of a Kubernetes claim. A copy must not have it.
 func describesIdentity(tag string) bool {
-	return tag == partOf || tag == restoredFrom || strings.HasPrefix(tag, "cairn.") || strings.HasPrefix(tag, "csi-")
+	return tag == restoredFrom || strings.HasPrefix(tag, "cairn.") || strings.HasPrefix(tag, "csi-")
 }
 
 // restoredVolume returns the name, tenant and key of the volume that r creates, and the replica count
@@ -103,8 +103,9 @@ func (s BackupService) warnOfDifferences(r RestoreBackup, was backup.VolumeSetti
 // A setting that the user may not make is reported and left out.
 func (s BackupService) applyTagsAndQoS(ctx context.Context, id uint64, was backup.VolumeSettings) error {
 	updates := map[string]*pb.UpdateVolume{}
-	if len(was.Tags) > 0 {
-		updates["tags"] = &pb.UpdateVolume{Volume: byID(id), SetTags: was.Tags}
+	tags := maps.Clone(was.Tags)
+	if delete(tags, partOf); len(tags) > 0 { // see applyPartOf
+		updates["tags"] = &pb.UpdateVolume{Volume: byID(id), SetTags: tags}
 	}
 	if q := was.QoS; q != (backup.VolumeQoS{}) {
 		updates["I/O limits"] = &pb.UpdateVolume{Volume: byID(id),
@@ -120,4 +121,19 @@ func (s BackupService) applyTagsAndQoS(ctx context.Context, id uint64, was backu
 		}
 	}
 	return nil
+}
+
+// applyPartOf restores a user's tag named partOf, once the volume no longer needs that name to mark it
+// as unfinished.
+func (s BackupService) applyPartOf(ctx context.Context, volume string, was backup.VolumeSettings) error {
+	value, has := was.Tags[partOf]
+	if !has {
+		return nil
+	}
+	err := s.Volumes().tag(ctx, volume, partOf, value)
+	if kind := status.Of(err); kind == status.TooBig || kind == status.Invalid {
+		s.Say("warning: the volume's tag %s was not restored: %v", partOf, err)
+		return nil
+	}
+	return err
 }

@@ -96,14 +96,12 @@ func overviewOf(w *health.Cluster, past *history.Log) *Overview {
 		}
 	}
 	for _, v := range w.Volumes {
-		if _, recent := w.Protection.LastBackup(v.ID); !recent && needsBackup(v.Tags) {
+		if _, recent := w.Protection.LastBackup(v.ID); !recent && !v.NoUserData {
 			out.WithoutBackup.Add(v.Name)
 		}
 	}
 	return out
 }
-
-func needsBackup(tags map[string]string) bool { return policy.HoldsUserData(&pb.Volume{Tags: tags}) }
 
 // VolumeRow is what a table shows of a volume.
 type VolumeRow struct {
@@ -131,7 +129,7 @@ func (s VolumeService) Rows(ctx context.Context) ([]VolumeRow, error) {
 	err = s.Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
 		last, recent := protection.LastBackup(v.Id)
 		row := VolumeRow{ID: v.Id, Name: v.Name, Health: v.Health.State, HealthReason: v.Health.Reason, SizeBytes: v.SizeBytes, Allocated: min(state.AllocatedBytes(v), v.SizeBytes),
-			Replicas: v.Replicas, Tenant: v.Tenant, Tags: v.Tags, LastBackup: last, BackupDue: !recent && needsBackup(v.Tags)}
+			Replicas: v.Replicas, Tenant: v.Tenant, Tags: v.Tags, LastBackup: last, BackupDue: !recent && policy.HoldsUserData(v)}
 		if !isDetached(v) {
 			row.Holder = v.HolderHost
 		}

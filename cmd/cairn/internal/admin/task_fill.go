@@ -54,7 +54,7 @@ func (s VolumeService) ownedVolume(ctx context.Context, name string) (*pb.Volume
 		case status.Of(err) == status.NotFound:
 		case err != nil:
 			return nil, err
-		case v.Name == name || v.Tags[partOf] == name:
+		case v.Name == name || v.Unfinished && v.Tags[partOf] == name:
 			return v, nil
 		}
 	}

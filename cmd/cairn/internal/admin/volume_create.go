@@ -66,6 +66,9 @@ const (
 // create submits a command that creates volumes. If the cluster has no store yet, it waits for the
 // first.
 func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+	if err := s.checkUserTags(ctx, "", cmp.Or(cmd.GetCreateVolume(), cmd.GetCreateVolumes().GetLike()).GetTags()); err != nil {
+		return nil, err
+	}
 	wait := time.NewTimer(firstHostMaxWait)
 	defer wait.Stop()
 	for told := false; ; told = true {

@@ -68,6 +68,9 @@ type UpdateVolume struct {
 
 // Update changes the replica count first, and then the tags, tenant and QoS in one atomic step.
 func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
+	if err := s.checkUserTags(ctx, r.Name, r.SetTags); err != nil {
+		return err
+	}
 	if r.Replicas != 0 {
 		if err := s.SetReplicas(ctx, r.Name, r.Replicas); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -46,6 +47,8 @@ func (w *Volume) NoteBad(id uint64, said map[string]*pb.HostStatusReply) {
 
 // Volume is a volume as `-o json` shows it.
 type Volume struct {
+	NoUserData bool `json:"-"` // it needs no backup of its own
+
 	ID        uint64   `json:"id"`
 	Name      string   `json:"name"`
 	SizeBytes uint64   `json:"sizeBytes"`
@@ -116,6 +119,7 @@ type Volume struct {
 
 // Admin fills in the volume's administrative settings and health from its metadata record.
 func (w *Volume) Admin(v *pb.Volume) {
+	w.NoUserData = !policy.HoldsUserData(v)
 	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.RestoredUnixNs > 0
 	w.noteKeys(v)
 	w.noteComparison(v)

@@ -1,0 +1,29 @@
+// This file keeps users from setting the tags by which cairn recognizes its own volumes.
+
+package admin
+
+import (
+	"context"
+
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// checkUserTags refuses to give a volume an internal tag, or another value for one. volume is "" for a
+// new one.
+func (s VolumeService) checkUserTags(ctx context.Context, volume string, tags map[string]string) error {
+	for _, name := range []string{imageTag, seedTag, restoringTag} {
+		value, set := tags[name]
+		if set && volume != "" {
+			v, err := s.Meta.Volume(ctx, volume)
+			if err != nil {
+				return err
+			}
+			old, has := v.Tags[name]
+			set = !has || old != value
+		}
+		if set {
+			return status.Errorf(status.Invalid, "the tag %s is reserved, because cairn marks its own volumes with it: choose another name", name)
+		}
+	}
+	return nil
+}
