@@ -25,5 +25,7 @@ func taskKinds() map[string]taskFunc {
 		"sweep":      runSweep,
 		"vm-backup":  runVMBackup,
 		"vm-restore": runVMRestore,
+
+		partialBackupKind: runVMBackup,
 	}
 }

@@ -35,8 +35,7 @@ type RestoreVM struct {
 	NewAddresses bool      `json:"newAddresses,omitempty"` // even if the original's are free
 	Without      []string  `json:"without,omitempty"`      // volumes to leave out
 
-	neverStarts bool   // the VM is removed without having run, so its definition can do no harm
-	writtenBy   string // the tenant that may have written the definition
+	writtenBy string // the tenant that may have written the definition
 }
 
 // vmRestoreArguments are the arguments of a task of the kind "vm-restore".
@@ -172,7 +171,7 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	for i := range s.inParts(len(todo), func(i int) int64 { return s.Backups().bytesToRestore(ctx, repo, todo[i].Backup) }) {
 		d, one := todo[i], r.RestoreBackup
 		one.Backup, one.Name, one.Tags = d.Backup, p.names[d.Name], map[string]string{restoringTag: p.mark}
-		if err = s.Backups().Restore(ctx, repo, one); err != nil {
+		if err = s.Backups().restoreDisk(ctx, repo, one, d); err != nil {
 			break
 		}
 	}
@@ -207,6 +206,9 @@ func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r Restore
 		return nil, err
 	}
 	for _, d := range p.disks {
+		if d.leftOut() {
+			continue
+		}
 		if _, err := s.Backups().findToRestore(ctx, repo, d.Backup); status.Of(err) == status.NotFound && backup.Outside(err) == "" {
 			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
 		} else if err != nil {

@@ -104,7 +104,7 @@ func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, ren
 // distrustTenant prepares the restore from a tenant's repository by a task that is not the tenant's.
 // The tenant can write any manifest there, and the metadata would not restrict this task.
 func (s VMService) distrustTenant(ctx context.Context, r *RestoreVM) error {
-	if s.run == nil || s.run.task.Tenant != "" || s.run.task.Scope.GetRepository() == "" || r.neverStarts {
+	if s.run == nil || s.run.task.Tenant != "" || s.run.task.Scope.GetRepository() == "" {
 		return nil
 	}
 	row, err := s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.run.task.Scope.Repository, WithSecrets: true}) // as in Open

@@ -67,6 +67,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 		},
 	})
 	cmd.Flags().BoolVar(&r.Full, "full", false, "read the whole volumes, not only the changes")
+	cmd.Flags().StringSliceVar(&r.Without, "without", nil, "data disks to leave out, separated by commas; a restore creates them empty")
 	command.BwlimitFlag(cmd, &r.Rate)
 	cmd.Flags().BoolVar(&r.BreakLock, "break-lock", false, breakLockUsage)
 	return arg.Cluster.AsTask(cmd)
