@@ -31,6 +31,7 @@ const (
 type SetPolicy struct {
 	Volumes            []string          `json:"volumes,omitempty" doc:"names of the volumes to protect"`
 	VMs                []string          `json:"vms,omitempty" doc:"names of the VMs to protect"`
+	Without            []string          `json:"without,omitempty" doc:"names of volumes, and of data disks of VMs, that get no backups"`
 	Tags               map[string]string `json:"tags,omitempty" doc:"protect the volumes that have all these tags, and the VMs that have such a disk"`
 	Tenant             *string           `json:"tenant,omitempty" doc:"protect this tenant's volumes and VMs; with tags, only those that match both"`
 	All                *bool             `json:"all,omitempty" doc:"protect all volumes and VMs"`
@@ -172,6 +173,9 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 	}
 	if r.VMs != nil {
 		sel.Vms = slices.Compact(slices.Sorted(slices.Values(r.VMs)))
+	}
+	if r.Without != nil {
+		sel.Without = slices.Compact(slices.Sorted(slices.Values(r.Without)))
 	}
 	if r.Tags != nil {
 		sel.Tags = r.Tags

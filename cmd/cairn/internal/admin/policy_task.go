@@ -136,11 +136,11 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 		return GiveUp(err)
 	}
 	r := SnapshotBackup{Volume: w.args.VolumeID, Snapshot: point.Name, ID: point.Name, Rewrite: point.Full, Policy: w.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers}
-	err := w.copy(r)
+	err := w.copy(r, point.Volumes)
 	if status.Of(err) == status.Corrupt && !r.Rewrite {
 		w.Say("reading and writing everything, because an earlier backup is damaged: %v", err)
 		r.Rewrite = true
-		err = w.copy(r)
+		err = w.copy(r, point.Volumes)
 	}
 	if status.Of(err) == status.Conflict { // the base's snapshot was deleted, and the next attempt chooses another
 		return Postpone(err)
@@ -148,7 +148,7 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 	return w.outsideCause(err)
 }
 
-func (w *policyRun) copy(r SnapshotBackup) error {
+func (w *policyRun) copy(r SnapshotBackup, volumes []uint64) error {
 	switch {
 	case w.args.Metadata:
 		return w.backUpMetadata(r)
@@ -158,7 +158,7 @@ func (w *policyRun) copy(r SnapshotBackup) error {
 	}
 	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, r.Snapshot)
 	if err == nil {
-		_, err = w.VMs().BackUpSnapshot(w.ctx, w.repo, snap, r)
+		_, err = w.VMs().BackUpSnapshot(w.ctx, w.repo, snap, volumes, r)
 	}
 	return err
 }

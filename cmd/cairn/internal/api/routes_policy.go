@@ -93,6 +93,7 @@ func (in setPolicy) command() []string {
 	cmd := []string{"protect", "set", in.Name}
 	cmd = appendIf(cmd, in.Volumes != nil, "--volume", strings.Join(in.Volumes, ","))
 	cmd = appendIf(cmd, in.VMs != nil, "--vm", strings.Join(in.VMs, ","))
+	cmd = appendIf(cmd, in.Without != nil, "--without", strings.Join(in.Without, ","))
 	cmd = appendIf(cmd, in.Tags != nil && len(in.Tags) == 0, "--tag", "")
 	for _, name := range slices.Sorted(maps.Keys(in.Tags)) {
 		cmd = append(cmd, "--tag", name+"="+in.Tags[name])

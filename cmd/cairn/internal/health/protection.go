@@ -31,6 +31,7 @@ type Policy struct {
 	Owner              string            `json:"owner,omitempty"` // the tenant whose policy it is
 	Volumes            []string          `json:"volumes,omitempty"`
 	VMs                []string          `json:"vms,omitempty"`
+	Without            []string          `json:"without,omitempty"`
 	Tags               map[string]string `json:"tags,omitempty"`
 	Tenant             string            `json:"tenant,omitempty"` // whose volumes and VMs it selects
 	All                bool              `json:"all"`
@@ -161,7 +162,7 @@ func (w *Protection) Volume(id uint64) *ProtectedVolume {
 
 func viewPolicy(p *pb.ProtectionPolicy) Policy {
 	s := p.GetSelector()
-	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
+	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Without: s.GetWithout(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
 		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups,
 		DrillEverySeconds: p.DrillEverySeconds, Boot: p.Boot, Paused: p.Paused, FormerKeep: p.Former.GetKeep(), FormerKeepBackups: p.Former.GetKeepBackups()}
 	if at := p.BackupAtSeconds; at != nil {

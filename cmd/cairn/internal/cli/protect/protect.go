@@ -69,11 +69,11 @@ The runs belong to the policy, so Ctrl-C does not cancel them. They do not move 
 func drill(c *command.Cluster) *cobra.Command {
 	return request(c, true, &cobra.Command{
 		Use: "drill POLICY [NAME...]", Short: "Test now that a policy's newest backups can be restored",
-		Long: `Restore the newest backup of each volume and VM of a policy, or of the named ones, to temporary
-volumes, and compare it with the snapshot that it was made from. If the policy has --boot, VMs are
-also started without NICs. The command waits for the drills, and fails if one of them does.
+		Long: `Read the newest backup of each volume and VM of a policy, or of the named ones, and compare it with
+the snapshot that it was made from. If the policy has --boot, VMs are also restored to temporary volumes
+and started without NICs. The command waits for the drills, and fails if one of them does.
 
-Drills run one at a time, and only while the pool is less than 70 % full. Ctrl-C does not cancel them.`,
+A policy's drills run one at a time. Only --boot needs free space. Ctrl-C does not cancel them.`,
 		Example: "  cairn protect drill prod\n  cairn protect drill prod web",
 	})
 }

@@ -17,7 +17,7 @@ import (
 )
 
 type setFlags struct {
-	volumes, vms, tags                      []string
+	volumes, vms, tags, without             []string
 	tenant, to, backupAt, keep, keepBackups string
 	all, metadata, boot                     bool
 	every, backupEvery, drill               time.Duration
@@ -57,6 +57,7 @@ effect after 24 hours. All times are UTC.`,
 	f := cmd.Flags()
 	f.StringSliceVar(&o.volumes, "volume", nil, "volumes to protect, separated by commas")
 	f.StringSliceVar(&o.vms, "vm", nil, "VMs to protect, separated by commas")
+	f.StringSliceVar(&o.without, "without", nil, "volumes, and data disks of VMs, that get no backups, separated by commas")
 	f.StringArrayVar(&o.tags, "tag", nil, "tag that a volume must have, as name=value; may be repeated")
 	f.StringVar(&o.tenant, "tenant", "", "tenant whose volumes and VMs to protect")
 	f.BoolVar(&o.all, "all", false, "protect all volumes and VMs")
@@ -91,6 +92,9 @@ func (o setFlags) request(cmd *cobra.Command) (r admin.SetPolicy, err error) {
 	}
 	if given("vm") {
 		r.VMs = append([]string{}, o.vms...)
+	}
+	if given("without") {
+		r.Without = append([]string{}, o.without...)
 	}
 	if given("tag") {
 		if r.Tags, err = parseTags(o.tags); err != nil {

@@ -84,6 +84,9 @@ func selects(p health.Policy) string {
 	if p.Metadata {
 		parts = append(parts, "metadata")
 	}
+	if len(p.Without) > 0 {
+		parts = append(parts, "without "+units.Some(p.Without))
+	}
 	return strings.Join(parts, "; ")
 }
 
