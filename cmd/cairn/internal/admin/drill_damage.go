@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -16,7 +17,7 @@ import (
 // traceDamage marks the older backups that need an object for which the restore has failed. Its error
 // keeps the kind of cause, so that the drilled backup is given up in any case.
 func (d *drill) traceDamage(ctx context.Context, cause error) error {
-	if status.Of(cause) != status.Corrupt || d.Step() == "compare" { // by then all objects were read
+	if status.Of(cause) != status.Corrupt || errors.As(cause, new(differenceAt)) { // then no object is damaged
 		return cause
 	}
 	if err := d.markOlder(ctx); err != nil {
