@@ -27,6 +27,7 @@ type RepositoryJob struct {
 	Request    []byte      `json:"request"`    // pb.RepositoryCall.arguments
 	Repository []byte      `json:"repository"` // an encoded pb.Repository with its secrets; may be empty for RepoSetUp
 	Keys       []vault.Key `json:"keys"`
+	Rate       uint64      `json:"bytesPerSecond"` // the bandwidth limit of the caller's tenant; 0 for none
 }
 
 // ServeRepositoryJob reads a RepositoryJob from in, runs it, and writes its output to out. The
@@ -70,6 +71,7 @@ func (job RepositoryJob) run(ctx context.Context, w *frameWriter) (any, error) {
 		if c.repo, err = openRegistered(ctx, s.Vault, row, req.AsOf); err != nil {
 			return nil, err
 		}
+		c.repo = c.repo.Limited(row.BytesPerSecond).Limited(job.Rate)
 	}
 	if err := w.send(repoFrame{}); err != nil { // the caller waits only so long for the first frame
 		return nil, err

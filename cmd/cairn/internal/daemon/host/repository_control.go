@@ -100,8 +100,26 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 		if job.Repository, err = proto.Marshal(rep.Repositories[0]); err != nil {
 			return nil, err
 		}
+		if job.Rate, err = h.callersBandwidth(ctx); err != nil {
+			return nil, err
+		}
 	}
 	return json.Marshal(job)
+}
+
+// callersBandwidth returns the bandwidth limit of the caller's tenant, or 0.
+func (h *Host) callersBandwidth(ctx context.Context) (uint64, error) {
+	tenant := access.TenantOf(keyring.Caller(ctx))
+	if tenant == "" {
+		return 0, nil
+	}
+	rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	for _, t := range rep.GetTenants() {
+		if t.Name == tenant {
+			return t.BytesPerSecondMax, nil
+		}
+	}
+	return 0, err
 }
 
 // runRepositoryJob runs a process and sends its output. It returns as soon as the caller has gone,
