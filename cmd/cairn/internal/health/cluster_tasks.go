@@ -15,6 +15,7 @@ import (
 const (
 	failureShown  = 24 * time.Hour   // how long a failed task is reported
 	queuedTooLong = 10 * time.Minute // until a user's queued task is reported
+	manyRestarts  = 3                // from which an unfinished task is reported
 	tasksShown    = 5                // of each state; the others are counted
 
 	// An ended task is listed as work for workShown, if it took at least workWorthShowing.
@@ -66,7 +67,7 @@ func WorkOfTasks(tasks []*pb.Task, now time.Time) []Work {
 // taskHealth reports tasks that are paused, wait, or have failed. A failure is only information: it
 // is over, and its command has usually reported it already.
 func taskHealth(w *Cluster, now time.Time) (out []Finding) {
-	var waiting, queued, failed []Finding
+	var waiting, restarted, queued, failed []Finding
 	paused, succeeded, reported := 0, map[string]bool{}, w.Protection.reportedTasks()
 	for _, t := range slices.Backward(w.Tasks) {
 		name := fmt.Sprintf("task %d (%s)", t.Id, t.Summary)
@@ -90,6 +91,10 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 		case t.State == pb.TaskState_TASK_STATE_WAITING, t.Waits > 0 && t.Reason != "": // also during a retry
 			waiting = append(waiting, Finding{Code: "task-waiting", Severity: Warning, What: name + " is waiting: " + t.Reason,
 				Next: "remove the cause, and the task resumes automatically; or stop it with " + cancel})
+		case t.Restarts >= manyRestarts:
+			restarted = append(restarted, Finding{Code: "task-restarting", Severity: Warning, Means: "it may never finish",
+				What: fmt.Sprintf("%s was restarted %d times, last because %s", name, t.Restarts, t.RestartReason),
+				Next: "see that host's log and remove the cause; or stop the task with " + cancel})
 		case t.State == pb.TaskState_TASK_STATE_QUEUED && t.Policy == "" && t.Reason != "" && now.Sub(time.Unix(0, t.CreatedUnixNs)) >= queuedTooLong:
 			queued = append(queued, Finding{Severity: Notice, What: name + " is queued: " + t.Reason,
 				Next: "it starts when a host can run it; or stop it with " + cancel})
@@ -103,7 +108,7 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 		}
 		out = append(out, f)
 	}
-	return slices.Concat(out, firstOf(waiting, "waiting"), firstOf(queued, "queued"), firstOf(failed, "failed"))
+	return slices.Concat(out, firstOf(waiting, "waiting"), firstOf(restarted, "restarted"), firstOf(queued, "queued"), firstOf(failed, "failed"))
 }
 
 // reportedTasks returns the waiting and failed tasks that the policies' findings cover. w may be nil.

@@ -21,7 +21,9 @@ func TestTaskFindings(t *testing.T) {
 		{Id: 7, Summary: "d", State: pb.TaskState_TASK_STATE_QUEUED, Reason: "busy", CreatedUnixNs: ago(time.Hour)},
 		{Id: 8, Summary: "new", State: pb.TaskState_TASK_STATE_QUEUED, Reason: "busy", CreatedUnixNs: ago(time.Minute)},
 		{Id: 9, State: pb.TaskState_TASK_STATE_PAUSED},
-		{Id: 10, State: pb.TaskState_TASK_STATE_CANCELLED, Reason: "ann was removed", Waits: 1},
+		{Id: 10, State: pb.TaskState_TASK_STATE_CANCELLED, Reason: "ann was removed", Waits: 1, Restarts: 3},
+		{Id: 11, Summary: "e", State: pb.TaskState_TASK_STATE_RUNNING, Restarts: 3, RestartReason: "it stalled"},
+		{Id: 12, State: pb.TaskState_TASK_STATE_RUNNING, Restarts: 2},
 	}}
 	var got []string
 	for _, f := range taskHealth(w, now) {
@@ -30,6 +32,7 @@ func TestTaskFindings(t *testing.T) {
 	want := []string{
 		"warning: 1 task and all policies are paused, because the metadata was restored from a backup",
 		"warning: task 6 (c) is waiting: expired", "warning: task 5 (b) is waiting: full",
+		"warning: task 11 (e) was restarted 3 times, last because it stalled",
 		"notice: task 7 (d) is queued: busy", "info: task 4 (a) has failed: broken",
 	}
 	if !slices.Equal(got, want) {
