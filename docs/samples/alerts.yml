@@ -288,7 +288,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Policy {{ $labels.policy }} has {{ $value }} volumes or VMs with an overdue restore drill.
-          description: Drills run one at a time, and only while the pool is less than 70 % full.
+          description: Drills run one at a time, and those that boot a VM need free space.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrilloverdue
       - alert: CairnVolumesWithoutPolicy
         expr: cairn_volumes_without_policy > 0

@@ -249,4 +249,4 @@ tests:
         alertname: CairnDrillOverdue
         exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: drill_overdue}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrilloverdue',
           summary: Policy prod has 2 volumes or VMs with an overdue restore drill.,
-          description: "Drills run one at a time, and only while the pool is less than 70 % full."}}]
+          description: "Drills run one at a time, and those that boot a VM need free space."}}]
