@@ -4,6 +4,7 @@ package metanode
 
 import (
 	"math"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -65,7 +66,7 @@ func pointAges(p *pb.ProtectionPolicy, subjects []*pb.ProtectionStatus, emit fun
 			}
 			seen[v.Id] = true
 			emit(metrics.RecoveryPointAge.Of(seconds(v.Snapshot), p.Name, v.Name, "snapshot"))
-			if p.Repository != "" {
+			if p.Repository != "" && !slices.Contains(p.Selector.GetWithout(), v.Name) {
 				emit(metrics.RecoveryPointAge.Of(seconds(v.Backup), p.Name, v.Name, "backup"))
 			}
 		}
