@@ -78,7 +78,12 @@ var migrations = [Format + 1][]func(*apply){
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
 	//   - Backups: surveys of damage, scheduled verifications, sweeps of full repositories.
 	//   - Tasks: restores in place.
-	8: {(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision},
+	//   - Budgets: bandwidth limits of repositories, disks that a policy leaves out, one drill for each tenant,
+	//     a count of a task's restarts. The snapshots of the cluster's policies do not count for tenants.
+	8: {
+		(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision,
+		(*apply).moveTenantsDrill, (*apply).dischargeClusterSnapshots,
+	},
 }
 
 // The first state versions of the features about which other packages ask.

@@ -28,5 +28,7 @@ func taskKinds() map[string]taskFunc {
 		"verify":     runVerify,
 		"vm-backup":  runVMBackup,
 		"vm-restore": runVMRestore,
+
+		partialBackupKind: runVMBackup,
 	}
 }
