@@ -22,6 +22,7 @@ var fuzzed = map[string]string{
 
 	"chaos/fault FuzzParse":        "fault scripts",
 	"chaos/scenario FuzzParse":     "chaos scenarios",
+	"chunk/backup FuzzPackedChunk": "the references and lists of packed backups",
 	"chunk/backup FuzzObject":      "stored pieces and lists, and the names of indexes",
 	"chunk/backup FuzzRecord":      "repository records and recovery phrases",
 	"chunk/cipher FuzzHeader":      "headers of encrypted volumes",

@@ -178,7 +178,10 @@ func (r *Repo) Begin(ctx context.Context, x *Index) error {
 		x.Version = packedIndexVersion
 	}
 	if r.Format() >= attemptFormat {
-		return r.beginAttempt(ctx, x)
+		if err := r.beginAttempt(ctx, x); err != nil {
+			return err
+		}
+		return r.prepareMarks(x.Volume)
 	}
 	if x.Attempt = 0; x.Chunks == nil {
 		x.Chunks, x.Left = map[uint32]string{}, nil

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -30,6 +31,7 @@ type backupRun struct {
 	independent bool            // it has met damage, and shares no data unread
 	siblings    []attempts      // the volume's backups when the run began
 	sparse      map[string]bool // see sparsePacks
+	locker      *packLocker     // of the last round, if that has locked packs
 	condemned   condemned
 	now         int64 // the storage's time before this round; only in an immutable repository
 	trusted     bool  // the last round has locked objects without reading them
@@ -79,6 +81,7 @@ func (b *backupRun) run(ctx context.Context) error {
 		if err := plan(ctx); err != nil {
 			return err
 		}
+		x.Left.Repairing = b.independent
 	}
 	b.step(max(0, b.dirty.Bytes()-x.Left.Read.Bytes()))
 	for first := true; ; first = false {
@@ -152,7 +155,7 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 			return true, r.loadState(ctx, x)
 		}
 		if f.state == stateComplete {
-			was.Left = &Work{Read: Dirty{}, Lock: map[uint32]bool{}, SafeUntilUnix: was.LockedUntilUnix, From: was.Name()}
+			was.Left = &Work{Read: Dirty{}, Lock: map[uint32]bool{}, SafeUntilUnix: was.LockedUntilUnix, From: ids.SnapshotName(was.Volume, cmp.Or(was.Base, was.ID))}
 		}
 		if was.hasProgress() {
 			if x.sameSource(was) {
@@ -272,9 +275,9 @@ func isZero(data []byte) bool { return bytes.Equal(data, zeros[:len(data)]) }
 
 // publish writes the index of the complete backup, and removes the entry.
 func (b *backupRun) publish(ctx context.Context) error {
-	r, x, from := b.r, b.x, b.x.Left.From
-	if why, err := r.damageOfAny(ctx, from); err != nil || why != "" {
-		return cmp.Or(err, status.Errorf(status.Corrupt, "backup %s is incomplete: %w", x.Name(), errSourceDamaged))
+	r, x, from, repairing := b.r, b.x, b.x.Left.From, b.x.Left.Repairing
+	if err := b.checkUndamaged(ctx); err != nil {
+		return err
 	}
 	if err := r.secureDependencies(ctx, x, x.LockedUntilUnix, b.now, b.step); err != nil {
 		return err
@@ -306,5 +309,24 @@ func (b *backupRun) publish(ctx context.Context) error {
 			return err
 		}
 	}
+	if repairing && why == "" {
+		if err := r.removeMark(ctx, x.Name()); err != nil {
+			return err
+		}
+	}
 	return r.remove(ctx, x.file(stateRunning).path())
+}
+
+// checkUndamaged fails if the backup or its base has a mark, or if a pack was lost during a long run.
+func (b *backupRun) checkUndamaged(ctx context.Context) error {
+	r, x := b.r, b.x
+	if !x.Left.Repairing {
+		if why, err := r.damageOfAny(ctx, x.Left.From, x.Name()); err != nil || why != "" {
+			return cmp.Or(err, status.Errorf(status.Corrupt, "backup %s is incomplete: %w", x.Name(), errSourceDamaged))
+		}
+	}
+	if r.now().Sub(b.began) < maxSaveInterval {
+		return nil
+	}
+	return b.checkPacksExist(ctx, x.packs())
 }

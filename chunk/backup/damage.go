@@ -173,9 +173,9 @@ func (d *Damage) examine(ctx context.Context, x *Index, c uint32) ([]Bad, error)
 	return bad, nil
 }
 
-// record marks every backup that needs a damaged object, beginning with first. A backup looks for a
-// mark on its base after it has written its index, and record looks for new indexes after it has
-// written marks, so one of them sees the other.
+// record marks every backup that needs a damaged object, complete or not, beginning with first. A backup
+// looks for a mark on its base after it has written its index, and record looks for new indexes
+// after it has written marks, so one of them sees the other.
 func (d *Damage) record(ctx context.Context, first []*Index, step func()) error {
 	d.mu.Lock()
 	done := d.recorded
@@ -195,26 +195,30 @@ func (d *Damage) record(ctx context.Context, first []*Index, step func()) error 
 
 func (d *Damage) markAll(ctx context.Context, first []*Index, step func()) error {
 	var failed error
-	more, examined := true, map[indexFile]bool{}
+	more, examined, marked := true, map[indexFile]bool{}, map[string]bool{}
 	mark := func(x *Index) {
-		if step(); failed != nil || x.Left != nil || x.Damage != "" {
-			return
+		if step(); failed == nil && x.Damage == "" && !marked[x.Name()] {
+			var bad []Bad
+			if bad, failed = d.ranges(ctx, x, step); len(bad) > 0 {
+				more, marked[x.Name()], failed = true, true, cmp.Or(failed, d.r.mark(ctx, x, bad[0].Why, false))
+			}
 		}
-		var bad []Bad
-		if bad, failed = d.ranges(ctx, x, step); len(bad) > 0 {
-			more, failed = true, cmp.Or(failed, d.r.mark(ctx, x, bad[0].Why, false))
-		}
+		x.Chunks = nil
 	}
 	for _, x := range first {
 		mark(new(*x)) // others may be reading x
 	}
 	for more && failed == nil {
 		more = false
-		l, err := d.r.scanWith(ctx, "", func(f indexFile) bool { return isComplete(f) && !examined[f] }, func(x *Index) { mark(x); x.Chunks = nil })
+		l, err := d.r.scanWith(ctx, "", func(f indexFile) bool { return !examined[f] }, mark)
 		for _, x := range slices.Concat(l.Complete, l.Documents) {
 			examined[x.file(stateComplete)] = true
 		}
-		failed = cmp.Or(failed, err)
+		earlier, earlierErr := d.r.readEarlier(ctx, &l)
+		for _, x := range earlier {
+			mark(x)
+		}
+		failed = cmp.Or(failed, err, earlierErr)
 	}
 	if failed != nil {
 		return failed

@@ -187,6 +187,7 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 		x.LockedUntilUnix, again = date, true
 	}
 	if again {
+		b.locker = nil
 		for c := range x.Chunks {
 			x.Left.Lock[c] = true
 		}
@@ -309,13 +310,15 @@ func (r *Repo) lockBackup(ctx context.Context, x *Index, until, now int64, step 
 	if x.packed() {
 		lock = r.lockPacks
 	}
-	if err := lock(ctx, x, until, is > now+int64(maxClockSkew.Seconds()), found, step); err != nil {
-		return cmp.Or(found.record(ctx, []*Index{x}, func() { step(0) }), err)
+	damage := lock(ctx, x, until, is > now+int64(maxClockSkew.Seconds()), found, step)
+	err = found.record(ctx, []*Index{x}, func() { step(0) })
+	if err != nil || damage != nil && (!x.packed() || status.Of(damage) != status.Corrupt) { // what is left of packs stays locked
+		return cmp.Or(err, damage)
 	}
 	if err := r.secureDependencies(ctx, x, until, now, step); err != nil {
 		return err
 	}
-	return r.lockVersion(ctx, v, until)
+	return cmp.Or(r.lockVersion(ctx, v, until), damage)
 }
 
 // RenewLock locks a complete backup for another period if less than two thirds of one are left, and

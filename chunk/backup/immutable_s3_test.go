@@ -58,15 +58,19 @@ func ransack(t *testing.T, b *S3) (deleted int) {
 
 // On a real S3 server, nothing that the repository's own credentials can do destroys a locked backup,
 // not even one that reuses objects from before the lock.
-func TestLongImmutableBackupsOnS3(t *testing.T) { onS3Servers(t, checkImmutableBackups) }
+func TestLongImmutableBackupsOnS3(t *testing.T) {
+	looseAndPacked(t, func(t *testing.T, format int) {
+		onS3Servers(t, func(t *testing.T, server S3Config) { checkImmutableBackups(t, server, format) })
+	})
+}
 
-func checkImmutableBackups(t *testing.T, server S3Config) {
+func checkImmutableBackups(t *testing.T, server S3Config, format int) {
 	ctx := t.Context()
 	b, plain := s3Buckets(t, server)
 	if _, err := Init(ctx, plain, InitOptions{Lock: day}); status.Of(err) != status.Unsupported || checkEmpty(ctx, plain) != nil {
 		t.Errorf("a bucket without Object Lock: %v", err)
 	}
-	r, err := Init(ctx, b, InitOptions{Passphrase: "secret"})
+	r, err := Init(ctx, b, InitOptions{Passphrase: "secret", Format: format})
 	ok(t, err)
 	d := &disk{data: make([]byte, ChunkBytes+PieceBytes), dirty: Dirty{}}
 	d.write(0, []byte("inherited"))
@@ -78,14 +82,14 @@ func checkImmutableBackups(t *testing.T, server S3Config) {
 	locked := backUp(t, r, d, "3", unlocked)
 	same := backUpText(t, r, "4", "found by its name")
 	ok(t, r.PutDocument(ctx, &Index{Volume: DocumentName(DocumentVM, "web"), ID: "3", Parts: []string{locked.Name()}}, []byte("manifest")))
-	if left := time.Until(time.Unix(locked.LockedUntilUnix, 0)); left < day-time.Hour || left > day*4/3 || same.Written != 0 {
+	if left := time.Until(time.Unix(locked.LockedUntilUnix, 0)); left < day-time.Hour || left > day*4/3 || (same.Written != 0) != same.packed() {
 		t.Errorf("locked for %v; %d bytes were written again", left, same.Written)
 	}
 	if err := r.Expire(ctx, locked.Name()); !errors.Is(err, ErrLocked) {
 		t.Errorf("a locked backup expires: %v", err)
 	}
 	ok(t, r.Expire(ctx, unlocked.Name()))
-	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 2 { // a piece and a list
+	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != map[int]int{attemptFormat: 2}[format] { // a piece and a list; their pack is still needed
 		t.Errorf("swept %+v, %v", s, err)
 	}
 	ok(t, r.SetLock(ctx, 3*day))

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math/bits"
@@ -45,7 +46,26 @@ func (b *backupRun) planLoose(ctx context.Context) error {
 	}
 	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || x.Done[c] || uint64(c)*ChunkBytes >= x.SizeBytes })
 	x.Left = &Work{Read: read, Lock: map[uint32]bool{}, SafeUntilUnix: x.LockedUntilUnix, From: from}
-	return nil
+	return b.checkSample(ctx)
+}
+
+// sampledChunks is the number of its base's chunks that a backup checks. All would take a listing of the repository.
+const sampledChunks = 8
+
+// checkSample notices a repository that has lost much of its data, as to a lifecycle rule.
+func (b *backupRun) checkSample(ctx context.Context) error {
+	chunks, g := slices.Sorted(maps.Keys(b.x.Chunks)), b.r.newGroup(ctx)
+	for i := 0; i < len(chunks); i += (len(chunks) + sampledChunks - 1) / sampledChunks {
+		g.Start(func(ctx context.Context) error {
+			pieces, err := b.found.pieces(ctx, b.x, chunks[i])
+			if len(pieces) == 0 {
+				return err
+			}
+			lost, err := b.r.readLoose(ctx, pieces[len(pieces)/2], discard)
+			return cmp.Or(err, b.found.add(lost))
+		})
+	}
+	return g.Wait()
 }
 
 // canShare reports whether the backup may use the objects of its base. If the base has expired, they
@@ -89,14 +109,10 @@ type looseCopy struct {
 }
 
 // copyLooseRound stores pieces until it is time to save the entry, and then the lists of their chunks.
-// While any backup is damaged, an object is read before it is reused.
+// An object is read before it is reused.
 func (b *backupRun) copyLooseRound(ctx context.Context) error {
 	r, x, due := b.r, b.x, b.r.newTimer(saveEvery)
-	marked, err := r.marked(ctx, "")
-	if err != nil {
-		return err
-	}
-	w := &objectWriter{r: r, condemned: b.condemned, rewrite: x.Rewrite, check: x.Base == "" || b.independent || len(marked) > 0, lockUntil: x.LockedUntilUnix}
+	w := &objectWriter{r: r, condemned: b.condemned, rewrite: x.Rewrite, check: true, lockUntil: x.LockedUntilUnix}
 	var copies []*looseCopy
 	steps := r.newPipeline(ctx, workers)
 	for _, c := range slices.Sorted(maps.Keys(x.Left.Read)) {

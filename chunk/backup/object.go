@@ -34,7 +34,7 @@ var (
 			zstd.WithEncoderConcurrency(min(workers, runtime.GOMAXPROCS(0)))))
 	})
 	indexDecompressor = sync.OnceValue(func() *zstd.Decoder {
-		return must(zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxIndexBytes)))
+		return must(zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxJSONBytes)))
 	})
 	decompressor = sync.OnceValue(func() *zstd.Decoder {
 		return must(zstd.NewReader(nil, zstd.WithDecoderMaxMemory(PieceBytes), zstd.WithDecoderConcurrency(min(workers, runtime.GOMAXPROCS(0)))))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"syscall"
+	"time"
 )
 
 // Cause is a reason for a failure that lies outside cairn and the repository's content. The same
@@ -64,4 +65,21 @@ func fileError(err error, otherwise Cause) error {
 		return outside(otherwise, err)
 	}
 	return err
+}
+
+// isBadRead reports whether a disk or its file system could not return a file's content.
+func isBadRead(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EUCLEAN)
+}
+
+// rereadPause is the time after which a bad read is repeated, before it counts as damage.
+const rereadPause = 200 * time.Millisecond
+
+func reread(read func() ([]byte, error)) ([]byte, error) {
+	data, err := read()
+	if !isBadRead(err) {
+		return data, err
+	}
+	time.Sleep(rereadPause)
+	return read()
 }

@@ -32,6 +32,7 @@ func (b *backupRun) packRound(ctx context.Context) error {
 	r, x := b.r, b.x
 	due := r.newTimer(min(max(saveEvery, r.now().Sub(b.began)/4), maxSaveInterval))
 	w := r.newPackWriter(ctx, x, b.alive)
+	b.locker = nil // it does not know the new packs
 	steps := r.newPipeline(w.uploads.ctx, workers)
 	var copies []*packedCopy
 	for _, c := range slices.Sorted(maps.Keys(x.Left.Read)) {

@@ -3,10 +3,12 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -38,9 +40,10 @@ func (r *Repo) newPackLocker(ctx context.Context, x *Index, until int64) (*packL
 }
 
 // lockChunks locks an intact version of each pack of some chunks. If the caller knows that one is
-// still locked, a sole version need not be read. Damage is added to found, and is an error.
+// still locked, a sole version need not be read. Damage is added to found, and is an error once the rest is locked.
 func (l *packLocker) lockChunks(ctx context.Context, x *Index, chunks []uint32, intact bool, found *Damage) error {
 	g := l.r.newGroup(ctx)
+	var damage atomic.Pointer[error]
 	for _, c := range chunks {
 		pieces := sync.OnceValues(func() ([]piece, error) {
 			all, err := found.pieces(ctx, x, c)
@@ -53,13 +56,20 @@ func (l *packLocker) lockChunks(ctx context.Context, x *Index, chunks []uint32, 
 					err = l.lock(ctx, v)
 				}
 				if status.Of(err) == status.NotFound {
-					return found.addMissing(packPath(pack.name))
+					err = found.addMissing(packPath(pack.name))
+				}
+				if status.Of(err) == status.Corrupt {
+					damage.CompareAndSwap(nil, &err)
+					return nil
 				}
 				return err
 			})
 		}
 	}
-	return g.Wait()
+	if err := g.Wait(); err != nil || damage.Load() == nil {
+		return err
+	}
+	return *damage.Load()
 }
 
 // choose returns the oldest version of a pack in which a chunk's pieces are intact.
@@ -101,12 +111,14 @@ func (l *packLocker) lock(ctx context.Context, v ObjectVersion) error {
 }
 
 // lockPacksRound extends the locks of chunks until it is time to save the entry.
-func (b *backupRun) lockPacksRound(ctx context.Context) error {
-	x, due := b.x, b.r.newTimer(maxSaveInterval)
-	l, err := b.r.newPackLocker(ctx, x, x.LockedUntilUnix)
-	if err != nil {
-		return err
+func (b *backupRun) lockPacksRound(ctx context.Context) (err error) {
+	x := b.x
+	if b.locker == nil {
+		if b.locker, err = b.r.newPackLocker(ctx, x, x.LockedUntilUnix); err != nil {
+			return err
+		}
 	}
+	l, due := b.locker, b.r.newTimer(maxSaveInterval)
 	for chunks := range slices.Chunk(slices.Sorted(maps.Keys(x.Left.Lock)), lockedTogether) {
 		if err := l.lockChunks(ctx, x, chunks, b.trusted, b.found); err != nil {
 			return err
@@ -124,12 +136,17 @@ func (b *backupRun) lockPacksRound(ctx context.Context) error {
 // lockPacks locks all packs of a complete backup.
 func (r *Repo) lockPacks(ctx context.Context, x *Index, until int64, intact bool, found *Damage, step func(int64)) error {
 	l, err := r.newPackLocker(ctx, x, until)
+	if err != nil {
+		return err
+	}
+	var damage error
 	for chunks := range slices.Chunk(slices.Sorted(maps.Keys(x.Chunks)), lockedTogether) {
-		if err != nil {
-			break
+		if err := l.lockChunks(ctx, x, chunks, intact, found); status.Of(err) == status.Corrupt {
+			damage = cmp.Or(damage, err)
+		} else if err != nil {
+			return err
 		}
-		err = l.lockChunks(ctx, x, chunks, intact, found)
 		step(0)
 	}
-	return err
+	return damage
 }

@@ -34,9 +34,14 @@ func (b *backupRun) planPacked(ctx context.Context) error {
 				return err
 			}
 			b.x.Left.SafeUntilUnix = b.x.LockedUntilUnix
+		} else {
+			b.x.LockedUntilUnix, b.x.Left.SafeUntilUnix = source.LockedUntilUnix, source.Left.SafeUntilUnix
+			maps.Copy(b.x.Left.Lock, source.Left.Lock)
 		}
 		if claimed, err := b.claim(ctx, source.file(state)); err != nil {
 			return err
+		} else if claimed && source == unfinished {
+			return b.confirmLocks(ctx)
 		} else if claimed {
 			return b.planCompaction(ctx)
 		}
@@ -74,8 +79,13 @@ func (b *backupRun) unfinishedSource(ctx context.Context, complete *Index) (sour
 		}
 	}
 	for _, u := range slices.SortedFunc(slices.Values(l.Running), ByCut) {
-		if u.packed() && u.hasProgress() && u.Left != nil && u.Left.From == nameOrNone(complete) && len(u.Chunks) > 0 {
+		if u.packed() && u.hasProgress() && u.Left != nil && u.Left.From == nameOrNone(complete) && len(u.Chunks) > 0 && (u.Rewrite || !b.x.Rewrite) {
 			source = u
+		}
+	}
+	if err == nil && source != nil {
+		if err = b.r.loadState(ctx, source); source.Damage != "" {
+			source = nil
 		}
 	}
 	return source, err
@@ -114,14 +124,19 @@ func (b *backupRun) claim(ctx context.Context, from indexFile) (bool, error) {
 		}
 		x.Left.Unconfirmed = false
 	}
-	missing, err := r.missingPacks(ctx, wanted)
+	err := b.checkPacksExist(ctx, wanted)
+	return err == nil, err
+}
+
+func (b *backupRun) checkPacksExist(ctx context.Context, packs map[string]packUse) error {
+	missing, err := b.r.missingPacks(ctx, packs)
 	if err != nil {
-		return false, err
+		return err
 	}
 	for _, name := range missing {
 		err = cmp.Or(err, b.found.addMissing(packPath(name)))
 	}
-	return err == nil, err
+	return err
 }
 
 // stillHolds reports whether sweeps still respect a file, and it names the packs.
@@ -156,7 +171,11 @@ func (r *Repo) missingPacks(ctx context.Context, packs map[string]packUse) ([]st
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	return slices.Sorted(maps.Keys(missing)), r.checkRecord(ctx)
+	names := slices.Sorted(maps.Keys(missing))
+	if d, ok := r.raw().(*Dir); ok { // network file systems cache their listings
+		names = slices.DeleteFunc(names, func(name string) bool { has, _ := d.Has(ctx, packPath(name)); return has })
+	}
+	return names, r.checkRecord(ctx)
 }
 
 // volumePrefixes returns the prefixes with which to list the packs.

@@ -5,10 +5,8 @@ package backup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"sync"
-	"syscall"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -198,7 +196,7 @@ func (r *Repo) afterFailedRead(ctx context.Context, version string, batch []piec
 	}
 	for _, p := range batch {
 		some := []lostPiece{{p, why, status.Of(cause) == status.NotFound}}
-		if len(batch) > 1 && errors.Is(cause, syscall.EIO) {
+		if len(batch) > 1 && isBadRead(cause) {
 			if some, err = r.readPacked(ctx, version, []piece{p}, use); err != nil {
 				return nil, err
 			}
@@ -214,8 +212,8 @@ func (r *Repo) asDamage(ctx context.Context, path string, err error) error {
 	switch {
 	case status.Of(err) == status.NotFound:
 		return cmp.Or(r.checkRecord(ctx), r.errMissing(path))
-	case errors.Is(err, syscall.EIO):
-		return cmp.Or(r.checkRecord(ctx), status.Errorf(status.Corrupt, "%s/%s cannot be read: %w", r.b, path, syscall.EIO))
+	case isBadRead(err):
+		return cmp.Or(r.checkRecord(ctx), status.Errorf(status.Corrupt, "%s/%s is damaged: %v", r.b, path, err))
 	}
 	return err
 }
@@ -256,7 +254,7 @@ func (r *Repo) decodeBatch(batch []piece, raw []byte, use useData) (lost []lostP
 func getRange(ctx context.Context, b Bucket, name, version string, off int64, buf []byte) (data []byte, err error) {
 	switch b := b.(type) {
 	case *Dir:
-		return b.getRange(name, off, buf)
+		return reread(func() ([]byte, error) { return b.getRange(name, off, buf) })
 	case *S3:
 		return b.getRange(ctx, name, version, off, buf)
 	}

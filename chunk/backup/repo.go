@@ -70,6 +70,7 @@ const (
 	sumLine    = "sha256 "
 
 	compressJSONFrom = 16 << 10 // in format 4, a larger file is a zstd frame
+	maxJSONBytes     = 8 << 30
 	zstdMagic        = "\x28\xb5\x2f\xfd"
 )
 
@@ -147,6 +148,8 @@ type Work struct {
 	SafeUntilUnix int64 `json:"safeUntilUnix,omitempty"`
 	// From names the complete backup whose data this one shares.
 	From string `json:"from,omitempty"`
+	// Repairing says that the backup has started over because of damage, so that its own mark is outdated.
+	Repairing bool `json:"repairing,omitempty"`
 	// Unconfirmed says that the packs may have been deleted before this entry named them.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 }
@@ -241,8 +244,12 @@ func (r *Repo) putJSON(ctx context.Context, path string, v any, lockUntil int64)
 		return err
 	}
 	raw = append(raw, '\n')
-	if raw = append(raw, sumLine+r.nameOf(raw)+"\n"...); r.Format() >= packedFormat && len(raw) > compressJSONFrom {
-		raw = compressor().EncodeAll(raw, nil)
+	raw = append(raw, sumLine+r.nameOf(raw)+"\n"...)
+	size := int64(len(raw))
+	if r.Format() >= packedFormat && size > compressJSONFrom {
+		if raw = compressor().EncodeAll(raw, nil); size > maxJSONBytes || len(raw) > maxIndexBytes-maxPieceOverhead {
+			return status.Errorf(status.TooBig, "the index %s would have %s, which is too large to be read: back the volume up with --full, or divide it", path, ids.FormatSize(uint64(size)))
+		}
 	}
 	return r.write(ctx, path, raw, lockUntil)
 }

@@ -19,16 +19,7 @@ const damagedDir = "damaged/"
 
 type damageMark struct {
 	Why     string `json:"why"`
-	Content string `json:"content,omitempty"` // see Index.content; "" for any
 	Lasting bool   `json:"lasting,omitempty"` // checksums do not show the damage
-}
-
-// content identifies a backup's objects. A later attempt may have written others.
-func (x *Index) content() string {
-	if x.Chunks == nil {
-		return ""
-	}
-	return plainName(fmt.Append(nil, x.Chunks)) // sorted by chunk
 }
 
 func markPath(name string) string { return damagedDir + strings.Replace(name, "@", "/", 1) }
@@ -44,7 +35,7 @@ func (r *Repo) MarkDamaged(ctx context.Context, x *Index, why string) error {
 
 // mark records damage. If the repository refuses that, only r and its views know of it.
 func (r *Repo) mark(ctx context.Context, x *Index, why string, lasting bool) error {
-	m, path := damageMark{why, x.content(), lasting}, markPath(x.Name())
+	m, path := damageMark{why, lasting}, markPath(x.Name())
 	x.Damage = why
 	err := r.putJSON(ctx, path, m, 0)
 	if isFull(err) {
@@ -83,9 +74,7 @@ func (r *Repo) getMark(ctx context.Context, name string) (m damageMark, err erro
 // loadState sets x.Damage.
 func (r *Repo) loadState(ctx context.Context, x *Index) error {
 	m, err := r.getMark(ctx, x.Name())
-	if m.Content == "" || m.Content == x.content() {
-		x.Damage = m.Why
-	}
+	x.Damage = m.Why
 	return err
 }
 
@@ -186,10 +175,7 @@ func (r *Repo) unmark(ctx context.Context, x *Index) error {
 	if why, err := r.damageOfAny(ctx, x.Parts...); err != nil || why != "" {
 		return err
 	}
-	if r.unwritten != nil {
-		r.unwritten.Delete(x.Name())
-	}
-	if err = r.remove(ctx, markPath(x.Name())); err == nil {
+	if err = r.removeMark(ctx, x.Name()); err == nil {
 		x.Damage = ""
 	} else if Outside(err) != Unreachable { // a read-only repository can still be verified
 		return ctx.Err()
@@ -211,8 +197,31 @@ func (r *Repo) removeMarks(ctx context.Context) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(marked)) {
 		if err == nil {
-			err = r.remove(ctx, markPath(name))
+			err = r.removeMark(ctx, name)
 		}
 	}
 	return err
+}
+
+func (r *Repo) removeMark(ctx context.Context, name string) error {
+	if r.unwritten != nil {
+		r.unwritten.Delete(name)
+	}
+	return r.remove(ctx, markPath(name))
+}
+
+// isUnwritten reports whether the repository has refused a backup's mark.
+func (r *Repo) isUnwritten(name string) (refused bool) {
+	if r.unwritten != nil {
+		_, refused = r.unwritten.Load(name)
+	}
+	return refused
+}
+
+// prepareMarks creates the directory of a volume's marks, which a full disk would refuse.
+func (r *Repo) prepareMarks(volume string) error {
+	if d, ok := r.raw().(*Dir); ok && d.checkMounted() == nil {
+		return d.makeEmptyDirs(r.stored(damagedDir + volume))
+	}
+	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -88,14 +90,6 @@ func TestSweepNoticesMissingDataAndTheNextBackupIsWhole(t *testing.T) {
 	})
 }
 
-func TestBackupNoticesThatItsBaseLacksAPack(t *testing.T) {
-	r, d := repoInTempDir(t), twoPieces()
-	x := backUp(t, r, d, "1", nil)
-	ok(t, r.raw().Remove(t.Context(), x.list(0).path()))
-	mustHold(t, r, backUp(t, r, d, "2", x), d.data)
-	mustBeDamaged(t, r, "db@1")
-}
-
 func TestSweepNamesTheBackupWithAMissingList(t *testing.T) {
 	r := newLooseRepoIn(t, newMemory(), "")
 	ok(t, r.b.Remove(t.Context(), backUpText(t, r, "1", "text").list(0).path()))
@@ -175,4 +169,50 @@ func TestEmptiedVersionedBucket(t *testing.T) {
 		}
 		ok(t, newRepoIn(t, newMemory(), "").rec.put(ctx, b, formatName)) // as an earlier release would
 	}
+}
+
+func TestBackupNoticesThatItsBaseHasLostItsData(t *testing.T) {
+	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
+		d := twoPieces()
+		x := backUp(t, r, d, "1", nil)
+		ok(t, os.RemoveAll(filepath.Join(dir, dataDir)))
+		d.write(PieceBytes, []byte("new")) // so that the next backup does not make the first whole
+		mustHold(t, r, backUp(t, r, d, "2", x), d.data)
+		mustBeDamaged(t, r, "db@1")
+	})
+}
+
+// The failed backup has written the pack. Neither a later backup nor its own next attempt may rely on it.
+func TestDamageOfAnUnfinishedBackupIsNotHandedOn(t *testing.T) {
+	ctx, d := t.Context(), twoPieces()
+	_, r, s := watched(t, InitOptions{}, nil)
+	failed := &Index{Volume: "db", ID: "1", SizeBytes: uint64(len(d.data))}
+	if err := errors.Join(r.Begin(ctx, failed), r.Create(ctx, failed, nil, d.dirty, failingDisk{d, &s.Time, PieceBytes}, func(int64) {})); !errors.Is(err, errDead) {
+		t.Fatal(err)
+	}
+	flipBit(t, r, firstPiece(t, r, backUp(t, r, d, "2", nil)))
+	verifyAll(t, r)
+	for _, id := range []string{"3", "1"} {
+		mustHold(t, r, backUp(t, r, twoPieces(), id, nil), d.data)
+	}
+	mustBeDamaged(t, r, "db@2")
+}
+
+func TestRestOfADamagedBackupStaysLocked(t *testing.T) {
+	_, r, s := watched(t, InitOptions{Lock: day}, nil)
+	d := twoPieces()
+	base := backUp(t, r, d, "1", nil)
+	d.write(PieceBytes, []byte("new"))
+	x := backUp(t, r, d, "2", base)
+	s.set(base.list(0).path(), nil)
+	s.Time = s.Time.Add(day * 3 / 4)
+	if _, err := r.RenewLock(t.Context(), x); status.Of(err) != status.Corrupt {
+		t.Error(err)
+	}
+	for _, name := range []string{x.list(0).path(), x.file(stateComplete).path()} {
+		if until, _ := s.Keeps(name); until.Unix() <= x.LockedUntilUnix {
+			t.Errorf("the lock of %s was not renewed", name)
+		}
+	}
+	mustBeDamaged(t, r, "db@1", "db@2")
 }

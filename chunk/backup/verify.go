@@ -59,7 +59,9 @@ func (d *Damage) verdict(ctx context.Context, x *Index, step func()) ([]Bad, err
 		if len(d.r.counted(a)) == 0 {
 			return nil, err
 		}
-		x.Damage = cmp.Or(x.Damage, bad[0].Why)
+		if x.Damage = cmp.Or(x.Damage, bad[0].Why); d.r.isUnwritten(x.Name()) {
+			bad[0].Why += "; the repository did not accept a record of this, so make the next backup with --full"
+		}
 	case x.Damage != "":
 		err = d.r.unmark(ctx, x)
 	}

@@ -318,7 +318,7 @@ func getInto(ctx context.Context, b Bucket, name string, buf []byte) ([]byte, er
 	case *encryptedBucket:
 		return b.getInto(ctx, name, buf)
 	case *Dir:
-		return b.getInto(name, buf)
+		return reread(func() ([]byte, error) { return b.getInto(name, buf) })
 	case *S3:
 		return b.getInto(ctx, name, "", buf)
 	}

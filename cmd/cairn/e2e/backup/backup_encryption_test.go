@@ -52,7 +52,7 @@ func encryptAfterKill(n *testkit.Cluster, repo, stored, secret string) string {
 	n.T.Helper()
 	before := len(dataObjects(n.T, stored))
 	cmd := n.StartCommand("repo", "encrypt", repo, "--passphrase-file", secret)
-	testkit.Until(n.T, "some of it is encrypted", func() bool { return len(dataObjects(n.T, stored)) > before+5 })
+	testkit.Until(n.T, "some of it is encrypted", func() bool { return len(dataObjects(n.T, stored)) > before })
 	n.KillCommand(cmd)
 	n.OK("volume", "backup", "verify", repo) // still readable without a passphrase
 	return n.OK("repo", "encrypt", repo, "--passphrase-file", secret)

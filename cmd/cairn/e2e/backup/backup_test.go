@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -78,7 +79,7 @@ func dataObjects(t *testing.T, root string) (files []string) {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
-		if err == nil && !e.IsDir() && len(e.Name()) == 64 {
+		if err == nil && !e.IsDir() && filepath.Base(filepath.Dir(filepath.Dir(p))) == "data" {
 			files = append(files, p)
 		}
 		return err
@@ -89,13 +90,14 @@ func dataObjects(t *testing.T, root string) (files []string) {
 	return files
 }
 
-// A volume in use is backed up to a directory and to S3. The second backup is incremental and reads
+// A volume in use is backed up to a directory of format 3 and to S3. The second backup is incremental and reads
 // only the changes. Both can be restored, corruption is reported and never restored, and deleting a
 // backup keeps the objects that newer ones need.
 func TestLongBackupAndRestore(t *testing.T) {
 	testenv.Long(t)
 	stored := s3Server(t)
 	n := testkit.Up(t, testkit.Dir(t))
+	initFormat3(n, n.Beside("repo"))
 	for _, c := range []struct{ repo, files string }{{n.Beside("repo"), n.Beside("repo")}, {"s3://disks/cluster/1", stored}} {
 		n.OK("volume", "create", "v", "--size", "200M")
 		uri := n.OK("volume", "attach", "v")
@@ -106,6 +108,7 @@ func TestLongBackupAndRestore(t *testing.T) {
 		write("write -P 1 3M 20M")
 		write("write -P 2 190M 10M")
 		first, one := n.Image("v"), n.OK("volume", "backup", "v", c.repo)
+		older, packed := dataObjects(t, c.files), c.files == stored
 		write("write -P 3 5000k 8k")
 		write("write -z -u 191M 2M")
 		n.OK("volume", "resize", "v", "--size", "300M")
@@ -131,11 +134,11 @@ func TestLongBackupAndRestore(t *testing.T) {
 		n.OK("volume", "backup", "verify", c.repo)
 		before := len(dataObjects(t, c.files))
 		n.OK("volume", "backup", "rm", c.repo, one)
-		if after := len(dataObjects(t, c.files)); after >= before {
+		if after := len(dataObjects(t, c.files)); (after >= before) != packed { // the first pack is still needed
 			t.Fatalf("%d objects, before the removal %d", after, before)
 		}
 		restored(two, second)
-		checkCorruptObject(n, c.repo, dataObjects(t, c.files)[0])
+		checkCorruptObject(n, c.repo, slices.DeleteFunc(dataObjects(t, c.files), func(f string) bool { return slices.Contains(older, f) })[0])
 		n.OK("volume", "detach", "v")
 		n.OK("volume", "snapshot", "rm", "v@"+w.Snapshot)
 		n.OK("volume", "rm", "v", "--now")
@@ -163,6 +166,9 @@ func checkCorruptObject(n *testkit.Cluster, repo, file string) {
 	}
 	object := filepath.Base(file)
 	for _, bad := range [][]byte{flipped, good[:len(good)/2], {}, append(bytes.Clone(good), "garbage"...)} {
+		if len(bad) > len(good) && strings.Contains(object, "-") { // nothing reads beyond the end of a pack
+			continue
+		}
 		put(bad)
 		if r := n.Cairn("volume", "restore", repo, "v", "r"); r.Status != testkit.ExitFailed || !strings.Contains(r.Err, object) || strings.Contains(r.Err, "\n") {
 			n.T.Fatalf("restore of a bad object: status %d, %s", r.Status, r.Err)
@@ -192,8 +198,11 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.OK("volume", "import", "v", filepath.Join(base, "img"))
-	cmd := n.StartCommand("volume", "backup", "v", repo)
-	testkit.Until(t, "some of the backup is there", func() bool { return len(dataObjects(t, repo)) > 5 })
+	cmd := n.StartCommand("volume", "backup", "v", repo, "--bwlimit", "8M")
+	testkit.Until(t, "the backup has saved its progress", func() bool {
+		r := n.Cairn("backup", "ls", repo, "-o", "json")
+		return r.Status == 0 && slices.ContainsFunc(testkit.Decode[[]admin.Backup](t, r.Out), func(b admin.Backup) bool { return b.Written > 0 })
+	})
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -204,12 +213,14 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 	if len(cut) != 1 || cut[0].Complete {
 		t.Fatalf("after the kill: %+v", cut)
 	}
-	n.Fails("is incomplete", "volume", "backup", "rm", repo)
+	n.OK("volume", "backup", "rm", repo)
+	early := dataObjects(t, repo)
 	testkit.Tool(t, "qemu-io", "-f", "raw", n.OK("volume", "attach", "v"), "-c", "write -P 1 0 1M", "-c", "flush")
 	copy(img, bytes.Repeat([]byte{1}, 1<<20))
 	name := n.OK("volume", "backup", "v", repo)
-	if resumed := testkit.Decode[admin.Backup](t, n.OK("volume", "backup", "show", repo, "v@"+cut[0].ID, "-o", "json")); resumed.Written >= uint64(len(img)) {
-		t.Fatalf("everything was written again: %+v", resumed)
+	n.OK("volume", "backup", "rm", repo)
+	if !slices.ContainsFunc(dataObjects(t, repo), func(f string) bool { return slices.Contains(early, f) }) {
+		t.Fatal("everything was written again")
 	}
 	w := testkit.Decode[admin.Backup](t, n.OK("volume", "backup", "show", repo, "v", "-o", "json"))
 	if name != "v@"+w.ID || w.Base != cut[0].ID || w.Read != 1<<20 {

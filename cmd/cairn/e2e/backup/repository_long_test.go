@@ -31,8 +31,7 @@ import (
 type s3Gate struct {
 	direct    *minio.Client
 	slow      atomic.Bool
-	transfers atomic.Int64           // of data objects
-	lookups   atomic.Int64           // of data objects, one for each piece that a backup has read
+	transfers atomic.Int64           // bytes of packs
 	entries   atomic.Int64           // writes of the entries of running backups
 	refusal   atomic.Pointer[string] // the S3 error code for every write
 }
@@ -58,10 +57,11 @@ func startS3Gate(t *testing.T, objectLock bool) *s3Gate {
 			fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", *code)
 			return
 		}
-		if data := strings.Contains(r.URL.Path, "/data/"); data && r.Method == http.MethodHead {
-			g.lookups.Add(1)
-		} else if data {
-			if g.transfers.Add(1); g.slow.Load() {
+		if strings.Contains(r.URL.Path, "/data/") {
+			from, to := int64(1), r.ContentLength
+			_, _ = fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &from, &to) // an upload has none
+			g.transfers.Add(to + 1 - from)
+			for ; from <= to && g.slow.Load(); from += 1 << 20 {
 				<-turns.C
 			}
 		}
@@ -99,7 +99,7 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 	s := command.NewSession(l.MetaAddrs(), nil, 0)
 	defer func() { n.Must(s.Meta.Close()) }()
 
-	// survive returns the number of transfers that the task makes after the loss of its host.
+	// survive returns the MiB that the task transfers after the loss of its host.
 	survive := func(id uint64, saved func() bool, args ...string) int64 {
 		g.slow.Store(true)
 		cmd := n.StartCommand(args...)
@@ -110,14 +110,12 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 		n.Must(syscall.Kill(n.WorkerOf(at.Host), syscall.SIGSTOP))
 		g.slow.Store(false)
 		g.transfers.Store(0)
-		g.lookups.Store(0)
 		n.LoseHost(id, at.Host)
 		n.OK("task", "wait", fmt.Sprint(id))
-		return g.transfers.Load()
+		return g.transfers.Load() >> 20
 	}
-	survive(1, func() bool { return g.entries.Load() >= 2 }, "backup", "create", "db", "s3")
-	if again := g.lookups.Load(); again == 0 || again >= pieces {
-		t.Errorf("after the loss of its host the backup has read %d of %d pieces", again, pieces)
+	if again := survive(1, func() bool { return g.entries.Load() >= 2 }, "backup", "create", "db", "s3"); again == 0 || again >= pieces {
+		t.Errorf("after the loss of its host the backup has written %d of %d MiB", again, pieces)
 	}
 	if b := testkit.Decode[admin.Backup](t, n.OK("backup", "show", "s3", "db", "-o", "json")); b.Read != pieces<<20 || len(snapshotsOf(n, "db")) != 1 {
 		t.Errorf("the backup is %+v, and the snapshots are %v", b, snapshotsOf(n, "db"))
@@ -131,8 +129,8 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 		}
 		return cursor.Offset > 0
 	}, "backup", "restore", "s3", "db", "again")
-	if most := pieces - int64(cursor.Offset>>20) + 3; again == 0 || again > most { // and the lists of three chunks
-		t.Errorf("after a cursor at %d MiB the restore has fetched %d objects, want at most %d", cursor.Offset>>20, again, most)
+	if most := pieces - int64(cursor.Offset>>20); again == 0 || again > most {
+		t.Errorf("after a cursor at %d MiB the restore has fetched %d MiB, want at most %d", cursor.Offset>>20, again, most)
 	}
 	if n.InSync("again"); !bytes.Equal(n.Image("again"), want) || n.Volumes() != "[again db]" {
 		t.Errorf("the restored volume differs, or the volumes are %s", n.Volumes())

@@ -20,10 +20,8 @@ func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1")
 	nas, image, data := n.Beside("nas"), n.Beside("image"), make([]byte, 2<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
-	dir, err := backup.OpenDir(nas, true)
-	n.Must(err)
-	_, err = backup.Init(t.Context(), dir, backup.InitOptions{Format: 3})
-	n.Must(errors.Join(err, os.WriteFile(image, data, 0o600)))
+	initFormat3(n, nas)
+	n.Must(os.WriteFile(image, data, 0o600))
 	n.OK("volume", "import", "db", image)
 	n.OK("repo", "add", "nas", nas, "--hosts", "all", "--no-encrypt")
 	loose := backUp(n, "db", "nas")
@@ -56,4 +54,11 @@ func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 			t.Errorf("%s holds other data", name)
 		}
 	}
+}
+
+func initFormat3(n *testkit.Cluster, path string) {
+	dir, err := backup.OpenDir(path, true)
+	n.Must(err)
+	_, err = backup.Init(n.T.Context(), dir, backup.InitOptions{Format: 3})
+	n.Must(err)
 }

@@ -53,7 +53,7 @@ func TestLongTransfersSurviveHostRestart(t *testing.T) {
 		}
 	}
 	through(filling("v.part"), "volume", "import", "v", filepath.Join(base, "img"))
-	through(func() bool { return len(dataObjects(t, repo)) > 5 }, "volume", "backup", "v", repo)
+	through(func() bool { return len(dataObjects(t, repo)) > 0 }, "volume", "backup", "v", repo)
 	through(filling("r.part"), "volume", "restore", repo, "v", "r")
 	for _, v := range []string{"v", "r"} {
 		if !bytes.Equal(n.Image(v), img) {

@@ -124,7 +124,7 @@ func (g *groupBackup) begin(ctx context.Context, of []backupSource, deferred boo
 		if o.v, err = g.Meta.Volume(ctx, byID(o.v.Id)); err != nil {
 			return err
 		}
-		x, _, err := g.indexFor(o, g.part(i))
+		x, _, err := g.indexFor(o, g.part(i).in(g.repo))
 		if err != nil {
 			return err
 		}
@@ -156,6 +156,7 @@ func (g *groupBackup) abandon(ctx context.Context, of []backupSource, cause erro
 	for _, o := range of {
 		dropFailed(ctx, g.repo, o.v.Name, id, cause)
 	}
+	_, _ = g.keepBases(ctx, g.repo, g.Volumes[:g.at.Copied], id) // or else the next backup deletes the older bases
 	return cause
 }
 
@@ -172,11 +173,11 @@ func dropFailed(ctx context.Context, repo *backup.Repo, volume, id string, cause
 // its entry. Then it stays until dropSuperseded.
 func holdsPacks(x *backup.Index) bool { return x.Version > backup.Version && x.Stored > 0 }
 
-// dropSuperseded drops the entries that commands have kept for the sake of the complete backup x.
+// dropSuperseded drops the entries of failed backups, whose data the complete backup x has reused.
 func (o *backupSource) dropSuperseded(ctx context.Context, repo *backup.Repo, x *backup.Index) (err error) {
 	o.Running = slices.DeleteFunc(o.Running, func(e *backup.Index) bool {
-		kept := e.Task == 0 && holdsPacks(e) && e.VolumeID == x.VolumeID && e.ClusterUUID == x.ClusterUUID && e.CutUnixNs < x.CutUnixNs &&
-			(snapshotOf(o.v, e) == nil || x.Task == 0 && x.VM != "" && e.VM == x.VM)
+		kept := holdsPacks(e) && e.VolumeID == x.VolumeID && e.ClusterUUID == x.ClusterUUID && e.CutUnixNs < x.CutUnixNs &&
+			(snapshotOf(o.v, e) == nil || x.Task == 0 && e.Task == 0 && x.VM != "" && e.VM == x.VM)
 		if kept && err == nil {
 			err = repo.Drop(ctx, e)
 		}

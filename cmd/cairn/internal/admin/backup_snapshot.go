@@ -36,6 +36,12 @@ type SnapshotBackup struct {
 	begun bool // this command has written its entry
 }
 
+// in returns r for a repository. In format 4 a full backup shares nothing, which its entry must record.
+func (r SnapshotBackup) in(repo *backup.Repo) SnapshotBackup {
+	r.Rewrite = r.Rewrite || r.Full && repo.Format() > thirdReleaseFormat
+	return r
+}
+
 // CopySnapshot backs up a snapshot, incrementally from the newest backup in the repository whose
 // snapshot is intact. If it is repeated, it resumes, or returns the complete backup. It deletes
 // no snapshot.
@@ -60,6 +66,7 @@ const baseTries = 3
 
 // copyFromAnyBase starts over if the base's snapshot is deleted. A command must hold the volume's lock.
 func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (*backup.Index, error) {
+	r = r.in(repo)
 	for try := 1; ; try++ {
 		v, err := s.Meta.Volume(ctx, byID(r.Volume))
 		if err != nil {

@@ -38,23 +38,10 @@ func (d *drill) recordVerdict(ctx context.Context, why string) error {
 	c, wrong := newCatalog(d.repo, d.heartbeat), map[string]bool{}
 	for _, x := range c.complete(ctx, part.Volume) {
 		if wrong[x.ID] = x.ID == part.ID || wrong[x.Base]; wrong[x.ID] {
-			if err := markWrong(ctx, d.repo, x.Name(), why); err != nil {
+			if err := d.repo.MarkDamaged(ctx, x, why); err != nil {
 				return err
 			}
 		}
 	}
 	return c.err
-}
-
-// markWrong records damage that checksums do not show, unless the backup has been deleted. A mark
-// needs the whole index, not a summary.
-func markWrong(ctx context.Context, repo *backup.Repo, name, why string) error {
-	x, err := repo.Find(ctx, name)
-	if err == nil {
-		return repo.MarkDamaged(ctx, x, why)
-	}
-	if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
-		return nil
-	}
-	return err
 }

@@ -164,7 +164,7 @@ export function PolicyPage({ name }: { name: string }): JSX.Element {
     <>
       <Heading title={name} parent={["/policies", "Policies"]} badges={[<State key="state" is={p.state} />, <Age key="age" of={k} />]}>
         <Action {...verb("run", "Run now", "The policy takes its snapshots and backups at once.")} icon={Play} />
-        <Action {...verb("drill", "Test a restore", "The newest backups are restored to temporary volumes, verified and removed.")} icon={ShieldCheck} disabled={p.repository ? undefined : "The policy makes no backups"} />
+        <Action {...verb("drill", "Test a restore", "The newest backups are read and compared with their snapshots.")} icon={ShieldCheck} disabled={p.repository ? undefined : "The policy makes no backups"} />
         <Action {...(p.paused ? verb("resume", "Resume", "The schedule applies again.") : verb("pause", "Pause", "No snapshots or backups are made, and none expire."))} icon={p.paused ? Play : Pause} />
         <Action may="setPolicy" icon={Pencil} button="Edit" title={`Edit ${name}`} text="A shorter retention takes effect after a day." fields={fields} path={() => to("policies", name)} body={(v) => requestFor(v, fields, p)} />
         <Action
