@@ -124,7 +124,7 @@ func TestEncryptedRepoHidesContentAndNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		showsAll(t, r, shows)
-		if freed, err := r.Remove(ctx, []string{xs[0].Name(), markVolume + "@3"}); err != nil || freed != 2 { // a piece and a list
+		if freed, err := r.Remove(ctx, []string{xs[0].Name(), markVolume + "@3"}); err != nil || freed != 0 { // the second backup needs the pack of the first
 			t.Fatalf("%d objects removed, %v", freed, err)
 		}
 		showsAll(t, r, shows[1:])

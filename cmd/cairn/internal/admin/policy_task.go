@@ -193,7 +193,7 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 		case c.damage(w.ctx, x) != "":
 			damaged = append(damaged, point)
 		case point.Bad && !point.Damaged: // it was under way during the drill, or an earlier release has run that
-			if err := markWrong(w.ctx, w.repo, x.Name(), "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {
+			if err := w.repo.MarkDamaged(w.ctx, x, "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {
 				w.Say("warning: backup %s is wrong, and that cannot be recorded in the repository: %v", x.Name(), err)
 			}
 		}

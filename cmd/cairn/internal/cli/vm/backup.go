@@ -118,6 +118,7 @@ func backupRemove(arg *command.RepoArg) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, breakLockUsage)
+	cmd.Flags().BoolVar(&o.Force, "force", false, "also delete backups that a policy keeps, except its newest good one; needs the admin role")
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) {
 		return map[string][]string{"removed": args[1:]}, nil
 	})

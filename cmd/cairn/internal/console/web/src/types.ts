@@ -1,6 +1,7 @@
 // Made of the API's types by `go test ./cmd/cairn/internal/api -update`.
 
 export interface AddedRepository {
+  bytesPerSecond?: number;
   created: string;
   credentialsKey?: string;
   encrypted: boolean;
@@ -146,6 +147,16 @@ export interface Counts {
   healthy: number;
   logicalBytes: number;
   unavailable: number;
+}
+
+export interface DamagedBackups {
+  count: number;
+  kind: string;
+  name: string;
+  newest: string;
+  replaced: boolean;
+  repository: string;
+  why: string;
 }
 
 export interface DeletedVM {
@@ -667,8 +678,10 @@ export interface Policy {
   subjects: Subject[];
   tags?: Record<string, string>;
   tenant?: string;
+  verifyEverySeconds?: number;
   vms?: string[];
   volumes?: string[];
+  without?: string[];
 }
 
 export interface Pool {
@@ -745,6 +758,7 @@ export interface ProtectedVolume {
 }
 
 export interface Protection {
+  damagedBackups?: DamagedBackups[];
   pausedByRestore: boolean;
   policies: Policy[];
   unprotected: string[];
@@ -873,6 +887,7 @@ export interface Report {
 }
 
 export interface Repository {
+  bytesPerSecond?: number;
   created: string;
   credentialsKey?: string;
   encrypted: boolean;
@@ -885,6 +900,12 @@ export interface Repository {
   swept?: string;
   tenant?: string;
   url: string;
+}
+
+export interface RestoredInPlace {
+  backup: string;
+  snapshot: string;
+  undo: string;
 }
 
 export interface Resumed {
@@ -1022,6 +1043,7 @@ export interface StoreDisk {
 export interface Subject {
   backup?: PointAge;
   backupOverdue: boolean;
+  damage?: string;
   drillBlocked?: string;
   drillOverdue: boolean;
   drillTask?: number;
@@ -1029,6 +1051,7 @@ export interface Subject {
   lastDrill?: Outcome;
   lastPassed?: string;
   lastRun?: Outcome;
+  lastVerification?: Outcome;
   missedRuns: number;
   name: string;
   needsFullBackup: boolean;
