@@ -46,7 +46,7 @@ func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func
 	})
 }
 
-// ConvertOrInit is Convert, but an empty bucket gets the format that newFormat returns.
+// ConvertOrInit is Convert, but an empty bucket gets the format that newFormat returns, unless it is nil.
 func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat func() int) (*Conversion, error) {
 	now, err := findRecord(ctx, b)
 	if was, _ := orHidden(ctx, b, now, err); was != nil && was.hidden != nil {
@@ -72,11 +72,11 @@ func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat f
 	if nerr == nil {
 		k, nerr = next.open(b.String(), passphrase)
 	}
-	var format int
-	if now == nil {
-		format = min(newFormat(), CurrentFormat)
-	} else {
+	format := CurrentFormat
+	if now != nil {
 		format = now.Version // an older repository keeps its generation
+	} else if newFormat != nil {
+		format = min(newFormat(), format)
 	}
 	if nerr == nil && now != nil && next.Version != max(format, encryptedVersion) {
 		nerr = status.NotFound // it was upgraded after an interrupted conversion

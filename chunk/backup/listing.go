@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"regexp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -21,6 +22,18 @@ type Damaged struct {
 
 // Name returns VOLUME@ID.
 func (d Damaged) Name() string { return ids.SnapshotName(d.Volume, d.ID) }
+
+// idTime matches the time in an ID, which may begin with the name of a policy.
+var idTime = regexp.MustCompile(`^(.*)([0-9]{8}-[0-9]{6})`)
+
+// MayBeNewer reports whether d may be newer than the backup with an ID. Its own ID is the only time that it still has.
+func (d Damaged) MayBeNewer(id string) bool {
+	own, other := idTime.FindStringSubmatch(d.ID), idTime.FindStringSubmatch(id)
+	if own == nil || other == nil || own[1] == other[1] {
+		return d.ID > id
+	}
+	return own[2] >= other[2]
+}
 
 // scan reads the indexes that count, for one volume or all, if wanted accepts their files. The intact
 // ones are sorted by ByCut. Backup IDs cannot order them, because they come from the clocks of
@@ -283,7 +296,7 @@ func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 		return r.Find(ctx, x.Name())
 	}
 	for _, d := range damaged {
-		if d.ID > x.ID { // the ID is the only time that a damaged backup still has
+		if d.MayBeNewer(x.ID) {
 			return nil, status.Errorf(status.Corrupt, "%w; to use the newest intact backup instead, name it: %s", d.Err, x.Name())
 		}
 	}

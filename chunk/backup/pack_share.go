@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -136,7 +138,26 @@ func (b *backupRun) checkPacksExist(ctx context.Context, packs map[string]packUs
 	for _, name := range missing {
 		err = cmp.Or(err, b.found.addMissing(packPath(name)))
 	}
+	if d, ok := b.r.raw().(*Dir); ok && err == nil {
+		return b.checkSizes(ctx, d, packs)
+	}
 	return err
+}
+
+// checkSizes finds truncated packs, which a file system can leave, unlike S3.
+func (b *backupRun) checkSizes(ctx context.Context, d *Dir, packs map[string]packUse) error {
+	g := b.r.newGroup(ctx)
+	for name, p := range packs {
+		g.Start(func(context.Context) error {
+			st, err := os.Stat(filepath.Join(d.path, packPath(name)))
+			if b.alive(); err == nil && st.Size() < int64(p.size) {
+				err = status.Errorf(status.Corrupt, "%s/%s is damaged: it has only %d of %d bytes", d, packPath(name), st.Size(), p.size)
+				b.found.addAt(packPath(name), 0, true, err)
+			}
+			return fileError(err, Unreachable)
+		})
+	}
+	return g.Wait()
 }
 
 // stillHolds reports whether sweeps still respect a file, and it names the packs.

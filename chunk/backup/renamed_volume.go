@@ -23,7 +23,7 @@ func (r *Repo) Adopt(ctx context.Context, x *Index, name string) error {
 		return err
 	}
 	if old.packed() && old.hasProgress() { // loose objects are found by their content
-		if err := r.newBackupRun(x, nil, nil, nil, nil).takeOver(ctx, old.file(stateRunning), &old); err != nil && status.Of(err) != status.Corrupt {
+		if err := r.newBackupRun(x, nil, nil, nil, func(int64) {}).takeOver(ctx, old.file(stateRunning), &old); err != nil && status.Of(err) != status.Corrupt {
 			return err
 		}
 		if err := r.putIndex(ctx, stateRunning, x); err != nil {

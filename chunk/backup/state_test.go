@@ -216,3 +216,20 @@ func TestRestOfADamagedBackupStaysLocked(t *testing.T) {
 	}
 	mustBeDamaged(t, r, "db@1", "db@2")
 }
+
+func TestBackupNoticesATruncatedPack(t *testing.T) {
+	r, d := repoInTempDir(t), twoPieces()
+	x := backUp(t, r, d, "1", nil)
+	ok(t, r.b.Put(t.Context(), x.list(0).path(), []byte("short")))
+	mustHold(t, r, backUp(t, r, d, "2", x), d.data)
+	mustBeDamaged(t, r, "db@1")
+}
+
+func TestNewestBackupWithADamagedIndexIsNotSkippedForAPolicys(t *testing.T) {
+	r := repoInTempDir(t)
+	backUpText(t, r, "prod-20260101-000000-1", "older")
+	ok(t, r.b.Put(t.Context(), backUpText(t, r, "20260102-000000-000", "newer").file(stateComplete).path(), nil))
+	if x, err := r.Find(t.Context(), "db"); status.Of(err) != status.Corrupt {
+		t.Errorf("found %v, %v", x, err)
+	}
+}

@@ -33,7 +33,7 @@ func TestBackupIncrementalAndRestore(t *testing.T) {
 		if why != "" {
 			t.Fatal(why)
 		}
-		if i == 1 && size != 1<<20 { // one backup piece
+		if i == 1 && size != 64<<10 { // one backup piece
 			t.Errorf("after 4 KiB were written, a backup has %v new bytes", size)
 		}
 		archives = append(archives, archive)

@@ -232,3 +232,23 @@ func TestLongFullRepositoryRecovers(t *testing.T) {
 		t.Errorf("the repository was not full twice:\n%s", tasks)
 	}
 }
+
+func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {
+	n := withNAS(t)
+	protectPaused(n, "--volume", "db")
+	n.Must(os.Rename(n.Beside("repo/volumes/db"), n.Beside("away")))
+	n.OK("repo", "sweep", "nas")
+	if s := subjectOfP(n); !strings.Contains(s.Damage, "is missing") {
+		t.Errorf("%+v", s)
+	}
+	n.Must(os.Rename(n.Beside("away"), n.Beside("repo/volumes/db")))
+	n.OK("backup", "verify", "nas")
+}
+
+func TestForceKeepsTheLastGoodBackup(t *testing.T) {
+	n := withNAS(t)
+	protectPaused(n, "--volume", "db")
+	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
+	n.Must(os.Truncate(n.Beside("repo/volumes/db/"+all[len(all)-1].ID), 0))
+	n.Refuses("no good backup would be left", "backup", "rm", "nas", all[len(all)-2].Name(), "--force")
+}

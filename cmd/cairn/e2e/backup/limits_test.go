@@ -110,6 +110,11 @@ func TestLongVMBackupWithoutAScratchDisk(t *testing.T) {
 	}
 	for name, repo := range map[string]string{"by-task": "nas", "by-command": n.Beside("path")} {
 		n.OK("vm", "backup", "create", "web", repo, "--without", "tmp")
+		if scratch := n.Image("tmp"); repo == "nas" {
+			if n.OK("vm", "restore", repo, "web", "--into", "web"); !bytes.Equal(n.Image("tmp"), scratch) {
+				t.Error("a restore in place has changed the scratch disk")
+			}
+		}
 		check(repo, name)
 	}
 	if left := snapshotsOf(n, "tmp"); len(left) > 0 {

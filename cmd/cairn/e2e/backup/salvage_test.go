@@ -18,7 +18,7 @@ import (
 func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1")
-	nas, image, data := n.Beside("nas"), n.Beside("image"), make([]byte, 2<<20)
+	nas, image, data := n.Beside("nas"), n.Beside("source"), make([]byte, 2<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	initFormat3(n, nas)
 	n.Must(os.WriteFile(image, data, 0o600))

@@ -22,8 +22,8 @@ func TestTaskProgressCoversAllVolumes(t *testing.T) {
 	for _, x := range testkit.Decode[[]admin.TaskView](t, n.OK("task", "ls", "-o", "json")) {
 		totals[x.Kind] = x.TotalBytes
 	}
-	for _, kind := range []string{"vm-backup", "vm-restore", "backup"} {
-		if totals[kind] != 2<<20 {
+	for kind, piece := range map[string]uint64{"vm-backup": 1 << 20, "vm-restore": 64 << 10, "backup": 1 << 20} {
+		if totals[kind] != 2*piece {
 			t.Errorf("%s shows %d bytes, want one piece of each volume", kind, totals[kind])
 		}
 	}

@@ -102,9 +102,9 @@ func (f fixtureCluster) finishUpgrade() {
 		}
 		f.ok("upgrade", "finish")
 	}
-	hasFormat("early", 3)
+	hasFormat("early", 4)
 	f.ok("backup", "create", "plain", f.path("late"))
-	hasFormat("late", 3)
+	hasFormat("late", 4)
 	f.checkContents()
 }
 

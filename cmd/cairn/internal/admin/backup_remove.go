@@ -1,4 +1,4 @@
-// This file deletes backups and frees their space.
+// This file deletes backups.
 
 package admin
 
@@ -8,15 +8,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -160,6 +156,19 @@ func (e expiry) check(x *backup.Index, limited bool) error {
 	return status.Errorf(status.Held, "nothing was deleted: backup %s is a recovery point of policy %s; %s", x.Name(), x.Policy, advice)
 }
 
+// checkNotLastGood asks the repository, because the cluster may not yet know that the newer points are damaged.
+// For a VM, its manifest decides.
+func (e expiry) checkNotLastGood(x *backup.Index, l backup.Listing) error {
+	stays := func(y *backup.Index) bool {
+		return y.CutUnixNs > x.CutUnixNs && y.Damage == "" && !slices.Contains(e.Names, y.Name())
+	}
+	withManifest := x.VM != "" && len(x.Parts) == 0 && slices.Contains(e.Names, ids.SnapshotName(manifestName(x.VM), x.ID))
+	if !slices.Contains(e.Kept, pointOf(x)) || x.Damage != "" || withManifest || slices.ContainsFunc(slices.Concat(l.Complete, l.Documents), stays) {
+		return nil
+	}
+	return status.Errorf(status.Held, "nothing was deleted: no good backup would be left after %s; run `cairn protect run %s` first", x.Name(), x.Policy)
+}
+
 // expireBackups removes the indexes of backups, and returns what identifies their snapshots. It
 // removes none unless all exist.
 func expireBackups(ctx context.Context, c *repoCall) (any, error) {
@@ -172,6 +181,7 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	var found []*backup.Index
+	var last error // reported only if nothing else is wrong
 	for _, name := range names {
 		volume, id := ids.ParseName(name)
 		l, err := c.list(ctx, volume)
@@ -184,10 +194,14 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 			if err := e.check(x, c.limited); err != nil {
 				return nil, err
 			}
+			last = cmp.Or(last, e.checkNotLastGood(x, l))
 			found = append(found, &backup.Index{Volume: x.Volume, VolumeID: x.VolumeID, Snapshot: x.Snapshot, CutUnixNs: x.CutUnixNs})
 		case !slices.ContainsFunc(l.Damaged, func(d backup.Damaged) bool { return d.ID == id }):
 			return nil, fmt.Errorf("nothing was deleted: %w", errNoBackup(c.name, name))
 		}
+	}
+	if last != nil {
+		return nil, last
 	}
 	for i, name := range names {
 		if err := c.repo.Expire(ctx, name); err != nil && status.Of(err) != status.NotFound {
@@ -195,199 +209,4 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		}
 	}
 	return found, nil
-}
-
-// Swept is the JSON form of the result of a sweep.
-type Swept struct {
-	Freed  int `json:"freedObjects"`
-	Locked int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
-}
-
-// SweepRepository holds the options of a sweep.
-type SweepRepository struct {
-	BreakLock bool `json:"-"`
-	// Abandon first ends what killed sweeps, and the restores of other clusters, have left.
-	Abandon bool `json:"abandon,omitempty"`
-}
-
-// Sweep deletes the objects that no backup needs: in a task if the repository is registered, and
-// otherwise in this process.
-func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err error) {
-	if r.Repo == nil {
-		t := state.SweepTask(r.Name)
-		err = r.Repositories().Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Arguments: o, Summary: t.Summary, Scope: t.Scope}, &done)
-		return done, err
-	}
-	if _, err := r.Tasks().Here(notRegistered); err != nil {
-		return done, err
-	}
-	err = WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) (err error) {
-		if o.Abandon {
-			if err := abandon(ctx, r.Repo, "", r.Say); err != nil {
-				return err
-			}
-		}
-		done.Freed, err = r.Repo.Remove(ctx, nil)
-		return err
-	})
-	if err == nil {
-		r.Say("%s removed", units.Count(done.Freed, "object"))
-	}
-	return done, err
-}
-
-// abandon keeps the pins of the given cluster, which knows when its own tasks have ended.
-func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(string, ...any)) error {
-	done, err := repo.Abandon(ctx, cluster)
-	if err == nil {
-		say("%s and %s abandoned", units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
-	}
-	return err
-}
-
-// A sweep waits this long for incomplete backups to take note of it: first until it drops those that
-// are not being worked on, and then until it gives up its place among the host's tasks.
-const (
-	sweepDropsAfter = 20 * time.Second
-	sweepPatience   = time.Minute
-)
-
-func runSweep(ctx context.Context, run *TaskRun) (any, error) {
-	s, name := run.Backups(), run.Task().Scope.GetRepository()
-	var o SweepRepository
-	if err := run.Arguments(&o); err != nil {
-		return nil, err
-	}
-	repo, err := run.Repositories().Open(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	if o.Abandon && run.Step() == "" { // a later attempt would also end what has begun since the command
-		cluster, err := s.clusterUUID(ctx)
-		if err == nil {
-			err = abandon(ctx, repo, cluster, s.Say)
-		}
-		if err == nil {
-			err = run.Commit(ctx, "sweep", 0)
-		}
-		if err != nil {
-			return nil, s.outsideCause(err)
-		}
-	}
-	steps, committed := 0, time.Now()
-	var mu sync.Mutex // guards them during parallel listings
-	alive := func() {
-		mu.Lock()
-		defer mu.Unlock()
-		if steps++; time.Since(committed) >= CommitInterval {
-			_ = run.Commit(ctx, "sweep", steps) // only to show progress; the next report finds out if the attempt is over
-			committed = time.Now()
-		}
-	}
-	if err := s.renewNewestLocks(ctx, repo, alive); err != nil {
-		return nil, s.outsideCause(err)
-	}
-	var since time.Time // of the current wait
-	stepsThen := -1
-	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive, Waiting: func(running []*backup.Index) error {
-		if steps != stepsThen {
-			since, stepsThen = time.Now(), steps
-		}
-		switch waited := time.Since(since); {
-		case waited > sweepPatience:
-			return Postpone(status.Errorf(status.Held, "backup %s is incomplete: wait for it, or delete it with `cairn backup rm %s %[1]s`", running[0].Name(), name))
-		case waited > sweepDropsAfter:
-			return s.dropStalled(ctx, repo, running)
-		}
-		return nil
-	}})
-	if err != nil {
-		return nil, s.outsideCause(err)
-	}
-	s.Say("%s removed", units.Count(swept.Freed, "object"))
-	if swept.Locked > 0 {
-		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
-	}
-	for _, pinned := range swept.Pinned {
-		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, name)
-	}
-	return Swept{swept.Freed, swept.Locked}, nil
-}
-
-// dropStalled drops the incomplete backups of this cluster's attempts that have ended. Their tasks may
-// be waiting for the very space that the sweep frees. The next attempts reuse the objects.
-func (s BackupService) dropStalled(ctx context.Context, repo *backup.Repo, running []*backup.Index) error {
-	cluster, err := s.clusterUUID(ctx)
-	if err != nil {
-		return err
-	}
-	for _, x := range running {
-		if x.Task == 0 || x.ClusterUUID != cluster {
-			continue
-		}
-		t, err := s.Tasks().Get(ctx, x.Task)
-		if err == nil && (t.State != pb.TaskState_TASK_STATE_RUNNING || uint64(t.Attempt) > x.Attempt) {
-			err = repo.Drop(ctx, x)
-		}
-		if err != nil && status.Of(err) != status.NotFound {
-			return err
-		}
-	}
-	return nil
-}
-
-// renewNewestLocks keeps the newest backup of each of this cluster's volumes and VMs locked, also if
-// no further backup succeeds.
-func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, alive func()) error {
-	if !repo.Immutable() {
-		return nil
-	}
-	cluster, err := s.clusterUUID(ctx)
-	if err != nil {
-		return err
-	}
-	l, err := repo.Summaries(ctx, "", alive)
-	if err != nil {
-		return err
-	}
-	newest := map[string]*backup.Index{}
-	for _, x := range slices.Concat(l.Complete, l.Documents) { // oldest first
-		if x.ClusterUUID == cluster {
-			newest[x.Volume] = x
-		}
-	}
-	for _, x := range newest {
-		if exists, err := s.sourceExists(ctx, x); err != nil {
-			return err
-		} else if !exists {
-			continue
-		}
-		whole, err := repo.Find(ctx, x.Name())
-		if err == nil {
-			_, err = repo.RenewLockWithProgress(ctx, whole, func(int64) { alive() })
-		}
-		if k := status.Of(err); k == status.Corrupt || k == status.NotFound { // the others must not lapse because of it
-			s.Say("warning: the lock of backup %s was not renewed: %v", x.Name(), err)
-		} else if err != nil {
-			return err
-		}
-		alive()
-	}
-	return nil
-}
-
-// sourceExists reports whether what x is a backup of may still exist under that name. The last
-// backup of anything else must become deletable one day.
-func (s BackupService) sourceExists(ctx context.Context, x *backup.Index) (_ bool, err error) {
-	switch kind, name := x.Document(); kind {
-	case backup.DocumentMeta:
-	case backup.DocumentVM:
-		_, err = s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: name}})
-	default:
-		_, err = s.Meta.Volume(ctx, x.Volume)
-	}
-	if status.Of(err) == status.NotFound {
-		return false, nil
-	}
-	return true, err
 }

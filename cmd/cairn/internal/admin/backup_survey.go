@@ -199,8 +199,8 @@ func (c *catalog) survey(ctx context.Context, name, cluster string) (*pb.Surveye
 			d.Tenant = valueOr(x.Settings, backup.VolumeSettings{}).Tenant
 		}
 	}
-	for _, lost := range c.listed[name].Damaged { // the ID is the only time that it still has
-		replaced := slices.ContainsFunc(s.Good, func(id string) bool { return id > lost.ID })
+	for _, lost := range c.listed[name].Damaged {
+		replaced := slices.ContainsFunc(s.Good, func(id string) bool { return !lost.MayBeNewer(id) })
 		if s.Damaged = append(s.Damaged, lost.ID); d.Id == "" || !replaced {
 			d.Id, d.Why, d.Replaced = lost.ID, lost.Err.Error(), replaced
 		}

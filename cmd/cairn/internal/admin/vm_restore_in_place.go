@@ -113,6 +113,7 @@ func matchDisks(original, vm *pb.VM) map[string]string {
 func planInto(from *vmRestore, vm *pb.VM, volumes map[string]*pb.Volume) (inPlacePlan, error) {
 	p, names, first := inPlacePlan{vm: proto.CloneOf(from.original)}, matchDisks(from.original, vm), volumes[vm.Volume]
 	left := maps.Clone(names)
+	from.disks = slices.DeleteFunc(from.disks, manifestDisk.leftOut)
 	for _, d := range from.disks {
 		part := inPlacePart{backup: d.Backup, into: volumes[names[d.Name]]}
 		if delete(left, d.Name); part.into == nil {

@@ -40,6 +40,7 @@ type restoreVMFrom struct {
 	Replicas uint32 `json:"replicas,omitempty" doc:"of each volume; default: as many as the original had"`
 	Key      string `json:"encryptedWith,omitempty" doc:"encrypt the volumes; the name of the key that wraps their keys. Default: the originals' keys"`
 	Plain    bool   `json:"unencrypted,omitempty" doc:"do not encrypt the volumes, although the originals were"`
+	Salvage  bool   `json:"salvage,omitempty" doc:"write zeros for what is missing or damaged; the request then fails, but the VM stays"`
 }
 
 var vmBackupOps = []op{
@@ -79,6 +80,7 @@ var vmBackupOps = []op{
 func (in restoreVMFrom) command() []string {
 	line := appendIf([]string{"vm", "restore", in.Name, in.Backup}, in.New != "", in.New)
 	line = appendIf(in.vmCopy.flags(in.reinstatement.flags(line...)...), in.Replicas != 0, "--replicas", fmt.Sprint(in.Replicas))
+	line = appendIf(line, in.Salvage, "--salvage")
 	return appendIf(appendIf(appendIf(line, in.Key != "", "--encrypt="+in.Key), in.Plain, "--no-encrypt"), in.AsOf != "", "--as-of", in.AsOf)
 }
 
@@ -88,7 +90,7 @@ func restoreVM(ctx context.Context, s *admin.Session, in restoreVMFrom) (*admin.
 		return nil, err
 	}
 	r := admin.RestoreVM{Hostname: in.Hostname, NoNICs: in.NoNICs, NewAddresses: in.NewAddresses, Without: in.Without,
-		RestoreBackup: admin.RestoreBackup{Backup: in.Backup, Name: in.New, Replicas: in.Replicas, Tenant: in.Tenant, Key: in.Key, Unencrypted: in.Plain}}
+		RestoreBackup: admin.RestoreBackup{Backup: in.Backup, Name: in.New, Replicas: in.Replicas, Tenant: in.Tenant, Key: in.Key, Unencrypted: in.Plain, Salvage: in.Salvage}}
 	if r.NICs, err = admin.ParseNICs(in.NICs); err != nil {
 		return nil, err
 	}

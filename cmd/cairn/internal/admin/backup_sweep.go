@@ -1,0 +1,261 @@
+// This file frees the space of deleted backups, and renews the locks of the newest ones.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/chunk/copier"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Swept is the JSON form of the result of a sweep.
+type Swept struct {
+	Freed  int `json:"freedObjects"`
+	Locked int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
+}
+
+// SweepRepository holds the options of a sweep.
+type SweepRepository struct {
+	BreakLock bool `json:"-"`
+	// Abandon first ends what killed sweeps, and the restores of other clusters, have left.
+	Abandon bool `json:"abandon,omitempty"`
+}
+
+// Sweep deletes the objects that no backup needs: in a task if the repository is registered, and
+// otherwise in this process.
+func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err error) {
+	if r.Repo == nil {
+		t := state.SweepTask(r.Name)
+		err = r.Repositories().Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Arguments: o, Summary: t.Summary, Scope: t.Scope}, &done)
+		return done, err
+	}
+	if _, err := r.Tasks().Here(notRegistered); err != nil {
+		return done, err
+	}
+	err = WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) (err error) {
+		if o.Abandon {
+			if err := abandon(ctx, r.Repo, "", r.Say); err != nil {
+				return err
+			}
+		}
+		done.Freed, err = r.Repo.Remove(ctx, nil)
+		return err
+	})
+	if err == nil {
+		r.Say("%s removed", units.Count(done.Freed, "object"))
+	}
+	return done, err
+}
+
+// abandon keeps the pins of the given cluster, which knows when its own tasks have ended.
+func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(string, ...any)) error {
+	done, err := repo.Abandon(ctx, cluster)
+	if err == nil {
+		say("%s and %s abandoned", units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
+	}
+	return err
+}
+
+// A sweep waits this long for incomplete backups to take note of it: first until it drops those that
+// are not being worked on, and then until it gives up its place among the host's tasks.
+const (
+	sweepDropsAfter = 20 * time.Second
+	sweepPatience   = time.Minute
+)
+
+func runSweep(ctx context.Context, run *TaskRun) (any, error) {
+	s, name := run.Backups(), run.Task().Scope.GetRepository()
+	var o SweepRepository
+	if err := run.Arguments(&o); err != nil {
+		return nil, err
+	}
+	repo, err := run.Repositories().Open(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if o.Abandon && run.Step() == "" { // a later attempt would also end what has begun since the command
+		cluster, err := s.clusterUUID(ctx)
+		if err == nil {
+			err = abandon(ctx, repo, cluster, s.Say)
+		}
+		if err == nil {
+			err = run.Commit(ctx, "sweep", 0)
+		}
+		if err != nil {
+			return nil, s.outsideCause(err)
+		}
+	}
+	steps, committed := 0, time.Now()
+	var mu sync.Mutex // guards them during parallel listings
+	alive := func() {
+		mu.Lock()
+		defer mu.Unlock()
+		if steps++; time.Since(committed) >= CommitInterval {
+			_ = run.Commit(ctx, "sweep", steps) // only to show progress; the next report finds out if the attempt is over
+			committed = time.Now()
+		}
+	}
+	if err := s.renewNewestLocks(ctx, repo, alive); err != nil {
+		return nil, s.outsideCause(err)
+	}
+	if missing, err := run.vanishedPoints(ctx, repo); err != nil {
+		return nil, s.outsideCause(err)
+	} else if len(missing) > 0 {
+		s.Say("warning: nothing was removed, because the repository lacks the index of %s: check that it is complete; the next sweep deletes that data", units.Some(missing))
+		return Swept{}, s.outsideCause(run.survey(ctx, repo, surveyRequest{Names: missing}))
+	}
+	var since time.Time // of the current wait
+	stepsThen := -1
+	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive, Waiting: func(running []*backup.Index) error {
+		if steps != stepsThen {
+			since, stepsThen = time.Now(), steps
+		}
+		switch waited := time.Since(since); {
+		case waited > sweepPatience:
+			return Postpone(status.Errorf(status.Held, "backup %s is incomplete: wait for it, or delete it with `cairn backup rm %s %[1]s`", running[0].Name(), name))
+		case waited > sweepDropsAfter:
+			return s.dropStalled(ctx, repo, running)
+		}
+		return nil
+	}})
+	if err != nil {
+		return nil, s.outsideCause(err)
+	}
+	s.Say("%s removed", units.Count(swept.Freed, "object"))
+	if swept.Locked > 0 {
+		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
+	}
+	for _, pinned := range swept.Pinned {
+		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, name)
+	}
+	return Swept{swept.Freed, swept.Locked}, nil
+}
+
+// dropStalled drops the incomplete backups of this cluster's attempts that have ended. Their tasks may
+// be waiting for the very space that the sweep frees. The next attempts reuse the objects.
+func (s BackupService) dropStalled(ctx context.Context, repo *backup.Repo, running []*backup.Index) error {
+	cluster, err := s.clusterUUID(ctx)
+	if err != nil {
+		return err
+	}
+	for _, x := range running {
+		if x.Task == 0 || x.ClusterUUID != cluster {
+			continue
+		}
+		t, err := s.Tasks().Get(ctx, x.Task)
+		if err == nil && (t.State != pb.TaskState_TASK_STATE_RUNNING || uint64(t.Attempt) > x.Attempt) {
+			err = repo.Drop(ctx, x)
+		}
+		if err != nil && status.Of(err) != status.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+// renewNewestLocks keeps the newest backup of each of this cluster's volumes and VMs locked, also if
+// no further backup succeeds.
+func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, alive func()) error {
+	if !repo.Immutable() {
+		return nil
+	}
+	cluster, err := s.clusterUUID(ctx)
+	if err != nil {
+		return err
+	}
+	l, err := repo.Summaries(ctx, "", alive)
+	if err != nil {
+		return err
+	}
+	newest := map[string]*backup.Index{}
+	for _, x := range slices.Concat(l.Complete, l.Documents) { // oldest first
+		if x.ClusterUUID == cluster {
+			newest[x.Volume] = x
+		}
+	}
+	for _, x := range newest {
+		if exists, err := s.sourceExists(ctx, x); err != nil {
+			return err
+		} else if !exists {
+			continue
+		}
+		whole, err := repo.Find(ctx, x.Name())
+		if err == nil {
+			_, err = repo.RenewLockWithProgress(ctx, whole, func(int64) { alive() })
+		}
+		if k := status.Of(err); k == status.Corrupt || k == status.NotFound { // the others must not lapse because of it
+			s.Say("warning: the lock of backup %s was not renewed: %v", x.Name(), err)
+		} else if err != nil {
+			return err
+		}
+		alive()
+	}
+	return nil
+}
+
+// sourceExists reports whether what x is a backup of may still exist under that name. The last
+// backup of anything else must become deletable one day.
+func (s BackupService) sourceExists(ctx context.Context, x *backup.Index) (_ bool, err error) {
+	switch kind, name := x.Document(); kind {
+	case backup.DocumentMeta:
+	case backup.DocumentVM:
+		_, err = s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: name}})
+	default:
+		_, err = s.Meta.Volume(ctx, x.Volume)
+	}
+	if status.Of(err) == status.NotFound {
+		return false, nil
+	}
+	return true, err
+}
+
+// pointLookups is the number of recovery points that are looked up at a time.
+const pointLookups = 16
+
+// vanishedPoints returns those of the policies' newest good backups that the task's repository lacks. A share that
+// is half copied or half mounted looks like that, and a sweep would take their data for unused.
+func (r *TaskRun) vanishedPoints(ctx context.Context, repo *backup.Repo) ([]string, error) {
+	names, err := r.newestPoints(ctx)
+	var missing sync.Map
+	g := copier.NewGroup(ctx, pointLookups)
+	for _, name := range names {
+		g.Start(func(ctx context.Context) error {
+			_, err := repo.Find(ctx, name)
+			if r.heartbeat(); backup.Outside(err) != "" {
+				return err
+			}
+			if status.Of(err) == status.NotFound { // the sweep reports any other error
+				missing.Store(name, true)
+			}
+			return nil
+		})
+	}
+	if err = cmp.Or(err, g.Wait()); err == nil {
+		names, err = r.newestPoints(ctx) // without those that have expired meanwhile
+	}
+	return slices.DeleteFunc(names, func(name string) bool { _, is := missing.Load(name); return !is }), err
+}
+
+// newestPoints returns none while the cluster cannot record that one is missing.
+func (r *TaskRun) newestPoints(ctx context.Context) (names []string, err error) {
+	rep, err := r.Policies().query(ctx, "", true)
+	for _, p := range rep.GetProtections() {
+		if !rep.Policies.GetSurveys() || p.Record.GetRepository() != r.task.Scope.GetRepository() || p.Record.Backups == nil {
+			continue
+		}
+		if point := policy.NewestGood(p.Record.Backups); point != nil {
+			names = append(names, storedName(p.Record.Subject, point, rep.ClusterUuid))
+		}
+	}
+	return names, err
+}
