@@ -155,11 +155,14 @@ func (r *round) checkRecovered(ctx context.Context) error {
 
 // onlyRecallsErrors reports whether all critical findings of `cairn status` are about requests that a sick
 // disk has failed. Those stay for an hour, because the guest may need attention. A metadata node that
-// is lost permanently is rightly reported too.
+// is lost permanently is rightly reported too, and so are the backups that the round has damaged.
 func (r *round) onlyRecallsErrors(res result) bool {
 	out, recalled := "\n"+res.out, 0
 	for _, name := range r.failedExports {
 		recalled += strings.Count(out, "\n!! volume "+name+": client requests failed with I/O errors")
+	}
+	if r.repositoryDamaged {
+		recalled += strings.Count(out, "\n!! repository "+registered+" has ")
 	}
 	if r.lostMeta != "" {
 		recalled += strings.Count(out, "\n!! metadata node "+r.lostMeta+" is unreachable")

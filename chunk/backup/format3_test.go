@@ -472,3 +472,26 @@ func FuzzObject(f *testing.F) {
 		}
 	})
 }
+
+// Another backup keeps all of a deleted base but one chunk, which a sample does not reach.
+func TestDeletedBaseIsNotShared(t *testing.T) {
+	_, r, _ := watched(t, InitOptions{Format: attemptFormat}, nil)
+	from, all := snapshot{}, Dirty{}
+	for c := range uint32(2 * sampledChunks) {
+		from[uint64(c)*ChunkBytes], all[c] = byte(1+c), 1
+	}
+	create := func(id string, base *Index, dirty Dirty) *Index {
+		x := &Index{Volume: "db", ID: id, SizeBytes: 2 * sampledChunks * ChunkBytes}
+		ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, base, dirty, from, func(int64) {})))
+		return x
+	}
+	base := create("1", nil, all)
+	delete(all, 1)
+	create("2", nil, all)
+	_, err := removeLocked(t, r, base.Name())
+	ok(t, err)
+	to := snapshot{}
+	if ok(t, r.Restore(t.Context(), create("3", base, nil), nil, to, nil)); !maps.Equal(to, from) {
+		t.Errorf("the backup holds %v", to)
+	}
+}

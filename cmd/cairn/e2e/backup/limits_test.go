@@ -110,11 +110,6 @@ func TestLongVMBackupWithoutAScratchDisk(t *testing.T) {
 	}
 	for name, repo := range map[string]string{"by-task": "nas", "by-command": n.Beside("path")} {
 		n.OK("vm", "backup", "create", "web", repo, "--without", "tmp")
-		if scratch := n.Image("tmp"); repo == "nas" {
-			if n.OK("vm", "restore", repo, "web", "--into", "web"); !bytes.Equal(n.Image("tmp"), scratch) {
-				t.Error("a restore in place has changed the scratch disk")
-			}
-		}
 		check(repo, name)
 	}
 	if left := snapshotsOf(n, "tmp"); len(left) > 0 {
@@ -125,4 +120,8 @@ func TestLongVMBackupWithoutAScratchDisk(t *testing.T) {
 	n.OK("protect", "drill", "p")
 	check("nas", "by-policy")
 	n.AwaitStatus(0)
+	scratch := n.Image("tmp")
+	if n.OK("vm", "restore", "nas", "web", "--into", "web"); !bytes.Equal(n.Image("tmp"), scratch) {
+		t.Error("a restore in place has changed the scratch disk")
+	}
 }
