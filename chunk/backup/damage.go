@@ -197,7 +197,7 @@ func (d *Damage) markAll(ctx context.Context, first []*Index, step func()) error
 	var failed error
 	more, examined, marked := true, map[indexFile]bool{}, map[string]bool{}
 	mark := func(x *Index) {
-		if step(); failed == nil && x.Damage == "" && !marked[x.Name()] {
+		if step(); failed == nil && x.Damage == "" && !marked[x.Name()] && (x.Left == nil || x.hasProgress()) {
 			var bad []Bad
 			if bad, failed = d.ranges(ctx, x, step); len(bad) > 0 {
 				more, marked[x.Name()], failed = true, true, cmp.Or(failed, d.r.mark(ctx, x, bad[0].Why, false))
@@ -214,6 +214,10 @@ func (d *Damage) markAll(ctx context.Context, first []*Index, step func()) error
 		for _, x := range slices.Concat(l.Complete, l.Documents) {
 			examined[x.file(stateComplete)] = true
 		}
+		// Of the outranked attempts, only one that has succeeded can count again. A sweep may have freed the others' data.
+		l.earlier = slices.DeleteFunc(slices.Clone(l.earlier), func(f indexFile) bool {
+			return !isComplete(f) || slices.Contains(l.earlier, indexFile{f.volume, f.id, f.attempt, stateRunning})
+		})
 		earlier, earlierErr := d.r.readEarlier(ctx, &l)
 		for _, x := range earlier {
 			mark(x)
