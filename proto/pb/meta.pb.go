@@ -1951,7 +1951,7 @@ type Tenant struct {
 	VmQuota           uint64  `protobuf:"varint,1622,opt,name=vm_quota,json=vmQuota,proto3" json:"vm_quota,omitempty"`                                   // for vms
 	IopsMax           uint64  `protobuf:"varint,1623,opt,name=iops_max,json=iopsMax,proto3" json:"iops_max,omitempty"`                                   // for each of its volumes
 	BytesPerSecondMax uint64  `protobuf:"varint,1624,opt,name=bytes_per_second_max,json=bytesPerSecondMax,proto3" json:"bytes_per_second_max,omitempty"` // for each of its volumes
-	Snapshots         uint64  `protobuf:"varint,1625,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                                              // of its volumes, whoever owns them
+	Snapshots         uint64  `protobuf:"varint,1625,opt,name=snapshots,proto3" json:"snapshots,omitempty"`                                              // of its volumes; from state version 8 on, without those of the cluster's policies
 	Vms               uint64  `protobuf:"varint,1626,opt,name=vms,proto3" json:"vms,omitempty"`                                                          // including stopped ones and those that can be undeleted; only in replies
 	StoredBytes       *uint64 `protobuf:"varint,1627,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`                 // on the stores, with replicas and snapshots, if the leader has measured it; only in replies
 	Id                uint64  `protobuf:"varint,1740,opt,name=id,proto3" json:"id,omitempty"`                                                            // tells tenants of the same name apart; 0 if it was created before state version 7

@@ -95,7 +95,7 @@ type ProtectionPolicy struct {
 	DrillEverySeconds  int64                  `protobuf:"varint,10,opt,name=drill_every_seconds,json=drillEverySeconds,proto3" json:"drill_every_seconds,omitempty"` // 0: only on request
 	Boot               bool                   `protobuf:"varint,11,opt,name=boot,proto3" json:"boot,omitempty"`                                                      // a drill of a VM also boots it
 	Paused             bool                   `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
-	VerifyEverySeconds int64                  `protobuf:"varint,13,opt,name=verify_every_seconds,json=verifyEverySeconds,proto3" json:"verify_every_seconds,omitempty"` // 0: never
+	VerifyEverySeconds int64                  `protobuf:"varint,23,opt,name=verify_every_seconds,json=verifyEverySeconds,proto3" json:"verify_every_seconds,omitempty"` // 0: never; the highest number, because a release encodes unknown fields last
 	// Set by the state:
 	Revision       uint64           `protobuf:"varint,20,opt,name=revision,proto3" json:"revision,omitempty"`
 	ChangedClockNs int64            `protobuf:"varint,21,opt,name=changed_clock_ns,json=changedClockNs,proto3" json:"changed_clock_ns,omitempty"`
@@ -2307,7 +2307,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	" \x01(\x03R\x11drillEverySeconds\x12\x12\n" +
 	"\x04boot\x18\v \x01(\bR\x04boot\x12\x16\n" +
 	"\x06paused\x18\f \x01(\bR\x06paused\x126\n" +
-	"\x14verify_every_seconds\x18\r \x01(\x03B\x04\xe8\xf0\x1b\bR\x12verifyEverySeconds\x12\x1a\n" +
+	"\x14verify_every_seconds\x18\x17 \x01(\x03B\x04\xe8\xf0\x1b\bR\x12verifyEverySeconds\x12\x1a\n" +
 	"\brevision\x18\x14 \x01(\x04R\brevision\x12(\n" +
 	"\x10changed_clock_ns\x18\x15 \x01(\x03R\x0echangedClockNs\x121\n" +
 	"\x06former\x18\x16 \x01(\v2\x19.cairn.v1.FormerRetentionR\x06former\x1a7\n" +

@@ -90,12 +90,23 @@ func withVersionAtMost(last uint32, writes []Write) []Write {
 	return writes
 }
 
+// restoresInPlace reports whether writes hold a task that has taken over its volumes. Only state version 8 makes
+// one, and a restored state never gets a lower version.
+func restoresInPlace(writes []Write) bool {
+	kv := state.NewMem()
+	write(kv, writes)
+	return slices.ContainsFunc(state.Tasks(kv), (*pb.Task).GetOverwrites)
+}
+
 // replayLog replays a log in a cluster that starts at state version first and stays at or below
 // last, and then tries each upgrade. varied holds the tests whose commands have been varied.
 func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]map[string]bool) []trial {
 	r := &replay{t: t, kv: state.NewMem()}
 	r.write(r.try(raise(first), "").ours.Writes)
 	for _, e := range log {
+		if last < state.Format && restoresInPlace(e.Direct) {
+			break
+		}
 		if min(e.Version, lastReleased) <= last {
 			r.write(withVersionAtMost(last, e.Direct))
 		}
