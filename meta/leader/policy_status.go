@@ -92,7 +92,7 @@ func (w *policyView) assess(s protected, details, points bool) *pb.ProtectionSta
 		st.Record = policy.NewRecord(r.Policy, r.Subject, r.SinceClockNs)
 		return st
 	}
-	if s.policy.VerifyEverySeconds == 0 { // a failure would be reported for ever
+	if s.policy.VerifyEverySeconds == 0 { // otherwise an old failure would never clear
 		r.Verify = nil
 	}
 	if s.policy.Repository != "" {

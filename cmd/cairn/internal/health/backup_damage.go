@@ -1,4 +1,4 @@
-// This file reports the damaged backups in registered repositories, whoever has made them.
+// This file reports the damaged backups in registered repositories, with or without a policy.
 
 package health
 
