@@ -26,7 +26,7 @@ func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVers
 	var names []string
 	for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, WithVersions: true}) {
 		if o.Err != nil {
-			return s.translateError(prefix, o.Err)
+			return s.versionsError(prefix, o.Err)
 		}
 		name := strings.TrimPrefix(o.Key, s.prefix)
 		if byName[name] == nil {
@@ -46,6 +46,17 @@ func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVers
 		}
 	}
 	return nil
+}
+
+// versionsError is translateError for a listing of versions, which servers without them refuse with
+// codes of their own.
+func (s *S3) versionsError(prefix string, err error) error {
+	r, _ := errors.AsType[minio.ErrorResponse](err)
+	refused := r.StatusCode == http.StatusBadRequest && r.Code != "RequestTimeout" || r.StatusCode == http.StatusNotFound
+	if err = s.translateError(prefix, err); refused && prefix == formatName && Outside(err) == Unreachable {
+		return status.Errorf(status.Unsupported, "the S3 endpoint %s does not list versions (%s): check the bucket's versioning", s.c.EndpointURL(), r.Code)
+	}
+	return err
 }
 
 // ulid matches the version IDs of Versity's gateway, which begin with their time in milliseconds.

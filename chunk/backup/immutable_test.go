@@ -34,7 +34,7 @@ func TestChangedLockPeriodIsReported(t *testing.T) {
 type withoutVersions struct{ *MemBucket }
 
 func (withoutVersions) Versions(context.Context, string, func([]ObjectVersion) error) error {
-	return ErrMemLost
+	return outside(Denied, status.New(status.Permission, "the credentials may not list versions"))
 }
 
 // Only a cluster that knows the period locks anything after the record has been given another.

@@ -222,7 +222,7 @@ type packWriter struct {
 	prefix    string
 	lockUntil int64
 	uploads   *pipeline
-	uploaded  func()
+	progress  func()
 	sizes     map[string]uint32 // of the packs that are closed
 
 	name string // of the open pack
@@ -231,9 +231,9 @@ type packWriter struct {
 
 var packBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-func (r *Repo) newPackWriter(ctx context.Context, x *Index, uploaded func()) *packWriter {
+func (r *Repo) newPackWriter(ctx context.Context, x *Index, progress func()) *packWriter {
 	prefix := fmt.Sprintf("%s-%d-%s-", r.backupTag(x), max(1, x.Attempt), strings.ToLower(r.randomName()[14:26]))
-	return &packWriter{r: r, prefix: prefix, lockUntil: x.LockedUntilUnix, uploads: r.newPipeline(ctx, packUploads), uploaded: uploaded, sizes: map[string]uint32{}}
+	return &packWriter{r: r, prefix: prefix, lockUntil: x.LockedUntilUnix, uploads: r.newPipeline(ctx, packUploads), progress: progress, sizes: map[string]uint32{}}
 }
 
 // add returns where the bytes are, provided that finish succeeds.
@@ -255,10 +255,11 @@ func (w *packWriter) closePack() {
 	name, buf := w.name, w.buf
 	w.name, w.buf, w.sizes[name] = "", nil, uint32(len(buf))
 	w.uploads.start(func(ctx context.Context) error {
+		ctx = context.WithValue(ctx, progressKey{}, w.progress) // on a slow link, a pack takes longer than a task may stall
 		err := w.r.writeStored(ctx, packPath(name), buf, w.lockUntil)
 		if err == nil { // an abandoned request may still refer to the buffer
 			packBuffers.Put(new(buf[:0]))
-			w.uploaded()
+			w.progress()
 		}
 		return err
 	})

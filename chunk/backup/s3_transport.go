@@ -37,6 +37,7 @@ type s3Transport struct{ via http.RoundTripper }
 type (
 	dateKey     struct{} // a *time.Time for the date of the response
 	receiverKey struct{} // a receiver
+	progressKey struct{} // a func() that is called while the request transfers data
 )
 
 // receiver reads an object from a successful response. After an error it is called with another one.
@@ -64,7 +65,12 @@ func (t s3Transport) try(req *http.Request, receive receiver) (*http.Response, e
 	defer cancel(nil)
 	deadline := time.AfterFunc(patience, func() { cancel(fmt.Errorf("the request has stalled for %s", patience.Round(time.Second))) })
 	defer deadline.Stop()
-	extend := func() { deadline.Reset(patience) }
+	extend := func() {
+		deadline.Reset(patience)
+		if progress, ok := ctx.Value(progressKey{}).(func()); ok {
+			progress()
+		}
+	}
 	if req = req.WithContext(ctx); req.ContentLength > 0 {
 		upload := &watchedBody{from: req.Body, progress: extend}
 		defer func() { _ = upload.Close() }() // net/http may read on, while the caller reuses the data

@@ -156,6 +156,39 @@ func TestS3UploadsOnASlowLink(t *testing.T) {
 	})
 }
 
+// A pack takes 17 minutes at 16 KiB/s, and a task is restarted after 10 without progress.
+func TestSlowUploadOfAPackShowsProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, err := Init(t.Context(), newLockingBucket(), InitOptions{})
+		ok(t, err)
+		r.b = pipedS3(t, "", func(_ http.ResponseWriter, r *http.Request) {
+			for n := int64(1); n > 0; n, _ = io.CopyN(io.Discard, r.Body, 256<<10) {
+				time.Sleep(16 * time.Second)
+			}
+		})
+		last, longest := time.Now(), time.Duration(0)
+		w := r.newPackWriter(t.Context(), &Index{Volume: "db", ID: "1"}, func() { last, longest = time.Now(), max(longest, time.Since(last)) })
+		w.add(make([]byte, packBytes))
+		if ok(t, w.finish(nil)); longest == 0 || longest > time.Minute {
+			t.Errorf("the longest time without progress is %v", longest)
+		}
+	})
+}
+
+// Only a refusal to list versions means that a repository is not immutable.
+func TestFailedListingOfVersionsIsAnError(t *testing.T) {
+	for code, want := range map[int]Cause{400: "", 403: "", 404: "", 405: "", 501: "", 429: Unreachable, 500: Unreachable, 503: Unreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			b := pipedS3(t, "", func(w http.ResponseWriter, _ *http.Request) {
+				http.Error(w, "<Error><Code>Other</Code></Error>", code)
+			})
+			if _, _, err := immutableRecords(t.Context(), b); Outside(err) != want || (err == nil) != (want == "") {
+				t.Errorf("status %d: %v", code, err)
+			}
+		})
+	}
+}
+
 func TestS3Refusals(t *testing.T) {
 	for _, c := range []struct {
 		status     int

@@ -293,7 +293,9 @@ func findRecord(ctx context.Context, b Bucket) (*record, error) {
 // ones of the same repository.
 func immutableRecords(ctx context.Context, b VersionedBucket) (recs []*record, versions []ObjectVersion, err error) {
 	vs, err := versionsOf(ctx, b, formatName)
-	if err != nil { // the storage or the credentials may not allow it, and then nothing is immutable
+	if Outside(err) == Unreachable {
+		return nil, nil, err
+	} else if err != nil { // the storage or the credentials may not allow it, and then nothing is immutable
 		return nil, nil, ctx.Err()
 	}
 	for _, v := range withoutMarkers(vs) {
