@@ -161,7 +161,9 @@ func TestStatusReportsDamageWithoutAPolicy(t *testing.T) {
 	n := withNAS(t)
 	backUp(n, "db", "nas")
 	eachLargeObject(n, toggleBit)
-	n.Fails("cannot be restored", "backup", "verify", "nas")
+	n.OK("volume", "create", "intact", "--size", "4M")
+	backUp(n, "intact", "nas")
+	n.Fails("1 range in 1 backup cannot be restored", "backup", "verify", "nas")
 	advice := n.AwaitFinding("backup-damaged", "--salvage")
 	advice.Run("backup create")
 	n.AwaitRecovery()
@@ -251,4 +253,30 @@ func TestForceKeepsTheLastGoodBackup(t *testing.T) {
 	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
 	n.Must(os.Truncate(n.Beside("repo/volumes/db/"+all[len(all)-1].ID), 0))
 	n.Refuses("no good backup would be left", "backup", "rm", "nas", all[len(all)-2].Name(), "--force")
+}
+
+// While such a backup exists, no sweep frees any space.
+func TestLongBackupWithAnEmptyIndexExpires(t *testing.T) {
+	testenv.Long(t)
+	for name, dir := range map[string]string{"volume": "db", "disk": "db", "manifest": "vm=web"} {
+		t.Run(name, func(t *testing.T) {
+			n := withNAS(t)
+			if name == "volume" {
+				protectPaused(n, "--volume", "db")
+			} else {
+				n.OK("vm", "create", "web", "--volume", "db")
+				protectPaused(n, "--vm", "web")
+			}
+			index := n.Beside("repo/volumes/" + dir + "/" + subjectOfP(n).Backup.Name)
+			n.Must(os.Truncate(index, 0))
+			n.OK("protect", "resume", "p")
+			n.OK("protect", "run", "p")
+			n.OK("protect", "run", "p")
+			if states := agreedStates(n, "backup"); states != "gg" {
+				t.Errorf("the backups are %s", states)
+			}
+			n.OK("repo", "sweep", "nas")
+			checkNewestRestores(n)
+		})
+	}
 }

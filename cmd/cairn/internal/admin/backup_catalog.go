@@ -191,10 +191,21 @@ type BadBackup struct {
 type verified struct {
 	Verification
 	Damaged []string `json:"damaged"` // the backups whose index is unreadable; the last entries of Bad
-	// Lacking names the backups of VMs that lack a volume, as VM@ID. Each has one entry in Bad.
+	// Lacking names the backups of VMs that lack a volume, as VM@ID. They are the first entries of Bad.
 	Lacking []string `json:"lacking,omitempty"`
 	// Intact names the other backups that were read.
 	Intact map[string]bool `json:"intact,omitempty"`
+}
+
+// countRanges returns the number of damaged ranges, and of the backups that have them.
+func (v verified) countRanges() (ranges, backups int) {
+	affected := map[string]bool{}
+	for i, b := range v.Bad {
+		if i >= len(v.Lacking) && i < len(v.Bad)-len(v.Damaged) && b.Backup != "" {
+			ranges, affected[b.Backup] = ranges+1, true
+		}
+	}
+	return ranges, len(affected)
 }
 
 // report brings the cluster up to date with the verification of the backups that selected names.
@@ -218,9 +229,9 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	v.report(ctx, r, name)
 	var err error
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
-	if ranges := len(v.Bad) - len(v.Damaged) - len(v.Lacking) - len(renamed); ranges > 0 {
+	if ranges, backups := v.countRanges(); ranges > 0 {
 		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up again, and otherwise restore what is left with --salvage",
-			units.Count(ranges, "range"), units.Count(v.Backups-len(v.Damaged), "backup"))
+			units.Count(ranges, "range"), units.Count(backups, "backup"))
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
 			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), v.Damaged[0])

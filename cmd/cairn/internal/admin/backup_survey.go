@@ -160,6 +160,12 @@ func (c *catalog) find(ctx context.Context, name string) *backup.Index {
 	return withID(c.complete(ctx, volume), id)
 }
 
+// unreadable reports whether the backup VOLUME@ID has a damaged index.
+func (c *catalog) unreadable(ctx context.Context, name string) bool {
+	volume, id := ids.ParseName(name)
+	return c.find(ctx, name) == nil && slices.ContainsFunc(c.listed[volume].Damaged, func(d backup.Damaged) bool { return d.ID == id })
+}
+
 // damage says why a backup or one of its parts cannot be restored, or returns "".
 func (c *catalog) damage(ctx context.Context, x *backup.Index) string {
 	why := x.Damage

@@ -178,7 +178,8 @@ func (w *policyRun) isOwn(x *backup.Index, point *pb.RecoveryPoint) bool {
 	return x.ClusterUUID == w.cluster && x.Policy == w.args.Policy && x.Sequence == point.Sequence && x.VolumeID == w.args.VolumeID
 }
 
-// Missing implements policy.Worker. A VM's backup is missing if that of one of its disks is.
+// Missing implements policy.Worker. A VM's backup is missing if that of one of its disks is. An earlier
+// one with a damaged index is not: it must expire, because no space is freed until then.
 func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryPoint, err error) {
 	if err := w.open(); err != nil {
 		return nil, err
@@ -187,10 +188,13 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 	var damaged []*pb.RecoveryPoint
 	for _, point := range points {
 		x := c.find(w.ctx, w.nameOf(point))
+		lacks := func(name string) bool {
+			return c.find(w.ctx, name) == nil && (point.Name == w.args.Point || !c.unreadable(w.ctx, name))
+		}
 		switch {
-		case x == nil || !w.isOwn(x, point) || slices.ContainsFunc(x.Parts, func(part string) bool { return c.find(w.ctx, part) == nil }):
+		case lacks(w.nameOf(point)) || x != nil && (!w.isOwn(x, point) || slices.ContainsFunc(x.Parts, lacks)):
 			missing = append(missing, point)
-		case c.damage(w.ctx, x) != "":
+		case x == nil || c.damage(w.ctx, x) != "":
 			damaged = append(damaged, point)
 		case point.Bad && !point.Damaged: // it was under way during the drill, or an earlier release has run that
 			if err := w.repo.MarkDamaged(w.ctx, x, "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {

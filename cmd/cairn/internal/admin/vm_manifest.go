@@ -263,7 +263,15 @@ func (s VMService) ExpireBackup(ctx context.Context, repo *backup.Repo, vm, id s
 	if err != nil || len(found) == 0 {
 		return err
 	}
-	for _, index := range append([]string{manifestName(name)}, found[0].Volumes...) {
+	c := newCatalog(repo, nil)
+	unreadable := slices.DeleteFunc(found[0].Missing, func(part string) bool { // these go first, because only the manifest names them
+		_, of := ids.ParseName(part)
+		return of != id || checkBackupName(part) != nil || isMetadata(part) || !c.unreadable(ctx, part)
+	})
+	if c.err != nil {
+		return c.err
+	}
+	for _, index := range slices.Concat(unreadable, []string{manifestName(name)}, found[0].Volumes) {
 		if err := repo.Expire(ctx, index); err != nil && status.Of(err) != status.NotFound {
 			return err
 		}
