@@ -16,8 +16,8 @@ func inPlaceOperations() []*operation {
 	return []*operation{
 		{name: "restore-into", args: []argument{argName, argName, "keep|undo"}, commands: []string{"backup restore"}, weight: 6, calls: 9, after: "task-backup", plan: planRestoreInto,
 			draw: func(g *generator) []string { return all(g.oneOf(g.registeredBackups()...), g.volume(nil), ending(g)) }},
-		{name: "vm-restore-into", args: []argument{"keep|undo"}, commands: []string{"vm restore"}, weight: 5, calls: 12, after: "vm-backup", plan: planVMRestoreInto,
-			draw: func(g *generator) []string { return all(ending(g)) }},
+		{name: "vm-restore-into", args: []argument{"keep|undo|without"}, commands: []string{"vm restore"}, weight: 5, calls: 12, after: "vm-backup", plan: planVMRestoreInto,
+			draw: func(g *generator) []string { return all(g.oneOf("keep", "undo", "without")) }},
 	}
 }
 
@@ -38,6 +38,9 @@ func planVMRestoreInto(r *round, a []string) *command {
 	if m == nil || !slices.EqualFunc(m.disks, from, func(id string, b backup) bool { return r.usable(id).name == b.of.name }) {
 		return nil
 	}
+	if a[0] == "without" && len(from) == 2 && r.seen(m.disks[1]).ShrunkFrom == 0 {
+		from = from[:1]
+	}
 	return r.restoreInto(inPlace{"vm", m.name, r.model.vmBackupName, m.disks, from, a[0] == "undo"})
 }
 
@@ -45,7 +48,7 @@ func planVMRestoreInto(r *round, a []string) *command {
 type inPlace struct {
 	noun, name, backup string
 	volumes            []string
-	from               []backup // for each of the volumes
+	from               []backup // for the first volumes; the others are left out
 	undo               bool     // roll back afterwards
 }
 
@@ -57,6 +60,9 @@ func (r *round) restoreInto(p inPlace) *command {
 		return nil
 	}
 	c := &command{args: []string{p.noun, "restore", registered, p.backup, "--into", p.name}, volumes: p.volumes, promised: true}
+	for _, id := range p.volumes[len(p.from):] {
+		c.args = append(c.args, "--without", r.usable(id).name)
+	}
 	for _, id := range p.volumes {
 		seen := r.seen(id)
 		c.refused = c.refused || r.usable(id).shrunkFrom > 0
@@ -91,7 +97,7 @@ func (r *round) restoreInto(p inPlace) *command {
 }
 
 func (p inPlace) apply(m *model) {
-	for i, id := range p.volumes {
+	for i, id := range p.volumes[:len(p.from)] {
 		onVolume(id, func(v *volume) { v.image = image{max(v.size, p.from[i].size), p.from[i].copy().contents} })(m)
 	}
 }

@@ -38,9 +38,11 @@ func protectionOperations() []*operation {
 		{name: "task-cancel", args: []argument{argName}, commands: []string{"task cancel"}, weight: 2, after: "task-backup", plan: planCancel, draw: anyVolume},
 		{name: "sweep", commands: []string{"repo sweep"}, weight: 2, calls: 5, after: "task-backup", plan: planSweep, draw: func(*generator) []string { return all() }},
 		{name: "unregister", commands: []string{"protect rm", "repo rm"}, weight: 1, after: "task-backup", plan: planUnregister, draw: func(*generator) []string { return all() }},
-		{name: "protect", args: []argument{argVolume, argName, "drill|no-drill"}, weight: 5, calls: 5, plan: planProtect,
+		{name: "protect", args: []argument{argVolume, argName, "drill|no-drill|verify|force-rm"}, weight: 5, calls: 5, plan: planProtect,
 			commands: []string{"protect set", "protect pause", "protect resume", "protect run", "protect drill"},
-			draw:     func(g *generator) []string { return all(g.volume(nil), g.name("b"), g.oneOf("drill", "no-drill")) }},
+			draw: func(g *generator) []string {
+				return all(g.volume(nil), g.name("b"), g.oneOf("drill", "drill", "no-drill", "verify", "force-rm"))
+			}},
 		{name: "held-snapshot-rm", args: []argument{argName, argName}, commands: []string{"snapshot hold", "snapshot release"}, weight: 2, after: "snapshot", plan: planHeldRemoval,
 			draw: func(g *generator) []string { return all(g.snapshot()) }},
 		{name: "drop-and-flatten", args: []argument{argName}, weight: 2, calls: 9, after: "clone", plan: droppingSnapshots(planFlatten),
@@ -212,8 +214,14 @@ func planProtect(r *round, a []string) *command {
 		if err == nil {
 			err = verify(ctx, newest)
 		}
-		if err == nil && a[2] == "drill" {
+		switch {
+		case err != nil:
+		case a[2] == "drill":
 			err = r.drill(ctx)
+		case a[2] == "verify" && r.sick == nil:
+			err = r.scheduleVerification(ctx)
+		case a[2] == "force-rm" && r.sick == nil:
+			err = r.removeRecoveryPoints(ctx, name, newest)
 		}
 		return err
 	}

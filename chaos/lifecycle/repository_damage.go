@@ -46,6 +46,13 @@ func damageRepository(ctx context.Context, r *round, a []string) error {
 	}
 	r.repositoryDamaged = r.repositoryDamaged || len(damaged) > 0
 	isDamaged := func(b backup) bool { return b.registered && slices.Contains(damaged, b.name) }
+	for _, b := range slices.AppendSeq(slices.Clone(r.model.vmBackup), maps.Values(r.model.backups)) {
+		if isDamaged(b) && r.roomFor(1) {
+			if err := r.salvage(ctx, b); err != nil {
+				return err
+			}
+		}
+	}
 	maps.DeleteFunc(r.model.backups, func(_ string, b backup) bool { return isDamaged(b) })
 	if slices.ContainsFunc(r.model.vmBackup, isDamaged) || slices.Contains(damaged, r.model.vmBackupName) {
 		r.model.vmBackup = nil
