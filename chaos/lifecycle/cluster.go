@@ -72,7 +72,10 @@ type cluster struct {
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
 
-	hasCaches    bool     // the program has read_cache and index_cache
+	hasCaches bool // the program has read_cache and index_cache
+
+	forcesMaintenance bool // its `host maintenance` has --force
+
 	rebuildsSoon bool     // the hosts have a short replace_after
 	rebooted     []string // not nil: the command prefix that gives daemons another boot ID
 

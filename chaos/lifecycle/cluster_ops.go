@@ -20,7 +20,7 @@ func clusterOperations() []*operation {
 		{name: "drain", args: []argument{argHost}, commands: []string{"host drain"}, weight: 2, calls: 6, draw: spareHost, after: "resume",
 			plan: planHost(func(h *pb.Host) bool { return h.Drained }, "drain")},
 		{name: "maintenance", args: []argument{argHost}, commands: []string{"host maintenance"}, weight: 1, calls: 4, draw: spareHost, after: "resume",
-			plan: planHost(func(h *pb.Host) bool { return h.AwayUntilUnixNs > 0 }, "maintenance", "--for", "1h", "--force")},
+			plan: planHost(func(h *pb.Host) bool { return h.AwayUntilUnixNs > 0 }, "maintenance", "--for", "1h")},
 		{name: "resume", args: []argument{argHost}, commands: []string{"host resume"}, weight: 3, calls: 3,
 			plan: planHost(func(h *pb.Host) bool { return !h.Drained && h.AwayUntilUnixNs == 0 }, "resume"),
 			draw: func(g *generator) []string { return all(g.oneOf(g.outOfService()...)) }},
@@ -73,7 +73,11 @@ func planHost(has func(*pb.Host) bool, verb string, flags ...string) func(*round
 		if r.hostState(a[0]) == nil || verb != "resume" && !slices.ContainsFunc(r.inService(), func(h string) bool { return h != a[0] }) {
 			return nil
 		}
-		return &command{args: append([]string{"host", verb, a[0]}, flags...), promised: true, then: func(context.Context, string) error {
+		args := append([]string{"host", verb, a[0]}, flags...)
+		if verb == "maintenance" && r.forcesMaintenance {
+			args = append(args, "--force")
+		}
+		return &command{args: args, promised: true, then: func(context.Context, string) error {
 			if !has(r.hostState(a[0]).GetHost()) {
 				return violated(settings, "`host %s` ended with status 0, and the metadata has %v", verb, r.hostState(a[0]).GetHost())
 			}

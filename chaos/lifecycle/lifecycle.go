@@ -88,6 +88,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run.hasProtection = strings.Contains(string(help), "\n  protect ")
 	sample, _ := exec.CommandContext(ctx, cfg.Program, "config", "sample", "host.toml").Output() // likewise
 	run.hasCaches = strings.Contains(string(sample), "read_cache")
+	help, _ = exec.CommandContext(ctx, cfg.Program, "host", "maintenance", "--help").Output() // likewise
+	run.forcesMaintenance = strings.Contains(string(help), "--force")
 	if cfg.SickDisks && !run.hasProtection {
 		return nil, status.Errorf(status.Invalid, "--sick-disks needs a program that has `cairn protect`")
 	}
@@ -118,12 +120,13 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 
 type run struct {
 	Config
-	dir           string
-	hasProtection bool
-	hasCaches     bool
-	hasQEMU       bool
-	nextRelease   func() (program string, err error)
-	looksFor      rule // of the failure that is being shrunk
+	dir               string
+	hasProtection     bool
+	hasCaches         bool
+	forcesMaintenance bool
+	hasQEMU           bool
+	nextRelease       func() (program string, err error)
+	looksFor          rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -173,7 +176,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		defer tracing.Unlock()
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
-	r.meanwhile, r.hasCaches = r.tendMeanwhile, run.hasCaches
+	r.meanwhile, r.hasCaches, r.forcesMaintenance = r.tendMeanwhile, run.hasCaches, run.forcesMaintenance
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
 	if run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick }) {
 		r.rules = &sick.Rules{File: filepath.Join(r.dir, "disk-rules")}
