@@ -49,6 +49,8 @@ type inPlaceCursor struct {
 type inPlacePlan struct {
 	parts []inPlacePart
 	vm    *pb.VM // the definition to store; nil for a volume
+
+	omitted string // as in pb.Standby
 }
 
 // inPlacePart is the backup of one volume, and its target.
@@ -56,6 +58,7 @@ type inPlacePart struct {
 	backup string
 	into   *pb.Volume    // nil for a disk that the VM no longer has
 	create RestoreBackup // describes that disk
+	empty  *emptyDisk    // instead of a backup
 }
 
 // RestoreInto replaces the contents of a detached volume with those of a backup.
@@ -149,9 +152,13 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	if err := r.Cursor(&at); err != nil {
 		return err
 	}
-	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Backups: map[uint64]string{}}
+	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: p.omitted, Backups: map[uint64]string{}}
 	var indexes []*backup.Index
 	for _, part := range p.parts {
+		if part.empty != nil {
+			indexes = append(indexes, &backup.Index{})
+			continue
+		}
 		x, err := s.findToRestore(ctx, repo, part.backup)
 		if err != nil {
 			return err
@@ -160,8 +167,10 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 			result.Backups[part.into.Id] = x.Name()
 		}
 	}
-	if err := r.takeUndoSnapshot(ctx); err != nil {
-		return err
+	if r.task.Overwrites && r.task.Undo == "" {
+		if err := r.snapshotScope(ctx, state.UndoSnapshot(r.ID())); err != nil {
+			return err
+		}
 	}
 	for i := range s.inParts(len(p.parts), func(i int) int64 { return indexes[i].Bytes() }) {
 		if i < at.Copied {
@@ -173,7 +182,7 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 			err = s.overwrite(ctx, repo, indexes[i], part.into, at.Offset, save)
 		} else {
 			part.create.From, part.create.Save = at.RestorePoint, save
-			err = s.Restore(ctx, repo, part.create)
+			err = s.restoreDisk(ctx, repo, part.create, manifestDisk{Name: part.create.Name, Empty: part.empty})
 		}
 		if at = (inPlaceCursor{Copied: i + 1}); err == nil {
 			err = r.Commit(ctx, "copy", at)
@@ -188,9 +197,9 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	return nil
 }
 
-// takeUndoSnapshot takes the snapshot of the task's volume or VM, unless an earlier attempt has.
-func (r *TaskRun) takeUndoSnapshot(ctx context.Context) error {
-	scope, name := r.task.Scope, state.UndoSnapshot(r.ID())
+// snapshotScope takes a snapshot of the task's volume or VM, unless an earlier attempt has.
+func (r *TaskRun) snapshotScope(ctx context.Context, name string) error {
+	scope := r.task.Scope
 	v, err := r.Meta.Volume(ctx, byID(scope.WriteVolumes[0]))
 	switch {
 	case err != nil, snapshotNamed(v, name).GetOwner() == r.Owner():

@@ -1,0 +1,66 @@
+package admin
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+func TestScanReportsNews(t *testing.T) {
+	index := func(cluster, name, id string, cut int64, parts ...string) *backup.Index {
+		return &backup.Index{Volume: name, ID: "1", ClusterUUID: cluster, CutUnixNs: cut, Lineage: backup.Lineage{ID: id, Generation: 1}, Parts: parts}
+	}
+	add := func(x *backup.Index) func(*sourceScan) {
+		return func(s *sourceScan) { s.recent = append(s.recent, x) }
+	}
+	for name, c := range map[string]struct {
+		change  func(*sourceScan)
+		news    string
+		problem status.Kind
+	}{
+		"a disk's own backup": {add(index("a", "disk", "a:3", 1)), "web,gold db", status.OK},
+		"renamed":             {add(index("a", "new", "a:2", 9)), "web,gold new", status.OK},
+		"invalid name":        {add(index("a", "../x", "a:3", 9)), "web,gold db", status.OK},
+		"own backup":          {add(index("b", "own", "b:1", 9)), "web,gold db", status.OK},
+		"two clusters":        {add(index("c", "db", "c:1", 9)), "", status.Conflict},
+		"one of two clusters": {func(s *sourceScan) { add(index("c", "x", "c:1", 9))(s); s.policy.FromCluster = "c" }, "x", status.OK},
+		"by a disk's tenant":  {func(s *sourceScan) { s.policy.Selector = &pb.PolicySelector{Tenant: "acme"} }, "web,gold", status.OK},
+		"the tenant's key":    {func(s *sourceScan) { s.tenants = []*pb.Tenant{{Name: "acme", WrappedBy: "own"}} }, "web,own db", status.OK},
+		"unknown name":        {func(s *sourceScan) { s.policy.Selector = &pb.PolicySelector{Volumes: []string{"db", "x"}} }, "db", status.NotFound},
+		"deleted":             {func(s *sourceScan) { s.retired = func(*backup.Index) string { return "deleted" } }, "", status.OK},
+		"already known": {func(s *sourceScan) {
+			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Subject: &pb.PolicySubject{}, Newest: s.sources()["a:2"]}
+		}, "web,gold", status.OK},
+	} {
+		disk := index("a", "disk", "", 5)
+		disk.Settings = &backup.VolumeSettings{Tenant: "acme", Key: "gold"}
+		s := &sourceScan{policy: &pb.ProtectionPolicy{Name: "dr", Selector: &pb.PolicySelector{All: true}}, cluster: "b", standbys: map[string]*pb.Standby{},
+			recent: []*backup.Index{index("a", "vm=web", "a:1", 5, "disk@1"), disk, index("a", "db", "a:2", 5)}, retired: func(*backup.Index) string { return "" }}
+		c.change(s)
+		news, problem := s.news()
+		var got []string
+		for _, b := range news {
+			got = append(got, strings.Join(append([]string{b.Name}, b.Keys...), ","))
+		}
+		if strings.Join(got, " ") != c.news || status.Of(problem) != c.problem {
+			t.Errorf("%s: %v, %v", name, got, problem)
+		}
+	}
+}
+
+func TestStandbyDistrustsDefinition(t *testing.T) {
+	source := &pb.VM{Kernel: "/k", Needs: &pb.VMNeeds{Priority: 9, Restart: "never"}, Nics: []*pb.NIC{{Name: "nic0", Network: "lan", Mac: "m", Trunks: []string{"1-99"}}}}
+	vm := proto.CloneOf(source)
+	if omitted := distrust(vm, nil); len(omitted) != 3 || !proto.Equal(vm.Needs, &pb.VMNeeds{Restart: "never"}) || vm.Nics[0].Trunks != nil || vm.Nics[0].Mac != "m" {
+		t.Errorf("%v, without %v", vm, omitted)
+	}
+	vm.Needs.Priority, vm.Nics[0].Trunks = 1, []string{"7"} // as this cluster's administrator chooses
+	if omitted := distrust(source, vm); len(omitted) > 0 || !proto.Equal(source, vm) {
+		t.Errorf("%v, without %v", source, omitted)
+	}
+}
