@@ -20,7 +20,7 @@ type Lineage struct {
 
 // ByLineage orders the backups of one subject from oldest to newest.
 func ByLineage(a, b *Index) int {
-	return cmp.Or(cmp.Compare(a.Lineage.Generation, b.Lineage.Generation), cmp.Compare(a.Lineage.Successor, b.Lineage.Successor), cmp.Compare(a.CutUnixNs, b.CutUnixNs))
+	return cmp.Or(cmp.Compare(a.Lineage.Generation, b.Lineage.Generation), cmp.Compare(a.CutUnixNs, b.CutUnixNs))
 }
 
 // recentDepth limits how far Recent goes back in one series.

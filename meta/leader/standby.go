@@ -6,10 +6,18 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+)
+
+const (
+	// firstCopiesPerHost leaves a worker for scans, updates and backups, because a first copy can take hours.
+	firstCopiesPerHost = 2
+	// sourceSkew is how far another cluster's clock may be ahead before that is reported.
+	sourceSkew = time.Minute
 )
 
 // standbyJob is a standby under its policy. Without a standby, it is that policy's scan.
@@ -41,10 +49,13 @@ func (w *policyView) addStandbyJobs(p *pb.ProtectionPolicy) {
 
 // dueStandbyJobs returns the scans and the tasks of standbys to start now.
 func (w *policyView) dueStandbyJobs() (ops []*pb.SchedulePolicy) {
-	room := maxQueuedRuns
+	room, firstCopies := maxQueuedRuns, 0
 	for _, f := range w.standbyJobs {
 		if t := state.TaskByID(w.kv, f.standby.GetTask()); t.GetState() == pb.TaskState_TASK_STATE_QUEUED && w.stranded(t) == "" {
 			room--
+		}
+		if f.standby.GetTask() != 0 && f.standby.Subject == nil {
+			firstCopies++
 		}
 	}
 	slices.SortStableFunc(w.standbyJobs, func(a, b standbyJob) int { return longestWaiting(a.record.Run, b.record.Run) })
@@ -52,7 +63,14 @@ func (w *policyView) dueStandbyJobs() (ops []*pb.SchedulePolicy) {
 		if f.record.Run.Task != 0 || f.standby.GetTask() != 0 || f.standby != nil && len(ops) >= room {
 			continue
 		}
-		if op := w.planStandbyJob(f); op != nil {
+		op := w.planStandbyJob(f)
+		if op.GetTask() != nil && f.standby != nil && f.standby.Subject == nil {
+			if hosts, _ := state.TaskHosts(w.kv, op.Task, w.hosts); firstCopies >= firstCopiesPerHost*len(hosts) {
+				continue
+			}
+			firstCopies++
+		}
+		if op != nil {
 			ops = append(ops, op)
 		}
 	}
@@ -77,7 +95,7 @@ func (w *policyView) planStandbyJob(f standbyJob) *pb.SchedulePolicy {
 		op.Run = &pb.PolicyRun{Name: policy.NextName(f.record, w.now)}
 		op.Task = f.task(policy.UpdateKind, "update standby", policy.StandbyTask{Point: op.Run.Name}, scope)
 	case f.record.Run.Requested:
-		op.Reason = sourceProblem(s)
+		op.Reason = w.sourceProblem(s)
 		return op
 	default:
 		return nil
@@ -89,10 +107,15 @@ func (w *policyView) planStandbyJob(f standbyJob) *pb.SchedulePolicy {
 }
 
 // sourceProblem says why a standby cannot take the newest backup, or returns "".
-func sourceProblem(s *pb.Standby) string {
+func (w *policyView) sourceProblem(s *pb.Standby) string {
 	switch b := s.Newest; {
+	case b.Retired == policy.StandbyDeleted:
 	case b.Backup == "":
 		return "the repository no longer has a good backup of it: check the source cluster"
+	case b.CutUnixNs > w.now.Unix+int64(sourceSkew):
+		return fmt.Sprintf("backup %s@%s is dated in the future, and hides later ones: correct the clocks, and delete it in the source cluster", b.Name, b.Backup)
+	case b.Name != s.Name && s.Task == 0:
+		return fmt.Sprintf("the source has renamed it to %s: if another volume has that name here, rename or remove that one", b.Name)
 	case !policy.InLine(s, b):
 		return fmt.Sprintf("its newest backup, of generation %d in cluster %s, does not succeed its own generation %d: if that cluster has the right data, run `cairn standby promote %s --force` there",
 			b.Generation, b.Cluster, s.Generation, s.Name)
@@ -156,7 +179,7 @@ func (w *policyView) assessStandbys(tenant string, points bool) (statuses []*pb.
 		st := &pb.StandbyStatus{Standby: s, State: policy.StandbyState(s, cluster), Tenant: subject.Tenant, Point: w.age(s.Point),
 			Overdue: own.GetSnapshotOverdue(), Unprotected: s.Active && !backedUp[policy.Key(s.Subject)]}
 		if own != nil && tenant == "" {
-			st.Problem = cmp.Or(own.Waiting, sourceProblem(s), own.Record.Run.Last.GetReason(), followed[s.Policy+" "+policy.Scan].Record.Run.Last.GetReason())
+			st.Problem = cmp.Or(own.Waiting, w.sourceProblem(s), own.Record.Run.Last.GetReason(), followed[s.Policy+" "+policy.Scan].Record.Run.Last.GetReason())
 		}
 		s.Applying = nil // to keep the reply small
 		standbys = append(standbys, st)

@@ -136,6 +136,47 @@ func TestStandbySplitBrainAndReturn(t *testing.T) {
 	}
 }
 
+func TestStandbyDistrustsOutdatedFinalBackup(t *testing.T) {
+	for _, promoted := range []bool{false, true} {
+		r := newTwoSites(t)
+		saved, works := r.a.BackUpMetadata(), r.b.Before
+		r.is(r.a.Demote("b"), status.OK)
+		r.settle()
+		r.b.Before = func() error { return errors.New("unreachable") }
+		r.settle()
+		r.is(r.b.Promote(false), status.Conflict)
+		r.b.Before = works
+		if r.settle(); promoted {
+			r.is(r.b.Promote(false), status.OK)
+		}
+		r.a.RestoreMetadata(saved)
+		r.a.BackUp("")
+		r.settle()
+		r.want(r.b, map[bool]string{false: policy.StandbyFollowing, true: policy.StandbySplitBrain}[promoted], 1)
+	}
+}
+
+func TestStandbyFirstCopiesLeaveRoomAndOutlastTheirBackups(t *testing.T) {
+	s := metarig.NewSite(t.Fatalf, "b", new([]metarig.Backup))
+	scan := func(backup string) {
+		s.Lead(time.Minute)
+		op, task := &pb.ReportRun{}, s.Running(policy.ScanKind)[0]
+		for _, name := range []string{"u", "v", "w", "x"} {
+			op.Found = append(op.Found, &pb.SourceBackup{Id: "a:" + name, Generation: 1, Cluster: "a", Name: name, Backup: backup, CutUnixNs: 1, Selected: true})
+		}
+		_, _, err := s.ReportRun(task, op)
+		s.End(task, err)
+		s.Lead(time.Second)
+	}
+	scan("1")
+	scan("2")
+	copies := s.Running(policy.UpdateKind)
+	_, _, err := s.ReportRun(copies[0], &pb.ReportRun{GoneBackups: []uint64{0}})
+	if got := state.StandbyByID(s.KV, copies[0].Standby); err != nil || len(copies) != 2 || got.Applying.Backup != "2" {
+		t.Errorf("%d copies; %v: %v", len(copies), got, err)
+	}
+}
+
 func TestStandbyRefusesChanges(t *testing.T) {
 	r := newTwoSites(t)
 	point, tries := r.b.Standby().Point.Name, 0

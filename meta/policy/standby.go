@@ -110,12 +110,13 @@ func isRival(s *pb.Standby, b *pb.SourceBackup) bool {
 	switch {
 	case b.Backup == "" || b.Retired == StandbyDeleted:
 		return false
-	case b.Generation > s.Generation:
+	case b.Generation > s.Generation, b.Generation == s.Generation && b.Successor != "":
 		return true
 	case b.Retired != "" || b.Successor != "":
 		return false
 	}
-	return b.Generation == s.Generation || s.ForcedUnixNs != 0 && b.CutUnixNs > max(s.ForcedUnixNs, s.Newest.GetCutUnixNs())
+	predecessor := s.ForcedUnixNs != 0 || b.Cluster == s.Newest.GetCluster()
+	return b.Generation == s.Generation || predecessor && b.CutUnixNs > max(s.ForcedUnixNs, s.Newest.GetCutUnixNs())
 }
 
 // InLine reports whether b continues the history of the standby s.
@@ -134,8 +135,10 @@ func Outdated(s *pb.Standby) bool {
 		return false
 	case has == nil || b.Generation > has.Generation:
 		return true
+	case has.Successor != "": // a restore of the source's metadata can undo its demotion
+		return b.CutUnixNs > has.CutUnixNs
 	}
-	return has.Successor == "" && b.Backup != has.Backup && (b.Successor != "" || b.CutUnixNs > s.Point.GetUnixNs())
+	return b.Backup != has.Backup && (b.Successor != "" || b.CutUnixNs > s.Point.GetUnixNs())
 }
 
 // StandbyState returns the state of s in the cluster with the given id.
@@ -151,7 +154,7 @@ func StandbyState(s *pb.Standby, cluster string) string {
 		return StandbyDemoting
 	case s.Applied == nil:
 		return StandbyDemoted
-	case s.Applied.Successor == cluster && s.Exact && s.Generation > s.OwnGeneration && s.Newest.GetGeneration() <= s.Generation:
+	case s.Applied.Successor == cluster && s.Exact && s.Generation > s.OwnGeneration && s.Newest.GetGeneration() <= s.Generation && !Outdated(s):
 		return StandbyReady
 	case s.Newest.GetRetired() == StandbyDeleted:
 		return StandbyDeleted

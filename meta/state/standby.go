@@ -167,7 +167,8 @@ func (a *apply) checkDemotion(s *pb.Standby, subject policy.Subject, op *pb.Demo
 	case op.Successor == ClusterUUID(a.kv):
 		return status.Errorf(status.Invalid, "%s is the id of this cluster: `cairn standby ls` on the other cluster shows its id", op.Successor)
 	case s.Rival != nil:
-		return status.Errorf(status.Conflict, "%v has also been active in cluster %s: first run `cairn standby demote %s --force` in the cluster whose data you give up", subject, s.Rival.Cluster, s.Name)
+		return status.Errorf(status.Conflict, "%v has also been active in cluster %s: run `cairn standby demote %s --force` in the cluster whose data you give up; "+
+			"if you have done that there, let this cluster learn of it with `cairn protect run POLICY`", subject, s.Rival.Cluster, s.Name)
 	case !s.Active && s.Successor != op.Successor: // a final backup may exist even if its task has failed
 		return status.Errorf(status.Conflict, "%v is already a standby, and cannot be handed to another cluster: if no cluster has promoted it, run `cairn standby promote %s --force` first", subject, s.Name)
 	}
@@ -206,19 +207,17 @@ func (a *apply) promoteStandby(op *pb.PromoteStandby) (*pb.Result, error) {
 		return nil, err
 	}
 	subject, exists := LiveSubject(a.kv, s.Subject)
-	switch state := policy.StandbyState(s, ClusterUUID(a.kv)); {
+	switch {
 	case !exists:
 		return nil, status.Errorf(status.Conflict, "standby %s has no complete point yet: `cairn standby ls` says why", s.Name)
 	case op.Force:
 		s.ForcedUnixNs = a.now
-	case state == policy.StandbyActive:
+	case s.Active && s.Rival == nil:
 		return &pb.Result{}, nil
-	case state != policy.StandbyReady:
-		return nil, status.Errorf(status.Conflict, "%v does not equal a final backup that names this cluster: run `cairn standby demote %s --to %s` in the cluster where it is active; "+
-			"if that cluster is lost, add --force", subject, s.Name, ClusterUUID(a.kv))
-	case slices.ContainsFunc(subject.Volumes, func(v *pb.Volume) bool { l := snapshot(v, s.Point.Name); return l == nil || LossAffects(v, l) }):
-		return nil, status.Errorf(status.Conflict, "%v may have lost data since its last update: have it copied again with `cairn standby rm %s`, or accept that with --force", subject, s.Name)
 	default:
+		if err := a.checkHandedOver(s, subject); err != nil {
+			return nil, err
+		}
 		s.ForcedUnixNs = 0
 	}
 	if !s.Active {
@@ -228,9 +227,36 @@ func (a *apply) promoteStandby(op *pb.PromoteStandby) (*pb.Result, error) {
 	a.setLineage(s.Subject, &pb.SubjectLineage{Id: s.Id, Generation: generation})
 	a.putStandby(&pb.Standby{Id: s.Id, Generation: generation, OwnGeneration: generation, Active: true, Subject: s.Subject, Name: s.Name, Vm: s.Vm,
 		Newest: cmp.Or(s.Rival, s.Newest), ForcedUnixNs: s.ForcedUnixNs})
-	next(a.kv, policyChanges)
+	a.requestBackups(s.Subject)
 	a.event("%v promoted to generation %d%s", subject, generation, map[bool]string{true: ", by force"}[op.Force])
 	return &pb.Result{Standby: s}, nil
+}
+
+// checkHandedOver refuses a promotion without force unless the standby is known to have all writes.
+func (a *apply) checkHandedOver(s *pb.Standby, subject policy.Subject) error {
+	switch scan := a.protection(s.Policy, &pb.PolicySubject{Standby: policy.Scan}).Run.Last; {
+	case s.Applied.GetSuccessor() == ClusterUUID(a.kv) && !s.Exact:
+		return status.Errorf(status.Conflict, "the metadata was restored from a backup since %v got its final backup: make sure that it is active in no other cluster, and add --force", subject)
+	case policy.StandbyState(s, ClusterUUID(a.kv)) != policy.StandbyReady:
+		return status.Errorf(status.Conflict, "%v does not equal a final backup that names this cluster: run `cairn standby demote %s --to %s` in the cluster where it is active; "+
+			"if that cluster is lost, add --force", subject, s.Name, ClusterUUID(a.kv))
+	case slices.ContainsFunc(subject.Volumes, func(v *pb.Volume) bool { l := snapshot(v, s.Point.Name); return l == nil || LossAffects(v, l) }):
+		return status.Errorf(status.Conflict, "%v may have lost data since its last update: have it copied again with `cairn standby rm %s`, or accept that with --force", subject, s.Name)
+	case scan == nil || scan.Failed:
+		return status.Errorf(status.Conflict, "cannot confirm that the final backup of %v is still its newest: %s; correct that, or add --force", subject, cmp.Or(scan.GetReason(), "no policy has scanned its repository"))
+	}
+	return nil
+}
+
+// requestBackups lets other clusters learn soon of a subject's new generation.
+func (a *apply) requestBackups(s *pb.PolicySubject) {
+	for _, p := range Policies(a.kv) {
+		if r := a.protection(p.Name, s); r.Repository != "" && !p.Paused {
+			r.Run.Requested = true
+			a.putProtection(r)
+		}
+	}
+	next(a.kv, policyChanges)
 }
 
 func (a *apply) deleteStandby(op *pb.DeleteStandby) (*pb.Result, error) {

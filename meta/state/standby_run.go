@@ -93,6 +93,13 @@ func (a *apply) observe(s *pb.Standby, by string, b *pb.SourceBackup, wanted boo
 			return
 		}
 	}
+	if v := VolumeByID(a.kv, s.Subject.GetVolumeId()); v != nil && s.Policy == by && s.Task == 0 && b.Name != s.Name {
+		a.setStandbyOwner(s, "")
+		if _, err := a.renameVolume(&pb.RenameVolume{Volume: v.Name, Name: b.Name}); err == nil { // otherwise the leader reports the difference
+			s.Name = b.Name
+		}
+		a.setStandbyOwner(s, standbyOwner+s.Id)
+	}
 	if !proto.Equal(old, s) {
 		a.putStandby(s)
 	}
@@ -174,12 +181,21 @@ func (a *apply) startStandbyTask(s *pb.Standby, spec *pb.Task) (*pb.Task, error)
 }
 
 // reportStandby returns the standby of a task, with its policy and record, after it has deleted expired points.
+// A first copy that reports its backup as gone continues with the newest one.
 func (a *apply) reportStandby(s *pb.Standby, op *pb.ReportRun) (*pb.Result, error) {
 	p := PolicyByName(a.kv, s.Policy)
 	if p == nil {
 		return nil, NoPolicy(s.Policy)
 	}
 	r := a.protection(p.Name, &pb.PolicySubject{Standby: s.Id})
+	if len(op.GoneBackups) > 0 {
+		cut := slices.ContainsFunc(a.ownedVolumes(a.task), func(v *pb.Volume) bool { return snapshot(v, r.Current.GetName()) != nil })
+		if s.Subject != nil || cut || !policy.Outdated(s) {
+			return nil, status.Errorf(status.Conflict, "task %d cannot continue with another backup", s.Task)
+		}
+		s.Applying = s.Newest
+		a.putStandby(s)
+	}
 	res := a.expireSnapshots(p, r, op.ExpireSnapshots)
 	res.Standby = s
 	return res, nil
@@ -210,6 +226,9 @@ func (a *apply) commitStandby(t *pb.Task, s *pb.Standby, result *pb.InPlaceResul
 			return err
 		}
 		a.handBack(t, v)
+	}
+	for _, v := range a.ownedVolumes(t) { // only an earlier backup had it
+		a.discardVolume(v)
 	}
 	s.Point, s.Exact = &pb.RecoveryPoint{Name: args.Point, UnixNs: a.now, ClockNs: a.clock}, true
 	if r := a.protectionOfTask(t.Id); r != nil {
@@ -270,13 +289,18 @@ func (a *apply) defineStandby(t *pb.Task, s *pb.Standby, result *pb.InPlaceResul
 	a.renewGenerations(res.Vm)
 	for _, v := range a.overwritten(t) {
 		if !slices.Contains(VolumesOf(vm), v.Name) { // it is not deleted, because earlier points need it; the source may reuse its name
-			suffix := fmt.Sprint("-", v.Id)
 			a.handBack(t, v)
-			_, renamed := a.renameVolume(&pb.RenameVolume{Volume: v.Name, Name: v.Name[:min(len(v.Name), maxNameBytes-len(suffix))] + suffix})
+			_, renamed := a.renameVolume(&pb.RenameVolume{Volume: v.Name, Name: SupersededName(v.Name, v.Id)})
 			err = cmp.Or(err, renamed)
 		}
 	}
 	return err
+}
+
+// SupersededName returns the name under which a standby's volume is kept when another may need its own.
+func SupersededName(name string, id uint64) string {
+	suffix := fmt.Sprint("-", id)
+	return name[:min(len(name), maxNameBytes-len(suffix))] + suffix
 }
 
 // recordVMPoint makes the snapshots of a VM's volumes a snapshot of the VM.

@@ -276,6 +276,9 @@ func (s PolicyService) Remove(ctx context.Context, name string, deleteSnapshots 
 	if err != nil {
 		return nil, err
 	}
+	if deleteSnapshots && w.From != "" && len(w.Subjects) > 1 { // one is the scan
+		return nil, status.Errorf(status.Held, "the standbys of policy %s need their snapshots: omit --drop-snapshots, and delete them afterwards with `cairn standby rm`", name)
+	}
 	if deleteSnapshots {
 		if err := s.deleteSnapshots(ctx, name); err != nil {
 			return nil, err

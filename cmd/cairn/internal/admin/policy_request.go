@@ -45,7 +45,9 @@ func (s PolicyService) Request(ctx context.Context, r RequestRuns) ([]health.Sub
 	if err != nil {
 		return nil, err
 	}
-	if rep.Policies.Policies[0].From != "" && !r.Drill {
+	if follows := rep.Policies.Policies[0].From != ""; follows && r.Drill {
+		return nil, status.Errorf(status.Invalid, "policy %s keeps standbys, which have no drills: test one with `cairn vm clone VM@POINT NAME --no-nics`", r.Policy)
+	} else if follows {
 		return s.requestUpdates(ctx, rep, r)
 	}
 	chosen, skipped, err := s.choose(rep, r)

@@ -43,13 +43,17 @@ type inPlaceArguments struct {
 type inPlaceCursor struct {
 	Copied int `json:"copied"` // parts that are complete
 	RestorePoint
+
+	Source string `json:"source,omitempty"` // as in the plan
+	Mixed  bool   `json:"mixed,omitempty"`  // its new volumes may hold data of an earlier source
 }
 
-// inPlacePlan is the work of a restore in place. Every attempt makes the same plan.
+// inPlacePlan is the work of a restore in place. Every attempt makes the same plan from the same source.
 type inPlacePlan struct {
 	parts []inPlacePart
 	vm    *pb.VM // the definition to store; nil for a volume
 
+	source  string // the id of a standby's backup, which may change between attempts
 	omitted string // as in pb.Standby
 }
 
@@ -152,6 +156,12 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	if err := r.Cursor(&at); err != nil {
 		return err
 	}
+	if at.Source != p.source {
+		at = inPlaceCursor{Source: p.source, Mixed: at.Source != ""}
+		if err := r.Commit(ctx, "copy", at); err != nil {
+			return err
+		}
+	}
 	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: p.omitted, Backups: map[uint64]string{}}
 	var indexes []*backup.Index
 	for _, part := range p.parts {
@@ -176,15 +186,8 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 		if i < at.Copied {
 			continue
 		}
-		save := func(point RestorePoint) error { return r.Commit(ctx, "copy", inPlaceCursor{i, point}) }
-		var err error
-		if part := p.parts[i]; part.into != nil {
-			err = s.overwrite(ctx, repo, indexes[i], part.into, at.Offset, save)
-		} else {
-			part.create.From, part.create.Save = at.RestorePoint, save
-			err = s.restoreDisk(ctx, repo, part.create, manifestDisk{Name: part.create.Name, Empty: part.empty})
-		}
-		if at = (inPlaceCursor{Copied: i + 1}); err == nil {
+		err := r.copyPart(ctx, repo, p.parts[i], indexes[i], at)
+		if at.Copied, at.RestorePoint = i+1, (RestorePoint{}); err == nil {
 			err = r.Commit(ctx, "copy", at)
 		}
 		if err != nil {
@@ -195,6 +198,29 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	defer r.sending.Unlock()
 	r.inPlace = result
 	return nil
+}
+
+// copyPart restores one volume, from the cursor on.
+func (r *TaskRun) copyPart(ctx context.Context, repo *backup.Repo, part inPlacePart, x *backup.Index, at inPlaceCursor) error {
+	s := r.Backups()
+	save := func(point RestorePoint) error {
+		at.RestorePoint = point
+		return r.Commit(ctx, "copy", at)
+	}
+	if part.into != nil {
+		return s.overwrite(ctx, repo, x, part.into, at.Offset, save)
+	}
+	if at.Mixed {
+		v, err := r.Volumes().ownedVolume(ctx, part.create.Name)
+		if v != nil { // this moves the cursor to the end, so that only its name and settings are left to do
+			err = s.overwrite(ctx, repo, x, v, at.Offset, save)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	part.create.From, part.create.Save = at.RestorePoint, save
+	return s.restoreDisk(ctx, repo, part.create, manifestDisk{Name: part.create.Name, Empty: part.empty})
 }
 
 // snapshotScope takes a snapshot of the task's volume or VM, unless an earlier attempt has.

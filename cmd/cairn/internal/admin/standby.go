@@ -80,10 +80,13 @@ func findStandby(all []health.Standby, name string) (health.Standby, error) {
 	return health.Standby{}, status.Errorf(status.NotFound, "there is no standby %q: `cairn standby ls` lists them", name)
 }
 
-// Remove deletes a standby with its volumes.
-func (s StandbyService) Remove(ctx context.Context, name string) error {
+// Remove deletes a standby with its volumes. Without force, it must hold a copy of another cluster's data.
+func (s StandbyService) Remove(ctx context.Context, name string, force bool) error {
 	all, _, err := s.List(ctx)
 	w, missing := findStandby(all, name)
+	if !force && (w.State == policy.StandbyDemoting || w.State == policy.StandbyDemoted) {
+		return status.Errorf(status.Held, "%s still holds this cluster's own data, which may be the only copy: once another cluster has promoted it, add --force", w.Label())
+	}
 	if err = cmp.Or(err, missing); err == nil {
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteStandby{DeleteStandby: &pb.DeleteStandby{Id: w.ID}}})
 	}
@@ -127,6 +130,12 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 
 // sayPromoted tells the user which data a standby had when it was promoted.
 func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
+	if was.GetSuccessor() != "" {
+		s.Say("warning: cluster %s can still promote the final backup of %s, until it sees this cluster's next backup", was.Successor, w.Label())
+	}
+	if w.State == policy.StandbyDeleted {
+		s.Say("warning: %s was deleted or replaced at the source", w.Label())
+	}
 	point := was.GetPoint()
 	if point == nil {
 		return
@@ -136,7 +145,7 @@ func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
 		s.Say("warning: the metadata was restored since, so %s may hold later or incomplete data: check it, or roll it back to snapshot %s", w.Label(), point.Name)
 	}
 	if was.Omitted != "" {
-		s.Say("warning: these settings of %s were not taken from the source: %s", w.Label(), was.Omitted)
+		s.Say("warning: %s has not taken the following from the source: %s", w.Label(), was.Omitted)
 	}
 }
 
@@ -147,8 +156,9 @@ func (s StandbyService) catchUp(ctx context.Context, names []string) error {
 		if p.From == "" {
 			continue
 		}
+		s.Say("waiting for a run of policy %s; `cairn task ls` shows its progress", p.Name)
 		_, err := s.Policies().Request(ctx, RequestRuns{Policy: p.Name, Names: names, anyOf: true})
-		if status.Of(err) == status.Permission || ctx.Err() != nil {
+		if err != nil && status.Of(err) != status.IO { // the metadata has recorded no outcome
 			return err
 		} else if err != nil {
 			s.Say("warning: %s", status.Plain(err))

@@ -103,7 +103,7 @@ func (s *sourceScan) sources() map[string]*pb.SourceBackup {
 			newest[x.Lineage.ID] = x
 		}
 	}
-	found, disks := map[string]*pb.SourceBackup{}, map[volumeKey]bool{}
+	found, claims := map[string]*pb.SourceBackup{}, map[string][]*pb.SourceBackup{}
 	for id, x := range newest {
 		b, parts := sourceOf(x, s.retired(x)), []*backup.Index{x}
 		for _, part := range x.Parts {
@@ -114,15 +114,38 @@ func (s *sourceScan) sources() map[string]*pb.SourceBackup {
 			continue
 		}
 		if found[id] = b; b.Selected && b.Retired != policy.StandbyDeleted {
-			for _, part := range parts[1:] {
-				disks[volumeKey{b.Cluster, part.Volume}] = true
+			for _, part := range parts {
+				claims[part.Volume] = append(claims[part.Volume], b)
 			}
 		}
 	}
-	for _, b := range found { // a volume of a selected VM gets no second standby
-		b.Selected = b.Selected && (b.Vm || !disks[volumeKey{b.Cluster, b.Name}])
+	for id, row := range s.standbys {
+		if found[id] == nil && row.Policy == s.policy.Name {
+			found[id] = &pb.SourceBackup{Id: id, Name: row.Name, Vm: row.Vm, Selected: row.Newest.GetSelected(), Retired: row.Newest.GetRetired()}
+		}
+	}
+	for _, b := range found {
+		s.supersede(b, claims)
 	}
 	return found
+}
+
+// supersede treats b as deleted if it has become a VM's disk, or if a newer subject has its name. A volume
+// then makes way. claims lists the selected subjects by the names that they use in the repository.
+func (s *sourceScan) supersede(b *pb.SourceBackup, claims map[string][]*pb.SourceBackup) {
+	name := b.Name
+	if b.Vm {
+		name = manifestName(name)
+	}
+	if !slices.ContainsFunc(claims[name], func(o *pb.SourceBackup) bool {
+		return o.Cluster == cmp.Or(b.Cluster, o.Cluster) && (o.Vm != b.Vm || o.CutUnixNs > b.CutUnixNs)
+	}) {
+		return
+	}
+	b.Selected, b.Retired = false, policy.StandbyDeleted
+	if id := s.standbys[b.Id].GetSubject().GetVolumeId(); id != 0 {
+		b.Name = state.SupersededName(b.Name, id)
+	}
 }
 
 // choose sets whether the policy selects b, whose volumes have these backups, and which keys it needs.
@@ -144,24 +167,16 @@ func (s *sourceScan) choose(b *pb.SourceBackup, parts []*backup.Index) {
 // news returns the backups that the cluster has yet to learn of, and what is wrong with the policy's selection.
 func (s *sourceScan) news() (news []*pb.SourceBackup, problem error) {
 	found, clusters := s.sources(), map[string]bool{}
-	missing := slices.Concat(s.policy.Selector.Vms, s.policy.Selector.Volumes)
 	for id, b := range found {
-		if missing = slices.DeleteFunc(missing, func(name string) bool { return name == b.Name }); b.Selected && b.Retired != policy.StandbyDeleted && !s.standbys[id].GetActive() {
+		if b.Selected && b.Backup != "" && b.Retired != policy.StandbyDeleted && !s.standbys[id].GetActive() {
 			clusters[b.Cluster] = true
 		}
 	}
-	for id, row := range s.standbys {
-		if missing = slices.DeleteFunc(missing, func(name string) bool { return name == row.Name }); found[id] == nil && row.Policy == s.policy.Name {
-			found[id] = &pb.SourceBackup{Id: id, Selected: row.Newest.GetSelected(), Retired: row.Newest.GetRetired()}
-		}
-	}
-	if len(missing) > 0 {
-		problem = status.Errorf(status.NotFound, "repository %s has no good backup of %s that a standby can follow: back it up in the source cluster, with this release or a later one", s.policy.From, units.Some(missing))
-	}
+	problem = s.checkFound(found)
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		switch b, row := found[id], proto.CloneOf(s.standbys[id]); {
 		case row != nil:
-			if policy.Observe(row, s.policy.Name, b); row.Subject == nil || !proto.Equal(row, s.standbys[id]) {
+			if policy.Observe(row, s.policy.Name, b); row.Subject == nil || !row.Active && row.Name != b.Name || !proto.Equal(row, s.standbys[id]) {
 				news = append(news, b)
 			}
 		case strings.HasPrefix(id, s.cluster): // it may be active here
@@ -175,6 +190,29 @@ func (s *sourceScan) news() (news []*pb.SourceBackup, problem error) {
 		}
 	}
 	return news, problem
+}
+
+// checkFound fails if the policy names what the repository lacks, or can follow none of its backups.
+func (s *sourceScan) checkFound(found map[string]*pb.SourceBackup) error {
+	known := map[string]bool{}
+	for _, b := range found {
+		known[b.Name], known[b.Cluster] = true, true
+	}
+	for _, row := range s.standbys {
+		known[row.Name] = true
+	}
+	missing := slices.DeleteFunc(slices.Concat(s.policy.Selector.Vms, s.policy.Selector.Volumes), func(name string) bool { return known[name] })
+	switch from := s.policy.FromCluster; {
+	case len(found) == 0 && slices.ContainsFunc(s.recent, func(x *backup.Index) bool {
+		return x.ClusterUUID != s.cluster && (x.VM == "" && x.VolumeID != 0 || len(x.Parts) > 0)
+	}):
+		missing = []string{"any volume or VM"}
+	case len(found) > 0 && from != "" && !known[from]:
+		missing = []string{"cluster " + from}
+	case len(missing) == 0:
+		return nil
+	}
+	return status.Errorf(status.NotFound, "repository %s has no good backup of %s that a standby can follow: make one in the source cluster, with this release or a later one", s.policy.From, units.Some(missing))
 }
 
 // reportRival reports another cluster's newest backup of the subject of this cluster's backup, named VOLUME@ID.

@@ -37,10 +37,24 @@ func runStandbyUpdate(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	run.update = u
 	err = u.apply(ctx, args.Point)
+	if err != nil && u.standby.Subject == nil && u.retarget(ctx) {
+		return nil, Postpone(status.Errorf(status.NotFound, "backup %s has expired: the copy continues with the newest one", u.standby.Applying.Backup))
+	}
 	if status.Of(err) == status.Corrupt {
 		err = fmt.Errorf("%w; run `cairn backup verify` in the source cluster, so that its next backup replaces the damaged data", err)
 	}
 	return PolicyRunResult{Point: args.Point}, run.outsideCause(err)
+}
+
+// retarget reports whether the backup is gone, and the next attempt may take the newest one instead.
+func (u *standbyUpdate) retarget(ctx context.Context) bool {
+	b := u.standby.Applying
+	_, err := u.repo.Find(ctx, ids.SnapshotName(map[bool]string{false: b.Name, true: manifestName(b.Name)}[b.Vm], b.Backup))
+	if status.Of(err) != status.NotFound || backup.Outside(err) != "" {
+		return false
+	}
+	_, err = u.reportRun(ctx, &pb.ReportRun{GoneBackups: []uint64{0}})
+	return err == nil
 }
 
 func (u *standbyUpdate) apply(ctx context.Context, point string) error {
@@ -50,9 +64,10 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 	}
 	p, err := plan(ctx, ids.SnapshotName(u.standby.Applying.Name, u.standby.Applying.Backup))
 	if err == nil {
-		err = u.checkNewVolumes(ctx, p)
+		err = cmp.Or(u.checkEncrypted(ctx, p), u.checkNewVolumes(ctx, p))
 	}
 	if err == nil {
+		p.source = u.standby.Applying.Backup
 		err = u.restoreInPlace(ctx, u.repo, p)
 	}
 	if err != nil {
@@ -144,6 +159,21 @@ func (u *standbyUpdate) checkNewVolumes(ctx context.Context, p inPlacePlan) erro
 		}
 	}
 	return err
+}
+
+// checkEncrypted refuses to store unencrypted what the source has encrypted since the first copy.
+func (u *standbyUpdate) checkEncrypted(ctx context.Context, p inPlacePlan) error {
+	for _, part := range p.parts {
+		if part.into == nil || part.into.WrappedBy != "" {
+			continue
+		}
+		if x, err := u.find(ctx, part.backup); err != nil {
+			return err
+		} else if x.Settings.Key != "" {
+			return status.Errorf(status.Conflict, "volume %s is now encrypted at the source, but not here: delete the standby with `cairn standby rm %s`, and the policy creates an encrypted one", part.into.Name, u.standby.Name)
+		}
+	}
+	return nil
 }
 
 func errNameTaken(what, name string) error {

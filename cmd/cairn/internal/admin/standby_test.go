@@ -33,8 +33,17 @@ func TestScanReportsNews(t *testing.T) {
 		"the tenant's key":    {func(s *sourceScan) { s.tenants = []*pb.Tenant{{Name: "acme", WrappedBy: "own"}} }, "web,own db", status.OK},
 		"unknown name":        {func(s *sourceScan) { s.policy.Selector = &pb.PolicySelector{Volumes: []string{"db", "x"}} }, "db", status.NotFound},
 		"deleted":             {func(s *sourceScan) { s.retired = func(*backup.Index) string { return "deleted" } }, "", status.OK},
+		"becomes a disk": {func(s *sourceScan) {
+			s.standbys["a:3"] = &pb.Standby{Policy: "dr", Name: "disk", Subject: &pb.PolicySubject{VolumeId: 7}}
+		}, "web,gold db disk-7", status.OK},
+		"replaced": {func(s *sourceScan) {
+			add(index("a", "db", "a:3", 9))(s)
+			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "db", Subject: &pb.PolicySubject{VolumeId: 7}}
+		}, "web,gold db-7 db", status.OK},
+		"unknown cluster": {func(s *sourceScan) { s.policy.FromCluster = "c" }, "", status.NotFound},
+		"earlier release": {func(s *sourceScan) { s.recent = []*backup.Index{index("a", "vm=web", "", 5, "disk@1")} }, "", status.NotFound},
 		"already known": {func(s *sourceScan) {
-			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Subject: &pb.PolicySubject{}, Newest: s.sources()["a:2"]}
+			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "db", Subject: &pb.PolicySubject{}, Newest: s.sources()["a:2"]}
 		}, "web,gold", status.OK},
 	} {
 		disk := index("a", "disk", "", 5)
@@ -49,6 +58,15 @@ func TestScanReportsNews(t *testing.T) {
 		}
 		if strings.Join(got, " ") != c.news || status.Of(problem) != c.problem {
 			t.Errorf("%s: %v, %v", name, got, problem)
+		}
+	}
+}
+
+func TestStandbyIsNotDecrypted(t *testing.T) {
+	u := &standbyUpdate{standby: &pb.Standby{}, found: map[string]*backup.Index{"db@1": {Settings: &backup.VolumeSettings{Key: "gold"}}}}
+	for key, want := range map[string]status.Kind{"": status.Conflict, "own": status.OK} {
+		if err := u.checkEncrypted(t.Context(), inPlacePlan{parts: []inPlacePart{{backup: "db@1", into: &pb.Volume{WrappedBy: key}}}}); status.Of(err) != want {
+			t.Errorf("key %q: %v", key, err)
 		}
 	}
 }

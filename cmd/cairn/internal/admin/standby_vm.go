@@ -22,6 +22,12 @@ func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan,
 	if err != nil {
 		return p, err
 	}
+	var leftOut []string
+	for _, d := range from.disks {
+		if d.leftOut() {
+			leftOut = append(leftOut, "the data of disk "+d.Name+" (it is empty or older)")
+		}
+	}
 	old, volumes, err := s.withVolumes(ctx, u.standby.Name)
 	switch isNew := u.standby.Subject == nil; {
 	case isNew && old != nil:
@@ -34,7 +40,7 @@ func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan,
 	if err != nil {
 		return p, err
 	}
-	p.omitted = strings.Join(distrust(p.vm, old), ", ")
+	p.omitted = strings.Join(append(leftOut, distrust(p.vm, old)...), ", ")
 	return p, u.connectNICs(ctx, p.vm, old)
 }
 

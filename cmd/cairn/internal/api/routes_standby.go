@@ -11,6 +11,11 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+type removeStandby struct {
+	named
+	Force bool `json:"-" query:"force" doc:"also if it still holds this cluster's own data"`
+}
+
 var standbyOps = []op{
 	get("/standbys", "standbys", "List the standbys with the age of their data", seePolicies, fixedCommand[none]("standby", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Standby, error) {
@@ -30,7 +35,10 @@ var standbyOps = []op{
 			return s.Standbys().Demote(ctx, in)
 		}),
 	mutate(http.MethodDelete, "/standbys/{name}", "removeStandby", "Delete a standby with its volumes", []rpc{commandRPC(&pb.Command_DeleteStandby{DeleteStandby: &pb.DeleteStandby{}})},
-		func(in named) []string { return []string{"standby", "rm", in.Name} }, byName((*admin.Session).Standbys, admin.StandbyService.Remove)),
+		func(in removeStandby) []string { return standbyLine("rm", []string{in.Name}, false, in.Force) },
+		func(ctx context.Context, s *admin.Session, in removeStandby) (none, error) {
+			return none{}, s.Standbys().Remove(ctx, in.Name, in.Force)
+		}),
 }
 
 func standbyLine(verb string, names []string, all, force bool) []string {

@@ -111,13 +111,16 @@ cluster's data in a held snapshot.`,
 }
 
 func removeStandby(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var force bool
+	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a standby with its volumes", Args: cobra.ExactArgs(1),
 		Long: `Delete a standby with its volumes and snapshots. For 24 hours you can undelete them as an unrelated
 copy. A policy that still selects the source creates the standby again.`,
 		Example: "  cairn standby rm web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Standbys().Remove(ctx, args[0])
+			return s.Standbys().Remove(ctx, args[0], force)
 		}),
 	}
+	cmd.Flags().BoolVar(&force, "force", false, "also if it was demoted, and still holds this cluster's own data")
+	return cmd
 }
