@@ -108,10 +108,10 @@ func (s *standbyBench) run(ctx context.Context, site *cluster.Cluster, lines ...
 func (s *standbyBench) setUp(ctx context.Context) error {
 	register, every := "repo add a s3://"+s3lab.Bucket+"/a --hosts all", fmt.Sprint(" --all --every ", standbyInterval)
 	if err := s.run(ctx, s.a, fmt.Sprint("volume create web --size ", standbyDiskBytes), "vm create web --volume web --memory 64M",
-		register, "protect set prod --to a --keep-backups last=5"+every, "protect run prod"); err != nil {
+		register, "protect set prod --to a --keep-backups last=60"+every, "protect run prod"); err != nil {
 		return err
 	}
-	return s.run(ctx, s.b, register+" --read-only", "protect set dr --from a --keep last=1"+every, "protect run dr")
+	return s.run(ctx, s.b, register+" --read-only", "protect set dr --from a --keep hourly=24"+every, "protect run dr")
 }
 
 func (s *standbyBench) measureUnderLoad(ctx context.Context) error {

@@ -153,6 +153,11 @@ func (s *site) update() {
 	s.OK("protect", "run", "dr")
 }
 
+func (s *site) beginUpdate() {
+	cmd := s.StartCommand("protect", "run", "dr")
+	s.T.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() }) // the tests check the standby instead
+}
+
 // change runs commands of qemu-io on the volume db, backs it up, and returns its contents.
 func (s *site) change(commands ...string) []byte {
 	s.T.Helper()

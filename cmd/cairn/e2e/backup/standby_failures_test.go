@@ -21,7 +21,7 @@ import (
 // awaitProblem starts a run, and waits until `cairn status` gives a reason that contains says.
 func (s *site) awaitProblem(says string) {
 	s.T.Helper()
-	s.OK("protect", "run", "dr", "--detach")
+	s.beginUpdate()
 	testkit.Until(s.T, "a finding about "+says, func() bool {
 		fs, _ := s.Alarms()
 		i := slices.IndexFunc(fs, func(f health.Finding) bool {
@@ -41,7 +41,7 @@ func (s *site) failOver(want []byte) {
 	wantContents(s.Cluster, "db", want)
 }
 
-func TestLongStandbyLacksTenantAndNetwork(t *testing.T) {
+func TestLongStandbyLacksTenantKeyAndNetwork(t *testing.T) {
 	a, b, _ := startFollowing(t, nil, 1<<20)
 	network := []string{"vm", "network", "create", "lan", "--bridge", "br0", "--subnet", "10.0.5.0/24"}
 	a.OK("tenant", "create", "acme")
@@ -50,7 +50,9 @@ func TestLongStandbyLacksTenantAndNetwork(t *testing.T) {
 	b.awaitProblem("tenant")
 	b.Fails("acme", "protect", "run", "dr")
 	b.wantPoint("db", db)
-	b.OK("tenant", "create", "acme")
+	b.OK("tenant", "create", "acme", "--encrypt=absent")
+	b.awaitProblem("absent")
+	b.OK("tenant", "set", "acme", "--encrypt")
 
 	root := importRandom(a.Cluster, "mail", 2<<20)
 	a.OK("vm", "create", "mail", "--volume", "mail")
@@ -121,7 +123,7 @@ func TestLongStandbyMeetsExpiredBackup(t *testing.T) {
 	storage := startSiteStorage(t)
 	a, b, db := startFollowing(t, storage, 8<<20)
 	a.change(a.noise(8 << 20))
-	storage.interrupt(t, storage.downloadsData, 1, func() { b.OK("protect", "run", "dr", "--detach") }, func() {
+	storage.interrupt(t, storage.downloadsData, 1, b.beginUpdate, func() {
 		b.wantPoint("db", db)
 		db = a.change(a.noise(8 << 20))
 		a.OK("repo", "sweep", "a")
@@ -170,7 +172,7 @@ func TestLongStandbyIsKilled(t *testing.T) {
 	killDuringUpdate := func() (changed []byte) {
 		changed = a.change(a.noise(24 << 20))
 		b.OK("repo", "set", "a", "--bwlimit", "2M")
-		b.OK("protect", "run", "dr", "--detach")
+		b.beginUpdate()
 		testkit.Until(t, "the update begins", func() bool { return b.standby("db").Task != 0 })
 		awaitCopying(b.Cluster, b.standby("db").Task)
 		b.Kill()

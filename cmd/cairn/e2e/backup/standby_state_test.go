@@ -20,7 +20,7 @@ func TestLongStandbySplitBrainAndReturn(t *testing.T) {
 	const differing = 2 << 20
 	atA, atB := a.change("write 8M 1M"), b.change(b.noise(1<<20))
 	a.follow(b)
-	b.OK("protect", "run", "dr", "--detach")
+	b.beginUpdate()
 	b.AwaitFinding("split-brain")
 	advice := a.AwaitFinding("split-brain")
 	a.AwaitStatus(2, b.id())

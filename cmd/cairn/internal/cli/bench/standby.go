@@ -17,8 +17,8 @@ func benchStandbyCommand() *cobra.Command {
 	cmd := out.On(&cobra.Command{
 		Use: "standby", Short: "Measure a standby's age, and a forced failover", Args: cobra.NoArgs,
 		Long: `Start two clusters of one host each, and the program minio behind a proxy that delays each request by
-50 ms. A VM's disk in the first cluster gets 20 MB/s of scattered, incompressible 64 KiB writes. Every
-minute that cluster backs it up, and the second one updates its standby.
+50 ms and does not limit the bandwidth. One VM's disk in the first cluster gets 20 MB/s of scattered,
+incompressible 64 KiB writes. Every minute that cluster backs it up, and the second one updates its standby.
 
 The standby's age is taken just before each update takes effect. It varies with the offset between the
 two schedules. At the end, the standby is promoted by force during an update, and started.
