@@ -26,7 +26,7 @@ var readOnly = []string{
 	"df", "events", "status", "support", "top", "version", "why", "manual", "completion", "help",
 	"config check", "config sample", "device ls", "host here", "host ls", "host show", "image ls", "key ls",
 	"meta audit", "meta ls", "net show", "place explain", "place simulate", "repo recovery", "route ls", "route watch",
-	"store dump", "store ls", "store show", "tenant ls", "user ls",
+	"store dump", "store ls", "store rescue", "store show", "tenant ls", "user ls",
 	"protect ls", "protect show", "repo ls", "repo show", "task ls", "task show", "vm backup ls", "vm snapshot ls",
 	"vm console", "vm display", "vm logs", "vm ls", "vm network ls", "vm show", "vm xml",
 	"backup attach", "volume backup export", "volume backup ls", "volume backup show", "volume backup verify",
