@@ -32,8 +32,8 @@ func TestRecordFollowsADetachedVolume(t *testing.T) {
 	n.OK("volume", "resize", "first", "--size", "2M")
 	n.OK("volume", "rename", "first", "second")
 	await("second@s")
-	n.OK("store", "rescue", "--store", copied, "second", n.Beside("image"))
-	if got, err := os.ReadFile(n.Beside("image")); err != nil || len(got) != 2<<20 || got[0] != 1 || !bytes.Equal(got, n.Image("second")) {
+	n.OK("store", "rescue", "--store", copied, "second", n.Beside("rescued"))
+	if got, err := os.ReadFile(n.Beside("rescued")); err != nil || len(got) != 2<<20 || got[0] != 1 || !bytes.Equal(got, n.Image("second")) {
 		t.Errorf("the image of %d bytes differs from the volume: %v", len(got), err)
 	}
 	n.OK("volume", "rm", "second")

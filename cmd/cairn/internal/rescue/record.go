@@ -22,11 +22,12 @@ import (
 )
 
 // A record is the byte recordVersion and a gzip stream, which has a checksum. The stream holds the Unix time
-// and Highest, in 8 bytes each and little endian, and then a pb.QueryReply with the other fields.
+// and Highest, in 8 bytes each and little endian, and then a pb.QueryReply with the other fields. The index and ID of
+// each run are relative to those of the run before, which compresses better.
 const (
 	recordVersion = 1
 	recordFixed   = 16
-	maxUnpacked   = 16 << 20
+	maxUnpacked   = 64 << 20
 	maxChunks     = 1 << 21 // in a record's chunk map
 )
 
@@ -66,7 +67,7 @@ var packers = sync.Pool{New: func() any { return gzip.NewWriter(nil) }}
 func (r Record) Encode() ([]byte, error) {
 	body := binary.LittleEndian.AppendUint64(nil, uint64(r.Time.Unix()))
 	body = binary.LittleEndian.AppendUint64(body, uint64(r.Highest))
-	body, err := proto.MarshalOptions{}.MarshalAppend(body, &pb.QueryReply{ClusterUuid: r.Cluster, Volumes: []*pb.Volume{r.Volume}, Runs: r.Runs, Revision: r.Watched})
+	body, err := proto.MarshalOptions{}.MarshalAppend(body, &pb.QueryReply{ClusterUuid: r.Cluster, Volumes: []*pb.Volume{r.Volume}, Runs: relative(r.Runs), Revision: r.Watched})
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +81,15 @@ func (r Record) Encode() ([]byte, error) {
 		return r.Encode()
 	}
 	return out.Bytes(), err
+}
+
+func relative(runs []*pb.ChunkRun) (out []*pb.ChunkRun) {
+	last := &pb.Chunk{}
+	for _, r := range runs {
+		out = append(out, &pb.ChunkRun{First: &pb.Chunk{Index: r.First.Index - last.Index, Id: r.First.Id - last.Id, Stores: r.First.Stores}, Count: r.Count})
+		last = r.First
+	}
+	return out
 }
 
 var errDamagedRecord = status.Errorf(status.Corrupt, "it is damaged")
@@ -105,6 +115,10 @@ func Decode(b []byte) (*Record, error) {
 		Time: time.Unix(int64(binary.LittleEndian.Uint64(body)), 0).UTC(), Highest: ids.Version(binary.LittleEndian.Uint64(body[8:]))}
 	if !r.valid() {
 		return nil, errDamagedRecord
+	}
+	for i := 1; i < len(r.Runs); i++ {
+		c, last := r.Runs[i].First, r.Runs[i-1].First
+		c.Index, c.Id = c.Index+last.Index, c.Id+last.Id
 	}
 	return r, nil
 }

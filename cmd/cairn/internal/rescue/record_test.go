@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -37,7 +38,7 @@ func TestRecordFixture(t *testing.T) {
 }
 
 func TestRecordOmitsAChunkMapThatIsTooLarge(t *testing.T) {
-	for chunks, kept := range map[int]int{16_384: 16_384, 100_000: 0} {
+	for chunks, kept := range map[int]int{50_000: 50_000, 100_000: 0} {
 		r := Record{Volume: &pb.Volume{ChunkBytes: 1 << 20}, Time: time.Now()}
 		for i, id := range rand.New(rand.NewPCG(1, 1)).Perm(chunks) {
 			r.Runs = append(r.Runs, &pb.ChunkRun{First: &pb.Chunk{Index: uint32(i), Id: uint64(id), Stores: [][]byte{storeID(rune(id % 9))}}, Count: 1})
@@ -46,7 +47,7 @@ func TestRecordOmitsAChunkMapThatIsTooLarge(t *testing.T) {
 		if err != nil || len(b) > store.MaxVolumeRecord {
 			t.Fatalf("%d chunks take %d bytes: %v", chunks, len(b), err)
 		}
-		if got, err := Decode(b); err != nil || len(got.Runs) != kept {
+		if got, err := Decode(b); err != nil || !slices.EqualFunc(got.Runs, r.Runs[:kept], func(a, b *pb.ChunkRun) bool { return proto.Equal(a, b) }) {
 			t.Errorf("of %d chunks, %d should be kept: %v", chunks, kept, err)
 		}
 	}
