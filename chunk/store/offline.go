@@ -52,6 +52,9 @@ func OpenOffline(d disk.Disk) (*Offline, error) {
 	if err != nil {
 		return nil, err
 	}
+	if size := offset(p.blocks()); size > d.Size() {
+		d = padded{d, size}
+	}
 	if err := p.fits(d); err != nil {
 		return nil, err
 	}
@@ -60,16 +63,19 @@ func OpenOffline(d disk.Disk) (*Offline, error) {
 }
 
 func (o *Offline) recover() error {
-	s, c, err := recoverReadOnlyWith(o.disk, &o.super, o.restoreIndex)
+	s, c, err := recoverReadOnlyWith(o.disk, &o.super, (*Store).findUsesInCopy, o.restoreIndex)
 	if err == errCheckpoint {
 		o.replayed = true
-		s, c, err = recoverReadOnlyWith(o.disk, &o.super, o.restoreIndex)
+		s, c, err = recoverReadOnlyWith(o.disk, &o.super, (*Store).findUsesInCopy, o.restoreIndex)
 	}
 	if err != nil {
 		return err
 	}
 	c.w.release()
 	o.s, o.state = s, OfflineState{s.incarnation, c.cut - 1, c.damage, map[ids.VolumeID]ids.Epoch{}}
+	if p, short := o.disk.(padded); short {
+		o.state.Damage = fmt.Sprintf("its last %d bytes are missing", p.size-p.Disk.Size())
+	}
 	for _, loc := range slices.Sorted(maps.Keys(c.w.unreadable)) {
 		if o.state.Damage == "" && loc >= logStart && s.mayHideSegment(c, loc) {
 			o.state.Damage = fmt.Sprintf("the log may continue at byte %d, which cannot be read", offset(loc))

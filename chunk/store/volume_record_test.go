@@ -105,3 +105,23 @@ func TestOfflineReplaysTheLogIfAnIndexPageIsDamaged(t *testing.T) {
 		}
 	}
 }
+
+func TestOfflineFindsASegmentWhoseHeadIsZeros(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		p := newOwn(t, 1<<60, 0)
+		for first := p.s.open; p.s.open == first || p.s.open.tail < 30; p.s.SyncSoon() {
+			if p.write(1, 0, 4, 1); restart && p.s.open == first {
+				if err := p.s.Close(); err != nil {
+					t.Fatal(err)
+				}
+				p.open("boot-2")
+			}
+		}
+		if err := disk.WriteAt(p.d, make([]byte, 8*blockBytes), offset(p.s.base(p.s.open))); err != nil {
+			t.Fatal(err)
+		}
+		if got := openOffline(t, p.d).State(); got.Damage == "" || got.LastLSN != p.s.lsn {
+			t.Errorf("restart: %v; the log ends at %d: %+v", restart, p.s.lsn, got)
+		}
+	}
+}

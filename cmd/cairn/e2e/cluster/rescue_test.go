@@ -24,7 +24,7 @@ func TestRecordFollowsADetachedVolume(t *testing.T) {
 	n.OK("volume", "create", "first", "--size", "1M", "--replicas", "1")
 	n.WriteTo("first", 1)
 	await("first")
-	n.Fails("open in another process", "store", "rescue", "--store", running)
+	n.Fails("stop its host", "store", "rescue", "--store", running)
 	n.OK("snapshot", "create", "first@s")
 	n.WriteTo("first", 2)
 	n.OK("volume", "detach", "first")

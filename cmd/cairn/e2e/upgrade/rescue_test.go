@@ -3,6 +3,7 @@ package upgrade_test
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -20,7 +21,7 @@ func TestRescueAfterUpgrade(t *testing.T) {
 			f.Start("meta-1")
 			f.Start("host-1")
 			f.ok("upgrade", "finish")
-			testkit.Until(t, "the index has moved to the store", func() bool { return len(f.indexPages()) == 0 })
+			testkit.Until(t, "the records are written", func() bool { return strings.Contains(f.Log("host-1"), "volume records are up to date") })
 			f.Stop("host-1", syscall.SIGTERM)
 			f.Stop("meta-1", syscall.SIGTERM)
 			for _, v := range []string{"plain", "secret"} {

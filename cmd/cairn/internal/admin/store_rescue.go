@@ -21,6 +21,7 @@ type Rescue struct {
 	Paths    []string
 	Keys     rescue.Keys
 	Progress func(what string, total int64) Progress
+	Say      func(format string, args ...any)
 }
 
 func (r Rescue) withStores(f func(*rescue.Stores) error) (err error) {
@@ -32,9 +33,12 @@ func (r Rescue) withStores(f func(*rescue.Stores) error) (err error) {
 	}()
 	for _, path := range r.Paths {
 		if st, err := os.Stat(path); errors.Is(err, os.ErrNotExist) || err == nil && !st.Mode().IsRegular() && st.Mode().Type() != os.ModeDevice {
-			return status.Errorf(status.NotFound, "there is no file or device %s: give the path of a store", path)
+			return status.Errorf(status.NotFound, "%s is not a file or block device: give the path of a store, as in [[store]] of its host.toml", path)
 		}
 		d, err := disk.OpenReadOnly(path)
+		if status.Of(err) == status.Held {
+			return status.Errorf(status.Held, "%s is in use: stop its host; a block device also must not be mounted, given twice, or read by another rescue", path)
+		}
 		if err != nil {
 			return err
 		}
@@ -51,6 +55,9 @@ func (r Rescue) withStores(f func(*rescue.Stores) error) (err error) {
 func (r Rescue) List() (all []rescue.Volume, err error) {
 	err = r.withStores(func(s *rescue.Stores) error {
 		all = s.List()
+		for _, damage := range s.Damage() {
+			r.Say("%s", damage)
+		}
 		return nil
 	})
 	return all, err

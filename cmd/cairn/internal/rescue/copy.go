@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -22,12 +23,13 @@ const (
 
 // Report says how certain an image is.
 type Report struct {
-	Size      uint64   `json:"sizeBytes"`
-	Data      uint64   `json:"dataBytes"`
-	Certain   bool     `json:"certain"` // the three lists are empty
-	Doubts    []string `json:"doubts"`
-	Damaged   []Range  `json:"damaged"`   // no replica is intact, and the image has zeros
-	Uncertain []Range  `json:"uncertain"` // no replica is known to be up to date, and the image has the newest data found
+	Size      uint64    `json:"sizeBytes"`
+	Data      uint64    `json:"dataBytes"`
+	Recorded  time.Time `json:"recorded,omitzero"` // of the volume's newest record
+	Certain   bool      `json:"certain"`           // the three lists are empty
+	Doubts    []string  `json:"doubts"`
+	Damaged   []Range   `json:"damaged"`   // no replica is intact, and the image has zeros
+	Uncertain []Range   `json:"uncertain"` // no replica is known to be up to date, and the image has the newest data found
 }
 
 // Range is a part of an image, in bytes.
@@ -56,7 +58,7 @@ type piece struct {
 
 // Copy passes the image's data to write, in ascending order. The rest of the image is zeros.
 func (im *Image) Copy(ctx context.Context, write func(offset uint64, data []byte) error) (*Report, error) {
-	rep := &Report{Size: im.Size, Damaged: []Range{}, Uncertain: []Range{}}
+	rep := &Report{Size: im.Size, Recorded: im.levels[0].Time, Damaged: []Range{}, Uncertain: []Range{}}
 	var queue []*piece
 	var err error
 	finishOldest := func() (buf []byte) {

@@ -47,6 +47,9 @@ func (s *Stores) Image(ctx context.Context, name string, keys Keys) (*Image, err
 	if err != nil {
 		return nil, err
 	}
+	if l.end == 0 {
+		return nil, status.Errorf(status.NotFound, "volume %s has no record, and no data whose offset is known: add the other stores, or restore the metadata", name)
+	}
 	im := &Image{Size: l.end, levels: []*level{l}}
 	if err := im.addParents(ctx, s.lineage(v)[1:]); err != nil {
 		return nil, err
@@ -145,12 +148,7 @@ func (l *level) sizeBelow(top *pb.Layer) uint64 {
 func (im *Image) doubts() []string {
 	all := []string{}
 	for _, l := range im.levels {
-		for _, src := range l.holders {
-			if damage := src.index.State().Damage; damage != "" {
-				l.doubt("%s may have lost writes: %s", src.Path, damage)
-			}
-		}
-		for _, d := range l.doubts {
+		for _, d := range slices.Concat(l.doubts, damageOf(l.holders)) {
 			if d = fmt.Sprintf("volume %s: %s", l.Volume.Name, d); !slices.Contains(all, d) {
 				all = append(all, d)
 			}

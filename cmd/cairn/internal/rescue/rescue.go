@@ -85,10 +85,15 @@ func (s *Stores) each(f func(int, *source) error) error {
 }
 
 func (src *source) failed(err error) error {
-	if err == nil {
+	switch status.Of(err) { // the store's own advice is for a cluster that has other replicas
+	case status.OK:
 		return nil
+	case status.NotFound:
+		return status.Errorf(status.NotFound, "%s is not a store, or its start was overwritten: do not write to it; check whether the store is in a partition or an encrypted device, or leave it out", src.Path)
+	case status.Corrupt:
+		return status.Errorf(status.Corrupt, "the superblocks or the log of %s are too damaged to read: do not write to it; make a better copy of the disk, or leave it out", src.Path)
 	}
-	return fmt.Errorf("cannot read a store from %s (%w): check the path, or leave it out", src.Path, err)
+	return fmt.Errorf("cannot read the store on %s (%w): check the disk, or leave it out", src.Path, err)
 }
 
 func (s *Stores) checkOneCluster() error {
@@ -136,6 +141,18 @@ func (s *Stores) readRecord(src *source, id ids.VolumeID) error {
 		v.Highest = max(v.Highest, r.Highest)
 	}
 	return nil
+}
+
+// Damage describes the stores that may have lost writes, and with them records or whole volumes.
+func (s *Stores) Damage() []string { return damageOf(s.all) }
+
+func damageOf(stores []*source) (all []string) {
+	for _, src := range stores {
+		if damage := src.index.State().Damage; damage != "" {
+			all = append(all, fmt.Sprintf("%s may have lost writes: %s", src.Path, damage))
+		}
+	}
+	return all
 }
 
 func idName(id uint64) string { return fmt.Sprint("id:", id) }
@@ -231,7 +248,7 @@ func (s *Stores) parentName(o *pb.Origin) string {
 // may have passed to a volume that these stores do not have.
 func (s *Stores) find(name string) (*recorded, error) {
 	var live []*recorded
-	var choices []string
+	var choices, unnamed []string
 	for _, id := range slices.Sorted(maps.Keys(s.volumes)) {
 		switch v := s.volumes[id]; name {
 		case idName(uint64(id)):
@@ -239,6 +256,10 @@ func (s *Stores) find(name string) (*recorded, error) {
 		case v.Volume.Name:
 			if choices = append(choices, idName(uint64(id))); v.Volume.DeletedUnixNs == 0 {
 				live = append(live, v)
+			}
+		default:
+			if v.Time.IsZero() {
+				unnamed = append(unnamed, v.Volume.Name)
 			}
 		}
 	}
@@ -249,6 +270,8 @@ func (s *Stores) find(name string) (*recorded, error) {
 		return nil, status.Errorf(status.Conflict, "several volumes had the name %s: specify %s", name, strings.Join(choices, " or "))
 	case len(choices) > 0:
 		return nil, status.Errorf(status.NotFound, "volume %s was deleted: specify %s to rescue it nevertheless", name, strings.Join(choices, " or "))
+	case len(unnamed) > 0:
+		return nil, status.Errorf(status.NotFound, "these stores have no record of volume %s: add the other stores, or try a volume that is listed without a record, such as %s", name, unnamed[0])
 	}
-	return nil, status.Errorf(status.NotFound, "these stores have no volume %s: add the other stores; if it is a clone that was never written, rescue its parent snapshot", name)
+	return nil, status.Errorf(status.NotFound, "these stores have no volume %s: specify a name or id:N, or add the other stores; if it is a clone that was never written, rescue its parent snapshot", name)
 }

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -29,6 +30,8 @@ type site struct {
 	v       *pb.Volume
 	runs    []*pb.ChunkRun
 	counter uint64
+
+	unreadable byte // reads of the blocks with this value fail
 }
 
 func storeID(name rune) []byte { return (&ids.StoreID{byte(name)})[:] }
@@ -159,24 +162,39 @@ func (s *site) corrupt(on string, value byte, distance int64) {
 	}
 }
 
+// copyDisk replaces a disk with an altered copy.
+func (s *site) copyDisk(name rune, alter func([]byte) []byte) {
+	b := make([]byte, 8<<20)
+	s.must(disk.ReadAt(s.disks[name], b, 0))
+	b = alter(b)
+	s.disks[name] = disk.NewMem(int64(len(b)))
+	s.must(errors.Join(disk.WriteAt(s.disks[name], b, 0), disk.SyncAll(s.disks[name])))
+}
+
 // guarded fails the test if the disk gets anything but reads.
 type guarded struct {
 	disk.Disk
-	t *testing.T
+	t *site
 }
 
 func (g guarded) Submit(op *disk.Op) {
 	if op.Kind != disk.Read {
 		g.t.Errorf("a store gets a %s", op.Kind)
 	}
-	g.Disk.Submit(op)
+	g.Disk.Submit(&disk.Op{Kind: op.Kind, Off: op.Off, Bufs: op.Bufs, Done: func(err error) {
+		if v := g.t.unreadable; v != 0 && bytes.Contains(op.Bufs[0], bytes.Repeat([]byte{v}, ids.BlockSize)) {
+			clear(op.Bufs[0])
+			err = syscall.EIO
+		}
+		op.Done(err)
+	}})
 }
 
 // image cuts the power, and opens an image.
 func (s *site) image(from, name string) (*Image, error) {
 	var disks []Disk
 	for _, name := range from {
-		disks = append(disks, Disk{guarded{s.disks[name].Crash(1, 0), s.T}, string(name)})
+		disks = append(disks, Disk{guarded{s.disks[name].Crash(1, 0), s}, string(name)})
 	}
 	stores, err := Open(disks)
 	if err != nil {
@@ -277,6 +295,11 @@ var situations = []struct {
 	{"only an older block is intact", func(s *site) { s.write("b", 0, 3); s.corrupt("b", 3, 9) }, "ab", "db", values{512: 2}, "Damaged:[{"},
 	{"damaged log", func(s *site) { s.corrupt("a", 1, 70-ids.BlockSize) }, "ab", "db", original, "a may have lost writes"},
 	{"damaged record", func(s *site) { s.must(s.stores['a'].SetVolumeRecord(1, []byte{1, 2})); s.write("ab", 0, 3) }, "ab", "db", changed, "record on a cannot be used"},
+	{"name of a volume without a record", func(s *site) { s.create(2, "x", "c") }, "abc", "x", nil, "such as id:2"},
+	{"neither record nor offsets", func(s *site) { s.create(2, "x", "c") }, "abc", "id:2", nil, "no data whose offset is known"},
+	{"not a store", func(s *site) { s.disks['c'] = disk.NewMem(1 << 20) }, "abc", "db", nil, "do not write to it"},
+	{"truncated copy", func(s *site) { s.copyDisk('a', func(b []byte) []byte { return b[:7<<20] }) }, "ab", "db", original, "bytes are missing"},
+	{"unreadable block", func(s *site) { s.unreadable = 1 }, "ab", "db", values{512: 2}, "Damaged:[{Offset:0 Length:4096}]"},
 	{"no record", func(s *site) { s.create(2, "x", "c"); s.write("c", 1, 4) }, "abc", "id:2", values{1: 4}, "has no record"},
 }
 

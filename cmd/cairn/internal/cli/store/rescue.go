@@ -4,7 +4,6 @@ package store
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -36,19 +35,18 @@ arguments, list the volumes and snapshots. Otherwise write one as a raw image to
 to standard output. VOLUME is a name or id:N. The command never writes to a store.
 
 An export exits with status 0 only if the image is certain. If a store is missing, data is damaged or
-anything else is in doubt, it writes what it has, says why, and exits with status 1.`,
+anything else is in doubt, it writes what it has, says why, and exits with status 1. The command
+knows only the stores that you give it, and not a rollback or resize in the last second before a crash.`,
 		Example: "  cairn store rescue --store /dev/sdb --store /dev/sdc --store /dev/sdd\n  cairn store rescue --store '/dev/sd[b-d]' db db.raw --key volume.key",
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 0 && len(args) != 2 {
-				return errors.New("specify a volume and a file, or neither; each store needs its own --store, and a pattern needs quotes")
-			}
-			return nil
-		},
+		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(stores) == 0 {
-				return status.Errorf(status.Invalid, "specify the file or device of each store with --store")
+			if len(args) > 0 && (len(args) != 2 || strings.Contains(args[0], "/") || args[1] == "") {
+				return command.Usagef("specify a volume and a file, or neither; each store needs its own --store, and a pattern needs quotes")
 			}
-			r := admin.Rescue{Paths: expand(stores), Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
+			if len(stores) == 0 {
+				return command.Usagef("specify the file or device of each store with --store")
+			}
+			r := admin.Rescue{Paths: expand(stores), Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
 			for _, file := range keys {
 				r.Keys = append(r.Keys, vault.Key{Name: "file", File: admin.AtHome(file)})
 			}
@@ -109,8 +107,6 @@ func listRescuable(out *output.Flag, r admin.Rescue) error {
 func rescueVolume(ctx context.Context, out *output.Flag, r admin.Rescue, name, path string) (err error) {
 	var rep *rescue.Report
 	switch {
-	case strings.Contains(name, "/"):
-		return status.Errorf(status.Invalid, "%s is not a volume: each store needs its own --store, and a pattern needs quotes", name)
 	case path != "-":
 		rep, err = r.Export(ctx, name, path)
 	case out.JSON():
@@ -125,7 +121,8 @@ func rescueVolume(ctx context.Context, out *output.Flag, r admin.Rescue, name, p
 		return err
 	}
 	if rep.Certain {
-		command.Say("rescued %s with %s of data: the image is certain", name, ids.FormatSize(rep.Data))
+		command.Say("rescued %s with %s of data: the image has every write that was flushed to these stores", name, ids.FormatSize(rep.Data))
+		command.Say("their newest record of its size, snapshots and stores is from %s", rep.Recorded.Format(time.RFC3339))
 		return nil
 	}
 	for _, d := range rep.Doubts {

@@ -28,9 +28,8 @@ const (
 	recordWait  = time.Second // for a store, and for the last pass of a stopping host
 	recordWarn  = 30          // failures in a row that are logged
 
-	// A volume rests this long for each layer, and for each chunk times its members. That bounds what a large
-	// volume that keeps changing costs the stores and the metadata leader.
-	restPerLayer = 5 * time.Millisecond
+	// If only its chunk map changes, a volume's record rests this long for each chunk times its members. That
+	// bounds what the rebuild of a large volume costs the stores and the metadata leader.
 	restPerChunk = 50 * time.Microsecond
 )
 
@@ -54,11 +53,30 @@ type volumeRecords struct {
 
 	// These belong to keep.
 	due     map[ids.VolumeID]int // with the number of failures
-	resting map[ids.VolumeID]time.Time
+	resting map[ids.VolumeID]recordRest
+}
+
+// recordRest delays the next update of a record.
+type recordRest struct {
+	until   time.Time
+	written *pb.Volume // nil if the last update failed before it wrote
+}
+
+// covers reports whether a volume's changes can wait.
+func (r recordRest) covers(v *pb.Volume) bool {
+	strip := func(v *pb.Volume) *pb.Volume {
+		v = rescue.Essentials(v)
+		v.Revision, v.ChunkCount = 0, 0
+		for _, m := range v.Members {
+			m.Mark = nil
+		}
+		return v
+	}
+	return proto.Equal(strip(r.written), strip(v))
 }
 
 func newVolumeRecords(h *Host) *volumeRecords {
-	return &volumeRecords{h: h, wake: make(chan struct{}, 1), changed: map[ids.VolumeID]bool{}, due: map[ids.VolumeID]int{}, resting: map[ids.VolumeID]time.Time{}}
+	return &volumeRecords{h: h, wake: make(chan struct{}, 1), changed: map[ids.VolumeID]bool{}, due: map[ids.VolumeID]int{}, resting: map[ids.VolumeID]recordRest{}}
 }
 
 func (r *volumeRecords) signal() {
@@ -93,8 +111,12 @@ func (r *volumeRecords) follow(rep *pb.WatchReply) {
 }
 
 func (r *volumeRecords) keep(ctx context.Context) {
-	for ctx.Err() == nil {
+	for announced := false; ctx.Err() == nil; {
 		r.pass(ctx)
+		if !announced && len(r.due) == 0 && slices.ContainsFunc(r.h.inUse.all(), func(s *hostStore) bool { return s.records.known != nil }) {
+			announced = true
+			r.h.log.Info("volume records are up to date")
+		}
 		if linux.Sleep(ctx, recordPause); len(r.due) == 0 {
 			select {
 			case <-r.wake:
@@ -111,8 +133,8 @@ func (r *volumeRecords) keep(ctx context.Context) {
 	r.pass(last)
 }
 
-// collect adds to r.due, and returns the revision of the metadata that it has seen.
-func (r *volumeRecords) collect() uint64 {
+// collect adds to r.due, and returns the volumes that have just changed and the revision of the metadata.
+func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 	r.mu.Lock()
 	changed, resync, watched := r.changed, r.resync, r.watched
 	r.changed, r.resync = map[ids.VolumeID]bool{}, false
@@ -127,20 +149,20 @@ func (r *volumeRecords) collect() uint64 {
 			}
 		}
 		for id := range changed {
-			if s.records.known[id] {
+			if _, due := r.due[id]; !due && s.records.known[id] {
 				r.due[id] = 0
 			}
 		}
 	}
-	return watched
+	return changed, watched
 }
 
 // pass updates the records that are due.
 func (r *volumeRecords) pass(ctx context.Context) {
-	watched := r.collect()
-	maps.DeleteFunc(r.resting, func(_ ids.VolumeID, until time.Time) bool { return time.Now().After(until) })
+	changed, watched := r.collect()
+	maps.DeleteFunc(r.resting, func(_ ids.VolumeID, rest recordRest) bool { return time.Now().After(rest.until) })
 	for id := range r.due {
-		if _, rests := r.resting[id]; rests || ctx.Err() != nil {
+		if ctx.Err() != nil || r.rests(ctx, id, changed[id]) {
 			continue
 		}
 		err := r.update(ctx, id, watched)
@@ -148,11 +170,26 @@ func (r *volumeRecords) pass(ctx context.Context) {
 			delete(r.due, id)
 			continue
 		}
-		r.resting[id] = cmp.Or(r.resting[id], time.Now()).Add(recordRetry)
+		r.resting[id] = recordRest{cmp.Or(r.resting[id].until, time.Now()).Add(recordRetry), r.resting[id].written}
 		if r.due[id]++; r.due[id] == recordWarn {
 			r.h.log.Warn("cannot update a volume's record for `cairn store rescue`; will retry", "volume", id, "err", err)
 		}
 	}
+}
+
+// rests reports whether a volume's update has to wait.
+func (r *volumeRecords) rests(ctx context.Context, id ids.VolumeID, changed bool) bool {
+	rest, rests := r.resting[id]
+	if !rests || !changed {
+		return rests
+	}
+	if now := new(rescue.Record); rest.written != nil {
+		if ok, _ := describeVolume(ctx, r.h.meta, id, false, now); ok && rest.covers(now.Volume) { // update reports an error
+			return true
+		}
+	}
+	delete(r.resting, id)
+	return false
 }
 
 // update writes a volume's record to the stores whose record differs from the metadata.
@@ -164,7 +201,7 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 			continue
 		}
 		var b []byte
-		if err := callForRecord(ctx, s, func() (err error) { b, err = s.VolumeRecord(id); return err }); err != nil {
+		if err := callForRecord(s, func() (err error) { b, err = s.VolumeRecord(id); return err }); err != nil {
 			failed = err
 			continue
 		}
@@ -184,17 +221,17 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 		maps.DeleteFunc(stored, func(_ *hostStore, v *pb.Volume) bool { return proto.Equal(v, rec.Volume) })
 	}
 	v := rec.Volume
-	r.resting[id] = time.Now().Add(time.Duration(len(v.Layers))*restPerLayer + time.Duration(int(v.ChunkCount)*len(v.Members))*restPerChunk)
-	return cmp.Or(r.write(ctx, rec, slices.Collect(maps.Keys(stored))), failed)
+	r.resting[id] = recordRest{time.Now().Add(time.Duration(int(v.ChunkCount)*len(v.Members)) * restPerChunk), v}
+	return cmp.Or(writeRecord(rec, slices.Collect(maps.Keys(stored))), failed)
 }
 
-func (r *volumeRecords) write(ctx context.Context, rec *rescue.Record, to []*hostStore) (failed error) {
+func writeRecord(rec *rescue.Record, to []*hostStore) (failed error) {
 	b, err := rec.Encode()
 	if err != nil {
 		return err
 	}
 	for _, s := range to {
-		err := callForRecord(ctx, s, func() error {
+		err := callForRecord(s, func() error {
 			defer s.SyncSoon()
 			return s.SetVolumeRecord(ids.VolumeID(rec.Volume.Id), b)
 		})
@@ -206,7 +243,7 @@ func (r *volumeRecords) write(ctx context.Context, rec *rescue.Record, to []*hos
 }
 
 // callForRecord calls f, which may wait for a store's disk, and leaves it behind if that hangs.
-func callForRecord(ctx context.Context, s *hostStore, f func() error) error {
+func callForRecord(s *hostStore, f func() error) error {
 	if s.pace() == paceHung || s.records.calling.Swap(true) {
 		return errNoResponse
 	}
@@ -221,8 +258,6 @@ func callForRecord(ctx context.Context, s *hostStore, f func() error) error {
 		return err
 	case <-time.After(recordWait):
 		return errNoResponse
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 

@@ -43,3 +43,13 @@ func TestRecordSkipsParentsWithoutChunks(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyChangesOfTheChunkMapWait(t *testing.T) {
+	rest := recordRest{written: &pb.Volume{Members: []*pb.Member{{}}}}
+	for _, v := range []*pb.Volume{{Name: "new"}, {SizeBytes: 1}, {Top: 1}, {Epoch: 1}, {Members: []*pb.Member{{}}}, {Revision: 1, ChunkCount: 1}} {
+		v.Members = append(v.Members, &pb.Member{Mark: &pb.ReplicaMark{Lsn: 1}})
+		if waits := rest.covers(v); waits != (v.Revision == 1) {
+			t.Errorf("%v waits: %v", v, waits)
+		}
+	}
+}
