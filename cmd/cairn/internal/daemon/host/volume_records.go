@@ -24,9 +24,9 @@ import (
 
 const (
 	recordPause = 200 * time.Millisecond // between two passes
-	recordRetry = 2 * time.Second
-	recordWait  = time.Second // for a store, and for the last pass of a stopping host
-	recordWarn  = 30          // failures in a row that are logged
+	recordRetry = time.Second            // doubles with each failure, up to the one that is logged
+	recordWait  = time.Second            // for a store, and for the last pass of a stopping host
+	recordWarn  = 6                      // failures in a row that are logged
 
 	// If only its chunk map changes, a volume's record rests this long for each chunk times its members. That
 	// bounds what the rebuild of a large volume costs the stores and the metadata leader.
@@ -170,7 +170,7 @@ func (r *volumeRecords) pass(ctx context.Context) {
 			delete(r.due, id)
 			continue
 		}
-		r.resting[id] = recordRest{cmp.Or(r.resting[id].until, time.Now()).Add(recordRetry), r.resting[id].written}
+		r.resting[id] = recordRest{cmp.Or(r.resting[id].until, time.Now()).Add(recordRetry << min(r.due[id], recordWarn-1)), r.resting[id].written}
 		if r.due[id]++; r.due[id] == recordWarn {
 			r.h.log.Warn("cannot update a volume's record for `cairn store rescue`; will retry", "volume", id, "err", err)
 		}
