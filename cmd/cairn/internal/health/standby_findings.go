@@ -4,6 +4,7 @@ package health
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -29,13 +30,13 @@ var standbyTroubles = []standbyTrouble{
 		what: "split brain of", why: func(s Standby) string { return "it is also active in cluster " + s.Rival },
 		means: "two clusters accept writes, and their data diverges; neither overwrites the other's",
 		next: "choose the cluster that continues; in the other one, stop the VM or detach the volume, and run `cairn standby demote NAME --force`, which keeps its data as a snapshot; " +
-			"if this finding then stays in the cluster that continues, run `cairn standby promote NAME --force` there"},
+			"if this finding stays in the cluster that continues after its policies' next runs, run `cairn standby promote NAME --force` there"},
 	{code: "standby-overdue", severity: Warning, has: func(s Standby) bool { return s.Overdue && s.State != policy.StandbyUnfollowed },
 		what: "the standby is out of date for", why: standbyAge, means: "a failover would lose more than two intervals of changes",
 		next: "check that the source cluster still makes backups, then update the standby with `cairn protect run FOLLOWER`"},
 	{code: "standby-unfollowed", severity: Warning, has: inState(policy.StandbyUnfollowed),
 		what: "no policy updates the standby of", why: standbyAge, means: "a failover would lose all changes since its last update",
-		next: "follow the active cluster with `cairn protect set POLICY --from REPO --all`, or delete the standby with `cairn standby rm NAME`"},
+		next: "follow the active cluster with `cairn protect set POLICY --from REPO --all --keep hourly=24`, or delete the standby with `cairn standby rm NAME`"},
 	{code: "demotion-incomplete", severity: Warning, has: func(s Standby) bool { return s.State == policy.StandbyDemoting && s.Task == 0 },
 		what: "the demotion is incomplete for", why: func(s Standby) string { return s.Problem }, means: "it cannot be used here, and its newest data is in no other cluster",
 		next: "fix the cause and repeat `cairn standby demote NAME SUCCESSOR`"},
@@ -46,11 +47,11 @@ var standbyTroubles = []standbyTrouble{
 		what: "the source cluster has handed over", means: "it is active in neither cluster, unless the source has called off the move", next: "complete the move with `cairn standby promote NAME`"},
 	{severity: Notice, has: inState(policy.StandbyDemoted),
 		what: "no backup of another cluster has followed the demotion of", why: standbyAge, means: "it may be active nowhere, and this cluster has none of its later changes",
-		next: "promote it in the other cluster, and follow that one's backups with `cairn protect set POLICY --from REPO --all`"},
+		next: "promote it in the other cluster, and follow that one's backups with `cairn protect set POLICY --from REPO --all --keep hourly=24`"},
 	{severity: Notice, has: inState(policy.StandbyDeleted),
 		what: "the source cluster has deleted", means: "the standby keeps its data, but a promotion with --all leaves it out", next: "if you no longer need it, run `cairn standby rm NAME`"},
-	{severity: Info, has: func(s Standby) bool { return s.Omitted != "" && s.State != policy.StandbyActive },
-		what: "some settings are not copied to the standby of", why: func(s Standby) string { return s.Omitted }, next: "set those that it needs with `cairn vm set NAME`"},
+	{severity: Notice, has: func(s Standby) bool { return s.Omitted != "" && s.State != policy.StandbyActive },
+		what: "some settings or disks are not copied to the standby of", why: func(s Standby) string { return s.Omitted }, next: "add the settings that it needs with `cairn vm set NAME`"},
 }
 
 func standbyAge(s Standby) string {
@@ -60,8 +61,22 @@ func standbyAge(s Standby) string {
 	return fmt.Sprintf("its data is %v old", s.Point)
 }
 
+// otherProblems covers what no failed or waiting run reports, such as a source whose clock is ahead.
+func (w *Protection) otherProblems() standbyTrouble {
+	reported := map[string]bool{"": true}
+	for _, p := range w.Policies {
+		for _, s := range p.Subjects {
+			if reported[s.Waiting] = true; s.LastRun.failed() {
+				reported[s.LastRun.Reason] = true
+			}
+		}
+	}
+	return standbyTrouble{severity: Notice, has: func(s Standby) bool { return s.State == policy.StandbyFollowing && !reported[s.Problem] },
+		what: "check the standby of", why: func(s Standby) string { return s.Problem }, next: "`cairn standby ls` lists the problem of each standby"}
+}
+
 func (w *Protection) standbyFindings() (out []Finding) {
-	for _, t := range standbyTroubles {
+	for _, t := range append(slices.Clip(standbyTroubles), w.otherProblems()) {
 		var labels []string
 		var first Standby
 		for _, s := range w.Standbys {

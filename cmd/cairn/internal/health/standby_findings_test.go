@@ -19,6 +19,7 @@ func TestStandbyFindings(t *testing.T) {
 		{Standby{State: policy.StandbyDemoting, Task: 7}, "", 0},
 		{Standby{State: policy.StandbyReady}, "`cairn standby promote web`", 0},
 		{Standby{State: policy.StandbyDemoted}, "promote it in the other cluster", 0},
+		{Standby{State: policy.StandbyFollowing, Problem: "its date is wrong"}, "its date is wrong", 0},
 		{Standby{State: policy.StandbyDeleted}, "has deleted VM web", 0},
 		{Standby{State: policy.StandbyFollowing, Omitted: "kernel"}, "VM web: kernel", 0},
 		{Standby{State: policy.StandbyFollowing, Overdue: true, Point: &PointAge{AgeSeconds: 600}}, "VM web: its data is 10m old", 1},
