@@ -153,10 +153,7 @@ func (s *site) update() {
 	s.OK("protect", "run", "dr")
 }
 
-func (s *site) beginUpdate() {
-	cmd := s.StartCommand("protect", "run", "dr")
-	s.T.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() }) // the tests check the standby instead
-}
+func (s *site) beginUpdate() { s.OK("protect", "run", "dr", "--detach") }
 
 // change runs commands of qemu-io on the volume db, backs it up, and returns its contents.
 func (s *site) change(commands ...string) []byte {
@@ -180,12 +177,12 @@ func (s *site) id() string {
 	return testkit.Decode[struct{ ClusterID string }](s.T, s.OK("status", "-o", "json")).ClusterID
 }
 
-// standby returns the standby of that name that has data.
+// standby returns the standby of that name or ID that has data.
 func (s *site) standby(name string) health.Standby {
 	s.T.Helper()
 	listed := s.OK("standby", "ls", "-o", "json")
 	for _, x := range testkit.Decode[[]health.Standby](s.T, listed) {
-		if x.Name == name && x.State != "pending" {
+		if (x.Name == name || x.ID == name) && x.State != "pending" {
 			return x
 		}
 	}

@@ -41,7 +41,7 @@ func (s *site) failOver(want []byte) {
 	wantContents(s.Cluster, "db", want)
 }
 
-func TestLongStandbyLacksTenantKeyAndNetwork(t *testing.T) {
+func TestLongStandbyLacksTenantAndNetwork(t *testing.T) {
 	a, b, _ := startFollowing(t, nil, 1<<20)
 	network := []string{"vm", "network", "create", "lan", "--bridge", "br0", "--subnet", "10.0.5.0/24"}
 	a.OK("tenant", "create", "acme")
@@ -50,9 +50,7 @@ func TestLongStandbyLacksTenantKeyAndNetwork(t *testing.T) {
 	b.awaitProblem("tenant")
 	b.Fails("acme", "protect", "run", "dr")
 	b.wantPoint("db", db)
-	b.OK("tenant", "create", "acme", "--encrypt=absent")
-	b.awaitProblem("absent")
-	b.OK("tenant", "set", "acme", "--encrypt")
+	b.OK("tenant", "create", "acme")
 
 	root := importRandom(a.Cluster, "mail", 2<<20)
 	a.OK("vm", "create", "mail", "--volume", "mail")
@@ -111,7 +109,7 @@ func TestLongStandbyMeetsDamagedBackup(t *testing.T) {
 	b.awaitProblem("damaged")
 	b.wantPoint("db", db)
 
-	a.Fails("damaged", "backup", "verify", "a")
+	a.Fails("cannot be restored", "backup", "verify", "a")
 	a.backUp()
 	b.update()
 	b.AwaitRecovery()
@@ -143,21 +141,22 @@ func TestLongStandbyOutlivesItsSource(t *testing.T) {
 		b.update()
 		return b.standby("db").State == "deleted"
 	})
-	importRandom(a.Cluster, "db", 2<<20)
+	id, other := b.standby("db").ID, importRandom(a.Cluster, "db", 2<<20)
 	a.backUp()
-	b.awaitProblem("db")
-	b.wantPoint("db", changed)
+	b.update()
+	b.wantPoint("db", other)
+	renamed := b.standby(id).Name
 	a.Kill()
 	a.Must(os.RemoveAll(a.Beside("repo")))
 	b.awaitProblem(a.Beside("repo"))
-	wantContents(b.Cluster, "db@"+first, db)
-	b.failOver(changed)
+	wantContents(b.Cluster, renamed+"@"+first, db)
+	b.OK("standby", "promote", renamed, "--force")
+	wantContents(b.Cluster, renamed, changed)
 }
 
 func TestLongStandbyIsFull(t *testing.T) {
-	a, b, db := startFollowing(t, nil, 8<<20, "--store-size", "256M")
-	a.OK("volume", "resize", "db", "--size", "320M")
-	a.change("write -P 1 0 320M")
+	a, b, db := startFollowing(t, nil, 128<<20, "--store-size", "256M")
+	a.change("write -P 1 0 128M")
 	b.awaitProblem("space")
 	b.wantPoint("db", db)
 	b.failOver(db)
