@@ -49,10 +49,13 @@ func (w *policyView) addStandbyJobs(p *pb.ProtectionPolicy) {
 
 // dueStandbyJobs returns the scans and the tasks of standbys to start now.
 func (w *policyView) dueStandbyJobs() (ops []*pb.SchedulePolicy) {
-	room, firstCopies := maxQueuedRuns, 0
+	room, firstCopies, scanning := maxQueuedRuns, 0, map[string]bool{}
 	for _, f := range w.standbyJobs {
 		if t := state.TaskByID(w.kv, f.standby.GetTask()); t.GetState() == pb.TaskState_TASK_STATE_QUEUED && w.stranded(t) == "" {
 			room--
+		}
+		if f.standby == nil {
+			scanning[f.policy.Name] = f.record.Run.Requested || f.record.Run.Task != 0
 		}
 		if f.standby.GetTask() != 0 && f.standby.Subject == nil {
 			firstCopies++
@@ -61,6 +64,9 @@ func (w *policyView) dueStandbyJobs() (ops []*pb.SchedulePolicy) {
 	slices.SortStableFunc(w.standbyJobs, func(a, b standbyJob) int { return longestWaiting(a.record.Run, b.record.Run) })
 	for _, f := range w.standbyJobs {
 		if f.record.Run.Task != 0 || f.standby.GetTask() != 0 || f.standby != nil && len(ops) >= room {
+			continue
+		}
+		if f.standby != nil && f.record.Run.Requested && scanning[f.policy.Name] { // the user wants what that scan finds
 			continue
 		}
 		op := w.planStandbyJob(f)

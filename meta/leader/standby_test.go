@@ -177,6 +177,15 @@ func TestStandbyFirstCopiesLeaveRoomAndOutlastTheirBackups(t *testing.T) {
 	}
 }
 
+func TestStandbyRequestWaitsForItsScan(t *testing.T) {
+	r := newTwoSites(t)
+	r.b.Change(func(p *pb.ProtectionPolicy) { p.Paused = true })
+	r.change(r.a, 2)
+	r.b.Do(&pb.Command{Op: &pb.Command_RequestRun{RequestRun: &pb.RequestRun{Policy: "p", Subjects: []*pb.PolicySubject{{Standby: policy.Scan}, {Standby: r.b.Standby().Standby.Id}}}}})
+	r.settle()
+	r.want(r.b, policy.StandbyFollowing, 2)
+}
+
 func TestStandbyRefusesChanges(t *testing.T) {
 	r := newTwoSites(t)
 	point, tries := r.b.Standby().Point.Name, 0

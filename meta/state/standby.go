@@ -35,7 +35,12 @@ func lineageKey(s *pb.PolicySubject) []byte { return key(tMeta, "lineage/", poli
 func StandbyByID(kv KV, id string) *pb.Standby { return one[pb.Standby](kv, standbyKey(id)) }
 
 // Standbys returns all standbys, including promoted ones, ordered by id.
-func Standbys(kv KV) []*pb.Standby { return all[pb.Standby](kv, standbyKey(""), nil, 0) }
+func Standbys(kv KV) []*pb.Standby {
+	if FormatOf(kv) < StandbyFormat {
+		return nil
+	}
+	return all[pb.Standby](kv, standbyKey(""), nil, 0)
+}
 
 func (a *apply) putStandby(s *pb.Standby) { put(a.kv, standbyKey(s.Id), s) }
 

@@ -137,7 +137,9 @@ func (s *sourceScan) supersede(b *pb.SourceBackup, claims map[string][]*pb.Sourc
 	if b.Vm {
 		name = manifestName(name)
 	}
-	if !slices.ContainsFunc(claims[name], func(o *pb.SourceBackup) bool {
+	was := s.standbys[b.Id].GetNewest()
+	already := b.Backup != "" && was.GetBackup() == b.Backup && was.Name != b.Name // only a new backup brings it back
+	if !already && !slices.ContainsFunc(claims[name], func(o *pb.SourceBackup) bool {
 		return o.Cluster == cmp.Or(b.Cluster, o.Cluster) && (o.Vm != b.Vm || o.CutUnixNs > b.CutUnixNs)
 	}) {
 		return

@@ -40,6 +40,9 @@ func TestScanReportsNews(t *testing.T) {
 			add(index("a", "db", "a:3", 9))(s)
 			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "db", Subject: &pb.PolicySubject{VolumeId: 7}}
 		}, "web,gold db-7 db", status.OK},
+		"stays superseded": {func(s *sourceScan) {
+			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "db-7", Subject: &pb.PolicySubject{VolumeId: 7}, Newest: &pb.SourceBackup{Name: "db-7", Backup: "1"}}
+		}, "web,gold db-7", status.OK},
 		"unknown cluster": {func(s *sourceScan) { s.policy.FromCluster = "c" }, "", status.NotFound},
 		"earlier release": {func(s *sourceScan) { s.recent = []*backup.Index{index("a", "vm=web", "", 5, "disk@1")} }, "", status.NotFound},
 		"already known": {func(s *sourceScan) {
