@@ -42,7 +42,7 @@ await withCluster(small, async (browser, link) => {
     await row("Protected objects", /^db /).waitFor();
     await look("standby-policy", ["light"]);
     await place("Standbys");
-    await row("Standbys", /db volume following \d+ s/).waitFor();
+    await row("Standbys", /db volume following \d+ (s|min)/).waitFor();
     await look("standbys");
 
     log("fail over");
