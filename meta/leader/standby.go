@@ -115,7 +115,7 @@ func (w *policyView) planStandbyJob(f standbyJob) *pb.SchedulePolicy {
 // sourceProblem says why a standby cannot take the newest backup, or returns "".
 func (w *policyView) sourceProblem(s *pb.Standby) string {
 	switch b := s.Newest; {
-	case b.Retired == policy.StandbyDeleted:
+	case b == nil, b.Retired == policy.StandbyDeleted:
 	case b.Backup == "":
 		return "the repository no longer has a good backup of it: check the source cluster"
 	case b.CutUnixNs > w.now.Unix+int64(sourceSkew):

@@ -172,7 +172,7 @@ func TestStandbyFirstCopiesLeaveRoomAndOutlastTheirBackups(t *testing.T) {
 	scan("2")
 	copies := s.Running(policy.UpdateKind)
 	_, _, err := s.ReportRun(copies[0], &pb.ReportRun{GoneBackups: []uint64{0}})
-	if got := state.StandbyByID(s.KV, copies[0].Standby); err != nil || len(copies) != 2 || got.Applying.Backup != "2" {
+	if got := state.StandbyByID(s.KV, copies[0].Standby); err != nil || len(copies) != 2 || got.Applying.Backup != "2" || s.Status(got.Name).Record.Run.StartedClockNs != s.Clock {
 		t.Errorf("%d copies; %v: %v", len(copies), got, err)
 	}
 }
@@ -184,6 +184,55 @@ func TestStandbyRequestWaitsForItsScan(t *testing.T) {
 	r.b.Do(&pb.Command{Op: &pb.Command_RequestRun{RequestRun: &pb.RequestRun{Policy: "p", Subjects: []*pb.PolicySubject{{Standby: policy.Scan}, {Standby: r.b.Standby().Standby.Id}}}}})
 	r.settle()
 	r.want(r.b, policy.StandbyFollowing, 2)
+}
+
+func TestStandbyDemotionIsRepeatedAfterAdoption(t *testing.T) {
+	r := newTwoSites(t)
+	r.is(r.a.Demote("b"), status.OK)
+	r.a.Do(&pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: r.a.Standby().Standby.Task}}})
+	r.is(r.b.Promote(true), status.OK)
+	r.change(r.b, 2)
+	if r.a.Work(time.Minute); r.a.Standby().Standby.Policy != "p" {
+		t.Fatal(r.a.Standby())
+	}
+	r.is(r.a.Demote(""), status.OK)
+	r.want(r.a, policy.StandbyDemoting, 1)
+	r.settle()
+	r.want(r.a, policy.StandbyFollowing, 2)
+}
+
+func demoteVolume(id uint64, successor, repository string) *pb.Command {
+	return &pb.Command{Op: &pb.Command_DemoteSubject{DemoteSubject: &pb.DemoteSubject{Subject: &pb.PolicySubject{VolumeId: id}, Successor: successor, Repository: repository}}}
+}
+
+func TestStandbysSwapNames(t *testing.T) {
+	s, op := metarig.NewSite(t.Fatalf, "b", new([]metarig.Backup)), &pb.ReportRun{}
+	for _, names := range [][2]string{{"u", "v"}, {"v", "u"}} {
+		v := s.Do(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: names[0], SizeBytes: 1 << 30, Replicas: 1}}}).Volume
+		res := s.Do(demoteVolume(v.Id, "", ""))
+		s.Do(&pb.Command{Op: &pb.Command_CancelTask{CancelTask: &pb.CancelTask{Id: res.Task.Id}}})
+		op.Found = append(op.Found, &pb.SourceBackup{Id: res.Standby.Id, Generation: 2, Cluster: "a", Name: names[1], Backup: "1", CutUnixNs: 1, Selected: true})
+	}
+	s.Lead(time.Minute)
+	for _, want := range []string{"v-1 u", "v u"} {
+		_, _, err := s.ReportRun(s.Running(policy.ScanKind)[0], op)
+		if got := state.VolumeByID(s.KV, 1).Name + " " + state.VolumeByID(s.KV, 2).Name; err != nil || got != want {
+			t.Fatalf("got %s, want %s: %v", got, want, err)
+		}
+	}
+}
+
+func TestStandbyFinalBackupIsNotBackdated(t *testing.T) {
+	r := newPolicyRig(t, "v")
+	r.Do(metarig.PutPolicy(metarig.Hourly("safe")))
+	r.run(time.Minute, time.Minute)
+	r.Do(&pb.Command{Op: &pb.Command_Detach{Detach: &pb.Detach{VolumeId: 1, Epoch: 1}}})
+	r.SetToday(r.Today() - int64(time.Hour))
+	if _, err := r.Try(demoteVolume(1, "b", "safe")); status.Of(err) != status.Conflict {
+		t.Fatal(err)
+	}
+	r.SetToday(r.Today() + int64(2*time.Hour))
+	r.Do(demoteVolume(1, "b", "safe"))
 }
 
 func TestStandbyRefusesChanges(t *testing.T) {

@@ -152,7 +152,7 @@ func (a *apply) demoteSubject(op *pb.DemoteSubject) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Active, s.Successor, s.Rival, s.Newest = false, cmp.Or(op.Successor, s.Successor), nil, nil
+	s.Active, s.Successor, s.Rival, s.Newest, s.Policy = false, cmp.Or(op.Successor, s.Successor), nil, nil, ""
 	a.putStandby(s)
 	a.event("%v demoted: it is a standby", subject)
 	return &pb.Result{Task: t, Standby: s}, nil
@@ -176,6 +176,14 @@ func (a *apply) checkDemotion(s *pb.Standby, subject policy.Subject, op *pb.Demo
 			"if you have done that there, let this cluster learn of it with `cairn protect run POLICY`", subject, s.Rival.Cluster, s.Name)
 	case !s.Active && s.Successor != op.Successor: // a final backup may exist even if its task has failed
 		return status.Errorf(status.Conflict, "%v is already a standby, and cannot be handed to another cluster: if no cluster has promoted it, run `cairn standby promote %s --force` first", subject, s.Name)
+	}
+	for _, p := range Policies(a.kv) {
+		r := a.protection(p.Name, subject.ID)
+		for _, point := range r.Backups.Points {
+			if r.Repository == op.Repository && point.Complete && point.UnixNs > a.now {
+				return status.Errorf(status.Conflict, "backup %s@%s is dated %s, and would hide the final backup: correct the clocks, wait until then, or delete it", point.StoredAs, point.Name, stamp(point.UnixNs))
+			}
+		}
 	}
 	return cmp.Or(CheckBackupOf(a.kv, &pb.ProtectionPolicy{Repository: op.Repository}, subject), checkWritable(a.kv, op.Repository))
 }

@@ -94,15 +94,27 @@ func (a *apply) observe(s *pb.Standby, by string, b *pb.SourceBackup, wanted boo
 		}
 	}
 	if v := VolumeByID(a.kv, s.Subject.GetVolumeId()); v != nil && s.Policy == by && s.Task == 0 && b.Name != s.Name {
-		a.setStandbyOwner(s, "")
-		if _, err := a.renameVolume(&pb.RenameVolume{Volume: v.Name, Name: b.Name}); err == nil { // otherwise the leader reports the difference
-			s.Name = b.Name
-		}
-		a.setStandbyOwner(s, standbyOwner+s.Id)
+		a.renameStandby(s, v, b.Name)
 	}
 	if !proto.Equal(old, s) {
 		a.putStandby(s)
 	}
+}
+
+// renameStandby follows a rename at the source. If the name is taken, the volume still gives up its old
+// one, so that two volumes can swap names.
+func (a *apply) renameStandby(s *pb.Standby, v *pb.Volume, name string) {
+	if VolumeByName(a.kv, name) != nil {
+		name = SupersededName(name, v.Id)
+	}
+	if name == v.Name {
+		return
+	}
+	a.setStandbyOwner(s, "")
+	if _, err := a.renameVolume(&pb.RenameVolume{Volume: v.Name, Name: name}); err == nil { // otherwise the leader reports the difference
+		s.Name = name
+	}
+	a.setStandbyOwner(s, standbyOwner+s.Id)
 }
 
 // unfollow leaves the standbys of a removed policy as they are.
@@ -193,7 +205,7 @@ func (a *apply) reportStandby(s *pb.Standby, op *pb.ReportRun) (*pb.Result, erro
 		if s.Subject != nil || cut || !policy.Outdated(s) {
 			return nil, status.Errorf(status.Conflict, "task %d cannot continue with another backup", s.Task)
 		}
-		s.Applying = s.Newest
+		s.Applying, r.Run.StartedClockNs = s.Newest, a.clock
 		a.putStandby(s)
 	}
 	res := a.expireSnapshots(p, r, op.ExpireSnapshots)
@@ -233,8 +245,9 @@ func (a *apply) commitStandby(t *pb.Task, s *pb.Standby, result *pb.InPlaceResul
 	s.Point, s.Exact = &pb.RecoveryPoint{Name: args.Point, UnixNs: a.now, ClockNs: a.clock}, true
 	if r := a.protectionOfTask(t.Id); r != nil {
 		s.Applied, s.Generation, s.Successor, s.Omitted = s.Applying, s.Applying.Generation, "", shortened(result.GetOmitted())
-		s.Point.UnixNs, s.Point.ClockNs = min(s.Applied.CutUnixNs, t.CreatedUnixNs), r.Run.StartedClockNs
-		policy.TookSnapshot(PolicyByName(a.kv, r.Policy), r, subject.VolumeIDs(), policy.Now{Unix: t.CreatedUnixNs, Clock: s.Point.ClockNs})
+		began := a.now - (a.clock - r.Run.StartedClockNs)
+		s.Point.UnixNs, s.Point.ClockNs = min(s.Applied.CutUnixNs, began), r.Run.StartedClockNs
+		policy.TookSnapshot(PolicyByName(a.kv, r.Policy), r, subject.VolumeIDs(), policy.Now{Unix: began, Clock: s.Point.ClockNs})
 		policy.Find(r.Snapshots, r.Sequence).UnixNs = s.Point.UnixNs // only now: its tiers go by this cluster's clock
 		a.putProtection(r)
 		a.setLineage(s.Subject, &pb.SubjectLineage{Id: s.Id, Generation: s.Generation})

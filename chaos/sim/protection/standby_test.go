@@ -74,6 +74,7 @@ func (m *moves) interfere(s *metarig.Site) error {
 
 func (m *moves) act(s *metarig.Site) {
 	m.check(s)
+	defer s.Standby() // the leader must be able to assess every state
 	forces, was, before := m.seed%2 == 0, s.Standby(), s.Contents("")["d1"]
 	m.reached[was.GetState()]++
 	switch n := m.rng.IntN(40); {

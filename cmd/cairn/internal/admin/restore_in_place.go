@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -53,8 +54,8 @@ type inPlacePlan struct {
 	parts []inPlacePart
 	vm    *pb.VM // the definition to store; nil for a volume
 
-	source  string // the id of a standby's backup, which may change between attempts
-	omitted string // as in pb.Standby
+	source  string   // the id of a standby's backup, which may change between attempts
+	omitted []string // as in pb.Standby
 }
 
 // inPlacePart is the backup of one volume, and its target.
@@ -62,8 +63,12 @@ type inPlacePart struct {
 	backup string
 	into   *pb.Volume    // nil for a disk that the VM no longer has
 	create RestoreBackup // describes that disk
+	begun  *pb.Volume    // of a standby: that disk, if an earlier attempt has created it
 	empty  *emptyDisk    // instead of a backup
 }
+
+// target returns the existing volume that the part is written to, or nil.
+func (p inPlacePart) target() *pb.Volume { return cmp.Or(p.into, p.begun) }
 
 // RestoreInto replaces the contents of a detached volume with those of a backup.
 func (r RepoRef) RestoreInto(ctx context.Context, req RestoreInPlace) (done RestoredInPlace, err error) {
@@ -162,7 +167,7 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 			return err
 		}
 	}
-	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: p.omitted, Backups: map[uint64]string{}}
+	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: strings.Join(p.omitted, ", "), Backups: map[uint64]string{}}
 	var indexes []*backup.Index
 	for _, part := range p.parts {
 		if part.empty != nil {
@@ -173,8 +178,8 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 		if err != nil {
 			return err
 		}
-		if indexes = append(indexes, x); part.into != nil {
-			result.Backups[part.into.Id] = x.Name()
+		if indexes = append(indexes, x); part.target() != nil {
+			result.Backups[part.target().Id] = x.Name()
 		}
 	}
 	if r.task.Overwrites && r.task.Undo == "" {
@@ -210,12 +215,8 @@ func (r *TaskRun) copyPart(ctx context.Context, repo *backup.Repo, part inPlaceP
 	if part.into != nil {
 		return s.overwrite(ctx, repo, x, part.into, at.Offset, save)
 	}
-	if at.Mixed {
-		v, err := r.Volumes().ownedVolume(ctx, part.create.Name)
-		if v != nil { // this moves the cursor to the end, so that only its name and settings are left to do
-			err = s.overwrite(ctx, repo, x, v, at.Offset, save)
-		}
-		if err != nil {
+	if at.Mixed && part.begun != nil { // this moves the cursor to the end, so that only its name and settings are left to do
+		if err := s.overwrite(ctx, repo, x, part.begun, at.Offset, save); err != nil {
 			return err
 		}
 	}

@@ -80,12 +80,18 @@ func findStandby(all []health.Standby, name string) (health.Standby, error) {
 	return health.Standby{}, status.Errorf(status.NotFound, "there is no standby %q: `cairn standby ls` lists them", name)
 }
 
+// mayHaveOwnData reports whether a standby has had no update since its demotion, or since a restore of the metadata.
+func mayHaveOwnData(s *pb.Standby) bool {
+	return !s.Active && s.Subject != nil && (s.Applied == nil || !s.Exact)
+}
+
 // Remove deletes a standby with its volumes. Without force, it must hold a copy of another cluster's data.
 func (s StandbyService) Remove(ctx context.Context, name string, force bool) error {
-	all, _, err := s.List(ctx)
-	w, missing := findStandby(all, name)
-	if !force && (w.State == policy.StandbyDemoting || w.State == policy.StandbyDemoted) {
-		return status.Errorf(status.Held, "%s still holds this cluster's own data, which may be the only copy: once another cluster has promoted it, add --force", w.Label())
+	rep, err := s.Policies().query(ctx, "", false)
+	all := rep.GetPolicies().GetStandbys()
+	w, missing := findStandby(health.ViewStandbys(all), name)
+	if !force && slices.ContainsFunc(all, func(st *pb.StandbyStatus) bool { return st.Standby.Id == w.ID && mayHaveOwnData(st.Standby) }) {
+		return status.Errorf(status.Held, "%s may hold the only copy of data that was written in this cluster: if another cluster has that data, add --force", w.Label())
 	}
 	if err = cmp.Or(err, missing); err == nil {
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteStandby{DeleteStandby: &pb.DeleteStandby{Id: w.ID}}})
@@ -141,6 +147,9 @@ func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
 		return
 	}
 	s.Say("%s is promoted with the data of %s, which is %v old", w.Label(), units.Time(point.UnixNs), &health.PointAge{AgeSeconds: max(0, time.Now().Unix()-point.UnixNs/1e9)})
+	if name := was.Newest.GetName(); name != "" && name != was.Name {
+		s.Say("warning: %s has the name %s at the source", w.Label(), name)
+	}
 	if !was.Exact {
 		s.Say("warning: the metadata was restored since, so %s may hold later or incomplete data: check it, or roll it back to snapshot %s", w.Label(), point.Name)
 	}

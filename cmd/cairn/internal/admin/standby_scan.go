@@ -88,9 +88,15 @@ func (r *TaskRun) readSources(ctx context.Context) (*sourceScan, error) {
 	}
 	s.recent, err = repo.Recent(ctx, func(x *backup.Index) bool {
 		r.heartbeat()
-		return x.ClusterUUID != s.cluster && x.ClusterUUID == cmp.Or(s.policy.FromCluster, x.ClusterUUID) && x.Lineage.Generation >= s.standbys[x.Lineage.ID].GetGeneration()
+		return s.enough(x)
 	})
 	return s, err
+}
+
+// enough reports whether the older backups in the series of x are of no interest.
+func (s *sourceScan) enough(x *backup.Index) bool {
+	row := s.standbys[x.Lineage.ID]
+	return x.ClusterUUID != s.cluster && x.ClusterUUID == cmp.Or(s.policy.FromCluster, x.ClusterUUID) && x.Lineage.Generation >= row.GetApplied().GetGeneration()
 }
 
 // sources returns the newest backup that another cluster has made of each subject, by id.
@@ -106,6 +112,9 @@ func (s *sourceScan) sources() map[string]*pb.SourceBackup {
 	found, claims := map[string]*pb.SourceBackup{}, map[string][]*pb.SourceBackup{}
 	for id, x := range newest {
 		b, parts := sourceOf(x, s.retired(x)), []*backup.Index{x}
+		if has := s.standbys[id].GetApplied(); b.Generation <= has.GetGeneration() && b.CutUnixNs < has.GetCutUnixNs() && b.Name != has.GetName() { // from before a rename
+			continue
+		}
 		for _, part := range x.Parts {
 			name, _ := ids.ParseName(part)
 			parts = append(parts, cmp.Or(volumes[volumeKey{b.Cluster, name}], x))

@@ -63,8 +63,13 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 		plan = u.planVM
 	}
 	p, err := plan(ctx, ids.SnapshotName(u.standby.Applying.Name, u.standby.Applying.Backup))
+	for i, part := range p.parts {
+		if err == nil && part.into == nil {
+			p.parts[i].begun, err = u.Volumes().ownedVolume(ctx, part.create.Name)
+		}
+	}
 	if err == nil {
-		err = cmp.Or(u.checkEncrypted(ctx, p), u.checkNewVolumes(ctx, p))
+		err = cmp.Or(u.checkEncrypted(ctx, &p), u.checkNewVolumes(ctx, p))
 	}
 	if err == nil {
 		p.source = u.standby.Applying.Backup
@@ -161,16 +166,24 @@ func (u *standbyUpdate) checkNewVolumes(ctx context.Context, p inPlacePlan) erro
 	return err
 }
 
-// checkEncrypted refuses to store unencrypted what the source has encrypted since the first copy.
-func (u *standbyUpdate) checkEncrypted(ctx context.Context, p inPlacePlan) error {
+// checkEncrypted refuses to store unencrypted what the source has encrypted since the first copy. A subject
+// that was active here without encryption may return, with a warning.
+func (u *standbyUpdate) checkEncrypted(ctx context.Context, p *inPlacePlan) error {
 	for _, part := range p.parts {
-		if part.into == nil || part.into.WrappedBy != "" {
+		v := part.target()
+		if v == nil || v.WrappedBy != "" || part.empty != nil {
 			continue
 		}
-		if x, err := u.find(ctx, part.backup); err != nil {
+		switch x, err := u.find(ctx, part.backup); {
+		case err != nil:
 			return err
-		} else if x.Settings.Key != "" {
-			return status.Errorf(status.Conflict, "volume %s is now encrypted at the source, but not here: delete the standby with `cairn standby rm %s`, and the policy creates an encrypted one", part.into.Name, u.standby.Name)
+		case x.Settings.Key == "":
+		case part.into == nil:
+			return status.Errorf(status.Conflict, "volume %s was encrypted at the source during its first copy: the next run starts again", part.create.Name)
+		case u.standby.OwnGeneration > 0:
+			p.omitted = append(p.omitted, "the encryption of volume "+v.Name)
+		default:
+			return status.Errorf(status.Conflict, "volume %s is now encrypted at the source, but not here: delete the standby with `cairn standby rm %s`, and the policy creates an encrypted one", v.Name, u.standby.Name)
 		}
 	}
 	return nil

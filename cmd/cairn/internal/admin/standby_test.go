@@ -43,6 +43,9 @@ func TestScanReportsNews(t *testing.T) {
 		"stays superseded": {func(s *sourceScan) {
 			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "db-7", Subject: &pb.PolicySubject{VolumeId: 7}, Newest: &pb.SourceBackup{Name: "db-7", Backup: "1"}}
 		}, "web,gold db-7", status.OK},
+		"renamed, then a disk": {func(s *sourceScan) {
+			s.standbys["a:2"] = &pb.Standby{Policy: "dr", Name: "disk", Subject: &pb.PolicySubject{VolumeId: 7}, Applied: &pb.SourceBackup{Name: "disk", Generation: 1, CutUnixNs: 6}}
+		}, "web,gold disk-7", status.OK},
 		"unknown cluster": {func(s *sourceScan) { s.policy.FromCluster = "c" }, "", status.NotFound},
 		"earlier release": {func(s *sourceScan) { s.recent = []*backup.Index{index("a", "vm=web", "", 5, "disk@1")} }, "", status.NotFound},
 		"already known": {func(s *sourceScan) {
@@ -68,9 +71,32 @@ func TestScanReportsNews(t *testing.T) {
 func TestStandbyIsNotDecrypted(t *testing.T) {
 	u := &standbyUpdate{standby: &pb.Standby{}, found: map[string]*backup.Index{"db@1": {Settings: &backup.VolumeSettings{Key: "gold"}}}}
 	for key, want := range map[string]status.Kind{"": status.Conflict, "own": status.OK} {
-		if err := u.checkEncrypted(t.Context(), inPlacePlan{parts: []inPlacePart{{backup: "db@1", into: &pb.Volume{WrappedBy: key}}}}); status.Of(err) != want {
+		if err := u.checkEncrypted(t.Context(), &inPlacePlan{parts: []inPlacePart{{backup: "db@1", into: &pb.Volume{WrappedBy: key}}}}); status.Of(err) != want {
 			t.Errorf("key %q: %v", key, err)
 		}
+	}
+	u.standby.OwnGeneration = 1
+	returning := &inPlacePlan{parts: []inPlacePart{{backup: "db@1", into: &pb.Volume{}}}}
+	if err := u.checkEncrypted(t.Context(), returning); err != nil || len(returning.omitted) != 1 {
+		t.Errorf("a return: %v, without %v", err, returning.omitted)
+	}
+	if err := u.checkEncrypted(t.Context(), &inPlacePlan{parts: []inPlacePart{{backup: "db@1", begun: &pb.Volume{}}}}); status.Of(err) != status.Conflict {
+		t.Errorf("a resumed first copy: %v", err)
+	}
+}
+
+func TestStandbyMayHaveOwnDataAfterMetadataRestore(t *testing.T) {
+	for _, exact := range []bool{false, true} {
+		if mayHaveOwnData(&pb.Standby{Subject: &pb.PolicySubject{}, Applied: &pb.SourceBackup{}, Exact: exact}) == exact {
+			t.Errorf("wrong if exact is %v", exact)
+		}
+	}
+}
+
+func TestScanReadsOneIndexOfPromotedSubject(t *testing.T) {
+	s := &sourceScan{policy: &pb.ProtectionPolicy{}, cluster: "b", standbys: map[string]*pb.Standby{"a:1": {Active: true, Generation: 2}}}
+	if !s.enough(&backup.Index{ClusterUUID: "a", Lineage: backup.Lineage{ID: "a:1", Generation: 1}}) {
+		t.Error("it reads on")
 	}
 }
 

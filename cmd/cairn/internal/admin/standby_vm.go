@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -40,7 +39,10 @@ func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan,
 	if err != nil {
 		return p, err
 	}
-	p.omitted = strings.Join(append(leftOut, distrust(p.vm, old)...), ", ")
+	for i := range p.parts { // a new disk is encrypted if it is at the source, whatever the first disk is
+		p.parts[i].create.Key = ""
+	}
+	p.omitted = append(leftOut, distrust(p.vm, old)...)
 	return p, u.connectNICs(ctx, p.vm, old)
 }
 
