@@ -173,6 +173,28 @@ func (d *Damage) examine(ctx context.Context, x *Index, c uint32) ([]Bad, error)
 	return bad, nil
 }
 
+// confirm returns the first of a backup's ranges that is still damaged. Unlike a pack, a loose object
+// may have been written again under its name since it was found damaged or missing.
+func (d *Damage) confirm(ctx context.Context, x *Index, bad []Bad, step func()) ([]Bad, error) {
+	for _, b := range slices.CompactFunc(bad, func(a, b Bad) bool { return a.Offset/ChunkBytes == b.Offset/ChunkBytes }) {
+		pieces, err := d.r.pieces(ctx, x, uint32(b.Offset/ChunkBytes))
+		for _, p := range pieces {
+			if err == nil && d.of(p) != nil {
+				var lost []lostPiece
+				if lost, err = d.r.readLoose(ctx, p, discard); len(lost) > 0 {
+					err = lost[0].why
+				}
+			}
+		}
+		if step(); status.Of(err) == status.Corrupt {
+			return []Bad{{b.Backup, b.Offset, err.Error()}}, nil
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
 // record marks every backup that needs a damaged object, complete or not, beginning with first. A backup
 // looks for a mark on its base after it has written its index, and record looks for new indexes
 // after it has written marks, so one of them sees the other.
@@ -195,17 +217,21 @@ func (d *Damage) record(ctx context.Context, first []*Index, step func()) error 
 
 func (d *Damage) markAll(ctx context.Context, first []*Index, step func()) error {
 	var failed error
-	more, examined, marked := true, map[indexFile]bool{}, map[string]bool{}
+	more, examined, met, marked := true, map[indexFile]bool{}, map[string]bool{}, map[string]bool{}
 	mark := func(x *Index) {
 		if step(); failed == nil && x.Damage == "" && !marked[x.Name()] && (x.Left == nil || x.hasProgress()) {
 			var bad []Bad
-			if bad, failed = d.ranges(ctx, x, step); len(bad) > 0 {
+			if bad, failed = d.ranges(ctx, x, step); failed == nil && !x.packed() && !met[x.Name()] {
+				bad, failed = d.confirm(ctx, x, bad, step)
+			}
+			if len(bad) > 0 {
 				more, marked[x.Name()], failed = true, true, cmp.Or(failed, d.r.mark(ctx, x, bad[0].Why, false))
 			}
 		}
 		x.Chunks = nil
 	}
 	for _, x := range first {
+		met[x.Name()] = true
 		mark(new(*x)) // others may be reading x
 	}
 	for more && failed == nil {

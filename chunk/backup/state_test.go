@@ -90,6 +90,18 @@ func TestSweepNoticesMissingDataAndTheNextBackupIsWhole(t *testing.T) {
 	})
 }
 
+// A stalled operation finds an expired backup's data gone, and records that after a new backup has written it again.
+func TestObjectThatWasWrittenAgainIsNotDamage(t *testing.T) {
+	r := newLooseRepoIn(t, newMemory(), "")
+	x := backUpText(t, r, "1", "text")
+	for _, p := range []piece{firstPiece(t, r, x), x.list(0)} {
+		found := r.newDamage()
+		_ = found.addMissing(p.path())
+		ok(t, found.record(t.Context(), nil, func() {}))
+		mustBeDamaged(t, r)
+	}
+}
+
 func TestSweepNamesTheBackupWithAMissingList(t *testing.T) {
 	r := newLooseRepoIn(t, newMemory(), "")
 	ok(t, r.b.Remove(t.Context(), backUpText(t, r, "1", "text").list(0).path()))
