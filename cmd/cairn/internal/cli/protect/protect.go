@@ -1,4 +1,4 @@
-// Package protect implements `cairn protect` and `cairn standby`.
+// Package protect implements `cairn protect`.
 package protect
 
 import (

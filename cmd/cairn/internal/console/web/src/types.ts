@@ -11,7 +11,6 @@ export interface AddedRepository {
   lockSeconds: number;
   name: string;
   new: boolean;
-  readOnly?: boolean;
   recoveryPhrase?: string;
   region?: string;
   swept?: string;
@@ -667,8 +666,6 @@ export interface Policy {
   everySeconds: number;
   formerKeep?: Record<string, number>;
   formerKeepBackups?: Record<string, number>;
-  from?: string;
-  fromCluster?: string;
   keep?: Record<string, number>;
   keepBackups?: Record<string, number>;
   metadata: boolean;
@@ -764,7 +761,6 @@ export interface Protection {
   damagedBackups?: DamagedBackups[];
   pausedByRestore: boolean;
   policies: Policy[];
-  standbys?: Standby[];
   unprotected: string[];
   unprotectedCount: number;
   volumes: ProtectedVolume[];
@@ -900,7 +896,6 @@ export interface Repository {
   id: string;
   lockSeconds: number;
   name: string;
-  readOnly?: boolean;
   region?: string;
   swept?: string;
   tenant?: string;
@@ -990,26 +985,6 @@ export interface Space {
   byReplicas: ReplicaSpace[];
   rawBytes: number;
   usableBytes: number;
-}
-
-export interface Standby {
-  backup?: string;
-  generation: number;
-  id: string;
-  kind: string;
-  name: string;
-  omitted?: string;
-  overdue: boolean;
-  point?: PointAge;
-  policy?: string;
-  problem?: string;
-  rivalCluster?: string;
-  sourceCluster?: string;
-  state: string;
-  successor?: string;
-  task?: number;
-  tenant?: string;
-  unprotected: boolean;
 }
 
 export interface Store {
