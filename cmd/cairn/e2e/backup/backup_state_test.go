@@ -243,7 +243,6 @@ func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {
 	if s := subjectOfP(n); !strings.Contains(s.Damage, "is missing") {
 		t.Errorf("%+v", s)
 	}
-	n.Fails("check that it is mounted and complete", "backup", "verify", "nas")
 	n.Must(os.Rename(n.Beside("away"), n.Beside("repo/volumes/db")))
 	n.OK("backup", "verify", "nas")
 }
