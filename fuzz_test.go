@@ -19,6 +19,7 @@ const minCorpus = 12
 // catches a target that is removed by accident.
 var fuzzed = map[string]string{
 	"chunk/internal/signature FuzzLargest": "partition tables, LVM labels and superblocks that guests write",
+	"cmd/cairn/internal/rescue FuzzRecord": "the volume records in stores",
 
 	"chaos/fault FuzzParse":        "fault scripts",
 	"chaos/scenario FuzzParse":     "chaos scenarios",

@@ -80,6 +80,7 @@ var layers = map[string]int{
 	"netplane/agent":   4,
 	"nbd/kernel":       4,
 
+	"cmd/cairn/internal/rescue":         3,
 	"cmd/cairn/internal/health":         3,
 	"cmd/cairn/internal/daemon/metrics": 3,
 	"cmd/cairn/internal/daemon/drive":   3,

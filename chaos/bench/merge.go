@@ -79,7 +79,8 @@ func RunMerge(ctx context.Context, cfg Config) error {
 	})
 }
 
-func (b *mergeBench) measure(ctx context.Context, repo string) (err error) {
+// fill creates the volume and writes all of it.
+func (b *mergeBench) fill(ctx context.Context) (err error) {
 	if err := b.CreateVolume(ctx, volumeName, b.SizeBytes, replicas); err != nil {
 		return err
 	}
@@ -87,7 +88,11 @@ func (b *mergeBench) measure(ctx context.Context, repo string) (err error) {
 		return err
 	}
 	b.cfg.talk("filling %s", ids.FormatSize(b.SizeBytes))
-	if err := b.write(ctx, b.SizeBytes, mergePiece); err != nil {
+	return b.write(ctx, b.SizeBytes, mergePiece)
+}
+
+func (b *mergeBench) measure(ctx context.Context, repo string) (err error) {
+	if err := b.fill(ctx); err != nil {
 		return err
 	}
 	backUp := func(ctx context.Context) error { return b.run(ctx, "volume", "backup", volumeName, repo) }

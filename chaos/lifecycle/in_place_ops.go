@@ -68,18 +68,7 @@ func (r *round) restoreInto(p inPlace) *command {
 		c.refused = c.refused || r.usable(id).shrunkFrom > 0
 		c.promised = c.promised && seen.ShrunkFrom == 0 && !seen.Parting && !seen.Rekeying && r.roomFor(int(seen.Replicas))
 	}
-	c.setup = func(ctx context.Context) error {
-		defer func(step Step) { r.step = step }(r.step)
-		for _, id := range p.volumes {
-			if r.holder(id) == "" {
-				continue
-			}
-			if err := r.take(ctx, Step{Op: "detach", Args: []string{id, "flush"}}); err != nil {
-				return err
-			}
-		}
-		return r.register(ctx)
-	}
+	c.setup = r.detachAndRegister(p.volumes...)
 	var ended outcome
 	var restored bool
 	c.ended = func(o outcome) { ended = o }
@@ -94,6 +83,21 @@ func (r *round) restoreInto(p inPlace) *command {
 	}
 	c.aborted = []effect{c.effect}
 	return c
+}
+
+func (r *round) detachAndRegister(volumes ...string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		defer func(step Step) { r.step = step }(r.step)
+		for _, id := range volumes {
+			if r.holder(id) == "" {
+				continue
+			}
+			if err := r.take(ctx, Step{Op: "detach", Args: []string{id, "flush"}}); err != nil {
+				return err
+			}
+		}
+		return r.register(ctx)
+	}
 }
 
 func (p inPlace) apply(m *model) {

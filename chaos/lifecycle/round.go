@@ -176,7 +176,7 @@ func (r *round) end(ctx context.Context) error {
 	if err := r.verifyBackups(ctx); err != nil {
 		return err
 	}
-	if err := r.checkRecovered(ctx); err != nil || r.looksFor == data || r.looksFor == settings {
+	if err := inOrder(ctx, r.checkRecovered, r.checkRescue); err != nil || r.looksFor == data || r.looksFor == settings {
 		return err
 	}
 	if err := r.discard(ctx, sortedKeys(r.volumes)...); err != nil {

@@ -135,7 +135,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
 		return nil
 	}
-	gone := []string{"volumes/", "running/", condemnedDir, damagedDir}
+	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir}
 	if c.Plain == nil {
 		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
 	} else {

@@ -48,6 +48,20 @@ func (r *Repo) needAttemptFormat(to string) error {
 // never creates a repository. The lock period of want applies whatever the storage says. If want has
 // none and the storage has one, the repository takes no backups.
 func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
+	r, err := OpenReadOnly(ctx, b, want)
+	if err != nil {
+		return nil, err
+	}
+	if d, ok := b.(*Dir); ok {
+		d.writing = true
+		_ = d.removeStaleTemps() // a read-only directory can still be restored from
+	}
+	r.readOnly = false
+	return r, nil
+}
+
+// OpenReadOnly is OpenKnown for a cluster that must not write to the storage. Its restores pin nothing.
+func OpenReadOnly(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	if kind := status.Of(err); want.ID != "" && (kind == status.NotFound || kind == status.Corrupt || err == nil && rec.ID != want.ID) {
 		if was, _ := hiddenRecord(ctx, b, nil, func(rec *record, _ ObjectVersion) bool { return rec.ID == want.ID }); was != nil && was.hidden != nil {
@@ -74,12 +88,8 @@ func OpenKnown(ctx context.Context, b Bucket, want Identity) (*Repo, error) {
 	} else if rec.LockSeconds != 0 {
 		rec.lockDoubt = "the repository was registered without one; name the right one with `cairn repo set NAME --lock PERIOD`"
 	}
-	if d, ok := b.(*Dir); ok {
-		d.writing = true
-		_ = d.removeStaleTemps() // a read-only directory can still be restored from
-	}
 	r := newRepo(b, rec, k)
-	r.known = true
+	r.known, r.readOnly = true, true
 	return r, nil
 }
 
@@ -151,7 +161,7 @@ func (r *Repo) prepare(ctx context.Context) error {
 // The caller must hold the lock on the whole repository, and must not use r concurrently.
 func (r *Repo) Upgrade(ctx context.Context) error {
 	rec, err := findRecord(ctx, r.raw())
-	if err != nil {
+	if err = cmp.Or(err, r.checkWritable()); err != nil {
 		return err
 	}
 	if rec.Version < CurrentFormat {

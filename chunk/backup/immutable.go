@@ -146,7 +146,7 @@ func (r *Repo) proveLock(ctx context.Context, until time.Time) error {
 
 // removeProbes deletes the probes whose locks have ended.
 func (r *Repo) removeProbes(ctx context.Context) error {
-	if !r.versioned() {
+	if r.readOnly || !r.versioned() {
 		return nil
 	}
 	return r.versions().Versions(ctx, probeDir, func(vs []ObjectVersion) error {

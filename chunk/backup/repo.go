@@ -13,6 +13,7 @@
 //	volumes/NAME/ID              the index of a complete backup
 //	running/NAME/ID              the entry of an incomplete backup, also an index
 //	damaged/NAME/ID              the mark of a damaged backup
+//	retired/…                    notes that volumes or VMs were deleted or demoted
 //	locks/ID                     a lock of a command, or the pin of a restore
 //
 // An index is a line of JSON followed by a line with its checksum. It references one list for each
@@ -122,6 +123,9 @@ type Index struct {
 	Rewrite  bool     `json:"rewrite,omitempty"`     // objects are written even if they exist
 	Stored   uint64   `json:"storedBytes,omitempty"` // size of the new pieces after compression
 
+	// Lineage is empty for the disks of a VM, whose manifest has it.
+	Lineage Lineage `json:"lineage,omitzero"`
+
 	// LockedUntilUnix is the date until which the backup was made immutable. RenewLock may have
 	// extended it.
 	LockedUntilUnix int64 `json:"lockedUntilUnix,omitempty"`
@@ -195,6 +199,8 @@ type Repo struct {
 	known  bool      // OpenKnown has checked its ID
 	asOf   time.Time // of a view that AsOf returned
 	sim    *simulation
+
+	readOnly bool
 
 	unwritten *sync.Map // the marks that the storage has refused, by backup
 }

@@ -92,6 +92,9 @@ func (r *Repo) AsOf(t time.Time) (*Repo, error) {
 }
 
 func (r *Repo) checkWritable() error {
+	if r.readOnly {
+		return status.Errorf(status.Permission, "%s is registered as read-only: run this in the cluster that writes to it", r.b)
+	}
 	if !r.asOf.IsZero() {
 		return status.Errorf(status.Permission, "%s is opened as of %s, and cannot be changed", r.b, r.asOf.UTC().Format(time.RFC3339))
 	}

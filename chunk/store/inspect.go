@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -129,13 +128,17 @@ func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
 
 // recoverReadOnly replays a store's log as after a power loss, without writing.
 func recoverReadOnly(d disk.Disk, p *super) (*Store, *recovery, error) {
+	return recoverReadOnlyWith(d, p, (*Store).findUses, (*Store).replayAll)
+}
+
+func recoverReadOnlyWith(d disk.Disk, p *super, findUses func(*Store, *window) []use, restoreIndex func(*Store, *recovery) error) (*Store, *recovery, error) {
 	s := newStore(Config{Disk: readOnly{d}, BootID: "inspection"}, *p)
 	c := &recovery{w: newWindow(s.disk), cut: 1<<64 - 1}
-	c.uses = s.findUses(&c.w)
+	c.uses = findUses(s, &c.w)
 	if err := s.survey(c); err != nil {
 		return nil, nil, cmp.Or(c.w.err, err)
 	}
-	err := cmp.Or(s.replay(c), s.forget(math.MaxInt))
+	err := restoreIndex(s, c)
 	s.checkUnreadableEnd(c)
 	return s, c, cmp.Or(c.w.err, err)
 }

@@ -158,6 +158,8 @@ type Store struct {
 	upgraded   atomic.Bool // see UpgradeFinished
 	mayMove    atomic.Bool // see MoveIndex
 
+	volumesAdded atomic.Uint64
+
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
 	cond              *sync.Cond    // signaled when a disk operation completes

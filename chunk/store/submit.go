@@ -310,6 +310,7 @@ func (s *Store) vol(id ids.VolumeID) *vol {
 	if v == nil {
 		v = &vol{id: id, intact: true, chunks: map[chunkKey]*chunk{}}
 		s.vols[id] = v
+		s.volumesAdded.Add(1)
 	}
 	return v
 }

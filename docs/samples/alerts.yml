@@ -275,6 +275,21 @@ groups:
           summary: A backup of policy {{ $labels.policy }} is damaged or wrong.
           description: That backup and the later ones cannot be trusted. The next backup reads and writes everything.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnbackupwrong
+      - alert: CairnSplitBrain
+        expr: cairn_standbys{state="split-brain"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Another cluster also writes to {{ $value }} of this cluster's volumes or VMs.
+          description: Their data diverges. Run `cairn standby ls`, and demote them in one cluster.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnsplitbrain
+      - alert: CairnNoSecondSite
+        expr: cairn_standbys{state=~"unfollowed|unprotected|demoting"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The changes of {{ $value }} volumes or VMs do not reach the other site ({{ $labels.state }}).
+          description: Run `cairn status` to see what is missing.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnnosecondsite
       - alert: CairnDrillFailed
         expr: cairn_policy_subjects{state="drill_failed"} > 0
         labels: {severity: warning}

@@ -273,6 +273,10 @@ var rights = map[string]Role{
 	"Meta/Do/schedule_policy": 0, // only the leader issues it
 	"Meta/Query/policies":     Host | see | Tenant,
 
+	"Meta/Do/demote_subject":  work,
+	"Meta/Do/promote_standby": work,
+	"Meta/Do/delete_standby":  work,
+
 	"Grantor/Beat":   Host,
 	"Grantor/Refuse": Node,
 	"Grantor/Heard":  Node,

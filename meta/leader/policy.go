@@ -54,11 +54,13 @@ type protected struct {
 
 // policyView is what one pass or query knows about the cluster.
 type policyView struct {
-	kv        state.KV
-	now       policy.Now
-	inventory policy.Inventory
-	subjects  []protected
-	missing   []*pb.MissingName
+	kv          state.KV
+	now         policy.Now
+	inventory   policy.Inventory
+	subjects    []protected
+	missing     []*pb.MissingName
+	standbys    []*pb.Standby
+	standbyJobs []standbyJob
 
 	hosts      []*pb.Host          // up and in service
 	olderHosts []string            // without state.FeatureBackupLimits
@@ -86,8 +88,13 @@ func (t *Term) viewPolicies(kv state.KV, policies []*pb.ProtectionPolicy, now ti
 			}
 		}
 	}
+	w.standbys = state.Standbys(kv)
 	for _, p := range policies {
-		w.add(p)
+		if state.Follows(kv, p) {
+			w.addStandbyJobs(p)
+		} else {
+			w.add(p)
+		}
 	}
 	w.drills = w.unfinishedDrills()
 	return w
@@ -100,7 +107,7 @@ func (w *policyView) add(p *pb.ProtectionPolicy) {
 		unpaired[policy.Key(r.Subject)] = r
 	}
 	subjects, missing := policy.Select(p, w.inventory)
-	w.missing = append(w.missing, missing...)
+	w.missing = append(w.missing, slices.DeleteFunc(missing, w.isStandby)...)
 	for _, s := range subjects {
 		k := policy.Key(s.ID)
 		w.subjects = append(w.subjects, protected{s, p, cmp.Or(unpaired[k], policy.NewRecord(p.Name, s.ID, w.now.Clock)), true, true})
@@ -125,7 +132,7 @@ func (t *Term) Protect(now time.Duration) error {
 		w := t.viewPolicies(kv, state.Policies(kv), now)
 		runs, more := w.dueRuns()
 		ops = slices.Concat(w.forgotten(), runs, w.dueDrills())
-		ops = append(ops, w.dueVerifications()...)
+		ops = slices.Concat(ops, w.dueVerifications(), w.dueStandbyJobs())
 		t.passes = policyPasses{now + w.rest(more), changes}
 	})
 	for _, op := range ops {
@@ -172,6 +179,10 @@ func (w *policyView) rest(more bool) time.Duration {
 		rest += time.Duration(len(s.record.Snapshots.Points)+len(s.record.Backups.Points)) * restPerLayer
 		most = min(most, time.Duration(s.policy.EverySeconds)*time.Second/8)
 	}
+	for _, f := range w.standbyJobs {
+		rest += 2 * (restPerRow + time.Duration(len(f.record.Snapshots.Points))*restPerLayer) // its volumes are not in the inventory
+		most = min(most, time.Duration(f.policy.EverySeconds)*time.Second/8)
+	}
 	if more {
 		rest /= 16
 	}
@@ -182,9 +193,15 @@ func (s protected) decision(action pb.SchedulePolicy_Action) *pb.SchedulePolicy 
 	return &pb.SchedulePolicy{Action: action, Policy: s.policy.Name, PolicyRevision: s.policy.Revision, Subject: s.record.Subject, Revision: s.record.Revision}
 }
 
+// forgotten returns what to do about the subjects that are gone.
 func (w *policyView) forgotten() (ops []*pb.SchedulePolicy) {
 	for _, s := range w.subjects {
-		if !s.exists && len(ops) < maxQueuedRuns {
+		switch why := w.retirement(s); {
+		case len(ops) == maxQueuedRuns:
+			return ops
+		case why != "":
+			ops = append(ops, w.planRetirement(s, why))
+		case !s.exists && (!s.record.Retired || s.record.Run.Task == 0):
 			ops = append(ops, s.decision(pb.SchedulePolicy_FORGET))
 		}
 	}

@@ -75,7 +75,7 @@ func Check(p *pb.ProtectionPolicy) error {
 	if len(p.Name) > MaxNameBytes {
 		return status.Errorf(status.Invalid, "the name of a policy can have at most %d bytes: choose a shorter one", MaxNameBytes)
 	}
-	if err := cmp.Or(checkSelector(p), checkKeep(p.Keep, "--keep", MaxSnapshots), checkKeep(p.KeepBackups, "--keep-backups", MaxBackups),
+	if err := cmp.Or(checkSelector(p), checkFrom(p), checkKeep(p.Keep, "--keep", MaxSnapshots), checkKeep(p.KeepBackups, "--keep-backups", MaxBackups),
 		checkBackups(p), checkIntervals(p)); err != nil {
 		return status.Errorf(status.Of(err), "policy %s: %w", p.Name, err)
 	}

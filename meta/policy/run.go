@@ -60,6 +60,15 @@ func (args Run) Do(w Worker) error {
 	return err
 }
 
+// ExpireSnapshots applies only the retention of snapshots.
+func ExpireSnapshots(w Worker) error {
+	s := &steps{Worker: w}
+	if err := s.report(&pb.ReportRun{}); err != nil {
+		return err
+	}
+	return s.expireSnapshots()
+}
+
 func (s *steps) report(op *pb.ReportRun) error {
 	p, r, err := s.Report(op)
 	if err == nil {

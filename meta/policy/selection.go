@@ -13,6 +13,8 @@ import (
 // Key identifies a subject among a policy's records.
 func Key(s *pb.PolicySubject) string {
 	switch {
+	case s.GetStandby() != "":
+		return "standby:" + s.Standby
 	case s.GetMetadata():
 		return "metadata"
 	case s.GetVm() != "":
@@ -32,6 +34,8 @@ type Subject struct {
 // String names the subject in a message.
 func (s Subject) String() string {
 	switch {
+	case s.ID.Standby == Scan:
+		return "repository " + s.Name
 	case s.ID.Metadata:
 		return "the metadata"
 	case s.ID.Vm != "":

@@ -31,6 +31,7 @@ func (s *Server) authorizePolicy(ctx context.Context, cmd *pb.Command) error {
 }
 
 func (t *term) answerPolicies(tenant string, kv state.KV, q *pb.PolicyQuery, rep *pb.QueryReply) (err error) {
+	rep.ClusterUuid = state.ClusterUUID(kv)
 	rep.Policies, rep.Protections, err = t.Protection(kv, tenant, q, linux.SinceBoot())
 	return err
 }

@@ -19,6 +19,9 @@ const minRepositoryRate = 1 << 20
 
 // checkObeysLimits refuses a host that would ignore a setting of a repository or of its policies.
 func checkObeysLimits(kv KV, r *pb.Repository, h *pb.Host) error {
+	if r.ReadOnly && FormatOf(kv) >= StandbyFormat && !HasFeature(h, FeatureStandbys) {
+		return status.Errorf(status.Unsupported, "the cairn version on host %s would write to the read-only repository %s: upgrade it", h.Name, r.Name)
+	}
 	if FormatOf(kv) < limitsFormat || HasFeature(h, FeatureBackupLimits) {
 		return nil
 	}

@@ -56,7 +56,7 @@ func (a *apply) forgetOrigin(v *pb.Volume) {
 }
 
 func (a *apply) cloneVolume(op *pb.CloneVolume) (*pb.Result, error) {
-	o, err := a.find(op.Volume)
+	o, err := a.findEvenStandby(op.Volume, op.Snapshot)
 	if err != nil {
 		return nil, err
 	}

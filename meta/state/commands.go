@@ -170,4 +170,9 @@ var commands = []command{
 			t, err := a.schedulePolicy(op)
 			return &pb.Result{Task: t}, err
 		}},
+
+	// Standbys.
+	row[*pb.DemoteSubject]{since: 8, flags: compound | unlimited, handler: (*apply).demoteSubject},
+	row[*pb.PromoteStandby]{since: 8, flags: compound | unlimited, handler: (*apply).promoteStandby},
+	row[*pb.DeleteStandby]{since: 8, flags: compound | unlimited, handler: (*apply).deleteStandby},
 }

@@ -23,6 +23,7 @@ const (
 	FeatureReplaceOffline   = "replace-offline"   // it follows a placement hint that replaces an out-of-sync replica
 	FeatureHeaderMAC        = "header-mac"        // it keeps the MAC of an encryption header
 	FeatureBackupLimits     = "backup-limits"     // it obeys a repository's bandwidth limit, leaves disks out of backups, and drills without scratch volumes
+	FeatureStandbys         = "standbys"          // it updates standbys, and obeys a read-only registration
 	featurePausedMigration  = "paused-migration"  // it keeps a paused VM paused through a live migration
 )
 
@@ -41,6 +42,7 @@ func Features() []string {
 		FeatureMigrationControl,
 		FeatureHeaderMAC,
 		FeatureBackupLimits,
+		FeatureStandbys,
 		featurePausedMigration,
 	}
 }

@@ -84,7 +84,7 @@ func (a *apply) putProtection(r *pb.Protection) {
 func Inventory(kv KV) (inv policy.Inventory) {
 	byName := map[string]*pb.Volume{}
 	EachVolume(kv, func(v *pb.Volume) {
-		if beingRestored(kv, v) { // it stays protected
+		if beingRestored(kv, v) && owningStandby(kv, v.Owner) == nil { // it stays protected
 			v.Owner = ""
 		}
 		if v.DeletedUnixNs == 0 && v.Owner == "" {
@@ -93,7 +93,7 @@ func Inventory(kv KV) (inv policy.Inventory) {
 		}
 	})
 	for _, vm := range VMs(kv) {
-		if vm.Owner == "" || inPlace(owningTask(kv, vm.Owner)) {
+		if vm.Owner == "" || inPlace(owningTask(kv, vm.Owner)) && owningStandby(kv, vm.Owner) == nil {
 			inv.VMs = append(inv.VMs, vmSubject(vm, func(name string) *pb.Volume { return byName[name] }))
 		}
 	}
@@ -115,6 +115,8 @@ func SubjectOf(kv KV, s *pb.PolicySubject) (_ policy.Subject, exists bool) {
 	switch {
 	case s.GetMetadata():
 		return policy.Metadata(), true
+	case s.GetStandby() != "" && FormatOf(kv) >= StandbyFormat:
+		return policy.Subject{ID: &pb.PolicySubject{Standby: s.Standby}}, s.Standby == policy.Scan || StandbyByID(kv, s.Standby) != nil
 	case s.GetVm() == "":
 		if v := VolumeByID(kv, s.GetVolumeId()); v != nil {
 			return policy.OfVolume(v), true
@@ -177,7 +179,7 @@ func (a *apply) putPolicy(op *pb.PutPolicy) (*pb.Result, error) {
 	if err := policy.Check(p); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkSelectorNames(p.Selector), a.checkPolicyRepository(p), a.checkPolicyRoom(p, old)); err != nil {
+	if err := cmp.Or(checkSelectorNames(p.Selector), a.checkPolicyRepository(p), a.checkFollower(p, old), a.checkPolicyRoom(p, old)); err != nil {
 		return nil, err
 	}
 	p.Revision, p.ChangedClockNs, p.Former = next(a.kv, policyChanges), a.clock, policy.Former(old, p, a.clock)
@@ -267,6 +269,7 @@ func (a *apply) deletePolicy(op *pb.DeletePolicy) (*pb.Result, error) {
 	for _, r := range Protections(a.kv, p.Name) {
 		a.forgetProtection(r)
 	}
+	a.unfollow(p.Name)
 	a.kv.Delete(key(tPolicy, p.Name))
 	next(a.kv, policyChanges)
 	a.event("policy %s removed; its snapshots and backups stay", p.Name)
@@ -298,7 +301,7 @@ func (a *apply) requestRun(op *pb.RequestRun) (*pb.Result, error) {
 	var subjects []*pb.PolicySubject
 	for _, id := range op.Subjects {
 		s, exists := SubjectOf(a.kv, id)
-		if !exists || p.Tenant != "" && s.Tenant != p.Tenant {
+		if !exists || p.Tenant != "" && s.Tenant != p.Tenant || Follows(a.kv, p) != (s.ID.Standby != "") {
 			return nil, status.Errorf(status.NotFound, "a volume or VM of policy %s no longer exists: run the command again", p.Name)
 		}
 		subjects = append(subjects, s.ID)

@@ -48,6 +48,10 @@ func (a *apply) schedulePolicy(op *pb.SchedulePolicy) (*pb.Task, error) {
 			err := a.startVerify(p, r, op)
 			return TaskByID(a.kv, r.Verify.GetTask()), err
 		}
+	case pb.SchedulePolicy_FOLLOW, pb.SchedulePolicy_EXPIRE, pb.SchedulePolicy_RETIRE:
+		if FormatOf(a.kv) >= StandbyFormat {
+			return a.scheduleStandby(p, r, op)
+		}
 	case pb.SchedulePolicy_FORGET:
 		a.forgetProtection(r)
 		return nil, nil
@@ -60,7 +64,7 @@ func (a *apply) startRun(p *pb.ProtectionPolicy, r *pb.Protection, op *pb.Schedu
 		return status.Errorf(status.Conflict, "task %d of policy %s has not ended", r.Run.Task, p.Name)
 	}
 	a.dropLostSnapshots(r)
-	if op.Task == nil || op.Run == nil {
+	if r.Retired = false; op.Task == nil || op.Run == nil {
 		policy.Skip(p, r, op.Reason, a.policyNow())
 	} else {
 		id, err := a.startPolicyTask(r, op.Task)
@@ -171,9 +175,14 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 	for _, sequence := range op.GoneBackups {
 		policy.Drop(r.Backups, sequence, !slices.Contains(expired, policy.Find(r.Backups, sequence)))
 	}
+	return a.expireSnapshots(p, r, op.ExpireSnapshots), nil
+}
+
+// expireSnapshots deletes those of the given points that have expired, stores the record, and answers the report.
+func (a *apply) expireSnapshots(p *pb.ProtectionPolicy, r *pb.Protection, sequences []uint64) *pb.Result {
 	a.dropLostSnapshots(r)
 	for _, point := range policy.ExpiredSnapshots(p, r, a.clock) {
-		if slices.Contains(op.ExpireSnapshots, point.Sequence) && a.deletePoint(r, point) {
+		if slices.Contains(sequences, point.Sequence) && a.deletePoint(r, point) {
 			policy.Drop(r.Snapshots, point.Sequence, false)
 		}
 	}
@@ -181,7 +190,7 @@ func (a *apply) reportRun(task uint64, op *pb.ReportRun) (*pb.Result, error) {
 	if p.Former.GetUntilClockNs() <= a.clock {
 		p.Former = nil
 	}
-	return &pb.Result{Protection: r, Policy: p}, nil
+	return &pb.Result{Protection: r, Policy: p}
 }
 
 // reportDrill marks backups as bad. The retention keeps them for as long as it would have, because
@@ -291,7 +300,7 @@ func policyLoanKey(v *pb.Volume) []byte { return key(tMeta, "policy-loan/", v.Id
 
 // lendToPolicy records and reports whether an attach is for a policy's task.
 func (a *apply) lendToPolicy(v *pb.Volume, op *pb.Attach) bool {
-	if op.Borrow && v.Owner == "" && TaskByID(a.kv, op.Task.GetId()).GetPolicy() != "" {
+	if t := TaskByID(a.kv, op.Task.GetId()); op.Borrow && t.GetPolicy() != "" && (v.Owner == "" || a.standbyOfTask(t) != nil) {
 		a.kv.Set(policyLoanKey(v), []byte{1})
 		return true
 	}

@@ -62,7 +62,7 @@ func (a *apply) moreCopies(ms []*pb.MoreCopies) {
 }
 
 func (a *apply) setReplicas(op *pb.SetReplicas) (*pb.Result, error) {
-	v, err := a.find(op.Volume)
+	v, err := a.findEvenStandby(op.Volume, "")
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,11 @@ func DamagedRepositories(kv KV, tenant string) []*pb.RepositoryCondition {
 // reportOfTask handles ReportRun.
 func (a *apply) reportOfTask(op *pb.ReportRun) (*pb.Result, error) {
 	name := a.task.GetScope().GetRepository()
-	switch {
+	switch s := a.standbyOfTask(a.task); {
+	case len(op.Found) > 0:
+		return a.reportFound(op.Found)
+	case s != nil && op.Survey == nil && !op.RepositoryFull:
+		return a.reportStandby(s, op)
 	case op.Survey == nil && !op.RepositoryFull:
 		return a.reportRun(a.task.GetId(), op)
 	case name == "":

@@ -41,7 +41,7 @@ func SweepsDue(kv KV, clock int64) (names []string) {
 		return nil
 	}
 	for _, r := range Repositories(kv) {
-		if sweepDue(r, clock) {
+		if sweepDue(r, clock) && checkWritable(kv, r.Name) == nil {
 			names = append(names, r.Name)
 		}
 	}

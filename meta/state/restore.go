@@ -143,7 +143,7 @@ func (l lost) has(id uint64) bool {
 }
 
 func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
-	v, err := a.find(op.Volume)
+	v, err := a.findEvenStandby(op.Volume, "")
 	restoring := owningTask(a.kv, v.GetOwner())
 	if err != nil && (!inPlace(restoring) || restoring.State != taskPaused) {
 		return nil, err

@@ -169,7 +169,7 @@ func (a *apply) giveUpCuts(cuts []*pb.Cut) (*pb.Result, error) {
 }
 
 func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
-	v, err := a.find(op.Volume)
+	v, err := a.findEvenStandby(op.Volume, op.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -188,6 +188,9 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 		return nil, status.Errorf(status.Held, "snapshot %s of volume %s has clones that read from it: %s: flatten or remove them first", op.Name, v.Name, listed(names))
 	}
 	if err := CheckNotHeld(v, l); err != nil {
+		return nil, err
+	}
+	if err := a.releasePoint(v, l.Name); err != nil { // the last check, because it writes
 		return nil, err
 	}
 	if len(names) > 0 {

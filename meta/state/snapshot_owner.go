@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -79,7 +80,7 @@ func checkHolds(holds []string) error {
 }
 
 func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
-	v, err := a.find(op.Volume)
+	v, err := a.findEvenStandby(op.Volume, op.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +96,7 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 		return nil, err
 	}
 	if op.Owner != nil {
-		if err := checkOwner(*op.Owner); err != nil {
+		if err := cmp.Or(checkOwner(*op.Owner), a.checkNotOwned("volume", v.Name, v.Owner)); err != nil {
 			return nil, err
 		}
 		l.Owner = *op.Owner

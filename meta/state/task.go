@@ -227,7 +227,7 @@ func (a *apply) checkTask(t *pb.Task) error {
 		}
 	}
 	for _, id := range slices.Concat(s.GetReadVolumes(), s.GetWriteVolumes()) {
-		if v, err := a.find(idName(id)); err != nil && (t.Policy == "" || !beingRestored(a.kv, v)) { // a policy's task waits for a restore
+		if v, err := a.find(idName(id)); err != nil && (t.Policy == "" || !beingRestored(a.kv, v) || owningStandby(a.kv, v.Owner) != nil) { // a policy's task waits for a restore
 			return err
 		}
 	}
@@ -237,7 +237,11 @@ func (a *apply) checkTask(t *pb.Task) error {
 	if s.GetRepository() == "" {
 		return nil
 	}
-	return MayUseRepository(a.kv, s.Repository, t.Tenant, TaskVolumes(a.kv, t)...)
+	err := MayUseRepository(a.kv, s.Repository, t.Tenant, TaskVolumes(a.kv, t)...)
+	if err == nil && (t.Kind == SweepKind || t.Policy == "" && len(s.ReadVolumes) > 0) { // the latter is a backup
+		err = checkWritable(a.kv, s.Repository)
+	}
+	return err
 }
 
 func (a *apply) cancelTask(id uint64) (*pb.Result, error) {
@@ -281,6 +285,7 @@ func (a *apply) endTask(t *pb.Task, how pb.TaskState, reason string) {
 	a.storeTask(t)
 	a.countTask(t, -1)
 	a.keepEnded(t)
+	a.standbyTaskEnded(t)
 	a.policyTaskEnded(t)
 	switch {
 	case how == taskFailed:

@@ -42,7 +42,12 @@ func (a *apply) overwritten(t *pb.Task) (out []*pb.Volume) {
 	return out
 }
 
+func undoOf(t *pb.Task) string { return cmp.Or(t.Undo, UndoSnapshot(t.Id)) }
+
 func hasUndo(t *pb.Task, v *pb.Volume) bool {
+	if t.Undo != "" {
+		return snapshot(v, t.Undo) != nil
+	}
 	return snapshot(v, UndoSnapshot(t.Id)).GetOwner() == TaskOwner(t.Id)
 }
 
@@ -117,7 +122,7 @@ func (a *apply) takeOver(t *pb.Task) {
 		put(a.kv, key(tVolume, id), v)
 		a.kv.Set(key(tTaskIndex, "l", idName(id)), put64(t.Id))
 	}
-	a.setVMOwner(t, TaskOwner(t.Id))
+	a.setVMOwner(t.Scope.Vm, TaskOwner(t.Id))
 	for _, other := range RunningTasks(a.kv) {
 		if slices.ContainsFunc(TaskVolumes(a.kv, other), func(v *pb.Volume) bool { return v.Owner == TaskOwner(t.Id) }) {
 			a.requeue(other, fmt.Sprintf("task %d is restoring one of its volumes", t.Id), false)
@@ -125,8 +130,8 @@ func (a *apply) takeOver(t *pb.Task) {
 	}
 }
 
-func (a *apply) setVMOwner(t *pb.Task, owner string) {
-	if old := VMByName(a.kv, t.Scope.Vm); old != nil && old.Owner != owner {
+func (a *apply) setVMOwner(name, owner string) {
+	if old := VMByName(a.kv, name); old != nil && old.Owner != owner {
 		vm := proto.CloneOf(old)
 		vm.Owner = owner
 		a.storeVM(old, vm)
@@ -152,6 +157,9 @@ func (a *apply) handBack(t *pb.Task, v *pb.Volume) {
 
 // commitInPlace is the commit point of a task that is done. It changes nothing if it fails.
 func (a *apply) commitInPlace(t *pb.Task, result *pb.InPlaceResult) error {
+	if s := a.standbyOfTask(t); s != nil {
+		return a.atomically(func(a *apply) error { return a.commitStandby(t, s, result) })
+	}
 	if !inPlace(t) {
 		return nil
 	}
@@ -248,7 +256,7 @@ func (a *apply) endInPlace(t *pb.Task) {
 	if t.State == taskPaused {
 		a.keepUnfinished(t)
 	}
-	a.setVMOwner(t, "")
+	a.setVMOwner(t.Scope.Vm, "")
 }
 
 // undo returns a volume to its users as it was before the task.
@@ -257,7 +265,7 @@ func (a *apply) undo(t *pb.Task, v *pb.Volume) {
 	if put(a.kv, key(tVolume, v.Id), v); !hasUndo(t, v) { // nothing was written
 		return
 	}
-	if _, err := a.rollbackVolume(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: UndoSnapshot(t.Id)}); err != nil {
+	if _, err := a.rollbackVolume(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: undoOf(t)}); err != nil {
 		a.event("volume %s cannot be rolled back: %v", v.Name, err)
 		a.leaveInDoubt(t, v)
 	}

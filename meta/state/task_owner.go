@@ -77,6 +77,9 @@ func (a *apply) checkNotOwned(what, name, owner string) error {
 }
 
 func (a *apply) unfinished(what, name, owner string) error {
+	if s := owningStandby(a.kv, owner); s != nil {
+		return CheckNotStandby(what, name, standbyOwner+s.Id)
+	}
 	if t := owningTask(a.kv, owner); inPlace(t) && t.State == taskPaused {
 		return status.Errorf(status.Held, "%s %s was being restored by task %d, and %s", what, name, t.Id, t.Reason)
 	} else if inPlace(t) {
@@ -115,6 +118,9 @@ func (a *apply) ownVM(old, vm *pb.VM) error {
 	}
 	if vm.Owner = old.GetOwner(); old == nil {
 		vm.Owner = a.owner()
+	}
+	if a.preparesStandby(old, vm) {
+		return nil
 	}
 	for _, disk := range VolumesOf(vm) {
 		if err := a.checkNotOwned("volume", disk, VolumeByName(a.kv, disk).GetOwner()); err != nil {

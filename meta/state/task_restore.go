@@ -34,6 +34,7 @@ func (a *apply) pauseTasks(random uint64) {
 		return
 	}
 	a.kv.Set(pausedKey, []byte{1})
+	a.doubtStandbys()
 	for _, t := range Tasks(a.kv) {
 		switch {
 		case TaskEnded(t):

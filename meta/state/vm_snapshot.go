@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -114,6 +115,7 @@ func (a *apply) snapshotVM(op *pb.SnapshotVM) (*pb.Result, error) {
 		return nil, err
 	}
 	snap := &pb.VMSnapshot{Name: cuts.Name, Vm: definitionOf(vm), CreatedUnixNs: a.now, Frozen: op.Frozen}
+	snap.Lineage = one[pb.SubjectLineage](a.kv, lineageKey(policy.OfVM(vm, nil).ID))
 	for _, name := range VolumesOf(vm) {
 		id := VolumeByName(a.kv, name).GetId()
 		at := slices.IndexFunc(cuts.Cuts, func(c *pb.Cut) bool { return c.GetVolumeId() == id })

@@ -1113,7 +1113,7 @@ type Volume struct {
 	Parting            bool                   `protobuf:"varint,290,opt,name=parting,proto3" json:"parting,omitempty"`                                                    // a clone that reads with another tenant's key, and is being flattened
 	Client             string                 `protobuf:"bytes,300,opt,name=client,proto3" json:"client,omitempty"`                                                       // the external client that has it open, through one gateway at a time; "" if none
 	Unleased           bool                   `protobuf:"varint,301,opt,name=unleased,proto3" json:"unleased,omitempty"`                                                  // for an external client: the gateway confirms each read with the replicas, so a failover waits for no lease
-	Owner              string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                                         // "task:ID" while a task is creating or restoring it; it is removed or rolled back unless that task completes
+	Owner              string                 `protobuf:"bytes,800,opt,name=owner,proto3" json:"owner,omitempty"`                                                         // "task:ID" while a task is creating or restoring it; it is removed or rolled back unless that task completes. "standby:ID" for a standby
 	SharedWith         []string               `protobuf:"bytes,1600,rep,name=shared_with,json=sharedWith,proto3" json:"shared_with,omitempty"`                            // of an image: the tenants that may clone it, or "*" for all
 	Health             *VolumeHealth          `protobuf:"bytes,760,opt,name=health,proto3" json:"health,omitempty"`                                                       // only in replies to with_health; never stored
 	Prolonged          bool                   `protobuf:"varint,1620,opt,name=prolonged,proto3" json:"prolonged,omitempty"`                                               // it is deleted, and the minimum undelete period keeps it for longer than was asked
@@ -1124,6 +1124,7 @@ type Volume struct {
 	DataLoss           *DataLoss              `protobuf:"bytes,2000,opt,name=data_loss,json=dataLoss,proto3" json:"data_loss,omitempty"`                                  // the last loss that was accepted for it, or for the snapshot that it was cloned from
 	UnflushedLostEpoch uint32                 `protobuf:"varint,2200,opt,name=unflushed_lost_epoch,json=unflushedLostEpoch,proto3" json:"unflushed_lost_epoch,omitempty"` // the last epoch whose attach found a chunk without a replica that had kept its unflushed writes
 	Comparison         *Comparison            `protobuf:"bytes,2400,opt,name=comparison,proto3" json:"comparison,omitempty"`                                              // from state version 8 on
+	Lineage            *SubjectLineage        `protobuf:"bytes,2700,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                    // not set unless it has been a standby
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1595,6 +1596,13 @@ func (x *Volume) GetUnflushedLostEpoch() uint32 {
 func (x *Volume) GetComparison() *Comparison {
 	if x != nil {
 		return x.Comparison
+	}
+	return nil
+}
+
+func (x *Volume) GetLineage() *SubjectLineage {
+	if x != nil {
+		return x.Lineage
 	}
 	return nil
 }
@@ -2759,8 +2767,9 @@ type VMSnapshot struct {
 	Vm            *VM                    `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
 	Volumes       []*VMVolume            `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"` // in the order of the definition
 	CreatedUnixNs int64                  `protobuf:"varint,4,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
-	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`    // as in Layer
-	Frozen        bool                   `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"` // the guest's file systems were frozen
+	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`     // as in Layer
+	Frozen        bool                   `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`  // the guest's file systems were frozen
+	Lineage       *SubjectLineage        `protobuf:"bytes,7,opt,name=lineage,proto3" json:"lineage,omitempty"` // of the VM, as in Volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2835,6 +2844,13 @@ func (x *VMSnapshot) GetFrozen() bool {
 		return x.Frozen
 	}
 	return false
+}
+
+func (x *VMSnapshot) GetLineage() *SubjectLineage {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
 }
 
 // VMVolume identifies a volume of a VM snapshot or of a deleted VM, even after it was renamed.
@@ -3451,6 +3467,9 @@ type Command struct {
 	//	*Command_RequestRun
 	//	*Command_ReportRun
 	//	*Command_SchedulePolicy
+	//	*Command_DemoteSubject
+	//	*Command_PromoteStandby
+	//	*Command_DeleteStandby
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4344,6 +4363,33 @@ func (x *Command) GetSchedulePolicy() *SchedulePolicy {
 	return nil
 }
 
+func (x *Command) GetDemoteSubject() *DemoteSubject {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DemoteSubject); ok {
+			return x.DemoteSubject
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetPromoteStandby() *PromoteStandby {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PromoteStandby); ok {
+			return x.PromoteStandby
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteStandby() *DeleteStandby {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteStandby); ok {
+			return x.DeleteStandby
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -4692,6 +4738,18 @@ type Command_SchedulePolicy struct {
 	SchedulePolicy *SchedulePolicy `protobuf:"bytes,894,opt,name=schedule_policy,json=schedulePolicy,proto3,oneof"`
 }
 
+type Command_DemoteSubject struct {
+	DemoteSubject *DemoteSubject `protobuf:"bytes,2700,opt,name=demote_subject,json=demoteSubject,proto3,oneof"`
+}
+
+type Command_PromoteStandby struct {
+	PromoteStandby *PromoteStandby `protobuf:"bytes,2701,opt,name=promote_standby,json=promoteStandby,proto3,oneof"`
+}
+
+type Command_DeleteStandby struct {
+	DeleteStandby *DeleteStandby `protobuf:"bytes,2702,opt,name=delete_standby,json=deleteStandby,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -4863,6 +4921,12 @@ func (*Command_RequestRun) isCommand_Op() {}
 func (*Command_ReportRun) isCommand_Op() {}
 
 func (*Command_SchedulePolicy) isCommand_Op() {}
+
+func (*Command_DemoteSubject) isCommand_Op() {}
+
+func (*Command_PromoteStandby) isCommand_Op() {}
+
+func (*Command_DeleteStandby) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -9487,6 +9551,7 @@ type InPlaceResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Backups       map[uint64]string      `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by volume id: the backup that it equals, as VOLUME@ID
 	Vm            *VM                    `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`                                                                                      // the restored definition of the task's VM
+	Omitted       string                 `protobuf:"bytes,3,opt,name=omitted,proto3" json:"omitted,omitempty"`                                                                            // as in Standby
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9533,6 +9598,13 @@ func (x *InPlaceResult) GetVm() *VM {
 		return x.Vm
 	}
 	return nil
+}
+
+func (x *InPlaceResult) GetOmitted() string {
+	if x != nil {
+		return x.Omitted
+	}
+	return ""
 }
 
 // RollbackVM reverts the definition and the volumes of a stopped VM to a snapshot, atomically.
@@ -9764,6 +9836,7 @@ type Result struct {
 	Protection    *Protection            `protobuf:"bytes,890,opt,name=protection,proto3" json:"protection,omitempty"`                        // report_run
 	Policy        *ProtectionPolicy      `protobuf:"bytes,891,opt,name=policy,proto3" json:"policy,omitempty"`                                // put_policy, report_run
 	Condition     *RepositoryCondition   `protobuf:"bytes,2650,opt,name=condition,proto3" json:"condition,omitempty"`                         // report_run that begins a survey
+	Standby       *Standby               `protobuf:"bytes,2700,opt,name=standby,proto3" json:"standby,omitempty"`                             // demote_subject, report_run; promote_standby: as it was before
 	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
 	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`                               // not stored, so the answer to a retried command has none
 	unknownFields protoimpl.UnknownFields
@@ -9929,6 +10002,13 @@ func (x *Result) GetPolicy() *ProtectionPolicy {
 func (x *Result) GetCondition() *RepositoryCondition {
 	if x != nil {
 		return x.Condition
+	}
+	return nil
+}
+
+func (x *Result) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
 	}
 	return nil
 }
@@ -13958,7 +14038,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xb7\x11\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xec\x11\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -14040,7 +14120,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x14unflushed_lost_epoch\x18\x98\x11 \x01(\rR\x12unflushedLostEpoch\x125\n" +
 	"\n" +
 	"comparison\x18\xe0\x12 \x01(\v2\x14.cairn.v1.ComparisonR\n" +
-	"comparison\x1a7\n" +
+	"comparison\x123\n" +
+	"\alineage\x18\x8c\x15 \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x05\n" +
@@ -14202,7 +14283,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"SeedChange\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1c\n" +
 	"\tnics_only\x18\x94\n" +
-	" \x01(\bR\bnicsOnly\"\xc2\x01\n" +
+	" \x01(\bR\bnicsOnly\"\xf6\x01\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
@@ -14210,7 +14291,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\avolumes\x18\x03 \x03(\v2\x12.cairn.v1.VMVolumeR\avolumes\x12&\n" +
 	"\x0fcreated_unix_ns\x18\x04 \x01(\x03R\rcreatedUnixNs\x12\x14\n" +
 	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x16\n" +
-	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"\x8a\x01\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\x122\n" +
+	"\alineage\x18\a \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\"\x8a\x01\n" +
 	"\bVMVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tvolume_id\x18\x02 \x01(\x04R\bvolumeId\x12\x14\n" +
@@ -14248,7 +14330,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xd8+\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xa4-\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14373,7 +14455,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"requestRun\x125\n" +
 	"\n" +
 	"report_run\x18\xfd\x06 \x01(\v2\x13.cairn.v1.ReportRunH\x00R\treportRun\x12D\n" +
-	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyH\x00R\x0eschedulePolicyB\x04\n" +
+	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyH\x00R\x0eschedulePolicy\x12A\n" +
+	"\x0edemote_subject\x18\x8c\x15 \x01(\v2\x17.cairn.v1.DemoteSubjectH\x00R\rdemoteSubject\x12D\n" +
+	"\x0fpromote_standby\x18\x8d\x15 \x01(\v2\x18.cairn.v1.PromoteStandbyH\x00R\x0epromoteStandby\x12A\n" +
+	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyH\x00R\rdeleteStandbyB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -14780,10 +14865,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06frozen\x18\x04 \x01(\bR\x06frozen\"6\n" +
 	"\x10DeleteVMSnapshot\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xa9\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xc3\x01\n" +
 	"\rInPlaceResult\x12>\n" +
 	"\abackups\x18\x01 \x03(\v2$.cairn.v1.InPlaceResult.BackupsEntryR\abackups\x12\x1c\n" +
-	"\x02vm\x18\x02 \x01(\v2\f.cairn.v1.VMR\x02vm\x1a:\n" +
+	"\x02vm\x18\x02 \x01(\v2\f.cairn.v1.VMR\x02vm\x12\x18\n" +
+	"\aomitted\x18\x03 \x01(\tR\aomitted\x1a:\n" +
 	"\fBackupsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
@@ -14803,7 +14889,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xc0\x06\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xee\x06\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -14828,7 +14914,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"protection\x18\xfa\x06 \x01(\v2\x14.cairn.v1.ProtectionR\n" +
 	"protection\x123\n" +
 	"\x06policy\x18\xfb\x06 \x01(\v2\x1a.cairn.v1.ProtectionPolicyR\x06policy\x12<\n" +
-	"\tcondition\x18\xda\x14 \x01(\v2\x1d.cairn.v1.RepositoryConditionR\tcondition\x12\"\n" +
+	"\tcondition\x18\xda\x14 \x01(\v2\x1d.cairn.v1.RepositoryConditionR\tcondition\x12,\n" +
+	"\astandby\x18\x8c\x15 \x01(\v2\x11.cairn.v1.StandbyR\astandby\x12\"\n" +
 	"\rformat_in_use\x18\n" +
 	" \x01(\rR\vformatInUse\x12)\n" +
 	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"Z\n" +
@@ -15416,78 +15503,83 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Layer)(nil),                // 154: cairn.v1.Layer
 	(*Origin)(nil),               // 155: cairn.v1.Origin
 	(*Comparison)(nil),           // 156: cairn.v1.Comparison
-	(*VMNeeds)(nil),              // 157: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 158: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 159: cairn.v1.NIC
-	(*VMHardware)(nil),           // 160: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 161: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 162: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 163: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 164: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 165: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 166: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 167: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 168: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 169: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 170: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 171: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 172: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 173: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 174: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 175: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 176: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 177: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 178: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 179: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 180: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 181: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 182: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 183: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 184: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 185: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 186: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 187: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 188: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 189: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 190: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 191: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 192: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 193: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 194: cairn.v1.SchedulePolicy
-	(*Join)(nil),                 // 195: cairn.v1.Join
-	(*KeyChange)(nil),            // 196: cairn.v1.KeyChange
-	(*Trust)(nil),                // 197: cairn.v1.Trust
-	(*Cut)(nil),                  // 198: cairn.v1.Cut
-	(*Grant)(nil),                // 199: cairn.v1.Grant
-	(*Task)(nil),                 // 200: cairn.v1.Task
-	(*Protection)(nil),           // 201: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 202: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 203: cairn.v1.RepositoryCondition
-	(*Reason)(nil),               // 204: cairn.v1.Reason
-	(*LayersOf)(nil),             // 205: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 206: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 207: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 208: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 209: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 210: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 211: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 212: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 213: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 214: cairn.v1.Network
-	(*Repository)(nil),           // 215: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 216: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 217: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 218: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 219: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 220: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 221: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 222: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 223: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 224: cairn.v1.Paces
-	(*JoinRequest)(nil),          // 225: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 226: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 227: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 228: cairn.v1.ChangeKeyReply
+	(*SubjectLineage)(nil),       // 157: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 158: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 159: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 160: cairn.v1.NIC
+	(*VMHardware)(nil),           // 161: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 162: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 163: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 164: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 165: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 166: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 167: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 168: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 169: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 170: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 171: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 172: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 173: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 174: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 175: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 176: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 177: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 178: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 179: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 180: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 181: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 182: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 183: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 184: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 185: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 186: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 187: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 188: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 189: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 190: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 191: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 192: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 193: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 194: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 195: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 196: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 197: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 198: cairn.v1.DeleteStandby
+	(*Join)(nil),                 // 199: cairn.v1.Join
+	(*KeyChange)(nil),            // 200: cairn.v1.KeyChange
+	(*Trust)(nil),                // 201: cairn.v1.Trust
+	(*Cut)(nil),                  // 202: cairn.v1.Cut
+	(*Grant)(nil),                // 203: cairn.v1.Grant
+	(*Task)(nil),                 // 204: cairn.v1.Task
+	(*Protection)(nil),           // 205: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 206: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 207: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 208: cairn.v1.Standby
+	(*Reason)(nil),               // 209: cairn.v1.Reason
+	(*LayersOf)(nil),             // 210: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 211: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 212: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 213: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 214: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 215: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 216: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 217: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 218: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 219: cairn.v1.Network
+	(*Repository)(nil),           // 220: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 221: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 222: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 223: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 224: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 225: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 226: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 227: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 228: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 229: cairn.v1.Paces
+	(*JoinRequest)(nil),          // 230: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 231: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 232: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 233: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	150, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -15509,292 +15601,298 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	38,  // 16: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 17: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
 	156, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	2,   // 19: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	1,   // 20: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
-	39,  // 21: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	157, // 22: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	158, // 23: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	159, // 24: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	141, // 25: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	22,  // 26: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	142, // 27: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	160, // 28: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	21,  // 29: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	161, // 30: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
-	20,  // 31: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	24,  // 32: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	20,  // 33: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	24,  // 34: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	27,  // 35: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	29,  // 36: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	30,  // 37: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	30,  // 38: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	162, // 39: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	163, // 40: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	99,  // 41: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
-	66,  // 42: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	67,  // 43: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	69,  // 44: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	73,  // 45: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	75,  // 46: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	76,  // 47: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	77,  // 48: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	79,  // 49: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	88,  // 50: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	90,  // 51: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	93,  // 52: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	94,  // 53: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	95,  // 54: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	65,  // 55: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	42,  // 56: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	43,  // 57: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	44,  // 58: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	45,  // 59: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	46,  // 60: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	47,  // 61: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	49,  // 62: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	50,  // 63: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	51,  // 64: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	52,  // 65: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	55,  // 66: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	56,  // 67: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	61,  // 68: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	78,  // 69: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	62,  // 70: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	54,  // 71: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	86,  // 72: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	87,  // 73: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	82,  // 74: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	164, // 75: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	165, // 76: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	166, // 77: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	167, // 78: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	168, // 79: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	169, // 80: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	170, // 81: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	171, // 82: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	91,  // 83: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	172, // 84: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	173, // 85: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	40,  // 86: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	41,  // 87: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	72,  // 88: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	174, // 89: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	74,  // 90: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	81,  // 91: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	36,  // 92: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	89,  // 93: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	37,  // 94: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	60,  // 95: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	175, // 96: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	176, // 97: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	177, // 98: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	178, // 99: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	179, // 100: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	180, // 101: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	34,  // 102: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	35,  // 103: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	33,  // 104: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	32,  // 105: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	57,  // 106: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	58,  // 107: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	68,  // 108: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	181, // 109: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	182, // 110: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	183, // 111: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	184, // 112: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	185, // 113: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	186, // 114: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	97,  // 115: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	98,  // 116: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	100, // 117: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	101, // 118: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	96,  // 119: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	187, // 120: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	188, // 121: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	189, // 122: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	190, // 123: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	191, // 124: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	192, // 125: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	193, // 126: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	194, // 127: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	143, // 128: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 129: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	71,  // 130: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	48,  // 131: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 132: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	156, // 133: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	195, // 134: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	196, // 135: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	197, // 136: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	53,  // 137: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	144, // 138: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 139: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	145, // 140: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	59,  // 141: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	64,  // 142: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	63,  // 143: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	154, // 144: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 145: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	8,   // 146: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 147: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	70,  // 148: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	71,  // 149: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	146, // 150: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 151: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	73,  // 152: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	147, // 153: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	162, // 154: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	80,  // 155: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 156: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	153, // 157: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	82,  // 158: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	172, // 159: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 160: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	85,  // 161: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	83,  // 162: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	153, // 163: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	153, // 164: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 165: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 166: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 167: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 168: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	153, // 169: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	92,  // 170: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 171: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	165, // 172: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	148, // 173: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 174: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	198, // 175: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	167, // 176: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	73,  // 177: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	55,  // 178: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	94,  // 179: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 180: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 181: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	104, // 182: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 183: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 184: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	199, // 185: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	200, // 186: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 187: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 188: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	201, // 189: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	202, // 190: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	203, // 191: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	204, // 192: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	107, // 193: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	108, // 194: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	109, // 195: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	205, // 196: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	206, // 197: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	106, // 198: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	102, // 199: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	207, // 200: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	208, // 201: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	209, // 202: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	210, // 203: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	162, // 204: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	199, // 205: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 206: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 207: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	117, // 208: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 209: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 210: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	125, // 211: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 212: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 213: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 214: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	211, // 215: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	53,  // 216: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	212, // 217: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	114, // 218: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	213, // 219: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	113, // 220: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	111, // 221: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	197, // 222: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	199, // 223: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	214, // 224: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 225: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 226: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	200, // 227: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	215, // 228: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	216, // 229: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	217, // 230: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	218, // 231: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	126, // 232: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	149, // 233: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	10,  // 234: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 235: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 236: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	150, // 237: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	219, // 238: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 239: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 240: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	115, // 241: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 242: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	116, // 243: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	118, // 244: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	118, // 245: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	115, // 246: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	220, // 247: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	119, // 248: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	162, // 249: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	121, // 250: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	221, // 251: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	84,  // 252: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	222, // 253: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	122, // 254: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	118, // 255: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 256: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 257: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	223, // 258: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	197, // 259: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	199, // 260: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	118, // 261: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	162, // 262: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 263: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	224, // 264: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 265: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	125, // 266: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	125, // 267: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 268: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	126, // 269: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	130, // 270: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	128, // 271: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	125, // 272: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	162, // 273: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	31,  // 274: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	105, // 275: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	105, // 276: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	120, // 277: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	124, // 278: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	127, // 279: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	131, // 280: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	132, // 281: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	133, // 282: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	134, // 283: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	225, // 284: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	226, // 285: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	136, // 286: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	103, // 287: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	110, // 288: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	112, // 289: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	123, // 290: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	125, // 291: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	129, // 292: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	135, // 293: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	135, // 294: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	135, // 295: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	135, // 296: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	227, // 297: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	228, // 298: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	137, // 299: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	287, // [287:300] is the sub-list for method output_type
-	274, // [274:287] is the sub-list for method input_type
-	274, // [274:274] is the sub-list for extension type_name
-	274, // [274:274] is the sub-list for extension extendee
-	0,   // [0:274] is the sub-list for field type_name
+	157, // 19: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	2,   // 20: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	1,   // 21: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
+	39,  // 22: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
+	158, // 23: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	159, // 24: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	160, // 25: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	141, // 26: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	22,  // 27: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	142, // 28: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	161, // 29: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	21,  // 30: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	162, // 31: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	20,  // 32: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	24,  // 33: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	157, // 34: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	20,  // 35: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	24,  // 36: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	27,  // 37: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	29,  // 38: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	30,  // 39: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	30,  // 40: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	163, // 41: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	164, // 42: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	99,  // 43: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	66,  // 44: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	67,  // 45: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	69,  // 46: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	73,  // 47: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	75,  // 48: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	76,  // 49: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	77,  // 50: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	79,  // 51: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	88,  // 52: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	90,  // 53: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	93,  // 54: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	94,  // 55: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	95,  // 56: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	65,  // 57: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	42,  // 58: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	43,  // 59: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	44,  // 60: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	45,  // 61: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	46,  // 62: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	47,  // 63: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	49,  // 64: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	50,  // 65: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	51,  // 66: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	52,  // 67: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	55,  // 68: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	56,  // 69: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	61,  // 70: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	78,  // 71: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	62,  // 72: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	54,  // 73: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	86,  // 74: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	87,  // 75: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	82,  // 76: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	165, // 77: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	166, // 78: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	167, // 79: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	168, // 80: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	169, // 81: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	170, // 82: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	171, // 83: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	172, // 84: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	91,  // 85: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	173, // 86: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	174, // 87: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	40,  // 88: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	41,  // 89: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	72,  // 90: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	175, // 91: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	74,  // 92: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	81,  // 93: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	36,  // 94: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	89,  // 95: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	37,  // 96: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	60,  // 97: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	176, // 98: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	177, // 99: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	178, // 100: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	179, // 101: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	180, // 102: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	181, // 103: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	34,  // 104: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	35,  // 105: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	33,  // 106: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	32,  // 107: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	57,  // 108: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	58,  // 109: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	68,  // 110: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	182, // 111: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	183, // 112: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	184, // 113: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	185, // 114: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	186, // 115: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	187, // 116: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	97,  // 117: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	98,  // 118: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	100, // 119: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	101, // 120: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	96,  // 121: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	188, // 122: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	189, // 123: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	190, // 124: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	191, // 125: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	192, // 126: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	193, // 127: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	194, // 128: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	195, // 129: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	196, // 130: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	197, // 131: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	198, // 132: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	143, // 133: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 134: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	71,  // 135: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	48,  // 136: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 137: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	156, // 138: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	199, // 139: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	200, // 140: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	201, // 141: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	53,  // 142: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	144, // 143: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 144: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	145, // 145: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	59,  // 146: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	64,  // 147: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	63,  // 148: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	154, // 149: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 150: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	8,   // 151: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 152: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	70,  // 153: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	71,  // 154: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	146, // 155: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 156: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	73,  // 157: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	147, // 158: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	163, // 159: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	80,  // 160: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 161: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	153, // 162: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	82,  // 163: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	173, // 164: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 165: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	85,  // 166: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	83,  // 167: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	153, // 168: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	153, // 169: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 170: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 171: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 172: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 173: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	153, // 174: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	92,  // 175: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 176: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	166, // 177: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	148, // 178: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 179: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	202, // 180: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	168, // 181: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	73,  // 182: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	55,  // 183: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	94,  // 184: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 185: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 186: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	104, // 187: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 188: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 189: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	203, // 190: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	204, // 191: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 192: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 193: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	205, // 194: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	206, // 195: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	207, // 196: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	208, // 197: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	209, // 198: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	107, // 199: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	108, // 200: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	109, // 201: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	210, // 202: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	211, // 203: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	106, // 204: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	102, // 205: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	212, // 206: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	213, // 207: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	214, // 208: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	215, // 209: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	163, // 210: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	203, // 211: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 212: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 213: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	117, // 214: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 215: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 216: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	125, // 217: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 218: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 219: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 220: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	216, // 221: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	53,  // 222: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	217, // 223: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	114, // 224: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	218, // 225: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	113, // 226: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	111, // 227: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	201, // 228: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	203, // 229: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	219, // 230: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 231: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 232: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	204, // 233: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	220, // 234: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	221, // 235: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	222, // 236: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	223, // 237: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	126, // 238: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	149, // 239: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	10,  // 240: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 241: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 242: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	150, // 243: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	224, // 244: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 245: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 246: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	115, // 247: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 248: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	116, // 249: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	118, // 250: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	118, // 251: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	115, // 252: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	225, // 253: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	119, // 254: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	163, // 255: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	121, // 256: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	226, // 257: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	84,  // 258: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	227, // 259: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	122, // 260: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	118, // 261: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 262: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 263: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	228, // 264: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	201, // 265: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	203, // 266: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	118, // 267: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	163, // 268: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 269: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	229, // 270: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 271: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	125, // 272: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	125, // 273: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 274: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	126, // 275: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	130, // 276: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	128, // 277: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	125, // 278: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	163, // 279: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	31,  // 280: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	105, // 281: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	105, // 282: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	120, // 283: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	124, // 284: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	127, // 285: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	131, // 286: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	132, // 287: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	133, // 288: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	134, // 289: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	230, // 290: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	231, // 291: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	136, // 292: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	103, // 293: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	110, // 294: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	112, // 295: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	123, // 296: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	125, // 297: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	129, // 298: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	135, // 299: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	135, // 300: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	135, // 301: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	135, // 302: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	232, // 303: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	233, // 304: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	137, // 305: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	293, // [293:306] is the sub-list for method output_type
+	280, // [280:293] is the sub-list for method input_type
+	280, // [280:280] is the sub-list for extension type_name
+	280, // [280:280] is the sub-list for extension extendee
+	0,   // [0:280] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -15910,6 +16008,9 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_RequestRun)(nil),
 		(*Command_ReportRun)(nil),
 		(*Command_SchedulePolicy)(nil),
+		(*Command_DemoteSubject)(nil),
+		(*Command_PromoteStandby)(nil),
+		(*Command_DeleteStandby)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[42].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[50].OneofWrappers = []any{}

@@ -33,7 +33,10 @@ const (
 	SchedulePolicy_RUN                SchedulePolicy_Action = 1
 	SchedulePolicy_DRILL              SchedulePolicy_Action = 2
 	SchedulePolicy_FORGET             SchedulePolicy_Action = 3 // the subject no longer exists
-	SchedulePolicy_VERIFY             SchedulePolicy_Action = 4 // from state version 8 on
+	SchedulePolicy_VERIFY             SchedulePolicy_Action = 4 // this and the following ones from state version 8 on
+	SchedulePolicy_FOLLOW             SchedulePolicy_Action = 5 // scan the followed repository, or update a standby
+	SchedulePolicy_EXPIRE             SchedulePolicy_Action = 6 // apply the retention to a standby
+	SchedulePolicy_RETIRE             SchedulePolicy_Action = 7 // tell the repository that the subject was deleted or demoted
 )
 
 // Enum value maps for SchedulePolicy_Action.
@@ -44,6 +47,9 @@ var (
 		2: "DRILL",
 		3: "FORGET",
 		4: "VERIFY",
+		5: "FOLLOW",
+		6: "EXPIRE",
+		7: "RETIRE",
 	}
 	SchedulePolicy_Action_value = map[string]int32{
 		"ACTION_UNSPECIFIED": 0,
@@ -51,6 +57,9 @@ var (
 		"DRILL":              2,
 		"FORGET":             3,
 		"VERIFY":             4,
+		"FOLLOW":             5,
+		"EXPIRE":             6,
+		"RETIRE":             7,
 	}
 )
 
@@ -95,11 +104,13 @@ type ProtectionPolicy struct {
 	DrillEverySeconds  int64                  `protobuf:"varint,10,opt,name=drill_every_seconds,json=drillEverySeconds,proto3" json:"drill_every_seconds,omitempty"` // 0: only on request
 	Boot               bool                   `protobuf:"varint,11,opt,name=boot,proto3" json:"boot,omitempty"`                                                      // a drill of a VM also boots it
 	Paused             bool                   `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
-	VerifyEverySeconds int64                  `protobuf:"varint,23,opt,name=verify_every_seconds,json=verifyEverySeconds,proto3" json:"verify_every_seconds,omitempty"` // 0: never; the highest number, because a release encodes unknown fields last
+	VerifyEverySeconds int64                  `protobuf:"varint,23,opt,name=verify_every_seconds,json=verifyEverySeconds,proto3" json:"verify_every_seconds,omitempty"` // 0: never; numbered after the rest, because a release encodes unknown fields last
 	// Set by the state:
 	Revision       uint64           `protobuf:"varint,20,opt,name=revision,proto3" json:"revision,omitempty"`
 	ChangedClockNs int64            `protobuf:"varint,21,opt,name=changed_clock_ns,json=changedClockNs,proto3" json:"changed_clock_ns,omitempty"`
 	Former         *FormerRetention `protobuf:"bytes,22,opt,name=former,proto3" json:"former,omitempty"`
+	From           string           `protobuf:"bytes,24,opt,name=from,proto3" json:"from,omitempty"`                                  // it keeps standbys of the backups in this repository
+	FromCluster    string           `protobuf:"bytes,25,opt,name=from_cluster,json=fromCluster,proto3" json:"from_cluster,omitempty"` // the id of the cluster whose subjects it selects; "" if there is only one
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -244,6 +255,20 @@ func (x *ProtectionPolicy) GetFormer() *FormerRetention {
 		return x.Former
 	}
 	return nil
+}
+
+func (x *ProtectionPolicy) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *ProtectionPolicy) GetFromCluster() string {
+	if x != nil {
+		return x.FromCluster
+	}
+	return ""
 }
 
 // PolicySelector selects the named volumes and VMs, and everything that matches all of tags and
@@ -408,6 +433,7 @@ type PolicySubject struct {
 	Vm              string                 `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
 	VmCreatedUnixNs int64                  `protobuf:"varint,3,opt,name=vm_created_unix_ns,json=vmCreatedUnixNs,proto3" json:"vm_created_unix_ns,omitempty"` // tells VMs of the same name apart
 	Metadata        bool                   `protobuf:"varint,4,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Standby         string                 `protobuf:"bytes,5,opt,name=standby,proto3" json:"standby,omitempty"` // instead: Standby.id, or "*" for the scan of the followed repository
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -468,6 +494,13 @@ func (x *PolicySubject) GetMetadata() bool {
 		return x.Metadata
 	}
 	return false
+}
+
+func (x *PolicySubject) GetStandby() string {
+	if x != nil {
+		return x.Standby
+	}
+	return ""
 }
 
 // CalendarSlot records when something periodic last happened.
@@ -899,9 +932,10 @@ type Protection struct {
 	Passed        uint64                 `protobuf:"varint,15,opt,name=passed,proto3" json:"passed,omitempty"`   // sequence of the last backup that passed a drill
 	PassedUnixNs  int64                  `protobuf:"varint,16,opt,name=passed_unix_ns,json=passedUnixNs,proto3" json:"passed_unix_ns,omitempty"`
 	PassedClockNs int64                  `protobuf:"varint,17,opt,name=passed_clock_ns,json=passedClockNs,proto3" json:"passed_clock_ns,omitempty"`
-	Current       *PolicyRun             `protobuf:"bytes,18,opt,name=current,proto3" json:"current,omitempty"` // the plan of run.task
-	Verify        *PolicyJob             `protobuf:"bytes,19,opt,name=verify,proto3" json:"verify,omitempty"`   // not set before the first verification
-	Damage        string                 `protobuf:"bytes,20,opt,name=damage,proto3" json:"damage,omitempty"`   // why a survey has set needs_full
+	Current       *PolicyRun             `protobuf:"bytes,18,opt,name=current,proto3" json:"current,omitempty"`  // the plan of run.task
+	Verify        *PolicyJob             `protobuf:"bytes,19,opt,name=verify,proto3" json:"verify,omitempty"`    // not set before the first verification
+	Damage        string                 `protobuf:"bytes,20,opt,name=damage,proto3" json:"damage,omitempty"`    // why a survey has set needs_full
+	Retired       bool                   `protobuf:"varint,21,opt,name=retired,proto3" json:"retired,omitempty"` // the latest task tells the repository that the subject was deleted or demoted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1074,6 +1108,13 @@ func (x *Protection) GetDamage() string {
 		return x.Damage
 	}
 	return ""
+}
+
+func (x *Protection) GetRetired() bool {
+	if x != nil {
+		return x.Retired
+	}
+	return false
 }
 
 // PolicyRun is the leader's plan for one run.
@@ -1478,6 +1519,7 @@ type PolicyReport struct {
 	Missing          []*MissingName         `protobuf:"bytes,5,rep,name=missing,proto3" json:"missing,omitempty"`
 	Damaged          []*RepositoryCondition `protobuf:"bytes,6,rep,name=damaged,proto3" json:"damaged,omitempty"`  // the repositories that have damaged backups
 	Surveys          bool                   `protobuf:"varint,7,opt,name=surveys,proto3" json:"surveys,omitempty"` // the state version in use has them
+	Standbys         []*StandbyStatus       `protobuf:"bytes,8,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1559,6 +1601,13 @@ func (x *PolicyReport) GetSurveys() bool {
 		return x.Surveys
 	}
 	return false
+}
+
+func (x *PolicyReport) GetStandbys() []*StandbyStatus {
+	if x != nil {
+		return x.Standbys
+	}
+	return nil
 }
 
 // MissingName is a volume or VM that a policy names, and that does not exist.
@@ -1784,6 +1833,7 @@ type ReportRun struct {
 	DamagedBackups  []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; sent by the drills of release 42b81ef5
 	Survey          *BackupSurvey          `protobuf:"bytes,6,opt,name=survey,proto3" json:"survey,omitempty"`
 	RepositoryFull  bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"` // starts a sweep
+	Found           []*SourceBackup        `protobuf:"bytes,8,rep,name=found,proto3" json:"found,omitempty"`                                          // instead: the newest backups of other clusters
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1865,6 +1915,13 @@ func (x *ReportRun) GetRepositoryFull() bool {
 		return x.RepositoryFull
 	}
 	return false
+}
+
+func (x *ReportRun) GetFound() []*SourceBackup {
+	if x != nil {
+		return x.Found
+	}
+	return nil
 }
 
 // BackupSurvey tells the cluster which backups a repository lists as good. A task first sends an empty
@@ -2286,11 +2343,631 @@ func (x *SchedulePolicy) GetReplaces() uint64 {
 	return 0
 }
 
+// SubjectLineage identifies a volume or VM in all clusters. Each promotion raises its generation.
+type SubjectLineage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SubjectLineage) Reset() {
+	*x = SubjectLineage{}
+	mi := &file_proto_pb_policy_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SubjectLineage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SubjectLineage) ProtoMessage() {}
+
+func (x *SubjectLineage) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SubjectLineage.ProtoReflect.Descriptor instead.
+func (*SubjectLineage) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *SubjectLineage) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SubjectLineage) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+// SourceBackup is another cluster's newest good backup of a subject. That cluster may have forged it.
+type SourceBackup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // as in SubjectLineage
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Cluster       string                 `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"` // of the subject
+	Vm            bool                   `protobuf:"varint,5,opt,name=vm,proto3" json:"vm,omitempty"`
+	Backup        string                 `protobuf:"bytes,6,opt,name=backup,proto3" json:"backup,omitempty"` // its id; "" if the repository no longer has any
+	CutUnixNs     int64                  `protobuf:"varint,7,opt,name=cut_unix_ns,json=cutUnixNs,proto3" json:"cut_unix_ns,omitempty"`
+	Successor     string                 `protobuf:"bytes,8,opt,name=successor,proto3" json:"successor,omitempty"` // of a final backup: the cluster that may promote it
+	Retired       string                 `protobuf:"bytes,9,opt,name=retired,proto3" json:"retired,omitempty"`     // "deleted" or "demoted", if that has happened to the subject since
+	Selected      bool                   `protobuf:"varint,10,opt,name=selected,proto3" json:"selected,omitempty"` // by the policy that has found it
+	Keys          []string               `protobuf:"bytes,11,rep,name=keys,proto3" json:"keys,omitempty"`          // that a new standby needs in this cluster
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceBackup) Reset() {
+	*x = SourceBackup{}
+	mi := &file_proto_pb_policy_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceBackup) ProtoMessage() {}
+
+func (x *SourceBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceBackup.ProtoReflect.Descriptor instead.
+func (*SourceBackup) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *SourceBackup) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *SourceBackup) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetVm() bool {
+	if x != nil {
+		return x.Vm
+	}
+	return false
+}
+
+func (x *SourceBackup) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetCutUnixNs() int64 {
+	if x != nil {
+		return x.CutUnixNs
+	}
+	return 0
+}
+
+func (x *SourceBackup) GetSuccessor() string {
+	if x != nil {
+		return x.Successor
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetRetired() string {
+	if x != nil {
+		return x.Retired
+	}
+	return ""
+}
+
+func (x *SourceBackup) GetSelected() bool {
+	if x != nil {
+		return x.Selected
+	}
+	return false
+}
+
+func (x *SourceBackup) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// Standby is the role of a volume or VM that also exists in another cluster.
+type Standby struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // as in SubjectLineage
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Active        bool                   `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`  // this cluster may write it
+	Subject       *PolicySubject         `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"` // not set before its first point, and after its removal
+	Name          string                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	Vm            bool                   `protobuf:"varint,6,opt,name=vm,proto3" json:"vm,omitempty"`
+	Policy        string                 `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`     // that updates it
+	Newest        *SourceBackup          `protobuf:"bytes,8,opt,name=newest,proto3" json:"newest,omitempty"`     // that the policy has found
+	Applying      *SourceBackup          `protobuf:"bytes,9,opt,name=applying,proto3" json:"applying,omitempty"` // what task is copying
+	Applied       *SourceBackup          `protobuf:"bytes,10,opt,name=applied,proto3" json:"applied,omitempty"`  // what point equals; not set if that is this cluster's own data
+	Point         *RecoveryPoint         `protobuf:"bytes,11,opt,name=point,proto3" json:"point,omitempty"`      // the last complete one, with the time of the source's snapshot
+	Exact         bool                   `protobuf:"varint,12,opt,name=exact,proto3" json:"exact,omitempty"`     // nothing but task has written to its volumes since point
+	Task          uint64                 `protobuf:"varint,13,opt,name=task,proto3" json:"task,omitempty"`
+	Expire        bool                   `protobuf:"varint,14,opt,name=expire,proto3" json:"expire,omitempty"`                                    // the retention is due
+	Successor     string                 `protobuf:"bytes,15,opt,name=successor,proto3" json:"successor,omitempty"`                               // the cluster to which it was demoted
+	OwnGeneration uint64                 `protobuf:"varint,16,opt,name=own_generation,json=ownGeneration,proto3" json:"own_generation,omitempty"` // the last one in which it was active here
+	ForcedUnixNs  int64                  `protobuf:"varint,17,opt,name=forced_unix_ns,json=forcedUnixNs,proto3" json:"forced_unix_ns,omitempty"`  // of a forced promotion
+	Rival         *SourceBackup          `protobuf:"bytes,18,opt,name=rival,proto3" json:"rival,omitempty"`                                       // the evidence of a split brain
+	Omitted       string                 `protobuf:"bytes,19,opt,name=omitted,proto3" json:"omitted,omitempty"`                                   // the VM's settings that were not taken from the source
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_proto_pb_policy_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Standby) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Standby) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *Standby) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *Standby) GetSubject() *PolicySubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *Standby) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Standby) GetVm() bool {
+	if x != nil {
+		return x.Vm
+	}
+	return false
+}
+
+func (x *Standby) GetPolicy() string {
+	if x != nil {
+		return x.Policy
+	}
+	return ""
+}
+
+func (x *Standby) GetNewest() *SourceBackup {
+	if x != nil {
+		return x.Newest
+	}
+	return nil
+}
+
+func (x *Standby) GetApplying() *SourceBackup {
+	if x != nil {
+		return x.Applying
+	}
+	return nil
+}
+
+func (x *Standby) GetApplied() *SourceBackup {
+	if x != nil {
+		return x.Applied
+	}
+	return nil
+}
+
+func (x *Standby) GetPoint() *RecoveryPoint {
+	if x != nil {
+		return x.Point
+	}
+	return nil
+}
+
+func (x *Standby) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
+func (x *Standby) GetTask() uint64 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *Standby) GetExpire() bool {
+	if x != nil {
+		return x.Expire
+	}
+	return false
+}
+
+func (x *Standby) GetSuccessor() string {
+	if x != nil {
+		return x.Successor
+	}
+	return ""
+}
+
+func (x *Standby) GetOwnGeneration() uint64 {
+	if x != nil {
+		return x.OwnGeneration
+	}
+	return 0
+}
+
+func (x *Standby) GetForcedUnixNs() int64 {
+	if x != nil {
+		return x.ForcedUnixNs
+	}
+	return 0
+}
+
+func (x *Standby) GetRival() *SourceBackup {
+	if x != nil {
+		return x.Rival
+	}
+	return nil
+}
+
+func (x *Standby) GetOmitted() string {
+	if x != nil {
+		return x.Omitted
+	}
+	return ""
+}
+
+// StandbyStatus is the leader's assessment of a Standby. It is never stored.
+type StandbyStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Standby       *Standby               `protobuf:"bytes,1,opt,name=standby,proto3" json:"standby,omitempty"`
+	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // see package meta/policy
+	Tenant        string                 `protobuf:"bytes,3,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Point         *PointAge              `protobuf:"bytes,4,opt,name=point,proto3" json:"point,omitempty"`
+	Overdue       bool                   `protobuf:"varint,5,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`          // why it is not being updated
+	Unprotected   bool                   `protobuf:"varint,7,opt,name=unprotected,proto3" json:"unprotected,omitempty"` // it is active, and no policy backs it up
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StandbyStatus) Reset() {
+	*x = StandbyStatus{}
+	mi := &file_proto_pb_policy_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StandbyStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StandbyStatus) ProtoMessage() {}
+
+func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
+func (*StandbyStatus) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *StandbyStatus) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+func (x *StandbyStatus) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *StandbyStatus) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *StandbyStatus) GetPoint() *PointAge {
+	if x != nil {
+		return x.Point
+	}
+	return nil
+}
+
+func (x *StandbyStatus) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+func (x *StandbyStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *StandbyStatus) GetUnprotected() bool {
+	if x != nil {
+		return x.Unprotected
+	}
+	return false
+}
+
+// DemoteSubject makes a stopped VM or a detached volume a standby, and starts the task that takes its
+// snapshot. With a successor, that task also writes the final backup.
+type DemoteSubject struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subject       *PolicySubject         `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Successor     string                 `protobuf:"bytes,2,opt,name=successor,proto3" json:"successor,omitempty"`
+	Repository    string                 `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DemoteSubject) Reset() {
+	*x = DemoteSubject{}
+	mi := &file_proto_pb_policy_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DemoteSubject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DemoteSubject) ProtoMessage() {}
+
+func (x *DemoteSubject) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DemoteSubject.ProtoReflect.Descriptor instead.
+func (*DemoteSubject) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DemoteSubject) GetSubject() *PolicySubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *DemoteSubject) GetSuccessor() string {
+	if x != nil {
+		return x.Successor
+	}
+	return ""
+}
+
+func (x *DemoteSubject) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+// PromoteStandby makes a standby writable. Without force, it must equal a final backup that names this cluster.
+type PromoteStandby struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PromoteStandby) Reset() {
+	*x = PromoteStandby{}
+	mi := &file_proto_pb_policy_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PromoteStandby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PromoteStandby) ProtoMessage() {}
+
+func (x *PromoteStandby) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PromoteStandby.ProtoReflect.Descriptor instead.
+func (*PromoteStandby) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *PromoteStandby) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *PromoteStandby) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+// DeleteStandby deletes a standby with its volumes.
+type DeleteStandby struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteStandby) Reset() {
+	*x = DeleteStandby{}
+	mi := &file_proto_pb_policy_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteStandby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteStandby) ProtoMessage() {}
+
+func (x *DeleteStandby) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_policy_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteStandby.ProtoReflect.Descriptor instead.
+func (*DeleteStandby) Descriptor() ([]byte, []int) {
+	return file_proto_pb_policy_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *DeleteStandby) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 var File_proto_pb_policy_proto protoreflect.FileDescriptor
 
 const file_proto_pb_policy_proto_rawDesc = "" +
 	"\n" +
-	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\x1a\x16proto/pb/version.proto\"\xc2\x06\n" +
+	"\x15proto/pb/policy.proto\x12\bcairn.v1\x1a\x13proto/pb/task.proto\x1a\x16proto/pb/version.proto\"\x85\a\n" +
 	"\x10ProtectionPolicy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x124\n" +
@@ -2310,7 +2987,9 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x14verify_every_seconds\x18\x17 \x01(\x03B\x04\xe8\xf0\x1b\bR\x12verifyEverySeconds\x12\x1a\n" +
 	"\brevision\x18\x14 \x01(\x04R\brevision\x12(\n" +
 	"\x10changed_clock_ns\x18\x15 \x01(\x03R\x0echangedClockNs\x121\n" +
-	"\x06former\x18\x16 \x01(\v2\x19.cairn.v1.FormerRetentionR\x06former\x1a7\n" +
+	"\x06former\x18\x16 \x01(\v2\x19.cairn.v1.FormerRetentionR\x06former\x12\x18\n" +
+	"\x04from\x18\x18 \x01(\tB\x04\xe8\xf0\x1b\bR\x04from\x12'\n" +
+	"\ffrom_cluster\x18\x19 \x01(\tB\x04\xe8\xf0\x1b\bR\vfromCluster\x1a7\n" +
 	"\tKeepEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\x1a>\n" +
@@ -2338,12 +3017,13 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\x1a>\n" +
 	"\x10KeepBackupsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x85\x01\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa5\x01\n" +
 	"\rPolicySubject\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12+\n" +
 	"\x12vm_created_unix_ns\x18\x03 \x01(\x03R\x0fvmCreatedUnixNs\x12\x1a\n" +
-	"\bmetadata\x18\x04 \x01(\bR\bmetadata\"A\n" +
+	"\bmetadata\x18\x04 \x01(\bR\bmetadata\x12\x1e\n" +
+	"\astandby\x18\x05 \x01(\tB\x04\xe8\xf0\x1b\bR\astandby\"A\n" +
 	"\fCalendarSlot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x12R\x06number\x12\x19\n" +
 	"\bclock_ns\x18\x02 \x01(\x03R\aclockNs\"\xb4\x02\n" +
@@ -2381,7 +3061,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\trequested\x18\x03 \x01(\bR\trequested\x12+\n" +
 	"\x04last\x18\x04 \x01(\v2\x17.cairn.v1.PolicyOutcomeR\x04last\x12\x14\n" +
 	"\x05ended\x18\x05 \x01(\x04R\x05ended\x12(\n" +
-	"\x10started_clock_ns\x18\x06 \x01(\x03R\x0estartedClockNs\"\xf1\x05\n" +
+	"\x10started_clock_ns\x18\x06 \x01(\x03R\x0estartedClockNs\"\x8b\x06\n" +
 	"\n" +
 	"Protection\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x121\n" +
@@ -2408,7 +3088,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x0fpassed_clock_ns\x18\x11 \x01(\x03R\rpassedClockNs\x12-\n" +
 	"\acurrent\x18\x12 \x01(\v2\x13.cairn.v1.PolicyRunR\acurrent\x12+\n" +
 	"\x06verify\x18\x13 \x01(\v2\x13.cairn.v1.PolicyJobR\x06verify\x12\x16\n" +
-	"\x06damage\x18\x14 \x01(\tR\x06damage\"\x96\x01\n" +
+	"\x06damage\x18\x14 \x01(\tR\x06damage\x12\x18\n" +
+	"\aretired\x18\x15 \x01(\bR\aretired\"\x96\x01\n" +
 	"\tPolicyRun\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tstored_as\x18\x02 \x01(\tR\bstoredAs\x12\x18\n" +
@@ -2441,7 +3122,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\vPolicyQuery\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vwith_points\x18\x02 \x01(\bR\n" +
-	"withPoints\"\xb1\x02\n" +
+	"withPoints\"\xe6\x02\n" +
 	"\fPolicyReport\x126\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1a.cairn.v1.ProtectionPolicyR\bpolicies\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\x12 \n" +
@@ -2449,7 +3130,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x11unprotected_count\x18\x04 \x01(\x04R\x10unprotectedCount\x12/\n" +
 	"\amissing\x18\x05 \x03(\v2\x15.cairn.v1.MissingNameR\amissing\x127\n" +
 	"\adamaged\x18\x06 \x03(\v2\x1d.cairn.v1.RepositoryConditionR\adamaged\x12\x18\n" +
-	"\asurveys\x18\a \x01(\bR\asurveys\"I\n" +
+	"\asurveys\x18\a \x01(\bR\asurveys\x123\n" +
+	"\bstandbys\x18\b \x03(\v2\x17.cairn.v1.StandbyStatusR\bstandbys\"I\n" +
 	"\vMissingName\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -2462,7 +3144,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"RequestRun\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x123\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x17.cairn.v1.PolicySubjectR\bsubjects\x12\x14\n" +
-	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xa5\x02\n" +
+	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xd9\x02\n" +
 	"\tReportRun\x12\x1f\n" +
 	"\vsnapshot_of\x18\x01 \x03(\x04R\n" +
 	"snapshotOf\x12\x1b\n" +
@@ -2471,7 +3153,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x10expire_snapshots\x18\x04 \x03(\x04R\x0fexpireSnapshots\x12'\n" +
 	"\x0fdamaged_backups\x18\x05 \x03(\x04R\x0edamagedBackups\x124\n" +
 	"\x06survey\x18\x06 \x01(\v2\x16.cairn.v1.BackupSurveyB\x04\xe8\xf0\x1b\bR\x06survey\x12-\n" +
-	"\x0frepository_full\x18\a \x01(\bB\x04\xe8\xf0\x1b\bR\x0erepositoryFull\"w\n" +
+	"\x0frepository_full\x18\a \x01(\bB\x04\xe8\xf0\x1b\bR\x0erepositoryFull\x122\n" +
+	"\x05found\x18\b \x03(\v2\x16.cairn.v1.SourceBackupB\x04\xe8\xf0\x1b\bR\x05found\"w\n" +
 	"\fBackupSurvey\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x125\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x19.cairn.v1.SurveyedBackupsR\bsubjects\x12\x18\n" +
@@ -2496,7 +3179,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"repository\x12.\n" +
 	"\x06damage\x18\x02 \x03(\v2\x16.cairn.v1.BackupDamageR\x06damage\x12\x16\n" +
 	"\x06survey\x18\x03 \x01(\x04R\x06survey\x12$\n" +
-	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\"\xbc\x03\n" +
+	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\"\xe0\x03\n" +
 	"\x0eSchedulePolicy\x127\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1f.cairn.v1.SchedulePolicy.ActionR\x06action\x12\x16\n" +
 	"\x06policy\x18\x02 \x01(\tR\x06policy\x12'\n" +
@@ -2508,7 +3191,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x03run\x18\b \x01(\v2\x13.cairn.v1.PolicyRunR\x03run\x12\x14\n" +
 	"\x05point\x18\t \x01(\x04R\x05point\x12\x1a\n" +
 	"\breplaces\x18\n" +
-	" \x01(\x04R\breplaces\"L\n" +
+	" \x01(\x04R\breplaces\"p\n" +
 	"\x06Action\x12\x16\n" +
 	"\x12ACTION_UNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03RUN\x10\x01\x12\t\n" +
@@ -2516,7 +3199,75 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\n" +
 	"\x06FORGET\x10\x03\x12\n" +
 	"\n" +
-	"\x06VERIFY\x10\x04B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x06VERIFY\x10\x04\x12\n" +
+	"\n" +
+	"\x06FOLLOW\x10\x05\x12\n" +
+	"\n" +
+	"\x06EXPIRE\x10\x06\x12\n" +
+	"\n" +
+	"\x06RETIRE\x10\a\"@\n" +
+	"\x0eSubjectLineage\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\"\x9c\x02\n" +
+	"\fSourceBackup\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x18\n" +
+	"\acluster\x18\x03 \x01(\tR\acluster\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02vm\x18\x05 \x01(\bR\x02vm\x12\x16\n" +
+	"\x06backup\x18\x06 \x01(\tR\x06backup\x12\x1e\n" +
+	"\vcut_unix_ns\x18\a \x01(\x03R\tcutUnixNs\x12\x1c\n" +
+	"\tsuccessor\x18\b \x01(\tR\tsuccessor\x12\x18\n" +
+	"\aretired\x18\t \x01(\tR\aretired\x12\x1a\n" +
+	"\bselected\x18\n" +
+	" \x01(\bR\bselected\x12\x12\n" +
+	"\x04keys\x18\v \x03(\tR\x04keys\"\xfa\x04\n" +
+	"\aStandby\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x16\n" +
+	"\x06active\x18\x03 \x01(\bR\x06active\x121\n" +
+	"\asubject\x18\x04 \x01(\v2\x17.cairn.v1.PolicySubjectR\asubject\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02vm\x18\x06 \x01(\bR\x02vm\x12\x16\n" +
+	"\x06policy\x18\a \x01(\tR\x06policy\x12.\n" +
+	"\x06newest\x18\b \x01(\v2\x16.cairn.v1.SourceBackupR\x06newest\x122\n" +
+	"\bapplying\x18\t \x01(\v2\x16.cairn.v1.SourceBackupR\bapplying\x120\n" +
+	"\aapplied\x18\n" +
+	" \x01(\v2\x16.cairn.v1.SourceBackupR\aapplied\x12-\n" +
+	"\x05point\x18\v \x01(\v2\x17.cairn.v1.RecoveryPointR\x05point\x12\x14\n" +
+	"\x05exact\x18\f \x01(\bR\x05exact\x12\x12\n" +
+	"\x04task\x18\r \x01(\x04R\x04task\x12\x16\n" +
+	"\x06expire\x18\x0e \x01(\bR\x06expire\x12\x1c\n" +
+	"\tsuccessor\x18\x0f \x01(\tR\tsuccessor\x12%\n" +
+	"\x0eown_generation\x18\x10 \x01(\x04R\rownGeneration\x12$\n" +
+	"\x0eforced_unix_ns\x18\x11 \x01(\x03R\fforcedUnixNs\x12,\n" +
+	"\x05rival\x18\x12 \x01(\v2\x16.cairn.v1.SourceBackupR\x05rival\x12\x18\n" +
+	"\aomitted\x18\x13 \x01(\tR\aomitted\"\xea\x01\n" +
+	"\rStandbyStatus\x12+\n" +
+	"\astandby\x18\x01 \x01(\v2\x11.cairn.v1.StandbyR\astandby\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
+	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12(\n" +
+	"\x05point\x18\x04 \x01(\v2\x12.cairn.v1.PointAgeR\x05point\x12\x18\n" +
+	"\aoverdue\x18\x05 \x01(\bR\aoverdue\x12\x18\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\x12 \n" +
+	"\vunprotected\x18\a \x01(\bR\vunprotected\"\x80\x01\n" +
+	"\rDemoteSubject\x121\n" +
+	"\asubject\x18\x01 \x01(\v2\x17.cairn.v1.PolicySubjectR\asubject\x12\x1c\n" +
+	"\tsuccessor\x18\x02 \x01(\tR\tsuccessor\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x03 \x01(\tR\n" +
+	"repository\"6\n" +
+	"\x0ePromoteStandby\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x1f\n" +
+	"\rDeleteStandby\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02idB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_policy_proto_rawDescOnce sync.Once
@@ -2531,7 +3282,7 @@ func file_proto_pb_policy_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_policy_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_proto_pb_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_proto_pb_policy_proto_goTypes = []any{
 	(SchedulePolicy_Action)(0),  // 0: cairn.v1.SchedulePolicy.Action
 	(*ProtectionPolicy)(nil),    // 1: cairn.v1.ProtectionPolicy
@@ -2560,24 +3311,31 @@ var file_proto_pb_policy_proto_goTypes = []any{
 	(*BackupDamage)(nil),        // 24: cairn.v1.BackupDamage
 	(*RepositoryCondition)(nil), // 25: cairn.v1.RepositoryCondition
 	(*SchedulePolicy)(nil),      // 26: cairn.v1.SchedulePolicy
-	nil,                         // 27: cairn.v1.ProtectionPolicy.KeepEntry
-	nil,                         // 28: cairn.v1.ProtectionPolicy.KeepBackupsEntry
-	nil,                         // 29: cairn.v1.PolicySelector.TagsEntry
-	nil,                         // 30: cairn.v1.FormerRetention.KeepEntry
-	nil,                         // 31: cairn.v1.FormerRetention.KeepBackupsEntry
-	nil,                         // 32: cairn.v1.PointSeries.TiersEntry
-	(*Task)(nil),                // 33: cairn.v1.Task
+	(*SubjectLineage)(nil),      // 27: cairn.v1.SubjectLineage
+	(*SourceBackup)(nil),        // 28: cairn.v1.SourceBackup
+	(*Standby)(nil),             // 29: cairn.v1.Standby
+	(*StandbyStatus)(nil),       // 30: cairn.v1.StandbyStatus
+	(*DemoteSubject)(nil),       // 31: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),      // 32: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),       // 33: cairn.v1.DeleteStandby
+	nil,                         // 34: cairn.v1.ProtectionPolicy.KeepEntry
+	nil,                         // 35: cairn.v1.ProtectionPolicy.KeepBackupsEntry
+	nil,                         // 36: cairn.v1.PolicySelector.TagsEntry
+	nil,                         // 37: cairn.v1.FormerRetention.KeepEntry
+	nil,                         // 38: cairn.v1.FormerRetention.KeepBackupsEntry
+	nil,                         // 39: cairn.v1.PointSeries.TiersEntry
+	(*Task)(nil),                // 40: cairn.v1.Task
 }
 var file_proto_pb_policy_proto_depIdxs = []int32{
 	2,  // 0: cairn.v1.ProtectionPolicy.selector:type_name -> cairn.v1.PolicySelector
-	27, // 1: cairn.v1.ProtectionPolicy.keep:type_name -> cairn.v1.ProtectionPolicy.KeepEntry
-	28, // 2: cairn.v1.ProtectionPolicy.keep_backups:type_name -> cairn.v1.ProtectionPolicy.KeepBackupsEntry
+	34, // 1: cairn.v1.ProtectionPolicy.keep:type_name -> cairn.v1.ProtectionPolicy.KeepEntry
+	35, // 2: cairn.v1.ProtectionPolicy.keep_backups:type_name -> cairn.v1.ProtectionPolicy.KeepBackupsEntry
 	3,  // 3: cairn.v1.ProtectionPolicy.former:type_name -> cairn.v1.FormerRetention
-	29, // 4: cairn.v1.PolicySelector.tags:type_name -> cairn.v1.PolicySelector.TagsEntry
-	30, // 5: cairn.v1.FormerRetention.keep:type_name -> cairn.v1.FormerRetention.KeepEntry
-	31, // 6: cairn.v1.FormerRetention.keep_backups:type_name -> cairn.v1.FormerRetention.KeepBackupsEntry
+	36, // 4: cairn.v1.PolicySelector.tags:type_name -> cairn.v1.PolicySelector.TagsEntry
+	37, // 5: cairn.v1.FormerRetention.keep:type_name -> cairn.v1.FormerRetention.KeepEntry
+	38, // 6: cairn.v1.FormerRetention.keep_backups:type_name -> cairn.v1.FormerRetention.KeepBackupsEntry
 	6,  // 7: cairn.v1.PointSeries.points:type_name -> cairn.v1.RecoveryPoint
-	32, // 8: cairn.v1.PointSeries.tiers:type_name -> cairn.v1.PointSeries.TiersEntry
+	39, // 8: cairn.v1.PointSeries.tiers:type_name -> cairn.v1.PointSeries.TiersEntry
 	5,  // 9: cairn.v1.PolicyJob.slot:type_name -> cairn.v1.CalendarSlot
 	8,  // 10: cairn.v1.PolicyJob.last:type_name -> cairn.v1.PolicyOutcome
 	4,  // 11: cairn.v1.Protection.subject:type_name -> cairn.v1.PolicySubject
@@ -2597,22 +3355,33 @@ var file_proto_pb_policy_proto_depIdxs = []int32{
 	1,  // 25: cairn.v1.PolicyReport.policies:type_name -> cairn.v1.ProtectionPolicy
 	17, // 26: cairn.v1.PolicyReport.missing:type_name -> cairn.v1.MissingName
 	25, // 27: cairn.v1.PolicyReport.damaged:type_name -> cairn.v1.RepositoryCondition
-	1,  // 28: cairn.v1.PutPolicy.policy:type_name -> cairn.v1.ProtectionPolicy
-	4,  // 29: cairn.v1.RequestRun.subjects:type_name -> cairn.v1.PolicySubject
-	22, // 30: cairn.v1.ReportRun.survey:type_name -> cairn.v1.BackupSurvey
-	23, // 31: cairn.v1.BackupSurvey.subjects:type_name -> cairn.v1.SurveyedBackups
-	24, // 32: cairn.v1.SurveyedBackups.summary:type_name -> cairn.v1.BackupDamage
-	24, // 33: cairn.v1.RepositoryCondition.damage:type_name -> cairn.v1.BackupDamage
-	0,  // 34: cairn.v1.SchedulePolicy.action:type_name -> cairn.v1.SchedulePolicy.Action
-	4,  // 35: cairn.v1.SchedulePolicy.subject:type_name -> cairn.v1.PolicySubject
-	33, // 36: cairn.v1.SchedulePolicy.task:type_name -> cairn.v1.Task
-	11, // 37: cairn.v1.SchedulePolicy.run:type_name -> cairn.v1.PolicyRun
-	5,  // 38: cairn.v1.PointSeries.TiersEntry.value:type_name -> cairn.v1.CalendarSlot
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	30, // 28: cairn.v1.PolicyReport.standbys:type_name -> cairn.v1.StandbyStatus
+	1,  // 29: cairn.v1.PutPolicy.policy:type_name -> cairn.v1.ProtectionPolicy
+	4,  // 30: cairn.v1.RequestRun.subjects:type_name -> cairn.v1.PolicySubject
+	22, // 31: cairn.v1.ReportRun.survey:type_name -> cairn.v1.BackupSurvey
+	28, // 32: cairn.v1.ReportRun.found:type_name -> cairn.v1.SourceBackup
+	23, // 33: cairn.v1.BackupSurvey.subjects:type_name -> cairn.v1.SurveyedBackups
+	24, // 34: cairn.v1.SurveyedBackups.summary:type_name -> cairn.v1.BackupDamage
+	24, // 35: cairn.v1.RepositoryCondition.damage:type_name -> cairn.v1.BackupDamage
+	0,  // 36: cairn.v1.SchedulePolicy.action:type_name -> cairn.v1.SchedulePolicy.Action
+	4,  // 37: cairn.v1.SchedulePolicy.subject:type_name -> cairn.v1.PolicySubject
+	40, // 38: cairn.v1.SchedulePolicy.task:type_name -> cairn.v1.Task
+	11, // 39: cairn.v1.SchedulePolicy.run:type_name -> cairn.v1.PolicyRun
+	4,  // 40: cairn.v1.Standby.subject:type_name -> cairn.v1.PolicySubject
+	28, // 41: cairn.v1.Standby.newest:type_name -> cairn.v1.SourceBackup
+	28, // 42: cairn.v1.Standby.applying:type_name -> cairn.v1.SourceBackup
+	28, // 43: cairn.v1.Standby.applied:type_name -> cairn.v1.SourceBackup
+	6,  // 44: cairn.v1.Standby.point:type_name -> cairn.v1.RecoveryPoint
+	28, // 45: cairn.v1.Standby.rival:type_name -> cairn.v1.SourceBackup
+	29, // 46: cairn.v1.StandbyStatus.standby:type_name -> cairn.v1.Standby
+	13, // 47: cairn.v1.StandbyStatus.point:type_name -> cairn.v1.PointAge
+	4,  // 48: cairn.v1.DemoteSubject.subject:type_name -> cairn.v1.PolicySubject
+	5,  // 49: cairn.v1.PointSeries.TiersEntry.value:type_name -> cairn.v1.CalendarSlot
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_policy_proto_init() }
@@ -2629,7 +3398,7 @@ func file_proto_pb_policy_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_policy_proto_rawDesc), len(file_proto_pb_policy_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -42,6 +42,7 @@ type Repository struct {
 	SweptClockNs   int64                  `protobuf:"varint,15,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"`       // the same in cluster time, or the time of registration
 	BytesPerSecond uint64                 `protobuf:"varint,30,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"` // of volume data, for all its tasks together; 0 for no limit
 	SharingTasks   uint32                 `protobuf:"varint,31,opt,name=sharing_tasks,json=sharingTasks,proto3" json:"sharing_tasks,omitempty"`         // running tasks that share that limit; only in replies
+	ReadOnly       bool                   `protobuf:"varint,32,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`                     // the cluster never writes to it
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -193,6 +194,13 @@ func (x *Repository) GetSharingTasks() uint32 {
 		return x.SharingTasks
 	}
 	return 0
+}
+
+func (x *Repository) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
 }
 
 // RepositorySecrets holds a repository's credentials and key, encrypted and bound to its location.
@@ -571,7 +579,7 @@ var File_proto_pb_repository_proto protoreflect.FileDescriptor
 
 const file_proto_pb_repository_proto_rawDesc = "" +
 	"\n" +
-	"\x19proto/pb/repository.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xa4\x04\n" +
+	"\x19proto/pb/repository.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xc7\x04\n" +
 	"\n" +
 	"Repository\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -592,7 +600,8 @@ const file_proto_pb_repository_proto_rawDesc = "" +
 	"\rswept_unix_ns\x18\x0e \x01(\x03R\vsweptUnixNs\x12$\n" +
 	"\x0eswept_clock_ns\x18\x0f \x01(\x03R\fsweptClockNs\x12.\n" +
 	"\x10bytes_per_second\x18\x1e \x01(\x04B\x04\xe8\xf0\x1b\bR\x0ebytesPerSecond\x12)\n" +
-	"\rsharing_tasks\x18\x1f \x01(\rB\x04\xe8\xf0\x1b\bR\fsharingTasks\"L\n" +
+	"\rsharing_tasks\x18\x1f \x01(\rB\x04\xe8\xf0\x1b\bR\fsharingTasks\x12!\n" +
+	"\tread_only\x18  \x01(\bB\x04\xe8\xf0\x1b\bR\breadOnly\"L\n" +
 	"\x11RepositorySecrets\x12\x1f\n" +
 	"\vwrapped_key\x18\x01 \x01(\fR\n" +
 	"wrappedKey\x12\x16\n" +

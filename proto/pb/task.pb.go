@@ -123,6 +123,8 @@ type Task struct {
 	RestartReason   string                 `protobuf:"bytes,41,opt,name=restart_reason,json=restartReason,proto3" json:"restart_reason,omitempty"`           // of the last one
 	Overwrites      bool                   `protobuf:"varint,2600,opt,name=overwrites,proto3" json:"overwrites,omitempty"`                                   // set by the state: it has taken over its volumes, as scope.in_place asks
 	WrittenLayers   []uint32               `protobuf:"varint,2601,rep,packed,name=written_layers,json=writtenLayers,proto3" json:"written_layers,omitempty"` // after a restore of the metadata: the top of each of those volumes in the backup
+	Standby         string                 `protobuf:"bytes,2700,opt,name=standby,proto3" json:"standby,omitempty"`                                          // set by the state: the id of the standby that it works on
+	Undo            string                 `protobuf:"bytes,2701,opt,name=undo,proto3" json:"undo,omitempty"`                                                // set by the state: an existing snapshot that serves as its undo snapshot
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -386,6 +388,20 @@ func (x *Task) GetWrittenLayers() []uint32 {
 		return x.WrittenLayers
 	}
 	return nil
+}
+
+func (x *Task) GetStandby() string {
+	if x != nil {
+		return x.Standby
+	}
+	return ""
+}
+
+func (x *Task) GetUndo() string {
+	if x != nil {
+		return x.Undo
+	}
+	return ""
 }
 
 // TaskScope lists what a task may touch. The creator's rights to all of it are checked once, when
@@ -1124,7 +1140,7 @@ var File_proto_pb_task_proto protoreflect.FileDescriptor
 
 const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/task.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\x86\b\n" +
+	"\x13proto/pb/task.proto\x12\bcairn.v1\x1a\x16proto/pb/version.proto\"\xc2\b\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -1161,7 +1177,9 @@ const file_proto_pb_task_proto_rawDesc = "" +
 	"\n" +
 	"overwrites\x18\xa8\x14 \x01(\bB\x04\xf0\xf0\x1b\bR\n" +
 	"overwrites\x12,\n" +
-	"\x0ewritten_layers\x18\xa9\x14 \x03(\rB\x04\xf0\xf0\x1b\bR\rwrittenLayers\"\x9e\x02\n" +
+	"\x0ewritten_layers\x18\xa9\x14 \x03(\rB\x04\xf0\xf0\x1b\bR\rwrittenLayers\x12\x1f\n" +
+	"\astandby\x18\x8c\x15 \x01(\tB\x04\xf0\xf0\x1b\bR\astandby\x12\x19\n" +
+	"\x04undo\x18\x8d\x15 \x01(\tB\x04\xf0\xf0\x1b\bR\x04undo\"\x9e\x02\n" +
 	"\tTaskScope\x12!\n" +
 	"\fread_volumes\x18\x01 \x03(\x04R\vreadVolumes\x12#\n" +
 	"\rwrite_volumes\x18\x02 \x03(\x04R\fwriteVolumes\x12\x18\n" +

@@ -236,7 +236,9 @@ func (r *Cluster) RestoreMetadata(b MetadataBackup) {
 	r.SetToday(today)
 	for _, v := range state.Volumes(r.KV) {
 		r.Do(&pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: &pb.TrustVolume{Volume: v.Name}}})
-		r.attach(v.Name)
+		if v.Owner == "" {
+			r.attach(v.Name)
+		}
 	}
 	r.Elect()
 }

@@ -79,13 +79,13 @@ func checkSampleMetrics(m *testkit.Cluster) {
 			m.Scrape(fmt.Sprintf("127.0.0.%d%s", n, m.Ports[":7112"]), metrics)
 		}
 	}
-	// This cluster has no VMs or policies, so their metrics are taken from the reference, which is
+	// This cluster has no VMs, policies or standbys, so their metrics are taken from the reference, which is
 	// generated from the code.
 	reference, err := os.ReadFile("../../../../docs/reference/metrics.md")
 	if err != nil {
 		m.T.Fatal(err)
 	}
-	for _, row := range regexp.MustCompile("(?m)^\\| `(vm_[a-z_]+|policy_[a-z_]+|volumes_without_policy)[{`]").FindAllSubmatch(reference, -1) {
+	for _, row := range regexp.MustCompile("(?m)^\\| `(vm_[a-z_]+|policy_[a-z_]+|standby[a-z_]+|volumes_without_policy)[{`]").FindAllSubmatch(reference, -1) {
 		metrics["cairn_"+string(row[1])] = true
 	}
 	metrics["cairn_disk_ok"] = true // needs smartctl; TestLongDevicesOfARunningHost scrapes it

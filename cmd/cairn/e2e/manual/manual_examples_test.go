@@ -73,7 +73,7 @@ func readManualPage(t *testing.T, path string) *manualPage {
 
 var (
 	// readOnlyCommand matches commands that are safe to repeat until the cluster has settled.
-	readOnlyCommand = regexp.MustCompile(`^cairn (status|\w+ (ls|show))\b`)
+	readOnlyCommand = regexp.MustCompile(`^(ssh \w+ )?cairn (status|\w+ (ls|show))\b`)
 	// exactListing matches commands whose numbers are the same in every run.
 	exactListing = regexp.MustCompile(`^(cairn (volume|snapshot|backup|image|tenant) ls|qemu-)`)
 	// runSpecific matches times, IDs, tokens, and choices that the cluster makes at random.
@@ -223,7 +223,7 @@ func TestManualExamples(t *testing.T) {
 	ran := 0
 	for _, path := range manualPages(t) {
 		p := readManualPage(t, path)
-		if len(p.examples) == 0 || path == threeMachinesPage || path == disasterPage {
+		if len(p.examples) == 0 || path == threeMachinesPage || path == disasterPage || path == secondSitePage {
 			continue
 		}
 		ran++

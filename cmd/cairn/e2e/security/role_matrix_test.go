@@ -26,7 +26,7 @@ var allRoles = []string{"metrics", "attach", "viewer", "tenant", "operator", "ad
 var withoutRole = map[string][]string{
 	"runs a process, or acts on files, on the local machine": {
 		"bench", "chaos", "config", "csi", "demo", "down", "guard", "host here", "host run", "libvirt", "manual", "meta audit", "meta restore", "meta run",
-		"net lab", "net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade", "store dump", "up", "version",
+		"net lab", "net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade", "store dump", "store rescue", "up", "version",
 		"backup export",
 	},
 	"authorized by a token or by the machine's credential": {"login", "logout", "host join", "host set-address", "meta join"},

@@ -123,6 +123,9 @@ func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, nam
 	if s.run == nil {
 		return s.Find(ctx, repo, name)
 	}
+	if s.run.update != nil {
+		return s.run.update.find(ctx, name)
+	}
 	row, err := s.Repositories().get(ctx, s.run.task.Scope.GetRepository())
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -33,7 +34,8 @@ type SnapshotBackup struct {
 	Sequence uint64
 	Tiers    []string
 
-	begun bool // this command has written its entry
+	successor string // of a final backup
+	begun     bool   // this command has written its entry
 }
 
 // in returns r for a repository. In format 4 a full backup shares nothing, which its entry must record.
@@ -141,8 +143,11 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	rewrite := r.Rewrite || was != nil && was.Rewrite
 	x = o.newIndex(r.ID, l, r.Full || rewrite)
 	x.Rewrite, x.Policy, x.Sequence, x.Tiers, x.VM = rewrite, r.Policy, r.Sequence, r.Tiers, r.VM
+	if r.VM == "" {
+		x.Lineage = lineageOf(o.cluster, policy.OfVolume(o.v), o.v.Lineage, r.successor)
+	}
 	if was != nil { // its progress is kept only with the same name and base
-		x.Volume, x.Deferred = was.Volume, was.Deferred
+		x.Volume, x.Deferred, x.Lineage = was.Volume, was.Deferred, cmp.Or(was.Lineage, x.Lineage)
 		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && base.Damage == "" && intactSnapshotOf(o.v, base) != nil {
 			x.Base = was.Base
 		}

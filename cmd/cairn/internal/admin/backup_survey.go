@@ -65,6 +65,7 @@ func (r *TaskRun) reportRepository(ctx context.Context, outcome error) {
 	case backup.Outside(outcome) == backup.Full:
 		_, err = r.reportRun(ctx, &pb.ReportRun{RepositoryFull: true})
 	case backup.Outside(outcome) != "", kind == policy.RunKind, kind == policy.VerifyKind, kind == surveyKind: // these have made their own
+	case kind == policy.ScanKind, kind == policy.UpdateKind, kind == policy.RetireKind: // the damage is not in this cluster's backups
 	case kind == state.SweepKind:
 		err = r.survey(ctx, r.opened, surveyRequest{Damaged: true})
 	default:

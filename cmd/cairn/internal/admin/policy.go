@@ -45,6 +45,8 @@ type SetPolicy struct {
 	DrillEverySeconds  *int64            `json:"drillEverySeconds,omitempty" doc:"time between restore drills; 0 for none"`
 	VerifyEverySeconds *int64            `json:"verifyEverySeconds,omitempty" doc:"time between verifications of all backups; 0 for none"`
 	Boot               *bool             `json:"boot,omitempty" doc:"a drill of a VM also boots it, without NICs"`
+	From               *string           `json:"from,omitempty" doc:"registered repository of whose backups the policy keeps standbys"`
+	FromCluster        *string           `json:"fromCluster,omitempty" doc:"id of the cluster to follow, if that repository has backups of several"`
 }
 
 func (s PolicyService) query(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
@@ -95,7 +97,7 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 // or if the metadata leader is too old to have any.
 func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
 	w, err := s.List(ctx)
-	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged) == 0 { // a tenant sees only its own policies
+	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Standbys) == 0 { // a tenant sees only its own policies
 		return nil, nil
 	}
 	return w, err
@@ -158,7 +160,9 @@ func (s PolicyService) describe(w *health.Policy) {
 			labels = append(labels, subject.Label())
 		}
 	}
-	if len(labels) == 0 {
+	if w.From != "" {
+		s.Say("policy %s keeps standbys from repository %s: `cairn standby ls` lists them", w.Name, w.From)
+	} else if len(labels) == 0 {
 		s.Say("warning: policy %s selects nothing yet", w.Name)
 	} else {
 		s.Say("policy %s protects %s", w.Name, units.Some(labels))
@@ -206,7 +210,8 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 		}
 	}
 	r.applyIntervals(p, everyRun)
-	return nil
+	p.From, p.FromCluster = valueOr(r.From, p.From), valueOr(r.FromCluster, p.FromCluster)
+	return checkClusterID(p.FromCluster)
 }
 
 // applyIntervals sets the times between runs and between backups. everyRun reports that each run has
@@ -270,6 +275,9 @@ func (s PolicyService) Remove(ctx context.Context, name string, deleteSnapshots 
 	w, err := s.Get(ctx, name, false)
 	if err != nil {
 		return nil, err
+	}
+	if deleteSnapshots && w.From != "" && len(w.Subjects) > 1 { // one is the scan
+		return nil, status.Errorf(status.Held, "the standbys of policy %s need their snapshots: omit --drop-snapshots, and delete them afterwards with `cairn standby rm`", name)
 	}
 	if deleteSnapshots {
 		if err := s.deleteSnapshots(ctx, name); err != nil {

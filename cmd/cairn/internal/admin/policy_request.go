@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -25,6 +26,8 @@ type RequestRuns struct {
 	Names  []string // volumes, VMs or "metadata"; empty for all
 	Drill  bool
 	Detach bool // return without waiting
+
+	anyOf bool // the policy need not select all of Names
 }
 
 // awaited is a run or drill that was requested.
@@ -42,10 +45,45 @@ func (s PolicyService) Request(ctx context.Context, r RequestRuns) ([]health.Sub
 	if err != nil {
 		return nil, err
 	}
+	if follows := rep.Policies.Policies[0].From != ""; follows && r.Drill {
+		return nil, status.Errorf(status.Invalid, "policy %s keeps standbys, which have no drills: test one with `cairn vm clone VM@POINT NAME --no-nics`", r.Policy)
+	} else if follows {
+		return s.requestUpdates(ctx, rep, r)
+	}
 	chosen, skipped, err := s.choose(rep, r)
 	if err != nil {
 		return nil, err
 	}
+	return s.await(ctx, rep, r, chosen, skipped)
+}
+
+// requestUpdates scans a followed repository, and then updates the standbys, which may be new.
+func (s PolicyService) requestUpdates(ctx context.Context, rep *pb.QueryReply, r RequestRuns) ([]health.Subject, error) {
+	isScan := func(st *pb.ProtectionStatus) bool { return st.Record.Subject.Standby == policy.Scan }
+	scan, failure := s.await(ctx, rep, r, slices.DeleteFunc(rep.Protections, func(st *pb.ProtectionStatus) bool { return !isScan(st) }), nil)
+	if scan == nil {
+		return nil, failure
+	}
+	rep, err := s.one(ctx, r.Policy, false)
+	if err != nil {
+		return nil, err
+	}
+	if r.anyOf && len(r.Names) > 0 {
+		rep.Protections = slices.DeleteFunc(rep.Protections, func(st *pb.ProtectionStatus) bool {
+			return !isScan(st) && !slices.Contains(r.Names, st.Name) && !slices.Contains(r.Names, st.Record.Subject.Standby)
+		})
+		r.Names = nil
+	}
+	chosen, _, err := s.choose(rep, r)
+	if err != nil {
+		return nil, cmp.Or(failure, err)
+	}
+	updated, err := s.await(ctx, rep, r, slices.DeleteFunc(chosen, isScan), nil)
+	return append(scan, updated...), cmp.Or(err, failure)
+}
+
+// await requests the runs or drills of the chosen subjects, and waits for them.
+func (s PolicyService) await(ctx context.Context, rep *pb.QueryReply, r RequestRuns, chosen []*pb.ProtectionStatus, skipped []string) ([]health.Subject, error) {
 	var all []*awaited
 	for batch := range slices.Chunk(chosen, policy.MaxNames) {
 		op := &pb.RequestRun{Policy: r.Policy, Drill: r.Drill}

@@ -25,6 +25,8 @@ type policyRun struct {
 	cluster  string
 	expired  []uint64 // volumes that may have lost a snapshot
 	surveyed []string // the names in the repository among whose backups it has met damage
+
+	successor string // set if it writes a final backup
 }
 
 var _ policy.Worker = (*policyRun)(nil)
@@ -49,15 +51,20 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 	if err == nil && len(w.surveyed) > 0 { // the damaged ones may have expired
 		err = w.outsideCause(run.survey(ctx, w.repo, surveyRequest{Names: w.surveyed}))
 	}
+	w.reclaim()
+	return PolicyRunResult{w.args.Point, w.args.Repository}, err
+}
+
+// reclaim frees the space of the snapshots that have expired.
+func (w *policyRun) reclaim() {
 	slices.Sort(w.expired)
 	for _, id := range slices.Compact(w.expired) { // a detached volume merges nothing by itself
-		if v, verr := run.Meta.Volume(ctx, byID(id)); verr == nil && v.DeletedUnixNs == 0 {
-			if rerr := run.Snapshots().Reclaim(ctx, v.Name, false); rerr != nil {
-				run.Say("the space of the expired snapshots of volume %s is reclaimed later: %v", v.Name, rerr)
+		if v, verr := w.Meta.Volume(w.ctx, byID(id)); verr == nil && v.DeletedUnixNs == 0 {
+			if rerr := w.Snapshots().Reclaim(w.ctx, v.Name, false); rerr != nil {
+				w.Say("the space of the expired snapshots of volume %s is reclaimed later: %v", v.Name, rerr)
 			}
 		}
 	}
-	return PolicyRunResult{w.args.Point, w.args.Repository}, err
 }
 
 // Report implements policy.Worker.
@@ -140,7 +147,7 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 	if err := policy.CheckEncryption(subject, w.args.Repository, w.repo.Encrypted()); err != nil {
 		return GiveUp(err)
 	}
-	r := SnapshotBackup{Volume: w.args.VolumeID, Snapshot: point.Name, ID: point.Name, Rewrite: point.Full, Policy: w.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers}
+	r := SnapshotBackup{Volume: w.args.VolumeID, Snapshot: point.Name, ID: point.Name, Rewrite: point.Full, Policy: w.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers, successor: w.successor}
 	err := w.copy(r, point.Volumes)
 	if status.Of(err) == status.Corrupt && !r.Rewrite {
 		w.Say("reading and writing everything, because an earlier backup is damaged: %v", err)
@@ -200,6 +207,11 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 			if err := w.repo.MarkDamaged(w.ctx, x, "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {
 				w.Say("warning: backup %s is wrong, and that cannot be recorded in the repository: %v", x.Name(), err)
 			}
+		}
+	}
+	if len(points) > 0 {
+		if err := w.reportRival(c, w.nameOf(points[len(points)-1])); err != nil {
+			w.Say("warning: cannot check for a split brain: %v", err)
 		}
 	}
 	if err = c.err; err == nil && (c.metDamage() || len(missing) > 0 || slices.ContainsFunc(points, (*pb.RecoveryPoint).GetBad)) {

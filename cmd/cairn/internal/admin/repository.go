@@ -37,13 +37,14 @@ type Repository struct {
 	LockSeconds int64    `json:"lockSeconds"`              // 0 if backups are not locked
 	Key         string   `json:"credentialsKey,omitempty"` // the hosts' key that protects its credentials
 	Rate        uint64   `json:"bytesPerSecond,omitempty"` // limit of all its tasks together
+	ReadOnly    bool     `json:"readOnly,omitempty"`
 	Created     string   `json:"created"`
 	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
 }
 
 func viewRepository(r *pb.Repository) Repository {
 	view := Repository{Name: r.Name, URL: r.Url, Endpoint: r.Endpoint, Region: r.Region, ID: r.Id, Hosts: append([]string{}, r.Hosts...), Tenant: r.Tenant,
-		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Rate: r.BytesPerSecond, Created: units.Time(r.CreatedUnixNs)}
+		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Rate: r.BytesPerSecond, ReadOnly: r.ReadOnly, Created: units.Time(r.CreatedUnixNs)}
 	if r.SweptUnixNs != 0 {
 		view.Swept = units.Time(r.SweptUnixNs)
 	}
@@ -181,7 +182,7 @@ func openRegistered(ctx context.Context, keys *vault.Vault, row *pb.Repository, 
 	var repo *backup.Repo
 	b, err := bucketOf(row, secrets, false)
 	if err == nil {
-		repo, err = backup.OpenKnown(ctx, b, identityOf(row, secrets))
+		repo, err = openKnown(ctx, b, row, secrets)
 	}
 	switch {
 	case status.Of(err) == status.NotFound:

@@ -87,6 +87,7 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 			row.Url, repo.Format(), ids.ShellWord(row.Url))
 	case row.Id != "" && row.Id != repo.Identity().ID || row.Encrypted != repo.Encrypted():
 		return nil, errOtherRepository(row)
+	case row.ReadOnly: // the lock period is the writer's concern
 	case row.LockSeconds == 0 && repo.FormerLock() != 0:
 		return nil, status.Errorf(status.Conflict, "the lock period in %s was changed from %s to %s, which anybody with its credentials can do: name the right one with --lock",
 			row.Url, units.Span(repo.FormerLock()), units.Span(repo.Identity().Lock))
@@ -94,7 +95,7 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 		return nil, status.Errorf(status.Conflict, "repository %s was registered without a lock, but %s has a lock period of %s, which anybody with its credentials can set: "+
 			"name the right one with --lock", row.Name, row.Url, units.Span(repo.Identity().Lock))
 	}
-	if want := time.Duration(row.LockSeconds) * time.Second; want != repo.Identity().Lock && (want > 0 || setup.Stored) {
+	if want := time.Duration(row.LockSeconds) * time.Second; !row.ReadOnly && want != repo.Identity().Lock && (want > 0 || setup.Stored) {
 		if err := repo.SetLock(ctx, want); err != nil {
 			return nil, err
 		}
@@ -123,7 +124,7 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock,
 			Format: max(setup.Format, thirdReleaseFormat)})
 	case setup.Stored:
-		return backup.OpenKnown(ctx, b, identityOf(c.row, secrets))
+		return openKnown(ctx, b, c.row, secrets)
 	}
 	return backup.Open(ctx, b, false, &backup.Passphrase{Text: setup.Passphrase})
 }
@@ -150,6 +151,13 @@ func checkParentExists(dir string) error {
 		return status.Errorf(status.NotFound, "there is no repository in %s, and the host has no directory %s: check the path and that its file system is mounted, or create that directory first", dir, parent)
 	}
 	return nil // opening the directory reports other errors
+}
+
+func openKnown(ctx context.Context, b backup.Bucket, row *pb.Repository, secrets repoSecrets) (*backup.Repo, error) {
+	if row.ReadOnly {
+		return backup.OpenReadOnly(ctx, b, identityOf(row, secrets))
+	}
+	return backup.OpenKnown(ctx, b, identityOf(row, secrets))
 }
 
 func identityOf(row *pb.Repository, secrets repoSecrets) backup.Identity {

@@ -46,10 +46,13 @@ type AddRepository struct {
 	Key         string // the hosts' key that protects the credentials; "" for the default
 	Rate        uint64 // bytes per second for all its tasks together; 0 for no limit
 	Unencrypted bool
+	ReadOnly    bool
 	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
 	// once the user has proved to have a copy. It may be nil.
 	Confirm func(ctx context.Context, phrase string) error
 }
+
+var errLockReadOnly = status.Errorf(status.Invalid, "a read-only repository takes no --lock: set it in the cluster that writes to the repository")
 
 // AddedRepository is the JSON form of a repository that has just been registered.
 type AddedRepository struct {
@@ -62,6 +65,9 @@ type AddedRepository struct {
 // time that a repository is created, the user has a way to open it without the cluster.
 func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepository, error) {
 	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: units.Seconds(r.Lock), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted, BytesPerSecond: r.Rate}
+	if row.ReadOnly = r.ReadOnly; r.ReadOnly && r.Lock != 0 {
+		return nil, errLockReadOnly
+	}
 	if r.Lock != 0 && (r.Lock < backup.MinLock || r.Lock > backup.MaxLock) { // before a recovery phrase is typed in vain
 		return nil, status.Errorf(status.Invalid, "the lock period must be between %s and %s", units.Span(backup.MinLock), units.Span(backup.MaxLock))
 	}
@@ -191,9 +197,11 @@ func (s RepositoryService) hostForSetup(ctx context.Context, row *pb.Repository)
 	if err != nil {
 		return nil, err
 	}
-	hosts = slices.DeleteFunc(hosts, func(h *pb.Host) bool { return !state.HasFeature(h, state.FeatureTasks) })
+	hosts = slices.DeleteFunc(hosts, func(h *pb.Host) bool {
+		return !state.HasFeature(h, state.FeatureTasks) || row.ReadOnly && !state.HasFeature(h, state.FeatureStandbys)
+	})
 	if len(hosts) == 0 {
-		return nil, status.Errorf(status.Unsupported, "the cairn version on the hosts of repository %s cannot run tasks: upgrade them", row.Name)
+		return nil, status.Errorf(status.Unsupported, "the cairn version on the hosts of repository %s cannot run its tasks: upgrade them", row.Name)
 	}
 	for _, h := range hosts {
 		if !row.Encrypted && !isS3(row.Url) || h.Wraps[row.WrappedBy] != "" && !slices.Contains(h.WrongKeys, row.WrappedBy) {
@@ -209,6 +217,8 @@ func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, fo
 	given := valueOr(r.Passphrase, backup.Passphrase{}).Text
 	setup.Create = !found.Exists
 	switch {
+	case r.ReadOnly && !found.Exists:
+		return status.Errorf(status.NotFound, "there is no repository in %s, and --read-only creates none: check the location, and that its file system is mounted", row.Url)
 	case found.Exists && found.Encrypted && r.Unencrypted:
 		return status.Errorf(status.Conflict, "the repository in %s is encrypted: omit --no-encrypt", row.Url)
 	case found.Exists && !found.Encrypted && !r.Unencrypted:
@@ -369,6 +379,9 @@ func (s RepositoryService) checkMoved(ctx context.Context, host *pb.Host, row *p
 // changeLock gives row a new lock period, unless the metadata would refuse it after a host has
 // written it to the repository.
 func (s RepositoryService) changeLock(ctx context.Context, row *pb.Repository, period time.Duration) error {
+	if row.ReadOnly {
+		return errLockReadOnly
+	}
 	if units.Seconds(period) == 0 && row.LockSeconds > 0 {
 		return status.Errorf(status.Invalid, "repository %s is immutable, and its lock cannot be removed: choose a shorter period, of at least %s", row.Name, units.Span(backup.MinLock))
 	}

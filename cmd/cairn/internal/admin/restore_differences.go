@@ -44,6 +44,9 @@ func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *back
 // knownBackup returns a backup that equals a snapshot of v: x itself, or the newest of v. If it
 // returns nil, all data of v has to be read.
 func (s BackupService) knownBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.Volume) (*backup.Index, error) {
+	if u := s.run.update; u != nil && (u.standby.Applied != nil || u.standby.Subject == nil) {
+		return u.known(ctx, v), nil
+	}
 	cluster, err := s.clusterUUID(ctx)
 	if err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -43,12 +44,18 @@ type inPlaceArguments struct {
 type inPlaceCursor struct {
 	Copied int `json:"copied"` // parts that are complete
 	RestorePoint
+
+	Source string `json:"source,omitempty"` // as in the plan
+	Mixed  bool   `json:"mixed,omitempty"`  // its new volumes may hold data of an earlier source
 }
 
-// inPlacePlan is the work of a restore in place. Every attempt makes the same plan.
+// inPlacePlan is the work of a restore in place. Every attempt makes the same plan from the same source.
 type inPlacePlan struct {
 	parts []inPlacePart
 	vm    *pb.VM // the definition to store; nil for a volume
+
+	source  string   // the id of a standby's backup, which may change between attempts
+	omitted []string // as in pb.Standby
 }
 
 // inPlacePart is the backup of one volume, and its target.
@@ -56,7 +63,12 @@ type inPlacePart struct {
 	backup string
 	into   *pb.Volume    // nil for a disk that the VM no longer has
 	create RestoreBackup // describes that disk
+	begun  *pb.Volume    // of a standby: that disk, if an earlier attempt has created it
+	empty  *emptyDisk    // instead of a backup
 }
+
+// target returns the existing volume that the part is written to, or nil.
+func (p inPlacePart) target() *pb.Volume { return cmp.Or(p.into, p.begun) }
 
 // RestoreInto replaces the contents of a detached volume with those of a backup.
 func (r RepoRef) RestoreInto(ctx context.Context, req RestoreInPlace) (done RestoredInPlace, err error) {
@@ -149,33 +161,38 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	if err := r.Cursor(&at); err != nil {
 		return err
 	}
-	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Backups: map[uint64]string{}}
+	if at.Source != p.source {
+		at = inPlaceCursor{Source: p.source, Mixed: at.Source != ""}
+		if err := r.Commit(ctx, "copy", at); err != nil {
+			return err
+		}
+	}
+	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: strings.Join(p.omitted, ", "), Backups: map[uint64]string{}}
 	var indexes []*backup.Index
 	for _, part := range p.parts {
+		if part.empty != nil {
+			indexes = append(indexes, &backup.Index{})
+			continue
+		}
 		x, err := s.findToRestore(ctx, repo, part.backup)
 		if err != nil {
 			return err
 		}
-		if indexes = append(indexes, x); part.into != nil {
-			result.Backups[part.into.Id] = x.Name()
+		if indexes = append(indexes, x); part.target() != nil {
+			result.Backups[part.target().Id] = x.Name()
 		}
 	}
-	if err := r.takeUndoSnapshot(ctx); err != nil {
-		return err
+	if r.task.Overwrites && r.task.Undo == "" {
+		if err := r.snapshotScope(ctx, state.UndoSnapshot(r.ID())); err != nil {
+			return err
+		}
 	}
 	for i := range s.inParts(len(p.parts), func(i int) int64 { return indexes[i].Bytes() }) {
 		if i < at.Copied {
 			continue
 		}
-		save := func(point RestorePoint) error { return r.Commit(ctx, "copy", inPlaceCursor{i, point}) }
-		var err error
-		if part := p.parts[i]; part.into != nil {
-			err = s.overwrite(ctx, repo, indexes[i], part.into, at.Offset, save)
-		} else {
-			part.create.From, part.create.Save = at.RestorePoint, save
-			err = s.Restore(ctx, repo, part.create)
-		}
-		if at = (inPlaceCursor{Copied: i + 1}); err == nil {
+		err := r.copyPart(ctx, repo, p.parts[i], indexes[i], at)
+		if at.Copied, at.RestorePoint = i+1, (RestorePoint{}); err == nil {
 			err = r.Commit(ctx, "copy", at)
 		}
 		if err != nil {
@@ -188,9 +205,28 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 	return nil
 }
 
-// takeUndoSnapshot takes the snapshot of the task's volume or VM, unless an earlier attempt has.
-func (r *TaskRun) takeUndoSnapshot(ctx context.Context) error {
-	scope, name := r.task.Scope, state.UndoSnapshot(r.ID())
+// copyPart restores one volume, from the cursor on.
+func (r *TaskRun) copyPart(ctx context.Context, repo *backup.Repo, part inPlacePart, x *backup.Index, at inPlaceCursor) error {
+	s := r.Backups()
+	save := func(point RestorePoint) error {
+		at.RestorePoint = point
+		return r.Commit(ctx, "copy", at)
+	}
+	if part.into != nil {
+		return s.overwrite(ctx, repo, x, part.into, at.Offset, save)
+	}
+	if at.Mixed && part.begun != nil { // this moves the cursor to the end, so that only its name and settings are left to do
+		if err := s.overwrite(ctx, repo, x, part.begun, at.Offset, save); err != nil {
+			return err
+		}
+	}
+	part.create.From, part.create.Save = at.RestorePoint, save
+	return s.restoreDisk(ctx, repo, part.create, manifestDisk{Name: part.create.Name, Empty: part.empty})
+}
+
+// snapshotScope takes a snapshot of the task's volume or VM, unless an earlier attempt has.
+func (r *TaskRun) snapshotScope(ctx context.Context, name string) error {
+	scope := r.task.Scope
 	v, err := r.Meta.Volume(ctx, byID(scope.WriteVolumes[0]))
 	switch {
 	case err != nil, snapshotNamed(v, name).GetOwner() == r.Owner():

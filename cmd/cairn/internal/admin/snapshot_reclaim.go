@@ -37,6 +37,10 @@ func (s SnapshotService) Reclaim(ctx context.Context, name string, wait bool) er
 	if !slices.ContainsFunc(v.Layers, state.AwaitsMerge) && !(wait && state.DefersMerge(v)) || v.HolderHost != "" && !wait {
 		return nil
 	}
+	if v.Owner != "" && s.run == nil { // only its owner can attach it
+		s.Say("the space of the deleted snapshots of volume %s is reclaimed later", name)
+		return nil
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	switch store := state.MergesWaitFor(v); {

@@ -2,7 +2,11 @@
 
 package admin
 
-import "context"
+import (
+	"context"
+
+	"github.com/cairnstore/cairn/meta/policy"
+)
 
 // taskFunc runs the steps of a task, starting where run says, and returns a result that can be
 // encoded as JSON. It may be stopped at any point and called again on another host, so each step
@@ -30,5 +34,10 @@ func taskKinds() map[string]taskFunc {
 		"vm-restore": runVMRestore,
 
 		partialBackupKind: runVMBackup,
+		policy.DemoteKind: runDemote,
+		policy.ExpireKind: runStandbyExpire,
+		policy.RetireKind: runRetire,
+		policy.ScanKind:   runStandbyScan,
+		policy.UpdateKind: runStandbyUpdate,
 	}
 }

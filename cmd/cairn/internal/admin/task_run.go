@@ -45,8 +45,9 @@ const (
 // Session is the command's.
 type TaskRun struct {
 	*Session
-	task   *pb.Task     // as it was when the attempt began
-	opened *backup.Repo // its repository, once its steps have opened that as it is now
+	task   *pb.Task       // as it was when the attempt began
+	opened *backup.Repo   // its repository, once its steps have opened that as it is now
+	update *standbyUpdate // set if it updates a standby
 
 	bandwidth copier.Limit // its share of its repository's limit
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -239,6 +240,7 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 			return nil, err
 		}
 	}
+	x.Lineage = lineageOf(x.ClusterUUID, policy.OfVM(snap.Vm, nil), snap.Lineage, like.successor)
 	x.Settings = &backup.VolumeSettings{Tenant: m.Disks[0].Tenant} // a tenant's repository shows only that tenant's backups
 	if s.run != nil {
 		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -61,6 +62,8 @@ func (s VolumeService) borrow(ctx context.Context, name string, mode loanMode, k
 		}
 		if base != name {
 			asSnapshot(v, snapshot)
+		} else if err := state.CheckNotStandby("volume", v.Name, v.Owner); err != nil {
+			return nil, err
 		}
 		host := s.host // a worker can open only the NBD socket of its own host
 		if s.run == nil || base == name && v.Owner != s.run.Owner() {

@@ -24,19 +24,11 @@ import (
 // Export writes a volume to a temporary file next to path, and renames the file when it is
 // complete. An error after the rename leaves the image in place.
 func (s VolumeService) Export(ctx context.Context, name, path string) error {
-	if st, err := os.Lstat(path); err == nil && st.IsDir() {
-		return status.Errorf(status.Exists, "%s is a directory: specify a new file in it", path)
-	} else if err == nil {
-		return status.Errorf(status.Exists, "%s already exists: specify a new file, or - for standard output", path)
-	}
-	part := path + partSuffix
-	f, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if errors.Is(err, os.ErrExist) {
-		return status.Errorf(status.Exists, "%s already exists: another export is writing it, or was killed; in that case, remove the file", part)
-	}
+	f, err := createPart(path)
 	if err != nil {
-		return fmt.Errorf("cannot create the image: %w", err)
+		return err
 	}
+	part := f.Name()
 	whole := false
 	err = s.withDevice(ctx, name, func(dev Reader) error {
 		err := s.exportTo(ctx, name, f, dev)
@@ -63,6 +55,24 @@ func (s VolumeService) Export(ctx context.Context, name, path string) error {
 		return errors.Join(err, os.Remove(part))
 	}
 	return nil
+}
+
+// createPart creates the temporary file for a new image at path.
+func createPart(path string) (*os.File, error) {
+	if st, err := os.Lstat(path); err == nil && st.IsDir() {
+		return nil, status.Errorf(status.Exists, "%s is a directory: specify a new file in it", path)
+	} else if err == nil {
+		return nil, status.Errorf(status.Exists, "%s already exists: specify a new file, or - for standard output", path)
+	}
+	part := path + partSuffix
+	f, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if errors.Is(err, os.ErrExist) {
+		return nil, status.Errorf(status.Exists, "%s already exists: another export is writing it, or was killed; in that case, remove the file", part)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot create the image: %w", err)
+	}
+	return f, nil
 }
 
 // exportTo copies a device into an empty file.

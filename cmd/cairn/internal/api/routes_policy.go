@@ -100,9 +100,9 @@ func (in setPolicy) command() []string {
 	}
 	cmd = appendIf(cmd, in.Keep != nil, "--keep", health.FormatKeep(in.Keep))
 	cmd = appendIf(cmd, in.KeepBackups != nil, "--keep-backups", health.FormatKeep(in.KeepBackups))
-	for i, text := range []*string{in.Tenant, in.Repository, in.BackupAt} {
+	for i, text := range []*string{in.Tenant, in.Repository, in.BackupAt, in.From, in.FromCluster} {
 		if text != nil {
-			cmd = append(cmd, []string{"--tenant", "--to", "--backup-at"}[i], *text)
+			cmd = append(cmd, []string{"--tenant", "--to", "--backup-at", "--from", "--from-cluster"}[i], *text)
 		}
 	}
 	for i, seconds := range []*int64{in.EverySeconds, in.BackupEverySeconds, in.DrillEverySeconds, in.VerifyEverySeconds} {

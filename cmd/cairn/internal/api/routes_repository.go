@@ -44,6 +44,7 @@ type addRepository struct {
 	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects the stored credentials"`
 	Rate        uint64   `json:"bytesPerSecond,omitempty" doc:"limit of volume data for all its tasks together; 0 for none"`
 	Unencrypted bool     `json:"unencrypted,omitempty" doc:"do not encrypt a new repository"`
+	ReadOnly    bool     `json:"readOnly,omitempty" doc:"never write to it"`
 	repositoryAccess
 }
 
@@ -132,7 +133,7 @@ var repositoryOps = []op{
 	mutate(http.MethodPost, "/repositories", "addRepository", "Register a new or existing repository", setUpRepository, addRepository.command,
 		func(ctx context.Context, s *admin.Session, in addRepository) (*admin.AddedRepository, error) {
 			return s.Repositories().Add(ctx, admin.AddRepository{Name: in.Name, RepoLocation: in.at(in.URL), Hosts: in.Hosts, Tenant: in.Tenant,
-				Lock: time.Duration(in.LockSeconds) * time.Second, Key: in.Key, Rate: in.Rate, Unencrypted: in.Unencrypted})
+				Lock: time.Duration(in.LockSeconds) * time.Second, Key: in.Key, Rate: in.Rate, Unencrypted: in.Unencrypted, ReadOnly: in.ReadOnly})
 		}),
 	mutate(http.MethodPost, "/repositories/{name}", "setRepository", "Change the given settings of a repository", setUpRepository, setRepository.command, changeRepository),
 	mutate(http.MethodDelete, "/repositories/{name}", "removeRepository", "Remove a repository's registration; its backups stay",
@@ -190,6 +191,7 @@ var repositoryOps = []op{
 
 func (in addRepository) command() []string {
 	cmd := settingFlags([]string{"repo", "add", in.Name, in.URL}, in.Hosts, in.LockSeconds, in.Key)
+	cmd = appendIf(cmd, in.ReadOnly, "--read-only")
 	cmd = appendIf(cmd, in.Rate != 0, "--bwlimit", fmt.Sprint(in.Rate))
 	return appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Unencrypted, "--no-encrypt")
 }

@@ -17,7 +17,7 @@ var withoutRoute = map[string][]string{
 		"bench", "chaos", "config", "csi", "demo", "device", "down", "guard", "host here", "host join", "host run", "host set-address", "meta join",
 		"libvirt", "login", "logout", "manual", "meta audit", "meta backup", "meta restore", "meta run", "net lab",
 		"net run", "place simulate", "repo encrypt", "repo passphrase", "repo recovery", "repo upgrade",
-		"store dump", "support", "up", "upgrade rollback", "version",
+		"store dump", "store rescue", "support", "up", "upgrade rollback", "version",
 		"backup attach", "volume backup export", "volume export", "volume import",
 	},
 	"a client polls GET /tasks/{id}": {"task wait"},

@@ -44,7 +44,7 @@ func addCommands(c *command.Cluster, root *cobra.Command) {
 	for _, cmd := range []*cobra.Command{volume.Rollback(c), volume.Clone(c), volume.Diff(c), volume.Export(c)} {
 		snapshots.AddCommand(command.Alias(cmd.Name(), "cairn volume "+cmd.Name(), cmd))
 	}
-	add("Storage", volumes, snapshots, backup.Command(c), backup.Repo(c), protect.Command(c), device.Command(c))
+	add("Storage", volumes, snapshots, backup.Command(c), backup.Repo(c), protect.Command(c), protect.Standby(c), device.Command(c))
 	add("Virtual machines", command.Group(vm.Command(c), libvirt.DomainXML(c)), image.Command(c), command.Group(place.Command(c), bench.Simulate()))
 	add("Monitoring", cluster.Status(c), task.Command(c), cluster.DF(c), cluster.Events(c), cluster.Top(c), cluster.Why(c), cluster.Support(c))
 	add("Cluster", cluster.Up(c), cluster.Down(c), config.Command(), host.Command(c), host.Guard(), store.Command(c), meta.Command(c),

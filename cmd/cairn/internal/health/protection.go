@@ -24,6 +24,7 @@ type Protection struct {
 	UnprotectedCount uint64            `json:"unprotectedCount"`
 	Paused           bool              `json:"pausedByRestore"`
 	Damaged          []DamagedBackups  `json:"damagedBackups,omitempty"`
+	Standbys         []Standby         `json:"standbys,omitempty"`
 }
 
 // Policy is a protection policy.
@@ -40,6 +41,8 @@ type Policy struct {
 	EverySeconds       int64             `json:"everySeconds"`
 	Keep               map[string]uint32 `json:"keep,omitempty"`
 	Repository         string            `json:"repository,omitempty"`
+	From               string            `json:"from,omitempty"`
+	FromCluster        string            `json:"fromCluster,omitempty"`
 	BackupEverySeconds int64             `json:"backupEverySeconds,omitempty"`
 	BackupAt           string            `json:"backupAt,omitempty"` // HH:MM in UTC
 	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty"`
@@ -58,7 +61,7 @@ type Policy struct {
 
 // Subject is a volume, a VM or the metadata under one policy.
 type Subject struct {
-	Kind     string `json:"kind"` // volume, vm, metadata
+	Kind     string `json:"kind"` // volume, vm, metadata; repository for the scan of a followed one
 	Name     string `json:"name"`
 	Selected bool   `json:"selected"` // otherwise the policy only has points from earlier
 	State    string `json:"state"`
@@ -127,7 +130,7 @@ type ProtectedVolume struct {
 func ViewProtection(rep *pb.QueryReply) *Protection {
 	report := rep.GetPolicies()
 	w := &Protection{Policies: []Policy{}, Volumes: []ProtectedVolume{}, Unprotected: append([]string{}, report.GetUnprotected()...),
-		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused(), Damaged: viewDamage(report.GetDamaged())}
+		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused(), Damaged: viewDamage(report.GetDamaged()), Standbys: ViewStandbys(report.GetStandbys())}
 	subjects, volumes := map[string][]Subject{}, map[uint64]*ProtectedVolume{}
 	for _, st := range rep.GetProtections() {
 		name := st.Record.Policy
@@ -170,6 +173,7 @@ func viewPolicy(p *pb.ProtectionPolicy) Policy {
 	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Without: s.GetWithout(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
 		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups, VerifyEverySeconds: p.VerifyEverySeconds,
 		DrillEverySeconds: p.DrillEverySeconds, Boot: p.Boot, Paused: p.Paused, FormerKeep: p.Former.GetKeep(), FormerKeepBackups: p.Former.GetKeepBackups()}
+	w.From, w.FromCluster = p.From, p.FromCluster
 	if at := p.BackupAtSeconds; at != nil {
 		w.BackupAt = fmt.Sprintf("%02d:%02d", *at/3600, *at/60%60)
 	}
@@ -184,6 +188,8 @@ func ViewSubject(st *pb.ProtectionStatus) Subject {
 		Runs: r.Sequence, MissedRuns: r.Missed, DrillOverdue: st.DrillOverdue, DrillBlocked: st.DrillBlocked, DrillTask: r.Drill.GetTask(),
 		LastDrill: viewOutcome(r.Drill.GetLast()), NeedsFull: r.NeedsFull, Damage: r.Damage, LastVerification: viewOutcome(r.Verify.GetLast())}
 	switch {
+	case r.Subject.GetStandby() == policy.Scan:
+		w.Kind = "repository"
 	case r.Subject.GetMetadata():
 		w.Kind = "metadata"
 	case r.Subject.GetVm() != "":
@@ -265,6 +271,8 @@ func (s Subject) Label() string {
 	switch s.Kind {
 	case "metadata":
 		return s.Name
+	case "repository":
+		return "repository " + s.Name
 	case "vm":
 		return "VM " + s.Name
 	}
@@ -280,7 +288,7 @@ func (s Subject) state() string {
 			return t.state
 		}
 	}
-	if s.Snapshot == nil && s.Backup == nil {
+	if s.Snapshot == nil && s.Backup == nil && (s.Kind != "repository" || s.LastRun == nil) {
 		return "pending"
 	}
 	return "ok"

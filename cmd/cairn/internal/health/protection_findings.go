@@ -70,7 +70,7 @@ func (w *Protection) Findings() (out []Finding) {
 	if w == nil {
 		return nil
 	}
-	if out = w.damageFindings(); len(w.Policies) == 0 {
+	if out = append(w.damageFindings(), w.standbyFindings()...); len(w.Policies) == 0 {
 		return out
 	}
 	if w.Paused {
@@ -93,7 +93,7 @@ func (w *Protection) Findings() (out []Finding) {
 func (p Policy) findings() (out []Finding) {
 	for _, t := range protectionTroubles {
 		subjects := p.troubled(t)
-		if len(subjects) == 0 {
+		if len(subjects) == 0 || p.From != "" && t.code == "policy-overdue" { // see standby-overdue
 			continue
 		}
 		var labels []string
@@ -101,11 +101,7 @@ func (p Policy) findings() (out []Finding) {
 			labels = append(labels, s.Label())
 		}
 		f := Finding{Code: t.code, Severity: t.severity, What: fmt.Sprintf("policy %s: %s %s", p.Name, t.what, units.Some(labels)), Means: t.means, Next: strings.ReplaceAll(t.next, "POLICY", p.Name)}
-		if why := t.why(subjects[0]); why != "" && len(subjects) == 1 {
-			f.What += ": " + why
-		} else if why != "" {
-			f.What += fmt.Sprintf("; %s: %s", labels[0], why)
-		}
+		f.What += reasonOfFirst(labels, t.why(subjects[0]))
 		out = append(out, f)
 	}
 	if len(p.Missing) > 0 {
@@ -113,8 +109,23 @@ func (p Policy) findings() (out []Finding) {
 			Means: "a volume or VM that was renamed is no longer protected", Next: fmt.Sprintf("correct the names with `cairn protect set %s --volume VOLUMES --vm VMS`", p.Name)})
 	}
 	if p.Paused {
-		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s is paused", p.Name), Means: "it makes no snapshots or backups, and none expire",
+		means := "it makes no snapshots or backups, and none expire"
+		if p.From != "" {
+			means = "its standbys are not updated"
+		}
+		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("policy %s is paused", p.Name), Means: means,
 			Next: fmt.Sprintf("`cairn protect resume %s` resumes it", p.Name)})
 	}
 	return out
+}
+
+// reasonOfFirst returns the end of a finding that lists the labels.
+func reasonOfFirst(labels []string, why string) string {
+	switch {
+	case why == "":
+		return ""
+	case len(labels) == 1:
+		return ": " + why
+	}
+	return fmt.Sprintf("; %s: %s", labels[0], why)
 }

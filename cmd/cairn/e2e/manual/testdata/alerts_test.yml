@@ -213,6 +213,26 @@ tests:
           summary: All VMs on h1 are frozen.,
           description: "Its fencing agent is not running or cannot reach a majority of either the metadata nodes or the witnesses."}}]
 
+  - name: standbys have a split brain, or no policy
+    interval: 1m
+    input_series:
+      - {series: 'cairn_standbys{state="split-brain"}', values: '2x40'}
+      - {series: 'cairn_standbys{state="unfollowed"}', values: '3x40'}
+      - {series: 'cairn_standbys{state="following"}', values: '5x40'}
+      - {series: 'cairn_standbys{state="unprotected"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: CairnNoSecondSite}
+      - eval_time: 1m
+        alertname: CairnSplitBrain
+        exp_alerts: [{exp_labels: {severity: critical, state: split-brain}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnsplitbrain',
+          summary: Another cluster also writes to 2 of this cluster's volumes or VMs.,
+          description: "Their data diverges. Run `cairn standby ls`, and demote them in one cluster."}}]
+      - eval_time: 35m
+        alertname: CairnNoSecondSite
+        exp_alerts: [{exp_labels: {severity: warning, state: unfollowed}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnnosecondsite',
+          summary: The changes of 3 volumes or VMs do not reach the other site (unfollowed).,
+          description: "Run `cairn status` to see what is missing."}}]
+
   - name: a policy has every kind of trouble
     interval: 1m
     input_series:

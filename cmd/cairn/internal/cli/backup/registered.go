@@ -109,6 +109,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 	units.SpanVar(cmd.Flags(), &r.Lock, "lock", 0, lockUsage)
 	units.RateVar(cmd.Flags(), &r.Rate, "bwlimit", "", rateUsage)
 	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage+` (default "default")`)
+	cmd.Flags().BoolVar(&r.ReadOnly, "read-only", false, "never write to the repository, which another cluster fills")
 	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "create, or accept, an unencrypted repository")
 	return cmd
 }
@@ -145,6 +146,9 @@ func protection(r admin.Repository) string {
 	text := "not encrypted"
 	if r.Encrypted {
 		text = "encrypted"
+	}
+	if r.ReadOnly {
+		text += ", read-only"
 	}
 	if r.LockSeconds > 0 {
 		text += ", locked for " + lockPeriod(r)

@@ -45,7 +45,7 @@ func Command() *cobra.Command {
 	loadFlags(cmd, &cfg.Config, 3, 2*time.Second)
 	cmd.Flags().StringSliceVar(&cfg.Beside, "beside", nil, "other systems to compare with: "+strings.Join(bench.Others, ", "))
 	cmd.Flags().StringVar(&cfg.Only, "only", "", "substring that selects workloads by name")
-	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchSpanCommand(), benchSpaceCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchMergeCommand(), benchLimitsCommand(), benchFloodCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
+	cmd.AddCommand(benchProductionCommand(), benchCasesCommand(), benchIndexCommand(), benchSpanCommand(), benchRescueCommand(), benchSpaceCommand(), benchDatabaseCommand(), benchPathCommand(), benchIdleCommand(), benchRestartCommand(), benchTaskCommand(), benchNBDCommand(), benchVhostCommand(), benchMetaCommand(), benchOutageCommand(), netBenchCommand(), benchStoreCommand(), benchPlaceCommand(), benchSnapshotCommand(), benchResticCommand(), benchStandbyCommand(), benchMergeCommand(), benchLimitsCommand(), benchFloodCommand(), benchPolicyCommand(), benchSecureCommand(), benchReleaseCommand(), benchLargeCommand(), benchVMCommand(), benchGatewayCommand(), benchVictimCommand(), benchReaderCommand())
 	return cmd
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -91,11 +92,31 @@ func printStatus(w *health.Cluster) error {
 	if err := output.Table([]string{"HOST", "HOST STATE", "STORE", "USED", "STORED", "CAPACITY", "STATE", "PATH", "MODEL", "SERIAL"}, hosts); err != nil {
 		return err
 	}
+	if err := printStandbys(w.Protection); err != nil {
+		return err
+	}
 	if len(w.Volumes) == 0 {
 		return nil
 	}
 	fmt.Println()
 	return printVolumes(w)
+}
+
+func printStandbys(p *health.Protection) error {
+	if p == nil {
+		return nil
+	}
+	var rows [][]string
+	for _, s := range p.Standbys {
+		if s.State != policy.StandbyActive {
+			rows = append(rows, []string{s.Label(), s.State, s.Point.String(), units.Dash(s.Policy)})
+		}
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	fmt.Println()
+	return output.Table([]string{"STANDBY", "STATE", "DATA AGE", "POLICY"}, rows)
 }
 
 // printVolumes adds the ages of the newest good recovery points if the cluster has policies.

@@ -1,4 +1,4 @@
-// Package protect implements `cairn protect`.
+// Package protect implements `cairn protect` and `cairn standby`.
 package protect
 
 import (

@@ -19,6 +19,7 @@ import (
 type setFlags struct {
 	volumes, vms, tags, without             []string
 	tenant, to, backupAt, keep, keepBackups string
+	from, fromCluster                       string
 	all, metadata, boot                     bool
 	every, backupEvery, drill, verify       time.Duration
 }
@@ -36,10 +37,14 @@ due, and deletes the recovery points that the retention no longer keeps.
 
 A retention is a count for each tier: last, hourly, daily, weekly, monthly and yearly. For example,
 daily=7 keeps the first point of each of the last 7 days that have one. A shorter retention takes
-effect after 24 hours. All times are UTC.`,
+effect after 24 hours. All times are UTC.
+
+With --from, the policy selects among another cluster's backups in that repository instead. It keeps a
+standby of each volume and VM, and each run updates it to the newest backup.`,
 		Example: `  cairn protect set local --all --every 1h --keep hourly=24,daily=7
   cairn protect set prod --tag env=prod --metadata --every 1h --keep hourly=24 --to offsite --backup-at 02:00 --keep-backups daily=7,weekly=4,monthly=12 --drill 30d
-  cairn protect set prod --drill 7d --boot`,
+  cairn protect set prod --drill 7d --boot
+  cairn protect set dr --from site-a --all --every 1m --keep hourly=24`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r, err := o.request(cmd)
 			if err != nil {
@@ -64,6 +69,8 @@ effect after 24 hours. All times are UTC.`,
 	f.BoolVar(&o.metadata, "metadata", false, "also back up the cluster's metadata; needs an encrypted repository")
 	units.SpanVar(f, &o.every, "every", 0, "time between runs (default 1h with --keep, otherwise the time between backups)")
 	f.StringVar(&o.keep, "keep", "", "snapshots to keep, as in hourly=24,daily=7")
+	f.StringVar(&o.from, "from", "", "registered repository of whose backups the policy keeps standbys")
+	f.StringVar(&o.fromCluster, "from-cluster", "", "id of the cluster to follow, if that repository has backups of several")
 	f.StringVar(&o.to, "to", "", "registered repository for backups")
 	units.SpanVar(f, &o.backupEvery, "backup-every", 0, "time between backups, a multiple of --every (default 1d with --backup-at, otherwise every run)")
 	f.StringVar(&o.backupAt, "backup-at", "", "time of day, as HH:MM in UTC; the backups start within the following hour")
@@ -87,7 +94,7 @@ func (o setFlags) request(cmd *cobra.Command) (r admin.SetPolicy, err error) {
 		EverySeconds: changed(cmd, "every", units.Seconds(o.every)), Repository: changed(cmd, "to", o.to),
 		BackupEverySeconds: changed(cmd, "backup-every", units.Seconds(o.backupEvery)), BackupAt: changed(cmd, "backup-at", o.backupAt),
 		DrillEverySeconds: changed(cmd, "drill", units.Seconds(o.drill)), VerifyEverySeconds: changed(cmd, "verify", units.Seconds(o.verify)),
-		Boot: changed(cmd, "boot", o.boot)}
+		Boot: changed(cmd, "boot", o.boot), From: changed(cmd, "from", o.from), FromCluster: changed(cmd, "from-cluster", o.fromCluster)}
 	given := cmd.Flags().Changed
 	if given("volume") {
 		r.Volumes = append([]string{}, o.volumes...)

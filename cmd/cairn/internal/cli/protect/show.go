@@ -87,6 +87,12 @@ func selects(p health.Policy) string {
 	if len(p.Without) > 0 {
 		parts = append(parts, "without "+units.Some(p.Without))
 	}
+	if p.From != "" {
+		parts = append(parts, "from "+p.From)
+	}
+	if p.FromCluster != "" {
+		parts = append(parts, "cluster "+p.FromCluster)
+	}
 	return strings.Join(parts, "; ")
 }
 

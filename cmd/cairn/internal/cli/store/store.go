@@ -24,7 +24,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "store", Short: "Manage stores, the disks or files that hold a host's data"},
 		storeListCommand(c), storeShowCommand(c), storeScrubCommand(c), storeVerifyCommand(c), storeRetireCommand(c), storeRemoveCommand(c), storeDumpCommand(), storeGrowCommand(c), storeFormatCommand(c), storeResumeCommand(c),
 		command.Alias("drain", "cairn store retire", storeRetireCommand(c)),
-		storeAddCommand(c), storeReplaceCommand(c))
+		storeAddCommand(c), storeReplaceCommand(c), storeRescueCommand())
 }
 
 func storeListCommand(c *command.Cluster) *cobra.Command {

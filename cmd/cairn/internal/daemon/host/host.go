@@ -97,6 +97,7 @@ type Host struct {
 	grpc                *grpc.Server
 	gone                chan struct{}  // signals that there is garbage to collect
 	hardwareChecks      hardwareChecks // VMs with an earlier layout that need no update
+	records             *volumeRecords
 	vmDirs              vmDirs
 	leftovers           leftoverDisks
 	adopted             chan struct{}   // closed when the VMs of the previous process have been adopted
@@ -133,6 +134,7 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 	h.services, h.vault.MayWrap, h.retries = h.vault.Watch(), h.checkClusterKey, retry.NewSet(h.log)
 	h.external.h, h.timing, h.start, h.paceChanged = h, timing, newDiskStart(), make(chan struct{}, 1)
 	h.shutdown.halting, h.shutdown.beginHalt = context.WithCancel(context.Background())
+	h.records = newVolumeRecords(h)
 	h.log.Info("starting")
 	defer func() {
 		if err != nil {
@@ -439,6 +441,7 @@ func (h *Host) startMonitoring(ctx context.Context) error {
 		h.cleanups = append(h.cleanups, m.Close)
 	}
 	h.background(h.collectGarbage)
+	h.background(h.records.keep)
 	h.background(h.reportDamage)
 	h.background(h.watchDelays)
 	h.background(h.compareSyncs)
@@ -527,6 +530,7 @@ func (h *Host) wakeGC() {
 // here, the definitions of VMs, and removals.
 func (h *Host) watch(ctx context.Context) {
 	follow := func(rep *pb.WatchReply) error {
+		h.records.follow(rep)
 		if rep.Resync {
 			h.gw.Changed(ctx, 0)
 			h.hardwareChecks.changed("")

@@ -39,6 +39,7 @@ type hostStore struct {
 	growing   turn
 	stepping  sync.Once // starts stepStore
 	sideFiles sideFiles
+	records   storeRecords
 
 	file     *disk.File
 	syncs    syncHistory
@@ -148,6 +149,7 @@ func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil && s.visitors.TryRLock(); {
 		if h.allowsOwnIndex() {
 			s.MoveIndex()
+			h.records.notice(s)
 		}
 		s.Advance(time.Since(start))
 		h.recordStore(s)

@@ -9,10 +9,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metrics"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func policyMetrics(report *pb.PolicyReport, all []*pb.ProtectionStatus, emit func(prometheus.Metric)) {
+	standbyMetrics(report.GetStandbys(), emit)
 	if len(report.GetPolicies()) == 0 {
 		return
 	}
@@ -49,26 +51,41 @@ func countSubjects(p *pb.ProtectionPolicy, subjects []*pb.ProtectionStatus, emit
 }
 
 func pointAges(p *pb.ProtectionPolicy, subjects []*pb.ProtectionStatus, emit func(prometheus.Metric)) {
-	seconds := func(a *pb.PointAge) float64 {
-		if a == nil {
-			return math.Inf(1)
-		}
-		return float64(a.AgeMs) / 1000
-	}
 	seen := map[uint64]bool{} // two VMs can share a volume, and a duplicate would fail the whole scrape
 	for _, st := range subjects {
 		if st.Record.Subject.Metadata {
-			emit(metrics.MetaBackupAge.Of(seconds(st.Backup), p.Name))
+			emit(metrics.MetaBackupAge.Of(ageSeconds(st.Backup), p.Name))
 		}
 		for _, v := range st.Volumes {
 			if seen[v.Id] {
 				continue
 			}
 			seen[v.Id] = true
-			emit(metrics.RecoveryPointAge.Of(seconds(v.Snapshot), p.Name, v.Name, "snapshot"))
+			emit(metrics.RecoveryPointAge.Of(ageSeconds(v.Snapshot), p.Name, v.Name, "snapshot"))
 			if p.Repository != "" && !slices.Contains(p.Selector.GetWithout(), v.Name) {
-				emit(metrics.RecoveryPointAge.Of(seconds(v.Backup), p.Name, v.Name, "backup"))
+				emit(metrics.RecoveryPointAge.Of(ageSeconds(v.Backup), p.Name, v.Name, "backup"))
 			}
 		}
 	}
+}
+
+func standbyMetrics(all []*pb.StandbyStatus, emit func(prometheus.Metric)) {
+	counts := map[string]float64{}
+	for _, st := range all {
+		counts[st.State]++
+		counts["unprotected"] += metrics.Yes(st.Unprotected)
+		if s := st.Standby; !s.Active && st.State != policy.StandbyDeleted {
+			emit(metrics.StandbyAge.Of(ageSeconds(st.Point), map[bool]string{false: "volume", true: "vm"}[s.Vm], s.Name, s.Id))
+		}
+	}
+	for state, n := range counts {
+		emit(metrics.Standbys.Of(n, state))
+	}
+}
+
+func ageSeconds(a *pb.PointAge) float64 {
+	if a == nil {
+		return math.Inf(1)
+	}
+	return float64(a.AgeMs) / 1000
 }

@@ -18,6 +18,7 @@ import { Nodes } from "./pages/nodes";
 import { Policies, PolicyPage } from "./pages/policies";
 import { Removed } from "./pages/removed";
 import { Repositories } from "./pages/repositories";
+import { Standbys } from "./pages/standbys";
 import { Tenants } from "./pages/tenants";
 import { Users } from "./pages/users";
 import { VMs, VMPage } from "./pages/vms";
@@ -39,6 +40,7 @@ const pages: Record<string, [ComponentType, ComponentType<{ name: string }>?]> =
   networks: [Networks],
   removed: [Removed],
   policies: [Policies, PolicyPage],
+  standbys: [Standbys],
   backups: [() => <Backups />, Backups],
   repositories: [Repositories],
   hosts: [Hosts, HostPage],

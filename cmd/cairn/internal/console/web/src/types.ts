@@ -11,6 +11,7 @@ export interface AddedRepository {
   lockSeconds: number;
   name: string;
   new: boolean;
+  readOnly?: boolean;
   recoveryPhrase?: string;
   region?: string;
   swept?: string;
@@ -666,6 +667,8 @@ export interface Policy {
   everySeconds: number;
   formerKeep?: Record<string, number>;
   formerKeepBackups?: Record<string, number>;
+  from?: string;
+  fromCluster?: string;
   keep?: Record<string, number>;
   keepBackups?: Record<string, number>;
   metadata: boolean;
@@ -761,6 +764,7 @@ export interface Protection {
   damagedBackups?: DamagedBackups[];
   pausedByRestore: boolean;
   policies: Policy[];
+  standbys?: Standby[];
   unprotected: string[];
   unprotectedCount: number;
   volumes: ProtectedVolume[];
@@ -896,6 +900,7 @@ export interface Repository {
   id: string;
   lockSeconds: number;
   name: string;
+  readOnly?: boolean;
   region?: string;
   swept?: string;
   tenant?: string;
@@ -985,6 +990,26 @@ export interface Space {
   byReplicas: ReplicaSpace[];
   rawBytes: number;
   usableBytes: number;
+}
+
+export interface Standby {
+  backup?: string;
+  generation: number;
+  id: string;
+  kind: string;
+  name: string;
+  omitted?: string;
+  overdue: boolean;
+  point?: PointAge;
+  policy?: string;
+  problem?: string;
+  rivalCluster?: string;
+  sourceCluster?: string;
+  state: string;
+  successor?: string;
+  task?: number;
+  tenant?: string;
+  unprotected: boolean;
 }
 
 export interface Store {

@@ -93,9 +93,9 @@ export function Bar(p: { part: number; of: number; label: string; warn?: boolean
 
 /** How something is, in a word and a colour. */
 export function State({ is }: { is: string }) {
-  const good = /^(up|ok|healthy|in-sync|attached|running|serving|done|leader|follower|passed|good|drilled|complete)$/;
-  const bad = /down|hung|fail|bad|damaged|crashed|unknown|unreachable|unavailable|error|ended/;
-  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|slow|stalled|out|joining|drained|maintenance|retired|waiting|paused|closed|starting|pending|draining|warning|overdue|incomplete|no room/.test(is) ? "warning" : "";
+  const good = /^(up|ok|healthy|in-sync|attached|running|serving|done|leader|follower|passed|good|drilled|complete|following|active)$/;
+  const bad = /down|hung|fail|bad|damaged|crashed|unknown|unreachable|unavailable|error|ended|split-brain/;
+  const kind = good.test(is) ? "good" : bad.test(is) ? "bad" : /degraded|slow|stalled|out|joining|drained|maintenance|retired|waiting|paused|closed|starting|pending|draining|warning|overdue|incomplete|no room|unfollowed|demoting|not backed up/.test(is) ? "warning" : "";
   return <span class={`tag ${kind}`}>{is}</span>;
 }
 

@@ -23,18 +23,24 @@ function interval(name: string, label: string, usual: number[], now: number, mor
   return choice(name, label, choices, { value: String(now), half: true, ...more });
 }
 
-function fieldsFor(repositories: string[], ofTenant: boolean, p?: Policy): Field[] {
+function useFields(p?: Policy): Field[] {
+  const repositories = useRepositories(false);
+  const ofTenant = !!useNamePrefix();
+  const sources = useRepositories(true).map((r): Choice => [r, `Keep standbys from ${r}`]);
+  const own = (v: Values): boolean => !v.from;
   const some = (v: Values): boolean => !v.all;
-  const backs = (v: Values): boolean => !!v.repository;
+  const backs = (v: Values): boolean => own(v) && !!v.repository;
   const tiers = "The tiers are last, hourly, daily, weekly, monthly and yearly.";
   return [
+    choice("from", "Purpose", [["", "Protect this cluster"], ...sources], { value: p?.from ?? "", when: () => !p && !ofTenant && sources.length > 0 }),
     { name: "all", label: "Protect all volumes and VMs", kind: "check", value: !p || p.all ? "yes" : "" },
     { name: "vms", label: "VMs", optional: true, value: p?.vms?.join(", "), when: some },
     { name: "volumes", label: "Volumes", optional: true, value: p?.volumes?.join(", "), when: some },
     { name: "tags", label: "Volumes with these tags", optional: true, value: userTags(p?.tags).join(", "), hint: "Such as tier=gold.", when: some },
-    interval("every", "Take snapshots every", [900, hour, 6 * hour, day], p?.everySeconds ?? hour),
+    interval("every", "Take snapshots every", [900, hour, 6 * hour, day], p?.everySeconds ?? hour, { when: own }),
+    interval("updateEvery", "Update the standbys every", [60, 300, 900, hour, day], p?.everySeconds ?? 60, { when: (v) => !own(v) }),
     { name: "keep", label: "Snapshots to keep", half: true, optional: true, value: p ? keepText(p.keep) : "hourly=24", invalid: badKeep },
-    choice("repository", "Back up to", [...choicesOf(repositories), ["", "No repository: snapshots only"]], p && { value: p.repository ?? "" }),
+    choice("repository", "Back up to", [...choicesOf(repositories), ["", "No repository: snapshots only"]], { when: own, ...(p && { value: p.repository ?? "" }) }),
     { name: "metadata", label: "Also back up the cluster's metadata", kind: "check", value: p?.metadata ? "yes" : "", hint: "You need it if all metadata nodes are lost. The repository must be encrypted.", when: (v) => backs(v) && !ofTenant },
     interval("backupEvery", "Back up every", [hour, 6 * hour, day, 7 * day], p?.repository ? (p.backupEverySeconds ?? p.everySeconds) : day, { when: backs }),
     interval("drill", "Test a restore every", [0, day, 7 * day, 30 * day], p ? (p.drillEverySeconds ?? 0) : 7 * day, { when: backs }),
@@ -49,21 +55,26 @@ function requestFor(v: Values, fields: Field[], p?: Policy): Body {
   const some = { vms: listOf(v.vms), volumes: listOf(v.volumes), tags: pairsOf(v.tags) };
   const named = Object.fromEntries(Object.entries(v.all ? { vms: [], volumes: [], tags: {} } : some).filter(([, list]) => p || Object.keys(list).length));
   const metadata = !!v.metadata && !!v.repository;
+  const common = {
+    ...(given("all", "vms", "volumes", "tags") && { ...((p || v.all) && { all: !!v.all }), ...named }),
+    ...(given("keep") && (p || v.keep) && { keep: keepOf(v.keep) }),
+  };
+  if (v.from) return { ...common, from: v.from, everySeconds: Number(v.updateEvery) };
   return {
     ...(metadata !== !!p?.metadata && { metadata }),
-    ...(given("all", "vms", "volumes", "tags") && { ...((p || v.all) && { all: !!v.all }), ...named }),
+    ...common,
     ...(given("every") && { everySeconds: Number(v.every) }),
-    ...(given("keep") && (p || v.keep) && { keep: keepOf(v.keep) }),
     ...(given("repository") && (p || v.repository) && { repository: v.repository }),
     ...(v.repository && given("repository", "backupEvery", "drill", "keepBackups") && backups),
   };
 }
 
-export function useRepositories(): string[] {
-  return (useKnown<Repository[]>("/repositories").data ?? []).map((r) => r.name);
+export function useRepositories(readOnly?: boolean): string[] {
+  return (useKnown<Repository[]>("/repositories").data ?? []).filter((r) => readOnly === undefined || !!r.readOnly === readOnly).map((r) => r.name);
 }
 
-const selection = (p: Policy): string[] => [...(p.all ? ["all volumes and VMs"] : []), ...(p.tenant ? [`tenant ${p.tenant}`] : []), ...(p.vms ?? []), ...(p.volumes ?? []), ...userTags(p.tags), ...(p.metadata ? ["metadata"] : [])];
+const selection = (p: Policy): string[] => [...(p.from ? [`standbys from ${p.from}`] : []), ...(p.all ? ["all volumes and VMs"] : []), ...(p.tenant ? [`tenant ${p.tenant}`] : []), ...(p.vms ?? []), ...(p.volumes ?? []), ...userTags(p.tags), ...(p.metadata ? ["metadata"] : [])];
+const protectedCount = (p: Policy): number => p.subjects.filter((s) => s.kind !== "repository").length;
 const snapshotsText = (p: Policy): string => (p.keep ? `every ${period(p.everySeconds)}, keeping ${keepText(p.keep)}` : "");
 const backupsText = (p: Policy): string => (p.repository ? `every ${period(p.backupEverySeconds ?? p.everySeconds)} to ${p.repository}, keeping ${keepText(p.keepBackups)}` : "");
 
@@ -71,14 +82,14 @@ const columns: Column<Policy>[] = [
   { title: "Name", value: (p) => p.name, cell: (p) => <Link to={to("policies", p.name)}>{p.name}</Link> },
   { title: "State", value: (p) => p.state, cell: (p) => <State is={p.state} /> },
   { title: "Selects", style: "wide minor", value: (p) => selection(p).join(" "), cell: (p) => <Labels of={selection(p).slice(0, 6)} /> },
-  { title: "Protected", style: "number", value: (p) => p.subjects.length },
+  { title: "Protected", style: "number", value: protectedCount },
   { title: "Snapshots", style: "wide minor", value: snapshotsText },
   { title: "Backups", style: "wide minor", value: backupsText },
 ];
 
 export function Policies(): JSX.Element {
   const k = useKnown<Policy[]>("/policies");
-  const fields = fieldsFor(useRepositories(), !!useNamePrefix());
+  const fields = useFields();
   const taken = (name: string): string => (k.data?.some((p) => p.name === name) ? "A policy of this name exists. Edit it instead." : "");
   const all = (verb: string, button: string, rows: Policy[]): JSX.Element => (
     <Action may={`${verb}Policy`} button={button} title={`${button}: ${rows.length} selected`} each={() => rows.map((p) => ({ label: p.name, path: to("policies", p.name, verb) }))} />
@@ -116,7 +127,7 @@ export function Policies(): JSX.Element {
   );
 }
 
-const SubjectLink = ({ s }: { s: Subject }): JSX.Element => (s.kind === "vm" ? <VMLink name={s.name} /> : s.kind === "volume" ? <VolumeLink name={s.name} /> : <>metadata</>);
+const SubjectLink = ({ s }: { s: Subject }): JSX.Element => (s.kind === "vm" ? <VMLink name={s.name} /> : s.kind === "volume" ? <VolumeLink name={s.name} /> : <>{s.name}</>);
 
 function Drill({ s }: { s: Subject }): JSX.Element {
   if (s.drillTask) return <State is="running" />;
@@ -153,26 +164,24 @@ function pointColumns(p: Policy): Column<Point>[] {
 
 export function PolicyPage({ name }: { name: string }): JSX.Element {
   const k = useKnown<Policy>(to("policies", name));
-  const repositories = useRepositories();
-  const ofTenant = !!useNamePrefix();
   const p = k.data;
+  const fields = useFields(p);
   if (!p) return <Age of={k} />;
-  const fields = fieldsFor(repositories, ofTenant, p);
   const verb = (v: string, button: string, text: string): ActionOf => ({ may: `${v}Policy`, button, title: `${button}: ${name}`, text, path: () => to("policies", name, v) });
   const points = partOf(k, (all) => all.subjects.flatMap((of) => (of.points ?? []).map((x): Point => ({ ...x, of }))).sort((a, b) => timeOf(b.created) - timeOf(a.created)));
   return (
     <>
       <Heading title={name} parent={["/policies", "Policies"]} badges={[<State key="state" is={p.state} />, <Age key="age" of={k} />]}>
-        <Action {...verb("run", "Run now", "The policy takes its snapshots and backups at once.")} icon={Play} />
+        <Action {...verb("run", "Run now", p.from ? "The standbys are updated at once." : "The policy takes its snapshots and backups at once.")} icon={Play} />
         <Action {...verb("drill", "Test a restore", "The newest backups are read and compared with their snapshots.")} icon={ShieldCheck} disabled={p.repository ? undefined : "The policy makes no backups"} />
-        <Action {...(p.paused ? verb("resume", "Resume", "The schedule applies again.") : verb("pause", "Pause", "No snapshots or backups are made, and none expire."))} icon={p.paused ? Play : Pause} />
+        <Action {...(p.paused ? verb("resume", "Resume", "The schedule applies again.") : verb("pause", "Pause", p.from ? "The standbys are not updated." : "No snapshots or backups are made, and none expire."))} icon={p.paused ? Play : Pause} />
         <Action may="setPolicy" icon={Pencil} button="Edit" title={`Edit ${name}`} text="A shorter retention takes effect after a day." fields={fields} path={() => to("policies", name)} body={(v) => requestFor(v, fields, p)} />
         <Action
           may="removePolicy"
           button="Remove"
           danger
           title={`Remove ${name}`}
-          text="Its backups stay, and no longer expire."
+          text={p.from ? "Its standbys stay, and are no longer updated." : "Its backups stay, and no longer expire."}
           fields={[{ name: "drop", label: "Also delete its snapshots", kind: "check" }]}
           confirm={name}
           method="DELETE"
@@ -190,7 +199,7 @@ export function PolicyPage({ name }: { name: string }): JSX.Element {
           ]}
         />
       </section>
-      <Section title={`Protects ${count(p.subjects.length, "object")}`}>
+      <Section title={`Protects ${count(protectedCount(p), "object")}`}>
         <DataTable label="Protected objects" known={partOf(k, (all) => all.subjects)} columns={subjectColumns} id={(s) => `${s.kind} ${s.name}`} empty={<p class="quiet">The policy selects nothing yet.</p>} />
       </Section>
       <Section title="Recovery points">

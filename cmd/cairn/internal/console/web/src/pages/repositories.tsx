@@ -23,6 +23,7 @@ const fields: Field[] = [
   { name: "lock", label: "Make backups undeletable for (days)", kind: "number", optional: true, hint: "The bucket needs S3 Object Lock.", when: onS3 },
   { name: "hosts", label: "Hosts that can reach it", value: "all" },
   { name: "tenant", label: "Tenant", optional: true, hint: "Its users may then back up to the repository." },
+  { name: "readOnly", label: "Read-only", kind: "check", hint: "For standbys and restores from another cluster's backups." },
   { name: "encrypted", label: "Encrypt the backups", kind: "check", value: "yes" },
   { name: "passphrase", label: "Passphrase", kind: "password", hint: "Keep it outside the cluster: you need it after a disaster.", when: (v) => !!v.encrypted },
 ];
@@ -32,6 +33,7 @@ const requestFor = (v: Values): Body => ({
   url: v.url,
   hosts: listOf(v.hosts),
   tenant: v.tenant,
+  ...(v.readOnly && { readOnly: true }),
   ...(v.encrypted ? { passphrase: v.passphrase } : { unencrypted: true }),
   ...(onS3(v) && { endpoint: v.endpoint, region: v.region, accessKey: v.accessKey, secretKey: v.secretKey, lockSeconds: Number(v.lock) * 86_400 }),
 });
@@ -46,7 +48,7 @@ function Buttons({ r }: { r: Repository }): JSX.Element {
   return (
     <>
       <Action may="verifyBackups" button="Verify" title={`Verify ${r.name}`} text="A host reads all backups and checks their checksums." path={() => at("verify")} result={(out) => `No damage was found in ${count((out as Verification).backups, "backup")}.`} />
-      <Action may="sweepRepository" button="Sweep" title={`Sweep ${r.name}`} text="The space of deleted backups is freed." path={() => at("sweep")} />
+      <Action may="sweepRepository" button="Sweep" title={`Sweep ${r.name}`} text="The space of deleted backups is freed." path={() => at("sweep")} disabled={r.readOnly ? "The repository is read-only" : undefined} />
       <Action
         may="setRepository"
         button="Edit"
@@ -65,7 +67,7 @@ function Buttons({ r }: { r: Repository }): JSX.Element {
 
 const columns: Column<Repository>[] = [
   { title: "Name", value: (r) => r.name, cell: (r) => <Link to={to("backups", r.name)}>{r.name}</Link> },
-  { title: "Location", style: "wide", value: (r) => r.url },
+  { title: "Location", style: "wide", value: (r) => r.url + (r.readOnly ? " (read-only)" : "") },
   { title: "Hosts", style: "minor", value: (r) => (r.hosts.length > 3 ? count(r.hosts.length, "host") : r.hosts.join(", ")) },
   { title: "Encrypted", style: "minor", value: (r) => (r.encrypted ? "yes" : "no") },
   { title: "Locked for", style: "minor", value: (r) => (r.lockSeconds ? period(r.lockSeconds) : "") },

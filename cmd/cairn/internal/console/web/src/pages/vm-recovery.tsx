@@ -109,6 +109,7 @@ function BackupsIn({ vm, repository }: { vm: string; repository: string }): JSX.
 
 export function Recovery({ vm }: { vm: VM }): JSX.Element {
   const repositories = useRepositories();
+  const writable = useRepositories(false);
   const backUp = (
     <Action
       may="backUpVM"
@@ -116,8 +117,8 @@ export function Recovery({ vm }: { vm: VM }): JSX.Element {
       button="Back up"
       title={`Back up ${vm.name}`}
       text="Only the changes since the last backup are copied. The VM keeps running."
-      fields={[choice("repository", "Repository", choicesOf(repositories))]}
-      disabled={repositories.length ? undefined : "There is no repository: add one first"}
+      fields={[choice("repository", "Repository", choicesOf(writable))]}
+      disabled={writable.length ? undefined : "There is no writable repository: add one first"}
       path={(v) => to("repositories", v.repository, "vm-backups")}
       body={() => ({ vm: vm.name })}
     />

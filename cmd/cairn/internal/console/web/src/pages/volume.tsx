@@ -167,7 +167,7 @@ function Past({ v }: { v: Volume }) {
   const where = useContext(Who)?.backups;
   const of = `?volume=${encodeURIComponent(v.name)}`;
   const snapshots = useKnown<Snapshot[]>(`/snapshots${of}`);
-  const repositories = useRepositories();
+  const repositories = [...useRepositories(false), ...useRepositories(true)];
   const places: [string, string][] = [...choicesOf(repositories), ...(where ? [["", `${where} (this node)`] as [string, string]] : [])];
   const [picked, pick] = useState<string | null>(null);
   const repository = picked ?? places[0]?.[0];

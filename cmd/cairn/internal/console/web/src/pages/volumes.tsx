@@ -42,7 +42,7 @@ function Create() {
 }
 
 function Bulk({ rows }: { rows: VolumeRow[] }) {
-  const repositories = useRepositories();
+  const repositories = useRepositories(false);
   const some = count(rows.length, "volume");
   const at = (r: VolumeRow) => to("volumes", r.name);
   return (

@@ -1,0 +1,36 @@
+package upgrade_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/release"
+)
+
+// No volume is attached after the upgrade. The stores of the second release do not know the offsets of their chunks.
+func TestRescueAfterUpgrade(t *testing.T) {
+	for _, r := range release.All[1:] {
+		t.Run(r.Commit, func(t *testing.T) {
+			f := unpackFixture(t, r)
+			rescue := []string{"store", "rescue", "--store", f.path("host/store-1"), "--key", f.path("volume.key")}
+			testkit.WantText(t, testkit.Run(t, testkit.Binary(t), rescue...), "no record")
+			f.Start("meta-1")
+			f.Start("host-1")
+			f.ok("upgrade", "finish")
+			testkit.Until(t, "the records are written", func() bool { return strings.Contains(f.Log("host-1"), "volume records are up to date") })
+			f.Stop("host-1", syscall.SIGTERM)
+			f.Stop("meta-1", syscall.SIGTERM)
+			for _, v := range []string{"plain", "secret"} {
+				for name, want := range map[string][2]int{v: {3, 2}, v + "@first": {1, 2}, v + "-clone": {1, 4}} {
+					image := filepath.Join(t.TempDir(), "image")
+					testkit.Tool(t, testkit.Binary(t), append(rescue, name, image)...)
+					testkit.Tool(t, "qemu-io", "-r", "-f", "raw", image, "-c", fmt.Sprintf("read -P %d 0 8k", want[0]), "-c", fmt.Sprintf("read -P %d 64M 8k", want[1]))
+				}
+			}
+		})
+	}
+}

@@ -1,0 +1,55 @@
+package host
+
+import (
+	"context"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+type volumeRows map[string]*pb.Volume
+
+func (rows volumeRows) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	if v := rows[q.GetVolume()]; v != nil {
+		return &pb.QueryReply{Volumes: []*pb.Volume{proto.CloneOf(v)}}, nil
+	}
+	return nil, status.Errorf(status.NotFound, "no such volume")
+}
+
+func TestRecordIsKeptAfterARestoreOfTheMetadata(t *testing.T) {
+	for _, id := range []ids.VolumeID{1, 2} {
+		if ok, err := describeVolume(t.Context(), volumeRows{"id:1": {RestoredUnixNs: 1}}, id, true, &rescue.Record{}); ok || err != nil {
+			t.Errorf("volume %d gets a new record: %v, %v", id, ok, err)
+		}
+	}
+}
+
+func TestRecordSkipsParentsWithoutChunks(t *testing.T) {
+	rows := volumeRows{
+		"id:1": {ChunkCount: 1, Origin: &pb.Origin{VolumeId: 4}},
+		"id:2": {Origin: &pb.Origin{VolumeId: 1, Layer: 7, SizeBytes: 20}},
+		"id:3": {Origin: &pb.Origin{VolumeId: 2, SizeBytes: 10}},
+		"id:4": {},
+	}
+	for id, want := range map[ids.VolumeID]*pb.Origin{1: nil, 3: {VolumeId: 1, Layer: 7, SizeBytes: 10}} {
+		var rec rescue.Record
+		if ok, err := describeVolume(t.Context(), rows, id, true, &rec); !ok || !proto.Equal(rec.Volume.Origin, want) {
+			t.Errorf("volume %d: %v: %v", id, rec.Volume, err)
+		}
+	}
+}
+
+func TestOnlyChangesOfTheChunkMapWait(t *testing.T) {
+	rest := recordRest{written: &pb.Volume{Members: []*pb.Member{{}}}}
+	for _, v := range []*pb.Volume{{Name: "new"}, {SizeBytes: 1}, {Top: 1}, {Epoch: 1}, {Members: []*pb.Member{{}}}, {Revision: 1, ChunkCount: 1}} {
+		v.Members = append(v.Members, &pb.Member{Mark: &pb.ReplicaMark{Lsn: 1}})
+		if waits := rest.covers(v); waits != (v.Revision == 1) {
+			t.Errorf("%v waits: %v", v, waits)
+		}
+	}
+}
