@@ -68,6 +68,8 @@ func ioSites(t *testing.T) []string {
 			})
 		}
 	}
+	// A wrapper of a disk passes on its caller's Done, and the caller is the site.
+	out = slices.DeleteFunc(out, func(site string) bool { return site == "Done" })
 	slices.Sort(out)
 	return slices.Compact(out)
 }

@@ -49,6 +49,14 @@ func TestDamagedIndexIsRebuiltWithoutARestart(t *testing.T) {
 	first.Prepare(t.Context())
 	s.damageIndex(s.path("a"))
 	s.read("host-1")
+	dev = serve(t, s.admin, "v", "host-1")
+	for off, got := int64(1<<20), make([]byte, 1<<20); off <= 16<<20; off += 1 << 20 { // any one page may be cached
+		_, err := dev.ReadAt(got, off)
+		if s.must(err); bytes.Count(got, []byte{7}) != len(got) {
+			t.Fatalf("wrong data at %d", off)
+		}
+	}
+	s.must(dev.Close())
 	if all := h.inUse.all(); len(all) != 1 || all[0] == first || all[0].Incarnation() != first.Incarnation() {
 		t.Error("the store was not opened again, or has lost data")
 	} else if all[0].checksumErrors() <= first.checksumErrors() {
