@@ -84,7 +84,7 @@ func ParseKeys(b []byte) (keys []string, err error) {
 	if bytes.Contains(b, []byte("BEGIN SSH2 PUBLIC KEY")) {
 		return nil, status.Errorf(status.Invalid, "this public key is in the SSH2 format: convert it with `ssh-keygen -i -f FILE`")
 	}
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(strings.ReplaceAll(string(b), "\r", "\n")) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}

@@ -64,8 +64,10 @@ func TestPossibleValidatesSeed(t *testing.T) {
 }
 
 func TestParseKeys(t *testing.T) {
-	if keys, err := ParseKeys([]byte("# mine\r\n" + key + "\r\n\n" + key)); err != nil || len(keys) != 2 || keys[0] != key {
-		t.Errorf("%q, %v", keys, err)
+	for _, end := range []string{"\n", "\r\n", "\r", "\r\n\n"} {
+		if keys, err := ParseKeys([]byte(key + end + "# mine" + end + key)); err != nil || len(keys) != 2 || keys[0] != key || keys[1] != key {
+			t.Errorf("lines that end with %q: %q, %v", end, keys, err)
+		}
 	}
 	for text, says := range map[string]string{"": "no public SSH key", "hello": "not a valid public SSH key", "-----BEGIN OPENSSH PRIVATE KEY-----\nb3Bl": "private",
 		"---- BEGIN SSH2 PUBLIC KEY ----\nAAAA": "ssh-keygen -i"} {
