@@ -177,17 +177,30 @@ func (rec *record) open(where, text string) (k key, err error) {
 		}
 		return k, err
 	}
-	for _, form := range passphraseForms(text) {
-		gcm := newGCM(rec.Argon2.key(form))
-		plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
-		if err == nil && len(plain) == len(k) && hmac.Equal(key(plain).derive("check"), rec.Check) {
-			return key(plain), nil
+	if k, ok := rec.unlock(text); ok {
+		return k, nil
+	}
+	hint := ""
+	if line := decodePassphrase(text); line != strings.TrimSpace(line) {
+		hint = ": it begins or ends with blanks, which count as part of it, so remove them unless it was set that way"
+	} else if _, ok := rec.unlock(line + " "); ok {
+		hint = ": it was set with a space at its end, so add one"
+	}
+	return k, status.Errorf(status.Permission, "wrong passphrase for %s%s; you can also use the recovery phrase", where, hint)
+}
+
+// unlock returns the master key if text is the passphrase.
+func (rec *record) unlock(text string) (k key, ok bool) {
+	for ; rec != nil && rec.Argon2 != nil; rec = rec.first {
+		for _, form := range passphraseForms(text) {
+			gcm := newGCM(rec.Argon2.key(form))
+			plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
+			if err == nil && len(plain) == len(k) && hmac.Equal(key(plain).derive("check"), rec.Check) {
+				return key(plain), true
+			}
 		}
 	}
-	if rec.first != nil {
-		return rec.first.open(where, text)
-	}
-	return k, status.Errorf(status.Permission, "wrong passphrase for %s; you can also use the recovery phrase", where)
+	return k, false
 }
 
 // sumField is the last field of a record from version 2 on. It holds the SHA-256 of the preceding
