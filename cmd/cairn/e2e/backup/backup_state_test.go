@@ -187,7 +187,7 @@ func TestAdministratorDeletesOlderRecoveryPoints(t *testing.T) {
 
 	// A backup that is deleted behind the cluster's back is no longer shown as good after a verification.
 	n.OK("backup", "rm", n.Beside("repo"), all[len(all)-1].Name())
-	n.OK("backup", "verify", "nas")
+	n.Fails("nas lacks "+all[len(all)-1].Name(), "backup", "verify", "nas")
 	if s := subjectOfP(n); !strings.Contains(s.Damage, "is missing") || !slices.ContainsFunc(s.Points, func(x health.RecoveryPoint) bool { return x.State == "bad" }) {
 		t.Errorf("%+v", s)
 	}
@@ -244,6 +244,46 @@ func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	n.Must(os.Rename(n.Beside("away"), n.Beside("repo/volumes/db")))
+	n.OK("backup", "verify", "nas")
+}
+
+func TestLongVerificationNoticesLostIndexes(t *testing.T) {
+	testenv.Long(t)
+	n := withNAS(t)
+	protectPaused(n, "--volume", "db")
+	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
+	dir, away, newest := n.Beside("repo/volumes/db"), n.Beside("away"), all[len(all)-1]
+	index := filepath.Join(dir, newest.ID)
+	for _, c := range []struct {
+		path, args, want string
+		emptied          bool
+	}{
+		{dir, "nas db", "has no backup", false},
+		{index, "nas " + newest.Name(), newest.ID, true},
+		{dir, "nas", "nas lacks " + newest.Name(), false},
+		{index, "nas db", "nas lacks " + newest.Name(), false},
+	} {
+		if n.Must(os.Rename(c.path, away)); c.emptied {
+			n.Must(os.WriteFile(c.path, nil, 0o600))
+		}
+		if r := n.Cairn(strings.Fields("backup verify " + c.args)...); r.Status == 0 || !strings.Contains(r.Err, c.want) {
+			t.Errorf("%+v: status %d: %s", c, r.Status, r.Err)
+		}
+		if s := subjectOfP(n); s.Damage == "" || s.Backup != nil && s.Backup.Name == newest.ID {
+			t.Errorf("%+v: the backup is still shown as good", c)
+		}
+		n.Must(os.Rename(away, c.path))
+		n.OK("backup", "verify", "nas")
+		if states := agreedStates(n, "backup"); strings.Contains(states, "d") {
+			t.Errorf("%+v: after its return the backups are %s", c, states)
+		}
+	}
+
+	// Next to a newer backup, a missing one may have expired.
+	testkit.Until(t, "a backup has a later second in its name", func() bool {
+		return !strings.Contains(n.OK("backup", "create", "db", "nas"), strings.Split(newest.ID, "-")[2])
+	})
+	n.Must(os.Remove(index))
 	n.OK("backup", "verify", "nas")
 }
 

@@ -215,7 +215,7 @@ func (v verified) report(ctx context.Context, r RepoRef, selected string) {
 		s.Names = append(s.Names, manifestName(name))
 	}
 	r.updateCluster(ctx, s, func(name string, bad bool) bool {
-		return (selected == "" || name == selected || strings.HasPrefix(name, selected+"@")) && v.Intact[name] == bad
+		return selectsBackup(selected, name) && v.Intact[name] == bad
 	})
 }
 
@@ -224,12 +224,18 @@ func (v verified) report(ctx context.Context, r RepoRef, selected string) {
 func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error) {
 	var v verified
 	if err := r.Ask(ctx, "verify", backupQuery{Name: name}, &v); err != nil {
+		if k := status.Of(err); name != "" && (k == status.NotFound || k == status.Corrupt) { // its index is missing or damaged
+			v.report(ctx, r, name)
+		}
 		return nil, err
 	}
+	lost, err := v.vanished(ctx, r, name) // before the report, which makes the policies replace them
 	v.report(ctx, r, name)
-	var err error
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
-	if ranges, backups := v.countRanges(); ranges > 0 {
+	if len(lost) > 0 && len(renamed) == 0 {
+		err = status.Errorf(status.Corrupt, "%s lacks %s, a policy's newest backup: check that the repository is mounted and complete, because the next sweep "+
+			"deletes the data of missing backups; if it is, make a new backup with `cairn protect run`", r.Name, lost[0].Backup)
+	} else if ranges, backups := v.countRanges(); ranges > 0 {
 		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up again, and otherwise restore what is left with --salvage",
 			units.Count(ranges, "range"), units.Count(backups, "backup"))
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
@@ -241,6 +247,7 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 		err = status.Errorf(status.Corrupt, "%s cannot be restored completely because a volume is missing. Back the VM up again, and delete such a backup with `cairn vm backup rm %s %s`",
 			units.Count(len(v.Lacking), "VM backup"), ids.ShellWord(r.String()), v.Lacking[0])
 	}
+	v.Bad = append(v.Bad, lost...)
 	return &v.Verification, err
 }
 

@@ -1,0 +1,58 @@
+// This file finds the backups that a verification should have read, but that the repository lacks.
+
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// selectsBackup reports whether selected, which is VOLUME@ID, VOLUME or "", includes the backup VOLUME@ID.
+func selectsBackup(selected, name string) bool {
+	return selected == "" || name == selected || strings.HasPrefix(name, selected+"@")
+}
+
+// vanished returns those of the policies' newest backups that selected includes and the repository has lost.
+// The user must hear of them, because a sweep spares their data only until the cluster knows.
+func (v verified) vanished(ctx context.Context, r RepoRef, selected string) (lost []BadBackup, _ error) {
+	if r.Repo != nil || !r.AsOf.IsZero() {
+		return nil, nil
+	}
+	rep, _ := r.Policies().query(ctx, "", true) // updateCluster warns if the policies cannot be read
+	for _, p := range rep.GetProtections() {
+		points := slices.DeleteFunc(p.Record.GetBackups().GetPoints(), func(point *pb.RecoveryPoint) bool { return !point.Complete })
+		if !rep.Policies.GetSurveys() || !p.Selected || len(points) == 0 || p.Record.Repository != r.Name {
+			continue
+		}
+		name := storedName(p.Record.Subject, points[len(points)-1], rep.ClusterUuid)
+		if !selectsBackup(selected, name) || v.Intact[name] {
+			continue
+		}
+		if gone, err := r.hasLost(ctx, name); gone {
+			lost = append(lost, BadBackup{Backup: name, Why: "a policy has made it, but the repository lacks it"})
+		} else if err != nil && status.Of(err) != status.Corrupt { // the verification has reported a damaged index
+			return lost, err
+		}
+	}
+	return lost, nil
+}
+
+// hasLost reports whether the repository has neither the backup VOLUME@ID nor a newer one. With a newer
+// one it may have expired, just now or before a restore of the metadata.
+func (r RepoRef) hasLost(ctx context.Context, name string) (bool, error) {
+	if _, err := r.Show(ctx, name); status.Of(err) != status.NotFound {
+		return false, err
+	}
+	volume, id := ids.ParseName(name)
+	newest, err := r.Show(ctx, volume)
+	if status.Of(err) == status.NotFound {
+		return true, nil
+	}
+	return err == nil && backup.Damaged{ID: id}.MayBeNewer(newest.ID), err
+}
