@@ -17,6 +17,11 @@ func TestLongStandbyResumesItsFirstCopy(t *testing.T) {
 	importRandom(a.Cluster, "db", 48<<20)
 	a.protect()
 	b.register(a, "--read-only")
+	for s, want := range map[*site]string{a: "read-write", b: "read-only"} {
+		if all, one := s.OK("repo", "ls"), s.OK("repo", "show", "a"); !strings.Contains(all, want) || !strings.Contains(one, want) {
+			t.Fatalf("the repository is not shown as %s:\n%s\n%s", want, all, one)
+		}
+	}
 	b.OK("repo", "set", "a", "--bwlimit", "1M")
 	b.OK("protect", "set", "dr", "--from", "a", "--all", "--every", "300d", "--keep", "last=5")
 	var task uint64

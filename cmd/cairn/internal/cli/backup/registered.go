@@ -173,6 +173,13 @@ func lockPeriod(r admin.Repository) string {
 	return units.Span(time.Duration(r.LockSeconds) * time.Second)
 }
 
+func accessMode(r admin.Repository) string {
+	if r.ReadOnly {
+		return "read-only"
+	}
+	return "read-write"
+}
+
 func yesNo(b bool) string {
 	if b {
 		return "yes"
@@ -186,9 +193,9 @@ func repoList(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List the registered repositories", Args: cobra.NoArgs, Example: "  cairn repo ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			all, err := s.Repositories().List(ctx)
-			l := out.List("NAME", "LOCATION", "HOSTS", "TENANT", "ENCRYPTED", "LOCK")
+			l := out.List("NAME", "LOCATION", "HOSTS", "TENANT", "ENCRYPTED", "LOCK", "ACCESS")
 			for _, r := range all {
-				l.Add(r, r.Name, r.URL, units.Dash(strings.Join(r.Hosts, ",")), units.Dash(r.Tenant), yesNo(r.Encrypted), lockPeriod(r))
+				l.Add(r, r.Name, r.URL, units.Dash(strings.Join(r.Hosts, ",")), units.Dash(r.Tenant), yesNo(r.Encrypted), lockPeriod(r), accessMode(r))
 			}
 			return l.End(err)
 		}),
@@ -209,7 +216,7 @@ func repoShow(c *command.Cluster) *cobra.Command {
 				rows = append(rows, []string{"endpoint", r.Endpoint}, []string{"region", units.Dash(r.Region)})
 			}
 			return out.Show(r, nil, append(rows, [][]string{{"id", r.ID}, {"hosts", units.Dash(strings.Join(r.Hosts, ", "))}, {"tenant", units.Dash(r.Tenant)},
-				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"bandwidth limit", bandwidth(r)},
+				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"access", accessMode(r)}, {"bandwidth limit", bandwidth(r)},
 				{"credentials key", units.Dash(r.Key)}, {"registered", r.Created}, {"last scheduled sweep", units.Dash(r.Swept)}}...))
 		}),
 	})
