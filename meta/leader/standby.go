@@ -6,19 +6,14 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-const (
-	// firstCopiesPerHost leaves a worker for scans, updates and backups, because a first copy can take hours.
-	firstCopiesPerHost = 2
-	// sourceSkew is how far another cluster's clock may be ahead before that is reported.
-	sourceSkew = time.Minute
-)
+// firstCopiesPerHost leaves a worker for scans, updates and backups, because a first copy can take hours.
+const firstCopiesPerHost = 2
 
 // standbyJob is a standby under its policy. Without a standby, it is that policy's scan.
 type standbyJob struct {
@@ -118,13 +113,18 @@ func (w *policyView) sourceProblem(s *pb.Standby) string {
 	case b == nil, b.Retired == policy.StandbyDeleted:
 	case b.Backup == "":
 		return "the repository no longer has a good backup of it: check the source cluster"
-	case b.CutUnixNs > w.now.Unix+int64(sourceSkew):
-		return fmt.Sprintf("backup %s@%s is dated in the future, and hides later ones: correct the clocks, and delete it in the source cluster", b.Name, b.Backup)
+	case policy.Postdated(b, w.now.Unix):
+		return fmt.Sprintf("backup %s@%s is dated in the future, so its age is unknown and it hides later ones: correct the clocks, and delete all such backups in the source cluster, oldest first", b.Name, b.Backup)
 	case b.Name != s.Name && s.Task == 0:
 		return fmt.Sprintf("the source has renamed it to %s: if another volume has that name here, rename or remove that one", b.Name)
 	case !policy.InLine(s, b):
 		return fmt.Sprintf("its newest backup, of generation %d in cluster %s, does not succeed its own generation %d: if that cluster has the right data, run `cairn standby promote %s --force` there",
 			b.Generation, b.Cluster, s.Generation, s.Name)
+	case !b.Selected || policy.Outdated(s):
+	case b.Successor != "" && s.Applied.GetSuccessor() == "":
+		return fmt.Sprintf("its final backup %s@%s is older than a backup that is gone: back it up or demote it again where it is active; if it is active nowhere, first promote it by force where it last was", b.Name, b.Backup)
+	case b.Successor == "" && policy.Postdated(s.Applied, s.Point.GetUnixNs()):
+		return "its backup was dated in the future, so its data may be older than shown: correct the clocks, and make a new backup in the source cluster"
 	}
 	return ""
 }
@@ -159,6 +159,7 @@ func (w *policyView) assessStandbys(tenant string, points bool) (statuses []*pb.
 		st := w.assess(f.protected, true, points)
 		if point := f.standby.GetPoint(); point != nil { // it may be from a demotion, or from an earlier policy
 			late, _, _ := policy.Overdue(f.policy, &pb.Protection{Revision: 1}, point, nil, w.now)
+			late = late || policy.Postdated(f.standby.Applied, point.UnixNs) // its data may be of any age
 			st.Snapshot, st.SnapshotOverdue = w.age(point), late && f.selected
 		}
 		if st.Record.Subject = f.ID; f.standby == nil || f.standby.Applied.GetSuccessor() == cluster || f.standby.Newest.GetRetired() == policy.StandbyDeleted {

@@ -156,6 +156,60 @@ func TestStandbyDistrustsOutdatedFinalBackup(t *testing.T) {
 	}
 }
 
+// The source is active again after its final backup, and its later backup is then lost.
+func TestStandbyRemembersThatMoveWasCalledOff(t *testing.T) {
+	for _, c := range []struct{ restored, applied bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			r := newTwoSites(t)
+			saved := r.a.BackUpMetadata()
+			r.is(r.a.Demote("b"), status.OK)
+			r.settle()
+			r.want(r.b, policy.StandbyReady, 1)
+			if c.restored {
+				r.a.RestoreMetadata(saved)
+			} else {
+				r.is(r.a.Promote(true), status.OK)
+			}
+			earlier, value := *r.a.Backups, 1
+			maps.Copy(r.a.BackUp("").Data, metarig.Data{"d1": 2, "d2": 2})
+			r.b.Work(time.Minute) // the scan
+			if c.applied {
+				r.settle()
+				value = 2
+			}
+			*r.a.Backups = earlier
+			r.settle()
+			r.settle()
+			r.is(r.b.Promote(false), status.Conflict)
+			r.want(r.b, policy.StandbyFollowing, value)
+			if st := r.b.Standby(); !st.Overdue || st.Problem == "" {
+				t.Error(st)
+			}
+			r.a.BackUp("b") // as a new demotion does
+			r.settle()
+			r.is(r.b.Promote(false), status.OK)
+		})
+	}
+}
+
+func TestStandbyOfFutureBackupIsNotFresh(t *testing.T) {
+	for ahead, want := range map[time.Duration]bool{30 * time.Second: false, 150 * time.Second: true, 24 * time.Hour: true} {
+		r := newTwoSites(t)
+		r.change(r.a, 2).CutUnixNs += int64(ahead)
+		r.settle()
+		r.want(r.b, policy.StandbyFollowing, 2)
+		if st := r.b.Standby(); st.Overdue != want || r.b.Status("web").SnapshotOverdue != want || strings.Contains(st.Problem, "future") != want {
+			t.Errorf("%v ahead: %v", ahead, st)
+		}
+		*r.a.Backups = nil
+		r.change(r.a, 3)
+		r.settle()
+		if r.want(r.b, policy.StandbyFollowing, 3); r.b.Standby().Overdue || r.b.Standby().Problem != "" {
+			t.Errorf("%v ahead, and corrected: %v", ahead, r.b.Standby())
+		}
+	}
+}
+
 func TestStandbyFirstCopiesLeaveRoomAndOutlastTheirBackups(t *testing.T) {
 	s := metarig.NewSite(t.Fatalf, "b", new([]metarig.Backup))
 	scan := func(backup string) {

@@ -40,6 +40,9 @@ const Scan = "*"
 // scansPerRun keeps the wait for a scan from adding a whole interval to a standby's age.
 const scansPerRun = 4
 
+// sourceSkew is how far another cluster's clock may be ahead before that is reported.
+const sourceSkew = time.Minute
+
 // StandbyTask is the arguments of those tasks. Each kind uses some of them.
 type StandbyTask struct {
 	ID         string `json:"id,omitempty"` // as in pb.SubjectLineage
@@ -89,6 +92,9 @@ func ScanDue(p *pb.ProtectionPolicy, r *pb.Protection, now Now) bool {
 
 // Observe records in s the newest backup that a policy has found of it.
 func Observe(s *pb.Standby, policy string, b *pb.SourceBackup) {
+	if s.Applied.GetSuccessor() != "" && outdatesFinal(b, s.Applied) {
+		s.Applied.Successor = "" // for good, because b may be lost before an update has taken it
+	}
 	switch {
 	case s.Active && isRival(s, b):
 		if b.Generation >= s.Rival.GetGeneration() {
@@ -103,6 +109,11 @@ func Observe(s *pb.Standby, policy string, b *pb.SourceBackup) {
 	case b.Selected && InLine(s, b) && (s.Policy == "" || !s.Newest.GetSelected() || b.Generation > s.Newest.GetGeneration()):
 		s.Policy, s.Newest = policy, b
 	}
+}
+
+// outdatesFinal reports whether b shows that its subject has been active since a final backup.
+func outdatesFinal(b, final *pb.SourceBackup) bool {
+	return b.Generation > final.Generation || b.Generation == final.Generation && b.Cluster == final.Cluster && b.Successor == "" && b.CutUnixNs > final.CutUnixNs
 }
 
 // isRival reports whether b shows that another cluster writes the active subject s too.
@@ -137,8 +148,15 @@ func Outdated(s *pb.Standby) bool {
 		return true
 	case has.Successor != "": // a restore of the source's metadata can undo its demotion
 		return b.CutUnixNs > has.CutUnixNs
+	case b.Successor != "":
+		return b.Backup != has.Backup && b.CutUnixNs >= s.Point.GetUnixNs()
 	}
-	return b.Backup != has.Backup && (b.Successor != "" || b.CutUnixNs > s.Point.GetUnixNs())
+	return b.Backup != has.Backup && b.CutUnixNs > s.Point.GetUnixNs()
+}
+
+// Postdated reports whether b, which may be nil, was dated in the future at a time of this cluster.
+func Postdated(b *pb.SourceBackup, unixNs int64) bool {
+	return b.GetCutUnixNs() > unixNs+int64(sourceSkew)
 }
 
 // StandbyState returns the state of s in the cluster with the given id.

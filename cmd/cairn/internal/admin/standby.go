@@ -147,6 +147,9 @@ func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
 		return
 	}
 	s.Say("%s is promoted with the data of %s, which is %v old", w.Label(), units.Time(point.UnixNs), &health.PointAge{AgeSeconds: max(0, time.Now().Unix()-point.UnixNs/1e9)})
+	if was.Applied.GetSuccessor() == "" && policy.Postdated(was.Applied, point.UnixNs) {
+		s.Say("warning: the backup of %s was dated in the future, so its data may be older than that", w.Label())
+	}
 	if name := was.Newest.GetName(); name != "" && name != was.Name {
 		s.Say("warning: %s has the name %s at the source", w.Label(), name)
 	}

@@ -3,10 +3,12 @@ package admin
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -89,6 +91,17 @@ func TestStandbyMayHaveOwnDataAfterMetadataRestore(t *testing.T) {
 	for _, exact := range []bool{false, true} {
 		if mayHaveOwnData(&pb.Standby{Subject: &pb.PolicySubject{}, Applied: &pb.SourceBackup{}, Exact: exact}) == exact {
 			t.Errorf("wrong if exact is %v", exact)
+		}
+	}
+}
+
+func TestStandbyPromotionDoubtsFutureBackup(t *testing.T) {
+	for ahead, want := range map[time.Duration]bool{time.Second: false, time.Hour: true} {
+		said := ""
+		s := &Session{Say: func(format string, _ ...any) { said += format }}
+		s.Standbys().sayPromoted(health.Standby{}, &pb.Standby{Exact: true, Point: &pb.RecoveryPoint{}, Applied: &pb.SourceBackup{CutUnixNs: int64(ahead)}})
+		if strings.Contains(said, "may be older") != want {
+			t.Errorf("%v ahead: %s", ahead, said)
 		}
 	}
 }
