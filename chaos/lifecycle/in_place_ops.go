@@ -6,6 +6,8 @@ import (
 	"context"
 	"slices"
 	"strings"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // undoPrefix begins the name of the snapshot that a restore in place leaves.
@@ -140,6 +142,23 @@ func (r *round) checkInPlace(ctx context.Context, p inPlace, ended outcome) (boo
 	if err := show(r.model, previous); err != nil {
 		return true, err
 	}
-	_, err := r.insist(ctx, p.noun, "snapshot", "rm", snapshot)
-	return true, err
+	return true, r.removeSnapshot(ctx, p.noun, snapshot, r.model.volumes[p.volumes[0]].name)
+}
+
+// removeSnapshot insists on removing a snapshot of a "volume" or a "vm", until the named volume has lost it.
+// An attempt may delete it and then fail to reclaim its space, because a host is restarting.
+func (r *round) removeSnapshot(ctx context.Context, noun, snapshot, volume string) error {
+	_, name, _ := strings.Cut(snapshot, "@")
+	return r.eventually(ctx, func() error {
+		_, failed := r.must(ctx, noun, "snapshot", "rm", snapshot)
+		if failed == nil {
+			return nil
+		}
+		r.trace("  %v", failed)
+		rep, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: volume}})
+		if err == nil && slices.Contains(userSnapshots(rep.Volumes[0]), name) {
+			return failed
+		}
+		return err
+	})
 }

@@ -170,7 +170,7 @@ func (r *round) trust(ctx context.Context, id string, latest *volume) error {
 	})
 	for _, name := range userSnapshots(seen) {
 		if strings.HasPrefix(name, "recovered-") { // taken since, so the backup has no name for it
-			if _, err := r.insist(ctx, "volume", "snapshot", "rm", v.name+"@"+name); err != nil {
+			if err := r.removeSnapshot(ctx, "volume", v.name+"@"+name, v.name); err != nil {
 				return err
 			}
 		}

@@ -71,7 +71,7 @@ func (r *round) undoDemotion(ctx context.Context, id string, ended outcome) erro
 		if _, err := r.cairn(ctx, nil, "snapshot", "release", snapshot, "--name", "demoted"); err != nil { // only a forced demotion holds it
 			return err
 		}
-		if _, err := r.insist(ctx, "snapshot", "rm", snapshot); err != nil {
+		if err := r.removeSnapshot(ctx, "volume", snapshot, v.name); err != nil {
 			return err
 		}
 	}
