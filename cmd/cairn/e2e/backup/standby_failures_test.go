@@ -87,6 +87,11 @@ func TestLongStandbyIsEncryptedWithItsOwnKey(t *testing.T) {
 	point := b.point("db")
 	b.awaitProblem("key")
 	b.Must(os.Rename(b.Beside("key"), key))
+	session := b.Session()
+	testkit.Until(t, "the host has read its key again", func() bool {
+		hosts, err := session.Meta.Hosts(t.Context())
+		return err == nil && hosts[0].Host.Wraps["default"] != ""
+	})
 	b.update()
 	wantContents(b.Cluster, "db@"+point, db)
 	b.failOver(changed)
