@@ -93,7 +93,7 @@ func ScanDue(p *pb.ProtectionPolicy, r *pb.Protection, now Now) bool {
 // Observe records in s the newest backup that a policy has found of it.
 func Observe(s *pb.Standby, policy string, b *pb.SourceBackup) {
 	if s.Applied.GetSuccessor() != "" && outdatesFinal(b, s.Applied) {
-		s.Applied.Successor = "" // for good, because b may be lost before an update has taken it
+		s.Applied.Successor = "" // permanently, because b may be lost before it is applied
 	}
 	switch {
 	case s.Active && isRival(s, b):
