@@ -146,13 +146,13 @@ func (r *round) checkInPlace(ctx context.Context, p inPlace, ended outcome) (boo
 }
 
 // removeSnapshot insists on removing a snapshot of a "volume" or a "vm", until the named volume has lost it.
-// An attempt may delete it and then fail to reclaim its space, because a host is restarting.
+// With a sick disk, an attempt may delete it and then fail to reclaim its space, because a host is restarting.
 func (r *round) removeSnapshot(ctx context.Context, noun, snapshot, volume string) error {
 	_, name, _ := strings.Cut(snapshot, "@")
 	return r.eventually(ctx, func() error {
 		_, failed := r.must(ctx, noun, "snapshot", "rm", snapshot)
-		if failed == nil {
-			return nil
+		if failed == nil || r.sick == nil {
+			return failed
 		}
 		r.trace("  %v", failed)
 		rep, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: volume}})

@@ -46,7 +46,7 @@ func ioSites(t *testing.T) []string {
 		}
 		for _, d := range f.Decls {
 			fn, ok := d.(*ast.FuncDecl)
-			if !ok {
+			if !ok || name == "offline_copy.go" && fn.Name.Name == "Submit" { // a disk wrapper, whose callers are the sites
 				continue
 			}
 			ast.Inspect(fn, func(n ast.Node) bool {
@@ -68,8 +68,6 @@ func ioSites(t *testing.T) []string {
 			})
 		}
 	}
-	// A wrapper of a disk passes on its caller's Done, and the caller is the site.
-	out = slices.DeleteFunc(out, func(site string) bool { return site == "Done" })
 	slices.Sort(out)
 	return slices.Compact(out)
 }

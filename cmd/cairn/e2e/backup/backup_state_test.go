@@ -243,6 +243,7 @@ func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {
 	if s := subjectOfP(n); !strings.Contains(s.Damage, "is missing") {
 		t.Errorf("%+v", s)
 	}
+	n.Fails("is mounted and complete", "backup", "verify", "nas")
 	n.Must(os.Rename(n.Beside("away"), n.Beside("repo/volumes/db")))
 	n.OK("backup", "verify", "nas")
 }
