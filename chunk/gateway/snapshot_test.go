@@ -10,7 +10,7 @@ import (
 func TestReleaseOfAVolumeThatIsNotHeldReturns(t *testing.T) {
 	r, _ := mergingRig(t)
 	r.snapshot("b")
-	if c, err := r.g.ReleaseFreeze(r.patience(), "v"); err != nil || c.Held {
+	if c, err := r.g.ReleaseFreeze(r.patience(), "v"); err != nil || c.Held || c.For != 0 {
 		t.Fatalf("the release returned %+v, %v", c, err)
 	}
 }

@@ -258,11 +258,23 @@ func (s SnapshotService) cutGroup(ctx context.Context, group []*groupMember, own
 		}
 		note(rep.HeldUs)
 		m.frozen = rep.FrozenVm
-		if !rep.Held {
-			return status.Errorf(status.Timeout, "snapshot failed: the write hold on volume %s expired before all volumes were cut; retry", m.volume)
-		}
-		return nil
+		return checkHold(m.volume, rep)
 	}))
+}
+
+// checkHold fails unless the reply to ReleaseCut shows that the volume's writes were held until then.
+//
+// ReleaseCut ends whichever hold a volume has, so a snapshot that gives up can end that of another.
+// This is safe: the other one finds either no hold, or a later one whose preparation has aborted its
+// cut. Both are collisions, and are retried. An expired hold is not, as each attempt stalls the guests.
+func checkHold(volume string, released *pb.CutReply) error {
+	switch {
+	case released.Held:
+		return nil
+	case released.HeldUs == 0:
+		return status.Errorf(status.Conflict, "another snapshot released the write hold on volume %s, or the volume has moved: try again", volume)
+	}
+	return status.Errorf(status.Timeout, "snapshot failed: the write hold on volume %s expired before all volumes were cut; retry", volume)
 }
 
 // holdInOrder calls hold for all members, and for the last ones after the others. A host saves a

@@ -31,6 +31,8 @@ func (m *fakeMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply,
 	return &pb.QueryReply{Volumes: []*pb.Volume{v}}, nil
 }
 
+func (*fakeMeta) Do(context.Context, *pb.Command) (*pb.Result, error) { return &pb.Result{}, nil }
+
 // idleHost is a host that serves no volume.
 type idleHost struct {
 	pb.UnimplementedHostControlServer
@@ -45,14 +47,16 @@ func (idleHost) RefreshVolume(context.Context, *pb.VolumeRef) (*pb.HostReply, er
 }
 
 // withIdleHost returns a session with a cluster whose only host serves no volume.
-func withIdleHost(t *testing.T) (*Session, *fakeMeta) {
+func withIdleHost(t *testing.T) (*Session, *fakeMeta) { return withHost(t, idleHost{}) }
+
+func withHost(t *testing.T, host pb.HostControlServer) (*Session, *fakeMeta) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	m, srv := &fakeMeta{addr: l.Addr().String()}, grpc.NewServer()
 	pb.RegisterMetaServer(srv, m)
-	pb.RegisterHostControlServer(srv, idleHost{})
+	pb.RegisterHostControlServer(srv, host)
 	ended := make(chan error, 1)
 	go func() { ended <- srv.Serve(l) }()
 	t.Cleanup(func() { srv.Stop(); <-ended })
