@@ -244,6 +244,8 @@ var rights = map[string]Role{
 	"HostControl/AddRoute":        Admin,
 	"HostControl/RemoveRoute":     Admin,
 
+	"HostControl/ListBlockDevices": see,
+
 	"HostControl/PermitKey": Admin,
 	"HostControl/FetchKey":  Host, // with a permit
 

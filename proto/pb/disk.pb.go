@@ -559,6 +559,195 @@ func (x *GrowStoreReply) GetToBytes() uint64 {
 	return 0
 }
 
+type ListBlockDevicesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBlockDevicesRequest) Reset() {
+	*x = ListBlockDevicesRequest{}
+	mi := &file_proto_pb_disk_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBlockDevicesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBlockDevicesRequest) ProtoMessage() {}
+
+func (x *ListBlockDevicesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_disk_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBlockDevicesRequest.ProtoReflect.Descriptor instead.
+func (*ListBlockDevicesRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{7}
+}
+
+type ListBlockDevicesReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Devices       []*BlockDevice         `protobuf:"bytes,3,rep,name=devices,proto3" json:"devices,omitempty"`
+	Omitted       uint32                 `protobuf:"varint,4,opt,name=omitted,proto3" json:"omitted,omitempty"` // devices beyond the limit of the list
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBlockDevicesReply) Reset() {
+	*x = ListBlockDevicesReply{}
+	mi := &file_proto_pb_disk_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBlockDevicesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBlockDevicesReply) ProtoMessage() {}
+
+func (x *ListBlockDevicesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_disk_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBlockDevicesReply.ProtoReflect.Descriptor instead.
+func (*ListBlockDevicesReply) Descriptor() ([]byte, []int) {
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListBlockDevicesReply) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *ListBlockDevicesReply) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *ListBlockDevicesReply) GetDevices() []*BlockDevice {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
+func (x *ListBlockDevicesReply) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+// BlockDevice is a drive, a partition or a logical volume of a host.
+type BlockDevice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Disk          *Disk                  `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`     // its path survives a reboot, if the device has such a name
+	Device        string                 `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"` // the kernel's name, as /dev/sdb
+	SizeBytes     uint64                 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	State         string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"` // free, store, mounted, partitioned, signature, in-use, unusable or unresponsive
+	Detail        string                 `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
+	Store         []byte                 `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"` // with the state store; it may belong to another cluster
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockDevice) Reset() {
+	*x = BlockDevice{}
+	mi := &file_proto_pb_disk_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockDevice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockDevice) ProtoMessage() {}
+
+func (x *BlockDevice) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_disk_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockDevice.ProtoReflect.Descriptor instead.
+func (*BlockDevice) Descriptor() ([]byte, []int) {
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *BlockDevice) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+func (x *BlockDevice) GetDevice() string {
+	if x != nil {
+		return x.Device
+	}
+	return ""
+}
+
+func (x *BlockDevice) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *BlockDevice) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *BlockDevice) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *BlockDevice) GetStore() []byte {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
 var File_proto_pb_disk_proto protoreflect.FileDescriptor
 
 const file_proto_pb_disk_proto_rawDesc = "" +
@@ -614,7 +803,21 @@ const file_proto_pb_disk_proto_rawDesc = "" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x1d\n" +
 	"\n" +
 	"from_bytes\x18\x04 \x01(\x04R\tfromBytes\x12\x19\n" +
-	"\bto_bytes\x18\x05 \x01(\x04R\atoBytesB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\bto_bytes\x18\x05 \x01(\x04R\atoBytes\"\x19\n" +
+	"\x17ListBlockDevicesRequest\"\x92\x01\n" +
+	"\x15ListBlockDevicesReply\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12/\n" +
+	"\adevices\x18\x03 \x03(\v2\x15.cairn.v1.BlockDeviceR\adevices\x12\x18\n" +
+	"\aomitted\x18\x04 \x01(\rR\aomitted\"\xac\x01\n" +
+	"\vBlockDevice\x12\"\n" +
+	"\x04disk\x18\x01 \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12\x16\n" +
+	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detail\x12\x14\n" +
+	"\x05store\x18\x06 \x01(\fR\x05storeB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_disk_proto_rawDescOnce sync.Once
@@ -628,24 +831,29 @@ func file_proto_pb_disk_proto_rawDescGZIP() []byte {
 	return file_proto_pb_disk_proto_rawDescData
 }
 
-var file_proto_pb_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_proto_pb_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_proto_pb_disk_proto_goTypes = []any{
-	(*Disk)(nil),             // 0: cairn.v1.Disk
-	(*DiskHealth)(nil),       // 1: cairn.v1.DiskHealth
-	(*DescribeStore)(nil),    // 2: cairn.v1.DescribeStore
-	(*AddStoreRequest)(nil),  // 3: cairn.v1.AddStoreRequest
-	(*AddStoreReply)(nil),    // 4: cairn.v1.AddStoreReply
-	(*GrowStoreRequest)(nil), // 5: cairn.v1.GrowStoreRequest
-	(*GrowStoreReply)(nil),   // 6: cairn.v1.GrowStoreReply
+	(*Disk)(nil),                    // 0: cairn.v1.Disk
+	(*DiskHealth)(nil),              // 1: cairn.v1.DiskHealth
+	(*DescribeStore)(nil),           // 2: cairn.v1.DescribeStore
+	(*AddStoreRequest)(nil),         // 3: cairn.v1.AddStoreRequest
+	(*AddStoreReply)(nil),           // 4: cairn.v1.AddStoreReply
+	(*GrowStoreRequest)(nil),        // 5: cairn.v1.GrowStoreRequest
+	(*GrowStoreReply)(nil),          // 6: cairn.v1.GrowStoreReply
+	(*ListBlockDevicesRequest)(nil), // 7: cairn.v1.ListBlockDevicesRequest
+	(*ListBlockDevicesReply)(nil),   // 8: cairn.v1.ListBlockDevicesReply
+	(*BlockDevice)(nil),             // 9: cairn.v1.BlockDevice
 }
 var file_proto_pb_disk_proto_depIdxs = []int32{
 	0, // 0: cairn.v1.DescribeStore.disk:type_name -> cairn.v1.Disk
 	0, // 1: cairn.v1.AddStoreReply.disk:type_name -> cairn.v1.Disk
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	9, // 2: cairn.v1.ListBlockDevicesReply.devices:type_name -> cairn.v1.BlockDevice
+	0, // 3: cairn.v1.BlockDevice.disk:type_name -> cairn.v1.Disk
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_disk_proto_init() }
@@ -660,7 +868,7 @@ func file_proto_pb_disk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_disk_proto_rawDesc), len(file_proto_pb_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

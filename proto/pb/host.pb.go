@@ -3496,6 +3496,7 @@ type HostStatusReply struct {
 	Devices           []*DeviceCounters      `protobuf:"bytes,1850,rep,name=devices,proto3" json:"devices,omitempty"`                                  // only with with_io
 	WithoutKvm        string                 `protobuf:"bytes,2500,opt,name=without_kvm,json=withoutKvm,proto3" json:"without_kvm,omitempty"`          // why it cannot use KVM
 	GuestFailures     []*GuestFailure        `protobuf:"bytes,2501,rep,name=guest_failures,json=guestFailures,proto3" json:"guest_failures,omitempty"` // of the last hour; the latest of each VM
+	Loads             []*LoadCounters        `protobuf:"bytes,2600,rep,name=loads,proto3" json:"loads,omitempty"`                                      // only with with_io
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3743,6 +3744,13 @@ func (x *HostStatusReply) GetWithoutKvm() string {
 func (x *HostStatusReply) GetGuestFailures() []*GuestFailure {
 	if x != nil {
 		return x.GuestFailures
+	}
+	return nil
+}
+
+func (x *HostStatusReply) GetLoads() []*LoadCounters {
+	if x != nil {
+		return x.Loads
 	}
 	return nil
 }
@@ -5868,6 +5876,167 @@ func (x *GuestFailure) GetUnixNs() int64 {
 	return 0
 }
 
+// LoadCounters is the use of CPU, memory and network by a host's machine or by one of its VMs.
+type LoadCounters struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Vm              string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`                              // empty for the machine
+	Pid             int64                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`                           // of the VM's QEMU, or of the host; counters with different ones are not comparable
+	UptimeUs        int64                  `protobuf:"varint,3,opt,name=uptime_us,json=uptimeUs,proto3" json:"uptime_us,omitempty"` // of the machine, when the counters were read
+	CpuUs           uint64                 `protobuf:"varint,4,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`          // busy time, summed over all CPUs
+	Cpus            uint32                 `protobuf:"varint,5,opt,name=cpus,proto3" json:"cpus,omitempty"`                         // 0 if cpu_us is unknown
+	MemoryUsedBytes uint64                 `protobuf:"varint,6,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
+	MemoryBytes     uint64                 `protobuf:"varint,7,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"` // 0 if memory_used_bytes is unknown
+	Interfaces      []*InterfaceCounters   `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`                       // empty if the traffic is unknown
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *LoadCounters) Reset() {
+	*x = LoadCounters{}
+	mi := &file_proto_pb_host_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadCounters) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadCounters) ProtoMessage() {}
+
+func (x *LoadCounters) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
+func (*LoadCounters) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *LoadCounters) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *LoadCounters) GetPid() int64 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetUptimeUs() int64 {
+	if x != nil {
+		return x.UptimeUs
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetCpuUs() uint64 {
+	if x != nil {
+		return x.CpuUs
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetMemoryUsedBytes() uint64 {
+	if x != nil {
+		return x.MemoryUsedBytes
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *LoadCounters) GetInterfaces() []*InterfaceCounters {
+	if x != nil {
+		return x.Interfaces
+	}
+	return nil
+}
+
+type InterfaceCounters struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	ReceivedBytes uint64                 `protobuf:"varint,2,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
+	SentBytes     uint64                 `protobuf:"varint,3,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InterfaceCounters) Reset() {
+	*x = InterfaceCounters{}
+	mi := &file_proto_pb_host_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InterfaceCounters) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InterfaceCounters) ProtoMessage() {}
+
+func (x *InterfaceCounters) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_host_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InterfaceCounters.ProtoReflect.Descriptor instead.
+func (*InterfaceCounters) Descriptor() ([]byte, []int) {
+	return file_proto_pb_host_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *InterfaceCounters) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *InterfaceCounters) GetReceivedBytes() uint64 {
+	if x != nil {
+		return x.ReceivedBytes
+	}
+	return 0
+}
+
+func (x *InterfaceCounters) GetSentBytes() uint64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
 var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
@@ -6194,7 +6363,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xa5\t\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xd4\t\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -6230,7 +6399,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\adevices\x18\xba\x0e \x03(\v2\x18.cairn.v1.DeviceCountersR\adevices\x12 \n" +
 	"\vwithout_kvm\x18\xc4\x13 \x01(\tR\n" +
 	"withoutKvm\x12>\n" +
-	"\x0eguest_failures\x18\xc5\x13 \x03(\v2\x16.cairn.v1.GuestFailureR\rguestFailures\"\xcc\x02\n" +
+	"\x0eguest_failures\x18\xc5\x13 \x03(\v2\x16.cairn.v1.GuestFailureR\rguestFailures\x12-\n" +
+	"\x05loads\x18\xa8\x14 \x03(\v2\x16.cairn.v1.LoadCountersR\x05loads\"\xcc\x02\n" +
 	"\x0eDeviceCounters\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x19\n" +
 	"\bread_ops\x18\x02 \x01(\x04R\areadOps\x12\x1d\n" +
@@ -6411,7 +6581,23 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\fGuestFailure\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
 	"\x03why\x18\x02 \x01(\tR\x03why\x12\x17\n" +
-	"\aunix_ns\x18\x03 \x01(\x03R\x06unixNs2\x9c\x1d\n" +
+	"\aunix_ns\x18\x03 \x01(\x03R\x06unixNs\"\x84\x02\n" +
+	"\fLoadCounters\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x10\n" +
+	"\x03pid\x18\x02 \x01(\x03R\x03pid\x12\x1b\n" +
+	"\tuptime_us\x18\x03 \x01(\x03R\buptimeUs\x12\x15\n" +
+	"\x06cpu_us\x18\x04 \x01(\x04R\x05cpuUs\x12\x12\n" +
+	"\x04cpus\x18\x05 \x01(\rR\x04cpus\x12*\n" +
+	"\x11memory_used_bytes\x18\x06 \x01(\x04R\x0fmemoryUsedBytes\x12!\n" +
+	"\fmemory_bytes\x18\a \x01(\x04R\vmemoryBytes\x12;\n" +
+	"\n" +
+	"interfaces\x18\b \x03(\v2\x1b.cairn.v1.InterfaceCountersR\n" +
+	"interfaces\"m\n" +
+	"\x11InterfaceCounters\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
+	"\x0ereceived_bytes\x18\x02 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xf4\x1d\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
@@ -6474,7 +6660,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
 	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
 	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReply\x12>\n" +
-	"\bAddStore\x12\x19.cairn.v1.AddStoreRequest\x1a\x17.cairn.v1.AddStoreReply\x12A\n" +
+	"\bAddStore\x12\x19.cairn.v1.AddStoreRequest\x1a\x17.cairn.v1.AddStoreReply\x12V\n" +
+	"\x10ListBlockDevices\x12!.cairn.v1.ListBlockDevicesRequest\x1a\x1f.cairn.v1.ListBlockDevicesReply\x12A\n" +
 	"\tGrowStore\x12\x1a.cairn.v1.GrowStoreRequest\x1a\x18.cairn.v1.GrowStoreReply\x127\n" +
 	"\fReleaseStore\x12\x12.cairn.v1.StoreRef\x1a\x13.cairn.v1.HostReply\x12G\n" +
 	"\x0eListRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12F\n" +
@@ -6495,285 +6682,293 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_proto_pb_host_proto_goTypes = []any{
-	(AttachmentStatus_Phase)(0),    // 0: cairn.v1.AttachmentStatus.Phase
-	(*FormatStoreRequest)(nil),     // 1: cairn.v1.FormatStoreRequest
-	(*DiskProblem)(nil),            // 2: cairn.v1.DiskProblem
-	(*StoreRef)(nil),               // 3: cairn.v1.StoreRef
-	(*ScrubStoreRequest)(nil),      // 4: cairn.v1.ScrubStoreRequest
-	(*StoreReply)(nil),             // 5: cairn.v1.StoreReply
-	(*ScrubState)(nil),             // 6: cairn.v1.ScrubState
-	(*BadBlock)(nil),               // 7: cairn.v1.BadBlock
-	(*VolumeRef)(nil),              // 8: cairn.v1.VolumeRef
-	(*DetachVolumeRequest)(nil),    // 9: cairn.v1.DetachVolumeRequest
-	(*VMRef)(nil),                  // 10: cairn.v1.VMRef
-	(*ShrinkVolumeRequest)(nil),    // 11: cairn.v1.ShrinkVolumeRequest
-	(*HostReply)(nil),              // 12: cairn.v1.HostReply
-	(*BorrowRequest)(nil),          // 13: cairn.v1.BorrowRequest
-	(*BorrowReply)(nil),            // 14: cairn.v1.BorrowReply
-	(*AttachVolumeRequest)(nil),    // 15: cairn.v1.AttachVolumeRequest
-	(*AttachVolumeReply)(nil),      // 16: cairn.v1.AttachVolumeReply
-	(*VolumeDeviceRequest)(nil),    // 17: cairn.v1.VolumeDeviceRequest
-	(*VolumeDeviceReply)(nil),      // 18: cairn.v1.VolumeDeviceReply
-	(*RecoverVolumeRequest)(nil),   // 19: cairn.v1.RecoverVolumeRequest
-	(*RecoverVolumeReply)(nil),     // 20: cairn.v1.RecoverVolumeReply
-	(*RecoveryReport)(nil),         // 21: cairn.v1.RecoveryReport
-	(*RecoveryCopy)(nil),           // 22: cairn.v1.RecoveryCopy
-	(*VMReply)(nil),                // 23: cairn.v1.VMReply
-	(*InspectVMReply)(nil),         // 24: cairn.v1.InspectVMReply
-	(*ChangeVMReply)(nil),          // 25: cairn.v1.ChangeVMReply
-	(*UnplugVMRequest)(nil),        // 26: cairn.v1.UnplugVMRequest
-	(*VMLogRequest)(nil),           // 27: cairn.v1.VMLogRequest
-	(*VMLogReply)(nil),             // 28: cairn.v1.VMLogReply
-	(*ReachVMRequest)(nil),         // 29: cairn.v1.ReachVMRequest
-	(*ReachVMReply)(nil),           // 30: cairn.v1.ReachVMReply
-	(*VMMigration)(nil),            // 31: cairn.v1.VMMigration
-	(*ReceiveVMRequest)(nil),       // 32: cairn.v1.ReceiveVMRequest
-	(*ReceiveVMReply)(nil),         // 33: cairn.v1.ReceiveVMReply
-	(*CancelMigrationRequest)(nil), // 34: cairn.v1.CancelMigrationRequest
-	(*LandVMRequest)(nil),          // 35: cairn.v1.LandVMRequest
-	(*ReadVolumeRequest)(nil),      // 36: cairn.v1.ReadVolumeRequest
-	(*ReadVolumeReply)(nil),        // 37: cairn.v1.ReadVolumeReply
-	(*HandOverVolumeRequest)(nil),  // 38: cairn.v1.HandOverVolumeRequest
-	(*HostStatusRequest)(nil),      // 39: cairn.v1.HostStatusRequest
-	(*ReplicaStatus)(nil),          // 40: cairn.v1.ReplicaStatus
-	(*AttachmentStatus)(nil),       // 41: cairn.v1.AttachmentStatus
-	(*VolumeUsage)(nil),            // 42: cairn.v1.VolumeUsage
-	(*HostStatusReply)(nil),        // 43: cairn.v1.HostStatusReply
-	(*DeviceCounters)(nil),         // 44: cairn.v1.DeviceCounters
-	(*SurveyRequest)(nil),          // 45: cairn.v1.SurveyRequest
-	(*SurveyReply)(nil),            // 46: cairn.v1.SurveyReply
-	(*BlockVersions)(nil),          // 47: cairn.v1.BlockVersions
-	(*StoreSurvey)(nil),            // 48: cairn.v1.StoreSurvey
-	(*ChunkSurvey)(nil),            // 49: cairn.v1.ChunkSurvey
-	(*LayerSurvey)(nil),            // 50: cairn.v1.LayerSurvey
-	(*FindHeaderReply)(nil),        // 51: cairn.v1.FindHeaderReply
-	(*Retry)(nil),                  // 52: cairn.v1.Retry
-	(*KeyTrouble)(nil),             // 53: cairn.v1.KeyTrouble
-	(*BadCount)(nil),               // 54: cairn.v1.BadCount
-	(*CutRequest)(nil),             // 55: cairn.v1.CutRequest
-	(*CutReply)(nil),               // 56: cairn.v1.CutReply
-	(*DiffRequest)(nil),            // 57: cairn.v1.DiffRequest
-	(*DiffReply)(nil),              // 58: cairn.v1.DiffReply
-	(*Range)(nil),                  // 59: cairn.v1.Range
-	(*LatencyBucket)(nil),          // 60: cairn.v1.LatencyBucket
-	(*OpStats)(nil),                // 61: cairn.v1.OpStats
-	(*VolumeStatsReply)(nil),       // 62: cairn.v1.VolumeStatsReply
-	(*SlowLeg)(nil),                // 63: cairn.v1.SlowLeg
-	(*SlowRequest)(nil),            // 64: cairn.v1.SlowRequest
-	(*SlowRequestsReply)(nil),      // 65: cairn.v1.SlowRequestsReply
-	(*NetRequest)(nil),             // 66: cairn.v1.NetRequest
-	(*NetReply)(nil),               // 67: cairn.v1.NetReply
-	(*RouteRequest)(nil),           // 68: cairn.v1.RouteRequest
-	(*RekeyRequest)(nil),           // 69: cairn.v1.RekeyRequest
-	(*ExecVMRequest)(nil),          // 70: cairn.v1.ExecVMRequest
-	(*ExecVMReply)(nil),            // 71: cairn.v1.ExecVMReply
-	(*GuestFailure)(nil),           // 72: cairn.v1.GuestFailure
-	nil,                            // 73: cairn.v1.VMReply.TransportsEntry
-	nil,                            // 74: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                   // 75: cairn.v1.Disk
-	(*StoreUsage)(nil),             // 76: cairn.v1.StoreUsage
-	(*Reason)(nil),                 // 77: cairn.v1.Reason
-	(*NICState)(nil),               // 78: cairn.v1.NICState
-	(*VM)(nil),                     // 79: cairn.v1.VM
-	(*RunningVM)(nil),              // 80: cairn.v1.RunningVM
-	(*MachineReports)(nil),         // 81: cairn.v1.MachineReports
-	(*AuditTrouble)(nil),           // 82: cairn.v1.AuditTrouble
-	(*VolumeLayers)(nil),           // 83: cairn.v1.VolumeLayers
-	(*Header)(nil),                 // 84: cairn.v1.Header
-	(*ReplicaMark)(nil),            // 85: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),             // 86: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),       // 87: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),       // 88: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),              // 89: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),        // 90: cairn.v1.AddStoreRequest
-	(*GrowStoreRequest)(nil),       // 91: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),         // 92: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),         // 93: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),         // 94: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),          // 95: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),          // 96: cairn.v1.AddStoreReply
-	(*GrowStoreReply)(nil),         // 97: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),        // 98: cairn.v1.RepositoryReply
+	(AttachmentStatus_Phase)(0),     // 0: cairn.v1.AttachmentStatus.Phase
+	(*FormatStoreRequest)(nil),      // 1: cairn.v1.FormatStoreRequest
+	(*DiskProblem)(nil),             // 2: cairn.v1.DiskProblem
+	(*StoreRef)(nil),                // 3: cairn.v1.StoreRef
+	(*ScrubStoreRequest)(nil),       // 4: cairn.v1.ScrubStoreRequest
+	(*StoreReply)(nil),              // 5: cairn.v1.StoreReply
+	(*ScrubState)(nil),              // 6: cairn.v1.ScrubState
+	(*BadBlock)(nil),                // 7: cairn.v1.BadBlock
+	(*VolumeRef)(nil),               // 8: cairn.v1.VolumeRef
+	(*DetachVolumeRequest)(nil),     // 9: cairn.v1.DetachVolumeRequest
+	(*VMRef)(nil),                   // 10: cairn.v1.VMRef
+	(*ShrinkVolumeRequest)(nil),     // 11: cairn.v1.ShrinkVolumeRequest
+	(*HostReply)(nil),               // 12: cairn.v1.HostReply
+	(*BorrowRequest)(nil),           // 13: cairn.v1.BorrowRequest
+	(*BorrowReply)(nil),             // 14: cairn.v1.BorrowReply
+	(*AttachVolumeRequest)(nil),     // 15: cairn.v1.AttachVolumeRequest
+	(*AttachVolumeReply)(nil),       // 16: cairn.v1.AttachVolumeReply
+	(*VolumeDeviceRequest)(nil),     // 17: cairn.v1.VolumeDeviceRequest
+	(*VolumeDeviceReply)(nil),       // 18: cairn.v1.VolumeDeviceReply
+	(*RecoverVolumeRequest)(nil),    // 19: cairn.v1.RecoverVolumeRequest
+	(*RecoverVolumeReply)(nil),      // 20: cairn.v1.RecoverVolumeReply
+	(*RecoveryReport)(nil),          // 21: cairn.v1.RecoveryReport
+	(*RecoveryCopy)(nil),            // 22: cairn.v1.RecoveryCopy
+	(*VMReply)(nil),                 // 23: cairn.v1.VMReply
+	(*InspectVMReply)(nil),          // 24: cairn.v1.InspectVMReply
+	(*ChangeVMReply)(nil),           // 25: cairn.v1.ChangeVMReply
+	(*UnplugVMRequest)(nil),         // 26: cairn.v1.UnplugVMRequest
+	(*VMLogRequest)(nil),            // 27: cairn.v1.VMLogRequest
+	(*VMLogReply)(nil),              // 28: cairn.v1.VMLogReply
+	(*ReachVMRequest)(nil),          // 29: cairn.v1.ReachVMRequest
+	(*ReachVMReply)(nil),            // 30: cairn.v1.ReachVMReply
+	(*VMMigration)(nil),             // 31: cairn.v1.VMMigration
+	(*ReceiveVMRequest)(nil),        // 32: cairn.v1.ReceiveVMRequest
+	(*ReceiveVMReply)(nil),          // 33: cairn.v1.ReceiveVMReply
+	(*CancelMigrationRequest)(nil),  // 34: cairn.v1.CancelMigrationRequest
+	(*LandVMRequest)(nil),           // 35: cairn.v1.LandVMRequest
+	(*ReadVolumeRequest)(nil),       // 36: cairn.v1.ReadVolumeRequest
+	(*ReadVolumeReply)(nil),         // 37: cairn.v1.ReadVolumeReply
+	(*HandOverVolumeRequest)(nil),   // 38: cairn.v1.HandOverVolumeRequest
+	(*HostStatusRequest)(nil),       // 39: cairn.v1.HostStatusRequest
+	(*ReplicaStatus)(nil),           // 40: cairn.v1.ReplicaStatus
+	(*AttachmentStatus)(nil),        // 41: cairn.v1.AttachmentStatus
+	(*VolumeUsage)(nil),             // 42: cairn.v1.VolumeUsage
+	(*HostStatusReply)(nil),         // 43: cairn.v1.HostStatusReply
+	(*DeviceCounters)(nil),          // 44: cairn.v1.DeviceCounters
+	(*SurveyRequest)(nil),           // 45: cairn.v1.SurveyRequest
+	(*SurveyReply)(nil),             // 46: cairn.v1.SurveyReply
+	(*BlockVersions)(nil),           // 47: cairn.v1.BlockVersions
+	(*StoreSurvey)(nil),             // 48: cairn.v1.StoreSurvey
+	(*ChunkSurvey)(nil),             // 49: cairn.v1.ChunkSurvey
+	(*LayerSurvey)(nil),             // 50: cairn.v1.LayerSurvey
+	(*FindHeaderReply)(nil),         // 51: cairn.v1.FindHeaderReply
+	(*Retry)(nil),                   // 52: cairn.v1.Retry
+	(*KeyTrouble)(nil),              // 53: cairn.v1.KeyTrouble
+	(*BadCount)(nil),                // 54: cairn.v1.BadCount
+	(*CutRequest)(nil),              // 55: cairn.v1.CutRequest
+	(*CutReply)(nil),                // 56: cairn.v1.CutReply
+	(*DiffRequest)(nil),             // 57: cairn.v1.DiffRequest
+	(*DiffReply)(nil),               // 58: cairn.v1.DiffReply
+	(*Range)(nil),                   // 59: cairn.v1.Range
+	(*LatencyBucket)(nil),           // 60: cairn.v1.LatencyBucket
+	(*OpStats)(nil),                 // 61: cairn.v1.OpStats
+	(*VolumeStatsReply)(nil),        // 62: cairn.v1.VolumeStatsReply
+	(*SlowLeg)(nil),                 // 63: cairn.v1.SlowLeg
+	(*SlowRequest)(nil),             // 64: cairn.v1.SlowRequest
+	(*SlowRequestsReply)(nil),       // 65: cairn.v1.SlowRequestsReply
+	(*NetRequest)(nil),              // 66: cairn.v1.NetRequest
+	(*NetReply)(nil),                // 67: cairn.v1.NetReply
+	(*RouteRequest)(nil),            // 68: cairn.v1.RouteRequest
+	(*RekeyRequest)(nil),            // 69: cairn.v1.RekeyRequest
+	(*ExecVMRequest)(nil),           // 70: cairn.v1.ExecVMRequest
+	(*ExecVMReply)(nil),             // 71: cairn.v1.ExecVMReply
+	(*GuestFailure)(nil),            // 72: cairn.v1.GuestFailure
+	(*LoadCounters)(nil),            // 73: cairn.v1.LoadCounters
+	(*InterfaceCounters)(nil),       // 74: cairn.v1.InterfaceCounters
+	nil,                             // 75: cairn.v1.VMReply.TransportsEntry
+	nil,                             // 76: cairn.v1.InspectVMReply.SaysEntry
+	(*Disk)(nil),                    // 77: cairn.v1.Disk
+	(*StoreUsage)(nil),              // 78: cairn.v1.StoreUsage
+	(*Reason)(nil),                  // 79: cairn.v1.Reason
+	(*NICState)(nil),                // 80: cairn.v1.NICState
+	(*VM)(nil),                      // 81: cairn.v1.VM
+	(*RunningVM)(nil),               // 82: cairn.v1.RunningVM
+	(*MachineReports)(nil),          // 83: cairn.v1.MachineReports
+	(*AuditTrouble)(nil),            // 84: cairn.v1.AuditTrouble
+	(*VolumeLayers)(nil),            // 85: cairn.v1.VolumeLayers
+	(*Header)(nil),                  // 86: cairn.v1.Header
+	(*ReplicaMark)(nil),             // 87: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),              // 88: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),        // 89: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),        // 90: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),               // 91: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),         // 92: cairn.v1.AddStoreRequest
+	(*ListBlockDevicesRequest)(nil), // 93: cairn.v1.ListBlockDevicesRequest
+	(*GrowStoreRequest)(nil),        // 94: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),          // 95: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),          // 96: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),          // 97: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),           // 98: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),           // 99: cairn.v1.AddStoreReply
+	(*ListBlockDevicesReply)(nil),   // 100: cairn.v1.ListBlockDevicesReply
+	(*GrowStoreReply)(nil),          // 101: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),         // 102: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	75,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	76,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	77,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	78,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	6,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	7,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	42,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	77,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
+	79,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
 	21,  // 6: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	22,  // 7: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
 	59,  // 8: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
 	59,  // 9: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	31,  // 10: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	78,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
-	73,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
-	74,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	77,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
-	79,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	80,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	79,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	80,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	75,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
+	76,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
+	79,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
+	81,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	82,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	81,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
 	31,  // 18: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
 	40,  // 19: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
 	60,  // 20: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
 	60,  // 21: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
 	0,   // 22: cairn.v1.AttachmentStatus.phase:type_name -> cairn.v1.AttachmentStatus.Phase
 	41,  // 23: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	76,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	78,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
 	42,  // 25: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
 	2,   // 26: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
 	54,  // 27: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
 	53,  // 28: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
 	52,  // 29: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	81,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	82,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	83,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	84,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
 	44,  // 32: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
 	72,  // 33: cairn.v1.HostStatusReply.guest_failures:type_name -> cairn.v1.GuestFailure
-	60,  // 34: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
-	60,  // 35: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
-	48,  // 36: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
-	47,  // 37: cairn.v1.SurveyReply.blocks:type_name -> cairn.v1.BlockVersions
-	83,  // 38: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	49,  // 39: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	50,  // 40: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	84,  // 41: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	85,  // 42: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	77,  // 43: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
-	59,  // 44: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	60,  // 45: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	61,  // 46: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	63,  // 47: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	64,  // 48: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	15,  // 49: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	9,   // 50: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	17,  // 51: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	13,  // 52: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	8,   // 53: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	8,   // 54: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	11,  // 55: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	10,  // 56: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	10,  // 57: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	10,  // 58: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	10,  // 59: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	10,  // 60: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	10,  // 61: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	86,  // 62: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	86,  // 63: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	87,  // 64: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	10,  // 65: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	10,  // 66: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	26,  // 67: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	27,  // 68: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	29,  // 69: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	70,  // 70: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	32,  // 71: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	10,  // 72: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	35,  // 73: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	10,  // 74: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	10,  // 75: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	34,  // 76: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	10,  // 77: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	36,  // 78: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	38,  // 79: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	39,  // 80: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	66,  // 81: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	66,  // 82: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	68,  // 83: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	68,  // 84: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	55,  // 85: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	55,  // 86: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	55,  // 87: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	19,  // 88: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	8,   // 89: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	69,  // 90: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	69,  // 91: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	88,  // 92: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	89,  // 93: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	8,   // 94: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	45,  // 95: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	8,   // 96: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	57,  // 97: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	8,   // 98: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	8,   // 99: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	3,   // 100: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	4,   // 101: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	1,   // 102: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	90,  // 103: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	91,  // 104: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	3,   // 105: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	92,  // 106: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	92,  // 107: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	92,  // 108: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	92,  // 109: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
-	16,  // 110: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	12,  // 111: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	18,  // 112: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	14,  // 113: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	12,  // 114: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	12,  // 115: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	12,  // 116: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	12,  // 117: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	12,  // 118: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	12,  // 119: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	12,  // 120: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	12,  // 121: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	23,  // 122: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	12,  // 123: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	12,  // 124: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	93,  // 125: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	24,  // 126: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	25,  // 127: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	12,  // 128: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	28,  // 129: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	30,  // 130: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	71,  // 131: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	33,  // 132: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	12,  // 133: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	12,  // 134: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	12,  // 135: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	12,  // 136: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	12,  // 137: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	12,  // 138: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	37,  // 139: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	12,  // 140: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	43,  // 141: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	67,  // 142: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	67,  // 143: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	12,  // 144: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	12,  // 145: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	56,  // 146: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	56,  // 147: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	56,  // 148: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	20,  // 149: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	12,  // 150: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	12,  // 151: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	12,  // 152: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	94,  // 153: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	95,  // 154: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	51,  // 155: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	46,  // 156: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	12,  // 157: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	58,  // 158: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	62,  // 159: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	65,  // 160: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	5,   // 161: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	12,  // 162: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	5,   // 163: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	96,  // 164: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	97,  // 165: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	12,  // 166: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	98,  // 167: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	98,  // 168: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	98,  // 169: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	98,  // 170: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
-	110, // [110:171] is the sub-list for method output_type
-	49,  // [49:110] is the sub-list for method input_type
-	49,  // [49:49] is the sub-list for extension type_name
-	49,  // [49:49] is the sub-list for extension extendee
-	0,   // [0:49] is the sub-list for field type_name
+	73,  // 34: cairn.v1.HostStatusReply.loads:type_name -> cairn.v1.LoadCounters
+	60,  // 35: cairn.v1.DeviceCounters.read_latency:type_name -> cairn.v1.LatencyBucket
+	60,  // 36: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
+	48,  // 37: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
+	47,  // 38: cairn.v1.SurveyReply.blocks:type_name -> cairn.v1.BlockVersions
+	85,  // 39: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	49,  // 40: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	50,  // 41: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	86,  // 42: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	87,  // 43: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	79,  // 44: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
+	59,  // 45: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	60,  // 46: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	61,  // 47: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	63,  // 48: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	64,  // 49: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	74,  // 50: cairn.v1.LoadCounters.interfaces:type_name -> cairn.v1.InterfaceCounters
+	15,  // 51: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	9,   // 52: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17,  // 53: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	13,  // 54: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	8,   // 55: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	8,   // 56: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	11,  // 57: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	10,  // 58: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	10,  // 59: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	10,  // 60: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	10,  // 61: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	10,  // 62: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	10,  // 63: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	88,  // 64: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	88,  // 65: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	89,  // 66: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	10,  // 67: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	10,  // 68: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	26,  // 69: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	27,  // 70: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	29,  // 71: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	70,  // 72: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	32,  // 73: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	10,  // 74: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	35,  // 75: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	10,  // 76: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	10,  // 77: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	34,  // 78: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	10,  // 79: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	36,  // 80: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	38,  // 81: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	39,  // 82: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	66,  // 83: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	66,  // 84: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	68,  // 85: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	68,  // 86: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	55,  // 87: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	55,  // 88: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	55,  // 89: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	19,  // 90: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	8,   // 91: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	69,  // 92: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	69,  // 93: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	90,  // 94: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	91,  // 95: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	8,   // 96: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	45,  // 97: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	8,   // 98: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	57,  // 99: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	8,   // 100: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	8,   // 101: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	3,   // 102: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	4,   // 103: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	1,   // 104: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	92,  // 105: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	93,  // 106: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
+	94,  // 107: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	3,   // 108: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	95,  // 109: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	95,  // 110: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	95,  // 111: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	95,  // 112: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
+	16,  // 113: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 114: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 115: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 116: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 117: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 118: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 119: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 120: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 122: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 123: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 124: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 125: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 126: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 127: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	96,  // 128: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 129: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 130: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 131: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 132: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 133: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	71,  // 134: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 135: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 136: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 137: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 138: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 139: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 140: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 141: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 142: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 143: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 144: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	67,  // 145: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	67,  // 146: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 147: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 148: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	56,  // 149: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	56,  // 150: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	56,  // 151: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 152: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 153: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 154: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 155: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	97,  // 156: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	98,  // 157: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	51,  // 158: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 159: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 160: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	58,  // 161: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	62,  // 162: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	65,  // 163: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	5,   // 164: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 165: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 166: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	99,  // 167: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	100, // 168: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
+	101, // 169: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 170: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	102, // 171: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	102, // 172: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	102, // 173: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	102, // 174: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
+	113, // [113:175] is the sub-list for method output_type
+	51,  // [51:113] is the sub-list for method input_type
+	51,  // [51:51] is the sub-list for extension type_name
+	51,  // [51:51] is the sub-list for extension extendee
+	0,   // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -6797,7 +6992,7 @@ func file_proto_pb_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   74,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,67 +21,68 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	HostControl_AttachVolume_FullMethodName    = "/cairn.v1.HostControl/AttachVolume"
-	HostControl_DetachVolume_FullMethodName    = "/cairn.v1.HostControl/DetachVolume"
-	HostControl_VolumeDevice_FullMethodName    = "/cairn.v1.HostControl/VolumeDevice"
-	HostControl_BorrowVolume_FullMethodName    = "/cairn.v1.HostControl/BorrowVolume"
-	HostControl_UnusedVolume_FullMethodName    = "/cairn.v1.HostControl/UnusedVolume"
-	HostControl_RefreshVolume_FullMethodName   = "/cairn.v1.HostControl/RefreshVolume"
-	HostControl_ShrinkVolume_FullMethodName    = "/cairn.v1.HostControl/ShrinkVolume"
-	HostControl_StartVM_FullMethodName         = "/cairn.v1.HostControl/StartVM"
-	HostControl_StopVM_FullMethodName          = "/cairn.v1.HostControl/StopVM"
-	HostControl_PauseVM_FullMethodName         = "/cairn.v1.HostControl/PauseVM"
-	HostControl_ResumeVM_FullMethodName        = "/cairn.v1.HostControl/ResumeVM"
-	HostControl_RebootVM_FullMethodName        = "/cairn.v1.HostControl/RebootVM"
-	HostControl_ShowVM_FullMethodName          = "/cairn.v1.HostControl/ShowVM"
-	HostControl_PlugNIC_FullMethodName         = "/cairn.v1.HostControl/PlugNIC"
-	HostControl_UnplugNIC_FullMethodName       = "/cairn.v1.HostControl/UnplugNIC"
-	HostControl_RenewSeed_FullMethodName       = "/cairn.v1.HostControl/RenewSeed"
-	HostControl_InspectVM_FullMethodName       = "/cairn.v1.HostControl/InspectVM"
-	HostControl_ChangeVM_FullMethodName        = "/cairn.v1.HostControl/ChangeVM"
-	HostControl_UnplugVM_FullMethodName        = "/cairn.v1.HostControl/UnplugVM"
-	HostControl_VMLog_FullMethodName           = "/cairn.v1.HostControl/VMLog"
-	HostControl_ReachVM_FullMethodName         = "/cairn.v1.HostControl/ReachVM"
-	HostControl_ExecVM_FullMethodName          = "/cairn.v1.HostControl/ExecVM"
-	HostControl_ReceiveVM_FullMethodName       = "/cairn.v1.HostControl/ReceiveVM"
-	HostControl_ArriveVM_FullMethodName        = "/cairn.v1.HostControl/ArriveVM"
-	HostControl_LandVM_FullMethodName          = "/cairn.v1.HostControl/LandVM"
-	HostControl_AbandonVM_FullMethodName       = "/cairn.v1.HostControl/AbandonVM"
-	HostControl_ExplainArrival_FullMethodName  = "/cairn.v1.HostControl/ExplainArrival"
-	HostControl_CancelMigration_FullMethodName = "/cairn.v1.HostControl/CancelMigration"
-	HostControl_LookNow_FullMethodName         = "/cairn.v1.HostControl/LookNow"
-	HostControl_ReadVolume_FullMethodName      = "/cairn.v1.HostControl/ReadVolume"
-	HostControl_HandOverVolume_FullMethodName  = "/cairn.v1.HostControl/HandOverVolume"
-	HostControl_HostStatus_FullMethodName      = "/cairn.v1.HostControl/HostStatus"
-	HostControl_NetReport_FullMethodName       = "/cairn.v1.HostControl/NetReport"
-	HostControl_NetEvents_FullMethodName       = "/cairn.v1.HostControl/NetEvents"
-	HostControl_AddRoute_FullMethodName        = "/cairn.v1.HostControl/AddRoute"
-	HostControl_RemoveRoute_FullMethodName     = "/cairn.v1.HostControl/RemoveRoute"
-	HostControl_PrepareCut_FullMethodName      = "/cairn.v1.HostControl/PrepareCut"
-	HostControl_HoldCut_FullMethodName         = "/cairn.v1.HostControl/HoldCut"
-	HostControl_ReleaseCut_FullMethodName      = "/cairn.v1.HostControl/ReleaseCut"
-	HostControl_RecoverVolume_FullMethodName   = "/cairn.v1.HostControl/RecoverVolume"
-	HostControl_FlattenVolume_FullMethodName   = "/cairn.v1.HostControl/FlattenVolume"
-	HostControl_RekeyVolume_FullMethodName     = "/cairn.v1.HostControl/RekeyVolume"
-	HostControl_RotateVolumeKey_FullMethodName = "/cairn.v1.HostControl/RotateVolumeKey"
-	HostControl_PermitKey_FullMethodName       = "/cairn.v1.HostControl/PermitKey"
-	HostControl_FetchKey_FullMethodName        = "/cairn.v1.HostControl/FetchKey"
-	HostControl_FindHeader_FullMethodName      = "/cairn.v1.HostControl/FindHeader"
-	HostControl_SurveyVolume_FullMethodName    = "/cairn.v1.HostControl/SurveyVolume"
-	HostControl_ReclaimVolume_FullMethodName   = "/cairn.v1.HostControl/ReclaimVolume"
-	HostControl_DiffVolume_FullMethodName      = "/cairn.v1.HostControl/DiffVolume"
-	HostControl_VolumeStats_FullMethodName     = "/cairn.v1.HostControl/VolumeStats"
-	HostControl_SlowRequests_FullMethodName    = "/cairn.v1.HostControl/SlowRequests"
-	HostControl_ShowStore_FullMethodName       = "/cairn.v1.HostControl/ShowStore"
-	HostControl_ScrubStore_FullMethodName      = "/cairn.v1.HostControl/ScrubStore"
-	HostControl_FormatStore_FullMethodName     = "/cairn.v1.HostControl/FormatStore"
-	HostControl_AddStore_FullMethodName        = "/cairn.v1.HostControl/AddStore"
-	HostControl_GrowStore_FullMethodName       = "/cairn.v1.HostControl/GrowStore"
-	HostControl_ReleaseStore_FullMethodName    = "/cairn.v1.HostControl/ReleaseStore"
-	HostControl_ListRepository_FullMethodName  = "/cairn.v1.HostControl/ListRepository"
-	HostControl_UseRepository_FullMethodName   = "/cairn.v1.HostControl/UseRepository"
-	HostControl_SetUpRepository_FullMethodName = "/cairn.v1.HostControl/SetUpRepository"
-	HostControl_AttachBackup_FullMethodName    = "/cairn.v1.HostControl/AttachBackup"
+	HostControl_AttachVolume_FullMethodName     = "/cairn.v1.HostControl/AttachVolume"
+	HostControl_DetachVolume_FullMethodName     = "/cairn.v1.HostControl/DetachVolume"
+	HostControl_VolumeDevice_FullMethodName     = "/cairn.v1.HostControl/VolumeDevice"
+	HostControl_BorrowVolume_FullMethodName     = "/cairn.v1.HostControl/BorrowVolume"
+	HostControl_UnusedVolume_FullMethodName     = "/cairn.v1.HostControl/UnusedVolume"
+	HostControl_RefreshVolume_FullMethodName    = "/cairn.v1.HostControl/RefreshVolume"
+	HostControl_ShrinkVolume_FullMethodName     = "/cairn.v1.HostControl/ShrinkVolume"
+	HostControl_StartVM_FullMethodName          = "/cairn.v1.HostControl/StartVM"
+	HostControl_StopVM_FullMethodName           = "/cairn.v1.HostControl/StopVM"
+	HostControl_PauseVM_FullMethodName          = "/cairn.v1.HostControl/PauseVM"
+	HostControl_ResumeVM_FullMethodName         = "/cairn.v1.HostControl/ResumeVM"
+	HostControl_RebootVM_FullMethodName         = "/cairn.v1.HostControl/RebootVM"
+	HostControl_ShowVM_FullMethodName           = "/cairn.v1.HostControl/ShowVM"
+	HostControl_PlugNIC_FullMethodName          = "/cairn.v1.HostControl/PlugNIC"
+	HostControl_UnplugNIC_FullMethodName        = "/cairn.v1.HostControl/UnplugNIC"
+	HostControl_RenewSeed_FullMethodName        = "/cairn.v1.HostControl/RenewSeed"
+	HostControl_InspectVM_FullMethodName        = "/cairn.v1.HostControl/InspectVM"
+	HostControl_ChangeVM_FullMethodName         = "/cairn.v1.HostControl/ChangeVM"
+	HostControl_UnplugVM_FullMethodName         = "/cairn.v1.HostControl/UnplugVM"
+	HostControl_VMLog_FullMethodName            = "/cairn.v1.HostControl/VMLog"
+	HostControl_ReachVM_FullMethodName          = "/cairn.v1.HostControl/ReachVM"
+	HostControl_ExecVM_FullMethodName           = "/cairn.v1.HostControl/ExecVM"
+	HostControl_ReceiveVM_FullMethodName        = "/cairn.v1.HostControl/ReceiveVM"
+	HostControl_ArriveVM_FullMethodName         = "/cairn.v1.HostControl/ArriveVM"
+	HostControl_LandVM_FullMethodName           = "/cairn.v1.HostControl/LandVM"
+	HostControl_AbandonVM_FullMethodName        = "/cairn.v1.HostControl/AbandonVM"
+	HostControl_ExplainArrival_FullMethodName   = "/cairn.v1.HostControl/ExplainArrival"
+	HostControl_CancelMigration_FullMethodName  = "/cairn.v1.HostControl/CancelMigration"
+	HostControl_LookNow_FullMethodName          = "/cairn.v1.HostControl/LookNow"
+	HostControl_ReadVolume_FullMethodName       = "/cairn.v1.HostControl/ReadVolume"
+	HostControl_HandOverVolume_FullMethodName   = "/cairn.v1.HostControl/HandOverVolume"
+	HostControl_HostStatus_FullMethodName       = "/cairn.v1.HostControl/HostStatus"
+	HostControl_NetReport_FullMethodName        = "/cairn.v1.HostControl/NetReport"
+	HostControl_NetEvents_FullMethodName        = "/cairn.v1.HostControl/NetEvents"
+	HostControl_AddRoute_FullMethodName         = "/cairn.v1.HostControl/AddRoute"
+	HostControl_RemoveRoute_FullMethodName      = "/cairn.v1.HostControl/RemoveRoute"
+	HostControl_PrepareCut_FullMethodName       = "/cairn.v1.HostControl/PrepareCut"
+	HostControl_HoldCut_FullMethodName          = "/cairn.v1.HostControl/HoldCut"
+	HostControl_ReleaseCut_FullMethodName       = "/cairn.v1.HostControl/ReleaseCut"
+	HostControl_RecoverVolume_FullMethodName    = "/cairn.v1.HostControl/RecoverVolume"
+	HostControl_FlattenVolume_FullMethodName    = "/cairn.v1.HostControl/FlattenVolume"
+	HostControl_RekeyVolume_FullMethodName      = "/cairn.v1.HostControl/RekeyVolume"
+	HostControl_RotateVolumeKey_FullMethodName  = "/cairn.v1.HostControl/RotateVolumeKey"
+	HostControl_PermitKey_FullMethodName        = "/cairn.v1.HostControl/PermitKey"
+	HostControl_FetchKey_FullMethodName         = "/cairn.v1.HostControl/FetchKey"
+	HostControl_FindHeader_FullMethodName       = "/cairn.v1.HostControl/FindHeader"
+	HostControl_SurveyVolume_FullMethodName     = "/cairn.v1.HostControl/SurveyVolume"
+	HostControl_ReclaimVolume_FullMethodName    = "/cairn.v1.HostControl/ReclaimVolume"
+	HostControl_DiffVolume_FullMethodName       = "/cairn.v1.HostControl/DiffVolume"
+	HostControl_VolumeStats_FullMethodName      = "/cairn.v1.HostControl/VolumeStats"
+	HostControl_SlowRequests_FullMethodName     = "/cairn.v1.HostControl/SlowRequests"
+	HostControl_ShowStore_FullMethodName        = "/cairn.v1.HostControl/ShowStore"
+	HostControl_ScrubStore_FullMethodName       = "/cairn.v1.HostControl/ScrubStore"
+	HostControl_FormatStore_FullMethodName      = "/cairn.v1.HostControl/FormatStore"
+	HostControl_AddStore_FullMethodName         = "/cairn.v1.HostControl/AddStore"
+	HostControl_ListBlockDevices_FullMethodName = "/cairn.v1.HostControl/ListBlockDevices"
+	HostControl_GrowStore_FullMethodName        = "/cairn.v1.HostControl/GrowStore"
+	HostControl_ReleaseStore_FullMethodName     = "/cairn.v1.HostControl/ReleaseStore"
+	HostControl_ListRepository_FullMethodName   = "/cairn.v1.HostControl/ListRepository"
+	HostControl_UseRepository_FullMethodName    = "/cairn.v1.HostControl/UseRepository"
+	HostControl_SetUpRepository_FullMethodName  = "/cairn.v1.HostControl/SetUpRepository"
+	HostControl_AttachBackup_FullMethodName     = "/cairn.v1.HostControl/AttachBackup"
 )
 
 // HostControlClient is the client API for HostControl service.
@@ -190,6 +191,8 @@ type HostControlClient interface {
 	FormatStore(ctx context.Context, in *FormatStoreRequest, opts ...grpc.CallOption) (*StoreReply, error)
 	// AddStore adds a disk to the host's configuration, and creates a store on it.
 	AddStore(ctx context.Context, in *AddStoreRequest, opts ...grpc.CallOption) (*AddStoreReply, error)
+	// ListBlockDevices lists the machine's block devices, and what each one holds.
+	ListBlockDevices(ctx context.Context, in *ListBlockDevicesRequest, opts ...grpc.CallOption) (*ListBlockDevicesReply, error)
 	// GrowStore enlarges a store while it serves.
 	GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error)
 	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
@@ -786,6 +789,16 @@ func (c *hostControlClient) AddStore(ctx context.Context, in *AddStoreRequest, o
 	return out, nil
 }
 
+func (c *hostControlClient) ListBlockDevices(ctx context.Context, in *ListBlockDevicesRequest, opts ...grpc.CallOption) (*ListBlockDevicesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListBlockDevicesReply)
+	err := c.cc.Invoke(ctx, HostControl_ListBlockDevices_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlClient) GrowStore(ctx context.Context, in *GrowStoreRequest, opts ...grpc.CallOption) (*GrowStoreReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GrowStoreReply)
@@ -982,6 +995,8 @@ type HostControlServer interface {
 	FormatStore(context.Context, *FormatStoreRequest) (*StoreReply, error)
 	// AddStore adds a disk to the host's configuration, and creates a store on it.
 	AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error)
+	// ListBlockDevices lists the machine's block devices, and what each one holds.
+	ListBlockDevices(context.Context, *ListBlockDevicesRequest) (*ListBlockDevicesReply, error)
 	// GrowStore enlarges a store while it serves.
 	GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error)
 	// ReleaseStore closes a retired store without replicas, and removes it from the configuration.
@@ -1168,6 +1183,9 @@ func (UnimplementedHostControlServer) FormatStore(context.Context, *FormatStoreR
 }
 func (UnimplementedHostControlServer) AddStore(context.Context, *AddStoreRequest) (*AddStoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddStore not implemented")
+}
+func (UnimplementedHostControlServer) ListBlockDevices(context.Context, *ListBlockDevicesRequest) (*ListBlockDevicesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBlockDevices not implemented")
 }
 func (UnimplementedHostControlServer) GrowStore(context.Context, *GrowStoreRequest) (*GrowStoreReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GrowStore not implemented")
@@ -2162,6 +2180,24 @@ func _HostControl_AddStore_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HostControl_ListBlockDevices_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListBlockDevicesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).ListBlockDevices(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_ListBlockDevices_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).ListBlockDevices(ctx, req.(*ListBlockDevicesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControl_GrowStore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GrowStoreRequest)
 	if err := dec(in); err != nil {
@@ -2448,6 +2484,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AddStore",
 			Handler:    _HostControl_AddStore_Handler,
+		},
+		{
+			MethodName: "ListBlockDevices",
+			Handler:    _HostControl_ListBlockDevices_Handler,
 		},
 		{
 			MethodName: "GrowStore",
