@@ -84,6 +84,7 @@ var rights = map[string]Role{
 	"Meta/Backup":     Admin,
 
 	"Meta/Elect":         Admin,
+	"Meta/SearchAudit":   Admin,
 	"Meta/FinishUpgrade": Admin,
 
 	"Meta/Do/open_session": Host | users,

@@ -271,7 +271,7 @@ func (x ChunkMove_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChunkMove_Step.Descriptor instead.
 func (ChunkMove_Step) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80, 0}
 }
 
 type StoreUsage_Condition int32
@@ -326,7 +326,7 @@ func (x StoreUsage_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreUsage_Condition.Descriptor instead.
 func (StoreUsage_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112, 0}
 }
 
 type Store struct {
@@ -3013,8 +3013,9 @@ type Event struct {
 	TimeUnixNs    int64                  `protobuf:"varint,2,opt,name=time_unix_ns,json=timeUnixNs,proto3" json:"time_unix_ns,omitempty"`
 	Who           string                 `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
 	What          string                 `protobuf:"bytes,4,opt,name=what,proto3" json:"what,omitempty"`
-	Outcome       string                 `protobuf:"bytes,40,opt,name=outcome,proto3" json:"outcome,omitempty"` // empty on success; otherwise the reason
-	Noticed       *Noticed               `protobuf:"bytes,41,opt,name=noticed,proto3" json:"noticed,omitempty"` // from state version 6 on
+	Outcome       string                 `protobuf:"bytes,40,opt,name=outcome,proto3" json:"outcome,omitempty"`                  // empty on success; otherwise the reason
+	Noticed       *Noticed               `protobuf:"bytes,41,opt,name=noticed,proto3" json:"noticed,omitempty"`                  // from state version 6 on
+	ForUser       string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"` // the user for whom a host or a task has acted; from state version 8 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3089,6 +3090,13 @@ func (x *Event) GetNoticed() *Noticed {
 		return x.Noticed
 	}
 	return nil
+}
+
+func (x *Event) GetForUser() string {
+	if x != nil {
+		return x.ForUser
+	}
+	return ""
 }
 
 // Noticed is the structured form of an observation that an event reports as text. Later passes and
@@ -3260,6 +3268,160 @@ func (x *AuditTrouble) GetAdvice() string {
 	return ""
 }
 
+// AuditSearch selects lines of an audit log.
+type AuditSearch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`                                     // that a line contains, in any case
+	Reads         bool                   `protobuf:"varint,2,opt,name=reads,proto3" json:"reads,omitempty"`                                  // include requests that only read
+	Machines      bool                   `protobuf:"varint,3,opt,name=machines,proto3" json:"machines,omitempty"`                            // include the calls that machines make for themselves
+	Last          uint32                 `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`                                    // the most lines
+	SinceUnixNs   int64                  `protobuf:"varint,5,opt,name=since_unix_ns,json=sinceUnixNs,proto3" json:"since_unix_ns,omitempty"` // 0: no limit
+	UntilUnixNs   int64                  `protobuf:"varint,6,opt,name=until_unix_ns,json=untilUnixNs,proto3" json:"until_unix_ns,omitempty"` // only earlier lines; 0: no limit
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditSearch) Reset() {
+	*x = AuditSearch{}
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditSearch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditSearch) ProtoMessage() {}
+
+func (x *AuditSearch) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditSearch.ProtoReflect.Descriptor instead.
+func (*AuditSearch) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *AuditSearch) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *AuditSearch) GetReads() bool {
+	if x != nil {
+		return x.Reads
+	}
+	return false
+}
+
+func (x *AuditSearch) GetMachines() bool {
+	if x != nil {
+		return x.Machines
+	}
+	return false
+}
+
+func (x *AuditSearch) GetLast() uint32 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *AuditSearch) GetSinceUnixNs() int64 {
+	if x != nil {
+		return x.SinceUnixNs
+	}
+	return 0
+}
+
+func (x *AuditSearch) GetUntilUnixNs() int64 {
+	if x != nil {
+		return x.UntilUnixNs
+	}
+	return 0
+}
+
+// AuditLines is what one node has found.
+type AuditLines struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Lines         [][]byte               `protobuf:"bytes,3,rep,name=lines,proto3" json:"lines,omitempty"`                                         // JSON, newest first
+	StoppedUnixNs int64                  `protobuf:"varint,4,opt,name=stopped_unix_ns,json=stoppedUnixNs,proto3" json:"stopped_unix_ns,omitempty"` // a limit has ended the search at a line of this time; 0 if it is complete
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditLines) Reset() {
+	*x = AuditLines{}
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditLines) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditLines) ProtoMessage() {}
+
+func (x *AuditLines) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditLines.ProtoReflect.Descriptor instead.
+func (*AuditLines) Descriptor() ([]byte, []int) {
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *AuditLines) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *AuditLines) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *AuditLines) GetLines() [][]byte {
+	if x != nil {
+		return x.Lines
+	}
+	return nil
+}
+
+func (x *AuditLines) GetStoppedUnixNs() int64 {
+	if x != nil {
+		return x.StoppedUnixNs
+	}
+	return 0
+}
+
 // AuditEnds records the ends of the audit logs of the metadata nodes, and of the hosts whose log
 // has grown.
 type AuditEnds struct {
@@ -3272,7 +3434,7 @@ type AuditEnds struct {
 
 func (x *AuditEnds) Reset() {
 	*x = AuditEnds{}
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3446,7 @@ func (x *AuditEnds) String() string {
 func (*AuditEnds) ProtoMessage() {}
 
 func (x *AuditEnds) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[24]
+	mi := &file_proto_pb_meta_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3459,7 @@ func (x *AuditEnds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnds.ProtoReflect.Descriptor instead.
 func (*AuditEnds) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{24}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AuditEnds) GetNodes() []*AuditEnd {
@@ -3324,7 +3486,7 @@ type AuditEnd struct {
 
 func (x *AuditEnd) Reset() {
 	*x = AuditEnd{}
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3498,7 @@ func (x *AuditEnd) String() string {
 func (*AuditEnd) ProtoMessage() {}
 
 func (x *AuditEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[25]
+	mi := &file_proto_pb_meta_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3511,7 @@ func (x *AuditEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEnd.ProtoReflect.Descriptor instead.
 func (*AuditEnd) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{25}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AuditEnd) GetNode() string {
@@ -3379,6 +3541,7 @@ type Command struct {
 	InPlace      *InPlaceResult         `protobuf:"bytes,2600,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`               // with the UpdateTask that completes a restore in place
 	NotAdmin     bool                   `protobuf:"varint,1621,opt,name=not_admin,json=notAdmin,proto3" json:"not_admin,omitempty"`           // set by the leader: the minimum undelete period applies to the caller
 	ByTenant     bool                   `protobuf:"varint,1622,opt,name=by_tenant,json=byTenant,proto3" json:"by_tenant,omitempty"`           // set by the leader: the caller is a tenant's user or task
+	ForUser      string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"`               // set by the leader: the user for whom a host acts; only for the event log
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -3477,7 +3640,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3652,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[26]
+	mi := &file_proto_pb_meta_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3665,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{26}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Command) GetSession() string {
@@ -3580,6 +3743,13 @@ func (x *Command) GetByTenant() bool {
 		return x.ByTenant
 	}
 	return false
+}
+
+func (x *Command) GetForUser() string {
+	if x != nil {
+		return x.ForUser
+	}
+	return ""
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -4939,7 +5109,7 @@ type LoseWitnesses struct {
 
 func (x *LoseWitnesses) Reset() {
 	*x = LoseWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4951,7 +5121,7 @@ func (x *LoseWitnesses) String() string {
 func (*LoseWitnesses) ProtoMessage() {}
 
 func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[27]
+	mi := &file_proto_pb_meta_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4964,7 +5134,7 @@ func (x *LoseWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseWitnesses.ProtoReflect.Descriptor instead.
 func (*LoseWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{27}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LoseWitnesses) GetHosts() []string {
@@ -4987,7 +5157,7 @@ type NameWitnesses struct {
 
 func (x *NameWitnesses) Reset() {
 	*x = NameWitnesses{}
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4999,7 +5169,7 @@ func (x *NameWitnesses) String() string {
 func (*NameWitnesses) ProtoMessage() {}
 
 func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[28]
+	mi := &file_proto_pb_meta_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5012,7 +5182,7 @@ func (x *NameWitnesses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameWitnesses.ProtoReflect.Descriptor instead.
 func (*NameWitnesses) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{28}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NameWitnesses) GetNumber() uint64 {
@@ -5050,7 +5220,7 @@ type BeginEpoch struct {
 
 func (x *BeginEpoch) Reset() {
 	*x = BeginEpoch{}
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +5232,7 @@ func (x *BeginEpoch) String() string {
 func (*BeginEpoch) ProtoMessage() {}
 
 func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[29]
+	mi := &file_proto_pb_meta_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +5245,7 @@ func (x *BeginEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginEpoch.ProtoReflect.Descriptor instead.
 func (*BeginEpoch) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{29}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BeginEpoch) GetHost() string {
@@ -5105,7 +5275,7 @@ type LoseHost struct {
 
 func (x *LoseHost) Reset() {
 	*x = LoseHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5287,7 @@ func (x *LoseHost) String() string {
 func (*LoseHost) ProtoMessage() {}
 
 func (x *LoseHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[30]
+	mi := &file_proto_pb_meta_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5300,7 @@ func (x *LoseHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseHost.ProtoReflect.Descriptor instead.
 func (*LoseHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{30}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LoseHost) GetHost() string {
@@ -5169,7 +5339,7 @@ type LendVolume struct {
 
 func (x *LendVolume) Reset() {
 	*x = LendVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5181,7 +5351,7 @@ func (x *LendVolume) String() string {
 func (*LendVolume) ProtoMessage() {}
 
 func (x *LendVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[31]
+	mi := &file_proto_pb_meta_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,7 +5364,7 @@ func (x *LendVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LendVolume.ProtoReflect.Descriptor instead.
 func (*LendVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{31}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LendVolume) GetVolumeId() uint64 {
@@ -5246,7 +5416,7 @@ type MaintainHost struct {
 
 func (x *MaintainHost) Reset() {
 	*x = MaintainHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5428,7 @@ func (x *MaintainHost) String() string {
 func (*MaintainHost) ProtoMessage() {}
 
 func (x *MaintainHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[32]
+	mi := &file_proto_pb_meta_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5441,7 @@ func (x *MaintainHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainHost.ProtoReflect.Descriptor instead.
 func (*MaintainHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{32}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MaintainHost) GetHost() string {
@@ -5323,7 +5493,7 @@ type StandIn struct {
 
 func (x *StandIn) Reset() {
 	*x = StandIn{}
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5335,7 +5505,7 @@ func (x *StandIn) String() string {
 func (*StandIn) ProtoMessage() {}
 
 func (x *StandIn) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[33]
+	mi := &file_proto_pb_meta_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5348,7 +5518,7 @@ func (x *StandIn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandIn.ProtoReflect.Descriptor instead.
 func (*StandIn) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{33}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StandIn) GetHost() string {
@@ -5396,7 +5566,7 @@ type Layouts struct {
 
 func (x *Layouts) Reset() {
 	*x = Layouts{}
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5578,7 @@ func (x *Layouts) String() string {
 func (*Layouts) ProtoMessage() {}
 
 func (x *Layouts) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[34]
+	mi := &file_proto_pb_meta_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5591,7 @@ func (x *Layouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layouts.ProtoReflect.Descriptor instead.
 func (*Layouts) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Layouts) GetSets() []*Layouts_Set {
@@ -5445,7 +5615,7 @@ type RetireStore struct {
 
 func (x *RetireStore) Reset() {
 	*x = RetireStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5457,7 +5627,7 @@ func (x *RetireStore) String() string {
 func (*RetireStore) ProtoMessage() {}
 
 func (x *RetireStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[35]
+	mi := &file_proto_pb_meta_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5470,7 +5640,7 @@ func (x *RetireStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireStore.ProtoReflect.Descriptor instead.
 func (*RetireStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{35}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RetireStore) GetStore() []byte {
@@ -5511,7 +5681,7 @@ type RemoveStore struct {
 
 func (x *RemoveStore) Reset() {
 	*x = RemoveStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5523,7 +5693,7 @@ func (x *RemoveStore) String() string {
 func (*RemoveStore) ProtoMessage() {}
 
 func (x *RemoveStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[36]
+	mi := &file_proto_pb_meta_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5536,7 +5706,7 @@ func (x *RemoveStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStore.ProtoReflect.Descriptor instead.
 func (*RemoveStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RemoveStore) GetStore() []byte {
@@ -5559,7 +5729,7 @@ type SetHost struct {
 
 func (x *SetHost) Reset() {
 	*x = SetHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5571,7 +5741,7 @@ func (x *SetHost) String() string {
 func (*SetHost) ProtoMessage() {}
 
 func (x *SetHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[37]
+	mi := &file_proto_pb_meta_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5584,7 +5754,7 @@ func (x *SetHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHost.ProtoReflect.Descriptor instead.
 func (*SetHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{37}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetHost) GetHost() string {
@@ -5619,7 +5789,7 @@ type RemoveHost struct {
 
 func (x *RemoveHost) Reset() {
 	*x = RemoveHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5631,7 +5801,7 @@ func (x *RemoveHost) String() string {
 func (*RemoveHost) ProtoMessage() {}
 
 func (x *RemoveHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[38]
+	mi := &file_proto_pb_meta_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5644,7 +5814,7 @@ func (x *RemoveHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHost.ProtoReflect.Descriptor instead.
 func (*RemoveHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{38}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RemoveHost) GetHost() string {
@@ -5670,7 +5840,7 @@ type MakeToken struct {
 
 func (x *MakeToken) Reset() {
 	*x = MakeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5682,7 +5852,7 @@ func (x *MakeToken) String() string {
 func (*MakeToken) ProtoMessage() {}
 
 func (x *MakeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[39]
+	mi := &file_proto_pb_meta_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5695,7 +5865,7 @@ func (x *MakeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeToken.ProtoReflect.Descriptor instead.
 func (*MakeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{39}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MakeToken) GetSecretSha256() []byte {
@@ -5749,7 +5919,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5761,7 +5931,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[40]
+	mi := &file_proto_pb_meta_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5774,7 +5944,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{40}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RevokeToken) GetSecretSha256() []byte {
@@ -5796,7 +5966,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5808,7 +5978,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[41]
+	mi := &file_proto_pb_meta_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5821,7 +5991,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{41}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Note) GetWhat() string {
@@ -5873,7 +6043,7 @@ type Housekeeping struct {
 
 func (x *Housekeeping) Reset() {
 	*x = Housekeeping{}
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5885,7 +6055,7 @@ func (x *Housekeeping) String() string {
 func (*Housekeeping) ProtoMessage() {}
 
 func (x *Housekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[42]
+	mi := &file_proto_pb_meta_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5898,7 +6068,7 @@ func (x *Housekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Housekeeping.ProtoReflect.Descriptor instead.
 func (*Housekeeping) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{42}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Housekeeping) GetAudit() bool {
@@ -6032,7 +6202,7 @@ type MoreCopies struct {
 
 func (x *MoreCopies) Reset() {
 	*x = MoreCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6044,7 +6214,7 @@ func (x *MoreCopies) String() string {
 func (*MoreCopies) ProtoMessage() {}
 
 func (x *MoreCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[43]
+	mi := &file_proto_pb_meta_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6057,7 +6227,7 @@ func (x *MoreCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoreCopies.ProtoReflect.Descriptor instead.
 func (*MoreCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{43}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MoreCopies) GetVolumeId() uint64 {
@@ -6085,7 +6255,7 @@ type UndeleteVolume struct {
 
 func (x *UndeleteVolume) Reset() {
 	*x = UndeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6097,7 +6267,7 @@ func (x *UndeleteVolume) String() string {
 func (*UndeleteVolume) ProtoMessage() {}
 
 func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[44]
+	mi := &file_proto_pb_meta_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6110,7 +6280,7 @@ func (x *UndeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVolume.ProtoReflect.Descriptor instead.
 func (*UndeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{44}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UndeleteVolume) GetVolume() string {
@@ -6137,7 +6307,7 @@ type PurgeVolume struct {
 
 func (x *PurgeVolume) Reset() {
 	*x = PurgeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6319,7 @@ func (x *PurgeVolume) String() string {
 func (*PurgeVolume) ProtoMessage() {}
 
 func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[45]
+	mi := &file_proto_pb_meta_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6332,7 @@ func (x *PurgeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolume.ProtoReflect.Descriptor instead.
 func (*PurgeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{45}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PurgeVolume) GetVolume() string {
@@ -6189,7 +6359,7 @@ type ShrinkVolume struct {
 
 func (x *ShrinkVolume) Reset() {
 	*x = ShrinkVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6371,7 @@ func (x *ShrinkVolume) String() string {
 func (*ShrinkVolume) ProtoMessage() {}
 
 func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[46]
+	mi := &file_proto_pb_meta_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6384,7 @@ func (x *ShrinkVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShrinkVolume.ProtoReflect.Descriptor instead.
 func (*ShrinkVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{46}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ShrinkVolume) GetVolumeId() uint64 {
@@ -6269,7 +6439,7 @@ type UndoShrink struct {
 
 func (x *UndoShrink) Reset() {
 	*x = UndoShrink{}
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6281,7 +6451,7 @@ func (x *UndoShrink) String() string {
 func (*UndoShrink) ProtoMessage() {}
 
 func (x *UndoShrink) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[47]
+	mi := &file_proto_pb_meta_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6294,7 +6464,7 @@ func (x *UndoShrink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoShrink.ProtoReflect.Descriptor instead.
 func (*UndoShrink) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{47}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *UndoShrink) GetVolume() string {
@@ -6322,7 +6492,7 @@ type ChunkCopy struct {
 
 func (x *ChunkCopy) Reset() {
 	*x = ChunkCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6334,7 +6504,7 @@ func (x *ChunkCopy) String() string {
 func (*ChunkCopy) ProtoMessage() {}
 
 func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[48]
+	mi := &file_proto_pb_meta_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6347,7 +6517,7 @@ func (x *ChunkCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkCopy.ProtoReflect.Descriptor instead.
 func (*ChunkCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{48}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChunkCopy) GetVolumeId() uint64 {
@@ -6375,7 +6545,7 @@ type DroppedCopies struct {
 
 func (x *DroppedCopies) Reset() {
 	*x = DroppedCopies{}
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6557,7 @@ func (x *DroppedCopies) String() string {
 func (*DroppedCopies) ProtoMessage() {}
 
 func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[49]
+	mi := &file_proto_pb_meta_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6400,7 +6570,7 @@ func (x *DroppedCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedCopies.ProtoReflect.Descriptor instead.
 func (*DroppedCopies) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{49}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DroppedCopies) GetStore() []byte {
@@ -6433,7 +6603,7 @@ type UpdateVolume struct {
 
 func (x *UpdateVolume) Reset() {
 	*x = UpdateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6445,7 +6615,7 @@ func (x *UpdateVolume) String() string {
 func (*UpdateVolume) ProtoMessage() {}
 
 func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[50]
+	mi := &file_proto_pb_meta_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6458,7 +6628,7 @@ func (x *UpdateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolume.ProtoReflect.Descriptor instead.
 func (*UpdateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{50}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdateVolume) GetVolume() string {
@@ -6521,7 +6691,7 @@ type ShareImage struct {
 
 func (x *ShareImage) Reset() {
 	*x = ShareImage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6533,7 +6703,7 @@ func (x *ShareImage) String() string {
 func (*ShareImage) ProtoMessage() {}
 
 func (x *ShareImage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[51]
+	mi := &file_proto_pb_meta_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6546,7 +6716,7 @@ func (x *ShareImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareImage.ProtoReflect.Descriptor instead.
 func (*ShareImage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{51}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShareImage) GetVolume() string {
@@ -6576,7 +6746,7 @@ type BeginRekey struct {
 
 func (x *BeginRekey) Reset() {
 	*x = BeginRekey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6588,7 +6758,7 @@ func (x *BeginRekey) String() string {
 func (*BeginRekey) ProtoMessage() {}
 
 func (x *BeginRekey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[52]
+	mi := &file_proto_pb_meta_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6601,7 +6771,7 @@ func (x *BeginRekey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRekey.ProtoReflect.Descriptor instead.
 func (*BeginRekey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{52}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *BeginRekey) GetVolumeId() uint64 {
@@ -6641,7 +6811,7 @@ type RecordKeys struct {
 
 func (x *RecordKeys) Reset() {
 	*x = RecordKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6653,7 +6823,7 @@ func (x *RecordKeys) String() string {
 func (*RecordKeys) ProtoMessage() {}
 
 func (x *RecordKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[53]
+	mi := &file_proto_pb_meta_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6666,7 +6836,7 @@ func (x *RecordKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeys.ProtoReflect.Descriptor instead.
 func (*RecordKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{53}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RecordKeys) GetVolumeId() uint64 {
@@ -6730,7 +6900,7 @@ type LayerKeys struct {
 
 func (x *LayerKeys) Reset() {
 	*x = LayerKeys{}
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6742,7 +6912,7 @@ func (x *LayerKeys) String() string {
 func (*LayerKeys) ProtoMessage() {}
 
 func (x *LayerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[54]
+	mi := &file_proto_pb_meta_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6755,7 +6925,7 @@ func (x *LayerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerKeys.ProtoReflect.Descriptor instead.
 func (*LayerKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{54}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LayerKeys) GetLayer() uint32 {
@@ -6782,7 +6952,7 @@ type RemoveTenant struct {
 
 func (x *RemoveTenant) Reset() {
 	*x = RemoveTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6794,7 +6964,7 @@ func (x *RemoveTenant) String() string {
 func (*RemoveTenant) ProtoMessage() {}
 
 func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[55]
+	mi := &file_proto_pb_meta_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6807,7 +6977,7 @@ func (x *RemoveTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTenant.ProtoReflect.Descriptor instead.
 func (*RemoveTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{55}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveTenant) GetTenant() string {
@@ -6838,7 +7008,7 @@ type SetTenant struct {
 
 func (x *SetTenant) Reset() {
 	*x = SetTenant{}
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6850,7 +7020,7 @@ func (x *SetTenant) String() string {
 func (*SetTenant) ProtoMessage() {}
 
 func (x *SetTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[56]
+	mi := &file_proto_pb_meta_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6863,7 +7033,7 @@ func (x *SetTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenant.ProtoReflect.Descriptor instead.
 func (*SetTenant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{56}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetTenant) GetTenant() string {
@@ -6957,7 +7127,7 @@ type TrustVolume struct {
 
 func (x *TrustVolume) Reset() {
 	*x = TrustVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6969,7 +7139,7 @@ func (x *TrustVolume) String() string {
 func (*TrustVolume) ProtoMessage() {}
 
 func (x *TrustVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[57]
+	mi := &file_proto_pb_meta_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6982,7 +7152,7 @@ func (x *TrustVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolume.ProtoReflect.Descriptor instead.
 func (*TrustVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{57}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TrustVolume) GetVolume() string {
@@ -7037,7 +7207,7 @@ type FoundVolume struct {
 
 func (x *FoundVolume) Reset() {
 	*x = FoundVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7049,7 +7219,7 @@ func (x *FoundVolume) String() string {
 func (*FoundVolume) ProtoMessage() {}
 
 func (x *FoundVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[58]
+	mi := &file_proto_pb_meta_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7062,7 +7232,7 @@ func (x *FoundVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundVolume.ProtoReflect.Descriptor instead.
 func (*FoundVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{58}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FoundVolume) GetRevision() uint64 {
@@ -7135,7 +7305,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7147,7 +7317,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[59]
+	mi := &file_proto_pb_meta_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7160,7 +7330,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{59}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Header) GetChunkId() uint64 {
@@ -7201,7 +7371,7 @@ type InitCluster struct {
 
 func (x *InitCluster) Reset() {
 	*x = InitCluster{}
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7213,7 +7383,7 @@ func (x *InitCluster) String() string {
 func (*InitCluster) ProtoMessage() {}
 
 func (x *InitCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[60]
+	mi := &file_proto_pb_meta_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7226,7 +7396,7 @@ func (x *InitCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitCluster.ProtoReflect.Descriptor instead.
 func (*InitCluster) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{60}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *InitCluster) GetClusterId() string {
@@ -7245,7 +7415,7 @@ type OpenSession struct {
 
 func (x *OpenSession) Reset() {
 	*x = OpenSession{}
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7257,7 +7427,7 @@ func (x *OpenSession) String() string {
 func (*OpenSession) ProtoMessage() {}
 
 func (x *OpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[61]
+	mi := &file_proto_pb_meta_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7270,7 +7440,7 @@ func (x *OpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSession.ProtoReflect.Descriptor instead.
 func (*OpenSession) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{61}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
 }
 
 // RegisterHost adds or updates a host. It does not change whether the host is drained.
@@ -7284,7 +7454,7 @@ type RegisterHost struct {
 
 func (x *RegisterHost) Reset() {
 	*x = RegisterHost{}
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7466,7 @@ func (x *RegisterHost) String() string {
 func (*RegisterHost) ProtoMessage() {}
 
 func (x *RegisterHost) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[62]
+	mi := &file_proto_pb_meta_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7479,7 @@ func (x *RegisterHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterHost.ProtoReflect.Descriptor instead.
 func (*RegisterHost) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{62}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RegisterHost) GetHost() *Host {
@@ -7337,7 +7507,7 @@ type AdoptKey struct {
 
 func (x *AdoptKey) Reset() {
 	*x = AdoptKey{}
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7349,7 +7519,7 @@ func (x *AdoptKey) String() string {
 func (*AdoptKey) ProtoMessage() {}
 
 func (x *AdoptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[63]
+	mi := &file_proto_pb_meta_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7362,7 +7532,7 @@ func (x *AdoptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptKey.ProtoReflect.Descriptor instead.
 func (*AdoptKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{63}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AdoptKey) GetName() string {
@@ -7394,7 +7564,7 @@ type RegisterStore struct {
 
 func (x *RegisterStore) Reset() {
 	*x = RegisterStore{}
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7576,7 @@ func (x *RegisterStore) String() string {
 func (*RegisterStore) ProtoMessage() {}
 
 func (x *RegisterStore) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[64]
+	mi := &file_proto_pb_meta_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7589,7 @@ func (x *RegisterStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterStore.ProtoReflect.Descriptor instead.
 func (*RegisterStore) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{64}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RegisterStore) GetStore() *Store {
@@ -7455,7 +7625,7 @@ type StoreRuns struct {
 
 func (x *StoreRuns) Reset() {
 	*x = StoreRuns{}
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7467,7 +7637,7 @@ func (x *StoreRuns) String() string {
 func (*StoreRuns) ProtoMessage() {}
 
 func (x *StoreRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[65]
+	mi := &file_proto_pb_meta_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7480,7 +7650,7 @@ func (x *StoreRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRuns.ProtoReflect.Descriptor instead.
 func (*StoreRuns) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{65}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StoreRuns) GetLast() uint64 {
@@ -7516,7 +7686,7 @@ type StoreMark struct {
 
 func (x *StoreMark) Reset() {
 	*x = StoreMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7528,7 +7698,7 @@ func (x *StoreMark) String() string {
 func (*StoreMark) ProtoMessage() {}
 
 func (x *StoreMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[66]
+	mi := &file_proto_pb_meta_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7541,7 +7711,7 @@ func (x *StoreMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMark.ProtoReflect.Descriptor instead.
 func (*StoreMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{66}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StoreMark) GetStore() []byte {
@@ -7575,7 +7745,7 @@ type MarkStores struct {
 
 func (x *MarkStores) Reset() {
 	*x = MarkStores{}
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7757,7 @@ func (x *MarkStores) String() string {
 func (*MarkStores) ProtoMessage() {}
 
 func (x *MarkStores) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[67]
+	mi := &file_proto_pb_meta_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7770,7 @@ func (x *MarkStores) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkStores.ProtoReflect.Descriptor instead.
 func (*MarkStores) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{67}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MarkStores) GetMarks() []*StoreMark {
@@ -7629,7 +7799,7 @@ type CreateVolume struct {
 
 func (x *CreateVolume) Reset() {
 	*x = CreateVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7641,7 +7811,7 @@ func (x *CreateVolume) String() string {
 func (*CreateVolume) ProtoMessage() {}
 
 func (x *CreateVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[68]
+	mi := &file_proto_pb_meta_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7654,7 +7824,7 @@ func (x *CreateVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolume.ProtoReflect.Descriptor instead.
 func (*CreateVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{68}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateVolume) GetName() string {
@@ -7745,7 +7915,7 @@ type CreateVolumes struct {
 
 func (x *CreateVolumes) Reset() {
 	*x = CreateVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7757,7 +7927,7 @@ func (x *CreateVolumes) String() string {
 func (*CreateVolumes) ProtoMessage() {}
 
 func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[69]
+	mi := &file_proto_pb_meta_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7770,7 +7940,7 @@ func (x *CreateVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumes.ProtoReflect.Descriptor instead.
 func (*CreateVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{69}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateVolumes) GetLike() *CreateVolume {
@@ -7797,7 +7967,7 @@ type RenameVolume struct {
 
 func (x *RenameVolume) Reset() {
 	*x = RenameVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7809,7 +7979,7 @@ func (x *RenameVolume) String() string {
 func (*RenameVolume) ProtoMessage() {}
 
 func (x *RenameVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[70]
+	mi := &file_proto_pb_meta_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7822,7 +7992,7 @@ func (x *RenameVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolume.ProtoReflect.Descriptor instead.
 func (*RenameVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{70}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RenameVolume) GetVolume() string {
@@ -7849,7 +8019,7 @@ type ResizeVolume struct {
 
 func (x *ResizeVolume) Reset() {
 	*x = ResizeVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7861,7 +8031,7 @@ func (x *ResizeVolume) String() string {
 func (*ResizeVolume) ProtoMessage() {}
 
 func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[71]
+	mi := &file_proto_pb_meta_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7874,7 +8044,7 @@ func (x *ResizeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolume.ProtoReflect.Descriptor instead.
 func (*ResizeVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{71}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ResizeVolume) GetVolume() string {
@@ -7905,7 +8075,7 @@ type DeleteVolume struct {
 
 func (x *DeleteVolume) Reset() {
 	*x = DeleteVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7917,7 +8087,7 @@ func (x *DeleteVolume) String() string {
 func (*DeleteVolume) ProtoMessage() {}
 
 func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[72]
+	mi := &file_proto_pb_meta_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7930,7 +8100,7 @@ func (x *DeleteVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolume.ProtoReflect.Descriptor instead.
 func (*DeleteVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{72}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteVolume) GetVolume() string {
@@ -7978,7 +8148,7 @@ type SetRetention struct {
 
 func (x *SetRetention) Reset() {
 	*x = SetRetention{}
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7990,7 +8160,7 @@ func (x *SetRetention) String() string {
 func (*SetRetention) ProtoMessage() {}
 
 func (x *SetRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[73]
+	mi := &file_proto_pb_meta_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8003,7 +8173,7 @@ func (x *SetRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetention.ProtoReflect.Descriptor instead.
 func (*SetRetention) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{73}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetRetention) GetMinimumSeconds() int64 {
@@ -8037,7 +8207,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8049,7 +8219,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[74]
+	mi := &file_proto_pb_meta_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8062,7 +8232,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{74}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Attach) GetVolume() string {
@@ -8181,7 +8351,7 @@ type StoreCopy struct {
 
 func (x *StoreCopy) Reset() {
 	*x = StoreCopy{}
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8193,7 +8363,7 @@ func (x *StoreCopy) String() string {
 func (*StoreCopy) ProtoMessage() {}
 
 func (x *StoreCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[75]
+	mi := &file_proto_pb_meta_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8206,7 +8376,7 @@ func (x *StoreCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
 func (*StoreCopy) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{75}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *StoreCopy) GetStore() []byte {
@@ -8243,7 +8413,7 @@ type RecoverVolume struct {
 
 func (x *RecoverVolume) Reset() {
 	*x = RecoverVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8255,7 +8425,7 @@ func (x *RecoverVolume) String() string {
 func (*RecoverVolume) ProtoMessage() {}
 
 func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[76]
+	mi := &file_proto_pb_meta_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8268,7 +8438,7 @@ func (x *RecoverVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolume.ProtoReflect.Descriptor instead.
 func (*RecoverVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{76}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RecoverVolume) GetVolumeId() uint64 {
@@ -8352,7 +8522,7 @@ type HandOver struct {
 
 func (x *HandOver) Reset() {
 	*x = HandOver{}
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8364,7 +8534,7 @@ func (x *HandOver) String() string {
 func (*HandOver) ProtoMessage() {}
 
 func (x *HandOver) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[77]
+	mi := &file_proto_pb_meta_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8377,7 +8547,7 @@ func (x *HandOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOver.ProtoReflect.Descriptor instead.
 func (*HandOver) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{77}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HandOver) GetVolumeId() uint64 {
@@ -8447,7 +8617,7 @@ type ChunkMove struct {
 
 func (x *ChunkMove) Reset() {
 	*x = ChunkMove{}
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8459,7 +8629,7 @@ func (x *ChunkMove) String() string {
 func (*ChunkMove) ProtoMessage() {}
 
 func (x *ChunkMove) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[78]
+	mi := &file_proto_pb_meta_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8472,7 +8642,7 @@ func (x *ChunkMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkMove.ProtoReflect.Descriptor instead.
 func (*ChunkMove) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{78}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ChunkMove) GetIndex() uint32 {
@@ -8543,7 +8713,7 @@ type StoreContents struct {
 
 func (x *StoreContents) Reset() {
 	*x = StoreContents{}
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8555,7 +8725,7 @@ func (x *StoreContents) String() string {
 func (*StoreContents) ProtoMessage() {}
 
 func (x *StoreContents) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[79]
+	mi := &file_proto_pb_meta_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8568,7 +8738,7 @@ func (x *StoreContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreContents.ProtoReflect.Descriptor instead.
 func (*StoreContents) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{79}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StoreContents) GetStore() []byte {
@@ -8604,7 +8774,7 @@ type StoredChunk struct {
 
 func (x *StoredChunk) Reset() {
 	*x = StoredChunk{}
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8616,7 +8786,7 @@ func (x *StoredChunk) String() string {
 func (*StoredChunk) ProtoMessage() {}
 
 func (x *StoredChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[80]
+	mi := &file_proto_pb_meta_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8629,7 +8799,7 @@ func (x *StoredChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredChunk.ProtoReflect.Descriptor instead.
 func (*StoredChunk) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{80}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StoredChunk) GetVolumeId() uint64 {
@@ -8675,7 +8845,7 @@ type MoveChunks struct {
 
 func (x *MoveChunks) Reset() {
 	*x = MoveChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8687,7 +8857,7 @@ func (x *MoveChunks) String() string {
 func (*MoveChunks) ProtoMessage() {}
 
 func (x *MoveChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[81]
+	mi := &file_proto_pb_meta_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8700,7 +8870,7 @@ func (x *MoveChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunks.ProtoReflect.Descriptor instead.
 func (*MoveChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{81}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MoveChunks) GetVolumeId() uint64 {
@@ -8749,7 +8919,7 @@ type SetReplicas struct {
 
 func (x *SetReplicas) Reset() {
 	*x = SetReplicas{}
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8761,7 +8931,7 @@ func (x *SetReplicas) String() string {
 func (*SetReplicas) ProtoMessage() {}
 
 func (x *SetReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[82]
+	mi := &file_proto_pb_meta_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8774,7 +8944,7 @@ func (x *SetReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetReplicas.ProtoReflect.Descriptor instead.
 func (*SetReplicas) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{82}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetReplicas) GetVolume() string {
@@ -8803,7 +8973,7 @@ type Detach struct {
 
 func (x *Detach) Reset() {
 	*x = Detach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8815,7 +8985,7 @@ func (x *Detach) String() string {
 func (*Detach) ProtoMessage() {}
 
 func (x *Detach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[83]
+	mi := &file_proto_pb_meta_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8828,7 +8998,7 @@ func (x *Detach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Detach.ProtoReflect.Descriptor instead.
 func (*Detach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{83}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Detach) GetVolumeId() uint64 {
@@ -8864,7 +9034,7 @@ type ForceDetach struct {
 
 func (x *ForceDetach) Reset() {
 	*x = ForceDetach{}
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8876,7 +9046,7 @@ func (x *ForceDetach) String() string {
 func (*ForceDetach) ProtoMessage() {}
 
 func (x *ForceDetach) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[84]
+	mi := &file_proto_pb_meta_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8889,7 +9059,7 @@ func (x *ForceDetach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceDetach.ProtoReflect.Descriptor instead.
 func (*ForceDetach) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{84}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ForceDetach) GetVolumeId() uint64 {
@@ -8922,7 +9092,7 @@ type Allocate struct {
 
 func (x *Allocate) Reset() {
 	*x = Allocate{}
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8934,7 +9104,7 @@ func (x *Allocate) String() string {
 func (*Allocate) ProtoMessage() {}
 
 func (x *Allocate) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[85]
+	mi := &file_proto_pb_meta_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8947,7 +9117,7 @@ func (x *Allocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocate.ProtoReflect.Descriptor instead.
 func (*Allocate) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{85}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Allocate) GetVolumeId() uint64 {
@@ -9008,7 +9178,7 @@ type ChargeChunks struct {
 
 func (x *ChargeChunks) Reset() {
 	*x = ChargeChunks{}
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9020,7 +9190,7 @@ func (x *ChargeChunks) String() string {
 func (*ChargeChunks) ProtoMessage() {}
 
 func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[86]
+	mi := &file_proto_pb_meta_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9033,7 +9203,7 @@ func (x *ChargeChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeChunks.ProtoReflect.Descriptor instead.
 func (*ChargeChunks) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{86}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ChargeChunks) GetVolumeId() uint64 {
@@ -9095,7 +9265,7 @@ type MemberChange struct {
 
 func (x *MemberChange) Reset() {
 	*x = MemberChange{}
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9107,7 +9277,7 @@ func (x *MemberChange) String() string {
 func (*MemberChange) ProtoMessage() {}
 
 func (x *MemberChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[87]
+	mi := &file_proto_pb_meta_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9120,7 +9290,7 @@ func (x *MemberChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberChange.ProtoReflect.Descriptor instead.
 func (*MemberChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{87}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MemberChange) GetVolumeId() uint64 {
@@ -9197,7 +9367,7 @@ type ChangeMembers struct {
 
 func (x *ChangeMembers) Reset() {
 	*x = ChangeMembers{}
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9209,7 +9379,7 @@ func (x *ChangeMembers) String() string {
 func (*ChangeMembers) ProtoMessage() {}
 
 func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[88]
+	mi := &file_proto_pb_meta_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9222,7 +9392,7 @@ func (x *ChangeMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembers.ProtoReflect.Descriptor instead.
 func (*ChangeMembers) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{88}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ChangeMembers) GetChanges() []*MemberChange {
@@ -9243,7 +9413,7 @@ type PutVM struct {
 
 func (x *PutVM) Reset() {
 	*x = PutVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9255,7 +9425,7 @@ func (x *PutVM) String() string {
 func (*PutVM) ProtoMessage() {}
 
 func (x *PutVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[89]
+	mi := &file_proto_pb_meta_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9268,7 +9438,7 @@ func (x *PutVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutVM.ProtoReflect.Descriptor instead.
 func (*PutVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{89}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PutVM) GetVm() *VM {
@@ -9305,7 +9475,7 @@ type DeleteVM struct {
 
 func (x *DeleteVM) Reset() {
 	*x = DeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9317,7 +9487,7 @@ func (x *DeleteVM) String() string {
 func (*DeleteVM) ProtoMessage() {}
 
 func (x *DeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[90]
+	mi := &file_proto_pb_meta_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9330,7 +9500,7 @@ func (x *DeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVM.ProtoReflect.Descriptor instead.
 func (*DeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{90}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteVM) GetName() string {
@@ -9367,7 +9537,7 @@ type UndeleteVM struct {
 
 func (x *UndeleteVM) Reset() {
 	*x = UndeleteVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9379,7 +9549,7 @@ func (x *UndeleteVM) String() string {
 func (*UndeleteVM) ProtoMessage() {}
 
 func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[91]
+	mi := &file_proto_pb_meta_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9392,7 +9562,7 @@ func (x *UndeleteVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeleteVM.ProtoReflect.Descriptor instead.
 func (*UndeleteVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{91}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *UndeleteVM) GetVm() string {
@@ -9437,7 +9607,7 @@ type SnapshotVM struct {
 
 func (x *SnapshotVM) Reset() {
 	*x = SnapshotVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9449,7 +9619,7 @@ func (x *SnapshotVM) String() string {
 func (*SnapshotVM) ProtoMessage() {}
 
 func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[92]
+	mi := &file_proto_pb_meta_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9462,7 +9632,7 @@ func (x *SnapshotVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotVM.ProtoReflect.Descriptor instead.
 func (*SnapshotVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{92}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SnapshotVM) GetVm() string {
@@ -9504,7 +9674,7 @@ type DeleteVMSnapshot struct {
 
 func (x *DeleteVMSnapshot) Reset() {
 	*x = DeleteVMSnapshot{}
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9516,7 +9686,7 @@ func (x *DeleteVMSnapshot) String() string {
 func (*DeleteVMSnapshot) ProtoMessage() {}
 
 func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[93]
+	mi := &file_proto_pb_meta_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9529,7 +9699,7 @@ func (x *DeleteVMSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMSnapshot.ProtoReflect.Descriptor instead.
 func (*DeleteVMSnapshot) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{93}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteVMSnapshot) GetVm() string {
@@ -9558,7 +9728,7 @@ type InPlaceResult struct {
 
 func (x *InPlaceResult) Reset() {
 	*x = InPlaceResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9570,7 +9740,7 @@ func (x *InPlaceResult) String() string {
 func (*InPlaceResult) ProtoMessage() {}
 
 func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[94]
+	mi := &file_proto_pb_meta_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9583,7 +9753,7 @@ func (x *InPlaceResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InPlaceResult.ProtoReflect.Descriptor instead.
 func (*InPlaceResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{94}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *InPlaceResult) GetBackups() map[uint64]string {
@@ -9620,7 +9790,7 @@ type RollbackVM struct {
 
 func (x *RollbackVM) Reset() {
 	*x = RollbackVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9632,7 +9802,7 @@ func (x *RollbackVM) String() string {
 func (*RollbackVM) ProtoMessage() {}
 
 func (x *RollbackVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[95]
+	mi := &file_proto_pb_meta_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9645,7 +9815,7 @@ func (x *RollbackVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVM.ProtoReflect.Descriptor instead.
 func (*RollbackVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{95}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RollbackVM) GetVm() string {
@@ -9692,7 +9862,7 @@ type AssembleVM struct {
 
 func (x *AssembleVM) Reset() {
 	*x = AssembleVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9704,7 +9874,7 @@ func (x *AssembleVM) String() string {
 func (*AssembleVM) ProtoMessage() {}
 
 func (x *AssembleVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[96]
+	mi := &file_proto_pb_meta_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9717,7 +9887,7 @@ func (x *AssembleVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssembleVM.ProtoReflect.Descriptor instead.
 func (*AssembleVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{96}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *AssembleVM) GetRetire() []string {
@@ -9773,7 +9943,7 @@ type VMSnapshotQuery struct {
 
 func (x *VMSnapshotQuery) Reset() {
 	*x = VMSnapshotQuery{}
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9785,7 +9955,7 @@ func (x *VMSnapshotQuery) String() string {
 func (*VMSnapshotQuery) ProtoMessage() {}
 
 func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[97]
+	mi := &file_proto_pb_meta_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9798,7 +9968,7 @@ func (x *VMSnapshotQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSnapshotQuery.ProtoReflect.Descriptor instead.
 func (*VMSnapshotQuery) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{97}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *VMSnapshotQuery) GetVm() string {
@@ -9839,13 +10009,14 @@ type Result struct {
 	Standby       *Standby               `protobuf:"bytes,2700,opt,name=standby,proto3" json:"standby,omitempty"`                             // demote_subject, report_run; promote_standby: as it was before
 	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
 	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`                               // not stored, so the answer to a retried command has none
+	Events        []string               `protobuf:"bytes,2900,rep,name=events,proto3" json:"events,omitempty"`                               // texts of the first events that the command has logged, for the audit log; neither stored nor sent
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9857,7 +10028,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[98]
+	mi := &file_proto_pb_meta_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9870,7 +10041,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{98}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Result) GetStatus() uint32 {
@@ -10027,6 +10198,13 @@ func (x *Result) GetReason() *Reason {
 	return nil
 }
 
+func (x *Result) GetEvents() []string {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
 type MemberResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -10038,7 +10216,7 @@ type MemberResult struct {
 
 func (x *MemberResult) Reset() {
 	*x = MemberResult{}
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10050,7 +10228,7 @@ func (x *MemberResult) String() string {
 func (*MemberResult) ProtoMessage() {}
 
 func (x *MemberResult) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[99]
+	mi := &file_proto_pb_meta_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10063,7 +10241,7 @@ func (x *MemberResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberResult.ProtoReflect.Descriptor instead.
 func (*MemberResult) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{99}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *MemberResult) GetStatus() uint32 {
@@ -10136,7 +10314,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10148,7 +10326,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[100]
+	mi := &file_proto_pb_meta_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10161,7 +10339,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{100}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *QueryRequest) GetQ() isQueryRequest_Q {
@@ -10654,7 +10832,7 @@ type GiveVolume struct {
 
 func (x *GiveVolume) Reset() {
 	*x = GiveVolume{}
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10666,7 +10844,7 @@ func (x *GiveVolume) String() string {
 func (*GiveVolume) ProtoMessage() {}
 
 func (x *GiveVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[101]
+	mi := &file_proto_pb_meta_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10679,7 +10857,7 @@ func (x *GiveVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveVolume.ProtoReflect.Descriptor instead.
 func (*GiveVolume) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{101}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *GiveVolume) GetVolume() string {
@@ -10706,7 +10884,7 @@ type GoneVolumes struct {
 
 func (x *GoneVolumes) Reset() {
 	*x = GoneVolumes{}
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10718,7 +10896,7 @@ func (x *GoneVolumes) String() string {
 func (*GoneVolumes) ProtoMessage() {}
 
 func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[102]
+	mi := &file_proto_pb_meta_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10731,7 +10909,7 @@ func (x *GoneVolumes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoneVolumes.ProtoReflect.Descriptor instead.
 func (*GoneVolumes) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{102}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *GoneVolumes) GetVolumeIds() []uint64 {
@@ -10752,7 +10930,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10764,7 +10942,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[103]
+	mi := &file_proto_pb_meta_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10777,7 +10955,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{103}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Events) GetAfter() uint64 {
@@ -10813,7 +10991,7 @@ type PlaceVM struct {
 
 func (x *PlaceVM) Reset() {
 	*x = PlaceVM{}
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10825,7 +11003,7 @@ func (x *PlaceVM) String() string {
 func (*PlaceVM) ProtoMessage() {}
 
 func (x *PlaceVM) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[104]
+	mi := &file_proto_pb_meta_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10838,7 +11016,7 @@ func (x *PlaceVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceVM.ProtoReflect.Descriptor instead.
 func (*PlaceVM) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{104}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *PlaceVM) GetVm() string {
@@ -10912,7 +11090,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10924,7 +11102,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[105]
+	mi := &file_proto_pb_meta_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10937,7 +11115,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{105}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *QueryReply) GetStatus() uint32 {
@@ -11245,7 +11423,7 @@ type ChunkRun struct {
 
 func (x *ChunkRun) Reset() {
 	*x = ChunkRun{}
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11257,7 +11435,7 @@ func (x *ChunkRun) String() string {
 func (*ChunkRun) ProtoMessage() {}
 
 func (x *ChunkRun) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[106]
+	mi := &file_proto_pb_meta_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11270,7 +11448,7 @@ func (x *ChunkRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRun.ProtoReflect.Descriptor instead.
 func (*ChunkRun) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{106}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ChunkRun) GetFirst() *Chunk {
@@ -11302,7 +11480,7 @@ type ReplyPart struct {
 
 func (x *ReplyPart) Reset() {
 	*x = ReplyPart{}
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11314,7 +11492,7 @@ func (x *ReplyPart) String() string {
 func (*ReplyPart) ProtoMessage() {}
 
 func (x *ReplyPart) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[107]
+	mi := &file_proto_pb_meta_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11327,7 +11505,7 @@ func (x *ReplyPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyPart.ProtoReflect.Descriptor instead.
 func (*ReplyPart) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{107}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ReplyPart) GetStatus() uint32 {
@@ -11369,7 +11547,7 @@ type PoolMark struct {
 
 func (x *PoolMark) Reset() {
 	*x = PoolMark{}
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11381,7 +11559,7 @@ func (x *PoolMark) String() string {
 func (*PoolMark) ProtoMessage() {}
 
 func (x *PoolMark) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[108]
+	mi := &file_proto_pb_meta_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11394,7 +11572,7 @@ func (x *PoolMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolMark.ProtoReflect.Descriptor instead.
 func (*PoolMark) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{108}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *PoolMark) GetPercent() uint32 {
@@ -11424,7 +11602,7 @@ type OriginState struct {
 
 func (x *OriginState) Reset() {
 	*x = OriginState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11436,7 +11614,7 @@ func (x *OriginState) String() string {
 func (*OriginState) ProtoMessage() {}
 
 func (x *OriginState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[109]
+	mi := &file_proto_pb_meta_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11449,7 +11627,7 @@ func (x *OriginState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginState.ProtoReflect.Descriptor instead.
 func (*OriginState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{109}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *OriginState) GetVolume() *Volume {
@@ -11515,7 +11693,7 @@ type StoreUsage struct {
 
 func (x *StoreUsage) Reset() {
 	*x = StoreUsage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11527,7 +11705,7 @@ func (x *StoreUsage) String() string {
 func (*StoreUsage) ProtoMessage() {}
 
 func (x *StoreUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[110]
+	mi := &file_proto_pb_meta_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11540,7 +11718,7 @@ func (x *StoreUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUsage.ProtoReflect.Descriptor instead.
 func (*StoreUsage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{110}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *StoreUsage) GetStore() []byte {
@@ -11747,7 +11925,7 @@ type StoreState struct {
 
 func (x *StoreState) Reset() {
 	*x = StoreState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11759,7 +11937,7 @@ func (x *StoreState) String() string {
 func (*StoreState) ProtoMessage() {}
 
 func (x *StoreState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[111]
+	mi := &file_proto_pb_meta_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11772,7 +11950,7 @@ func (x *StoreState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreState.ProtoReflect.Descriptor instead.
 func (*StoreState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{111}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *StoreState) GetStore() *Store {
@@ -11839,7 +12017,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11851,7 +12029,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[112]
+	mi := &file_proto_pb_meta_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11864,7 +12042,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{112}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HostState) GetHost() *Host {
@@ -11927,7 +12105,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11939,7 +12117,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[113]
+	mi := &file_proto_pb_meta_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11952,7 +12130,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{113}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Lease) GetVolumeId() uint64 {
@@ -11989,7 +12167,7 @@ type VolumeTrouble struct {
 
 func (x *VolumeTrouble) Reset() {
 	*x = VolumeTrouble{}
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12001,7 +12179,7 @@ func (x *VolumeTrouble) String() string {
 func (*VolumeTrouble) ProtoMessage() {}
 
 func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[114]
+	mi := &file_proto_pb_meta_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12014,7 +12192,7 @@ func (x *VolumeTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTrouble.ProtoReflect.Descriptor instead.
 func (*VolumeTrouble) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{114}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *VolumeTrouble) GetVolumeId() uint64 {
@@ -12074,7 +12252,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12086,7 +12264,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[115]
+	mi := &file_proto_pb_meta_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12099,7 +12277,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{115}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RenewRequest) GetHost() string {
@@ -12259,7 +12437,7 @@ type MachineReports struct {
 
 func (x *MachineReports) Reset() {
 	*x = MachineReports{}
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12271,7 +12449,7 @@ func (x *MachineReports) String() string {
 func (*MachineReports) ProtoMessage() {}
 
 func (x *MachineReports) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[116]
+	mi := &file_proto_pb_meta_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12284,7 +12462,7 @@ func (x *MachineReports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReports.ProtoReflect.Descriptor instead.
 func (*MachineReports) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{116}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *MachineReports) GetMachines() []*MachineReport {
@@ -12308,7 +12486,7 @@ type MachineReport struct {
 
 func (x *MachineReport) Reset() {
 	*x = MachineReport{}
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12320,7 +12498,7 @@ func (x *MachineReport) String() string {
 func (*MachineReport) ProtoMessage() {}
 
 func (x *MachineReport) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[117]
+	mi := &file_proto_pb_meta_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12333,7 +12511,7 @@ func (x *MachineReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineReport.ProtoReflect.Descriptor instead.
 func (*MachineReport) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{117}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *MachineReport) GetVm() string {
@@ -12411,7 +12589,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12423,7 +12601,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[118]
+	mi := &file_proto_pb_meta_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12436,7 +12614,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{118}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RenewReply) GetStatus() uint32 {
@@ -12626,7 +12804,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12638,7 +12816,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[119]
+	mi := &file_proto_pb_meta_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12651,7 +12829,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{119}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *NodeRequest) GetTermOnly() bool {
@@ -12732,7 +12910,7 @@ type NodeReply struct {
 
 func (x *NodeReply) Reset() {
 	*x = NodeReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12744,7 +12922,7 @@ func (x *NodeReply) String() string {
 func (*NodeReply) ProtoMessage() {}
 
 func (x *NodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[120]
+	mi := &file_proto_pb_meta_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12757,7 +12935,7 @@ func (x *NodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReply.ProtoReflect.Descriptor instead.
 func (*NodeReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{120}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *NodeReply) GetId() string {
@@ -13071,7 +13249,7 @@ type Work struct {
 
 func (x *Work) Reset() {
 	*x = Work{}
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13083,7 +13261,7 @@ func (x *Work) String() string {
 func (*Work) ProtoMessage() {}
 
 func (x *Work) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[121]
+	mi := &file_proto_pb_meta_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13096,7 +13274,7 @@ func (x *Work) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Work.ProtoReflect.Descriptor instead.
 func (*Work) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{121}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *Work) GetWhat() string {
@@ -13165,7 +13343,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13177,7 +13355,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[122]
+	mi := &file_proto_pb_meta_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13190,7 +13368,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{122}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -13221,7 +13399,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13233,7 +13411,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[123]
+	mi := &file_proto_pb_meta_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13246,7 +13424,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{123}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Change) GetWhat() isChange_What {
@@ -13400,7 +13578,7 @@ type WatchReply struct {
 
 func (x *WatchReply) Reset() {
 	*x = WatchReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13412,7 +13590,7 @@ func (x *WatchReply) String() string {
 func (*WatchReply) ProtoMessage() {}
 
 func (x *WatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[124]
+	mi := &file_proto_pb_meta_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13425,7 +13603,7 @@ func (x *WatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchReply.ProtoReflect.Descriptor instead.
 func (*WatchReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{124}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *WatchReply) GetRevision() uint64 {
@@ -13469,7 +13647,7 @@ type Lineage struct {
 
 func (x *Lineage) Reset() {
 	*x = Lineage{}
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13481,7 +13659,7 @@ func (x *Lineage) String() string {
 func (*Lineage) ProtoMessage() {}
 
 func (x *Lineage) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[125]
+	mi := &file_proto_pb_meta_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13494,7 +13672,7 @@ func (x *Lineage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
 func (*Lineage) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{125}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Lineage) GetRestore() string {
@@ -13536,7 +13714,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13548,7 +13726,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[126]
+	mi := &file_proto_pb_meta_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13561,7 +13739,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{126}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *AddNodeRequest) GetApiAddr() string {
@@ -13596,7 +13774,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13608,7 +13786,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[127]
+	mi := &file_proto_pb_meta_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13621,7 +13799,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{127}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -13653,7 +13831,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13665,7 +13843,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[128]
+	mi := &file_proto_pb_meta_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13678,7 +13856,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{128}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
 }
 
 type ElectRequest struct {
@@ -13690,7 +13868,7 @@ type ElectRequest struct {
 
 func (x *ElectRequest) Reset() {
 	*x = ElectRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13702,7 +13880,7 @@ func (x *ElectRequest) String() string {
 func (*ElectRequest) ProtoMessage() {}
 
 func (x *ElectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[129]
+	mi := &file_proto_pb_meta_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13715,7 +13893,7 @@ func (x *ElectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectRequest.ProtoReflect.Descriptor instead.
 func (*ElectRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{129}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ElectRequest) GetName() string {
@@ -13737,7 +13915,7 @@ type NodesReply struct {
 
 func (x *NodesReply) Reset() {
 	*x = NodesReply{}
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13749,7 +13927,7 @@ func (x *NodesReply) String() string {
 func (*NodesReply) ProtoMessage() {}
 
 func (x *NodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[130]
+	mi := &file_proto_pb_meta_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13762,7 +13940,7 @@ func (x *NodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesReply.ProtoReflect.Descriptor instead.
 func (*NodesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{130}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *NodesReply) GetStatus() uint32 {
@@ -13803,7 +13981,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13815,7 +13993,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[131]
+	mi := &file_proto_pb_meta_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13828,7 +14006,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{131}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *BackupRequest) GetTask() *TaskAttempt {
@@ -13857,7 +14035,7 @@ type BackupPiece struct {
 
 func (x *BackupPiece) Reset() {
 	*x = BackupPiece{}
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13869,7 +14047,7 @@ func (x *BackupPiece) String() string {
 func (*BackupPiece) ProtoMessage() {}
 
 func (x *BackupPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[132]
+	mi := &file_proto_pb_meta_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13882,7 +14060,7 @@ func (x *BackupPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPiece.ProtoReflect.Descriptor instead.
 func (*BackupPiece) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{132}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *BackupPiece) GetStatus() uint32 {
@@ -13922,7 +14100,7 @@ type Layouts_Set struct {
 
 func (x *Layouts_Set) Reset() {
 	*x = Layouts_Set{}
-	mi := &file_proto_pb_meta_proto_msgTypes[138]
+	mi := &file_proto_pb_meta_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14112,7 @@ func (x *Layouts_Set) String() string {
 func (*Layouts_Set) ProtoMessage() {}
 
 func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_meta_proto_msgTypes[138]
+	mi := &file_proto_pb_meta_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14125,7 @@ func (x *Layouts_Set) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layouts_Set.ProtoReflect.Descriptor instead.
 func (*Layouts_Set) Descriptor() ([]byte, []int) {
-	return file_proto_pb_meta_proto_rawDescGZIP(), []int{34, 0}
+	return file_proto_pb_meta_proto_rawDescGZIP(), []int{36, 0}
 }
 
 func (x *Layouts_Set) GetStores() [][]byte {
@@ -14305,7 +14483,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\avolumes\x18\x02 \x03(\v2\x12.cairn.v1.VMVolumeR\avolumes\x12&\n" +
 	"\x0fdeleted_unix_ns\x18\x03 \x01(\x03R\rdeletedUnixNs\x12$\n" +
 	"\x0epurge_clock_ns\x18\x04 \x01(\x03R\fpurgeClockNs\x12\"\n" +
-	"\rpurge_unix_ns\x18\x05 \x01(\x03R\vpurgeUnixNs\"\xa8\x01\n" +
+	"\rpurge_unix_ns\x18\x05 \x01(\x03R\vpurgeUnixNs\"\xc4\x01\n" +
 	"\x05Event\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12 \n" +
 	"\ftime_unix_ns\x18\x02 \x01(\x03R\n" +
@@ -14313,7 +14491,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03who\x18\x03 \x01(\tR\x03who\x12\x12\n" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x18\n" +
 	"\aoutcome\x18( \x01(\tR\aoutcome\x12+\n" +
-	"\anoticed\x18) \x01(\v2\x11.cairn.v1.NoticedR\anoticed\"\xaf\x01\n" +
+	"\anoticed\x18) \x01(\v2\x11.cairn.v1.NoticedR\anoticed\x12\x1a\n" +
+	"\bfor_user\x18\xd4\x16 \x01(\tR\aforUser\"\xaf\x01\n" +
 	"\aNoticed\x12!\n" +
 	"\vsilent_host\x18\x01 \x01(\tH\x00R\n" +
 	"silentHost\x12\x1d\n" +
@@ -14324,13 +14503,26 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04what\"@\n" +
 	"\fAuditTrouble\x12\x18\n" +
 	"\aproblem\x18\x01 \x01(\tR\aproblem\x12\x16\n" +
-	"\x06advice\x18\x02 \x01(\tR\x06advice\"_\n" +
+	"\x06advice\x18\x02 \x01(\tR\x06advice\"\xaf\x01\n" +
+	"\vAuditSearch\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x14\n" +
+	"\x05reads\x18\x02 \x01(\bR\x05reads\x12\x1a\n" +
+	"\bmachines\x18\x03 \x01(\bR\bmachines\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\rR\x04last\x12\"\n" +
+	"\rsince_unix_ns\x18\x05 \x01(\x03R\vsinceUnixNs\x12\"\n" +
+	"\runtil_unix_ns\x18\x06 \x01(\x03R\vuntilUnixNs\"z\n" +
+	"\n" +
+	"AuditLines\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
+	"\x05lines\x18\x03 \x03(\fR\x05lines\x12&\n" +
+	"\x0fstopped_unix_ns\x18\x04 \x01(\x03R\rstoppedUnixNs\"_\n" +
 	"\tAuditEnds\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.cairn.v1.AuditEndR\x05nodes\x12(\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xa4-\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xc6-\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14343,7 +14535,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\rtask_progress\x18\xa5\x06 \x01(\v2\x16.cairn.v1.TaskProgressB\x04\xe8\xf0\x1b\aR\ftaskProgress\x129\n" +
 	"\bin_place\x18\xa8\x14 \x01(\v2\x17.cairn.v1.InPlaceResultB\x04\xe8\xf0\x1b\bR\ainPlace\x12\"\n" +
 	"\tnot_admin\x18\xd5\f \x01(\bB\x04\xf0\xf0\x1b\aR\bnotAdmin\x12\"\n" +
-	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12:\n" +
+	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12 \n" +
+	"\bfor_user\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\aforUser\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -14889,7 +15082,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xee\x06\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x87\a\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -14918,7 +15111,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\astandby\x18\x8c\x15 \x01(\v2\x11.cairn.v1.StandbyR\astandby\x12\"\n" +
 	"\rformat_in_use\x18\n" +
 	" \x01(\rR\vformatInUse\x12)\n" +
-	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"Z\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\x12\x17\n" +
+	"\x06events\x18\xd4\x16 \x03(\tR\x06events\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
@@ -15314,7 +15508,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"ChunkState\x12\x1b\n" +
 	"\x17CHUNK_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHUNK_STATE_ALLOCATED\x10\x01\x12\x14\n" +
-	"\x10CHUNK_STATE_LIVE\x10\x022\xf1\x05\n" +
+	"\x10CHUNK_STATE_LIVE\x10\x022\xad\x06\n" +
 	"\x04Meta\x12)\n" +
 	"\x02Do\x12\x11.cairn.v1.Command\x1a\x10.cairn.v1.Result\x125\n" +
 	"\x05Query\x12\x16.cairn.v1.QueryRequest\x1a\x14.cairn.v1.QueryReply\x126\n" +
@@ -15329,7 +15523,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05Elect\x12\x16.cairn.v1.ElectRequest\x1a\x14.cairn.v1.NodesReply\x122\n" +
 	"\x04Join\x12\x15.cairn.v1.JoinRequest\x1a\x13.cairn.v1.JoinReply\x12A\n" +
 	"\tChangeKey\x12\x1a.cairn.v1.ChangeKeyRequest\x1a\x18.cairn.v1.ChangeKeyReply\x12:\n" +
-	"\x06Backup\x12\x17.cairn.v1.BackupRequest\x1a\x15.cairn.v1.BackupPiece0\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x06Backup\x12\x17.cairn.v1.BackupRequest\x1a\x15.cairn.v1.BackupPiece0\x01\x12:\n" +
+	"\vSearchAudit\x12\x15.cairn.v1.AuditSearch\x1a\x14.cairn.v1.AuditLinesB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_meta_proto_rawDescOnce sync.Once
@@ -15344,7 +15539,7 @@ func file_proto_pb_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 145)
+var file_proto_pb_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 147)
 var file_proto_pb_meta_proto_goTypes = []any{
 	(ChunkState)(0),              // 0: cairn.v1.ChunkState
 	(VolumeHealth_Repair)(0),     // 1: cairn.v1.VolumeHealth.Repair
@@ -15375,521 +15570,525 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Event)(nil),                // 26: cairn.v1.Event
 	(*Noticed)(nil),              // 27: cairn.v1.Noticed
 	(*AuditTrouble)(nil),         // 28: cairn.v1.AuditTrouble
-	(*AuditEnds)(nil),            // 29: cairn.v1.AuditEnds
-	(*AuditEnd)(nil),             // 30: cairn.v1.AuditEnd
-	(*Command)(nil),              // 31: cairn.v1.Command
-	(*LoseWitnesses)(nil),        // 32: cairn.v1.LoseWitnesses
-	(*NameWitnesses)(nil),        // 33: cairn.v1.NameWitnesses
-	(*BeginEpoch)(nil),           // 34: cairn.v1.BeginEpoch
-	(*LoseHost)(nil),             // 35: cairn.v1.LoseHost
-	(*LendVolume)(nil),           // 36: cairn.v1.LendVolume
-	(*MaintainHost)(nil),         // 37: cairn.v1.MaintainHost
-	(*StandIn)(nil),              // 38: cairn.v1.StandIn
-	(*Layouts)(nil),              // 39: cairn.v1.Layouts
-	(*RetireStore)(nil),          // 40: cairn.v1.RetireStore
-	(*RemoveStore)(nil),          // 41: cairn.v1.RemoveStore
-	(*SetHost)(nil),              // 42: cairn.v1.SetHost
-	(*RemoveHost)(nil),           // 43: cairn.v1.RemoveHost
-	(*MakeToken)(nil),            // 44: cairn.v1.MakeToken
-	(*RevokeToken)(nil),          // 45: cairn.v1.RevokeToken
-	(*Note)(nil),                 // 46: cairn.v1.Note
-	(*Housekeeping)(nil),         // 47: cairn.v1.Housekeeping
-	(*MoreCopies)(nil),           // 48: cairn.v1.MoreCopies
-	(*UndeleteVolume)(nil),       // 49: cairn.v1.UndeleteVolume
-	(*PurgeVolume)(nil),          // 50: cairn.v1.PurgeVolume
-	(*ShrinkVolume)(nil),         // 51: cairn.v1.ShrinkVolume
-	(*UndoShrink)(nil),           // 52: cairn.v1.UndoShrink
-	(*ChunkCopy)(nil),            // 53: cairn.v1.ChunkCopy
-	(*DroppedCopies)(nil),        // 54: cairn.v1.DroppedCopies
-	(*UpdateVolume)(nil),         // 55: cairn.v1.UpdateVolume
-	(*ShareImage)(nil),           // 56: cairn.v1.ShareImage
-	(*BeginRekey)(nil),           // 57: cairn.v1.BeginRekey
-	(*RecordKeys)(nil),           // 58: cairn.v1.RecordKeys
-	(*LayerKeys)(nil),            // 59: cairn.v1.LayerKeys
-	(*RemoveTenant)(nil),         // 60: cairn.v1.RemoveTenant
-	(*SetTenant)(nil),            // 61: cairn.v1.SetTenant
-	(*TrustVolume)(nil),          // 62: cairn.v1.TrustVolume
-	(*FoundVolume)(nil),          // 63: cairn.v1.FoundVolume
-	(*Header)(nil),               // 64: cairn.v1.Header
-	(*InitCluster)(nil),          // 65: cairn.v1.InitCluster
-	(*OpenSession)(nil),          // 66: cairn.v1.OpenSession
-	(*RegisterHost)(nil),         // 67: cairn.v1.RegisterHost
-	(*AdoptKey)(nil),             // 68: cairn.v1.AdoptKey
-	(*RegisterStore)(nil),        // 69: cairn.v1.RegisterStore
-	(*StoreRuns)(nil),            // 70: cairn.v1.StoreRuns
-	(*StoreMark)(nil),            // 71: cairn.v1.StoreMark
-	(*MarkStores)(nil),           // 72: cairn.v1.MarkStores
-	(*CreateVolume)(nil),         // 73: cairn.v1.CreateVolume
-	(*CreateVolumes)(nil),        // 74: cairn.v1.CreateVolumes
-	(*RenameVolume)(nil),         // 75: cairn.v1.RenameVolume
-	(*ResizeVolume)(nil),         // 76: cairn.v1.ResizeVolume
-	(*DeleteVolume)(nil),         // 77: cairn.v1.DeleteVolume
-	(*SetRetention)(nil),         // 78: cairn.v1.SetRetention
-	(*Attach)(nil),               // 79: cairn.v1.Attach
-	(*StoreCopy)(nil),            // 80: cairn.v1.StoreCopy
-	(*RecoverVolume)(nil),        // 81: cairn.v1.RecoverVolume
-	(*HandOver)(nil),             // 82: cairn.v1.HandOver
-	(*ChunkMove)(nil),            // 83: cairn.v1.ChunkMove
-	(*StoreContents)(nil),        // 84: cairn.v1.StoreContents
-	(*StoredChunk)(nil),          // 85: cairn.v1.StoredChunk
-	(*MoveChunks)(nil),           // 86: cairn.v1.MoveChunks
-	(*SetReplicas)(nil),          // 87: cairn.v1.SetReplicas
-	(*Detach)(nil),               // 88: cairn.v1.Detach
-	(*ForceDetach)(nil),          // 89: cairn.v1.ForceDetach
-	(*Allocate)(nil),             // 90: cairn.v1.Allocate
-	(*ChargeChunks)(nil),         // 91: cairn.v1.ChargeChunks
-	(*MemberChange)(nil),         // 92: cairn.v1.MemberChange
-	(*ChangeMembers)(nil),        // 93: cairn.v1.ChangeMembers
-	(*PutVM)(nil),                // 94: cairn.v1.PutVM
-	(*DeleteVM)(nil),             // 95: cairn.v1.DeleteVM
-	(*UndeleteVM)(nil),           // 96: cairn.v1.UndeleteVM
-	(*SnapshotVM)(nil),           // 97: cairn.v1.SnapshotVM
-	(*DeleteVMSnapshot)(nil),     // 98: cairn.v1.DeleteVMSnapshot
-	(*InPlaceResult)(nil),        // 99: cairn.v1.InPlaceResult
-	(*RollbackVM)(nil),           // 100: cairn.v1.RollbackVM
-	(*AssembleVM)(nil),           // 101: cairn.v1.AssembleVM
-	(*VMSnapshotQuery)(nil),      // 102: cairn.v1.VMSnapshotQuery
-	(*Result)(nil),               // 103: cairn.v1.Result
-	(*MemberResult)(nil),         // 104: cairn.v1.MemberResult
-	(*QueryRequest)(nil),         // 105: cairn.v1.QueryRequest
-	(*GiveVolume)(nil),           // 106: cairn.v1.GiveVolume
-	(*GoneVolumes)(nil),          // 107: cairn.v1.GoneVolumes
-	(*Events)(nil),               // 108: cairn.v1.Events
-	(*PlaceVM)(nil),              // 109: cairn.v1.PlaceVM
-	(*QueryReply)(nil),           // 110: cairn.v1.QueryReply
-	(*ChunkRun)(nil),             // 111: cairn.v1.ChunkRun
-	(*ReplyPart)(nil),            // 112: cairn.v1.ReplyPart
-	(*PoolMark)(nil),             // 113: cairn.v1.PoolMark
-	(*OriginState)(nil),          // 114: cairn.v1.OriginState
-	(*StoreUsage)(nil),           // 115: cairn.v1.StoreUsage
-	(*StoreState)(nil),           // 116: cairn.v1.StoreState
-	(*HostState)(nil),            // 117: cairn.v1.HostState
-	(*Lease)(nil),                // 118: cairn.v1.Lease
-	(*VolumeTrouble)(nil),        // 119: cairn.v1.VolumeTrouble
-	(*RenewRequest)(nil),         // 120: cairn.v1.RenewRequest
-	(*MachineReports)(nil),       // 121: cairn.v1.MachineReports
-	(*MachineReport)(nil),        // 122: cairn.v1.MachineReport
-	(*RenewReply)(nil),           // 123: cairn.v1.RenewReply
-	(*NodeRequest)(nil),          // 124: cairn.v1.NodeRequest
-	(*NodeReply)(nil),            // 125: cairn.v1.NodeReply
-	(*Work)(nil),                 // 126: cairn.v1.Work
-	(*WatchRequest)(nil),         // 127: cairn.v1.WatchRequest
-	(*Change)(nil),               // 128: cairn.v1.Change
-	(*WatchReply)(nil),           // 129: cairn.v1.WatchReply
-	(*Lineage)(nil),              // 130: cairn.v1.Lineage
-	(*AddNodeRequest)(nil),       // 131: cairn.v1.AddNodeRequest
-	(*RemoveNodeRequest)(nil),    // 132: cairn.v1.RemoveNodeRequest
-	(*FinishUpgradeRequest)(nil), // 133: cairn.v1.FinishUpgradeRequest
-	(*ElectRequest)(nil),         // 134: cairn.v1.ElectRequest
-	(*NodesReply)(nil),           // 135: cairn.v1.NodesReply
-	(*BackupRequest)(nil),        // 136: cairn.v1.BackupRequest
-	(*BackupPiece)(nil),          // 137: cairn.v1.BackupPiece
-	nil,                          // 138: cairn.v1.Host.LabelsEntry
-	nil,                          // 139: cairn.v1.Host.WrapsEntry
-	nil,                          // 140: cairn.v1.Volume.TagsEntry
-	nil,                          // 141: cairn.v1.VM.RolesEntry
-	nil,                          // 142: cairn.v1.VM.TransportsEntry
-	(*Layouts_Set)(nil),          // 143: cairn.v1.Layouts.Set
-	nil,                          // 144: cairn.v1.UpdateVolume.SetTagsEntry
-	nil,                          // 145: cairn.v1.UpdateVolume.IfTagsEntry
-	nil,                          // 146: cairn.v1.CreateVolume.TagsEntry
-	nil,                          // 147: cairn.v1.DeleteVolume.IfTagsEntry
-	nil,                          // 148: cairn.v1.InPlaceResult.BackupsEntry
-	nil,                          // 149: cairn.v1.QueryReply.KeyFingerprintsEntry
-	(*Disk)(nil),                 // 150: cairn.v1.Disk
-	(*HostPromise)(nil),          // 151: cairn.v1.HostPromise
-	(*HostPlatform)(nil),         // 152: cairn.v1.HostPlatform
-	(*ReplicaMark)(nil),          // 153: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 154: cairn.v1.Layer
-	(*Origin)(nil),               // 155: cairn.v1.Origin
-	(*Comparison)(nil),           // 156: cairn.v1.Comparison
-	(*SubjectLineage)(nil),       // 157: cairn.v1.SubjectLineage
-	(*VMNeeds)(nil),              // 158: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 159: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 160: cairn.v1.NIC
-	(*VMHardware)(nil),           // 161: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 162: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 163: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 164: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 165: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 166: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 167: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 168: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 169: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 170: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 171: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 172: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 173: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 174: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 175: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 176: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 177: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 178: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 179: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 180: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 181: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 182: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 183: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 184: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 185: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 186: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 187: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 188: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 189: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 190: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 191: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 192: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 193: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 194: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 195: cairn.v1.SchedulePolicy
-	(*DemoteSubject)(nil),        // 196: cairn.v1.DemoteSubject
-	(*PromoteStandby)(nil),       // 197: cairn.v1.PromoteStandby
-	(*DeleteStandby)(nil),        // 198: cairn.v1.DeleteStandby
-	(*Join)(nil),                 // 199: cairn.v1.Join
-	(*KeyChange)(nil),            // 200: cairn.v1.KeyChange
-	(*Trust)(nil),                // 201: cairn.v1.Trust
-	(*Cut)(nil),                  // 202: cairn.v1.Cut
-	(*Grant)(nil),                // 203: cairn.v1.Grant
-	(*Task)(nil),                 // 204: cairn.v1.Task
-	(*Protection)(nil),           // 205: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 206: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 207: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 208: cairn.v1.Standby
-	(*Reason)(nil),               // 209: cairn.v1.Reason
-	(*LayersOf)(nil),             // 210: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 211: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 212: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 213: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 214: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 215: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 216: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 217: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 218: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 219: cairn.v1.Network
-	(*Repository)(nil),           // 220: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 221: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 222: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 223: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 224: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 225: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 226: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 227: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 228: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 229: cairn.v1.Paces
-	(*JoinRequest)(nil),          // 230: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 231: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 232: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 233: cairn.v1.ChangeKeyReply
+	(*AuditSearch)(nil),          // 29: cairn.v1.AuditSearch
+	(*AuditLines)(nil),           // 30: cairn.v1.AuditLines
+	(*AuditEnds)(nil),            // 31: cairn.v1.AuditEnds
+	(*AuditEnd)(nil),             // 32: cairn.v1.AuditEnd
+	(*Command)(nil),              // 33: cairn.v1.Command
+	(*LoseWitnesses)(nil),        // 34: cairn.v1.LoseWitnesses
+	(*NameWitnesses)(nil),        // 35: cairn.v1.NameWitnesses
+	(*BeginEpoch)(nil),           // 36: cairn.v1.BeginEpoch
+	(*LoseHost)(nil),             // 37: cairn.v1.LoseHost
+	(*LendVolume)(nil),           // 38: cairn.v1.LendVolume
+	(*MaintainHost)(nil),         // 39: cairn.v1.MaintainHost
+	(*StandIn)(nil),              // 40: cairn.v1.StandIn
+	(*Layouts)(nil),              // 41: cairn.v1.Layouts
+	(*RetireStore)(nil),          // 42: cairn.v1.RetireStore
+	(*RemoveStore)(nil),          // 43: cairn.v1.RemoveStore
+	(*SetHost)(nil),              // 44: cairn.v1.SetHost
+	(*RemoveHost)(nil),           // 45: cairn.v1.RemoveHost
+	(*MakeToken)(nil),            // 46: cairn.v1.MakeToken
+	(*RevokeToken)(nil),          // 47: cairn.v1.RevokeToken
+	(*Note)(nil),                 // 48: cairn.v1.Note
+	(*Housekeeping)(nil),         // 49: cairn.v1.Housekeeping
+	(*MoreCopies)(nil),           // 50: cairn.v1.MoreCopies
+	(*UndeleteVolume)(nil),       // 51: cairn.v1.UndeleteVolume
+	(*PurgeVolume)(nil),          // 52: cairn.v1.PurgeVolume
+	(*ShrinkVolume)(nil),         // 53: cairn.v1.ShrinkVolume
+	(*UndoShrink)(nil),           // 54: cairn.v1.UndoShrink
+	(*ChunkCopy)(nil),            // 55: cairn.v1.ChunkCopy
+	(*DroppedCopies)(nil),        // 56: cairn.v1.DroppedCopies
+	(*UpdateVolume)(nil),         // 57: cairn.v1.UpdateVolume
+	(*ShareImage)(nil),           // 58: cairn.v1.ShareImage
+	(*BeginRekey)(nil),           // 59: cairn.v1.BeginRekey
+	(*RecordKeys)(nil),           // 60: cairn.v1.RecordKeys
+	(*LayerKeys)(nil),            // 61: cairn.v1.LayerKeys
+	(*RemoveTenant)(nil),         // 62: cairn.v1.RemoveTenant
+	(*SetTenant)(nil),            // 63: cairn.v1.SetTenant
+	(*TrustVolume)(nil),          // 64: cairn.v1.TrustVolume
+	(*FoundVolume)(nil),          // 65: cairn.v1.FoundVolume
+	(*Header)(nil),               // 66: cairn.v1.Header
+	(*InitCluster)(nil),          // 67: cairn.v1.InitCluster
+	(*OpenSession)(nil),          // 68: cairn.v1.OpenSession
+	(*RegisterHost)(nil),         // 69: cairn.v1.RegisterHost
+	(*AdoptKey)(nil),             // 70: cairn.v1.AdoptKey
+	(*RegisterStore)(nil),        // 71: cairn.v1.RegisterStore
+	(*StoreRuns)(nil),            // 72: cairn.v1.StoreRuns
+	(*StoreMark)(nil),            // 73: cairn.v1.StoreMark
+	(*MarkStores)(nil),           // 74: cairn.v1.MarkStores
+	(*CreateVolume)(nil),         // 75: cairn.v1.CreateVolume
+	(*CreateVolumes)(nil),        // 76: cairn.v1.CreateVolumes
+	(*RenameVolume)(nil),         // 77: cairn.v1.RenameVolume
+	(*ResizeVolume)(nil),         // 78: cairn.v1.ResizeVolume
+	(*DeleteVolume)(nil),         // 79: cairn.v1.DeleteVolume
+	(*SetRetention)(nil),         // 80: cairn.v1.SetRetention
+	(*Attach)(nil),               // 81: cairn.v1.Attach
+	(*StoreCopy)(nil),            // 82: cairn.v1.StoreCopy
+	(*RecoverVolume)(nil),        // 83: cairn.v1.RecoverVolume
+	(*HandOver)(nil),             // 84: cairn.v1.HandOver
+	(*ChunkMove)(nil),            // 85: cairn.v1.ChunkMove
+	(*StoreContents)(nil),        // 86: cairn.v1.StoreContents
+	(*StoredChunk)(nil),          // 87: cairn.v1.StoredChunk
+	(*MoveChunks)(nil),           // 88: cairn.v1.MoveChunks
+	(*SetReplicas)(nil),          // 89: cairn.v1.SetReplicas
+	(*Detach)(nil),               // 90: cairn.v1.Detach
+	(*ForceDetach)(nil),          // 91: cairn.v1.ForceDetach
+	(*Allocate)(nil),             // 92: cairn.v1.Allocate
+	(*ChargeChunks)(nil),         // 93: cairn.v1.ChargeChunks
+	(*MemberChange)(nil),         // 94: cairn.v1.MemberChange
+	(*ChangeMembers)(nil),        // 95: cairn.v1.ChangeMembers
+	(*PutVM)(nil),                // 96: cairn.v1.PutVM
+	(*DeleteVM)(nil),             // 97: cairn.v1.DeleteVM
+	(*UndeleteVM)(nil),           // 98: cairn.v1.UndeleteVM
+	(*SnapshotVM)(nil),           // 99: cairn.v1.SnapshotVM
+	(*DeleteVMSnapshot)(nil),     // 100: cairn.v1.DeleteVMSnapshot
+	(*InPlaceResult)(nil),        // 101: cairn.v1.InPlaceResult
+	(*RollbackVM)(nil),           // 102: cairn.v1.RollbackVM
+	(*AssembleVM)(nil),           // 103: cairn.v1.AssembleVM
+	(*VMSnapshotQuery)(nil),      // 104: cairn.v1.VMSnapshotQuery
+	(*Result)(nil),               // 105: cairn.v1.Result
+	(*MemberResult)(nil),         // 106: cairn.v1.MemberResult
+	(*QueryRequest)(nil),         // 107: cairn.v1.QueryRequest
+	(*GiveVolume)(nil),           // 108: cairn.v1.GiveVolume
+	(*GoneVolumes)(nil),          // 109: cairn.v1.GoneVolumes
+	(*Events)(nil),               // 110: cairn.v1.Events
+	(*PlaceVM)(nil),              // 111: cairn.v1.PlaceVM
+	(*QueryReply)(nil),           // 112: cairn.v1.QueryReply
+	(*ChunkRun)(nil),             // 113: cairn.v1.ChunkRun
+	(*ReplyPart)(nil),            // 114: cairn.v1.ReplyPart
+	(*PoolMark)(nil),             // 115: cairn.v1.PoolMark
+	(*OriginState)(nil),          // 116: cairn.v1.OriginState
+	(*StoreUsage)(nil),           // 117: cairn.v1.StoreUsage
+	(*StoreState)(nil),           // 118: cairn.v1.StoreState
+	(*HostState)(nil),            // 119: cairn.v1.HostState
+	(*Lease)(nil),                // 120: cairn.v1.Lease
+	(*VolumeTrouble)(nil),        // 121: cairn.v1.VolumeTrouble
+	(*RenewRequest)(nil),         // 122: cairn.v1.RenewRequest
+	(*MachineReports)(nil),       // 123: cairn.v1.MachineReports
+	(*MachineReport)(nil),        // 124: cairn.v1.MachineReport
+	(*RenewReply)(nil),           // 125: cairn.v1.RenewReply
+	(*NodeRequest)(nil),          // 126: cairn.v1.NodeRequest
+	(*NodeReply)(nil),            // 127: cairn.v1.NodeReply
+	(*Work)(nil),                 // 128: cairn.v1.Work
+	(*WatchRequest)(nil),         // 129: cairn.v1.WatchRequest
+	(*Change)(nil),               // 130: cairn.v1.Change
+	(*WatchReply)(nil),           // 131: cairn.v1.WatchReply
+	(*Lineage)(nil),              // 132: cairn.v1.Lineage
+	(*AddNodeRequest)(nil),       // 133: cairn.v1.AddNodeRequest
+	(*RemoveNodeRequest)(nil),    // 134: cairn.v1.RemoveNodeRequest
+	(*FinishUpgradeRequest)(nil), // 135: cairn.v1.FinishUpgradeRequest
+	(*ElectRequest)(nil),         // 136: cairn.v1.ElectRequest
+	(*NodesReply)(nil),           // 137: cairn.v1.NodesReply
+	(*BackupRequest)(nil),        // 138: cairn.v1.BackupRequest
+	(*BackupPiece)(nil),          // 139: cairn.v1.BackupPiece
+	nil,                          // 140: cairn.v1.Host.LabelsEntry
+	nil,                          // 141: cairn.v1.Host.WrapsEntry
+	nil,                          // 142: cairn.v1.Volume.TagsEntry
+	nil,                          // 143: cairn.v1.VM.RolesEntry
+	nil,                          // 144: cairn.v1.VM.TransportsEntry
+	(*Layouts_Set)(nil),          // 145: cairn.v1.Layouts.Set
+	nil,                          // 146: cairn.v1.UpdateVolume.SetTagsEntry
+	nil,                          // 147: cairn.v1.UpdateVolume.IfTagsEntry
+	nil,                          // 148: cairn.v1.CreateVolume.TagsEntry
+	nil,                          // 149: cairn.v1.DeleteVolume.IfTagsEntry
+	nil,                          // 150: cairn.v1.InPlaceResult.BackupsEntry
+	nil,                          // 151: cairn.v1.QueryReply.KeyFingerprintsEntry
+	(*Disk)(nil),                 // 152: cairn.v1.Disk
+	(*HostPromise)(nil),          // 153: cairn.v1.HostPromise
+	(*HostPlatform)(nil),         // 154: cairn.v1.HostPlatform
+	(*ReplicaMark)(nil),          // 155: cairn.v1.ReplicaMark
+	(*Layer)(nil),                // 156: cairn.v1.Layer
+	(*Origin)(nil),               // 157: cairn.v1.Origin
+	(*Comparison)(nil),           // 158: cairn.v1.Comparison
+	(*SubjectLineage)(nil),       // 159: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 160: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 161: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 162: cairn.v1.NIC
+	(*VMHardware)(nil),           // 163: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 164: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 165: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 166: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 167: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 168: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 169: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 170: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 171: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 172: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 173: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 174: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 175: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 176: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 177: cairn.v1.DescribeStore
+	(*ChangeTrust)(nil),          // 178: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 179: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 180: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 181: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 182: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 183: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 184: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 185: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 186: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 187: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 188: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 189: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 190: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 191: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 192: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 193: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 194: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 195: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 196: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 197: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 198: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 199: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 200: cairn.v1.DeleteStandby
+	(*Join)(nil),                 // 201: cairn.v1.Join
+	(*KeyChange)(nil),            // 202: cairn.v1.KeyChange
+	(*Trust)(nil),                // 203: cairn.v1.Trust
+	(*Cut)(nil),                  // 204: cairn.v1.Cut
+	(*Grant)(nil),                // 205: cairn.v1.Grant
+	(*Task)(nil),                 // 206: cairn.v1.Task
+	(*Protection)(nil),           // 207: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 208: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 209: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 210: cairn.v1.Standby
+	(*Reason)(nil),               // 211: cairn.v1.Reason
+	(*LayersOf)(nil),             // 212: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 213: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 214: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 215: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 216: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 217: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 218: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 219: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 220: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 221: cairn.v1.Network
+	(*Repository)(nil),           // 222: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 223: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 224: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 225: cairn.v1.Witnesses
+	(*DiskHealth)(nil),           // 226: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 227: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 228: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 229: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 230: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 231: cairn.v1.Paces
+	(*JoinRequest)(nil),          // 232: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 233: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 234: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 235: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
-	150, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
-	138, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
-	151, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
-	139, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
-	152, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
-	153, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
+	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
+	140, // 1: cairn.v1.Host.labels:type_name -> cairn.v1.Host.LabelsEntry
+	153, // 2: cairn.v1.Host.promise:type_name -> cairn.v1.HostPromise
+	141, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
+	154, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
+	155, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
 	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
 	11,  // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
 	9,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	140, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	142, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
 	16,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	154, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	155, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	156, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	157, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
 	14,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
 	13,  // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
 	16,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
-	38,  // 16: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
+	40,  // 16: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
 	15,  // 17: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	156, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	157, // 19: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	158, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	159, // 19: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
 	2,   // 20: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
 	1,   // 21: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
-	39,  // 22: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	158, // 23: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	159, // 24: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	160, // 25: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	141, // 26: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	41,  // 22: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
+	160, // 23: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	161, // 24: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	162, // 25: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	143, // 26: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
 	22,  // 27: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	142, // 28: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	161, // 29: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	144, // 28: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	163, // 29: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
 	21,  // 30: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	162, // 31: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	164, // 31: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
 	20,  // 32: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
 	24,  // 33: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	157, // 34: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	159, // 34: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
 	20,  // 35: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
 	24,  // 36: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
 	27,  // 37: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	29,  // 38: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	30,  // 39: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	30,  // 40: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	163, // 41: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	164, // 42: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	99,  // 43: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
-	66,  // 44: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	67,  // 45: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	69,  // 46: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	73,  // 47: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	75,  // 48: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	76,  // 49: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	77,  // 50: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	79,  // 51: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	88,  // 52: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	90,  // 53: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	93,  // 54: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	94,  // 55: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	95,  // 56: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	65,  // 57: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	42,  // 58: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	43,  // 59: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	44,  // 60: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	45,  // 61: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	46,  // 62: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	47,  // 63: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	49,  // 64: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	50,  // 65: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	51,  // 66: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	52,  // 67: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	55,  // 68: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	56,  // 69: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	61,  // 70: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	78,  // 71: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	62,  // 72: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	54,  // 73: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	86,  // 74: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	87,  // 75: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	82,  // 76: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	165, // 77: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	166, // 78: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	167, // 79: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	168, // 80: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	169, // 81: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	170, // 82: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	171, // 83: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	172, // 84: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	91,  // 85: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	173, // 86: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	174, // 87: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	40,  // 88: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	41,  // 89: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	72,  // 90: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	175, // 91: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	74,  // 92: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	81,  // 93: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	36,  // 94: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	89,  // 95: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	37,  // 96: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	60,  // 97: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	176, // 98: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	177, // 99: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	178, // 100: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	179, // 101: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	180, // 102: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	181, // 103: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	34,  // 104: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	35,  // 105: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	33,  // 106: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	32,  // 107: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	57,  // 108: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	58,  // 109: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	68,  // 110: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	182, // 111: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	183, // 112: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	184, // 113: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	185, // 114: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	186, // 115: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	187, // 116: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	97,  // 117: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	98,  // 118: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	100, // 119: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	101, // 120: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	96,  // 121: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	188, // 122: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	189, // 123: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	190, // 124: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	191, // 125: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	192, // 126: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	193, // 127: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	194, // 128: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	195, // 129: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	196, // 130: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
-	197, // 131: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
-	198, // 132: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	143, // 133: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	31,  // 38: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	32,  // 39: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	32,  // 40: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	165, // 41: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	166, // 42: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	101, // 43: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	68,  // 44: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	69,  // 45: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	71,  // 46: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	75,  // 47: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	77,  // 48: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	78,  // 49: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	79,  // 50: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	81,  // 51: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	90,  // 52: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	92,  // 53: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	95,  // 54: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	96,  // 55: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	97,  // 56: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	67,  // 57: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	44,  // 58: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	45,  // 59: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	46,  // 60: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	47,  // 61: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	48,  // 62: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	49,  // 63: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	51,  // 64: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	52,  // 65: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	53,  // 66: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	54,  // 67: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	57,  // 68: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	58,  // 69: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	63,  // 70: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	80,  // 71: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	64,  // 72: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	56,  // 73: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	88,  // 74: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	89,  // 75: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	84,  // 76: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	167, // 77: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	168, // 78: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	169, // 79: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	170, // 80: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	171, // 81: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	172, // 82: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	173, // 83: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	174, // 84: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	93,  // 85: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	175, // 86: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	176, // 87: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	42,  // 88: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	43,  // 89: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	74,  // 90: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	177, // 91: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	76,  // 92: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	83,  // 93: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	38,  // 94: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	91,  // 95: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	39,  // 96: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	62,  // 97: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	178, // 98: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	179, // 99: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	180, // 100: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	181, // 101: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	182, // 102: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	183, // 103: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	36,  // 104: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	37,  // 105: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	35,  // 106: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	34,  // 107: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	59,  // 108: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	60,  // 109: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	70,  // 110: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	184, // 111: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	185, // 112: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	186, // 113: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	187, // 114: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	188, // 115: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	189, // 116: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	99,  // 117: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	100, // 118: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	102, // 119: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	103, // 120: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	98,  // 121: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	190, // 122: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	191, // 123: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	192, // 124: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	193, // 125: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	194, // 126: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	195, // 127: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	196, // 128: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	197, // 129: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	198, // 130: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	199, // 131: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	200, // 132: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	145, // 133: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
 	27,  // 134: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	71,  // 135: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	48,  // 136: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	73,  // 135: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 136: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
 	7,   // 137: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	156, // 138: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	199, // 139: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	200, // 140: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	201, // 141: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	53,  // 142: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	144, // 143: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	158, // 138: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	201, // 139: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	202, // 140: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	203, // 141: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 142: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	146, // 143: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
 	16,  // 144: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	145, // 145: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	59,  // 146: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	64,  // 147: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	63,  // 148: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	154, // 149: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	147, // 145: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 146: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 147: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 148: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	156, // 149: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
 	10,  // 150: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
 	8,   // 151: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
 	5,   // 152: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	70,  // 153: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	71,  // 154: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	146, // 155: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	72,  // 153: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	73,  // 154: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	148, // 155: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
 	16,  // 156: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	73,  // 157: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	147, // 158: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	163, // 159: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	80,  // 160: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	75,  // 157: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	149, // 158: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	165, // 159: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	82,  // 160: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
 	10,  // 161: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	153, // 162: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	82,  // 163: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	173, // 164: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	155, // 162: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 163: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	175, // 164: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
 	3,   // 165: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	85,  // 166: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	83,  // 167: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	153, // 168: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	153, // 169: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	87,  // 166: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	85,  // 167: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	155, // 168: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	155, // 169: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
 	10,  // 170: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
 	10,  // 171: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
 	10,  // 172: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
 	10,  // 173: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	153, // 174: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	92,  // 175: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	155, // 174: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	94,  // 175: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
 	20,  // 176: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	166, // 177: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	148, // 178: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	168, // 177: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 178: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
 	20,  // 179: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	202, // 180: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	168, // 181: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	73,  // 182: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	55,  // 183: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	94,  // 184: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	204, // 180: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	170, // 181: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	75,  // 182: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 183: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	96,  // 184: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
 	12,  // 185: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
 	10,  // 186: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	104, // 187: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	106, // 187: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
 	20,  // 188: cairn.v1.Result.vm:type_name -> cairn.v1.VM
 	12,  // 189: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	203, // 190: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	204, // 191: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	205, // 190: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	206, // 191: cairn.v1.Result.task:type_name -> cairn.v1.Task
 	23,  // 192: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
 	25,  // 193: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	205, // 194: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	206, // 195: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	207, // 196: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	208, // 197: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	209, // 198: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	107, // 199: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	108, // 200: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	109, // 201: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	210, // 202: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	211, // 203: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	106, // 204: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	102, // 205: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	212, // 206: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	213, // 207: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	214, // 208: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	215, // 209: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	163, // 210: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	203, // 211: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	207, // 194: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	208, // 195: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	209, // 196: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	210, // 197: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	211, // 198: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	109, // 199: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	110, // 200: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	111, // 201: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	212, // 202: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	213, // 203: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	108, // 204: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	104, // 205: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	214, // 206: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	215, // 207: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	216, // 208: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	217, // 209: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	165, // 210: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	205, // 211: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
 	12,  // 212: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
 	10,  // 213: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	117, // 214: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	119, // 214: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
 	20,  // 215: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
 	26,  // 216: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	125, // 217: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	127, // 217: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
 	17,  // 218: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
 	18,  // 219: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
 	19,  // 220: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	216, // 221: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	53,  // 222: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	217, // 223: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	114, // 224: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	218, // 225: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	113, // 226: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	111, // 227: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	201, // 228: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	203, // 229: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	219, // 230: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	218, // 221: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 222: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	219, // 223: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	116, // 224: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	220, // 225: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	115, // 226: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	113, // 227: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	203, // 228: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	205, // 229: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	221, // 230: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
 	23,  // 231: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
 	25,  // 232: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	204, // 233: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	220, // 234: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	221, // 235: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	222, // 236: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	223, // 237: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	126, // 238: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	149, // 239: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	206, // 233: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	222, // 234: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	223, // 235: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	224, // 236: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	225, // 237: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 238: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	151, // 239: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
 	10,  // 240: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
 	12,  // 241: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
 	10,  // 242: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	150, // 243: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	224, // 244: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	152, // 243: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	226, // 244: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
 	4,   // 245: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
 	5,   // 246: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	115, // 247: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	117, // 247: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
 	8,   // 248: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	116, // 249: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	118, // 250: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	118, // 251: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	115, // 252: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	225, // 253: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	119, // 254: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	163, // 255: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	121, // 256: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	226, // 257: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	84,  // 258: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	227, // 259: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	122, // 260: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	118, // 261: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	118, // 249: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	120, // 250: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	120, // 251: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	117, // 252: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	227, // 253: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	121, // 254: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	165, // 255: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	123, // 256: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	228, // 257: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	86,  // 258: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	229, // 259: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	124, // 260: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	120, // 261: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
 	12,  // 262: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
 	20,  // 263: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	228, // 264: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	201, // 265: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	203, // 266: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	118, // 267: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	163, // 268: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	230, // 264: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	203, // 265: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	205, // 266: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	120, // 267: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	165, // 268: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
 	9,   // 269: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	229, // 270: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	231, // 270: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
 	20,  // 271: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	125, // 272: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	125, // 273: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	127, // 272: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	127, // 273: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
 	28,  // 274: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	126, // 275: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	130, // 276: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	128, // 277: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	125, // 278: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	163, // 279: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	31,  // 280: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	105, // 281: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	105, // 282: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	120, // 283: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	124, // 284: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	127, // 285: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	131, // 286: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	132, // 287: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	133, // 288: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	134, // 289: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	230, // 290: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	231, // 291: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	136, // 292: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	103, // 293: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	110, // 294: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	112, // 295: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	123, // 296: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	125, // 297: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	129, // 298: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	135, // 299: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	135, // 300: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	135, // 301: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	135, // 302: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	232, // 303: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	233, // 304: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	137, // 305: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	293, // [293:306] is the sub-list for method output_type
-	280, // [280:293] is the sub-list for method input_type
+	128, // 275: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	132, // 276: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	130, // 277: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 278: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	165, // 279: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 280: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 281: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 282: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 283: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 284: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	129, // 285: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	133, // 286: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	134, // 287: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 288: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	136, // 289: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	232, // 290: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	233, // 291: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	138, // 292: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 293: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 294: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 295: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 296: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 297: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 298: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	131, // 299: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	137, // 300: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	137, // 301: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 302: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	137, // 303: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	234, // 304: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	235, // 305: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	139, // 306: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 307: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	294, // [294:308] is the sub-list for method output_type
+	280, // [280:294] is the sub-list for method input_type
 	280, // [280:280] is the sub-list for extension type_name
 	280, // [280:280] is the sub-list for extension extendee
 	0,   // [0:280] is the sub-list for field type_name
@@ -15921,7 +16120,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Noticed_PoolPercent)(nil),
 		(*Noticed_AuditEnds)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[26].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[28].OneofWrappers = []any{
 		(*Command_OpenSession)(nil),
 		(*Command_RegisterHost)(nil),
 		(*Command_RegisterStore)(nil),
@@ -16012,11 +16211,11 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_PromoteStandby)(nil),
 		(*Command_DeleteStandby)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[42].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[50].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[56].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[80].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[100].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[58].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[82].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[102].OneofWrappers = []any{
 		(*QueryRequest_Volume)(nil),
 		(*QueryRequest_Volumes)(nil),
 		(*QueryRequest_Hosts)(nil),
@@ -16043,8 +16242,8 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Policies)(nil),
 		(*QueryRequest_SharedImages)(nil),
 	}
-	file_proto_pb_meta_proto_msgTypes[110].OneofWrappers = []any{}
-	file_proto_pb_meta_proto_msgTypes[123].OneofWrappers = []any{
+	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{}
+	file_proto_pb_meta_proto_msgTypes[125].OneofWrappers = []any{
 		(*Change_Volume)(nil),
 		(*Change_Host)(nil),
 		(*Change_Store)(nil),
@@ -16060,7 +16259,7 @@ func file_proto_pb_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_meta_proto_rawDesc), len(file_proto_pb_meta_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   145,
+			NumMessages:   147,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

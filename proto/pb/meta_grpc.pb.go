@@ -38,6 +38,7 @@ const (
 	Meta_Join_FullMethodName          = "/cairn.v1.Meta/Join"
 	Meta_ChangeKey_FullMethodName     = "/cairn.v1.Meta/ChangeKey"
 	Meta_Backup_FullMethodName        = "/cairn.v1.Meta/Backup"
+	Meta_SearchAudit_FullMethodName   = "/cairn.v1.Meta/SearchAudit"
 )
 
 // MetaClient is the client API for Meta service.
@@ -71,6 +72,8 @@ type MetaClient interface {
 	ChangeKey(ctx context.Context, in *ChangeKeyRequest, opts ...grpc.CallOption) (*ChangeKeyReply, error)
 	// Backup streams the leader's whole state as one file.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupPiece], error)
+	// SearchAudit searches this node's audit log. Any node serves it, also without a quorum.
+	SearchAudit(ctx context.Context, in *AuditSearch, opts ...grpc.CallOption) (*AuditLines, error)
 }
 
 type metaClient struct {
@@ -238,6 +241,16 @@ func (c *metaClient) Backup(ctx context.Context, in *BackupRequest, opts ...grpc
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Meta_BackupClient = grpc.ServerStreamingClient[BackupPiece]
 
+func (c *metaClient) SearchAudit(ctx context.Context, in *AuditSearch, opts ...grpc.CallOption) (*AuditLines, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuditLines)
+	err := c.cc.Invoke(ctx, Meta_SearchAudit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MetaServer is the server API for Meta service.
 // All implementations must embed UnimplementedMetaServer
 // for forward compatibility.
@@ -269,6 +282,8 @@ type MetaServer interface {
 	ChangeKey(context.Context, *ChangeKeyRequest) (*ChangeKeyReply, error)
 	// Backup streams the leader's whole state as one file.
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupPiece]) error
+	// SearchAudit searches this node's audit log. Any node serves it, also without a quorum.
+	SearchAudit(context.Context, *AuditSearch) (*AuditLines, error)
 	mustEmbedUnimplementedMetaServer()
 }
 
@@ -317,6 +332,9 @@ func (UnimplementedMetaServer) ChangeKey(context.Context, *ChangeKeyRequest) (*C
 }
 func (UnimplementedMetaServer) Backup(*BackupRequest, grpc.ServerStreamingServer[BackupPiece]) error {
 	return status.Error(codes.Unimplemented, "method Backup not implemented")
+}
+func (UnimplementedMetaServer) SearchAudit(context.Context, *AuditSearch) (*AuditLines, error) {
+	return nil, status.Error(codes.Unimplemented, "method SearchAudit not implemented")
 }
 func (UnimplementedMetaServer) mustEmbedUnimplementedMetaServer() {}
 func (UnimplementedMetaServer) testEmbeddedByValue()              {}
@@ -552,6 +570,24 @@ func _Meta_Backup_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Meta_BackupServer = grpc.ServerStreamingServer[BackupPiece]
 
+func _Meta_SearchAudit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuditSearch)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).SearchAudit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_SearchAudit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).SearchAudit(ctx, req.(*AuditSearch))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Meta_ServiceDesc is the grpc.ServiceDesc for Meta service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -598,6 +634,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ChangeKey",
 			Handler:    _Meta_ChangeKey_Handler,
+		},
+		{
+			MethodName: "SearchAudit",
+			Handler:    _Meta_SearchAudit_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
