@@ -592,6 +592,7 @@ type Host struct {
 	WrongKeys       []string               `protobuf:"bytes,740,rep,name=wrong_keys,json=wrongKeys,proto3" json:"wrong_keys,omitempty"`                                                  // names in wraps whose fingerprint is not the cluster's; set by the state
 	Platform        *HostPlatform          `protobuf:"bytes,1200,opt,name=platform,proto3" json:"platform,omitempty"`                                                                    // unset if its version does not report it
 	RestartsVms     bool                   `protobuf:"varint,1100,opt,name=restarts_vms,json=restartsVms,proto3" json:"restarts_vms,omitempty"`                                          // during its drain or maintenance, VMs that cannot migrate live restart elsewhere
+	MetricsAddr     string                 `protobuf:"bytes,3300,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`                                           // host:port; empty if it serves no metrics, or its version does not report it
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -764,6 +765,13 @@ func (x *Host) GetRestartsVms() bool {
 		return x.RestartsVms
 	}
 	return false
+}
+
+func (x *Host) GetMetricsAddr() string {
+	if x != nil {
+		return x.MetricsAddr
+	}
+	return ""
 }
 
 type Member struct {
@@ -3633,6 +3641,8 @@ type Command struct {
 	//	*Command_DemoteSubject
 	//	*Command_PromoteStandby
 	//	*Command_DeleteStandby
+	//	*Command_PutNotifyTarget
+	//	*Command_DeleteNotifyTarget
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4560,6 +4570,24 @@ func (x *Command) GetDeleteStandby() *DeleteStandby {
 	return nil
 }
 
+func (x *Command) GetPutNotifyTarget() *PutNotifyTarget {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutNotifyTarget); ok {
+			return x.PutNotifyTarget
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteNotifyTarget() *DeleteNotifyTarget {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteNotifyTarget); ok {
+			return x.DeleteNotifyTarget
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -4920,6 +4948,14 @@ type Command_DeleteStandby struct {
 	DeleteStandby *DeleteStandby `protobuf:"bytes,2702,opt,name=delete_standby,json=deleteStandby,proto3,oneof"`
 }
 
+type Command_PutNotifyTarget struct {
+	PutNotifyTarget *PutNotifyTarget `protobuf:"bytes,3300,opt,name=put_notify_target,json=putNotifyTarget,proto3,oneof"`
+}
+
+type Command_DeleteNotifyTarget struct {
+	DeleteNotifyTarget *DeleteNotifyTarget `protobuf:"bytes,3301,opt,name=delete_notify_target,json=deleteNotifyTarget,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -5097,6 +5133,10 @@ func (*Command_DemoteSubject) isCommand_Op() {}
 func (*Command_PromoteStandby) isCommand_Op() {}
 
 func (*Command_DeleteStandby) isCommand_Op() {}
+
+func (*Command_PutNotifyTarget) isCommand_Op() {}
+
+func (*Command_DeleteNotifyTarget) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -10294,6 +10334,7 @@ type QueryRequest struct {
 	//	*QueryRequest_Repositories
 	//	*QueryRequest_Policies
 	//	*QueryRequest_SharedImages
+	//	*QueryRequest_NotifyTargets
 	Q             isQueryRequest_Q `protobuf_oneof:"q"`
 	Task          *TaskAttempt     `protobuf:"bytes,800,opt,name=task,proto3" json:"task,omitempty"`                                    // as in Command
 	WithChunks    bool             `protobuf:"varint,20,opt,name=with_chunks,json=withChunks,proto3" json:"with_chunks,omitempty"`      // volume: its chunk map too
@@ -10574,6 +10615,15 @@ func (x *QueryRequest) GetSharedImages() string {
 	return ""
 }
 
+func (x *QueryRequest) GetNotifyTargets() bool {
+	if x != nil {
+		if x, ok := x.Q.(*QueryRequest_NotifyTargets); ok {
+			return x.NotifyTargets
+		}
+	}
+	return false
+}
+
 func (x *QueryRequest) GetTask() *TaskAttempt {
 	if x != nil {
 		return x.Task
@@ -10769,6 +10819,10 @@ type QueryRequest_SharedImages struct {
 	SharedImages string `protobuf:"bytes,1600,opt,name=shared_images,json=sharedImages,proto3,oneof"` // the image of this name, or all for "", that is shared with the caller's tenant
 }
 
+type QueryRequest_NotifyTargets struct {
+	NotifyTargets bool `protobuf:"varint,3300,opt,name=notify_targets,json=notifyTargets,proto3,oneof"`
+}
+
 func (*QueryRequest_Volume) isQueryRequest_Q() {}
 
 func (*QueryRequest_Volumes) isQueryRequest_Q() {}
@@ -10818,6 +10872,8 @@ func (*QueryRequest_Repositories) isQueryRequest_Q() {}
 func (*QueryRequest_Policies) isQueryRequest_Q() {}
 
 func (*QueryRequest_SharedImages) isQueryRequest_Q() {}
+
+func (*QueryRequest_NotifyTargets) isQueryRequest_Q() {}
 
 // GiveVolume authorizes a host to attach a volume, or serve VOLUME@SNAPSHOT, on behalf of the
 // caller, which then sends its request to that host. The leader remembers the authorization for a
@@ -11084,6 +11140,7 @@ type QueryReply struct {
 	Rebuild                 *Work                  `protobuf:"bytes,2400,opt,name=rebuild,proto3" json:"rebuild,omitempty"`                                                                                                                 // hosts: the sum of all rebuilds and drains, if any is running
 	KeyFingerprints         map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
 	StateVersion            uint32                 `protobuf:"varint,2600,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`                                                                                  // in use; 0 from an older leader
+	NotifyTargets           []*NotifyTarget        `protobuf:"bytes,3300,rep,name=notify_targets,json=notifyTargets,proto3" json:"notify_targets,omitempty"`
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
 }
@@ -11410,6 +11467,13 @@ func (x *QueryReply) GetStateVersion() uint32 {
 		return x.StateVersion
 	}
 	return 0
+}
+
+func (x *QueryReply) GetNotifyTargets() []*NotifyTarget {
+	if x != nil {
+		return x.NotifyTargets
+	}
+	return nil
 }
 
 // ChunkRun is a sequence of chunks with the same layout, and consecutive indexes and ids.
@@ -12861,51 +12925,54 @@ func (x *NodeRequest) GetReach() bool {
 }
 
 type NodeReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Addr          string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"`
-	Leader        bool                   `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	LeaderAddr    string                 `protobuf:"bytes,4,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
-	Term          uint64                 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
-	Applied       uint64                 `protobuf:"varint,6,opt,name=applied,proto3" json:"applied,omitempty"`
-	StateHash     uint64                 `protobuf:"varint,7,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
-	State         string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                           // leader, follower, candidate, shutdown, unreachable, new (waits for its peers), starting
-	LastIndex     uint64                 `protobuf:"varint,9,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"` // end of its log, committed or not
-	Name          string                 `protobuf:"bytes,40,opt,name=name,proto3" json:"name,omitempty"`                            // the configured name; id also distinguishes successive memberships
-	RaftAddr      string                 `protobuf:"bytes,41,opt,name=raft_addr,json=raftAddr,proto3" json:"raft_addr,omitempty"`
-	Cluster       string                 `protobuf:"bytes,42,opt,name=cluster,proto3" json:"cluster,omitempty"`
-	Role          string                 `protobuf:"bytes,43,opt,name=role,proto3" json:"role,omitempty"` // voter, learner, none
-	FreeBytes     uint64                 `protobuf:"varint,44,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	Format        uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                 // highest state version it can apply
-	FormatInUse   uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`  // the cluster's, as far as it has applied
-	Detail        string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                  // its current problem, or what it is waiting for
-	AuditIndex    uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`       // of the last audit it has applied
-	AuditHash     uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`          // hash of its state at that audit; from state version 3 on, it excludes message texts
-	UnixNs        int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                  // its clock
-	HeardUnixNs   int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"` // of an unreachable node: its last contact with this leader; 0 if there was none
-	Program       string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
-	Version       string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
-	VotingTerm    uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
-	Members       []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role; audit_index and audit_hash only if they last differed from the majority's
-	Key           []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
-	Trust         uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its trust list
-	Plain         []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of peers that are connected without a key
-	Refused       []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // recently refused peers: the key's name, or else the IP address
-	AuditEnd      string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "" if it keeps no audit log
-	AuditLost     string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // the end that AuditEnds recorded for it, if that line is now missing
-	RunsAsRoot    string                 `protobuf:"bytes,1720,opt,name=runs_as_root,json=runsAsRoot,proto3" json:"runs_as_root,omitempty"`    // why it has kept the privileges of root that it was told to drop
-	AuditTroubles []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
-	Work          []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                          // of a node that serves the console
-	Lineage       *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                                    // not set if its cluster was never restored from a backup
-	WriteMs       uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`                    // latency of its recent log writes
-	Dir           string                 `protobuf:"bytes,752,opt,name=dir,proto3" json:"dir,omitempty"`                                            // its directory
-	Tiebreaker    bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                            // it leads only while no other node can
-	ReachesVoters bool                   `protobuf:"varint,1161,opt,name=reaches_voters,json=reachesVoters,proto3" json:"reaches_voters,omitempty"` // with reach: all voters have just replied to it
-	LastTerm      uint64                 `protobuf:"varint,2500,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`                // of the entry at last_index; only while it has no leader
-	BackupUnixNs  int64                  `protobuf:"varint,2501,opt,name=backup_unix_ns,json=backupUnixNs,proto3" json:"backup_unix_ns,omitempty"`  // of its newest automatic backup; 0 if it has none
-	BackupProblem string                 `protobuf:"bytes,2502,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`  // why it cannot make the automatic backup that is due
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state                  protoimpl.MessageState `protogen:"open.v1"`
+	Id                     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Addr                   string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"`
+	Leader                 bool                   `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
+	LeaderAddr             string                 `protobuf:"bytes,4,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
+	Term                   uint64                 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
+	Applied                uint64                 `protobuf:"varint,6,opt,name=applied,proto3" json:"applied,omitempty"`
+	StateHash              uint64                 `protobuf:"varint,7,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
+	State                  string                 `protobuf:"bytes,8,opt,name=state,proto3" json:"state,omitempty"`                           // leader, follower, candidate, shutdown, unreachable, new (waits for its peers), starting
+	LastIndex              uint64                 `protobuf:"varint,9,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"` // end of its log, committed or not
+	Name                   string                 `protobuf:"bytes,40,opt,name=name,proto3" json:"name,omitempty"`                            // the configured name; id also distinguishes successive memberships
+	RaftAddr               string                 `protobuf:"bytes,41,opt,name=raft_addr,json=raftAddr,proto3" json:"raft_addr,omitempty"`
+	Cluster                string                 `protobuf:"bytes,42,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Role                   string                 `protobuf:"bytes,43,opt,name=role,proto3" json:"role,omitempty"` // voter, learner, none
+	FreeBytes              uint64                 `protobuf:"varint,44,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	Format                 uint32                 `protobuf:"varint,45,opt,name=format,proto3" json:"format,omitempty"`                                 // highest state version it can apply
+	FormatInUse            uint32                 `protobuf:"varint,50,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"`  // the cluster's, as far as it has applied
+	Detail                 string                 `protobuf:"bytes,46,opt,name=detail,proto3" json:"detail,omitempty"`                                  // its current problem, or what it is waiting for
+	AuditIndex             uint64                 `protobuf:"varint,47,opt,name=audit_index,json=auditIndex,proto3" json:"audit_index,omitempty"`       // of the last audit it has applied
+	AuditHash              uint64                 `protobuf:"varint,48,opt,name=audit_hash,json=auditHash,proto3" json:"audit_hash,omitempty"`          // hash of its state at that audit; from state version 3 on, it excludes message texts
+	UnixNs                 int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                  // its clock
+	HeardUnixNs            int64                  `protobuf:"varint,111,opt,name=heard_unix_ns,json=heardUnixNs,proto3" json:"heard_unix_ns,omitempty"` // of an unreachable node: its last contact with this leader; 0 if there was none
+	Program                string                 `protobuf:"bytes,112,opt,name=program,proto3" json:"program,omitempty"`                               // the commit it was built from
+	Version                string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                              // as `cairn version` prints it; empty up to the second release
+	VotingTerm             uint64                 `protobuf:"varint,49,opt,name=voting_term,json=votingTerm,proto3" json:"voting_term,omitempty"`       // with term_only: the term in which it votes; 0 if it does not vote yet
+	Members                []*NodeReply           `protobuf:"bytes,130,rep,name=members,proto3" json:"members,omitempty"`                               // the cluster's members as known to it: id, name, addresses and role; audit_index and audit_hash only if they last differed from the majority's
+	Key                    []byte                 `protobuf:"bytes,200,opt,name=key,proto3" json:"key,omitempty"`                                       // as Identity.key
+	Trust                  uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                  // the number of its trust list
+	Plain                  []string               `protobuf:"bytes,202,rep,name=plain,proto3" json:"plain,omitempty"`                                   // addresses of peers that are connected without a key
+	Refused                []string               `protobuf:"bytes,203,rep,name=refused,proto3" json:"refused,omitempty"`                               // recently refused peers: the key's name, or else the IP address
+	AuditEnd               string                 `protobuf:"bytes,280,opt,name=audit_end,json=auditEnd,proto3" json:"audit_end,omitempty"`             // as AuditEnd.sha256; "" if it keeps no audit log
+	AuditLost              string                 `protobuf:"bytes,281,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`          // the end that AuditEnds recorded for it, if that line is now missing
+	RunsAsRoot             string                 `protobuf:"bytes,1720,opt,name=runs_as_root,json=runsAsRoot,proto3" json:"runs_as_root,omitempty"`    // why it has kept the privileges of root that it was told to drop
+	AuditTroubles          []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
+	Work                   []*Work                `protobuf:"bytes,310,rep,name=work,proto3" json:"work,omitempty"`                                          // of a node that serves the console
+	Lineage                *Lineage               `protobuf:"bytes,750,opt,name=lineage,proto3" json:"lineage,omitempty"`                                    // not set if its cluster was never restored from a backup
+	WriteMs                uint32                 `protobuf:"varint,751,opt,name=write_ms,json=writeMs,proto3" json:"write_ms,omitempty"`                    // latency of its recent log writes
+	Dir                    string                 `protobuf:"bytes,752,opt,name=dir,proto3" json:"dir,omitempty"`                                            // its directory
+	Tiebreaker             bool                   `protobuf:"varint,1160,opt,name=tiebreaker,proto3" json:"tiebreaker,omitempty"`                            // it leads only while no other node can
+	ReachesVoters          bool                   `protobuf:"varint,1161,opt,name=reaches_voters,json=reachesVoters,proto3" json:"reaches_voters,omitempty"` // with reach: all voters have just replied to it
+	LastTerm               uint64                 `protobuf:"varint,2500,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`                // of the entry at last_index; only while it has no leader
+	BackupUnixNs           int64                  `protobuf:"varint,2501,opt,name=backup_unix_ns,json=backupUnixNs,proto3" json:"backup_unix_ns,omitempty"`  // of its newest automatic backup; 0 if it has none
+	BackupProblem          string                 `protobuf:"bytes,2502,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`  // why it cannot make the automatic backup that is due
+	Deliveries             []*Delivery            `protobuf:"bytes,3300,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
+	MetricsAddr            string                 `protobuf:"bytes,3301,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`                                       // as in Host
+	CertificateUntilUnixNs int64                  `protobuf:"varint,3302,opt,name=certificate_until_unix_ns,json=certificateUntilUnixNs,proto3" json:"certificate_until_unix_ns,omitempty"` // expiry of its configured HTTPS certificate; 0 if it has none
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *NodeReply) Reset() {
@@ -13230,6 +13297,27 @@ func (x *NodeReply) GetBackupProblem() string {
 		return x.BackupProblem
 	}
 	return ""
+}
+
+func (x *NodeReply) GetDeliveries() []*Delivery {
+	if x != nil {
+		return x.Deliveries
+	}
+	return nil
+}
+
+func (x *NodeReply) GetMetricsAddr() string {
+	if x != nil {
+		return x.MetricsAddr
+	}
+	return ""
+}
+
+func (x *NodeReply) GetCertificateUntilUnixNs() int64 {
+	if x != nil {
+		return x.CertificateUntilUnixNs
+	}
+	return 0
 }
 
 // Work is a rebuild, move or backup that is running or has ended recently.
@@ -14139,7 +14227,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14158,7 +14246,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fOutageChange\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x17\n" +
 	"\adown_ns\x18\x02 \x01(\x03R\x06downNs\x12\x18\n" +
-	"\aoverdue\x18\x03 \x01(\bR\aoverdue\"\xd7\x06\n" +
+	"\aoverdue\x18\x03 \x01(\bR\aoverdue\"\x81\a\n" +
 	"\x04Host\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tdata_addr\x18\x02 \x01(\tR\bdataAddr\x12!\n" +
@@ -14181,7 +14269,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"wrong_keys\x18\xe4\x05 \x03(\tB\x04\xf0\xf0\x1b\aR\twrongKeys\x129\n" +
 	"\bplatform\x18\xb0\t \x01(\v2\x16.cairn.v1.HostPlatformB\x04\xf0\xf0\x1b\aR\bplatform\x12(\n" +
-	"\frestarts_vms\x18\xcc\b \x01(\bB\x04\xf0\xf0\x1b\aR\vrestartsVms\x1a9\n" +
+	"\frestarts_vms\x18\xcc\b \x01(\bB\x04\xf0\xf0\x1b\aR\vrestartsVms\x12(\n" +
+	"\fmetrics_addr\x18\xe4\x19 \x01(\tB\x04\xf0\xf0\x1b\bR\vmetricsAddr\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
@@ -14522,7 +14611,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xc6-\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xe3.\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14651,7 +14740,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyH\x00R\x0eschedulePolicy\x12A\n" +
 	"\x0edemote_subject\x18\x8c\x15 \x01(\v2\x17.cairn.v1.DemoteSubjectH\x00R\rdemoteSubject\x12D\n" +
 	"\x0fpromote_standby\x18\x8d\x15 \x01(\v2\x18.cairn.v1.PromoteStandbyH\x00R\x0epromoteStandby\x12A\n" +
-	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyH\x00R\rdeleteStandbyB\x04\n" +
+	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyH\x00R\rdeleteStandby\x12H\n" +
+	"\x11put_notify_target\x18\xe4\x19 \x01(\v2\x19.cairn.v1.PutNotifyTargetH\x00R\x0fputNotifyTarget\x12Q\n" +
+	"\x14delete_notify_target\x18\xe5\x19 \x01(\v2\x1c.cairn.v1.DeleteNotifyTargetH\x00R\x12deleteNotifyTargetB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -15116,7 +15207,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x94\v\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xbe\v\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -15143,7 +15234,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallH\x00R\btaskCall\x12@\n" +
 	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x124\n" +
 	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryH\x00R\bpolicies\x12&\n" +
-	"\rshared_images\x18\xc0\f \x01(\tH\x00R\fsharedImages\x12*\n" +
+	"\rshared_images\x18\xc0\f \x01(\tH\x00R\fsharedImages\x12(\n" +
+	"\x0enotify_targets\x18\xe4\x19 \x01(\bH\x00R\rnotifyTargets\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
@@ -15177,7 +15269,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xc1\x0e\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\x81\x0f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -15225,7 +15317,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\twitnesses\x18\x8e\x02 \x01(\v2\x13.cairn.v1.WitnessesR\twitnesses\x12)\n" +
 	"\arebuild\x18\xe0\x12 \x01(\v2\x0e.cairn.v1.WorkR\arebuild\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x12$\n" +
-	"\rstate_version\x18\xa8\x14 \x01(\rR\fstateVersion\x1aB\n" +
+	"\rstate_version\x18\xa8\x14 \x01(\rR\fstateVersion\x12>\n" +
+	"\x0enotify_targets\x18\xe4\x19 \x03(\v2\x16.cairn.v1.NotifyTargetR\rnotifyTargets\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
@@ -15390,7 +15483,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
-	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xf4\t\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\x89\v\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -15444,7 +15537,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ereaches_voters\x18\x89\t \x01(\bR\rreachesVoters\x12\x1c\n" +
 	"\tlast_term\x18\xc4\x13 \x01(\x04R\blastTerm\x12%\n" +
 	"\x0ebackup_unix_ns\x18\xc5\x13 \x01(\x03R\fbackupUnixNs\x12&\n" +
-	"\x0ebackup_problem\x18\xc6\x13 \x01(\tR\rbackupProblem\"\xe8\x01\n" +
+	"\x0ebackup_problem\x18\xc6\x13 \x01(\tR\rbackupProblem\x123\n" +
+	"\n" +
+	"deliveries\x18\xe4\x19 \x03(\v2\x12.cairn.v1.DeliveryR\n" +
+	"deliveries\x12\"\n" +
+	"\fmetrics_addr\x18\xe5\x19 \x01(\tR\vmetricsAddr\x12:\n" +
+	"\x19certificate_until_unix_ns\x18\xe6\x19 \x01(\x03R\x16certificateUntilUnixNs\"\xe8\x01\n" +
 	"\x04Work\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -15742,41 +15840,45 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*DemoteSubject)(nil),        // 198: cairn.v1.DemoteSubject
 	(*PromoteStandby)(nil),       // 199: cairn.v1.PromoteStandby
 	(*DeleteStandby)(nil),        // 200: cairn.v1.DeleteStandby
-	(*Join)(nil),                 // 201: cairn.v1.Join
-	(*KeyChange)(nil),            // 202: cairn.v1.KeyChange
-	(*Trust)(nil),                // 203: cairn.v1.Trust
-	(*Cut)(nil),                  // 204: cairn.v1.Cut
-	(*Grant)(nil),                // 205: cairn.v1.Grant
-	(*Task)(nil),                 // 206: cairn.v1.Task
-	(*Protection)(nil),           // 207: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 208: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 209: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 210: cairn.v1.Standby
-	(*Reason)(nil),               // 211: cairn.v1.Reason
-	(*LayersOf)(nil),             // 212: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 213: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 214: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 215: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 216: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 217: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 218: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 219: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 220: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 221: cairn.v1.Network
-	(*Repository)(nil),           // 222: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 223: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 224: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 225: cairn.v1.Witnesses
-	(*DiskHealth)(nil),           // 226: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 227: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 228: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 229: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 230: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 231: cairn.v1.Paces
-	(*JoinRequest)(nil),          // 232: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 233: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 234: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 235: cairn.v1.ChangeKeyReply
+	(*PutNotifyTarget)(nil),      // 201: cairn.v1.PutNotifyTarget
+	(*DeleteNotifyTarget)(nil),   // 202: cairn.v1.DeleteNotifyTarget
+	(*Join)(nil),                 // 203: cairn.v1.Join
+	(*KeyChange)(nil),            // 204: cairn.v1.KeyChange
+	(*Trust)(nil),                // 205: cairn.v1.Trust
+	(*Cut)(nil),                  // 206: cairn.v1.Cut
+	(*Grant)(nil),                // 207: cairn.v1.Grant
+	(*Task)(nil),                 // 208: cairn.v1.Task
+	(*Protection)(nil),           // 209: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 210: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 211: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 212: cairn.v1.Standby
+	(*Reason)(nil),               // 213: cairn.v1.Reason
+	(*LayersOf)(nil),             // 214: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 215: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 216: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 217: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 218: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 219: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 220: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 221: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 222: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 223: cairn.v1.Network
+	(*Repository)(nil),           // 224: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 225: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 226: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 227: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 228: cairn.v1.NotifyTarget
+	(*DiskHealth)(nil),           // 229: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 230: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 231: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 232: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 233: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 234: cairn.v1.Paces
+	(*Delivery)(nil),             // 235: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 236: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 237: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 238: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 239: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -15912,186 +16014,190 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	198, // 130: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
 	199, // 131: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
 	200, // 132: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	145, // 133: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 134: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	73,  // 135: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	50,  // 136: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 137: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	158, // 138: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	201, // 139: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	202, // 140: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	203, // 141: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	55,  // 142: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	146, // 143: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 144: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	147, // 145: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	61,  // 146: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	66,  // 147: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	65,  // 148: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	156, // 149: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 150: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	8,   // 151: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 152: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 153: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	73,  // 154: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	148, // 155: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 156: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	75,  // 157: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	149, // 158: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	165, // 159: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	82,  // 160: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 161: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	155, // 162: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 163: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	175, // 164: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 165: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	87,  // 166: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	85,  // 167: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	155, // 168: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	155, // 169: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 170: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 171: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 172: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 173: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	155, // 174: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	94,  // 175: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 176: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	168, // 177: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 178: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 179: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	204, // 180: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	170, // 181: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	75,  // 182: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 183: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	96,  // 184: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 185: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 186: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	106, // 187: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 188: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 189: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	205, // 190: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	206, // 191: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 192: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 193: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	207, // 194: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	208, // 195: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	209, // 196: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	210, // 197: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	211, // 198: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	109, // 199: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	110, // 200: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	111, // 201: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	212, // 202: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	213, // 203: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	108, // 204: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	104, // 205: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	214, // 206: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	215, // 207: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	216, // 208: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	217, // 209: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	165, // 210: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	205, // 211: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 212: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 213: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	119, // 214: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 215: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 216: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	127, // 217: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 218: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 219: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 220: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	218, // 221: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 222: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	219, // 223: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	116, // 224: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	220, // 225: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	115, // 226: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	113, // 227: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	203, // 228: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	205, // 229: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	221, // 230: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 231: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 232: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	206, // 233: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	222, // 234: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	223, // 235: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	224, // 236: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	225, // 237: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	128, // 238: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	151, // 239: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	10,  // 240: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 241: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 242: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	152, // 243: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	226, // 244: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 245: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 246: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	117, // 247: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 248: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	118, // 249: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	120, // 250: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	120, // 251: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	117, // 252: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	227, // 253: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	121, // 254: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	165, // 255: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	123, // 256: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	228, // 257: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	86,  // 258: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	229, // 259: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	124, // 260: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	120, // 261: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 262: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 263: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	230, // 264: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	203, // 265: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	205, // 266: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	120, // 267: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	165, // 268: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 269: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	231, // 270: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 271: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	127, // 272: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	127, // 273: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 274: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	128, // 275: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	132, // 276: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	130, // 277: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 278: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	165, // 279: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 280: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 281: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 282: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 283: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 284: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	129, // 285: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	133, // 286: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	134, // 287: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 288: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	136, // 289: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	232, // 290: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	233, // 291: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	138, // 292: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 293: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 294: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 295: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 296: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 297: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 298: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	131, // 299: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	137, // 300: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	137, // 301: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 302: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	137, // 303: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	234, // 304: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	235, // 305: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	139, // 306: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 307: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	294, // [294:308] is the sub-list for method output_type
-	280, // [280:294] is the sub-list for method input_type
-	280, // [280:280] is the sub-list for extension type_name
-	280, // [280:280] is the sub-list for extension extendee
-	0,   // [0:280] is the sub-list for field type_name
+	201, // 133: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
+	202, // 134: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
+	145, // 135: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 136: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	73,  // 137: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 138: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 139: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	158, // 140: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	203, // 141: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	204, // 142: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	205, // 143: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 144: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	146, // 145: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 146: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	147, // 147: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 148: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 149: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 150: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	156, // 151: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 152: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	8,   // 153: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 154: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 155: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	73,  // 156: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	148, // 157: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 158: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	75,  // 159: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	149, // 160: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	165, // 161: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	82,  // 162: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 163: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	155, // 164: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 165: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	175, // 166: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 167: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	87,  // 168: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	85,  // 169: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	155, // 170: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	155, // 171: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 172: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 173: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 174: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 175: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	155, // 176: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	94,  // 177: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 178: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	168, // 179: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 180: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 181: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	206, // 182: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	170, // 183: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	75,  // 184: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 185: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	96,  // 186: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 187: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 188: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	106, // 189: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 190: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 191: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	207, // 192: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	208, // 193: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 194: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 195: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	209, // 196: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	210, // 197: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	211, // 198: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	212, // 199: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	213, // 200: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	109, // 201: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	110, // 202: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	111, // 203: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	214, // 204: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	215, // 205: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	108, // 206: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	104, // 207: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	216, // 208: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	217, // 209: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	218, // 210: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	219, // 211: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	165, // 212: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	207, // 213: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 214: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 215: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	119, // 216: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 217: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 218: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	127, // 219: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 220: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 221: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 222: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	220, // 223: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 224: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	221, // 225: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	116, // 226: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	222, // 227: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	115, // 228: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	113, // 229: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	205, // 230: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	207, // 231: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	223, // 232: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 233: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 234: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	208, // 235: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	224, // 236: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	225, // 237: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	226, // 238: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	227, // 239: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 240: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	151, // 241: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	228, // 242: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	10,  // 243: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 244: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 245: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	152, // 246: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	229, // 247: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 248: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 249: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	117, // 250: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 251: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	118, // 252: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	120, // 253: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	120, // 254: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	117, // 255: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	230, // 256: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	121, // 257: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	165, // 258: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	123, // 259: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	231, // 260: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	86,  // 261: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	232, // 262: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	124, // 263: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	120, // 264: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 265: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 266: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	233, // 267: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	205, // 268: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	207, // 269: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	120, // 270: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	165, // 271: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 272: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	234, // 273: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 274: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	127, // 275: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	127, // 276: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 277: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	128, // 278: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	132, // 279: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	235, // 280: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	130, // 281: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 282: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	165, // 283: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 284: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 285: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 286: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 287: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 288: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	129, // 289: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	133, // 290: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	134, // 291: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 292: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	136, // 293: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	236, // 294: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	237, // 295: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	138, // 296: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 297: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 298: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 299: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 300: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 301: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 302: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	131, // 303: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	137, // 304: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	137, // 305: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 306: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	137, // 307: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	238, // 308: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	239, // 309: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	139, // 310: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 311: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	298, // [298:312] is the sub-list for method output_type
+	284, // [284:298] is the sub-list for method input_type
+	284, // [284:284] is the sub-list for extension type_name
+	284, // [284:284] is the sub-list for extension extendee
+	0,   // [0:284] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16111,6 +16217,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()
 	file_proto_pb_policy_proto_init()
+	file_proto_pb_notify_proto_init()
 	file_proto_pb_hardware_proto_init()
 	file_proto_pb_version_proto_init()
 	file_proto_pb_meta_proto_msgTypes[12].OneofWrappers = []any{}
@@ -16210,6 +16317,8 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_DemoteSubject)(nil),
 		(*Command_PromoteStandby)(nil),
 		(*Command_DeleteStandby)(nil),
+		(*Command_PutNotifyTarget)(nil),
+		(*Command_DeleteNotifyTarget)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
@@ -16241,6 +16350,7 @@ func file_proto_pb_meta_proto_init() {
 		(*QueryRequest_Repositories)(nil),
 		(*QueryRequest_Policies)(nil),
 		(*QueryRequest_SharedImages)(nil),
+		(*QueryRequest_NotifyTargets)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[112].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[125].OneofWrappers = []any{
