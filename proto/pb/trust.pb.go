@@ -116,6 +116,7 @@ type Identity struct {
 	Kind          string `protobuf:"bytes,1680,opt,name=kind,proto3" json:"kind,omitempty"` // login, token, local; "" if it is older
 	CreatedUnixNs int64  `protobuf:"varint,1681,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
 	Parent        []byte `protobuf:"bytes,1682,opt,name=parent,proto3" json:"parent,omitempty"` // the key with which its user added it
+	Node          string `protobuf:"bytes,2900,opt,name=node,proto3" json:"node,omitempty"`     // of the kind sso: the metadata node that holds the private key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +214,115 @@ func (x *Identity) GetParent() []byte {
 	return nil
 }
 
+func (x *Identity) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// SignOn adds the key of one console session, for a user whom a metadata node has authenticated with
+// an identity provider; from state version 8 on.
+type SignOn struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"` // the name at the provider
+	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"` // viewer, operator or admin; "" for a tenant's user
+	Tenant        string                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	ValidSeconds  int64                  `protobuf:"varint,5,opt,name=valid_seconds,json=validSeconds,proto3" json:"valid_seconds,omitempty"`
+	Node          string                 `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	Subject       string                 `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"` // the provider's permanent ID of the user, for the event log
+	Group         string                 `protobuf:"bytes,8,opt,name=group,proto3" json:"group,omitempty"`     // the group that gives the role, for the event log
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignOn) Reset() {
+	*x = SignOn{}
+	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignOn) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignOn) ProtoMessage() {}
+
+func (x *SignOn) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignOn.ProtoReflect.Descriptor instead.
+func (*SignOn) Descriptor() ([]byte, []int) {
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SignOn) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *SignOn) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *SignOn) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *SignOn) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *SignOn) GetValidSeconds() int64 {
+	if x != nil {
+		return x.ValidSeconds
+	}
+	return 0
+}
+
+func (x *SignOn) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SignOn) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *SignOn) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
 // SetRole changes the role of all keys and login tokens of a user; from state version 7 on.
 type SetRole struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -224,7 +334,7 @@ type SetRole struct {
 
 func (x *SetRole) Reset() {
 	*x = SetRole{}
-	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	mi := &file_proto_pb_trust_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -236,7 +346,7 @@ func (x *SetRole) String() string {
 func (*SetRole) ProtoMessage() {}
 
 func (x *SetRole) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[2]
+	mi := &file_proto_pb_trust_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -249,7 +359,7 @@ func (x *SetRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRole.ProtoReflect.Descriptor instead.
 func (*SetRole) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{2}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SetRole) GetName() string {
@@ -277,7 +387,7 @@ type RevokeKey struct {
 
 func (x *RevokeKey) Reset() {
 	*x = RevokeKey{}
-	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -289,7 +399,7 @@ func (x *RevokeKey) String() string {
 func (*RevokeKey) ProtoMessage() {}
 
 func (x *RevokeKey) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[3]
+	mi := &file_proto_pb_trust_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -302,7 +412,7 @@ func (x *RevokeKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeKey.ProtoReflect.Descriptor instead.
 func (*RevokeKey) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{3}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RevokeKey) GetKey() []byte {
@@ -329,7 +439,7 @@ type RecordKeyUse struct {
 
 func (x *RecordKeyUse) Reset() {
 	*x = RecordKeyUse{}
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -341,7 +451,7 @@ func (x *RecordKeyUse) String() string {
 func (*RecordKeyUse) ProtoMessage() {}
 
 func (x *RecordKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[4]
+	mi := &file_proto_pb_trust_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -354,7 +464,7 @@ func (x *RecordKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordKeyUse.ProtoReflect.Descriptor instead.
 func (*RecordKeyUse) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RecordKeyUse) GetUses() []*KeyUse {
@@ -374,7 +484,7 @@ type KeyUse struct {
 
 func (x *KeyUse) Reset() {
 	*x = KeyUse{}
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -386,7 +496,7 @@ func (x *KeyUse) String() string {
 func (*KeyUse) ProtoMessage() {}
 
 func (x *KeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[5]
+	mi := &file_proto_pb_trust_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -399,7 +509,7 @@ func (x *KeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyUse.ProtoReflect.Descriptor instead.
 func (*KeyUse) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KeyUse) GetKey() []byte {
@@ -427,7 +537,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +549,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[6]
+	mi := &file_proto_pb_trust_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +562,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Credential) GetIdentity() *Identity {
@@ -482,7 +592,7 @@ type ChangeTrust struct {
 
 func (x *ChangeTrust) Reset() {
 	*x = ChangeTrust{}
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +604,7 @@ func (x *ChangeTrust) String() string {
 func (*ChangeTrust) ProtoMessage() {}
 
 func (x *ChangeTrust) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[7]
+	mi := &file_proto_pb_trust_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +617,7 @@ func (x *ChangeTrust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeTrust.ProtoReflect.Descriptor instead.
 func (*ChangeTrust) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ChangeTrust) GetMode() string {
@@ -552,7 +662,7 @@ type Ticket struct {
 
 func (x *Ticket) Reset() {
 	*x = Ticket{}
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +674,7 @@ func (x *Ticket) String() string {
 func (*Ticket) ProtoMessage() {}
 
 func (x *Ticket) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[8]
+	mi := &file_proto_pb_trust_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +687,7 @@ func (x *Ticket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
 func (*Ticket) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Ticket) GetDoors() []*Door {
@@ -622,7 +732,7 @@ type KeyPermit struct {
 
 func (x *KeyPermit) Reset() {
 	*x = KeyPermit{}
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -634,7 +744,7 @@ func (x *KeyPermit) String() string {
 func (*KeyPermit) ProtoMessage() {}
 
 func (x *KeyPermit) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[9]
+	mi := &file_proto_pb_trust_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -647,7 +757,7 @@ func (x *KeyPermit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermit.ProtoReflect.Descriptor instead.
 func (*KeyPermit) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KeyPermit) GetKey() string {
@@ -689,7 +799,7 @@ type PermitKeyRequest struct {
 
 func (x *PermitKeyRequest) Reset() {
 	*x = PermitKeyRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +811,7 @@ func (x *PermitKeyRequest) String() string {
 func (*PermitKeyRequest) ProtoMessage() {}
 
 func (x *PermitKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[10]
+	mi := &file_proto_pb_trust_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +824,7 @@ func (x *PermitKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitKeyRequest.ProtoReflect.Descriptor instead.
 func (*PermitKeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{10}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PermitKeyRequest) GetKey() string {
@@ -749,7 +859,7 @@ type PermitKeyReply struct {
 
 func (x *PermitKeyReply) Reset() {
 	*x = PermitKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +871,7 @@ func (x *PermitKeyReply) String() string {
 func (*PermitKeyReply) ProtoMessage() {}
 
 func (x *PermitKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[11]
+	mi := &file_proto_pb_trust_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +884,7 @@ func (x *PermitKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitKeyReply.ProtoReflect.Descriptor instead.
 func (*PermitKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{11}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PermitKeyReply) GetStatus() uint32 {
@@ -810,7 +920,7 @@ type FetchKeyReply struct {
 
 func (x *FetchKeyReply) Reset() {
 	*x = FetchKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +932,7 @@ func (x *FetchKeyReply) String() string {
 func (*FetchKeyReply) ProtoMessage() {}
 
 func (x *FetchKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[12]
+	mi := &file_proto_pb_trust_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +945,7 @@ func (x *FetchKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchKeyReply.ProtoReflect.Descriptor instead.
 func (*FetchKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{12}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FetchKeyReply) GetStatus() uint32 {
@@ -870,7 +980,7 @@ type Door struct {
 
 func (x *Door) Reset() {
 	*x = Door{}
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +992,7 @@ func (x *Door) String() string {
 func (*Door) ProtoMessage() {}
 
 func (x *Door) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[13]
+	mi := &file_proto_pb_trust_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +1005,7 @@ func (x *Door) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Door.ProtoReflect.Descriptor instead.
 func (*Door) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{13}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Door) GetAddr() string {
@@ -926,7 +1036,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[14]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1048,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[14]
+	mi := &file_proto_pb_trust_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1061,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{14}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JoinRequest) GetName() string {
@@ -1002,7 +1112,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[15]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1124,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[15]
+	mi := &file_proto_pb_trust_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1137,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{15}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JoinReply) GetStatus() uint32 {
@@ -1077,7 +1187,7 @@ type Join struct {
 
 func (x *Join) Reset() {
 	*x = Join{}
-	mi := &file_proto_pb_trust_proto_msgTypes[16]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1089,7 +1199,7 @@ func (x *Join) String() string {
 func (*Join) ProtoMessage() {}
 
 func (x *Join) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[16]
+	mi := &file_proto_pb_trust_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1102,7 +1212,7 @@ func (x *Join) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Join.ProtoReflect.Descriptor instead.
 func (*Join) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{16}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Join) GetSecretSha256() []byte {
@@ -1138,7 +1248,7 @@ type ChangeKeyRequest struct {
 
 func (x *ChangeKeyRequest) Reset() {
 	*x = ChangeKeyRequest{}
-	mi := &file_proto_pb_trust_proto_msgTypes[17]
+	mi := &file_proto_pb_trust_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1260,7 @@ func (x *ChangeKeyRequest) String() string {
 func (*ChangeKeyRequest) ProtoMessage() {}
 
 func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[17]
+	mi := &file_proto_pb_trust_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1273,7 @@ func (x *ChangeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyRequest.ProtoReflect.Descriptor instead.
 func (*ChangeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{17}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ChangeKeyRequest) GetKey() []byte {
@@ -1191,7 +1301,7 @@ type ChangeKeyReply struct {
 
 func (x *ChangeKeyReply) Reset() {
 	*x = ChangeKeyReply{}
-	mi := &file_proto_pb_trust_proto_msgTypes[18]
+	mi := &file_proto_pb_trust_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1313,7 @@ func (x *ChangeKeyReply) String() string {
 func (*ChangeKeyReply) ProtoMessage() {}
 
 func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[18]
+	mi := &file_proto_pb_trust_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1326,7 @@ func (x *ChangeKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeKeyReply.ProtoReflect.Descriptor instead.
 func (*ChangeKeyReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{18}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ChangeKeyReply) GetStatus() uint32 {
@@ -1254,7 +1364,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_proto_pb_trust_proto_msgTypes[19]
+	mi := &file_proto_pb_trust_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1376,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[19]
+	mi := &file_proto_pb_trust_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1389,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{19}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KeyChange) GetName() string {
@@ -1328,7 +1438,7 @@ type FirstKeys struct {
 
 func (x *FirstKeys) Reset() {
 	*x = FirstKeys{}
-	mi := &file_proto_pb_trust_proto_msgTypes[20]
+	mi := &file_proto_pb_trust_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1450,7 @@ func (x *FirstKeys) String() string {
 func (*FirstKeys) ProtoMessage() {}
 
 func (x *FirstKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[20]
+	mi := &file_proto_pb_trust_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1463,7 @@ func (x *FirstKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FirstKeys.ProtoReflect.Descriptor instead.
 func (*FirstKeys) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{20}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FirstKeys) GetPrivateKey() []byte {
@@ -1387,7 +1497,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_proto_pb_trust_proto_msgTypes[21]
+	mi := &file_proto_pb_trust_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1509,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[21]
+	mi := &file_proto_pb_trust_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1522,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{21}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Grant) GetHost() string {
@@ -1467,7 +1577,7 @@ type Grants struct {
 
 func (x *Grants) Reset() {
 	*x = Grants{}
-	mi := &file_proto_pb_trust_proto_msgTypes[22]
+	mi := &file_proto_pb_trust_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1589,7 @@ func (x *Grants) String() string {
 func (*Grants) ProtoMessage() {}
 
 func (x *Grants) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_trust_proto_msgTypes[22]
+	mi := &file_proto_pb_trust_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1602,7 @@ func (x *Grants) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grants.ProtoReflect.Descriptor instead.
 func (*Grants) Descriptor() ([]byte, []int) {
-	return file_proto_pb_trust_proto_rawDescGZIP(), []int{22}
+	return file_proto_pb_trust_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Grants) GetGrants() []*Grant {
@@ -1516,7 +1626,7 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"localRoles\x1a=\n" +
 	"\x0fLocalRolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1526,7 +1636,17 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\breplaced\x18\x06 \x01(\bR\breplaced\x12\x19\n" +
 	"\x04kind\x18\x90\r \x01(\tB\x04\xf0\xf0\x1b\aR\x04kind\x12-\n" +
 	"\x0fcreated_unix_ns\x18\x91\r \x01(\x03B\x04\xf0\xf0\x1b\aR\rcreatedUnixNs\x12\x1d\n" +
-	"\x06parent\x18\x92\r \x01(\fB\x04\xf0\xf0\x1b\aR\x06parent\"1\n" +
+	"\x06parent\x18\x92\r \x01(\fB\x04\xf0\xf0\x1b\aR\x06parent\x12\x19\n" +
+	"\x04node\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\x04node\"\xc3\x01\n" +
+	"\x06SignOn\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\x12\x16\n" +
+	"\x06tenant\x18\x04 \x01(\tR\x06tenant\x12#\n" +
+	"\rvalid_seconds\x18\x05 \x01(\x03R\fvalidSeconds\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x18\n" +
+	"\asubject\x18\a \x01(\tR\asubject\x12\x14\n" +
+	"\x05group\x18\b \x01(\tR\x05group\"1\n" +
 	"\aSetRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\">\n" +
@@ -1632,47 +1752,48 @@ func file_proto_pb_trust_proto_rawDescGZIP() []byte {
 	return file_proto_pb_trust_proto_rawDescData
 }
 
-var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_proto_pb_trust_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_proto_pb_trust_proto_goTypes = []any{
 	(*Trust)(nil),            // 0: cairn.v1.Trust
 	(*Identity)(nil),         // 1: cairn.v1.Identity
-	(*SetRole)(nil),          // 2: cairn.v1.SetRole
-	(*RevokeKey)(nil),        // 3: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),     // 4: cairn.v1.RecordKeyUse
-	(*KeyUse)(nil),           // 5: cairn.v1.KeyUse
-	(*Credential)(nil),       // 6: cairn.v1.Credential
-	(*ChangeTrust)(nil),      // 7: cairn.v1.ChangeTrust
-	(*Ticket)(nil),           // 8: cairn.v1.Ticket
-	(*KeyPermit)(nil),        // 9: cairn.v1.KeyPermit
-	(*PermitKeyRequest)(nil), // 10: cairn.v1.PermitKeyRequest
-	(*PermitKeyReply)(nil),   // 11: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),    // 12: cairn.v1.FetchKeyReply
-	(*Door)(nil),             // 13: cairn.v1.Door
-	(*JoinRequest)(nil),      // 14: cairn.v1.JoinRequest
-	(*JoinReply)(nil),        // 15: cairn.v1.JoinReply
-	(*Join)(nil),             // 16: cairn.v1.Join
-	(*ChangeKeyRequest)(nil), // 17: cairn.v1.ChangeKeyRequest
-	(*ChangeKeyReply)(nil),   // 18: cairn.v1.ChangeKeyReply
-	(*KeyChange)(nil),        // 19: cairn.v1.KeyChange
-	(*FirstKeys)(nil),        // 20: cairn.v1.FirstKeys
-	(*Grant)(nil),            // 21: cairn.v1.Grant
-	(*Grants)(nil),           // 22: cairn.v1.Grants
-	nil,                      // 23: cairn.v1.Trust.LocalRolesEntry
+	(*SignOn)(nil),           // 2: cairn.v1.SignOn
+	(*SetRole)(nil),          // 3: cairn.v1.SetRole
+	(*RevokeKey)(nil),        // 4: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),     // 5: cairn.v1.RecordKeyUse
+	(*KeyUse)(nil),           // 6: cairn.v1.KeyUse
+	(*Credential)(nil),       // 7: cairn.v1.Credential
+	(*ChangeTrust)(nil),      // 8: cairn.v1.ChangeTrust
+	(*Ticket)(nil),           // 9: cairn.v1.Ticket
+	(*KeyPermit)(nil),        // 10: cairn.v1.KeyPermit
+	(*PermitKeyRequest)(nil), // 11: cairn.v1.PermitKeyRequest
+	(*PermitKeyReply)(nil),   // 12: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),    // 13: cairn.v1.FetchKeyReply
+	(*Door)(nil),             // 14: cairn.v1.Door
+	(*JoinRequest)(nil),      // 15: cairn.v1.JoinRequest
+	(*JoinReply)(nil),        // 16: cairn.v1.JoinReply
+	(*Join)(nil),             // 17: cairn.v1.Join
+	(*ChangeKeyRequest)(nil), // 18: cairn.v1.ChangeKeyRequest
+	(*ChangeKeyReply)(nil),   // 19: cairn.v1.ChangeKeyReply
+	(*KeyChange)(nil),        // 20: cairn.v1.KeyChange
+	(*FirstKeys)(nil),        // 21: cairn.v1.FirstKeys
+	(*Grant)(nil),            // 22: cairn.v1.Grant
+	(*Grants)(nil),           // 23: cairn.v1.Grants
+	nil,                      // 24: cairn.v1.Trust.LocalRolesEntry
 }
 var file_proto_pb_trust_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Trust.keys:type_name -> cairn.v1.Identity
-	23, // 1: cairn.v1.Trust.local_roles:type_name -> cairn.v1.Trust.LocalRolesEntry
-	5,  // 2: cairn.v1.RecordKeyUse.uses:type_name -> cairn.v1.KeyUse
+	24, // 1: cairn.v1.Trust.local_roles:type_name -> cairn.v1.Trust.LocalRolesEntry
+	6,  // 2: cairn.v1.RecordKeyUse.uses:type_name -> cairn.v1.KeyUse
 	1,  // 3: cairn.v1.Credential.identity:type_name -> cairn.v1.Identity
 	1,  // 4: cairn.v1.ChangeTrust.add:type_name -> cairn.v1.Identity
-	13, // 5: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
-	9,  // 6: cairn.v1.Ticket.permits:type_name -> cairn.v1.KeyPermit
-	9,  // 7: cairn.v1.PermitKeyReply.permit:type_name -> cairn.v1.KeyPermit
+	14, // 5: cairn.v1.Ticket.doors:type_name -> cairn.v1.Door
+	10, // 6: cairn.v1.Ticket.permits:type_name -> cairn.v1.KeyPermit
+	10, // 7: cairn.v1.PermitKeyReply.permit:type_name -> cairn.v1.KeyPermit
 	0,  // 8: cairn.v1.JoinReply.trust:type_name -> cairn.v1.Trust
 	1,  // 9: cairn.v1.Join.who:type_name -> cairn.v1.Identity
 	0,  // 10: cairn.v1.ChangeKeyReply.trust:type_name -> cairn.v1.Trust
 	0,  // 11: cairn.v1.FirstKeys.trust:type_name -> cairn.v1.Trust
-	21, // 12: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
+	22, // 12: cairn.v1.Grants.grants:type_name -> cairn.v1.Grant
 	13, // [13:13] is the sub-list for method output_type
 	13, // [13:13] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
@@ -1692,7 +1813,7 @@ func file_proto_pb_trust_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_trust_proto_rawDesc), len(file_proto_pb_trust_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
