@@ -123,6 +123,7 @@ var layers = map[string]int{
 	"cmd/cairn/internal/console":     1,
 	"cmd/cairn/internal/api/apitest": 0,
 	"cmd/cairn/internal/units":       1,
+	"cmd/cairn/internal/request":     2,
 	"cmd/cairn/internal/prompt":      1,
 	"cmd/cairn/internal/cli/manual":  2,
 	"chunk/disk":                     1,

@@ -4,15 +4,12 @@ package api
 
 import (
 	"cmp"
-	"fmt"
-	"maps"
 	"reflect"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -37,70 +34,9 @@ func (o *op) commandLine(in any) string {
 // fixedCommand returns a command line that does not depend on the request.
 func fixedCommand[In any](w ...string) func(In) []string { return func(In) []string { return w } }
 
-// withFlags returns a command line that consists of words, followed by the input's fields that are
-// tagged `flag`. A word such as {Name} stands for the field of that name, unless that is empty.
-func withFlags[In any](words string) func(In) []string {
-	return func(in In) (line []string) {
-		v := reflect.ValueOf(in)
-		for _, word := range strings.Fields(words) {
-			if name, is := strings.CutPrefix(word, "{"); is {
-				word = v.FieldByName(strings.TrimSuffix(name, "}")).String()
-			}
-			line = appendIf(line, word != "", word)
-		}
-		for name, f := range givenFlags(in) {
-			line = append(line, flagWords("--"+name, f)...)
-		}
-		return line
-	}
-}
-
-// givenFlag is the value of a field that is tagged `flag:"NAME[,FORM]"`. FORM is size, ms or seconds for
-// a number with that unit, and joined for a flag whose value must follow an equals sign.
-type givenFlag struct {
-	value reflect.Value
-	form  string
-}
-
-// givenFlags iterates over the flags whose fields are not zero.
-func givenFlags(in any) func(yield func(string, givenFlag) bool) {
-	return func(yield func(string, givenFlag) bool) {
-		v := reflect.ValueOf(in)
-		for _, f := range reflect.VisibleFields(v.Type()) {
-			name, form, _ := strings.Cut(f.Tag.Get("flag"), ",")
-			if value := v.FieldByIndex(f.Index); name != "" && !value.IsZero() && !yield(name, givenFlag{reflect.Indirect(value), form}) {
-				return
-			}
-		}
-	}
-}
-
-func flagWords(flag string, f givenFlag) (words []string) {
-	switch v := f.value; {
-	case v.Kind() == reflect.Bool && v.Bool():
-		return []string{flag}
-	case v.Kind() == reflect.Bool, f.form == "joined":
-		return []string{fmt.Sprint(flag, "=", v)}
-	case v.Kind() == reflect.Slice && v.Len() == 0:
-		return []string{flag, ""}
-	case v.Kind() == reflect.Slice:
-		return appendEach(nil, flag, v.Interface().([]string))
-	case v.Kind() == reflect.Map:
-		pairs := map[string]string{}
-		for key, value := range v.Seq2() {
-			pairs[fmt.Sprint(key)] = fmt.Sprint(key, "=", value)
-		}
-		return appendEach(nil, flag, slices.Sorted(maps.Values(pairs)))
-	case f.form == "size":
-		return []string{flag, sizeWord(v.Uint())}
-	case f.form == "seconds":
-		return []string{flag, units.Span(time.Duration(v.Uint()) * time.Second)}
-	case f.form == "ms" && v.CanInt():
-		return []string{flag + "=" + (time.Duration(v.Int()) * time.Millisecond).String()}
-	case f.form == "ms":
-		return []string{flag, (time.Duration(v.Uint()) * time.Millisecond).String()}
-	}
-	return []string{flag, fmt.Sprint(f.value)}
+// withFlags returns the command line that request.Words builds from a template.
+func withFlags[In any](template string) func(In) []string {
+	return func(in In) []string { return request.Words(template, &in) }
 }
 
 // appendIf appends words to cmd if given is true.
@@ -119,16 +55,6 @@ func appendEach(cmd []string, flag string, values []string) []string {
 	return cmd
 }
 
-// sizeWord formats a size as a command-line argument, such as 10G.
-func sizeWord(n uint64) string {
-	for i, unit := range []string{"T", "G", "M", "K"} {
-		if shift := 40 - 10*i; n > 0 && n%(1<<shift) == 0 {
-			return fmt.Sprint(n>>shift) + unit
-		}
-	}
-	return fmt.Sprint(n)
-}
-
 // SampleCommands returns, by operation, the equivalent commands of the smallest and the largest request.
 func SampleCommands() map[string][]string {
 	lines := map[string][]string{}
@@ -143,41 +69,60 @@ func SampleCommands() map[string][]string {
 // sample returns an input with an example value in every field if full is set. Otherwise it has one in
 // the required fields, and in those tagged `typical`.
 func sample(t reflect.Type, full bool) any {
-	in := reflect.New(t)
-	for _, f := range reflect.VisibleFields(t) {
-		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-		optional := f.Tag.Get("query") != "" || strings.Contains(options, "omitempty")
-		if f.Anonymous || !f.IsExported() || optional && !full && f.Tag.Get("typical") == "" {
-			continue
+	in := reflect.New(t).Interface()
+	_ = request.Decode(in, func() error { // which cannot fail
+		for o := range request.Options(in) {
+			optional := o.Tag.Get("query") != "" || strings.Contains(o.Tag.Get("json"), ",omit")
+			if o.APIName() != "" && (full || !optional || o.Tag.Get("typical") != "") {
+				first, _, _ := strings.Cut(o.Tag.Get("enum"), ",")
+				setSample(o.Value, cmp.Or(o.Tag.Get("sample"), first, strings.ToUpper(o.APIName())))
+			}
 		}
-		first, _, _ := strings.Cut(f.Tag.Get("enum"), ",")
-		setSample(in.Elem().FieldByIndex(f.Index), cmp.Or(f.Tag.Get("sample"), first, strings.ToUpper(cmp.Or(f.Tag.Get("path"), f.Tag.Get("query"), name))))
-	}
-	return in.Interface()
+		return nil
+	})
+	return in
 }
 
 func setSample(v reflect.Value, text string) {
-	switch v.Kind() {
+	if request.Parse(v, text) == nil {
+		return
+	}
+	switch v.SetZero(); v.Kind() {
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
 		setSample(v.Elem(), text)
-	case reflect.String:
-		v.SetString(text)
+	case reflect.Float64:
+		v.SetFloat(1)
 	case reflect.Bool:
 		v.SetBool(true)
-	case reflect.Int32, reflect.Int64:
-		v.SetInt(60)
+	case reflect.Int, reflect.Int32, reflect.Int64:
+		if v.SetInt(60); v.Type() == reflect.TypeFor[request.Span]() {
+			v.SetInt(int64(12 * time.Hour))
+		}
 	case reflect.Uint32, reflect.Uint64:
 		if v.SetUint(1); strings.Contains(text, "BYTES") {
 			v.SetUint(1 << 30)
 		}
 	case reflect.Slice:
-		if s := reflect.ValueOf([]string{text}); s.Type() == v.Type() {
-			v.Set(s)
+		if one := reflect.New(v.Type().Elem()).Elem(); request.Parse(one, text) == nil {
+			v.Set(reflect.Append(v, one))
 		}
 	case reflect.Map:
 		if m := reflect.ValueOf(map[string]string{"NAME": "VALUE"}); m.Type() == v.Type() {
 			v.Set(m)
 		}
 	}
+}
+
+// Flags returns, by operation, the flags that its options stand for.
+func Flags() map[string][]string {
+	flags := map[string][]string{}
+	for _, o := range table {
+		for option := range request.Options(reflect.New(o.in).Interface()) {
+			if option.Flag != "" && option.APIName() != "" {
+				flags[o.name] = append(flags[o.name], option.Flag)
+			}
+		}
+	}
+	return flags
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 )
 
 // object is a JSON object.
@@ -150,10 +151,10 @@ func (d *document) parameters(in reflect.Type) (params []any, body bool) {
 			where, name = "query", f.Tag.Get("query")
 		}
 		if name == "" {
-			body = body || !f.Anonymous && f.Tag.Get("json") != "-"
+			body = body || !f.Anonymous && f.IsExported() && f.Tag.Get("json") != "-"
 			continue
 		}
-		params = append(params, object{"name": name, "in": where, "required": where == "path", "description": sentence(f.Tag.Get("doc")), "schema": withEnum(d.schema(f.Type), f)})
+		params = append(params, object{"name": name, "in": where, "required": where == "path", "description": sentence(request.Describe(in, f.Name)), "schema": withEnum(d.schema(f.Type), f)})
 	}
 	return params, body
 }

@@ -11,6 +11,8 @@ import (
 	"reflect"
 	"strings"
 	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 )
 
 // fieldDescriptions describes the types of responses and their fields. Those of requests have `doc` tags.
@@ -50,7 +52,7 @@ func (d *document) schema(t reflect.Type) object {
 		return d.schema(t.Elem())
 	case t.Kind() == reflect.Bool:
 		return object{"type": "boolean"}
-	case t.Kind() == reflect.String:
+	case t.Kind() == reflect.String, t == reflect.TypeFor[request.Span]():
 		return object{"type": "string"}
 	case zero.CanFloat():
 		return object{"type": "number", "format": "double"}
@@ -97,7 +99,7 @@ func (d *document) fields(t, outer reflect.Type) object {
 		if s["$ref"] != nil && f.Type.Kind() == reflect.Pointer && !optional {
 			s = object{"oneOf": []any{s, object{"type": "null"}}}
 		}
-		describe(s, cmp.Or(f.Tag.Get("doc"), d.descriptions[outer.Name()+"."+name], d.descriptions[t.Name()+"."+name], d.descriptions["."+name]))
+		describe(s, cmp.Or(request.Describe(outer, f.Name), d.descriptions[outer.Name()+"."+name], d.descriptions[t.Name()+"."+name], d.descriptions["."+name]))
 		if props[name] = s; !optional {
 			required = append(required, name)
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/status"
@@ -123,10 +124,12 @@ func (o *op) resolveVolume(ctx context.Context, who *caller, in any) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
-	name := in.(interface{ pathName() *string }).pathName()
-	resolved, err := who.meta.ResolveVolume(ctx, *name)
-	*name = resolved
-	return err
+	for option := range request.Options(in) {
+		if option.Tag.Get("path") == "name" {
+			resolved, err := who.meta.ResolveVolume(ctx, option.Value.String())
+			option.Value.SetString(resolved)
+			return err
+		}
+	}
+	return nil
 }
-
-func (n *named) pathName() *string { return &n.Name }

@@ -12,9 +12,9 @@ import (
 	"net/http"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -22,6 +22,10 @@ import (
 // parseRequest fills in the fields tagged `path` or `query` from the URL, and the others from the
 // body.
 func parseRequest(r *http.Request, in any) error {
+	return request.Decode(in, func() error { return readRequest(r, in) })
+}
+
+func readRequest(r *http.Request, in any) error {
 	if _, raw := in.(upload); !raw && r.Method != http.MethodGet {
 		if err := decode(r, in); err != nil {
 			return err
@@ -39,7 +43,7 @@ func parseRequest(r *http.Request, in any) error {
 		if text == "" {
 			continue
 		}
-		if err := setField(v.FieldByIndex(f.Index), text); err != nil {
+		if err := request.Parse(v.FieldByIndex(f.Index), text); err != nil {
 			return status.Errorf(status.Invalid, "%q is not a valid value for %s", text, f.Tag.Get("path")+f.Tag.Get("query"))
 		}
 	}
@@ -54,24 +58,6 @@ func checkEnums(in reflect.Value) error {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			return status.Errorf(status.Invalid, "%.40q is not a valid value for %s: use one of %s", v.String(), cmp.Or(f.Tag.Get("query"), name), strings.Join(valid, ", "))
 		}
-	}
-	return nil
-}
-
-func setField(f reflect.Value, text string) error {
-	switch f.Kind() {
-	case reflect.String:
-		f.SetString(text)
-	case reflect.Bool:
-		b, err := strconv.ParseBool(text)
-		f.SetBool(b)
-		return err
-	case reflect.Uint64, reflect.Uint32:
-		n, err := strconv.ParseUint(text, 10, f.Type().Bits())
-		f.SetUint(n)
-		return err
-	default:
-		return strconv.ErrSyntax
 	}
 	return nil
 }
@@ -107,6 +93,8 @@ func decode(r *http.Request, in any) error {
 // describeType names a Go type in the terms of JSON.
 func describeType(t reflect.Type) string {
 	switch zero := reflect.Zero(t); {
+	case t == reflect.TypeFor[request.Span]():
+		return `a duration such as "12h"`
 	case zero.CanUint():
 		return fmt.Sprintf("a whole number from 0 to %d", ^uint64(0)>>(64-t.Bits()))
 	case zero.CanInt():

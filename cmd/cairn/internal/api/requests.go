@@ -123,23 +123,19 @@ type moveVM struct {
 
 type drain struct {
 	named
-	Dry          bool `json:"dryRun,omitempty" doc:"only report how much would move"`
+	Dry          bool `json:"dryRun,omitempty" flag:"dry-run" doc:"only report how much would move"`
 	AllowRestart bool `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
 }
-
-func (in drain) isDryRun() bool { return in.Dry }
 
 type maintenance struct {
 	named
 	For          string `json:"for" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
 	KeepVMs      bool   `json:"keepVMs,omitempty" doc:"do not migrate the VMs; they restart on this host afterwards"`
 	AllowRestart bool   `json:"allowRestart,omitempty" doc:"restart the VMs that cannot migrate live on other hosts"`
-	Dry          bool   `json:"dryRun,omitempty" doc:"only report which VMs would move, and what would stop"`
+	Dry          bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"only report which VMs would move, and what would stop"`
 	Force        bool   `json:"force,omitempty" doc:"begin even if the quorum or a volume depends on the host's machine"`
 	SeparateMeta bool   `json:"separateMeta,omitempty" doc:"metadata nodes whose addresses match no host have machines of their own"`
 }
-
-func (in maintenance) isDryRun() bool { return in.Dry }
 
 type retire struct {
 	named

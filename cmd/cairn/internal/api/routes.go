@@ -45,10 +45,14 @@ func valueOr[T any](given *T, otherwise T) T {
 	return *given
 }
 
-// anyFlag reports whether an input has any of its fields that are tagged `flag`.
-func anyFlag(in any) bool {
-	for range givenFlags(in) {
-		return true
+// call adapts a method of a service that takes the operation's request.
+func call[Service, In, Out any](service func(*admin.Session) Service, method func(Service, context.Context, In) (Out, error)) func(context.Context, *admin.Session, In) (Out, error) {
+	return func(ctx context.Context, s *admin.Session, in In) (Out, error) { return method(service(s), ctx, in) }
+}
+
+// do is call for a method without a result.
+func do[Service, In any](service func(*admin.Session) Service, method func(Service, context.Context, In) error) func(context.Context, *admin.Session, In) (none, error) {
+	return func(ctx context.Context, s *admin.Session, in In) (none, error) {
+		return none{}, method(service(s), ctx, in)
 	}
-	return false
 }

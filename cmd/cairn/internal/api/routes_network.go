@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -95,7 +96,7 @@ func networkCommandLine(in networkSettings) []string {
 	cmd := appendIf([]string{"vm", "network", "set", in.Name, "--bridge", in.Bridge}, in.VLAN > 0, "--vlan", fmt.Sprint(in.VLAN))
 	cmd = appendEach(appendEach(appendEach(cmd, "--subnet", in.Subnets), "--range", in.Ranges), "--gateway", in.Gateways)
 	cmd = appendEach(appendEach(cmd, "--dns", in.DNS), "--tenant", in.Tenants)
-	return appendIf(appendIf(cmd, in.MTU > 0, "--mtu", fmt.Sprint(in.MTU)), in.Bandwidth > 0, "--bandwidth", sizeWord(in.Bandwidth))
+	return appendIf(appendIf(cmd, in.MTU > 0, "--mtu", fmt.Sprint(in.MTU)), in.Bandwidth > 0, "--bandwidth", request.SizeWord(in.Bandwidth))
 }
 
 func setNetwork(ctx context.Context, s *admin.Session, in networkSettings) (admin.VMNetwork, error) {
@@ -124,7 +125,7 @@ func nicCommandLine(in nicChange) []string {
 		cmd = append(cmd, "--mtu", fmt.Sprint(*in.MTU))
 	}
 	if in.Bandwidth != nil {
-		cmd = append(cmd, "--bandwidth", sizeWord(*in.Bandwidth))
+		cmd = append(cmd, "--bandwidth", request.SizeWord(*in.Bandwidth))
 	}
 	return cmd
 }

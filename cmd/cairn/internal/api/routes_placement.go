@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -44,8 +45,6 @@ type rebalance struct {
 	Bytes uint64 `json:"bytes,omitempty" flag:"bytes,size" doc:"maximum amount of data in transit; default 1 GiB"`
 }
 
-func (in rebalance) isDryRun() bool { return in.Dry }
-
 var seePlacement = []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})}
 
 var placementOps = []op{
@@ -78,7 +77,7 @@ func startMoves(ctx context.Context, s *admin.Session, in rebalance) ([]*pb.Plac
 }
 
 func setPlacement(ctx context.Context, s *admin.Session, in placementChange) (PlacementPolicy, error) {
-	if !anyFlag(in) {
+	if !request.AnyFlag(&in) {
 		return PlacementPolicy{}, errNothingToChange
 	}
 	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})

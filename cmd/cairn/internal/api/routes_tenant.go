@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -65,7 +66,7 @@ var tenantOps = []op{
 		}),
 	mutate(http.MethodPost, "/tenants/{name}", "setTenant", "Change the given quotas and limits of a tenant, and create it if it does not exist", setTenant, withFlags[tenantChange]("tenant set {Name}"),
 		func(ctx context.Context, s *admin.Session, in tenantChange) (none, error) {
-			if !anyFlag(in) {
+			if !request.AnyFlag(&in) {
 				return none{}, errNothingToChange
 			}
 			return none{}, s.Tenants().Set(ctx, in.of(in.Name))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -124,7 +125,11 @@ var vmControlOps = []op{
 
 func setVM(ctx context.Context, s *admin.Session, in vmChange) (none, error) {
 	var flags []string
-	for name := range givenFlags(in) {
+	for o := range request.Options(&in) {
+		if !o.Given() || o.Flag == "" {
+			continue
+		}
+		name := o.Flag
 		flags = append(flags, name)
 	}
 	if len(flags) == 0 {

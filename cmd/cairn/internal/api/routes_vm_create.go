@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/seed"
@@ -77,14 +78,14 @@ func createVMCommandLine(in newVM) []string {
 	cmd := appendIf(appendIf([]string{"vm", "create", in.Name}, in.Image == "", "--volume", first), in.Image != "", "--image", in.Image)
 	cmd = appendIf(appendEach(cmd, "--disk", others), in.CPUs > 0, "--cpus", fmt.Sprint(in.CPUs))
 	cmd = appendIf(cmd, in.Transport != "", "--transport", in.Transport)
-	cmd = appendIf(appendIf(cmd, in.Memory > 0, "--memory", sizeWord(in.Memory)), in.Display, "--display", "vnc")
+	cmd = appendIf(appendIf(cmd, in.Memory > 0, "--memory", request.SizeWord(in.Memory)), in.Display, "--display", "vnc")
 	cmd = appendEach(appendEach(cmd, "--nic", in.NICs), "--cdrom", in.CDROMs)
 	cmd = appendEach(appendIf(cmd, in.Bus != "", "--bus", in.Bus), "--boot", in.Boot)
 	cmd = appendIf(appendIf(cmd, in.Profile != "", "--profile", in.Profile), in.Profile+in.Timezone != "", "--timezone", cmp.Or(in.Timezone, "UTC"))
 	cmd = appendIf(appendIf(cmd, in.CPUModel != "", "--cpu", in.CPUModel), in.MachineType != "", "--machine-type", in.MachineType)
 	cmd = appendIf(cmd, in.Queues > 0, "--queues", fmt.Sprint(in.Queues))
 	cmd = appendIf(appendIf(cmd, in.Firmware != "", "--firmware", in.Firmware), in.TPM, "--tpm")
-	cmd = appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Size > 0, "--size", sizeWord(in.Size))
+	cmd = appendIf(appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant), in.Size > 0, "--size", request.SizeWord(in.Size))
 	cmd = appendIf(appendIf(cmd, in.Replicas > 0, "--replicas", fmt.Sprint(in.Replicas)), in.Key != "", "--encrypt="+in.Key)
 	cmd = appendIf(appendIf(cmd, in.Hostname != "", "--hostname", in.Hostname), len(in.SSHKeys) > 0, "--ssh-key", keysFile)
 	return appendIf(cmd, in.UserData != "", "--user-data", userDataFile)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -56,7 +57,7 @@ var volumeOps = []op{
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/resize", "resizeVolume", "Grow or shrink a volume", []rpc{commandRPC(&pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{}})},
 		func(in resize) []string {
-			cmd := appendIf([]string{"volume", "resize", in.Name, "--size", sizeWord(in.Size)}, in.Discard, "--discard-tail")
+			cmd := appendIf([]string{"volume", "resize", in.Name, "--size", request.SizeWord(in.Size)}, in.Discard, "--discard-tail")
 			cmd = appendIf(cmd, in.Grow, "--grow-only")
 			return appendIf(appendIf(cmd, in.Force, "--force"), in.Drop, "--drop-snapshots")
 		},
@@ -142,7 +143,7 @@ func ignoreDetached(ctx context.Context, s *admin.Session, name string, err erro
 }
 
 func createCommandLine(in NewVolume) []string {
-	cmd := []string{"volume", "create", in.Name, "--size", sizeWord(in.Size)}
+	cmd := []string{"volume", "create", in.Name, "--size", request.SizeWord(in.Size)}
 	cmd = appendIf(cmd, in.Replicas > 0, "--replicas", fmt.Sprint(in.Replicas))
 	cmd = appendIf(cmd, in.Domain != "", "--domain", in.Domain)
 	cmd = appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant)

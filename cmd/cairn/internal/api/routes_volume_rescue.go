@@ -32,8 +32,6 @@ type hostLoss struct {
 	Accept string `json:"accept,omitempty" flag:"accept" doc:"token of the preview whose data loss you accept"`
 }
 
-func (in hostLoss) isDryRun() bool { return in.Dry }
-
 type trustAll struct {
 	Force bool `json:"force,omitempty" flag:"force" doc:"open a volume even if a store is unreachable or a chunk is missing, and lose the affected data"`
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -66,7 +67,7 @@ var volumeSettingOps = []op{
 }
 
 func setVolume(ctx context.Context, s *admin.Session, in volumeChange) (none, error) {
-	if !anyFlag(in) {
+	if !request.AnyFlag(&in) {
 		return none{}, errNothingToChange
 	}
 	qos := admin.QoSChange{MaxIOPS: in.IOPS, MinIOPS: in.MinIOPS, MaxBandwidth: in.Bandwidth, MinBandwidth: in.MinBandwidth}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -241,7 +242,7 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 		writeJSON(w, http.StatusOK, Line{t.Command})
 		return
 	}
-	if in, is := in.(previewable); is && in.isDryRun() {
+	if isDryRun(in) {
 		t.What += audit.DryRun
 		markDryRun(r)
 	}
@@ -290,8 +291,15 @@ type Done struct {
 	Messages []string `json:"messages"`
 }
 
-// previewable is an input that can ask for a report instead of the change.
-type previewable interface{ isDryRun() bool }
+// isDryRun reports whether an input asks for a report instead of the change.
+func isDryRun(in any) bool {
+	for o := range request.Options(in) {
+		if o.Flag == "dry-run" {
+			return o.Given()
+		}
+	}
+	return false
+}
 
 // Line is the response to a dry run: the equivalent command line.
 type Line struct {

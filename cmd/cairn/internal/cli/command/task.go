@@ -29,6 +29,7 @@ a password or a query string, if the host cannot reach it, or if you are not an 
 // error, wrapped or not.
 func (c *Cluster) AsTask(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&c.detach, "detach", false, "print the task's id and return, instead of waiting for the task")
+	Local(cmd, "the API returns the task of every long operation", "detach")
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := run(cmd, args)

@@ -1,0 +1,56 @@
+// This file derives a command's flags from its request.
+
+package command
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+)
+
+// Bind gives cmd a flag for each field of *r that has the tag `flag`, except for the flags named, and returns cmd.
+// Package request describes the tags.
+func Bind(cmd *cobra.Command, r any, except ...string) *cobra.Command {
+	for o := range request.Options(r) {
+		if o.Flag == "" || slices.Contains(except, o.Flag) {
+			continue
+		}
+		f := o.NewFlag()
+		if _, pairs := o.Value.Interface().(map[string]string); pairs && !o.Has("list") {
+			f.Value = request.After(f.Value, func(text string) error { warnOfJoinedPairs(o.Flag, text); return nil })
+		}
+		f.Annotations = map[string][]string{FieldKey: {o.Name}}
+		if cmd.Flags().AddFlag(f); o.Has("required") {
+			Must(cmd.MarkFlagRequired(o.Flag))
+		}
+	}
+	return cmd
+}
+
+// FieldKey is the annotation of a flag from Bind that names its field.
+const FieldKey = "cairn.field"
+
+var furtherPair = regexp.MustCompile(`,\s*[A-Za-z][A-Za-z0-9._/-]*=`)
+
+// warnOfJoinedPairs reports a value that looks like several comma-separated pairs.
+func warnOfJoinedPairs(flag, text string) {
+	if name, value, _ := strings.Cut(text, "="); furtherPair.MatchString(value) {
+		Say("%s %s has the whole text %s as its value; for several %[1]ss, give --%[1]s several times", flag, units.Shown(name), units.Shown(value))
+	}
+}
+
+// LocalKey is the annotation that Local sets.
+const LocalKey = "cairn.local"
+
+// Local records why the HTTP API has no option for some flags of cmd, and returns cmd.
+func Local(cmd *cobra.Command, why string, flags ...string) *cobra.Command {
+	for _, name := range flags {
+		Must(cmd.Flags().SetAnnotation(name, LocalKey, []string{why}))
+	}
+	return cmd
+}
