@@ -91,6 +91,9 @@ var rights = map[string]Role{
 	"Meta/Do/note":         Host | work,
 	"Meta/Do/init_cluster": Host | Admin,
 
+	"Meta/Do/record_request": users,
+	"Meta/Do/lock_object":    own,
+
 	"Meta/Do/register_host":    Host,
 	"Meta/Do/register_store":   Host,
 	"Meta/Do/mark_stores":      Host,

@@ -24,6 +24,10 @@ var commands = []command{
 		values: networkVersion},
 	row[*pb.DeleteNetwork]{since: 6, handler: (*apply).deleteNetwork},
 
+	// HTTP requests.
+	row[*pb.RecordRequest]{since: 8, flags: anyTenant | quiet | unlimited, handler: (*apply).recordRequest},
+	row[*pb.LockObject]{since: 8, flags: quiet | unlimited, handler: (*apply).lockObject, tenant: scope.lock},
+
 	// Credentials and keys.
 	row[*pb.MakeToken]{since: 1, handler: (*apply).makeToken,
 		values: tokenVersion},

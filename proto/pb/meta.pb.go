@@ -3644,6 +3644,8 @@ type Command struct {
 	//	*Command_PutNotifyTarget
 	//	*Command_DeleteNotifyTarget
 	//	*Command_SignOn
+	//	*Command_RecordRequest
+	//	*Command_LockObject
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4598,6 +4600,24 @@ func (x *Command) GetSignOn() *SignOn {
 	return nil
 }
 
+func (x *Command) GetRecordRequest() *RecordRequest {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordRequest); ok {
+			return x.RecordRequest
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetLockObject() *LockObject {
+	if x != nil {
+		if x, ok := x.Op.(*Command_LockObject); ok {
+			return x.LockObject
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -4970,6 +4990,14 @@ type Command_SignOn struct {
 	SignOn *SignOn `protobuf:"bytes,3302,opt,name=sign_on,json=signOn,proto3,oneof"`
 }
 
+type Command_RecordRequest struct {
+	RecordRequest *RecordRequest `protobuf:"bytes,3400,opt,name=record_request,json=recordRequest,proto3,oneof"`
+}
+
+type Command_LockObject struct {
+	LockObject *LockObject `protobuf:"bytes,3401,opt,name=lock_object,json=lockObject,proto3,oneof"`
+}
+
 func (*Command_OpenSession) isCommand_Op() {}
 
 func (*Command_RegisterHost) isCommand_Op() {}
@@ -5153,6 +5181,10 @@ func (*Command_PutNotifyTarget) isCommand_Op() {}
 func (*Command_DeleteNotifyTarget) isCommand_Op() {}
 
 func (*Command_SignOn) isCommand_Op() {}
+
+func (*Command_RecordRequest) isCommand_Op() {}
+
+func (*Command_LockObject) isCommand_Op() {}
 
 // LoseWitnesses declares witnesses permanently dead. A group in which they are the majority no
 // longer votes.
@@ -10066,6 +10098,7 @@ type Result struct {
 	FormatInUse   uint32                 `protobuf:"varint,10,opt,name=format_in_use,json=formatInUse,proto3" json:"format_in_use,omitempty"` // open_session: the state version, set by the leader and never stored; 0 from an older leader
 	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`                               // not stored, so the answer to a retried command has none
 	Events        []string               `protobuf:"bytes,2900,rep,name=events,proto3" json:"events,omitempty"`                               // texts of the first events that the command has logged, for the audit log; neither stored nor sent
+	Request       *RequestRecord         `protobuf:"bytes,3100,opt,name=request,proto3" json:"request,omitempty"`                             // record_request, if another attempt has the key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10257,6 +10290,13 @@ func (x *Result) GetReason() *Reason {
 func (x *Result) GetEvents() []string {
 	if x != nil {
 		return x.Events
+	}
+	return nil
+}
+
+func (x *Result) GetRequest() *RequestRecord {
+	if x != nil {
+		return x.Request
 	}
 	return nil
 }
@@ -14243,7 +14283,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14627,7 +14667,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x91/\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x8e0\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14759,7 +14799,10 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyH\x00R\rdeleteStandby\x12H\n" +
 	"\x11put_notify_target\x18\xe4\x19 \x01(\v2\x19.cairn.v1.PutNotifyTargetH\x00R\x0fputNotifyTarget\x12Q\n" +
 	"\x14delete_notify_target\x18\xe5\x19 \x01(\v2\x1c.cairn.v1.DeleteNotifyTargetH\x00R\x12deleteNotifyTarget\x12,\n" +
-	"\asign_on\x18\xe6\x19 \x01(\v2\x10.cairn.v1.SignOnH\x00R\x06signOnB\x04\n" +
+	"\asign_on\x18\xe6\x19 \x01(\v2\x10.cairn.v1.SignOnH\x00R\x06signOn\x12A\n" +
+	"\x0erecord_request\x18\xc8\x1a \x01(\v2\x17.cairn.v1.RecordRequestH\x00R\rrecordRequest\x128\n" +
+	"\vlock_object\x18\xc9\x1a \x01(\v2\x14.cairn.v1.LockObjectH\x00R\n" +
+	"lockObjectB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\"W\n" +
@@ -15190,7 +15233,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03put\x18\x06 \x01(\v2\x0f.cairn.v1.PutVMR\x03put\"5\n" +
 	"\x0fVMSnapshotQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x87\a\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xbb\a\n" +
 	"\x06Result\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
@@ -15220,7 +15263,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\rformat_in_use\x18\n" +
 	" \x01(\rR\vformatInUse\x12)\n" +
 	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\x12\x17\n" +
-	"\x06events\x18\xd4\x16 \x03(\tR\x06events\"Z\n" +
+	"\x06events\x18\xd4\x16 \x03(\tR\x06events\x122\n" +
+	"\arequest\x18\x9c\x18 \x01(\v2\x17.cairn.v1.RequestRecordR\arequest\"Z\n" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
@@ -15860,43 +15904,46 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*PutNotifyTarget)(nil),      // 201: cairn.v1.PutNotifyTarget
 	(*DeleteNotifyTarget)(nil),   // 202: cairn.v1.DeleteNotifyTarget
 	(*SignOn)(nil),               // 203: cairn.v1.SignOn
-	(*Join)(nil),                 // 204: cairn.v1.Join
-	(*KeyChange)(nil),            // 205: cairn.v1.KeyChange
-	(*Trust)(nil),                // 206: cairn.v1.Trust
-	(*Cut)(nil),                  // 207: cairn.v1.Cut
-	(*Grant)(nil),                // 208: cairn.v1.Grant
-	(*Task)(nil),                 // 209: cairn.v1.Task
-	(*Protection)(nil),           // 210: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 211: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 212: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 213: cairn.v1.Standby
-	(*Reason)(nil),               // 214: cairn.v1.Reason
-	(*LayersOf)(nil),             // 215: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 216: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 217: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 218: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 219: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 220: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 221: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 222: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 223: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 224: cairn.v1.Network
-	(*Repository)(nil),           // 225: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 226: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 227: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 228: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 229: cairn.v1.NotifyTarget
-	(*DiskHealth)(nil),           // 230: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 231: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 232: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 233: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 234: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 235: cairn.v1.Paces
-	(*Delivery)(nil),             // 236: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 237: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 238: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 239: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 240: cairn.v1.ChangeKeyReply
+	(*RecordRequest)(nil),        // 204: cairn.v1.RecordRequest
+	(*LockObject)(nil),           // 205: cairn.v1.LockObject
+	(*Join)(nil),                 // 206: cairn.v1.Join
+	(*KeyChange)(nil),            // 207: cairn.v1.KeyChange
+	(*Trust)(nil),                // 208: cairn.v1.Trust
+	(*Cut)(nil),                  // 209: cairn.v1.Cut
+	(*Grant)(nil),                // 210: cairn.v1.Grant
+	(*Task)(nil),                 // 211: cairn.v1.Task
+	(*Protection)(nil),           // 212: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 213: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 214: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 215: cairn.v1.Standby
+	(*Reason)(nil),               // 216: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 217: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 218: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 219: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 220: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 221: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 222: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 223: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 224: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 225: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 226: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 227: cairn.v1.Network
+	(*Repository)(nil),           // 228: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 229: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 230: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 231: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 232: cairn.v1.NotifyTarget
+	(*DiskHealth)(nil),           // 233: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 234: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 235: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 236: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 237: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 238: cairn.v1.Paces
+	(*Delivery)(nil),             // 239: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 240: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 241: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 242: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 243: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -16035,188 +16082,191 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	201, // 133: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
 	202, // 134: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
 	203, // 135: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
-	145, // 136: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 137: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	73,  // 138: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	50,  // 139: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 140: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	158, // 141: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	204, // 142: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	205, // 143: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	206, // 144: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	55,  // 145: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	146, // 146: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 147: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	147, // 148: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	61,  // 149: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	66,  // 150: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	65,  // 151: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	156, // 152: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 153: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	8,   // 154: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 155: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 156: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	73,  // 157: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	148, // 158: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 159: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	75,  // 160: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	149, // 161: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	165, // 162: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	82,  // 163: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 164: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	155, // 165: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 166: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	175, // 167: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 168: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	87,  // 169: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	85,  // 170: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	155, // 171: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	155, // 172: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 173: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 174: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 175: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 176: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	155, // 177: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	94,  // 178: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 179: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	168, // 180: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 181: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 182: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	207, // 183: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	170, // 184: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	75,  // 185: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 186: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	96,  // 187: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 188: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 189: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	106, // 190: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 191: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 192: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	208, // 193: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	209, // 194: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 195: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 196: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	210, // 197: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	211, // 198: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	212, // 199: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	213, // 200: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	214, // 201: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	109, // 202: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	110, // 203: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	111, // 204: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	215, // 205: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	216, // 206: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	108, // 207: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	104, // 208: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	217, // 209: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	218, // 210: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	219, // 211: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	220, // 212: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	165, // 213: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	208, // 214: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 215: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 216: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	119, // 217: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 218: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 219: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	127, // 220: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 221: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 222: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 223: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	221, // 224: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 225: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	222, // 226: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	116, // 227: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	223, // 228: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	115, // 229: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	113, // 230: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	206, // 231: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	208, // 232: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	224, // 233: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 234: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 235: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	209, // 236: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	225, // 237: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	226, // 238: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	227, // 239: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	228, // 240: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	128, // 241: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	151, // 242: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	229, // 243: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	10,  // 244: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 245: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 246: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	152, // 247: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	230, // 248: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 249: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 250: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	117, // 251: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 252: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	118, // 253: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	120, // 254: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	120, // 255: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	117, // 256: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	231, // 257: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	121, // 258: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	165, // 259: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	123, // 260: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	232, // 261: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	86,  // 262: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	233, // 263: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	124, // 264: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	120, // 265: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 266: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 267: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	234, // 268: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	206, // 269: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	208, // 270: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	120, // 271: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	165, // 272: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 273: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	235, // 274: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 275: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	127, // 276: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	127, // 277: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 278: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	128, // 279: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	132, // 280: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	236, // 281: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	130, // 282: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 283: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	165, // 284: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 285: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 286: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 287: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 288: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 289: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	129, // 290: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	133, // 291: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	134, // 292: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 293: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	136, // 294: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	237, // 295: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	238, // 296: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	138, // 297: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 298: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 299: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 300: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 301: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 302: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 303: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	131, // 304: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	137, // 305: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	137, // 306: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 307: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	137, // 308: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	239, // 309: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	240, // 310: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	139, // 311: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 312: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	299, // [299:313] is the sub-list for method output_type
-	285, // [285:299] is the sub-list for method input_type
-	285, // [285:285] is the sub-list for extension type_name
-	285, // [285:285] is the sub-list for extension extendee
-	0,   // [0:285] is the sub-list for field type_name
+	204, // 136: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
+	205, // 137: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
+	145, // 138: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 139: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	73,  // 140: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 141: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 142: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	158, // 143: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	206, // 144: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	207, // 145: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	208, // 146: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 147: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	146, // 148: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 149: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	147, // 150: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 151: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 152: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 153: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	156, // 154: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 155: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	8,   // 156: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 157: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 158: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	73,  // 159: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	148, // 160: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 161: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	75,  // 162: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	149, // 163: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	165, // 164: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	82,  // 165: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 166: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	155, // 167: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 168: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	175, // 169: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 170: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	87,  // 171: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	85,  // 172: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	155, // 173: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	155, // 174: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 175: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 176: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 177: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 178: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	155, // 179: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	94,  // 180: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 181: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	168, // 182: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 183: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 184: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	209, // 185: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	170, // 186: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	75,  // 187: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 188: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	96,  // 189: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 190: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 191: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	106, // 192: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 193: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 194: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	210, // 195: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	211, // 196: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 197: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 198: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	212, // 199: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	213, // 200: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	214, // 201: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	215, // 202: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	216, // 203: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	217, // 204: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	109, // 205: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	110, // 206: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	111, // 207: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	218, // 208: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	219, // 209: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	108, // 210: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	104, // 211: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	220, // 212: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	221, // 213: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	222, // 214: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	223, // 215: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	165, // 216: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	210, // 217: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 218: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 219: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	119, // 220: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 221: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 222: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	127, // 223: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 224: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 225: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 226: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	224, // 227: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 228: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	225, // 229: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	116, // 230: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	226, // 231: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	115, // 232: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	113, // 233: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	208, // 234: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	210, // 235: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	227, // 236: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 237: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 238: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	211, // 239: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	228, // 240: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	229, // 241: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	230, // 242: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	231, // 243: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 244: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	151, // 245: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	232, // 246: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	10,  // 247: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 248: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 249: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	152, // 250: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	233, // 251: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 252: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 253: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	117, // 254: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 255: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	118, // 256: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	120, // 257: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	120, // 258: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	117, // 259: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	234, // 260: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	121, // 261: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	165, // 262: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	123, // 263: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	235, // 264: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	86,  // 265: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	236, // 266: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	124, // 267: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	120, // 268: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 269: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 270: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	237, // 271: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	208, // 272: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	210, // 273: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	120, // 274: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	165, // 275: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 276: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	238, // 277: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 278: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	127, // 279: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	127, // 280: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 281: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	128, // 282: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	132, // 283: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	239, // 284: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	130, // 285: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 286: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	165, // 287: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 288: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 289: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 290: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 291: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 292: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	129, // 293: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	133, // 294: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	134, // 295: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 296: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	136, // 297: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	240, // 298: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	241, // 299: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	138, // 300: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 301: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 302: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 303: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 304: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 305: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 306: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	131, // 307: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	137, // 308: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	137, // 309: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 310: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	137, // 311: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	242, // 312: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	243, // 313: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	139, // 314: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 315: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	302, // [302:316] is the sub-list for method output_type
+	288, // [288:302] is the sub-list for method input_type
+	288, // [288:288] is the sub-list for extension type_name
+	288, // [288:288] is the sub-list for extension extendee
+	0,   // [0:288] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16225,6 +16275,7 @@ func file_proto_pb_meta_proto_init() {
 		return
 	}
 	file_proto_pb_reason_proto_init()
+	file_proto_pb_request_proto_init()
 	file_proto_pb_snapshot_proto_init()
 	file_proto_pb_place_proto_init()
 	file_proto_pb_pace_proto_init()
@@ -16339,6 +16390,8 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_PutNotifyTarget)(nil),
 		(*Command_DeleteNotifyTarget)(nil),
 		(*Command_SignOn)(nil),
+		(*Command_RecordRequest)(nil),
+		(*Command_LockObject)(nil),
 	}
 	file_proto_pb_meta_proto_msgTypes[44].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[52].OneofWrappers = []any{}
