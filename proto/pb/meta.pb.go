@@ -3021,9 +3021,10 @@ type Event struct {
 	TimeUnixNs    int64                  `protobuf:"varint,2,opt,name=time_unix_ns,json=timeUnixNs,proto3" json:"time_unix_ns,omitempty"`
 	Who           string                 `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
 	What          string                 `protobuf:"bytes,4,opt,name=what,proto3" json:"what,omitempty"`
-	Outcome       string                 `protobuf:"bytes,40,opt,name=outcome,proto3" json:"outcome,omitempty"`                  // empty on success; otherwise the reason
-	Noticed       *Noticed               `protobuf:"bytes,41,opt,name=noticed,proto3" json:"noticed,omitempty"`                  // from state version 6 on
-	ForUser       string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"` // the user for whom a host or a task has acted; from state version 8 on
+	Outcome       string                 `protobuf:"bytes,40,opt,name=outcome,proto3" json:"outcome,omitempty"`                     // empty on success; otherwise the reason
+	Noticed       *Noticed               `protobuf:"bytes,41,opt,name=noticed,proto3" json:"noticed,omitempty"`                     // from state version 6 on
+	ForUser       string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"`    // the user for whom the host in `who` says that it has acted; from state version 8 on
+	TaskHost      string                 `protobuf:"bytes,2901,opt,name=task_host,json=taskHost,proto3" json:"task_host,omitempty"` // the host whose task has acted for `who`; from state version 8 on
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3103,6 +3104,13 @@ func (x *Event) GetNoticed() *Noticed {
 func (x *Event) GetForUser() string {
 	if x != nil {
 		return x.ForUser
+	}
+	return ""
+}
+
+func (x *Event) GetTaskHost() string {
+	if x != nil {
+		return x.TaskHost
 	}
 	return ""
 }
@@ -14628,7 +14636,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\avolumes\x18\x02 \x03(\v2\x12.cairn.v1.VMVolumeR\avolumes\x12&\n" +
 	"\x0fdeleted_unix_ns\x18\x03 \x01(\x03R\rdeletedUnixNs\x12$\n" +
 	"\x0epurge_clock_ns\x18\x04 \x01(\x03R\fpurgeClockNs\x12\"\n" +
-	"\rpurge_unix_ns\x18\x05 \x01(\x03R\vpurgeUnixNs\"\xc4\x01\n" +
+	"\rpurge_unix_ns\x18\x05 \x01(\x03R\vpurgeUnixNs\"\xe2\x01\n" +
 	"\x05Event\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12 \n" +
 	"\ftime_unix_ns\x18\x02 \x01(\x03R\n" +
@@ -14637,7 +14645,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x18\n" +
 	"\aoutcome\x18( \x01(\tR\aoutcome\x12+\n" +
 	"\anoticed\x18) \x01(\v2\x11.cairn.v1.NoticedR\anoticed\x12\x1a\n" +
-	"\bfor_user\x18\xd4\x16 \x01(\tR\aforUser\"\xaf\x01\n" +
+	"\bfor_user\x18\xd4\x16 \x01(\tR\aforUser\x12\x1c\n" +
+	"\ttask_host\x18\xd5\x16 \x01(\tR\btaskHost\"\xaf\x01\n" +
 	"\aNoticed\x12!\n" +
 	"\vsilent_host\x18\x01 \x01(\tH\x00R\n" +
 	"silentHost\x12\x1d\n" +
