@@ -9,8 +9,11 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // Credentials returns gRPC transport credentials. A client passes the name of the peer it dials; a
@@ -74,7 +77,11 @@ func (*grpcCredentials) OverrideServerName(string) error { return nil }
 // Caller returns the peer that made a call to a server with these credentials.
 func Caller(ctx context.Context) Peer {
 	if a, ok := authOf(ctx); ok {
-		return a.r.noteUse(a.r.resolve(a.peer))
+		p := a.r.resolve(a.peer)
+		if method, _ := grpc.Method(ctx); method == pb.Meta_Join_FullMethodName { // registering a key is not a use of it
+			return p
+		}
+		return a.r.noteUse(p)
 	}
 	return Peer{Anybody: true} // the server does not use these credentials
 }
