@@ -26,19 +26,27 @@ const (
 	reconnectSettle = 2 * time.Second
 )
 
+// SetAuthentication changes the cluster's mode of authentication.
+type SetAuthentication struct {
+	Mode      string `json:"mode" enum:"accept,require" doc:"whether connections without a credential are accepted or rejected"`
+	Reconnect bool   `json:"reconnect,omitempty" flag:"reconnect" doc:"close unauthenticated connections, one machine at a time, and wait until none is left"`
+}
+
 // SetMode sets the authentication mode, accept or require. A cluster without authentication gets
-// its trust list when it enters accept. With reconnect, SetMode also closes the unauthenticated
+// its trust list when it enters accept. With r.Reconnect, SetMode also closes the unauthenticated
 // connections and waits until they are gone.
-func (s SecurityService) SetMode(ctx context.Context, mode string, reconnect bool) (*pb.Trust, error) {
+func (s SecurityService) SetMode(ctx context.Context, r SetAuthentication) (*pb.Trust, error) {
 	switch {
-	case reconnect && mode != keyring.Require:
-		return s.reconnect(ctx, mode)
-	case !reconnect && mode == keyring.Require:
+	case r.Mode == "":
+		return nil, status.Errorf(status.Invalid, "mode is missing: use accept or require")
+	case r.Reconnect && r.Mode != keyring.Require:
+		return s.reconnect(ctx, r.Mode)
+	case !r.Reconnect && r.Mode == keyring.Require:
 		if err := s.prepareRequire(ctx); err != nil {
 			return nil, err
 		}
 	}
-	return s.changeTrust(ctx, &pb.ChangeTrust{Mode: mode, Reconnect: reconnect})
+	return s.changeTrust(ctx, &pb.ChangeTrust{Mode: r.Mode, Reconnect: r.Reconnect})
 }
 
 func (s SecurityService) changeTrust(ctx context.Context, op *pb.ChangeTrust) (*pb.Trust, error) {

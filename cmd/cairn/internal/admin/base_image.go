@@ -5,12 +5,14 @@ package admin
 import (
 	"context"
 	"errors"
+	"os"
 	"path"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/image"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -43,21 +45,39 @@ func OfImages(v *pb.Volume) bool {
 	return image || seed
 }
 
-// Import creates a base image from a disk image.
-func (s ImageService) Import(ctx context.Context, name string, src image.Source, replicas uint32) error {
-	return s.Volumes().startImport(ctx, importArgs{Name: name, Replicas: replicas, Image: true}, src)
+// ImportImage describes a new base image.
+type ImportImage struct {
+	Name     string `json:"name" doc:"name"`
+	Path     string `json:"url" sample:"https://example.net/debian.qcow2" doc:"HTTP or HTTPS URL without a password or a query, which a host downloads"`
+	SHA256   string `json:"sha256,omitempty" flag:"sha256" doc:"expected SHA-256 checksum of the file"`
+	Format   string `json:"format,omitempty" flag:"format" sample:"qcow2" doc:"required image format, such as qcow2; raw imports the bytes unchanged (default: detected)"`
+	Replicas uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
+}
+
+// Import creates a base image from a file, a URL or standard input.
+func (s ImageService) Import(ctx context.Context, r ImportImage) error {
+	return s.importImage(ctx, r, image.Source{In: os.Stdin, Say: s.Say}, false)
 }
 
 // ImportOnHost is Import for a server, whose files and network its callers may not use: only a task
 // downloads the image.
-func (s ImageService) ImportOnHost(ctx context.Context, name string, src image.Source, replicas uint32) error {
-	if !image.IsHTTP(src.Path) {
-		return status.Errorf(status.Invalid, "%.80q is not an HTTP or HTTPS URL", image.ShownPath(src.Path))
+func (s ImageService) ImportOnHost(ctx context.Context, r ImportImage) error {
+	if !image.IsHTTP(r.Path) {
+		return status.Errorf(status.Invalid, "%.80q is not an HTTP or HTTPS URL", image.ShownPath(r.Path))
 	}
-	if err := s.Volumes().Unnamed(ctx, name); err != nil {
+	return s.importImage(ctx, r, image.Source{}, true)
+}
+
+func (s ImageService) importImage(ctx context.Context, r ImportImage, src image.Source, onlyTask bool) (err error) {
+	if src.Path, src.Format, src.Web = r.Path, r.Format, true; r.SHA256 != "" {
+		if src.SHA256, err = image.ParseSHA256(r.SHA256); err != nil {
+			return err
+		}
+	}
+	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
 		return err
 	}
-	return s.Volumes().startImport(ctx, importArgs{Name: name, Replicas: replicas, Image: true, onlyTask: true}, src)
+	return s.Volumes().startImport(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, onlyTask: onlyTask}, src)
 }
 
 // finishImage turns an imported volume into a base image. It can be repeated.
@@ -69,7 +89,7 @@ func (s ImageService) finishImage(ctx context.Context, name, from string) error 
 	}
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && !slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == imageSnapshot }) {
-		_, err = s.Snapshots().Create(ctx, imageSnapshot, []string{name})
+		_, err = s.Snapshots().Create(ctx, CreateSnapshot{Name: imageSnapshot, Volumes: []string{name}})
 	}
 	if err == nil {
 		err = s.Volumes().tag(ctx, name, imageTag, fileName(from))
@@ -143,5 +163,5 @@ func (s ImageService) Remove(ctx context.Context, name string, keep time.Duratio
 	if s.Meta.ForTenant() && v.Tenant == "" {
 		return status.Errorf(status.Permission, "image %s is only shared with your tenant: ask an operator to remove it", v.Name)
 	}
-	return s.Volumes().Remove(ctx, name, keep, false)
+	return s.Volumes().Remove(ctx, RemoveVolume{Name: name, Keep: request.Span(keep)})
 }

@@ -14,10 +14,11 @@ import (
 
 // CloneSnapshot describes a new volume that starts as a copy-on-write clone of a snapshot.
 type CloneSnapshot struct {
-	Volume, Snapshot string  // the parent
-	Name             string  // of the clone
-	Tenant           *string // nil: the parent's tenant
-	WrappedBy        string  // name of the encryption key that wraps the clone's key
+	Volume    string  `json:"-" path:"name" doc:"name"`
+	Snapshot  string  `json:"-" path:"snapshot" doc:"snapshot name"`
+	Name      string  `json:"name" doc:"name of the new volume"`
+	Tenant    *string `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the clone; empty for none (default: the parent's tenant)"`
+	WrappedBy string  `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
 }
 
 // Clone creates a clone of a snapshot. No data is copied.
@@ -27,19 +28,25 @@ func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume
 	return res.GetVolume(), err
 }
 
+// FlattenVolume names a clone to flatten.
+type FlattenVolume struct {
+	Name          string `json:"-" path:"name" doc:"name"`
+	DropSnapshots bool   `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the snapshots that backups and policies own; the next backup then reads the whole volume"`
+}
+
 // Flatten copies the data that a clone still reads from its parent, and makes the clone
-// independent. It refuses a clone that has snapshots; with dropSnapshots it first deletes those that
+// independent. It refuses a clone that has snapshots; with r.DropSnapshots it first deletes those that
 // backups and policies own.
-func (s VolumeService) Flatten(ctx context.Context, name string, dropSnapshots bool) error {
-	v, err := s.Meta.Volume(ctx, name)
+func (s VolumeService) Flatten(ctx context.Context, r FlattenVolume) error {
+	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
 		return err
 	}
 	if v.Origin == nil {
-		s.Say("volume %s is not a clone", name)
+		s.Say("volume %s is not a clone", r.Name)
 		return nil
 	}
-	if err := s.Snapshots().ClearForFlatten(ctx, v, dropSnapshots); err != nil {
+	if err := s.Snapshots().ClearForFlatten(ctx, v, r.DropSnapshots); err != nil {
 		return err
 	}
 	return s.Tasks().Run(ctx, FlattenTask(v), nil)

@@ -91,9 +91,18 @@ func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Comm
 	return nil
 }
 
+// SetRole changes a user's role.
+type SetRole struct {
+	Name string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
+	Role string `json:"role" flag:"role" enum:"viewer,operator,admin,metrics,attach" doc:"new role: admin, attach, metrics, operator, viewer"`
+}
+
 // SetRole changes the role of all of a user's credentials and login tokens.
-func (s UserService) SetRole(ctx context.Context, name, role string) error {
-	err := s.changeUser(ctx, PersonName(name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(name), Role: role}}})
+func (s UserService) SetRole(ctx context.Context, r SetRole) error {
+	if err := checkRoleName(r.Role); err != nil {
+		return err
+	}
+	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
 	return needsFinish(err, "changing a role")
 }
 

@@ -129,7 +129,7 @@ func (d *drill) findParts(ctx context.Context) error {
 		}
 		v, err := d.Meta.Volume(ctx, byID(x.VolumeID))
 		if err == nil {
-			err = d.Snapshots().Hold(ctx, byID(v.Id), d.args.Point, d.Owner())
+			err = d.Snapshots().Hold(ctx, SnapshotHold{Volume: byID(v.Id), Snapshot: d.args.Point, Hold: d.Owner()})
 		}
 		if err != nil {
 			return fmt.Errorf("backup %s cannot be compared with its snapshot: %w", x.Name(), err)

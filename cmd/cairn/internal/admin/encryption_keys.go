@@ -56,7 +56,13 @@ func keyState(has, want string) string {
 	return "current"
 }
 
+// AdoptKey names a host's encryption key.
+type AdoptKey struct {
+	Name string `json:"-" path:"name" doc:"name"`
+	Host string `json:"host" flag:"host,required" doc:"host that has the correct key"`
+}
+
 // AdoptKey makes one host's encryption key of the given name the cluster's key of that name.
-func (s SecurityService) AdoptKey(ctx context.Context, name, host string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{Name: name, Host: host}}})
+func (s SecurityService) AdoptKey(ctx context.Context, r AdoptKey) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{Name: r.Name, Host: r.Host}}})
 }

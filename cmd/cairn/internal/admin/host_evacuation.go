@@ -16,8 +16,9 @@ import (
 
 // Evacuation holds the options of a drain or a maintenance.
 type Evacuation struct {
-	AllowRestart bool // restart the VMs that cannot migrate live on other hosts
-	DryRun       bool // only report what would happen
+	Name         string `json:"-" path:"name" doc:"name"`
+	AllowRestart bool   `json:"allowRestart,omitempty" flag:"allow-restart" doc:"shut down the VMs that cannot migrate live, and start them on other hosts"`
+	DryRun       bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"only report what would move and what would stay"`
 }
 
 // Departure is the JSON form of what becomes of a VM when its host is evacuated.

@@ -12,42 +12,49 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// DeclareLost gives up a host that is down. If that loses data, it changes nothing unless accept is the
+// LoseHost names a host that will not return.
+type LoseHost struct {
+	Name   string `json:"-" path:"name" doc:"name"`
+	DryRun bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"only report what would happen to each volume"`
+	Accept string `json:"accept,omitempty" flag:"accept" doc:"token of the preview whose data loss you accept"`
+}
+
+// DeclareLost gives up a host that is down. If that loses data, it changes nothing unless r.Accept is the
 // token of the preview, which it then returns together with the error. The failure of one volume is part
 // of the result, and does not stop the others.
-func (s HostService) DeclareLost(ctx context.Context, name, accept string, dryRun bool) (*HostLoss, error) {
-	h, err := s.Meta.Host(ctx, name)
+func (s HostService) DeclareLost(ctx context.Context, r LoseHost) (*HostLoss, error) {
+	h, err := s.Meta.Host(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
 	if h.Up {
-		return nil, s.refuseRunning(ctx, name, dryRun)
+		return nil, s.refuseRunning(ctx, r.Name, r.DryRun)
 	}
 	hosts, err := s.Meta.Hosts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	stores := classifyStores(hosts, name)
-	w, err := s.planLoss(ctx, name, stores)
+	stores := classifyStores(hosts, r.Name)
+	w, err := s.planLoss(ctx, r.Name, stores)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.warnStuck(ctx, func(x *risk.Store) bool { return x.Host.Name == name }); err != nil || dryRun {
+	if err := s.warnStuck(ctx, func(x *risk.Store) bool { return x.Host.Name == r.Name }); err != nil || r.DryRun {
 		return w, err
 	}
-	if w.Token != "" && accept != w.Token {
+	if w.Token != "" && r.Accept != w.Token {
 		why := "that loses data"
-		if accept != "" {
+		if r.Accept != "" {
 			why = "the loss differs from the one that you accepted"
 		}
-		return w, status.Errorf(status.Conflict, "host %s was not given up, because %s: to accept the loss, run `cairn host lost %[1]s --accept %[3]s`", name, why, w.Token)
+		return w, status.Errorf(status.Conflict, "host %s was not given up, because %s: to accept the loss, run `cairn host lost %[1]s --accept %[3]s`", r.Name, why, w.Token)
 	}
-	if err := s.setHost(ctx, &pb.SetHost{Host: name, Drained: true}); err != nil {
+	if err := s.setHost(ctx, &pb.SetHost{Host: r.Name, Drained: true}); err != nil {
 		return nil, err
 	}
 	w.Declared = true
 	for i := range w.Volumes {
-		if err := s.Volumes().continueWithout(ctx, name, &w.Volumes[i], stores); ctx.Err() != nil {
+		if err := s.Volumes().continueWithout(ctx, r.Name, &w.Volumes[i], stores); ctx.Err() != nil {
 			return nil, ctx.Err()
 		} else if err != nil {
 			w.Volumes[i].Failure = status.Plain(err)
@@ -77,7 +84,7 @@ func (s VolumeService) continueWithout(ctx context.Context, host string, l *Lost
 	} else if l.Detach {
 		ctx, cancel := context.WithTimeout(ctx, shortWait+fenceWait)
 		defer cancel()
-		err = s.Detach(ctx, l.Volume, true)
+		err = s.Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
 	}
 	if err != nil || l.Action != lossRecover {
 		return err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/risk"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -17,27 +18,35 @@ import (
 // Maintenance describes a planned downtime of a host's machine.
 type Maintenance struct {
 	Evacuation
-	For     time.Duration
-	KeepVMs bool
-	Force   bool          // even if the quorum or a volume depends on the machine
-	Wait    time.Duration // how long to wait until none does
-
-	SeparateMeta bool // metadata nodes whose addresses match no host have machines of their own
+	For          request.Span `json:"for,omitempty" flag:"for" typical:"true" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
+	End          bool         `json:"end,omitempty" flag:"end" doc:"end the maintenance now"`
+	KeepVMs      bool         `json:"keepVMs,omitempty" flag:"keep-vms" doc:"leave the VMs on the host and restart them there"`
+	Force        bool         `json:"force,omitempty" flag:"force" doc:"begin even if the quorum or a volume depends on the host's machine"`
+	Wait         request.Span `json:"wait,omitempty" flag:"wait" doc:"wait up to this long until the cluster can spare the host"`
+	SeparateMeta bool         `json:"separateMeta,omitempty" flag:"separate-meta" doc:"metadata nodes whose addresses match no host have machines of their own"`
 }
 
 // sparePoll is the interval of checks whether a host can be spared.
 const sparePoll = time.Second
 
-// BeginMaintenance announces that a host will be down for a while, and reports the consequences. It
+// Maintain announces that a host will be down for a while, and reports the consequences. It
 // refuses a host that the cluster cannot spare, unless it is the only one.
-func (s HostService) BeginMaintenance(ctx context.Context, name string, how Maintenance) error {
-	if how.KeepVMs && how.AllowRestart {
-		return status.Errorf(status.Invalid, "VMs that are kept on host %s cannot also be restarted on other hosts: choose one of the two", name)
+func (s HostService) Maintain(ctx context.Context, how Maintenance) error {
+	switch {
+	case how.End && (how.For != 0 || how.KeepVMs || how.DryRun):
+		return status.Errorf(status.Invalid, "--end cannot be combined with --for, --keep-vms or --dry-run")
+	case how.End:
+		return s.maintain(ctx, &pb.MaintainHost{Host: how.Name})
+	case !how.DryRun && how.For.Duration() < time.Second:
+		return status.Errorf(status.Invalid, "host maintenance needs --for with a duration of at least one second, such as 30m or 2h")
 	}
-	for until := time.Now().Add(how.Wait); ; {
-		c, err := s.awaitSpare(ctx, name, how, until)
+	if how.KeepVMs && how.AllowRestart {
+		return status.Errorf(status.Invalid, "VMs that are kept on host %s cannot also be restarted on other hosts: choose one of the two", how.Name)
+	}
+	for until := time.Now().Add(how.Wait.Duration()); ; {
+		c, err := s.awaitSpare(ctx, how.Name, how, until)
 		if err == nil {
-			err = s.beginMaintenance(ctx, name, how, c)
+			err = s.beginMaintenance(ctx, how.Name, how, c)
 		}
 		if status.Of(err) != status.Held { // otherwise another host has entered maintenance since the check
 			return err
@@ -50,12 +59,12 @@ func (s HostService) awaitSpare(ctx context.Context, name string, how Maintenanc
 	for told := ""; ; {
 		c, err := s.checkSpare(ctx, name, how.SeparateMeta)
 		switch {
-		case err != nil || c.stops == "" || c.alone || how.Force || how.DryRun && how.Wait == 0:
+		case err != nil || c.stops == "" || c.alone || how.Force || how.DryRun && how.Wait.Duration() == 0:
 			return c, err
-		case how.Wait > 0 && !time.Now().Before(until):
+		case how.Wait.Duration() > 0 && !time.Now().Before(until):
 			return c, status.Errorf(status.Conflict, "the cluster still cannot spare host %s after %v: without it, %s; follow the advice of `cairn status`",
-				name, how.Wait, c.stops)
-		case how.Wait <= 0:
+				name, how.Wait.Duration(), c.stops)
+		case how.Wait.Duration() <= 0:
 			return c, status.Errorf(status.Conflict, "the cluster cannot spare host %s: without it, %s; add --wait 30m to begin when "+
 				"it is safe, or --force if I/O may stop", name, c.stops)
 		case c.stops != told:
@@ -78,7 +87,7 @@ func (s HostService) beginMaintenance(ctx context.Context, name string, how Main
 		}
 	}
 	if !how.DryRun {
-		if err := s.maintain(ctx, &pb.MaintainHost{Host: name, Seconds: units.Seconds(how.For), KeepVms: how.KeepVMs, RestartVms: how.AllowRestart, Spared: c.spared}); err != nil {
+		if err := s.maintain(ctx, &pb.MaintainHost{Host: name, Seconds: units.Seconds(how.For.Duration()), KeepVms: how.KeepVMs, RestartVms: how.AllowRestart, Spared: c.spared}); err != nil {
 			return err
 		}
 	}
@@ -104,17 +113,12 @@ func (s HostService) beginMaintenance(ctx context.Context, name string, how Main
 	return s.reportMaintenance(ctx, d, how.KeepVMs)
 }
 
-// EndMaintenance ends a host's maintenance early.
-func (s HostService) EndMaintenance(ctx context.Context, name string) error {
-	return s.maintain(ctx, &pb.MaintainHost{Host: name})
-}
-
 // Drain starts to move everything off a host.
-func (s HostService) Drain(ctx context.Context, name string, how Evacuation) error {
-	if err := s.warnStuck(ctx, func(x *risk.Store) bool { return x.Host.Name == name }); err != nil {
+func (s HostService) Drain(ctx context.Context, how Evacuation) error {
+	if err := s.warnStuck(ctx, func(x *risk.Store) bool { return x.Host.Name == how.Name }); err != nil {
 		return err
 	}
-	d, err := s.Show(ctx, name)
+	d, err := s.Show(ctx, how.Name)
 	if err != nil {
 		return err
 	}
@@ -122,10 +126,10 @@ func (s HostService) Drain(ctx context.Context, name string, how Evacuation) err
 	if _, err := s.announceDepartures(ctx, d, how); err != nil || how.DryRun {
 		return err
 	}
-	if err := s.setHost(ctx, &pb.SetHost{Host: name, Drained: true, RestartVms: how.AllowRestart}); err != nil {
+	if err := s.setHost(ctx, &pb.SetHost{Host: how.Name, Drained: true, RestartVms: how.AllowRestart}); err != nil {
 		return err
 	}
-	if d, err = s.Show(ctx, name); err != nil {
+	if d, err = s.Show(ctx, how.Name); err != nil {
 		return err
 	}
 	s.Say("host %s is draining; remaining: %s, %s, replicas of %s", d.Name,

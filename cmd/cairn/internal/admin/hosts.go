@@ -10,7 +10,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -147,22 +146,21 @@ func (s HostService) Remove(ctx context.Context, name string) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveHost{RemoveHost: &pb.RemoveHost{Host: name}}})
 }
 
-// DefaultTokenValidity is the default time after which a join token expires.
-const DefaultTokenValidity = 24 * time.Hour
-
 // CreateHostToken describes a join token for hosts.
 type CreateHostToken struct {
-	Uses  uint32        // how many hosts may join with it
-	Valid time.Duration // time until it expires
-	Host  string        // if set, the existing host that gets a new credential with it
-
-	Keys   []string // the encryption keys that the hosts may fetch; empty: the usual ones
-	NoKeys bool
+	Uses         uint32   `json:"uses,omitempty" flag:"uses" default:"1" doc:"number of hosts that may join with the token"`
+	ValidSeconds uint32   `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the token"`
+	Host         string   `json:"for,omitempty" flag:"for" doc:"existing host that gets a new key"`
+	Keys         []string `json:"keys,omitempty" flag:"keys,list" doc:"encryption keys that the hosts may fetch, instead of the usual ones"`
+	NoKeys       bool     `json:"noKeys,omitempty" flag:"no-keys" doc:"let the hosts fetch no encryption key"`
 }
 
 // CreateToken creates a join token for hosts and returns it.
 func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string, error) {
-	op := &pb.MakeToken{Uses: r.Uses, ValidSeconds: units.Seconds(r.Valid)}
+	if r.NoKeys && len(r.Keys) > 0 {
+		return "", status.Errorf(status.Invalid, "give either --keys or --no-keys")
+	}
+	op := &pb.MakeToken{Uses: r.Uses, ValidSeconds: int64(r.ValidSeconds)}
 	if r.Host != "" {
 		op.Name = keyring.HostName(r.Host)
 	}

@@ -10,12 +10,21 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// ShareImage describes who may use an image.
+type ShareImage struct {
+	Name    string   `json:"-" path:"name" doc:"name"`
+	Tenants []string `json:"tenants,omitempty" flag:"tenant,list" doc:"tenants that may use it (default: all, including future ones)"`
+}
+
 // Share lets exactly these tenants create VMs and clones from an image, or all tenants if none is named.
-func (s ImageService) Share(ctx context.Context, name string, tenants []string) error {
-	if len(tenants) == 0 {
-		tenants = []string{state.AllTenants}
+func (s ImageService) Share(ctx context.Context, r ShareImage) error {
+	if r.Tenants != nil && len(r.Tenants) == 0 {
+		return status.Errorf(status.Invalid, "the list of tenants is empty: name a tenant, or omit --tenant to share the image with all")
 	}
-	return s.shareWith(ctx, name, tenants)
+	if len(r.Tenants) == 0 {
+		r.Tenants = []string{state.AllTenants}
+	}
+	return s.shareWith(ctx, r.Name, r.Tenants)
 }
 
 // Unshare hides an image from all tenants. Their clones keep reading from it.

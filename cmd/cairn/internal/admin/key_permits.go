@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -34,7 +33,7 @@ func (s HostService) keyPermits(ctx context.Context, r CreateHostToken) (permits
 		names = usualKeys(rep, r.Host)
 	}
 	for _, name := range names {
-		p, err := s.keyPermit(ctx, rep, &pb.PermitKeyRequest{Key: name, Host: r.Host, ValidSeconds: units.Seconds(r.Valid)})
+		p, err := s.keyPermit(ctx, rep, &pb.PermitKeyRequest{Key: name, Host: r.Host, ValidSeconds: int64(r.ValidSeconds)})
 		switch k := status.Of(err); {
 		case err == nil:
 			permits = append(permits, p)

@@ -15,25 +15,35 @@ import (
 	"github.com/cairnstore/cairn/vmhook/libvirt"
 )
 
-// LibvirtXML returns the libvirt disk element for a volume on a host. An empty host means the host
-// where the volume is, or would be, attached. An empty version means that of the local libvirt, if
-// one is running.
-func (s VolumeService) LibvirtXML(ctx context.Context, name, host, target, version string) (string, error) {
-	v, err := s.Meta.Volume(ctx, name)
-	if err != nil {
-		return "", err
-	}
-	socket, of, err := s.libvirtOf(ctx, v, host, version)
-	if err != nil {
-		return "", err
-	}
-	return libvirt.Disk{Export: v.Name, Socket: socket, Target: target}.XML(of)
+// DomainXML selects the libvirt XML of a VM.
+type DomainXML struct {
+	Name    string `json:"-" path:"name" doc:"name"`
+	Host    string `json:"-" query:"host" flag:"host" doc:"host on which the domain runs (default: where the first volume is or would be attached)"`
+	Libvirt string `json:"-" query:"libvirt" flag:"libvirt" sample:"9.0.0" doc:"libvirt version to generate XML for, such as 9.0.0 (default: that of the local libvirtd; in the API, XML that suits every version)"`
 }
 
-// LibvirtXML returns the libvirt domain XML for a VM. host and version are as in
-// VolumeService.LibvirtXML.
-func (s VMService) LibvirtXML(ctx context.Context, name, host, version string) (string, error) {
-	vm, err := s.Get(ctx, name)
+// DiskXML selects the libvirt XML of a volume.
+type DiskXML struct {
+	DomainXML
+	Target string `json:"-" query:"target" flag:"target" default:"vda" sample:"vdb" doc:"target device in the domain, such as vda or sda"`
+}
+
+// LibvirtXML returns the libvirt disk element for a volume.
+func (s VolumeService) LibvirtXML(ctx context.Context, r DiskXML) (string, error) {
+	v, err := s.Meta.Volume(ctx, r.Name)
+	if err != nil {
+		return "", err
+	}
+	socket, of, err := s.libvirtOf(ctx, v, r.Host, r.Libvirt)
+	if err != nil {
+		return "", err
+	}
+	return libvirt.Disk{Export: v.Name, Socket: socket, Target: r.Target}.XML(of)
+}
+
+// LibvirtXML returns the libvirt domain XML for a VM.
+func (s VMService) LibvirtXML(ctx context.Context, r DomainXML) (string, error) {
+	vm, err := s.Get(ctx, r.Name)
 	if err != nil {
 		return "", err
 	}
@@ -41,7 +51,7 @@ func (s VMService) LibvirtXML(ctx context.Context, name, host, version string) (
 	if err != nil {
 		return "", err
 	}
-	socket, of, err := s.Volumes().libvirtOf(ctx, v, host, version)
+	socket, of, err := s.Volumes().libvirtOf(ctx, v, r.Host, r.Libvirt)
 	if err != nil {
 		return "", err
 	}

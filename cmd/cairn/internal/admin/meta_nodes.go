@@ -7,20 +7,41 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
-// CreateToken creates a single-use join token for a metadata node. If replaces is set, the new
-// node may take the name of that dead node.
-func (s MetaNodeService) CreateToken(ctx context.Context, replaces string, valid time.Duration) (string, error) {
-	return s.Security().joinToken(ctx, &pb.MakeToken{Name: keyring.AnyMeta + replaces, Uses: 1, ValidSeconds: units.Seconds(valid)})
+// CreateNodeToken describes a join token for a metadata node.
+type CreateNodeToken struct {
+	Replaces     string `json:"for,omitempty" flag:"for" doc:"name of the dead node that the new node reuses"`
+	ValidSeconds uint32 `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the token"`
 }
 
-// Add adds the metadata node that is waiting at the address api.
-func (s MetaNodeService) Add(ctx context.Context, api string) error {
-	nodes, err := s.Meta.AddNode(ctx, api)
+// CreateToken creates a single-use join token for a metadata node.
+func (s MetaNodeService) CreateToken(ctx context.Context, r CreateNodeToken) (string, error) {
+	return s.Security().joinToken(ctx, &pb.MakeToken{Name: keyring.AnyMeta + r.Replaces, Uses: 1, ValidSeconds: int64(r.ValidSeconds)})
+}
+
+// AddNode describes a new metadata node.
+type AddNode struct {
+	API     string `json:"api" flag:"api,required" sample:"10.0.0.4:7100" doc:"API address of the new node, which must be running"`
+	Replace string `json:"replace,omitempty" flag:"replace" doc:"dead node that the new node replaces"`
+}
+
+// Add adds a metadata node that is waiting to join.
+func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
+	if err := config.CheckAddr("--api", r.API); err != nil {
+		return status.Errorf(status.Invalid, "%s", status.Plain(err))
+	}
+	ctx, cancel := context.WithTimeout(ctx, MembershipWait)
+	defer cancel()
+	if r.Replace != "" {
+		return s.Replace(ctx, r.API, r.Replace)
+	}
+	nodes, err := s.Meta.AddNode(ctx, r.API)
 	if err == nil {
 		s.reportQuorum(nodes)
 	}

@@ -7,15 +7,18 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Explained is the output of `cairn place explain -o json`.
@@ -135,10 +138,70 @@ func tieringRule(v Policy) string {
 	return fmt.Sprintf("chunks unused for %v, from fast stores over %d %% full", time.Duration(v.CoolMs)*time.Millisecond, v.CoolAbove)
 }
 
-// SetPolicy replaces the scheduler's settings.
-func (s PlacementService) SetPolicy(ctx context.Context, p *pb.Placement) error {
-	if err := state.CheckMigrationBandwidth(p.MigrationBandwidthBytes); err != nil {
-		return err
+// SetPlacement changes the scheduler's settings. A nil field keeps its value.
+type SetPlacement struct {
+	Policy     *string `json:"policy,omitempty" flag:"policy" typical:"true" enum:"near-data,fewest-hosts,most-headroom,even,local,min,max,balanced" doc:"placement policy: near-data (or local), fewest-hosts (min), most-headroom (max) or even (balanced)"`
+	Order      *string `json:"order,omitempty" flag:"order" enum:"first-come,shortest-first,fair,priority,fifo,sjf" doc:"queue order: first-come (or fifo), shortest-first (sjf), fair (round-robin by tenant weight) or priority"`
+	Age        *uint64 `json:"ageMs,omitempty" flag:"age,ms" doc:"longest wait behind shorter jobs, for shortest-first (default 1h)"`
+	Quantum    *uint64 `json:"quantumMs,omitempty" flag:"quantum,ms" doc:"time slice of a batch VM (default 1m)"`
+	Delay      *int64  `json:"delayMs,omitempty" flag:"delay,ms" doc:"time that a VM waits for a host with its data, for near-data (default 5s; -1ms for no wait)"`
+	Restart    *int64  `json:"restartMs,omitempty" flag:"restart-after,ms" doc:"time after which the VMs of an unreachable host restart elsewhere (default 30s; -1ms for never)"`
+	Rebalance  *string `json:"rebalance,omitempty" flag:"rebalance" enum:"off,follow,data,all" doc:"automatic rebalancing: off; follow, which moves hot chunks to their VMs and evens out stores (default in new clusters); data, which also moves chunks between fast and slow stores; or all, which also migrates VMs"`
+	Moves      *uint32 `json:"movesAtOnce,omitempty" flag:"moves-at-once" doc:"maximum number of concurrent VM moves (default 4)"`
+	Bytes      *uint64 `json:"bytesAtOnce,omitempty" flag:"bytes-at-once,size" shown:"0" doc:"maximum size of the chunks that move concurrently (default 1G, or more at a higher rate)"`
+	Rate       *uint64 `json:"bytesPerSecond,omitempty" flag:"rebalance-rate,size" shown:"0" doc:"average rate of automatic chunk moves in the cluster, in bytes per second (default 128M)"`
+	Migration  *uint64 `json:"migrationBandwidthBytes,omitempty" flag:"migration-bandwidth,rate" doc:"limit for each live migration, in bytes per second, such as 100M; 0 for none (default none)"`
+	Cool       *int64  `json:"coolAfterMs,omitempty" flag:"cool-after,ms" doc:"idle time after which a chunk may move to a slow store (default 1h; -1ms for never)"`
+	CoolAbove  *uint32 `json:"coolAbovePercent,omitempty" flag:"cool-above" doc:"usage of a fast store, in percent, above which idle chunks move to slow stores (default 70)"`
+	RebuildMin *uint64 `json:"rebuildMinBytes,omitempty" flag:"rebuild-min,size" shown:"0" doc:"rate of rebuilds and resyncs that each store gets even if guests slow down, in bytes per second (default 16M)"`
+	RebuildMax *uint64 `json:"rebuildMaxBytes,omitempty" flag:"rebuild-max,size" shown:"0" doc:"limit for the rebuilds, resyncs and moves from and to each store, in bytes per second (default 1G)"`
+	Compare    *uint64 `json:"comparePeriodMs,omitempty" flag:"compare-period,ms" doc:"time in which the replicas of every chunk are compared (default 7d)"`
+
+	Weights map[string]float64 `json:"weights,omitempty" flag:"weight,list" doc:"tenant=weight, for the fair queue order; replaces all weights"`
+}
+
+// SetPolicy changes the scheduler's settings, if r has any, and returns them.
+func (s PlacementService) SetPolicy(ctx context.Context, r SetPlacement) (Policy, error) {
+	ans, err := s.Query(ctx, &pb.PlaceQuestion{Settings: true})
+	if err != nil || !request.AnyFlag(&r) {
+		return ViewPolicy(ans.GetSettings()), err
 	}
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{Placement: p}}})
+	p := ans.Settings
+	p.Policy, p.Order, p.Rebalance = placement.Named(valueOr(r.Policy, p.Policy)), placement.Named(valueOr(r.Order, p.Order)), valueOr(r.Rebalance, p.Rebalance)
+	p.AgeMs, p.QuantumMs, p.DelayMs, p.RestartMs = msOr(r.Age, p.AgeMs), msOr(r.Quantum, p.QuantumMs), msOr(r.Delay, p.DelayMs), msOr(r.Restart, p.RestartMs)
+	p.MovesAtOnce, p.BytesAtOnce, p.BytesPerSecond = valueOr(r.Moves, p.MovesAtOnce), valueOr(r.Bytes, p.BytesAtOnce), valueOr(r.Rate, p.BytesPerSecond)
+	p.MigrationBandwidthBytes, p.CoolMs, p.CoolPercent = valueOr(r.Migration, p.MigrationBandwidthBytes), msOr(r.Cool, p.CoolMs), valueOr(r.CoolAbove, p.CoolPercent)
+	p.RebuildMinBytes, p.RebuildMaxBytes, p.ComparePeriodMs = valueOr(r.RebuildMin, p.RebuildMinBytes), valueOr(r.RebuildMax, p.RebuildMaxBytes), msOr(r.Compare, p.ComparePeriodMs)
+	for tenant, weight := range r.Weights {
+		if !(weight > 0) || math.IsInf(weight, 0) {
+			return Policy{}, status.Errorf(status.Invalid, "the weight of tenant %.63q must be above 0", tenant)
+		}
+	}
+	if r.Weights != nil {
+		p.Weights = r.Weights
+	}
+	if err := state.CheckMigrationBandwidth(p.MigrationBandwidthBytes); err != nil {
+		return Policy{}, err
+	}
+	return ViewPolicy(p), s.Do(ctx, &pb.Command{Op: &pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{Placement: p}}})
+}
+
+func msOr[N uint64 | int64](given *N, otherwise int64) int64 {
+	if given == nil {
+		return otherwise
+	}
+	return int64(min(*given, math.MaxInt64/N(time.Millisecond)))
+}
+
+// Rebalance limits the moves of one rebalancing.
+type Rebalance struct {
+	DryRun bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"show the plan and its cost without changing anything"`
+	Data   bool   `json:"data,omitempty" flag:"data" doc:"move only data, not VMs"`
+	Moves  uint32 `json:"moves,omitempty" flag:"moves" doc:"maximum number of VMs to move (default 16)"`
+	Bytes  uint64 `json:"bytes,omitempty" flag:"bytes,size" shown:"0" doc:"maximum amount of data in transit (default 1G)"`
+}
+
+// Rebalance plans moves of VMs and data, and starts them.
+func (s PlacementService) Rebalance(ctx context.Context, r Rebalance) (*pb.PlaceAnswer, error) {
+	return s.Query(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
 }

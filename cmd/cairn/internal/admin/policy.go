@@ -318,7 +318,7 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 		return nil
 	})
 	if err == nil {
-		err = s.Snapshots().Remove(ctx, snapshots, false, false)
+		err = s.Snapshots().Remove(ctx, RemoveSnapshots{Snapshots: snapshots})
 	}
 	if err != nil {
 		return status.Errorf(status.Of(err), "policy %s is paused but not removed: %w", name, err)

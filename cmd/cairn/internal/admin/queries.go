@@ -62,6 +62,11 @@ func (s *Session) EachPage(ctx context.Context, q *pb.QueryRequest, take func(*p
 	})
 }
 
+// ListVolumes selects the volumes of a list.
+type ListVolumes struct {
+	Deleted bool `json:"-" query:"deleted" flag:"deleted" doc:"list deleted volumes that can still be undeleted"`
+}
+
 // Each calls take once for each volume that q selects, in order of ID.
 func (s VolumeService) Each(ctx context.Context, q *pb.QueryRequest, take func(*pb.Volume) error) error {
 	next := uint64(0)

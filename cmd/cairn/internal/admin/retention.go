@@ -4,9 +4,7 @@ package admin
 
 import (
 	"context"
-	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -21,9 +19,17 @@ func (s VolumeService) Retention(ctx context.Context) (Retention, error) {
 	return Retention{rep.GetMinimumRetentionSeconds()}, err
 }
 
+// SetRetention changes the minimum undelete period.
+type SetRetention struct {
+	MinimumSeconds *uint32 `json:"minimumSeconds" flag:"minimum,seconds" doc:"the new period, such as 12h or 7d; 0 for none"`
+}
+
 // SetRetention sets that period for later deletions. 0 removes it.
-func (s VolumeService) SetRetention(ctx context.Context, minimum time.Duration) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRetention{SetRetention: &pb.SetRetention{MinimumSeconds: units.Seconds(minimum)}}})
+func (s VolumeService) SetRetention(ctx context.Context, r SetRetention) error {
+	if r.MinimumSeconds == nil {
+		return nil
+	}
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRetention{SetRetention: &pb.SetRetention{MinimumSeconds: int64(*r.MinimumSeconds)}}})
 }
 
 // keptLonger explains why something was not deleted as soon as was asked.

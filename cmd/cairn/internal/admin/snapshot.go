@@ -62,10 +62,15 @@ type Taken struct {
 	NotFrozen map[string]string `json:"notFrozenVMs,omitempty"` // the other running VMs, each with the reason
 }
 
-// Create takes a user's snapshot of one or more volumes. An empty name defaults to the current
-// time.
-func (s SnapshotService) Create(ctx context.Context, name string, volumes []string) (*Taken, error) {
-	return s.CreateOwned(ctx, name, volumes, "")
+// CreateSnapshot describes a snapshot of one or more volumes.
+type CreateSnapshot struct {
+	Volumes []string `json:"volumes" doc:"volumes to snapshot at the same instant"`
+	Name    string   `json:"name,omitempty" flag:"name" doc:"name of the snapshot (default: the current time)"`
+}
+
+// Create takes a user's snapshot.
+func (s SnapshotService) Create(ctx context.Context, r CreateSnapshot) (*Taken, error) {
+	return s.CreateOwned(ctx, r.Name, r.Volumes, "")
 }
 
 // CreateOwned takes a crash-consistent snapshot of one or more volumes: it cuts each volume's layer
@@ -321,17 +326,22 @@ type SnapshotKey struct {
 	Layer  uint32
 }
 
-// Remove deletes snapshots, each given as VOLUME@NAME, and starts to reclaim their space. With
-// wait, it returns when the space is free. Without force, it refuses a snapshot that a client is
-// reading.
-func (s SnapshotService) Remove(ctx context.Context, snapshots []string, wait, force bool) error {
+// RemoveSnapshots describes the deletion of snapshots.
+type RemoveSnapshots struct {
+	Snapshots []string `json:"-"` // each as VOLUME@NAME
+	Wait      bool     `json:"-" query:"wait" flag:"wait" doc:"wait until the space is reclaimed"`
+	Force     bool     `json:"-" query:"force" flag:"force" doc:"delete even if a client is reading the snapshot"`
+}
+
+// Remove deletes snapshots, and starts to reclaim their space.
+func (s SnapshotService) Remove(ctx context.Context, r RemoveSnapshots) error {
 	var names []string
-	for _, a := range snapshots {
+	for _, a := range r.Snapshots {
 		v, snap, err := WantSnapshot(a)
 		if err != nil {
 			return err
 		}
-		if !force {
+		if !r.Force {
 			if err := s.Meta.Unused(ctx, a, ""); err != nil {
 				return err
 			}
@@ -344,7 +354,7 @@ func (s SnapshotService) Remove(ctx context.Context, snapshots []string, wait, f
 		}
 	}
 	for _, n := range names {
-		if err := s.Reclaim(ctx, n, wait); err != nil {
+		if err := s.Reclaim(ctx, n, r.Wait); err != nil {
 			return fmt.Errorf("the snapshots are deleted, but their space has not been reclaimed: %w", err)
 		}
 	}

@@ -15,23 +15,27 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// DefaultHold is the name of a hold that a user adds without naming it.
-const DefaultHold = "keep"
+// SnapshotHold names a hold on a snapshot.
+type SnapshotHold struct {
+	Volume   string `json:"-" path:"name" doc:"name"`
+	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
+	Hold     string `json:"hold,omitempty" flag:"name" default:"keep" doc:"name of the hold"`
+}
 
-// Hold keeps a snapshot from being deleted until holder releases it. It is idempotent.
-func (s SnapshotService) Hold(ctx context.Context, volume, snapshot, holder string) error {
-	if holder == "" {
-		return state.CheckName("hold", holder)
+// Hold keeps a snapshot from being deleted until the hold is released. It is idempotent.
+func (s SnapshotService) Hold(ctx context.Context, r SnapshotHold) error {
+	if r.Hold == "" {
+		return state.CheckName("hold", r.Hold)
 	}
-	return s.update(ctx, &pb.UpdateSnapshot{Volume: volume, Name: snapshot, Hold: holder})
+	return s.update(ctx, &pb.UpdateSnapshot{Volume: r.Volume, Name: r.Snapshot, Hold: r.Hold})
 }
 
 // Release removes a hold from a snapshot, if the snapshot has it.
-func (s SnapshotService) Release(ctx context.Context, volume, snapshot, holder string) error {
-	if holder == "" {
-		return state.CheckName("hold", holder)
+func (s SnapshotService) Release(ctx context.Context, r SnapshotHold) error {
+	if r.Hold == "" {
+		return state.CheckName("hold", r.Hold)
 	}
-	return s.update(ctx, &pb.UpdateSnapshot{Volume: volume, Name: snapshot, Release: holder})
+	return s.update(ctx, &pb.UpdateSnapshot{Volume: r.Volume, Name: r.Snapshot, Release: r.Hold})
 }
 
 // SetOwner hands a snapshot over to another owner.

@@ -20,12 +20,11 @@ import (
 
 // NewDisk describes a disk on which to create a store.
 type NewDisk struct {
-	Host      string // "" for the host on this machine
-	Path      string
-	SizeBytes uint64 // of a file
-	Thin      bool
-	Class     string
-	Erase     bool
+	Path      string `json:"path" sample:"/dev/sdb" doc:"absolute path of a block device, or of a file to create, on the host"`
+	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of a store file; not allowed for a device"`
+	Thin      bool   `json:"thin,omitempty" flag:"thin" doc:"allocate the file's space on demand"`
+	Class     string `json:"class,omitempty" flag:"class" enum:"fast,slow" doc:"fast, or slow for cold data"`
+	Erase     bool   `json:"erase,omitempty" flag:"erase" doc:"destroy the data on the disk"`
 }
 
 func (d NewDisk) request() *pb.AddStoreRequest {
@@ -39,8 +38,14 @@ type StoreDisk struct {
 	health.Disk
 }
 
+// AddStore describes a new store.
+type AddStore struct {
+	Host string `json:"-" path:"name" flag:"host" doc:"host that has the disk, if it is not this machine"`
+	NewDisk
+}
+
 // Add creates a store on a disk of a running host, which adds the disk to its configuration.
-func (s StoreService) Add(ctx context.Context, d NewDisk) (*StoreDisk, error) {
+func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 	if d.Host == "" {
 		hosts, err := s.Meta.Hosts(ctx)
 		if err != nil {
@@ -126,13 +131,19 @@ type GrownStore struct {
 	To   uint64 `json:"toSizeBytes"`
 }
 
-// Grow enlarges a store while it serves: a file to size, and with size 0 a device to its new size.
-func (s StoreService) Grow(ctx context.Context, name string, size uint64) (*GrownStore, error) {
-	st, err := s.Find(ctx, name)
+// GrowStore describes the new size of a store.
+type GrowStore struct {
+	Name      string `json:"-" path:"name" doc:"name"`
+	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"new size of the file; not allowed for a device"`
+}
+
+// Grow enlarges a store while it serves. A device grows to its own size.
+func (s StoreService) Grow(ctx context.Context, r GrowStore) (*GrownStore, error) {
+	st, err := s.Find(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
-	rep, err := changeDisks(ctx, s, st.Host, pb.HostControlClient.GrowStore, &pb.GrowStoreRequest{Store: st.Id, SizeBytes: size})
+	rep, err := changeDisks(ctx, s, st.Host, pb.HostControlClient.GrowStore, &pb.GrowStoreRequest{Store: st.Id, SizeBytes: r.SizeBytes})
 	if err != nil {
 		return nil, err
 	}

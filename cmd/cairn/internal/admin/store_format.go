@@ -8,13 +8,20 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+// FormatStore names a disk that gets an empty store.
+type FormatStore struct {
+	Host  string `json:"-" path:"name" flag:"host,required" doc:"host that has the disk"`
+	Path  string `json:"path" sample:"/dev/sdb" doc:"path of a [[store]] in the host's configuration"`
+	Erase bool   `json:"erase,omitempty" flag:"erase" doc:"destroy the data on the disk"`
+}
+
 // Format has a host create an empty store on one of its configured disks, and returns
 // the store's id.
-func (s StoreService) Format(ctx context.Context, host, path string, erase bool) (string, error) {
-	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.FormatStore, &pb.FormatStoreRequest{Path: path, Erase: erase})
+func (s StoreService) Format(ctx context.Context, r FormatStore) (string, error) {
+	rep, err := metaclient.OnHost(ctx, s.Meta, r.Host, pb.HostControlClient.FormatStore, &pb.FormatStoreRequest{Path: r.Path, Erase: r.Erase})
 	if err != nil {
 		return "", err
 	}
-	s.Say("store %x is in use at %s on host %s; if it replaces another one, run `cairn store drain` and `cairn store rm` with the old id", rep.Store[:4], rep.Path, host)
+	s.Say("store %x is in use at %s on host %s; if it replaces another one, run `cairn store drain` and `cairn store rm` with the old id", rep.Store[:4], rep.Path, r.Host)
 	return fmt.Sprintf("%x", rep.Store), nil
 }

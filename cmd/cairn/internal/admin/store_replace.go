@@ -38,12 +38,19 @@ type Replacement struct {
 // replaceArguments are the IDs of the two stores.
 type replaceArguments struct{ Old, New string }
 
-// Replace creates a store on a new disk of the same host, moves the replicas of the store named old
+// ReplaceStore describes the replacement of a disk.
+type ReplaceStore struct {
+	Old  string `json:"-" path:"name" doc:"name"`
+	Host string `json:"host,omitempty" flag:"host" doc:"host that has the disk, if it is not this machine"`
+	NewDisk
+}
+
+// Replace creates a store on a new disk of the same host, moves the replicas of the old store
 // to it, and removes that store. Repeating it continues an interrupted replacement.
-func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Replacement, error) {
-	found, err := s.locate(ctx, old, d.Host)
+func (s StoreService) Replace(ctx context.Context, d ReplaceStore) (*Replacement, error) {
+	found, err := s.locate(ctx, d.Old, d.Host)
 	if status.Of(err) == status.NotFound {
-		return s.replacedAlready(ctx, old, d, err)
+		return s.replacedAlready(ctx, d.Old, d, err)
 	}
 	if err != nil {
 		return nil, err
@@ -80,7 +87,7 @@ func (s StoreService) Replace(ctx context.Context, old string, d NewDisk) (*Repl
 
 // replacedAlready answers a command that is repeated after its task has finished. It returns unknown
 // unless a task has replaced old with the store that is on d now.
-func (s StoreService) replacedAlready(ctx context.Context, old string, d NewDisk, unknown error) (*Replacement, error) {
+func (s StoreService) replacedAlready(ctx context.Context, old string, d ReplaceStore, unknown error) (*Replacement, error) {
 	tasks, err := s.Tasks().List(ctx)
 	if err != nil {
 		return nil, unknown
@@ -291,7 +298,7 @@ func (r *Replacement) verify(ctx context.Context, run *TaskRun) error {
 	if _, err := s.Find(ctx, r.ID); err != nil {
 		return err
 	}
-	d, err := s.Scrub(ctx, r.ID, replacePace, true)
+	d, err := s.Scrub(ctx, ScrubStore{Name: r.ID, Pace: replacePace, Wait: true})
 	switch {
 	case status.Of(err) == status.NotFound: // its host has not opened it again yet
 		return Postpone(err)

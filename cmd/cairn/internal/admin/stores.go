@@ -161,15 +161,24 @@ func viewScrub(s *pb.ScrubState) Scrub {
 	return v
 }
 
-// Scrub starts a scrub at pace bytes per second. With wait, it waits for the end and returns the
-// store's details.
-func (s StoreService) Scrub(ctx context.Context, name string, pace uint64, wait bool) (_ *StoreDetail, err error) {
-	st, err := s.Find(ctx, name)
+// ScrubStore describes a scrub.
+type ScrubStore struct {
+	Name string `json:"-" path:"name" doc:"name"`
+	Pace uint64 `json:"bytesPerSecond,omitempty" flag:"pace,rate" default:"32M" doc:"read rate in bytes per second"`
+	Wait bool   `json:"wait,omitempty" flag:"wait" doc:"wait for the result, and fail if damage is found"`
+}
+
+// Scrub starts a scrub. With r.Wait, it returns the store's details at the end.
+func (s StoreService) Scrub(ctx context.Context, r ScrubStore) (_ *StoreDetail, err error) {
+	if r.Pace == 0 {
+		return nil, status.Errorf(status.Invalid, "--pace must be greater than 0")
+	}
+	st, err := s.Find(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
-	err = metaclient.TellHost(ctx, s.Meta, st.Host, pb.HostControlClient.ScrubStore, &pb.ScrubStoreRequest{Store: st.Id, BytesPerSecond: pace})
-	if err != nil || !wait {
+	err = metaclient.TellHost(ctx, s.Meta, st.Host, pb.HostControlClient.ScrubStore, &pb.ScrubStoreRequest{Store: st.Id, BytesPerSecond: r.Pace})
+	if err != nil || !r.Wait {
 		return nil, err
 	}
 	rep, err := s.Query(ctx, st)
@@ -190,7 +199,7 @@ func (s StoreService) Scrub(ctx context.Context, name string, pace uint64, wait 
 			return nil, status.Errorf(status.IO, "store %x: %s", st.Id[:4], rep.Usage.GetState())
 		}
 		if !rep.Scrub.GetRunning() {
-			return s.Show(ctx, name)
+			return s.Show(ctx, r.Name)
 		}
 	}
 }
@@ -236,21 +245,34 @@ func (s StoreService) AcceptLoss(ctx context.Context, name string) error {
 	return nil
 }
 
-// Retire takes a store out of service, or with undo returns it to service.
-func (s StoreService) Retire(ctx context.Context, name string, undo bool) error {
-	st, err := s.Find(ctx, name)
+// RetireStore describes the drain of a store.
+type RetireStore struct {
+	Name       string `json:"-" path:"name" doc:"name"`
+	Undo       bool   `json:"undo,omitempty" flag:"undo" doc:"return the store to service"`
+	AcceptLoss bool   `json:"acceptLoss,omitempty" flag:"accept-loss" doc:"give up the blocks that no replica can read; needs the admin role"`
+}
+
+// Retire takes a store out of service, or with r.Undo returns it to service.
+func (s StoreService) Retire(ctx context.Context, r RetireStore) error {
+	if r.AcceptLoss && r.Undo {
+		return status.Errorf(status.Invalid, "give either --undo or --accept-loss")
+	}
+	if r.AcceptLoss {
+		return s.AcceptLoss(ctx, r.Name)
+	}
+	st, err := s.Find(ctx, r.Name)
 	if err != nil {
 		return err
 	}
-	if !undo {
+	if !r.Undo {
 		if err := s.Hosts().warnStuck(ctx, func(x *risk.Store) bool { return x.ID == string(st.Id) }); err != nil {
 			return err
 		}
 	}
-	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: st.Id, Retired: !undo}}}); err != nil {
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: st.Id, Retired: !r.Undo}}}); err != nil {
 		return err
 	}
-	if undo {
+	if r.Undo {
 		s.Say("store %x is in service again", st.Id[:4])
 		return nil
 	}

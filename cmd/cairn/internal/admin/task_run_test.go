@@ -302,7 +302,7 @@ func TestRekeyWithoutAKeyKeepsThatOfAnEarlierTask(t *testing.T) {
 	rekey := func(wrappedBy string) *pb.Task {
 		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: res.Volume.Id, Name: "v", WrappedBy: wrappedBy}}})
 		var d *Detached
-		if err := s.Volumes().Rekey(t.Context(), "v", ""); !errors.As(err, &d) {
+		if err := s.Volumes().Rekey(t.Context(), RekeyVolume{Name: "v"}); !errors.As(err, &d) {
 			t.Fatal(err)
 		}
 		return d.Task

@@ -3,12 +3,15 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 func viewTenant(t *pb.Tenant) health.Tenant {
@@ -45,13 +48,40 @@ func (s TenantService) named(ctx context.Context, name string) (*pb.Tenant, erro
 // SetTenant describes changes to a tenant. A nil field keeps its current value, and zero
 // removes the quota.
 type SetTenant struct {
-	Name                        string
-	LogicalBytes, PhysicalBytes *uint64
-	CPUs                        *uint32
-	MemoryBytes                 *uint64
-	Volumes, Snapshots, VMs     *uint64
-	MaxIOPS, MaxBandwidth       *uint64 // for each volume
-	WrappedBy                   *string // encryption key for the tenant's new volumes; "": none
+	Name string `json:"-" path:"name" doc:"name"`
+	TenantLimits
+}
+
+// TenantLimits are a tenant's quotas, limits and key.
+type TenantLimits struct {
+	LogicalBytes  *uint64 `json:"logicalQuotaBytes,omitempty" flag:"logical,size" typical:"true" doc:"quota for the total size of the tenant's volumes; 0 for none"`
+	PhysicalBytes *uint64 `json:"physicalQuotaBytes,omitempty" flag:"physical,size" doc:"quota for raw allocated space, counting all replicas; 0 for none"`
+	CPUs          *uint32 `json:"cpuQuota,omitempty" flag:"cpus" doc:"quota for the vCPUs of running and queued VMs; 0 for none"`
+	MemoryBytes   *uint64 `json:"memoryQuotaBytes,omitempty" flag:"memory,size" doc:"quota for the memory of running and queued VMs; 0 for none"`
+	Volumes       *uint64 `json:"volumeQuota,omitempty" flag:"volumes" doc:"quota for the number of volumes, including deleted ones and those of VMs; 0 for none"`
+	Snapshots     *uint64 `json:"snapshotQuota,omitempty" flag:"snapshots" doc:"quota for the number of snapshots of all its volumes; 0 for none"`
+	VMs           *uint64 `json:"vmQuota,omitempty" flag:"vms" doc:"quota for the number of VMs, including stopped and deleted ones; 0 for none"`
+	MaxIOPS       *uint64 `json:"iopsMax,omitempty" flag:"iops" doc:"IOPS limit for each of the tenant's volumes; 0 for none"`
+	MaxBandwidth  *uint64 `json:"bytesPerSecondMax,omitempty" flag:"bandwidth,rate" doc:"throughput limit in bytes per second for each of the tenant's volumes; 0 for none"`
+	WrappedBy     *string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the tenant's new volumes; the optional value names the [[key]] that wraps their keys, and an empty one turns this off"`
+}
+
+// CreateTenant describes a new tenant.
+type CreateTenant struct {
+	Name string `json:"name" doc:"name"`
+	TenantLimits
+}
+
+// Create creates a tenant that does not exist yet.
+func (s TenantService) Create(ctx context.Context, r CreateTenant) error {
+	t, err := s.named(ctx, r.Name)
+	if t != nil {
+		err = status.Errorf(status.Exists, "tenant %[1]s already exists; change it with `cairn tenant set %[1]s`", r.Name)
+	}
+	if err = cmp.Or(state.CheckName("tenant", r.Name), err); err != nil {
+		return err
+	}
+	return s.Set(ctx, SetTenant(r))
 }
 
 // Set changes a tenant, and creates it if it does not exist.

@@ -53,7 +53,7 @@ func (u *upgrader) removeScratch(ctx context.Context) error {
 	defer cancel()
 	err := u.detachScratch(ctx)
 	if err == nil {
-		err = u.Volumes().Remove(ctx, scratchVolume, 0, true)
+		err = u.Volumes().Remove(ctx, RemoveVolume{Name: scratchVolume, Force: true})
 	}
 	if err != nil {
 		return fmt.Errorf("cannot remove volume %s (%w): run the command again", scratchVolume, err)
@@ -67,7 +67,7 @@ func (u *upgrader) detachScratch(ctx context.Context) error {
 	if err != nil || v.HolderHost == "" {
 		return err
 	}
-	return u.Volumes().Detach(ctx, scratchVolume, true)
+	return u.Volumes().Detach(ctx, DetachVolume{Name: scratchVolume, Force: true})
 }
 
 // checkIO writes and reads the scratch volume through each host of a machine, or through another

@@ -10,9 +10,14 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// FinishUpgrade describes the last step of an upgrade.
+type FinishUpgrade struct {
+	Force bool `json:"force,omitempty" flag:"force" doc:"finish even if a host is down, runs another release, or has not passed its test of I/O"`
+}
+
 // FinishUpgrade enables the formats and features of the release that the cluster runs, and returns
-// the state version. With force, it does not insist that every host works with that release.
-func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, error) {
+// the state version. With r.Force, it does not insist that every host works with that release.
+func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uint32, error) {
 	u := &upgrader{Session: s.Session}
 	if err := u.look(ctx); err != nil {
 		return 0, err
@@ -33,7 +38,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, force bool) (uint32, 
 		s.Say("there is no unfinished upgrade: the cluster uses state version %d", used)
 		return used, nil
 	}
-	if err := u.checkMayFinish(newest.Version, force); err != nil {
+	if err := u.checkMayFinish(newest.Version, r.Force); err != nil {
 		return 0, err
 	}
 	if err := s.Meta.FinishUpgrade(ctx); err != nil {

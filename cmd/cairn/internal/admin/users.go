@@ -3,12 +3,16 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -54,22 +58,59 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permit
 
 // InviteUser describes a single-use login token for a user.
 type InviteUser struct {
-	Name     string // NAME, or TENANT/NAME for a tenant user
-	Role     string
-	Valid    time.Duration // time until the token expires
-	KeyValid time.Duration // time until the credential that is obtained with it expires
+	NewCredential
+	ValidSeconds uint32 `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the login token"`
+}
+
+// NewCredential describes the credential of a user, or an API token.
+type NewCredential struct {
+	Name       string `json:"name" doc:"name of the user, without the tenant's"`
+	Role       string `json:"role,omitempty" flag:"role" shown:"viewer" enum:"viewer,operator,admin,metrics,attach" doc:"role: admin, attach, metrics, operator, viewer"`
+	Tenant     string `json:"tenant,omitempty" flag:"tenant" doc:"tenant that the user belongs to, instead of a role"`
+	KeySeconds uint32 `json:"keyValidSeconds,omitempty" flag:"key-valid,seconds" default:"90d" doc:"lifetime of the credential"`
 }
 
 // Invite creates a login token for a user and returns it.
 func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
-	return s.Security().joinToken(ctx, &pb.MakeToken{Name: PersonName(r.Name), Role: r.Role, Uses: 1, ValidSeconds: units.Seconds(r.Valid), KeySeconds: units.Seconds(r.KeyValid)})
+	op, err := r.token(int64(r.ValidSeconds))
+	if err == nil && r.Role != "" { // it may be meant to replace the user's role
+		err = s.CheckRole(ctx, r.Name, r.Role)
+	}
+	if err != nil {
+		return "", err
+	}
+	return s.Security().joinToken(ctx, op)
+}
+
+func (r NewCredential) token(validSeconds int64) (*pb.MakeToken, error) {
+	op := &pb.MakeToken{Name: PersonName(r.Name), Role: cmp.Or(r.Role, "viewer"), Uses: 1, ValidSeconds: validSeconds, KeySeconds: int64(r.KeySeconds)}
+	switch {
+	case r.Name == "":
+		return nil, status.Errorf(status.Invalid, "the user's name is missing")
+	case r.Tenant == "":
+		return op, checkRoleName(op.Role)
+	case r.Role != "":
+		return nil, status.Errorf(status.Invalid, "give either a role or a tenant: a tenant's users all have the role tenant")
+	}
+	op.Name, op.Role = PersonName(r.Tenant+"/"+r.Name), "tenant"
+	return op, nil
+}
+
+func checkRoleName(role string) error {
+	switch roles := strings.Join(slices.Sorted(maps.Keys(access.ByName)), ", "); {
+	case role == "":
+		return status.Errorf(status.Invalid, "missing --role: valid roles are %s", roles)
+	case access.ByName[role] == 0:
+		return status.Errorf(status.Invalid, "--role %s: valid roles are %s", role, roles)
+	}
+	return nil
 }
 
 // OneTimeLogin creates a single-use token that is short enough for a link. A user logs in to the
 // console with it, or exchanges it for an API token. The token expires after valid, and the
 // resulting credential after key.
 func (s UserService) OneTimeLogin(ctx context.Context, name, role string, valid, key time.Duration) (string, error) {
-	token, err := s.Invite(ctx, InviteUser{Name: name, Role: role, Valid: valid, KeyValid: key})
+	token, err := s.Security().joinToken(ctx, &pb.MakeToken{Name: PersonName(name), Role: role, Uses: 1, ValidSeconds: units.Seconds(valid), KeySeconds: units.Seconds(key)})
 	if err != nil {
 		return "", err
 	}
@@ -81,8 +122,12 @@ func (s UserService) OneTimeLogin(ctx context.Context, name, role string, valid,
 }
 
 // APIToken creates a credential encoded as a single string, for a program or a browser.
-func (s UserService) APIToken(ctx context.Context, name, role string, key time.Duration) (string, error) {
-	ticket, err := s.Invite(ctx, InviteUser{Name: name, Role: role, Valid: shortWait, KeyValid: key})
+func (s UserService) APIToken(ctx context.Context, r NewCredential) (string, error) {
+	op, err := r.token(units.Seconds(shortWait))
+	if err != nil {
+		return "", err
+	}
+	ticket, err := s.Security().joinToken(ctx, op)
 	if err != nil {
 		return "", err
 	}
@@ -178,6 +223,3 @@ func userName(listed string) (name string, is bool) {
 func (s UserService) Remove(ctx context.Context, name string) error {
 	return s.changeUser(ctx, name, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
 }
-
-// KeyTime is the default lifetime of a user's credential.
-const KeyTime = 90 * 24 * time.Hour

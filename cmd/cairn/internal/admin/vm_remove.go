@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -53,7 +54,7 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 	if err != nil {
 		return err
 	}
-	if err = s.Volumes().Remove(ctx, disk, keep, false); status.Of(err) == status.Held && isDetached(v) && len(v.Layers) > 0 { // as by a clone of the VM
+	if err = s.Volumes().Remove(ctx, RemoveVolume{Name: disk, Keep: request.Span(keep)}); status.Of(err) == status.Held && isDetached(v) && len(v.Layers) > 0 { // as by a clone of the VM
 		s.Say("keeping volume %s, which you can remove later with `cairn volume rm %[1]s`: %s", disk, status.Plain(err))
 		return nil
 	}

@@ -117,19 +117,20 @@ type Attached struct {
 
 // AttachVolume describes where and how to attach a volume.
 type AttachVolume struct {
-	Name     string
-	Host     string // "": where it is attached, else this machine, else a host with a replica
-	HandOver bool   // first make the current holder flush and detach it; needs Host
-	Takeover bool   // attach even if another host holds it, which fences that host
-	Force    bool   // hand over or take over even if a client is using it
-	Armed    bool   // prepare Host for a live migration; see Arm
+	Name       string `json:"-" path:"name" doc:"name"`
+	Host       string `json:"host,omitempty" flag:"host" doc:"host to attach on (default: the current host, else this machine, else a host with a replica)"`
+	HandOver   bool   `json:"handOver,omitempty" flag:"hand-over" doc:"make the current host flush and release the volume, without waiting for its lease to expire"`
+	Takeover   bool   `json:"takeover,omitempty" flag:"takeover" doc:"take the volume from its current host and fence that host"`
+	Force      bool   `json:"force,omitempty" flag:"force" doc:"with --hand-over or --takeover, proceed even if a client is reading or writing"`
+	Armed      bool   `json:"armed,omitempty" flag:"armed" doc:"prepare --host for a live migration; its first write moves the volume"`
+	HostDevice bool   `json:"hostDevice,omitempty" flag:"host-device" doc:"create a block device on the host's machine and return its path"`
 }
 
 // Attach attaches a volume and returns its host and NBD URI.
 func (s VolumeService) Attach(ctx context.Context, r AttachVolume) (*Attached, error) {
 	if r.HandOver {
 		if r.Host == "" {
-			return nil, status.Errorf(status.Invalid, "a handover needs a target host: set host")
+			return nil, status.Errorf(status.Invalid, "--hand-over needs --host to name the target host")
 		}
 		if err := s.HandOver(ctx, r.Name, r.Host, r.Force); err != nil {
 			return nil, err
@@ -143,7 +144,11 @@ func (s VolumeService) Attach(ctx context.Context, r AttachVolume) (*Attached, e
 	if err != nil {
 		return nil, err
 	}
-	return &Attached{Volume: r.Name, Host: on, URI: uri}, nil
+	w := &Attached{Volume: r.Name, Host: on, URI: uri}
+	if r.HostDevice {
+		w.Device, err = s.HostDevice(ctx, r.Name, on)
+	}
+	return w, err
 }
 
 // AttachOn attaches a volume or a snapshot on host, or on the best host if host is empty. It

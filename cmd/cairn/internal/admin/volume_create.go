@@ -14,21 +14,21 @@ import (
 
 // CreateVolume describes a new volume.
 type CreateVolume struct {
-	Name      string
-	SizeBytes uint64
-	Replicas  uint32 // 0: three, or as many as the cluster has failure domains for
-	Domain    string // failure domain: host (the default), rack or zone
-	Tenant    string
-	Thick     bool   // reserve space for the whole volume
-	WrappedBy string // name of the encryption key that wraps the volume's key; "": the tenant's default
-	Tags      map[string]string
-	QoS       QoSChange
+	Name      string            `json:"name" doc:"name"`
+	SizeBytes uint64            `json:"sizeBytes" flag:"size,size,required" doc:"size of the volume, such as 512M, 10G or 1T; a multiple of 4096 bytes"`
+	Replicas  uint32            `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
+	Domain    string            `json:"failureDomain,omitempty" flag:"domain" shown:"host" doc:"failure domain that no two replicas share: host, rack or zone"`
+	Tenant    string            `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the volume and whose quotas apply"`
+	Thick     bool              `json:"thick,omitempty" flag:"thick" doc:"reserve space for the whole volume (thick provisioning)"`
+	WrappedBy string            `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
+	Tags      map[string]string `json:"tags,omitempty" flag:"tag" doc:"tag as name=value, with the value taken literally"`
+	QoSChange
 }
 
 // proto converts the request and applies its defaults.
 func (r CreateVolume) proto() *pb.CreateVolume {
 	return &pb.CreateVolume{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Domain: cmp.Or(r.Domain, "host"),
-		Tenant: r.Tenant, Thick: r.Thick, WrappedBy: r.WrappedBy, Tags: r.Tags, Qos: r.QoS.applyTo(nil)}
+		Tenant: r.Tenant, Thick: r.Thick, WrappedBy: r.WrappedBy, Tags: r.Tags, Qos: r.QoSChange.applyTo(nil)}
 }
 
 // Create creates an empty volume.

@@ -34,21 +34,31 @@ const (
 )
 
 func (s VolumeService) detach(ctx context.Context, name string) error {
-	return s.Detach(ctx, name, false)
+	return s.Detach(ctx, DetachVolume{Name: name})
 }
 
-// Detach detaches a volume, or closes the views of VOLUME@SNAPSHOT. With force it does so even if
+// DetachVolume describes how to detach a volume.
+type DetachVolume struct {
+	Name  string `json:"-" path:"name" doc:"name"`
+	Host  string `json:"host,omitempty" flag:"host" doc:"host to detach from; also cancels an armed attachment there"`
+	Force bool   `json:"force,omitempty" flag:"force" doc:"detach even if a client is using the volume, or writes are waiting for space or offline stores"`
+}
+
+// Detach detaches a volume, or closes the views of VOLUME@SNAPSHOT. With r.Force it does so even if
 // the volume is in use, and does not wait for an unreachable host.
-func (s VolumeService) Detach(ctx context.Context, name string, force bool) error {
-	if ids.IsSnapshot(name) {
-		return s.Snapshots().closeSnapshot(ctx, name, force)
+func (s VolumeService) Detach(ctx context.Context, r DetachVolume) error {
+	if r.Host != "" {
+		return s.DetachFrom(ctx, r.Name, r.Host, r.Force)
 	}
-	v, err := s.Meta.Volume(ctx, name)
+	if ids.IsSnapshot(r.Name) {
+		return s.Snapshots().closeSnapshot(ctx, r.Name, r.Force)
+	}
+	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
 		return err
 	}
 	if v.HolderHost == "" {
-		s.Say("volume %s is not attached", name)
+		s.Say("volume %s is not attached", r.Name)
 		if v.Moved { // a forced detach has not sealed the replicas
 			s.fence(ctx, v, "")
 		}
@@ -58,8 +68,8 @@ func (s VolumeService) Detach(ctx context.Context, name string, force bool) erro
 		return err
 	}
 	for {
-		err := s.EndEpoch(ctx, v, force)
-		if err == nil && !force {
+		err := s.EndEpoch(ctx, v, r.Force)
+		if err == nil && !r.Force {
 			return s.checkNotPassedOn(ctx, v)
 		}
 		if k := status.Of(err); k != status.NotFound && k != status.Fenced {

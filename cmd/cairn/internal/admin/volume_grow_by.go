@@ -9,10 +9,10 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// GrowBy adds bytes to a volume's size. It reads the size once and requests the sum, so a request
+// growBy adds bytes to a volume's size. It reads the size once and requests the sum, so a request
 // that is retried cannot grow the volume twice. It never shrinks: if another client has meanwhile
 // grown the volume beyond the sum, the metadata refuses the request.
-func (s VolumeService) GrowBy(ctx context.Context, name string, bytes uint64) error {
+func (s VolumeService) growBy(ctx context.Context, name string, bytes uint64) error {
 	if bytes == 0 {
 		return status.Errorf(status.Invalid, "the amount to add must be greater than 0")
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -36,18 +37,24 @@ const DefaultKeep = 24 * time.Hour
 // ResizeVolume describes a change of a volume's size. The fields after SizeBytes apply only
 // to shrinking.
 type ResizeVolume struct {
-	Name        string
-	SizeBytes   uint64
-	GrowOnly    bool          // refuse to shrink
-	DiscardTail bool          // shrink even if there is data beyond the new end
-	Force       bool          // shrink even if a client is using the volume, or its contents declare a larger size
-	Keep        time.Duration // how long the shrink can be undone
-
-	DropSnapshots bool // delete the owned snapshots that are larger than the new size
+	Name          string       `json:"-" path:"name" doc:"name"`
+	Relative      bool         `json:"relative,omitempty" doc:"sizeBytes is an amount to add"`
+	SizeBytes     uint64       `json:"sizeBytes" flag:"size,size,required" doc:"new size, such as 200G, or amount to add, such as +10G"`
+	GrowOnly      bool         `json:"growOnly,omitempty" flag:"grow-only" doc:"refuse to shrink the volume"`
+	DiscardTail   bool         `json:"discardTail,omitempty" flag:"discard-tail" doc:"shrink even if there is data beyond the new end, which must then be a chunk boundary"`
+	Force         bool         `json:"force,omitempty" flag:"force" doc:"shrink even if a client is reading or writing the volume, or into a partition or file system"`
+	Keep          request.Span `json:"keep,omitempty" flag:"keep" default:"24h" doc:"period during which the shrink can be undone, such as 12h or 7d"`
+	DropSnapshots bool         `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the larger snapshots that backups and policies own; the next backup then reads the whole volume"`
 }
 
 // Resize grows or shrinks a volume. It refuses to discard data unless r.DiscardTail is set.
 func (s VolumeService) Resize(ctx context.Context, r ResizeVolume) error {
+	if r.Relative {
+		return s.growBy(ctx, r.Name, r.SizeBytes)
+	}
+	if r.SizeBytes == 0 {
+		return status.Errorf(status.Invalid, "the size is missing or 0: give the new size of the volume")
+	}
 	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
 		return err
@@ -114,7 +121,7 @@ func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r 
 	if err := s.Snapshots().ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
-	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep), Force: r.Force}
+	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep.Duration()), Force: r.Force}
 	err = s.shrink(ctx, v, q)
 	if why := reason.Of(err); len(owned) == 0 || why.GetCode() != pb.Reason_SNAPSHOT_TOO_LARGE || why.Snapshot != owned[0].Name {
 		return err
@@ -141,10 +148,15 @@ func (s VolumeService) shrink(ctx context.Context, v *pb.Volume, r *pb.ShrinkVol
 	return nil
 }
 
-// UndoShrink restores the size and the data that a volume had before it was shrunk. With
-// forget, it makes the shrink permanent instead.
-func (s VolumeService) UndoShrink(ctx context.Context, name string, forget bool) error {
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: name, Forget: forget}}})
+// UndoShrink names a volume that was shrunk.
+type UndoShrink struct {
+	Name   string `json:"-" path:"name" doc:"name"`
+	Forget bool   `json:"forget,omitempty" flag:"forget" doc:"make the shrink permanent now instead"`
+}
+
+// UndoShrink restores the size and the data that a volume had before it was shrunk.
+func (s VolumeService) UndoShrink(ctx context.Context, r UndoShrink) error {
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: r.Name, Forget: r.Forget}}})
 	if err != nil {
 		return err
 	}
@@ -157,20 +169,30 @@ func isDetached(v *pb.Volume) bool { return v.HolderHost == "" || v.Maintenance 
 // removeRetries limits the attempts to remove a volume that a host is copying in the background.
 const removeRetries = 10
 
-// Remove deletes a volume, which can be undeleted for keep. With force, it proceeds even if a
-// client is reading one of the volume's snapshots or the volume is attached on a lost host.
-func (s VolumeService) Remove(ctx context.Context, name string, keep time.Duration, force bool) error {
-	v, err := s.Meta.Volume(ctx, name)
-	if err == nil && len(v.Layers) > 0 && isDetached(v) && !force { // a client may be reading its snapshots
-		err = s.Meta.Unused(ctx, name, "")
+// RemoveVolume describes the deletion of a volume.
+type RemoveVolume struct {
+	Name  string       `json:"-" path:"name" doc:"name"`
+	Keep  request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the volume can be undeleted, such as 12h or 7d"`
+	Now   bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
+	Force bool         `json:"-" query:"force" flag:"force" doc:"delete even if a client is reading one of its snapshots, or it is attached on a lost host"`
+}
+
+// Remove deletes a volume.
+func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
+	if r.Now {
+		r.Keep = 0
+	}
+	v, err := s.Meta.Volume(ctx, r.Name)
+	if err == nil && len(v.Layers) > 0 && isDetached(v) && !r.Force { // a client may be reading its snapshots
+		err = s.Meta.Unused(ctx, r.Name, "")
 	}
 	if err != nil {
 		return err
 	}
-	op := &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: name, KeepSeconds: units.Seconds(keep)}}}
+	op := &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: r.Name, KeepSeconds: units.Seconds(r.Keep.Duration())}}}
 	res, err := s.Meta.Do(ctx, op)
-	if status.Of(err) == status.Held && v.HolderHost != "" && (force || v.Borrowed) {
-		lost, derr := s.detachIfLost(ctx, name, v.HolderHost, false)
+	if status.Of(err) == status.Held && v.HolderHost != "" && (r.Force || v.Borrowed) {
+		lost, derr := s.detachIfLost(ctx, r.Name, v.HolderHost, false)
 		if derr != nil {
 			return derr
 		}
@@ -180,8 +202,8 @@ func (s VolumeService) Remove(ctx context.Context, name string, keep time.Durati
 	}
 	for try := 1; (v.Parting || v.Rekeying) && status.Of(err) == status.Held && try < removeRetries; try++ { // a background copy may just have started or finished
 		var now *pb.Volume
-		if now, err = s.Meta.Volume(ctx, name); err == nil && now.Borrowed {
-			err = s.Detach(ctx, name, false) // refused if a command has borrowed it too
+		if now, err = s.Meta.Volume(ctx, r.Name); err == nil && now.Borrowed {
+			err = s.Detach(ctx, DetachVolume{Name: r.Name}) // refused if a command has borrowed it too
 		}
 		if err == nil {
 			res, err = s.Meta.Do(ctx, op)
@@ -190,19 +212,25 @@ func (s VolumeService) Remove(ctx context.Context, name string, keep time.Durati
 			break
 		}
 	}
-	if err == nil && (keep > 0 || res.Volume.Prolonged) {
+	if err == nil && (r.Keep > 0 || res.Volume.Prolonged) {
 		why := ""
 		if res.Volume.Prolonged {
 			why = keptLonger + ", and uses space and quota unless an administrator purges it"
 		}
-		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s%s", name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs), why)
+		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s%s", r.Name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs), why)
 	}
 	return err
 }
 
-// Undelete restores a deleted volume, under newName unless that is empty.
-func (s VolumeService) Undelete(ctx context.Context, name, newName string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: name, Name: newName}}})
+// UndeleteVolume names a deleted volume to restore.
+type UndeleteVolume struct {
+	Name    string `json:"-" path:"name" doc:"name"`
+	NewName string `json:"name,omitempty" flag:"name" doc:"new name of the volume (default: its old name)"`
+}
+
+// Undelete restores a deleted volume.
+func (s VolumeService) Undelete(ctx context.Context, r UndeleteVolume) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: r.Name, Name: r.NewName}}})
 }
 
 // Purge permanently removes a deleted volume before its retention period ends.

@@ -10,26 +10,33 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+// RecoverVolume describes the recovery of a volume that has no in-sync replica.
+type RecoverVolume struct {
+	Name    string   `json:"-" path:"name" doc:"name"`
+	Accept  string   `json:"accept,omitempty" flag:"accept" doc:"token of the report whose data loss you accept; without it nothing changes"`
+	Without []string `json:"without,omitempty" flag:"without,list" doc:"in-sync store that is unreachable and permanently lost"`
+}
+
 // RecoverWithout compares a volume's replicas, other than those on the named stores. With the token of
 // an earlier report, it accepts that report's loss and brings the replicas into sync.
-func (s VolumeService) RecoverWithout(ctx context.Context, name, token string, stores []string) (*Recovery, error) {
-	r := &pb.RecoverVolumeRequest{Volume: name, Accept: token, Who: s.Who}
-	for _, store := range stores {
+func (s VolumeService) RecoverWithout(ctx context.Context, r RecoverVolume) (*Recovery, error) {
+	req := &pb.RecoverVolumeRequest{Volume: r.Name, Accept: r.Accept, Who: s.Who}
+	for _, store := range r.Without {
 		st, err := s.Stores().Find(ctx, store)
 		if err != nil {
 			return nil, err
 		}
-		r.Without = append(r.Without, st.Id)
+		req.Without = append(req.Without, st.Id)
 	}
-	snapshots, clones, err := s.dependents(ctx, name)
+	snapshots, clones, err := s.dependents(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
-	rep, err := s.Recover(ctx, r)
+	rep, err := s.Recover(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	w := viewRecovery(name, rep)
+	w := viewRecovery(r.Name, rep)
 	w.Snapshots, w.Clones = snapshots, clones
 	return &w, nil
 }

@@ -10,14 +10,20 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Rekey makes a volume's gateway rotate its encryption key. key names the key that wraps the new
+// RekeyVolume names a volume that gets a new key.
+type RekeyVolume struct {
+	Name      string `json:"-" path:"name" doc:"name"`
+	WrappedBy string `json:"key,omitempty" flag:"encrypt,joined" doc:"name of the [[key]] that wraps the volume's keys (default: the current one, or \"default\")"`
+}
+
+// Rekey makes a volume's gateway rotate its encryption key. r.WrappedBy names the key that wraps the new
 // one; if it is empty, the tenant's key is used, or else the current wrapping key.
-func (s VolumeService) Rekey(ctx context.Context, name, key string) error {
-	v, err := s.Meta.Volume(ctx, name)
+func (s VolumeService) Rekey(ctx context.Context, r RekeyVolume) error {
+	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, rekeyTask(v, key), nil)
+	return s.Tasks().Run(ctx, rekeyTask(v, r.WrappedBy), nil)
 }
 
 func rekeyTask(v *pb.Volume, key string) TaskSpec {

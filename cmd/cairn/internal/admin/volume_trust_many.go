@@ -12,14 +12,33 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// TrustNamed trusts the named volumes or, if there are no names, all closed volumes. With header, it
+// TrustOptions apply to any number of volumes.
+type TrustOptions struct {
+	Force bool `json:"force,omitempty" flag:"force" doc:"open a volume even if a store is unreachable or a chunk is missing, and lose the affected data"`
+}
+
+// TrustVolumes describes how to trust volumes that are named.
+type TrustVolumes struct {
+	TrustOptions
+	Parents map[uint32]uint32 `json:"parents,omitempty" flag:"parent" doc:"LAYER=PARENT, if the stores do not show whether the volume was rolled back; the error lists the choices"`
+	Header  bool              `json:"header,omitempty" flag:"header" doc:"accept an encryption header that does not match the metadata's record"`
+}
+
+// TrustNamed trusts the named volumes or, if there are no names, all closed volumes. With r.Header, it
 // trusts only their encryption headers.
-func (t *Truster) TrustNamed(ctx context.Context, names []string, header bool) error {
+func (s VolumeService) TrustNamed(ctx context.Context, names []string, r TrustVolumes) error {
+	if r.Header && (r.Force || len(r.Parents) > 0) {
+		return status.Errorf(status.Invalid, "--header cannot be combined with --force or --parent")
+	}
+	if len(r.Parents) > 0 && len(names) != 1 {
+		return status.Errorf(status.Invalid, "--parent names layers of one volume: name exactly one")
+	}
+	t := &Truster{Session: s.Session, Force: r.Force, Parents: r.Parents}
 	volumes, err := toTrust(ctx, t.Session, names)
 	switch {
 	case err != nil:
 		return err
-	case header:
+	case r.Header:
 		return trustHeaders(ctx, t, volumes)
 	case len(volumes) == 1:
 		return trustOne(ctx, t, volumes[0])

@@ -4,7 +4,6 @@ package admin
 
 import (
 	"context"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
@@ -14,9 +13,11 @@ import (
 // QoSChange changes a volume's QoS limits and reservations. A nil field keeps its current
 // value, and zero removes the limit or reservation.
 type QoSChange struct {
-	MaxIOPS, MinIOPS           *uint64
-	MaxBandwidth, MinBandwidth *uint64 // bytes per second
-	Burst                      *time.Duration
+	MaxIOPS      *uint64 `json:"iopsMax,omitempty" flag:"iops" doc:"IOPS limit; 0 for none"`
+	MinIOPS      *uint64 `json:"iopsMin,omitempty" flag:"min-iops" doc:"IOPS reservation, which takes priority over other volumes on the same host"`
+	MaxBandwidth *uint64 `json:"bytesPerSecondMax,omitempty" flag:"bandwidth,rate" doc:"throughput limit in bytes per second, such as 100M; 0 for none"`
+	MinBandwidth *uint64 `json:"bytesPerSecondMin,omitempty" flag:"min-bandwidth,rate" doc:"throughput reservation in bytes per second, which takes priority over other volumes on the same host"`
+	BurstMs      *uint32 `json:"burstMs,omitempty" flag:"burst,ms" doc:"time for which I/O may burst above the limit (default 1s)"`
 }
 
 // IsZero reports whether c changes nothing.
@@ -35,10 +36,7 @@ func (c QoSChange) applyTo(current *pb.Qos) *pb.Qos {
 		IopsMin:           valueOr(c.MinIOPS, current.GetIopsMin()),
 		BytesPerSecondMax: valueOr(c.MaxBandwidth, current.GetBytesPerSecondMax()),
 		BytesPerSecondMin: valueOr(c.MinBandwidth, current.GetBytesPerSecondMin()),
-		BurstMs:           current.GetBurstMs(),
-	}
-	if c.Burst != nil {
-		q.BurstMs = units.Milliseconds(*c.Burst)
+		BurstMs:           valueOr(c.BurstMs, current.GetBurstMs()),
 	}
 	return q
 }
@@ -53,17 +51,17 @@ func valueOr[T any](p *T, fallback T) T {
 
 // UpdateVolume describes changes to a volume. Zero fields change nothing.
 type UpdateVolume struct {
-	Name       string
-	Replicas   uint32
-	Tenant     *string // a pointer to "" removes the volume from its tenant
-	SetTags    map[string]string
-	RemoveTags []string
-	QoS        QoSChange
+	Name       string            `json:"-" path:"name" doc:"name"`
+	Replicas   uint32            `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5"`
+	Tenant     *string           `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the volume; empty for none"`
+	SetTags    map[string]string `json:"tags,omitempty" flag:"tag" typical:"true" doc:"tag as name=value, with the value taken literally"`
+	RemoveTags []string          `json:"removeTags,omitempty" flag:"untag" doc:"name of a tag to remove"`
+	QoSChange
 	// IfTags are the values that tags must have, "" if absent; otherwise the tags, tenant and QoS stay as
 	// they are, and the error is status.Conflict. It is ignored before state version 7.
-	IfTags map[string]string
+	IfTags map[string]string `json:"-"`
 
-	WarnMissingTags bool // report each of RemoveTags that the volume does not have
+	WarnMissingTags bool `json:"-"` // report each of RemoveTags that the volume does not have
 }
 
 // Update changes the replica count first, and then the tags, tenant and QoS in one atomic step.
@@ -76,7 +74,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 			return err
 		}
 	}
-	if r.Tenant == nil && len(r.SetTags)+len(r.RemoveTags) == 0 && r.QoS.IsZero() {
+	if r.Tenant == nil && len(r.SetTags)+len(r.RemoveTags) == 0 && r.QoSChange.IsZero() {
 		if r.Replicas != 0 {
 			return nil
 		}
@@ -89,12 +87,12 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 		}
 	}
 	op := &pb.UpdateVolume{Volume: r.Name, SetTags: r.SetTags, RemoveTags: r.RemoveTags, Tenant: r.Tenant, IfTags: r.IfTags}
-	if !r.QoS.IsZero() {
+	if !r.QoSChange.IsZero() {
 		v, err := s.Meta.Volume(ctx, r.Name)
 		if err != nil {
 			return err
 		}
-		op.Qos = r.QoS.applyTo(state.OwnQos(v))
+		op.Qos = r.QoSChange.applyTo(state.OwnQos(v))
 	}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
 	if err != nil || r.Tenant == nil || s.run != nil { // a task creates its volumes with the right key

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // This file lists the witnesses, and declares a group of them lost.
@@ -39,7 +40,15 @@ func (s HostService) Witnesses(ctx context.Context) ([]Witness, error) {
 	return out, nil
 }
 
+// LoseWitnesses names witnesses that will not return.
+type LoseWitnesses struct {
+	Hosts []string `json:"hosts" flag:"lost,list" doc:"witnesses whose machines are permanently off; one that is merely partitioned could let a VM run twice"`
+}
+
 // LoseWitnesses declares witnesses permanently lost, so that the others proceed without them.
-func (s HostService) LoseWitnesses(ctx context.Context, hosts []string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_LoseWitnesses{LoseWitnesses: &pb.LoseWitnesses{Hosts: hosts}}})
+func (s HostService) LoseWitnesses(ctx context.Context, r LoseWitnesses) error {
+	if len(r.Hosts) == 0 {
+		return status.Errorf(status.Invalid, "hosts is empty: name the witnesses whose machines are permanently off")
+	}
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_LoseWitnesses{LoseWitnesses: &pb.LoseWitnesses{Hosts: r.Hosts}}})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -54,5 +55,15 @@ func call[Service, In, Out any](service func(*admin.Session) Service, method fun
 func do[Service, In any](service func(*admin.Session) Service, method func(Service, context.Context, In) error) func(context.Context, *admin.Session, In) (none, error) {
 	return func(ctx context.Context, s *admin.Session, in In) (none, error) {
 		return none{}, method(service(s), ctx, in)
+	}
+}
+
+// ifAnyOption refuses a request that changes nothing.
+func ifAnyOption[In, Out any](run func(context.Context, *admin.Session, In) (Out, error)) func(context.Context, *admin.Session, In) (Out, error) {
+	return func(ctx context.Context, s *admin.Session, in In) (out Out, err error) {
+		if !request.AnyFlag(&in) {
+			return out, errNothingToChange
+		}
+		return run(ctx, s, in)
 	}
 }

@@ -27,9 +27,7 @@ var clusterOps = []op{
 			return appendIf(cmd, in.Last > 0, "--last", fmt.Sprint(in.Last))
 		}, events),
 	get("/heat", "heat", "List the most active chunks, of the most active volumes or of one volume", []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})},
-		func(in ofVolume) []string {
-			return append(appendIf([]string{"top", "--chunks"}, in.Volume != "", in.Volume), "-o", "json")
-		},
+		withFlags[ofVolume]("top --chunks {Volume} -o json"),
 		func(ctx context.Context, s *admin.Session, in ofVolume) (*admin.Heat, error) {
 			return s.Volumes().Heat(ctx, in.Volume)
 		}),

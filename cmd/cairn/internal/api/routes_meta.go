@@ -3,30 +3,13 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
-
-type newNodeToken struct {
-	Replaces string `json:"for,omitempty" flag:"for" doc:"name of the dead node that the new node reuses"`
-	Valid    uint32 `json:"validSeconds,omitempty" flag:"valid,seconds" doc:"lifetime of the token; default: a day"`
-}
-
-type newNode struct {
-	API     string `json:"api" flag:"api" sample:"10.0.0.4:7100" doc:"API address of the new node, which must be running"`
-	Replace string `json:"replace,omitempty" flag:"replace" doc:"dead node that the new node replaces"`
-}
-
-type upgradeEnd struct {
-	Force bool `json:"force,omitempty" flag:"force" doc:"finish even if a host is down, runs another release, or has not passed its test of I/O"`
-}
 
 // Upgraded is the result of finishing an upgrade.
 type Upgraded struct {
@@ -40,28 +23,19 @@ var metaOps = []op{
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.MetaNode, error) {
 			return s.MetaNodes().List(ctx), nil
 		}),
-	mutate(http.MethodPost, "/meta/token", "metaToken", "Create a join token for a new metadata node", makeToken, withFlags[newNodeToken]("meta token"),
-		func(ctx context.Context, s *admin.Session, in newNodeToken) (*JoinToken, error) {
-			token, err := s.MetaNodes().CreateToken(ctx, in.Replaces, cmp.Or(seconds(in.Valid), admin.DefaultTokenValidity))
+	mutate(http.MethodPost, "/meta/token", "metaToken", "Create a join token for a new metadata node", makeToken,
+		withFlags[admin.CreateNodeToken]("meta token"),
+		func(ctx context.Context, s *admin.Session, in admin.CreateNodeToken) (*JoinToken, error) {
+			token, err := s.MetaNodes().CreateToken(ctx, in)
 			return &JoinToken{token}, err
 		}),
-	mutate(http.MethodPost, "/meta", "addMetaNode", "Add a running metadata node to the cluster", []rpc{metaRPC("AddNode")}, withFlags[newNode]("meta add"),
-		func(ctx context.Context, s *admin.Session, in newNode) (none, error) {
-			if err := config.CheckAddr("api", in.API); err != nil {
-				return none{}, status.Errorf(status.Invalid, "%s", status.Plain(err))
-			}
-			ctx, cancel := context.WithTimeout(ctx, admin.MembershipWait)
-			defer cancel()
-			if in.Replace != "" {
-				return none{}, s.MetaNodes().Replace(ctx, in.API, in.Replace)
-			}
-			return none{}, s.MetaNodes().Add(ctx, in.API)
-		}),
+	mutate(http.MethodPost, "/meta", "addMetaNode", "Add a running metadata node to the cluster", []rpc{metaRPC("AddNode")},
+		withFlags[admin.AddNode]("meta add"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Add)),
 	mutate(http.MethodDelete, "/meta/{name}", "removeMetaNode", "Permanently remove a metadata node", []rpc{metaRPC("RemoveNode")},
 		withFlags[named]("meta remove {Name}"), byName((*admin.Session).MetaNodes, admin.MetaNodeService.Remove)),
-	mutate(http.MethodPost, "/upgrade/finish", "finishUpgrade", "Enable the new release's features, and give up the rollback", []rpc{metaRPC("FinishUpgrade")}, withFlags[upgradeEnd]("upgrade finish"),
-		func(ctx context.Context, s *admin.Session, in upgradeEnd) (Upgraded, error) {
-			version, err := s.Cluster().FinishUpgrade(ctx, in.Force)
+	mutate(http.MethodPost, "/upgrade/finish", "finishUpgrade", "Enable the new release's features, and give up the rollback", []rpc{metaRPC("FinishUpgrade")}, withFlags[admin.FinishUpgrade]("upgrade finish"),
+		func(ctx context.Context, s *admin.Session, in admin.FinishUpgrade) (Upgraded, error) {
+			version, err := s.Cluster().FinishUpgrade(ctx, in)
 			return Upgraded{version}, err
 		}),
 }

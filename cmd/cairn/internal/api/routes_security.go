@@ -10,16 +10,11 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
-
-type authenticationMode struct {
-	Mode      string `json:"mode" enum:"accept,require" doc:"whether connections without a credential are accepted or rejected"`
-	Reconnect bool   `json:"reconnect,omitempty" flag:"reconnect" doc:"close unauthenticated connections, one machine at a time"`
-}
 
 // Authentication is the cluster's mode of authentication, with the keys that it knows.
 type Authentication struct {
@@ -31,11 +26,6 @@ type Authentication struct {
 type KeyPrefix struct {
 	Name   string `json:"name"`
 	Prefix string `json:"keyPrefix"`
-}
-
-type keyAdoption struct {
-	named
-	Host string `json:"host" flag:"host" doc:"host that has the correct key"`
 }
 
 // AuditEntry is a line of an audit log.
@@ -60,26 +50,23 @@ var changeTrust = []rpc{commandRPC(&pb.Command_ChangeTrust{ChangeTrust: &pb.Chan
 
 var securityOps = []op{
 	mutate(http.MethodPost, "/authentication", "secure", "Enable authentication, or change whether it is required", changeTrust,
-		func(in authenticationMode) []string {
-			return appendIf(withFlags[authenticationMode]("secure")(in), in.Mode == keyring.Require, "--require")
+		func(in admin.SetAuthentication) []string {
+			if in.Mode == keyring.Require {
+				return request.Words("secure --require", &in)
+			}
+			return request.Words("secure", &in)
 		}, secure),
 	get("/keys", "keys", "List the encryption keys, and the hosts that have each one", seeCluster, fixedCommand[none]("key", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.EncryptionKey, error) {
 			return s.Security().EncryptionKeys(ctx)
 		}),
 	mutate(http.MethodPost, "/keys/{name}/adopt", "adoptKey", "Make one host's encryption key the cluster's key of that name", []rpc{commandRPC(&pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{}})},
-		withFlags[keyAdoption]("key adopt {Name}"),
-		func(ctx context.Context, s *admin.Session, in keyAdoption) (none, error) {
-			return none{}, s.Security().AdoptKey(ctx, in.Name, in.Host)
-		}),
+		withFlags[admin.AdoptKey]("key adopt {Name}"), do((*admin.Session).Security, admin.SecurityService.AdoptKey)),
 	get("/audit", "audit", "List the latest lines of this node's audit log, newest first", seeTokens, fixedCommand[auditSearch](), searchAudit),
 }
 
-func secure(ctx context.Context, s *admin.Session, in authenticationMode) (*Authentication, error) {
-	if in.Mode == "" {
-		return nil, status.Errorf(status.Invalid, "mode is missing: use accept or require")
-	}
-	t, err := s.Security().SetMode(ctx, in.Mode, in.Reconnect)
+func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (*Authentication, error) {
+	t, err := s.Security().SetMode(ctx, in)
 	out := &Authentication{Mode: t.GetMode()}
 	for _, id := range t.GetKeys() {
 		if id.RemovedUnixNs == 0 {

@@ -3,7 +3,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 
@@ -15,59 +14,41 @@ import (
 
 func (in oneSnapshot) full() string { return ids.SnapshotName(in.Name, in.Snapshot) }
 
-type oneHold struct {
+type snapshotRemoval struct {
 	oneSnapshot
-	Hold string `json:"hold,omitempty" doc:"name of the hold; keep by default"`
-}
-
-func (in oneHold) command(verb string) []string {
-	return appendIf([]string{"snapshot", verb, in.full()}, in.Hold != "", "--name", in.Hold)
+	admin.RemoveSnapshots
 }
 
 var changeHolds = []rpc{commandRPC(&pb.Command_UpdateSnapshot{UpdateSnapshot: &pb.UpdateSnapshot{}})}
 
 var snapshotOps = []op{
 	get("/snapshots", "snapshots", "List the snapshots of all volumes or of one", seeVolumes,
-		func(in ofVolume) []string {
-			return append(appendIf([]string{"volume", "snapshot", "ls"}, in.Volume != "", in.Volume), "-o", "json")
-		}, snapshots),
+		withFlags[ofVolume]("volume snapshot ls {Volume} -o json"), snapshots),
 	mutate(http.MethodPost, "/snapshots", "takeSnapshot", "Create a snapshot of a volume, or a consistent snapshot of several", []rpc{commandRPC(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}})},
-		func(in newSnapshot) []string {
-			cmd := append([]string{"volume", "snapshot", "create"}, in.Volumes...)
-			return appendIf(cmd, in.Name != "", "--name", in.Name)
-		},
-		func(ctx context.Context, s *admin.Session, in newSnapshot) (*admin.Taken, error) {
-			return s.Snapshots().Create(ctx, in.Name, in.Volumes)
-		}),
+		withFlags[admin.CreateSnapshot]("volume snapshot create {Volumes}"), call((*admin.Session).Snapshots, admin.SnapshotService.Create)),
 	mutate(http.MethodDelete, "/volumes/{name}/snapshots/{snapshot}", "removeSnapshot", "Delete a snapshot and reclaim its space", []rpc{commandRPC(&pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{}})},
-		func(in oneSnapshot) []string { return []string{"volume", "snapshot", "rm", in.full()} },
-		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
-			return none{}, s.Snapshots().Remove(ctx, []string{in.full()}, false, false)
+		withFlags[snapshotRemoval]("volume snapshot rm {Name}@{Snapshot}"),
+		func(ctx context.Context, s *admin.Session, in snapshotRemoval) (none, error) {
+			in.Snapshots = []string{in.full()}
+			return none{}, s.Snapshots().Remove(ctx, in.RemoveSnapshots)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/hold", "holdSnapshot", "Protect a snapshot from deletion", changeHolds,
-		func(in oneHold) []string { return in.command("hold") },
-		func(ctx context.Context, s *admin.Session, in oneHold) (none, error) {
-			return none{}, s.Snapshots().Hold(ctx, in.Name, in.Snapshot, cmp.Or(in.Hold, admin.DefaultHold))
-		}),
+		withFlags[admin.SnapshotHold]("snapshot hold {Volume}@{Snapshot}"), do((*admin.Session).Snapshots, admin.SnapshotService.Hold)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/release", "releaseSnapshot", "Release a hold on a snapshot", changeHolds,
-		func(in oneHold) []string { return in.command("release") },
-		func(ctx context.Context, s *admin.Session, in oneHold) (none, error) {
-			return none{}, s.Snapshots().Release(ctx, in.Name, in.Snapshot, cmp.Or(in.Hold, admin.DefaultHold))
-		}),
+		withFlags[admin.SnapshotHold]("snapshot release {Volume}@{Snapshot}"), do((*admin.Session).Snapshots, admin.SnapshotService.Release)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/rollback", "rollbackVolume", "Roll a detached volume back to a snapshot", []rpc{commandRPC(&pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{}})},
 		func(in oneSnapshot) []string { return []string{"volume", "rollback", in.full()} },
 		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
 			return none{}, s.Snapshots().Rollback(ctx, in.Name, in.Snapshot)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/clone", "cloneVolume", "Clone a snapshot to a new volume", []rpc{commandRPC(&pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{}})},
-		func(in newClone) []string { return []string{"volume", "clone", in.full(), in.New} },
-		func(ctx context.Context, s *admin.Session, in newClone) (*health.Volume, error) {
-			clone, err := s.Snapshots().Clone(ctx, admin.CloneSnapshot{Volume: in.Name, Snapshot: in.Snapshot, Name: in.New})
+		withFlags[admin.CloneSnapshot]("volume clone {Volume}@{Snapshot} {Name}"),
+		func(ctx context.Context, s *admin.Session, in admin.CloneSnapshot) (*health.Volume, error) {
+			clone, err := s.Snapshots().Clone(ctx, in)
 			if err != nil {
 				return nil, err
 			}
-			v := admin.ViewVolume(clone)
-			return &v, nil
+			return new(admin.ViewVolume(clone)), nil
 		}),
 }
 

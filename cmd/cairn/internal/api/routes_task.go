@@ -23,16 +23,6 @@ type taskID struct {
 	ID uint64 `json:"-" path:"id" doc:"task ID"`
 }
 
-type flatten struct {
-	named
-	DropSnapshots bool `json:"dropSnapshots,omitempty" doc:"delete the snapshots that backups and policies own"`
-}
-
-type rekey struct {
-	named
-	Key string `json:"key,omitempty" doc:"name of the encryption key that wraps the volume's keys; default: the current one"`
-}
-
 var taskOps = []op{
 	mutate(http.MethodPost, "/tasks/{id}/cancel", "cancelTask", "Cancel a task, and remove what it has created", []rpc{commandRPC(&pb.Command_CancelTask{CancelTask: &pb.CancelTask{}})},
 		func(in taskID) []string { return []string{"task", "cancel", fmt.Sprint(in.ID)} },
@@ -56,19 +46,9 @@ var taskOps = []op{
 			return s.Tasks().Resume(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/flatten", "flattenVolume", "Make a clone independent of its parent snapshot", []rpc{hostRPC("FlattenVolume")},
-		func(in flatten) []string {
-			return appendIf([]string{"volume", "flatten", in.Name}, in.DropSnapshots, "--drop-snapshots")
-		},
-		func(ctx context.Context, s *admin.Session, in flatten) (none, error) {
-			return none{}, s.Volumes().Flatten(ctx, in.Name, in.DropSnapshots)
-		}),
+		withFlags[admin.FlattenVolume]("volume flatten {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Flatten)),
 	mutate(http.MethodPost, "/volumes/{name}/rekey", "rekeyVolume", "Rotate a volume's encryption key, or encrypt it", []rpc{hostRPC("RotateVolumeKey")},
-		func(in rekey) []string {
-			return appendIf([]string{"volume", "rekey", in.Name}, in.Key != "", "--encrypt="+in.Key)
-		},
-		func(ctx context.Context, s *admin.Session, in rekey) (none, error) {
-			return none{}, s.Volumes().Rekey(ctx, in.Name, in.Key)
-		}),
+		withFlags[admin.RekeyVolume]("volume rekey {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Rekey)),
 }
 
 // tasksWait is how long a list waits for the cluster's tasks. Without a quorum it then shows only

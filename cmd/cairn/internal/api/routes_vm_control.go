@@ -70,12 +70,6 @@ type vmProgram struct {
 	Timeout uint32   `json:"timeoutMs,omitempty" flag:"timeout,ms" doc:"time to wait for the program to exit; default: a minute"`
 }
 
-type vmXMLRequest struct {
-	named
-	Host    string `json:"-" query:"host" flag:"host" doc:"host on which the domain runs"`
-	Libvirt string `json:"-" query:"libvirt" flag:"libvirt" sample:"9.0.0" doc:"libvirt version to generate XML for; default: XML that suits every version"`
-}
-
 // anyLibvirt is a version that understands nothing optional. This node's own libvirtd is irrelevant.
 const anyLibvirt = "1.0.0"
 
@@ -116,9 +110,11 @@ var vmControlOps = []op{
 			line := append(withFlags[vmProgram]("vm exec {Name}")(in), "--")
 			return appendIf(append(line, in.Argv[:min(1, len(in.Argv))]...), len(in.Argv) > 1, "ARGUMENTS")
 		}, execInVM),
-	get("/vms/{name}/xml", "vmXML", "Show a VM as libvirt domain XML that uses the same volumes", seeVMs, withFlags[vmXMLRequest]("vm xml {Name}"),
-		func(ctx context.Context, s *admin.Session, in vmXMLRequest) (Text, error) {
-			text, err := s.VMs().LibvirtXML(ctx, in.Name, in.Host, cmp.Or(in.Libvirt, anyLibvirt))
+	get("/vms/{name}/xml", "vmXML", "Show a VM as libvirt domain XML that uses the same volumes", seeVMs,
+		withFlags[admin.DomainXML]("vm xml {Name}"),
+		func(ctx context.Context, s *admin.Session, in admin.DomainXML) (Text, error) {
+			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
+			text, err := s.VMs().LibvirtXML(ctx, in)
 			return Text{text}, err
 		}),
 }

@@ -28,7 +28,7 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 		http.ServeContent(w, r, "debian.raw", time.Time{}, bytes.NewReader(bytes.Repeat([]byte("disk"), 1<<18)))
 	}))
 	defer site.Close()
-	boss.want(200, "POST", "/volumes", api.NewVolume{Name: "data", Size: 64 << 20}, nil) // waits for the host
+	boss.want(200, "POST", "/volumes", admin.CreateVolume{Name: "data", SizeBytes: 64 << 20}, nil) // waits for the host
 	operator.want(403, "POST", "/images", body{"name": "debian", "url": site.URL}, nil)
 	boss.want(400, "POST", "/images", body{"name": "debian", "url": t.TempDir()}, nil)
 	boss.want(400, "POST", "/images", body{"name": "debian", "url": site.URL + "?token=secret"}, nil)

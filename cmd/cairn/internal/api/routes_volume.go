@@ -6,8 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,16 +13,13 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 var volumeOps = []op{
 	get("/volumes", "volumes", "List the volumes, in order of ID", seeVolumes,
-		func(in page) []string {
-			return appendIf([]string{"volume", "ls", "-o", "json"}, in.Deleted, "--deleted")
-		}, volumes),
+		withFlags[page]("volume ls -o json"), volumes),
 	get("/volumes/{name}", "volume", "Show a volume and the state of its replicas", seeVolumes,
 		func(in named) []string { return []string{"volume", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Volume, error) {
@@ -44,50 +39,34 @@ var volumeOps = []op{
 	get("/volumes/{name}/why", "why", "Break down the latency of a volume's slowest requests", []rpc{hostRPC("SlowRequests")},
 		func(in named) []string { return []string{"why", in.Name, "-o", "json"} }, why),
 
-	mutate(http.MethodPost, "/volumes", "createVolume", "Create a volume", []rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}})}, createCommandLine, create),
+	mutate(http.MethodPost, "/volumes", "createVolume", "Create a volume", []rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}})},
+		withFlags[admin.CreateVolume]("volume create {Name}"), create),
 	mutate(http.MethodPost, "/volumes/{name}/attach", "attachVolume", "Attach a volume on a host", []rpc{hostRPC("AttachVolume")},
-		func(in attach) []string {
-			cmd := appendIf([]string{"volume", "attach", in.Name}, in.Host != "", "--host", in.Host)
-			return appendIf(appendIf(appendIf(cmd, in.HandOver, "--hand-over"), in.Takeover, "--takeover"), in.Force, "--force")
-		}, attachVolume),
+		withFlags[admin.AttachVolume]("volume attach {Name}"), call((*admin.Session).Volumes, admin.VolumeService.Attach)),
 	mutate(http.MethodPost, "/volumes/{name}/detach", "detachVolume", "Flush and detach a volume", []rpc{hostRPC("DetachVolume")},
-		func(in detach) []string { return appendIf([]string{"volume", "detach", in.Name}, in.Force, "--force") },
-		func(ctx context.Context, s *admin.Session, in detach) (none, error) {
-			return none{}, s.Volumes().Detach(ctx, in.Name, in.Force)
-		}),
+		withFlags[admin.DetachVolume]("volume detach {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Detach)),
 	mutate(http.MethodPost, "/volumes/{name}/resize", "resizeVolume", "Grow or shrink a volume", []rpc{commandRPC(&pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{}})},
-		func(in resize) []string {
-			cmd := appendIf([]string{"volume", "resize", in.Name, "--size", request.SizeWord(in.Size)}, in.Discard, "--discard-tail")
-			cmd = appendIf(cmd, in.Grow, "--grow-only")
-			return appendIf(appendIf(cmd, in.Force, "--force"), in.Drop, "--drop-snapshots")
-		},
-		func(ctx context.Context, s *admin.Session, in resize) (none, error) {
-			if in.Size == 0 {
-				return none{}, status.Errorf(status.Invalid, "sizeBytes is missing or 0: give the new size in bytes")
+		func(in admin.ResizeVolume) []string {
+			words := request.Words("volume resize {Name}", &in)
+			if i := slices.Index(words[3:], "--size"); i >= 0 && in.Relative {
+				words[i+4] = "+" + words[i+4]
 			}
-			return none{}, s.Volumes().Resize(ctx, admin.ResizeVolume{Name: in.Name, SizeBytes: in.Size, GrowOnly: in.Grow, DiscardTail: in.Discard, Keep: admin.DefaultKeep, Force: in.Force, DropSnapshots: in.Drop})
-		}),
+			return words
+		}, do((*admin.Session).Volumes, admin.VolumeService.Resize)),
 	mutate(http.MethodPost, "/volumes/{name}/rename", "renameVolume", "Rename a detached volume", []rpc{commandRPC(&pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{}})},
-		func(in rename) []string { return []string{"volume", "rename", in.Name, in.New} },
+		withFlags[rename]("volume rename {Name} {New}"),
 		func(ctx context.Context, s *admin.Session, in rename) (none, error) {
 			return none{}, s.Volumes().Rename(ctx, in.Name, in.New)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/replicas", "setReplicas", "Set a volume's replica count", []rpc{commandRPC(&pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{}})},
-		func(in setReplicas) []string {
-			return []string{"volume", "set", in.Name, "--replicas", fmt.Sprint(in.Replicas)}
-		},
+		withFlags[setReplicas]("volume set {Name} --replicas {Replicas}"),
 		func(ctx context.Context, s *admin.Session, in setReplicas) (none, error) {
 			return none{}, s.Volumes().SetReplicas(ctx, in.Name, in.Replicas)
 		}),
 	mutate(http.MethodDelete, "/volumes/{name}", "removeVolume", "Delete a volume; it can be undeleted until its retention period ends", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		func(in removal) []string {
-			return appendIf(appendIf([]string{"volume", "rm", in.Name}, in.Keep != "", "--keep", in.Keep), in.Force, "--force")
-		}, remove),
+		withFlags[admin.RemoveVolume]("volume rm {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Remove)),
 	mutate(http.MethodPost, "/volumes/{name}/undelete", "undeleteVolume", "Undelete a volume", []rpc{commandRPC(&pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{}})},
-		withFlags[undeletion]("volume undelete {Name}"),
-		func(ctx context.Context, s *admin.Session, in undeletion) (none, error) {
-			return none{}, s.Volumes().Undelete(ctx, in.Name, in.New)
-		}),
+		withFlags[admin.UndeleteVolume]("volume undelete {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Undelete)),
 }
 
 // errPageFull stops an iteration when the page is complete.
@@ -142,39 +121,12 @@ func ignoreDetached(ctx context.Context, s *admin.Session, name string, err erro
 	return err
 }
 
-func createCommandLine(in NewVolume) []string {
-	cmd := []string{"volume", "create", in.Name, "--size", request.SizeWord(in.Size)}
-	cmd = appendIf(cmd, in.Replicas > 0, "--replicas", fmt.Sprint(in.Replicas))
-	cmd = appendIf(cmd, in.Domain != "", "--domain", in.Domain)
-	cmd = appendIf(cmd, in.Tenant != "", "--tenant", in.Tenant)
-	cmd = appendIf(appendIf(cmd, in.Thick, "--thick"), in.Key != "", "--encrypt="+in.Key)
-	for _, name := range slices.Sorted(maps.Keys(in.Tags)) {
-		cmd = append(cmd, "--tag", name+"="+in.Tags[name])
-	}
-	return cmd
-}
-
-func create(ctx context.Context, s *admin.Session, in NewVolume) ([]health.Volume, error) {
-	v, err := s.Volumes().Create(ctx, admin.CreateVolume{Name: in.Name, SizeBytes: in.Size, Replicas: in.Replicas, Domain: in.Domain, Tenant: in.Tenant, Thick: in.Thick, WrappedBy: in.Key, Tags: in.Tags})
+func create(ctx context.Context, s *admin.Session, in admin.CreateVolume) ([]health.Volume, error) {
+	v, err := s.Volumes().Create(ctx, in)
 	if err != nil {
 		return nil, err
 	}
 	return []health.Volume{admin.ViewVolume(v)}, nil
-}
-
-func attachVolume(ctx context.Context, s *admin.Session, in attach) (*admin.Attached, error) {
-	return s.Volumes().Attach(ctx, admin.AttachVolume{Name: in.Name, Host: in.Host, HandOver: in.HandOver, Takeover: in.Takeover, Force: in.Force})
-}
-
-func remove(ctx context.Context, s *admin.Session, in removal) (none, error) {
-	keep := admin.DefaultKeep
-	if in.Keep != "" {
-		var err error
-		if keep, err = units.ParseSpan(in.Keep); err != nil {
-			return none{}, status.Errorf(status.Invalid, "keep: %w", err)
-		}
-	}
-	return none{}, s.Volumes().Remove(ctx, in.Name, keep, in.Force)
 }
 
 func why(ctx context.Context, s *admin.Session, in named) ([]admin.SlowRequest, error) {

@@ -173,8 +173,8 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	c.browser(t, "").want(403, "POST", "/login", api.Login{Token: c.login}, nil)
 
 	var made []health.Volume
-	b.want(200, "POST", "/volumes", api.NewVolume{Name: "v", Size: 64 << 20}, &made)
-	b.want(409, "POST", "/volumes", api.NewVolume{Name: "v", Size: 64 << 20}, nil)
+	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}, &made)
+	b.want(409, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}, nil)
 	var on admin.Attached
 	b.want(200, "POST", "/volumes/v/attach", struct{}{}, &on)
 	if len(made) != 1 || made[0].Name != "v" || on.URI == "" {
@@ -206,7 +206,7 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 
 	viewer := c.browser(t, c.token(t, "ann", "viewer"))
 	viewer.want(200, "GET", "/summary", nil, nil)
-	viewer.want(403, "POST", "/volumes", api.NewVolume{Name: "w", Size: 64 << 20}, nil)
+	viewer.want(403, "POST", "/volumes", admin.CreateVolume{Name: "w", SizeBytes: 64 << 20}, nil)
 	if viewer.want(200, "GET", "/me", nil, &me); me.Name != "ann" || me.May["createVolume"] || !me.May["volumes"] {
 		t.Errorf("a viewer is %+v", me)
 	}
@@ -239,7 +239,7 @@ func TestChunksAndBackups(t *testing.T) {
 		}
 		return dev
 	}
-	b.want(200, "POST", "/volumes", api.NewVolume{Name: "v", Size: 256 << 20}, nil)
+	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 256 << 20}, nil)
 	data, dev := bytes.Repeat([]byte{7}, 4096), open("v")
 	for _, off := range []int64{0, 128 << 20, 192 << 20} {
 		if _, err := dev.WriteAt(data, off); err != nil {
@@ -322,7 +322,11 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 
 func (c *cluster) token(t *testing.T, name, role string) string {
 	t.Helper()
-	token, err := c.admin.Users().APIToken(t.Context(), name, role, time.Hour)
+	r := admin.NewCredential{Name: name, Role: role, KeySeconds: 3600}
+	if tenant, user, is := strings.Cut(name, "/"); is {
+		r.Name, r.Role, r.Tenant = user, "", tenant
+	}
+	token, err := c.admin.Users().APIToken(t.Context(), r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -336,9 +340,9 @@ func TestTenantIsolation(t *testing.T) {
 		t.Fatal(err)
 	}
 	boss := c.browser(t, c.token(t, "boss", "admin"))
-	boss.want(200, "POST", "/volumes", api.NewVolume{Name: "secret", Size: 64 << 20}, nil)
+	boss.want(200, "POST", "/volumes", admin.CreateVolume{Name: "secret", SizeBytes: 64 << 20}, nil)
 	bob := c.browser(t, c.token(t, "acme/bob", "tenant"))
-	bob.want(200, "POST", "/volumes", api.NewVolume{Name: "acme.v", Size: 64 << 20}, nil)
+	bob.want(200, "POST", "/volumes", admin.CreateVolume{Name: "acme.v", SizeBytes: 64 << 20}, nil)
 	var vs []health.Volume
 	if bob.want(200, "GET", "/volumes", nil, &vs); len(vs) != 1 || vs[0].Name != "acme.v" {
 		t.Errorf("he sees %+v", vs)
@@ -363,7 +367,7 @@ func TestTenantIsolation(t *testing.T) {
 func TestInvalidRequestsAreRefused(t *testing.T) {
 	c := up(t, true)
 	b := c.browser(t, "")
-	v := api.NewVolume{Name: "v", Size: 64 << 20}
+	v := admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}
 	b.want(403, "POST", "/volumes", v, nil, "Origin", "http://evil.example")
 	b.want(403, "POST", "/volumes", v, nil, "Sec-Fetch-Site", "cross-site")
 	b.want(403, "GET", "/volumes", nil, nil, "Host", "evil.example")
@@ -390,7 +394,7 @@ func TestEventStreamReportsChanges(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	b.want(200, "POST", "/volumes", api.NewVolume{Name: "fresh", Size: 64 << 20}, nil)
+	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "fresh", SizeBytes: 64 << 20}, nil)
 	var heard strings.Builder
 	buf := make([]byte, 4096)
 	for !strings.Contains(heard.String(), "event: happened") || !strings.Contains(heard.String(), "fresh") {

@@ -83,11 +83,11 @@ func (d *driver) ControllerModifyVolume(ctx context.Context, r *csi.ControllerMo
 	if err != nil {
 		return nil, err
 	}
-	op := admin.UpdateVolume{Name: byID(v.Volume), QoS: c.qos()}
+	op := admin.UpdateVolume{Name: byID(v.Volume), QoSChange: c.qos()}
 	if c.replicas != v.Replicas || v.ReplicasWanted > 0 {
 		op.Replicas = c.replicas
 	}
-	if err := op.QoS.Check(v.Volume); err != nil { // before the replica count changes
+	if err := op.QoSChange.Check(v.Volume); err != nil { // before the replica count changes
 		return nil, err
 	}
 	if err := d.s.Volumes().Update(ctx, op); err != nil {

@@ -113,7 +113,7 @@ func Undelete(ctx context.Context, s *admin.Session, which string) (string, erro
 	var parents []*pb.Volume // that have been undeleted
 	for _, c := range slices.Backward(chain) {
 		if err == nil && c.DeletedUnixNs > 0 {
-			if err = s.Volumes().Undelete(ctx, byID(c), ""); err == nil && c != v {
+			if err = s.Volumes().Undelete(ctx, admin.UndeleteVolume{Name: byID(c)}); err == nil && c != v {
 				parents = append(parents, c)
 			}
 		}

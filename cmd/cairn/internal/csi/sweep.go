@@ -138,7 +138,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 // clone of another tenant's volume.
 func (d *driver) releaseAndRemove(ctx context.Context, v found) error {
 	if v.Parting && v.Borrowed {
-		if err := d.s.Volumes().Detach(ctx, v.Name, false); err != nil {
+		if err := d.s.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name}); err != nil {
 			return err
 		}
 	}

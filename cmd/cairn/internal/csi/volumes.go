@@ -224,7 +224,7 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 	if err != nil {
 		return v, err
 	}
-	update := admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{deletedTag: ""}, SetTags: tagsFor(r, v.cluster), QoS: op.QoS}
+	update := admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{deletedTag: ""}, SetTags: tagsFor(r, v.cluster), QoSChange: op.QoSChange}
 	if op.Replicas != v.Replicas || v.ReplicasWanted > 0 {
 		update.Replicas = op.Replicas
 	}
@@ -270,8 +270,8 @@ func parameters(fixed, mutable map[string]string) (*admin.CreateVolume, error) {
 	if err != nil {
 		return nil, err
 	}
-	op.Replicas, op.QoS = changes.replicas, changes.qos()
-	if err := op.QoS.Check(&pb.Volume{}); err != nil {
+	op.Replicas, op.QoSChange = changes.replicas, changes.qos()
+	if err := op.QoSChange.Check(&pb.Volume{}); err != nil {
 		return nil, toGRPCError(err)
 	}
 	for key := range rest {

@@ -29,7 +29,7 @@ func TestSizeOfCapacityRange(t *testing.T) {
 // Valid StorageClass parameters are parsed, and unknown or invalid ones are refused.
 func TestParameters(t *testing.T) {
 	op, err := parameters(map[string]string{"replicas": "2", "iops": "500", "domain": "rack", "csi.storage.k8s.io/pvc/name": "db"}, map[string]string{"iops": "900", "bandwidth": "10M"})
-	if err != nil || op.Replicas != 2 || op.Domain != "rack" || *op.QoS.MaxIOPS != 900 || *op.QoS.MaxBandwidth != 10<<20 {
+	if err != nil || op.Replicas != 2 || op.Domain != "rack" || *op.QoSChange.MaxIOPS != 900 || *op.QoSChange.MaxBandwidth != 10<<20 {
 		t.Errorf("%v, %v", op, err)
 	}
 	for _, bad := range []map[string]string{{"replica": "2"}, {"replicas": "9"}, {"thick": "much"}, {"iops": "-1"}} {

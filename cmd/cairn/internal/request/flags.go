@@ -3,6 +3,7 @@
 package request
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -44,6 +45,7 @@ func (o Option) NewFlag() *pflag.Flag {
 		}
 		f.DefValue = f.Value.String()
 	}
+	f.DefValue = cmp.Or(o.Tag.Get("shown"), f.DefValue)
 	if f.Usage, f.Shorthand = o.Tag.Get("doc"), o.Tag.Get("short"); f.Value.Type() == "stringArray" {
 		f.Usage += "; may be repeated"
 	}
@@ -77,7 +79,13 @@ func (o Option) define(set *pflag.FlagSet, v reflect.Value) func(text string) er
 		}
 		return func(string) error { setDuration(v, d, o.unit()); return nil }
 	case o.Has("list") && v.Kind() == reflect.Map:
-		set.StringToStringVar(p.(*map[string]string), o.Flag, nil, "")
+		pairs := set.StringToString(o.Flag, nil, "")
+		return func(string) (err error) {
+			for name, value := range *pairs {
+				err = cmp.Or(err, setPair(v, name, value))
+			}
+			return err
+		}
 	case o.Has("list"):
 		set.StringSliceVar(p.(*[]string), o.Flag, nil, "")
 	case definePlain(set, o.Flag, p):
@@ -89,7 +97,13 @@ func (o Option) define(set *pflag.FlagSet, v reflect.Value) func(text string) er
 		}
 	case v.Kind() == reflect.Map:
 		set.StringArray(o.Flag, nil, "")
-		return func(text string) error { return setPair(v, text) }
+		return func(text string) error { // the value may contain commas, quotes and line breaks
+			name, value, ok := strings.Cut(text, "=")
+			if !ok || name == "" || strings.ContainsFunc(name, unicode.IsControl) {
+				return errors.New("write name=value")
+			}
+			return setPair(v, name, value)
+		}
 	default:
 		panic(fmt.Sprintf("--%s cannot be a %v", o.Flag, o.Type))
 	}
@@ -140,20 +154,12 @@ func setDuration(v reflect.Value, d, unit time.Duration) {
 	}
 }
 
-// setPair adds name=value to a map. The value may contain commas, quotes and line breaks.
-func setPair(m reflect.Value, text string) error {
-	name, rest, ok := strings.Cut(text, "=")
-	if !ok || name == "" || strings.ContainsFunc(name, unicode.IsControl) {
-		return errors.New("write name=value")
-	}
+func setPair(m reflect.Value, name, text string) error {
 	if m.IsNil() {
 		m.Set(reflect.MakeMap(m.Type()))
 	}
 	key, value := reflect.New(m.Type().Key()).Elem(), reflect.New(m.Type().Elem()).Elem()
-	err := Parse(key, name)
-	if err == nil {
-		err = Parse(value, rest)
-	}
+	err := cmp.Or(Parse(key, name), Parse(value, text))
 	m.SetMapIndex(key, value)
 	return err
 }
@@ -173,6 +179,8 @@ func Parse(v reflect.Value, text string) (err error) {
 		*p, err = strconv.ParseBool(text)
 	case *int:
 		*p, err = strconv.Atoi(text)
+	case *float64:
+		*p, err = strconv.ParseFloat(strings.TrimSpace(text), 64)
 	case *uint32, *uint64:
 		n, err := strconv.ParseUint(text, 10, v.Type().Bits())
 		v.SetUint(n)

@@ -7,6 +7,7 @@
 //	flag     name of the flag, and then any of the forms below, separated by commas
 //	short    one-letter name of the flag
 //	default  value if none is given, written as for the flag. In a body, only a Span or a pointer can override it with zero.
+//	shown    default that --help shows, but that the service applies
 //	doc      description, written for --help; Describe adapts it to the API
 //	enum     values that the API accepts, separated by commas
 //	sample   value in the OpenAPI document's example of the command
@@ -117,7 +118,7 @@ func Describe(t reflect.Type, field string) string {
 		if text = o.Tag.Get("doc"); o.Has("size", "rate", "seconds", "ms") {
 			text = unitExample.ReplaceAllString(text, "")
 		}
-		if value := o.Tag.Get("default"); value != "" {
+		if value := cmp.Or(o.Tag.Get("default"), o.Tag.Get("shown")); value != "" && value != "0" {
 			text += " (default " + value + ")"
 		}
 	}

@@ -65,7 +65,7 @@ func removeVMs(ctx context.Context, s *admin.Session) error {
 func removeVolumes(ctx context.Context, s *admin.Session) error {
 	live, errs := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
 	for _, v := range live.GetVolumes() {
-		errs = found(errs, "volume", v.Name, s.Volumes().Detach(ctx, v.Name, true), s.Volumes().Remove(ctx, v.Name, 0, true))
+		errs = found(errs, "volume", v.Name, s.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true}), s.Volumes().Remove(ctx, admin.RemoveVolume{Name: v.Name, Force: true}))
 	}
 	deleted, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}})
 	for _, v := range deleted.GetVolumes() {

@@ -52,7 +52,7 @@ replica needs a host of its own, so a small or full host can limit both. The row
 		}),
 	})
 	cmd.Flags().BoolVar(&quick, "quick", false, "query only the metadata, not the hosts")
-	return cmd
+	return command.Local(cmd, "GET /summary has these totals", "quick")
 }
 
 func printWritable(space health.Space) error {

@@ -58,7 +58,7 @@ follows the convention of monitoring plugins: 0 healthy or information only, 1 w
 		},
 	})
 	cmd.Flags().BoolVar(&exit, "exit-code", false, "report health in the exit status: 1 warning, 2 critical, 3 unknown")
-	return cmd
+	return command.Local(cmd, "the API has no exit status", "exit-code")
 }
 
 func printStatus(w *health.Cluster) error {

@@ -77,7 +77,7 @@ bytes read and written, with a half-life of ten minutes.`,
 	cmd.Flags().StringVar(&view.order, "sort", "iops", "order of the lines: iops, throughput, latency or name")
 	cmd.MarkFlagsMutuallyExclusive("chunks", "hosts")
 	cmd.MarkFlagsMutuallyExclusive("chunks", "sort")
-	return cmd
+	return command.Local(cmd, "they arrange the screen; GET /history has the rates", "every", "hosts", "sort")
 }
 
 func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.Flag) error {

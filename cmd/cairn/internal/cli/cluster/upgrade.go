@@ -83,7 +83,7 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 }
 
 func finishUpgrade(c *command.Cluster) *cobra.Command {
-	var force bool
+	var r admin.FinishUpgrade
 	var version uint32
 	cmd := &cobra.Command{
 		Use: "finish", Short: "Enable the new release's features, and give up the rollback", Args: cobra.NoArgs,
@@ -91,10 +91,10 @@ func finishUpgrade(c *command.Cluster) *cobra.Command {
 releases cannot run the cluster afterwards. Every metadata node must be up and run the new release.`,
 		Example: "  cairn upgrade finish",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) (err error) {
-			version, err = s.Cluster().FinishUpgrade(ctx, force)
+			version, err = s.Cluster().FinishUpgrade(ctx, r)
 			return err
 		}),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "finish even if a host is down, runs another release, or has not passed its test of I/O")
+	command.Bind(cmd, &r)
 	return command.WithResult(cmd, func(context.Context, []string) (any, error) { return map[string]uint32{"stateVersion": version}, nil })
 }

@@ -80,7 +80,7 @@ has not, and what it waits for.`,
 	})
 	cmd.Flags().StringVar(&volume, "volume", "", "name of the volume, as an alternative to the argument")
 	cmd.Flags().IntVar(&top, "top", 15, "number of requests to show")
-	return cmd
+	return command.Local(cmd, "one replaces the argument, and the other shortens the table", "volume", "top")
 }
 
 func showSlow(out *output.Flag, rep *pb.SlowRequestsReply, top int) error {

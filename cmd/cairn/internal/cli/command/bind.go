@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -53,4 +54,10 @@ func Local(cmd *cobra.Command, why string, flags ...string) *cobra.Command {
 		Must(cmd.Flags().SetAnnotation(name, LocalKey, []string{why}))
 	}
 	return cmd
+}
+
+// AnyOption reports whether the command line has a flag that Bind has added.
+func AnyOption(cmd *cobra.Command) (given bool) {
+	cmd.Flags().Visit(func(f *pflag.Flag) { given = given || f.Annotations[FieldKey] != nil })
+	return given
 }

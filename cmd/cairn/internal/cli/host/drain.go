@@ -10,11 +10,10 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 func hostDrainCommand(c *command.Cluster) *cobra.Command {
-	var how admin.Evacuation
+	var r admin.Evacuation
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Move all VMs and replicas off a host",
@@ -29,18 +28,14 @@ instead, which moves no replicas.`,
 		Example: "  cairn host drain host-2 --dry-run\n  cairn host drain host-2",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Hosts().Drain(ctx, args[0], how)
+			r.Name = args[0]
+			return s.Hosts().Drain(ctx, r)
 		}),
 	}
-	evacuationFlags(cmd, &how)
+	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		return s.Hosts().Show(ctx, args[0])
 	})
-}
-
-func evacuationFlags(cmd *cobra.Command, how *admin.Evacuation) {
-	cmd.Flags().BoolVar(&how.DryRun, "dry-run", false, "only report what would move and what would stay")
-	cmd.Flags().BoolVar(&how.AllowRestart, "allow-restart", false, "shut down the VMs that cannot migrate live, and start them on other hosts")
 }
 
 func hostResumeCommand(c *command.Cluster) *cobra.Command {
@@ -75,8 +70,7 @@ func hostRemoveCommand(c *command.Cluster) *cobra.Command {
 }
 
 func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
-	var end bool
-	var how admin.Maintenance
+	var r admin.Maintenance
 	cmd := &cobra.Command{
 		Use:   "maintenance NAME --for DURATION",
 		Short: "Put a host into maintenance mode for a limited time",
@@ -100,27 +94,13 @@ host permanently or to empty its disks, use "cairn host drain".`,
 			"  cairn host show host-2   # check that its VMs have moved\n  cairn host maintenance host-2 --end",
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			switch {
-			case end && (how.For != 0 || how.KeepVMs):
-				return command.Usagef("--end cannot be combined with --for or --keep-vms")
-			case !end && !how.DryRun && how.For < time.Second:
-				return command.Usagef("host maintenance needs --for with a duration of at least one second, such as 30m or 2h")
-			}
-			return c.With(cmd.Context(), command.Wait+how.Wait, func(ctx context.Context, s *admin.Session) error {
-				if end {
-					return s.Hosts().EndMaintenance(ctx, args[0])
-				}
-				return s.Hosts().BeginMaintenance(ctx, args[0], how)
+			r.Name = args[0]
+			return c.With(cmd.Context(), command.Wait+r.Wait.Duration(), func(ctx context.Context, s *admin.Session) error {
+				return s.Hosts().Maintain(ctx, r)
 			})
 		},
 	}
-	units.SpanVar(cmd.Flags(), &how.For, "for", 0, "duration of the maintenance, such as 30m or 2h")
-	cmd.Flags().BoolVar(&how.KeepVMs, "keep-vms", false, "leave the VMs on the host and restart them there")
-	cmd.Flags().BoolVar(&end, "end", false, "end the maintenance now")
-	cmd.Flags().BoolVar(&how.Force, "force", false, "begin even if the quorum or a volume depends on the host's machine")
-	cmd.Flags().BoolVar(&how.SeparateMeta, "separate-meta", false, "metadata nodes whose addresses match no host have machines of their own")
-	units.SpanVar(cmd.Flags(), &how.Wait, "wait", 0, "wait up to this long until the cluster can spare the host")
-	evacuationFlags(cmd, &how.Evacuation)
+	command.Bind(cmd, &r)
 	cmd.MarkFlagsMutuallyExclusive("end", "force", "wait")
 	cmd.MarkFlagsMutuallyExclusive("end", "dry-run")
 	cmd.MarkFlagsMutuallyExclusive("end", "allow-restart")

@@ -6,7 +6,6 @@ import (
 	"context"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,16 +15,12 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/join"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 func hostTokenCommand(c *command.Cluster) *cobra.Command {
+	var r admin.CreateHostToken
 	var out output.Flag
-	var uses uint32
-	var valid time.Duration
-	var revoke, again string
-	var keys []string
-	var noKeys bool
+	var revoke string
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Create a join token for new hosts",
@@ -46,20 +41,16 @@ is then revoked.`,
 			if revoke != "" {
 				return s.Hosts().RevokeToken(ctx, revoke)
 			}
-			token, err := s.Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: uses, Valid: valid, Host: again, Keys: keys, NoKeys: noKeys})
+			token, err := s.Hosts().CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}
 			return out.Token(token)
 		}),
 	}
-	cmd.Flags().Uint32Var(&uses, "uses", 1, "number of hosts that may join with the token")
-	units.SpanVar(cmd.Flags(), &valid, "valid", admin.DefaultTokenValidity, "lifetime of the token")
-	cmd.Flags().StringVar(&again, "for", "", "existing host that gets a new key")
+	command.Bind(cmd, &r)
 	cmd.Flags().StringVar(&revoke, "revoke", "", "token to revoke instead: its ID from \"cairn events\", all, or - to read it from standard input "+
 		"(other users can see command lines)")
-	cmd.Flags().StringSliceVar(&keys, "keys", nil, "encryption keys that the hosts may fetch, instead of the usual ones")
-	cmd.Flags().BoolVar(&noKeys, "no-keys", false, "let the hosts fetch no encryption key")
 	cmd.MarkFlagsMutuallyExclusive("keys", "no-keys")
 	return out.On(cmd)
 }

@@ -22,8 +22,7 @@ import (
 const lostWait = 24 * time.Hour
 
 func hostLostCommand(c *command.Cluster) *cobra.Command {
-	var accept string
-	var dryRun bool
+	var r admin.LoseHost
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "lost NAME", Short: "Give up a host that will not return", Args: cobra.ExactArgs(1),
@@ -39,7 +38,8 @@ It is safe to repeat the command. When the replicas are rebuilt, run "cairn host
 returns after all, run "cairn host resume".`,
 		Example: "  cairn host lost host-2 --dry-run\n  cairn host lost host-2\n  cairn host lost host-2 --accept 1f0c9a53d2e47b86",
 		RunE: c.Run(lostWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.Hosts().DeclareLost(ctx, args[0], accept, dryRun)
+			r.Name = args[0]
+			w, err := s.Hosts().DeclareLost(ctx, r)
 			if w != nil {
 				err = cmp.Or(out.Show(w, []string{"VOLUME", "ACTION", "LOSS", "ALSO AFFECTS"}, lossRows(w)), err)
 			}
@@ -49,9 +49,7 @@ returns after all, run "cairn host resume".`,
 			return reportLoss(w)
 		}),
 	})
-	cmd.Flags().StringVar(&accept, "accept", "", "token of the preview whose data loss you accept")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only report what would happen to each volume")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func lossRows(w *admin.HostLoss) (rows [][]string) {

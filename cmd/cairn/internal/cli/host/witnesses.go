@@ -13,8 +13,8 @@ import (
 )
 
 func hostWitnessesCommand(c *command.Cluster) *cobra.Command {
+	var r admin.LoseWitnesses
 	var out output.Flag
-	var lost []string
 	cmd := out.On(&cobra.Command{
 		Use: "witnesses", Short: "List the witness hosts that vote on VM failover", Args: cobra.NoArgs,
 		Long: `List the witnesses: the hosts whose fencing agents, in addition to the metadata nodes, renew the
@@ -28,8 +28,8 @@ Use --lost only for machines that are powered off. A witness that is merely part
 renew a lease, and a VM could then run twice.`,
 		Example: "  cairn host witnesses\n  cairn host witnesses --lost host-2,host-3",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			if len(lost) > 0 {
-				if err := s.Hosts().LoseWitnesses(ctx, lost); err != nil || !out.JSON() {
+			if len(r.Hosts) > 0 {
+				if err := s.Hosts().LoseWitnesses(ctx, r); err != nil || !out.JSON() {
 					return err
 				}
 			}
@@ -51,6 +51,5 @@ renew a lease, and a VM could then run twice.`,
 			return l.End(nil)
 		}),
 	})
-	cmd.Flags().StringSliceVar(&lost, "lost", nil, "witnesses whose machines are permanently off")
-	return cmd
+	return command.Bind(cmd, &r)
 }

@@ -3,7 +3,6 @@ package image
 
 import (
 	"context"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,9 +22,7 @@ func Command(c *command.Cluster) *cobra.Command {
 }
 
 func imageImport(c *command.Cluster) *cobra.Command {
-	var replicas uint32
-	var sum string
-	src := image.Source{In: os.Stdin, Say: command.Say, Web: true}
+	var r admin.ImportImage
 	cmd := &cobra.Command{
 		Use: "import NAME FILE|URL", Short: "Import a base image from a file or URL", Args: cobra.ExactArgs(2),
 		Long: `Import a base image from a file or URL. Create VMs from it with "cairn vm create web --image NAME".
@@ -37,23 +34,17 @@ An image is stored as a volume with a snapshot. VMs get clones of that snapshot,
 
 ` + command.ImportHelp,
 		Example: "  cairn image import debian-12 debian-12-genericcloud-amd64.qcow2\n  cairn image import alpine https://example.net/alpine.qcow2 --sha256 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08",
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if src.Path = args[1]; cmd.Flags().Changed("sha256") {
-				if src.SHA256, err = image.ParseSHA256(sum); err != nil {
-					return err
-				}
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if _, err := image.ParseSHA256(r.SHA256); err != nil && cmd.Flags().Changed("sha256") { // even if it is empty
+				return err
 			}
 			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error {
-				if err := s.Volumes().Unnamed(ctx, args[0]); err != nil { // before anything is fetched
-					return err
-				}
-				return s.Images().Import(ctx, args[0], src, replicas)
+				r.Name, r.Path = args[0], args[1]
+				return s.Images().Import(ctx, r)
 			})
 		},
 	}
-	cmd.Flags().StringVar(&sum, "sha256", "", "expected SHA-256 checksum of the file")
-	cmd.Flags().StringVar(&src.Format, "format", "", "required image format, such as qcow2; raw imports the bytes unchanged (default: detected)")
-	cmd.Flags().Uint32Var(&replicas, "replicas", 0, command.ReplicasUsage)
+	command.Bind(cmd, &r)
 	return c.AsTask(c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		var found any
 		err := s.Images().Each(ctx, func(g admin.Golden) {

@@ -11,11 +11,10 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 func imageShare(c *command.Cluster) *cobra.Command {
-	var tenants []string
+	var r admin.ShareImage
 	cmd := &cobra.Command{
 		Use: "share NAME", Short: "Let tenants create VMs and clones from an image", Args: cobra.ExactArgs(1),
 		Long: `Let tenants create VMs and clones from an image that belongs to no tenant. They can read all its data
@@ -23,13 +22,10 @@ that way, but cannot change or delete it. The command replaces the image's earli
 		Example: "  cairn image share debian-12\n  cairn image share windows --tenant acme,globex",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		if len(tenants) == 0 && cmd.Flags().Changed("tenant") { // as from an unset shell variable
-			return status.Errorf(status.Invalid, "--tenant is empty: name a tenant, or omit the flag to share the image with all")
-		}
-		return s.Images().Share(ctx, args[0], tenants)
+		r.Name = args[0]
+		return s.Images().Share(ctx, r)
 	})
-	cmd.Flags().StringSliceVar(&tenants, "tenant", nil, "tenants that may use it (default: all, including future ones)")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func imageUnshare(c *command.Cluster) *cobra.Command {

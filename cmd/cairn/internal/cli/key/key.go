@@ -40,7 +40,7 @@ func keyListCommand(c *command.Cluster) *cobra.Command {
 }
 
 func keyAdoptCommand(c *command.Cluster) *cobra.Command {
-	var host string
+	var r admin.AdoptKey
 	cmd := &cobra.Command{
 		Use:   "adopt NAME --host HOST",
 		Short: "Make one host's encryption key the cluster's key of that name",
@@ -52,14 +52,13 @@ No volume changes: existing volumes still need the key that wrapped them, so kee
 		Example: "  cairn key adopt default --host host-1",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			err := s.Security().AdoptKey(ctx, args[0], host)
+			r.Name = args[0]
+			err := s.Security().AdoptKey(ctx, r)
 			if err == nil {
-				command.Say("the cluster's key %s is that of host %s; keep all other key files, because existing volumes may need them", args[0], host)
+				command.Say("the cluster's key %s is that of host %s; keep all other key files, because existing volumes may need them", r.Name, r.Host)
 			}
 			return err
 		}),
 	}
-	cmd.Flags().StringVar(&host, "host", "", "host that has the correct key")
-	command.Must(cmd.MarkFlagRequired("host"))
-	return cmd
+	return command.Bind(cmd, &r)
 }

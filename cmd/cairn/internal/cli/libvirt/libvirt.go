@@ -16,39 +16,36 @@ import (
 
 // VolumeXML returns `cairn volume xml`.
 func VolumeXML(c *command.Cluster) *cobra.Command {
-	var host, target, version string
+	var r admin.DiskXML
 	cmd := &cobra.Command{
 		Use: "xml NAME", Short: "Print the libvirt disk XML for a volume", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			text, err := s.Volumes().LibvirtXML(ctx, args[0], host, target, version)
+			r.Name = args[0]
+			text, err := s.Volumes().LibvirtXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}
 			return err
 		}),
 	}
-	cmd.Flags().StringVar(&host, "host", "", "host on which the domain runs (default: the same as for \"cairn volume attach\")")
-	cmd.Flags().StringVar(&target, "target", "vda", "target device in the domain, such as vda or sda")
-	cmd.Flags().StringVar(&version, "libvirt", "", "libvirt version to generate XML for, such as 9.0.0 (default: that of the local libvirtd)")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // DomainXML returns `cairn vm xml`.
 func DomainXML(c *command.Cluster) *cobra.Command {
-	var host, version string
+	var r admin.DomainXML
 	cmd := &cobra.Command{
 		Use: "xml NAME", Short: "Print a VM as libvirt domain XML that uses the same volumes", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			text, err := s.VMs().LibvirtXML(ctx, args[0], host, version)
+			r.Name = args[0]
+			text, err := s.VMs().LibvirtXML(ctx, r)
 			fmt.Print(text)
 			return err
 		}),
 	}
-	cmd.Flags().StringVar(&host, "host", "", "host on which the domain runs (default: where its first volume is or would be attached)")
-	cmd.Flags().StringVar(&version, "libvirt", "", "libvirt version to generate XML for, such as 9.0.0 (default: that of the local libvirtd)")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // Command returns `cairn libvirt`.

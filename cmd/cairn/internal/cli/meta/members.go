@@ -11,15 +11,13 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 // backupWait is the timeout for writing and verifying a backup of the metadata.
 const backupWait = 30 * time.Minute
 
 func metaAddCommand(c *command.Cluster) *cobra.Command {
-	var api, replace string
+	var r admin.AddNode
 	cmd := &cobra.Command{
 		Use:   "add --api HOST:PORT",
 		Short: "Add a metadata node to the cluster",
@@ -34,21 +32,9 @@ interrupted, run it again to resume.
 For a node that is already a member, the command records its new address.`,
 		Example: "  cairn meta add --api 10.0.0.4:7100\n  cairn meta add --api 10.0.0.4:7100 --replace meta-2   # meta-2 is dead",
 		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := config.CheckAddr("--api", api); err != nil {
-				return command.Usagef("%w", err)
-			}
-			return c.With(cmd.Context(), admin.MembershipWait, func(ctx context.Context, s *admin.Session) error {
-				if replace == "" {
-					return s.MetaNodes().Add(ctx, api)
-				}
-				return s.MetaNodes().Replace(ctx, api, replace)
-			})
-		},
+		RunE:    c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error { return s.MetaNodes().Add(ctx, r) }),
 	}
-	cmd.Flags().StringVar(&api, "api", "", "API address of the new node")
-	cmd.Flags().StringVar(&replace, "replace", "", "dead node that the new node replaces")
-	command.Must(cmd.MarkFlagRequired("api"))
+	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, _ []string) (any, error) {
 		return s.MetaNodes().List(ctx), nil
 	})
@@ -69,9 +55,8 @@ of the other nodes are reachable. The node's directory cannot be used again.`,
 }
 
 func metaTokenCommand(c *command.Cluster) *cobra.Command {
+	var r admin.CreateNodeToken
 	var out output.Flag
-	var again string
-	var valid time.Duration
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Create a join token for a new metadata node",
@@ -81,14 +66,13 @@ Use --for if the new node reuses the name of a dead one.`,
 		Example: "  cairn meta token\n  cairn meta token --for meta-2",
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			token, err := s.MetaNodes().CreateToken(ctx, again, valid)
+			token, err := s.MetaNodes().CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}
 			return out.Token(token)
 		}),
 	}
-	units.SpanVar(cmd.Flags(), &valid, "valid", 24*time.Hour, "lifetime of the token")
-	cmd.Flags().StringVar(&again, "for", "", "name of the dead node that the new node reuses")
+	command.Bind(cmd, &r)
 	return out.On(cmd)
 }

@@ -44,7 +44,7 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 		}),
 	})
 	cmd.Flags().StringVar(&svg, "svg", "", "file to which an SVG diagram is also written")
-	return cmd
+	return command.Local(cmd, "the file is on this machine", "svg")
 }
 
 // headline returns the first line of the output, or "" if there are problems to list instead.

@@ -29,16 +29,14 @@ func snapshotRelease(c *command.Cluster) *cobra.Command {
 }
 
 // holdCommand completes a command that changes one hold of one snapshot.
-func holdCommand(c *command.Cluster, change func(s admin.SnapshotService, ctx context.Context, volume, snapshot, holder string) error, cmd *cobra.Command) *cobra.Command {
-	var name string
+func holdCommand(c *command.Cluster, change func(admin.SnapshotService, context.Context, admin.SnapshotHold) error, cmd *cobra.Command) *cobra.Command {
+	var r admin.SnapshotHold
 	cmd.Args = cobra.ExactArgs(1)
-	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		volume, snapshot, err := admin.WantSnapshot(args[0])
-		if err != nil {
+	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) (err error) {
+		if r.Volume, r.Snapshot, err = admin.WantSnapshot(args[0]); err != nil {
 			return err
 		}
-		return change(s.Snapshots(), ctx, volume, snapshot, name)
+		return change(s.Snapshots(), ctx, r)
 	})
-	cmd.Flags().StringVar(&name, "name", admin.DefaultHold, "name of the hold")
-	return cmd
+	return command.Bind(cmd, &r)
 }

@@ -34,7 +34,7 @@ func VolumeSnapshot(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotCreate(c *command.Cluster) *cobra.Command {
-	var name string
+	var r admin.CreateSnapshot
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VOLUME[@NAME]…", Short: "Create a snapshot of one or more volumes", Args: cobra.MinimumNArgs(1),
@@ -44,21 +44,19 @@ volumes may be in use; their writes pause briefly for a flush.
 Name the snapshot with VOLUME@NAME or with --name. You can attach a snapshot read-only ("cairn
 volume attach VOLUME@NAME"), clone it, roll back to it, export it and compare it with another.`,
 		Example: "  cairn snapshot create db@monday\n  cairn snapshot create db-data db-log --name before-upgrade",
-		RunE: func(cmd *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if len(args) == 0 {
 				return command.Usagef("name the volumes to snapshot: see `%s --help`", cmd.CommandPath())
 			}
-			volumes, name, err := splitNames(args, name)
-			if err != nil {
+			if r.Volumes, r.Name, err = splitNames(args, r.Name); err != nil {
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return showSnapshot(ctx, s, name, volumes, &out)
+				return showSnapshot(ctx, s, r, &out)
 			})
 		},
 	})
-	cmd.Flags().StringVar(&name, "name", "", "name of the snapshot (default: the current time)")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // splitNames returns the volumes in args and the name of their snapshot, which is either flag or
@@ -82,8 +80,8 @@ func splitNames(args []string, flag string) (volumes []string, name string, err 
 	return volumes, name, nil
 }
 
-func showSnapshot(ctx context.Context, s *admin.Session, name string, volumes []string, out *output.Flag) error {
-	v, err := s.Snapshots().Create(ctx, name, volumes)
+func showSnapshot(ctx context.Context, s *admin.Session, r admin.CreateSnapshot, out *output.Flag) error {
+	v, err := s.Snapshots().Create(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -121,7 +119,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotRemove(c *command.Cluster) *cobra.Command {
-	var wait, force bool
+	var r admin.RemoveSnapshots
 	cmd := &cobra.Command{
 		Use: "rm VOLUME@SNAPSHOT…", Short: "Delete snapshots and reclaim their space", Args: cobra.MinimumNArgs(1),
 		Long: `Delete snapshots, in any order. Data that only these snapshots reference is freed. Data that a newer
@@ -130,10 +128,9 @@ snapshot or the volume still needs is merged with it, in the background while th
 A snapshot that has clones, holds or connected clients is not deleted, and the error names them.`,
 		Example: "  cairn snapshot rm db@monday db@tuesday\n  cairn snapshot rm db@monday --wait",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Snapshots().Remove(ctx, args, wait, force)
+			r.Snapshots = args
+			return s.Snapshots().Remove(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the space is reclaimed")
-	cmd.Flags().BoolVar(&force, "force", false, "delete even if a client is reading the snapshot")
-	return cmd
+	return command.Bind(cmd, &r)
 }

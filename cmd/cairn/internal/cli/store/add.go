@@ -12,24 +12,12 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
-
-// diskFlags adds the flags that describe a new disk.
-func diskFlags(cmd *cobra.Command, d *admin.NewDisk) *cobra.Command {
-	f := cmd.Flags()
-	f.StringVar(&d.Host, "host", "", "host that has the disk, if it is not this machine")
-	units.SizeVar(f, &d.SizeBytes, "size", "", "size of a store file; not allowed for a device")
-	f.BoolVar(&d.Thin, "thin", false, "allocate the file's space on demand")
-	f.StringVar(&d.Class, "class", "", "fast, or slow for cold data")
-	f.BoolVar(&d.Erase, "erase", false, "destroy the data on the disk")
-	return cmd
-}
 
 func storeAddCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var d admin.NewDisk
-	return out.On(diskFlags(&cobra.Command{
+	var d admin.AddStore
+	return out.On(command.Bind(&cobra.Command{
 		Use: "add PATH", Short: "Add a disk to a running host", Args: cobra.ExactArgs(1),
 		Long: `Create a store on a block device, or in a new file of --size, and print the store's ID. The host adds
 the disk to its configuration file and uses it without a restart.
@@ -50,8 +38,8 @@ are never erased.`,
 
 func storeReplaceCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var d admin.NewDisk
-	return c.AsTask(out.On(diskFlags(&cobra.Command{
+	var d admin.ReplaceStore
+	return c.AsTask(out.On(command.Bind(&cobra.Command{
 		Use: "replace [OLD] PATH", Short: "Replace a working or failed disk of a running host",
 		Long: `Create a store at PATH on the host of store OLD, move OLD's replicas to it, verify it, and remove OLD.
 The command prints the new store's ID. Pull a working disk only when it says "safe to remove".
@@ -72,13 +60,13 @@ With only PATH and --host, the command is the same as "cairn store format".`,
 			}
 			return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
 				if len(args) == 1 {
-					return format(ctx, s, &out, d.Host, d.Path, d.Erase)
+					return format(ctx, s, &out, admin.FormatStore{Host: d.Host, Path: d.Path, Erase: d.Erase})
 				}
-				old := args[0]
-				if id := storeAt(old); id != "" && d.Host == "" && old != d.Path { // the path may be an alias
-					old = id
+				d.Old = args[0]
+				if id := storeAt(d.Old); id != "" && d.Host == "" && d.Old != d.Path { // the path may be an alias
+					d.Old = id
 				}
-				done, err := s.Stores().Replace(ctx, old, d)
+				done, err := s.Stores().Replace(ctx, d)
 				if err != nil {
 					return err
 				}

@@ -17,9 +17,8 @@ import (
 const formatWait = 10 * time.Minute
 
 func storeFormatCommand(c *command.Cluster) *cobra.Command {
+	var r admin.FormatStore
 	var out output.Flag
-	var host string
-	var erase bool
 	cmd := &cobra.Command{
 		Use: "format PATH --host HOST", Short: "Create an empty store on a replaced or foreign disk", Args: cobra.ExactArgs(1),
 		Long: `Create an empty store on a disk of a running host, and print the store's ID. PATH must be the path of
@@ -33,19 +32,18 @@ A disk that contains any data, such as a store of another cluster, requires --er
 in use, or that the host can use, is never formatted.`,
 		Example: "  cairn store format /dev/disk/by-id/nvme-eui.0025385b --host host-2\n  cairn store format /srv/cairn/store-1 --host host-4 --erase",
 		RunE: c.Run(formatWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return format(ctx, s, &out, host, args[0], erase)
+			r.Path = args[0]
+			return format(ctx, s, &out, r)
 		}),
 	}
-	cmd.Flags().StringVar(&host, "host", "", "host that has the disk")
-	cmd.Flags().BoolVar(&erase, "erase", false, "destroy the data on the disk")
-	command.Must(cmd.MarkFlagRequired("host"))
+	command.Bind(cmd, &r)
 	return out.On(cmd)
 }
 
-func format(ctx context.Context, s *admin.Session, out *output.Flag, host, path string, erase bool) error {
-	id, err := s.Stores().Format(ctx, host, path, erase)
+func format(ctx context.Context, s *admin.Session, out *output.Flag, r admin.FormatStore) error {
+	id, err := s.Stores().Format(ctx, r)
 	if err != nil {
 		return err
 	}
-	return out.Result(map[string]string{"id": id, "host": host, "path": path}, id)
+	return out.Result(map[string]string{"id": id, "host": r.Host, "path": r.Path}, id)
 }

@@ -18,14 +18,13 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 func storeGrowCommand(c *command.Cluster) *cobra.Command {
+	var r admin.GrowStore
 	var out output.Flag
-	var size uint64
 	cmd := &cobra.Command{
 		Use: "grow STORE|PATH", Short: "Grow a store", Args: cobra.ExactArgs(1),
 		Long: `Grow a store to fill an enlarged device, or extend its file to --size. A preallocated file stays
@@ -36,32 +35,33 @@ Give the store's ID, or its path on this machine. A path also works while the ho
 No data is moved. After a crash, the store has either its old or its new size.`,
 		Example: "  cairn store grow 63978029 --size 4T\n  cairn store grow /dev/vg0/cairn",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			g, err := grow(cmd.Context(), c, args[0], size)
+			r.Name = args[0]
+			g, err := grow(cmd.Context(), c, r)
 			if err != nil {
 				return err
 			}
 			return out.Result(g, fmt.Sprintf("store %s: %s -> %s", g.Path, ids.FormatSize(g.From), ids.FormatSize(g.To)))
 		},
 	}
-	units.SizeVar(cmd.Flags(), &size, "size", "", "new size of the file; not allowed for a device")
+	command.Bind(cmd, &r)
 	return out.On(cmd)
 }
 
 // grow grows a closed store of this machine itself, and has any other grown by its host.
-func grow(ctx context.Context, c *command.Cluster, name string, size uint64) (g *admin.GrownStore, err error) {
-	if _, err := os.Stat(name); err == nil || strings.Trim(strings.ToLower(name), "0123456789abcdef") != "" {
-		before, after, err := growStore(name, int64(size))
+func grow(ctx context.Context, c *command.Cluster, r admin.GrowStore) (g *admin.GrownStore, err error) {
+	if _, err := os.Stat(r.Name); err == nil || strings.Trim(strings.ToLower(r.Name), "0123456789abcdef") != "" {
+		before, after, err := growStore(r.Name, int64(r.SizeBytes))
 		if status.Of(err) != status.Held {
-			return &admin.GrownStore{Path: name, From: uint64(before), To: uint64(after)}, err
+			return &admin.GrownStore{Path: r.Name, From: uint64(before), To: uint64(after)}, err
 		}
-		found, probeErr := mount.Probe(name)
+		found, probeErr := mount.Probe(r.Name)
 		if probeErr != nil || found.Content != mount.OneStore {
 			return nil, errors.Join(err, probeErr)
 		}
-		name = found.Label.ID.String()
+		r.Name = found.Label.ID.String()
 	}
 	err = c.With(ctx, command.Long, func(ctx context.Context, s *admin.Session) (err error) {
-		g, err = s.Stores().Grow(ctx, name, size)
+		g, err = s.Stores().Grow(ctx, r)
 		return err
 	})
 	return g, err

@@ -105,9 +105,8 @@ func storeShowCommand(c *command.Cluster) *cobra.Command {
 }
 
 func storeScrubCommand(c *command.Cluster) *cobra.Command {
+	var r admin.ScrubStore
 	var out output.Flag
-	var wait bool
-	var pace uint64
 	cmd := &cobra.Command{
 		Use: "scrub STORE", Short: "Scrub a store in the background", Args: cobra.ExactArgs(1),
 		Long: `Read and verify all data in a store, in the background and at a limited rate. Damage is repaired:
@@ -118,15 +117,13 @@ Stores scrub themselves automatically once a week. To change the rate of a runni
 command again.`,
 		Example: "  cairn store scrub 63978029\n  cairn store scrub 63978029 --pace 200M --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if pace == 0 {
-				return command.Usagef("--pace must be greater than 0")
-			}
+			r.Name = args[0]
 			limit := command.Wait
-			if wait {
+			if r.Wait {
 				limit = 7 * 24 * time.Hour
 			}
 			return c.With(cmd.Context(), limit, func(ctx context.Context, s *admin.Session) error {
-				d, err := s.Stores().Scrub(ctx, args[0], pace, wait)
+				d, err := s.Stores().Scrub(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -143,8 +140,7 @@ command again.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&wait, "wait", false, "show progress and wait for the result; exit status 1 if damage is found")
-	units.RateVar(cmd.Flags(), &pace, "pace", "32M", "read rate in bytes per second")
+	command.Bind(cmd, &r)
 	return out.On(cmd)
 }
 
@@ -170,7 +166,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 				return cmp.Or(out.Show(rep, nil, [][]string{{text}}), damageError(args[0], rep))
 			}
 			return c.With(cmd.Context(), 24*time.Hour, func(ctx context.Context, s *admin.Session) error {
-				d, err := s.Stores().Scrub(ctx, args[0], 1<<40, true)
+				d, err := s.Stores().Scrub(ctx, admin.ScrubStore{Name: args[0], Pace: 1 << 40, Wait: true})
 				if err != nil {
 					return err
 				}
@@ -181,7 +177,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 }
 
 func storeRetireCommand(c *command.Cluster) *cobra.Command {
-	var undo, acceptLoss bool
+	var r admin.RetireStore
 	cmd := &cobra.Command{
 		Use: "retire STORE", Short: "Drain a store: move its replicas to other stores", Args: cobra.ExactArgs(1),
 		Long: `Take a store out of service. It gets no new chunks, and the gateways move its replicas to other
@@ -197,14 +193,11 @@ That flag also lets a store open without records that its disk cannot read.
 To return the store to service, run "cairn store resume".`,
 		Example: "  cairn store retire 63978029\n  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if acceptLoss {
-				return s.Stores().AcceptLoss(ctx, args[0])
-			}
-			return s.Stores().Retire(ctx, args[0], undo)
+			r.Name = args[0]
+			return s.Stores().Retire(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&undo, "undo", false, "return the store to service")
-	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "give up the blocks that no replica can read; needs the admin role")
+	command.Bind(cmd, &r)
 	cmd.MarkFlagsMutuallyExclusive("undo", "accept-loss")
 	return cmd
 }
@@ -214,7 +207,7 @@ func storeResumeCommand(c *command.Cluster) *cobra.Command {
 		Use: "resume STORE", Short: "Return a drained store to service", Args: cobra.ExactArgs(1),
 		Example: "  cairn store resume 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Stores().Retire(ctx, args[0], true)
+			return s.Stores().Retire(ctx, admin.RetireStore{Name: args[0], Undo: true})
 		}),
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Command returns `cairn tenant`.
@@ -84,9 +84,7 @@ func tenantCreate(c *command.Cluster) *cobra.Command {
 // tenantSet returns `cairn tenant set`. With mustBeNew, it needs no flag and refuses an existing
 // tenant.
 func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
-	var logical, physical, memory, volumes, snapshots, vms, iops, bandwidth uint64
-	var cpus uint32
-	var key string
+	var r admin.SetTenant
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Set a tenant's quotas, limits and encryption key", Args: cobra.ExactArgs(1),
 		Long: "Set a tenant's quotas, limits and encryption key. The tenant is created if it does not exist.\n" +
@@ -99,37 +97,19 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 			"  cairn tenant set acme --iops 5000 --bandwidth 200M   # for each volume\n" +
 			"  cairn tenant set acme --encrypt      # encrypt new volumes; --encrypt= turns it off",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			given := func(flag string) bool { return command.FlagGiven(cmd, flag) }
-			if !mustBeNew && !slices.ContainsFunc([]string{"logical", "physical", "cpus", "memory", "volumes", "snapshots", "vms", "iops", "bandwidth", "encrypt"}, given) {
+			if r.Name = args[0]; !mustBeNew && !request.AnyFlag(&r) {
 				return command.Usagef("tenant set: nothing to change: give --logical, --physical, --cpus, --memory, --volumes, --snapshots, " +
 					"--vms, --iops or --bandwidth (0 for no limit), or --encrypt")
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if mustBeNew {
-					if t, err := findTenant(ctx, s, args[0]); err != nil {
-						return err
-					} else if t != nil {
-						return status.Errorf(status.Conflict, "tenant %[1]s already exists; change it with `cairn tenant set %[1]s`", args[0])
-					}
+					return s.Tenants().Create(ctx, admin.CreateTenant(r))
 				}
-				return s.Tenants().Set(ctx, admin.SetTenant{Name: args[0],
-					LogicalBytes: command.IfGiven(cmd, "logical", logical), PhysicalBytes: command.IfGiven(cmd, "physical", physical),
-					Volumes: command.IfGiven(cmd, "volumes", volumes), Snapshots: command.IfGiven(cmd, "snapshots", snapshots), VMs: command.IfGiven(cmd, "vms", vms),
-					MaxIOPS: command.IfGiven(cmd, "iops", iops), MaxBandwidth: command.IfGiven(cmd, "bandwidth", bandwidth),
-					CPUs: command.IfGiven(cmd, "cpus", cpus), MemoryBytes: command.IfGiven(cmd, "memory", memory), WrappedBy: command.IfGiven(cmd, "encrypt", key)})
+				return s.Tenants().Set(ctx, r)
 			})
 		},
 	}
-	units.SizeVar(cmd.Flags(), &logical, "logical", "", "quota for the total size of the tenant's volumes; 0 for none")
-	units.SizeVar(cmd.Flags(), &physical, "physical", "", "quota for raw allocated space, counting all replicas; 0 for none")
-	command.EncryptFlag(cmd, &key, "encrypt the tenant's new volumes; the optional value names the [[key]] that wraps their keys")
-	cmd.Flags().Uint32Var(&cpus, "cpus", 0, "quota for the vCPUs of running and queued VMs; 0 for none")
-	units.SizeVar(cmd.Flags(), &memory, "memory", "", "quota for the memory of running and queued VMs; 0 for none")
-	cmd.Flags().Uint64Var(&volumes, "volumes", 0, "quota for the number of volumes, including deleted ones and those of VMs; 0 for none")
-	cmd.Flags().Uint64Var(&snapshots, "snapshots", 0, "quota for the number of snapshots of all its volumes; 0 for none")
-	cmd.Flags().Uint64Var(&vms, "vms", 0, "quota for the number of VMs, including stopped and deleted ones; 0 for none")
-	cmd.Flags().Uint64Var(&iops, "iops", 0, "IOPS limit for each of the tenant's volumes; 0 for none")
-	units.RateVar(cmd.Flags(), &bandwidth, "bandwidth", "", "throughput limit in bytes per second for each of the tenant's volumes; 0 for none")
+	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		return findTenant(ctx, s, args[0])
 	})

@@ -11,8 +11,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/access"
 )
 
 // API returns `cairn api`.
@@ -21,10 +19,8 @@ func API(c *command.Cluster) *cobra.Command {
 }
 
 func apiToken(c *command.Cluster) *cobra.Command {
+	var r admin.NewCredential
 	var out output.Flag
-	var role, tenant string
-	var key time.Duration
-	roles := roleNames()
 	cmd := &cobra.Command{
 		Use: "token [NAME]", Short: "Create an API token", Args: cobra.MaximumNArgs(1),
 		Long: `Create an API token and print it to standard output. Programs send it as "Authorization: Bearer
@@ -39,16 +35,11 @@ your permissions and is valid for as long as your credential, or for --key-valid
 		Example: "  cairn api token dashboard\n  cairn api token ci --role operator --key-valid 7d\n  cairn api token bob --tenant acme\n  cairn api token",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return ownToken(c, cmd, &out, key)
+				return ownToken(c, cmd, &out, time.Duration(r.KeySeconds)*time.Second)
 			}
-			name := args[0]
-			if tenant != "" {
-				name, role = tenant+"/"+name, "tenant"
-			} else if access.ByName[role] == 0 {
-				return command.Usagef("--role %s: valid roles are %s", role, roles)
-			}
+			r.Name = args[0]
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				token, err := s.Users().APIToken(ctx, name, role, key)
+				token, err := s.Users().APIToken(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -56,10 +47,8 @@ your permissions and is valid for as long as your credential, or for --key-valid
 			})
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "viewer", "role: "+roles)
-	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that the token belongs to, instead of a role")
+	command.Bind(cmd, &r)
 	cmd.MarkFlagsMutuallyExclusive("role", "tenant")
-	units.SpanVar(cmd.Flags(), &key, "key-valid", admin.KeyTime, "lifetime of the token")
 	return out.On(cmd)
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/access"
 )
 
 func userListCommand(c *command.Cluster) *cobra.Command {
@@ -50,7 +49,7 @@ The time of last use may be up to an hour behind.`,
 }
 
 func userSetCommand(c *command.Cluster) *cobra.Command {
-	var role string
+	var r admin.SetRole
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a user's role", Args: cobra.ExactArgs(1),
 		Long: `Change the role of all of a user's credentials, API tokens and unused login tokens. The user's open
@@ -59,20 +58,12 @@ connections are closed, and programs reconnect with the new role.
 A narrowed credential never gains rights. It keeps its role, is reduced to the new one, or is revoked
 if neither role includes the other.`,
 		Example: "  cairn user set ann --role viewer",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if role == "" {
-				return command.Usagef("missing --role: valid roles are %s", roleNames())
-			}
-			if access.ByName[role] == 0 {
-				return command.Usagef("--role %s: valid roles are %s", role, roleNames())
-			}
-			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Users().SetRole(ctx, args[0], role)
-			})
-		},
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			r.Name = args[0]
+			return s.Users().SetRole(ctx, r)
+		}),
 	}
-	cmd.Flags().StringVar(&role, "role", "", "new role: "+roleNames())
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func userRevokeCommand(c *command.Cluster) *cobra.Command {

@@ -20,8 +20,9 @@ const secureWait = time.Hour
 
 // Secure returns `cairn secure`.
 func Secure(c *command.Cluster) *cobra.Command {
+	var r admin.SetAuthentication
 	var out output.Flag
-	var require, accept, reconnect bool
+	var require, accept bool
 	cmd := &cobra.Command{
 		Use:   "secure",
 		Short: "Enable authentication on an existing cluster",
@@ -41,12 +42,12 @@ error names them.`,
 		Example: "  cairn secure\n  cairn secure --require",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			mode := keyring.Accept
+			r.Mode = keyring.Accept
 			if require {
-				mode = keyring.Require
+				r.Mode = keyring.Require
 			}
 			return c.With(cmd.Context(), secureWait, func(ctx context.Context, s *admin.Session) error {
-				t, err := s.Security().SetMode(ctx, mode, reconnect)
+				t, err := s.Security().SetMode(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -70,7 +71,7 @@ error names them.`,
 	}
 	cmd.Flags().BoolVar(&require, "require", false, "reject connections without a credential")
 	cmd.Flags().BoolVar(&accept, "accept", false, "accept connections without a credential again")
-	cmd.Flags().BoolVar(&reconnect, "reconnect", false, "close unauthenticated connections, one machine at a time, and wait until none is left")
+	command.Bind(cmd, &r)
 	cmd.MarkFlagsMutuallyExclusive("require", "accept")
-	return out.On(cmd)
+	return out.On(command.Local(cmd, "they are the values of mode", "require", "accept"))
 }

@@ -4,18 +4,12 @@ package user
 
 import (
 	"context"
-	"maps"
-	"slices"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/access"
 )
 
 // Command returns `cairn user`.
@@ -31,13 +25,9 @@ func Command(c *command.Cluster) *cobra.Command {
 	return cmd
 }
 
-func roleNames() string { return strings.Join(slices.Sorted(maps.Keys(access.ByName)), ", ") }
-
 func userAddCommand(c *command.Cluster) *cobra.Command {
+	var r admin.InviteUser
 	var out output.Flag
-	var role, tenant string
-	var valid, key time.Duration
-	roles := roleNames()
 	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user and print a one-time login token",
@@ -59,31 +49,16 @@ and sees nothing else. The user's name is TENANT/NAME, and the names of the obje
 creates begin with the tenant's name and a dot.`,
 		Example: "  cairn user add ann --role operator\n  cairn user add bob --tenant acme",
 		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name := args[0]
-			if tenant != "" {
-				name, role = tenant+"/"+name, "tenant"
-			} else if access.ByName[role] == 0 {
-				return command.Usagef("--role %s: valid roles are %s", role, roles)
+		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			r.Name = args[0]
+			token, err := s.Users().Invite(ctx, r)
+			if err != nil {
+				return err
 			}
-			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				if cmd.Flags().Changed("role") { // it may be meant to replace the user's role
-					if err := s.Users().CheckRole(ctx, name, role); err != nil {
-						return err
-					}
-				}
-				token, err := s.Users().Invite(ctx, admin.InviteUser{Name: name, Role: role, Valid: valid, KeyValid: key})
-				if err != nil {
-					return err
-				}
-				return out.Token(token)
-			})
-		},
+			return out.Token(token)
+		}),
 	}
-	cmd.Flags().StringVar(&role, "role", "viewer", "role: "+roles)
-	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that the user belongs to, instead of a role")
+	command.Bind(cmd, &r)
 	cmd.MarkFlagsMutuallyExclusive("role", "tenant")
-	units.SpanVar(cmd.Flags(), &valid, "valid", 24*time.Hour, "lifetime of the login token")
-	units.SpanVar(cmd.Flags(), &key, "key-valid", admin.KeyTime, "lifetime of the credential")
 	return out.On(cmd)
 }

@@ -37,8 +37,8 @@ With --host-device, it becomes the block device /dev/cairn/NAME on the machine o
 the device and the attachment, run "cairn volume detach NAME --host HOST".`
 
 func volumeAttach(c *command.Cluster) *cobra.Command {
-	var host string
-	var takeover, handOver, device, hostDevice, force, armed bool
+	var r admin.AttachVolume
+	var device bool
 	var kc kernel.Config
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
@@ -48,14 +48,12 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 		Example: "  qemu-img info $(cairn volume attach v)\n  nbdcopy disk.img $(cairn volume attach v)\n  mkfs.ext4 $(cairn volume attach v --device)",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if handOver && host == "" {
-				return command.Usagef("--hand-over needs --host to name the target host")
-			}
-			w, err := s.Volumes().Attach(ctx, admin.AttachVolume{Name: args[0], Host: host, HandOver: handOver, Takeover: takeover, Force: force, Armed: armed})
+			r.Name = args[0]
+			w, err := s.Volumes().Attach(ctx, r)
 			if err != nil {
 				return err
 			}
-			if host == "" || device {
+			if r.Host == "" || device {
 				away, err := s.Volumes().Elsewhere(ctx, args[0], w.Host)
 				switch {
 				case err != nil:
@@ -68,14 +66,11 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 			}
 			if device {
 				kc.URI, kc.Index = w.URI, -1
-				if w.Device, err = admin.AttachDevice(ctx, kc); err != nil {
+				path, err := admin.AttachDevice(ctx, kc)
+				if err != nil {
 					return err
 				}
-			}
-			if hostDevice {
-				if w.Device, err = s.Volumes().HostDevice(ctx, args[0], w.Host); err != nil {
-					return err
-				}
+				w.Device = cmp.Or(w.Device, path)
 			}
 			if out.JSON() {
 				return out.Show(w, nil, nil)
@@ -84,20 +79,14 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 			return nil
 		}),
 	})
-	cmd.Flags().StringVar(&host, "host", "", "host to attach on (default: the current host, else this machine, else a host with a replica)")
-	cmd.Flags().BoolVar(&handOver, "hand-over", false, "make the current host flush and release the volume, without waiting for its lease to expire")
-	cmd.Flags().BoolVar(&armed, "armed", false, "prepare --host for a live migration; its first write moves the volume")
-	cmd.Flags().BoolVar(&takeover, "takeover", false, "take the volume from its current host and fence that host")
-	cmd.Flags().BoolVar(&force, "force", false, "with --hand-over or --takeover, proceed even if a client is reading or writing")
+	command.Bind(cmd, &r)
 	cmd.Flags().BoolVar(&device, "device", false, "create a block device on this machine and print its path")
-	cmd.Flags().BoolVar(&hostDevice, "host-device", false, "create a block device on the host's machine and print its path")
 	command.DeviceFlags(cmd, &kc)
-	return cmd
+	return command.Local(cmd, "the device is on this machine", "device", "connections", "timeout", "dead-timeout")
 }
 
 func volumeDetach(c *command.Cluster) *cobra.Command {
-	var force bool
-	var host string
+	var r admin.DetachVolume
 	cmd := &cobra.Command{
 		Use: "detach NAME", Short: "Flush and detach a volume",
 		Long: `Flush and detach a volume.
@@ -119,13 +108,9 @@ has it open, even an idle one. If the volume has moved to another host, it stays
 			"  cairn volume detach db --host host-1   # after a guest has migrated away from host-1",
 		Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if host != "" {
-				return s.Volumes().DetachFrom(ctx, args[0], host, force)
-			}
-			return s.Volumes().Detach(ctx, args[0], force)
+			r.Name = args[0]
+			return s.Volumes().Detach(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "detach even if a client is using the volume, or writes are waiting for space or offline stores")
-	cmd.Flags().StringVar(&host, "host", "", "host to detach from; also cancels an armed attachment there")
-	return cmd
+	return command.Bind(cmd, &r)
 }

@@ -33,7 +33,7 @@ the latest snapshot is discarded. If you may need that data, create another snap
 
 // Clone returns `cairn volume clone`.
 func Clone(c *command.Cluster) *cobra.Command {
-	var tenant, key string
+	var r admin.CloneSnapshot
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "clone VOLUME@SNAPSHOT NEW", Short: "Create a volume as a copy-on-write clone of a snapshot", Args: cobra.ExactArgs(2),
@@ -50,10 +50,7 @@ clone meanwhile.`,
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				r := admin.CloneSnapshot{Volume: v, Snapshot: snap, Name: args[1], WrappedBy: key}
-				if cmd.Flags().Changed("tenant") {
-					r.Tenant = &tenant
-				}
+				r.Volume, r.Snapshot, r.Name = v, snap, args[1]
 				clone, err := s.Snapshots().Clone(ctx, r)
 				if err != nil || !out.JSON() {
 					return err
@@ -62,13 +59,11 @@ clone meanwhile.`,
 			})
 		},
 	})
-	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that owns the clone; empty for none (default: the parent's tenant)")
-	command.EncryptFlag(cmd, &key, command.EncryptUsage)
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func volumeFlatten(c *command.Cluster) *cobra.Command {
-	var drop bool
+	var r admin.FlattenVolume
 	cmd := &cobra.Command{
 		Use: "flatten NAME", Short: "Make a clone independent of its parent snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy all data that a clone still reads from its parent snapshot, and remove the dependency. The clone
@@ -77,9 +72,10 @@ may be in use. Delete the clone's own snapshots first, because they also read fr
 ` + command.TaskHelp + ` A flatten that was cancelled keeps what it has copied.`,
 		Example: "  cairn volume flatten vm1\n  cairn volume flatten vm1 --detach",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().Flatten(ctx, args[0], drop)
+			r.Name = args[0]
+			return s.Volumes().Flatten(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&drop, "drop-snapshots", false, "delete the snapshots that backups and policies own; the next backup then reads the whole volume")
+	command.Bind(cmd, &r)
 	return c.AsTask(cmd)
 }

@@ -76,8 +76,7 @@ func recoveryRows(w *admin.Recovery) (rows [][]string) {
 }
 
 func volumeRecover(c *command.Cluster) *cobra.Command {
-	var accept string
-	var without []string
+	var r admin.RecoverVolume
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "recover NAME", Short: "Recover a volume that has no in-sync replica", Args: cobra.ExactArgs(1),
@@ -99,7 +98,8 @@ and their next backups read all data.`,
 			"  cairn volume recover db --without 3fa9c01b   # that disk is permanently lost",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), recoverWait, func(ctx context.Context, s *admin.Session) error {
-				w, err := s.Volumes().RecoverWithout(ctx, args[0], accept, without)
+				r.Name = args[0]
+				w, err := s.Volumes().RecoverWithout(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -110,6 +110,7 @@ and their next backups read all data.`,
 					command.Say("volume %s can be attached; check its contents, then clear the warning with `cairn volume trust %s`", args[0], args[0])
 					return nil
 				}
+				without := r.Without
 				for i := range without {
 					without[i] = " --without " + without[i]
 				}
@@ -118,7 +119,5 @@ and their next backups read all data.`,
 			})
 		},
 	})
-	cmd.Flags().StringVar(&accept, "accept", "", "token of the report whose data loss you accept")
-	cmd.Flags().StringSliceVar(&without, "without", nil, "in-sync store that is unreachable and permanently lost")
-	return cmd
+	return command.Bind(cmd, &r)
 }

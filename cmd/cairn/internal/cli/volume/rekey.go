@@ -12,7 +12,7 @@ import (
 )
 
 func volumeRekey(c *command.Cluster) *cobra.Command {
-	var key string
+	var r admin.RekeyVolume
 	cmd := &cobra.Command{
 		Use: "rekey NAME", Short: "Rotate a volume's encryption key, or encrypt an unencrypted volume", Args: cobra.ExactArgs(1),
 		Long: `Encrypt a volume with a new key. This also works for an unencrypted volume, and the volume may be in
@@ -23,9 +23,10 @@ reference then takes twice the space. Snapshots are unchanged and still need the
 ` + command.TaskHelp + ` A rekey that was cancelled either has not begun or finishes in the background.`,
 		Example: "  cairn volume rekey db\n  cairn volume rekey db --encrypt=acme   # switch to another [[key]]",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().Rekey(ctx, args[0], key)
+			r.Name = args[0]
+			return s.Volumes().Rekey(ctx, r)
 		}),
 	}
-	command.EncryptFlag(cmd, &key, "name of the [[key]] that wraps the volume's keys (default: the current one, or \"default\")")
+	command.Bind(cmd, &r)
 	return c.AsTask(cmd)
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 const shrinkWait = 10 * time.Minute // a shrink reads the part that it removes
@@ -29,10 +28,8 @@ func (s *relativeSize) Set(text string) error {
 }
 
 func volumeResize(c *command.Cluster) *cobra.Command {
-	var n uint64
+	var r admin.ResizeVolume
 	var size relativeSize
-	var discard, force, drop, growOnly bool
-	var keep time.Duration
 	cmd := &cobra.Command{
 		Use: "resize NAME --size SIZE", Short: "Grow or shrink a volume", Args: cobra.ExactArgs(1),
 		Long: `Grow or shrink a volume. --size is the new size or, with a leading +, the amount to add. A running VM
@@ -53,33 +50,25 @@ During the --keep period, "cairn volume undo-shrink" restores the old size and a
 			"  cairn volume resize db --size +10G\n" +
 			"  cairn volume resize db --size 50G --keep 72h\n  cairn volume resize db --size 50G --discard-tail",
 		RunE: c.Run(shrinkWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if size.relative {
-				return s.Volumes().GrowBy(ctx, args[0], n)
-			}
-			return s.Volumes().Resize(ctx, admin.ResizeVolume{Name: args[0], SizeBytes: n, GrowOnly: growOnly, DiscardTail: discard, Keep: keep, Force: force, DropSnapshots: drop})
+			r.Name, r.Relative = args[0], size.relative
+			return s.Volumes().Resize(ctx, r)
 		}),
 	}
-	units.SizeVar(cmd.Flags(), &n, "size", "", "new size, such as 200G, or amount to add, such as +10G")
+	command.Bind(cmd, &r)
 	flag := cmd.Flag("size")
 	size.Value, flag.Value = flag.Value, &size
-	cmd.Flags().BoolVar(&discard, "discard-tail", false, "shrink even if there is data beyond the new end, which must then be a chunk boundary")
-	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "period during which the shrink can be undone, such as 12h or 7d")
-	cmd.Flags().BoolVar(&force, "force", false, "shrink even if a client is reading or writing the volume, or into a partition or file system")
-	cmd.Flags().BoolVar(&growOnly, "grow-only", false, "refuse to shrink the volume")
-	cmd.Flags().BoolVar(&drop, "drop-snapshots", false, "delete the larger snapshots that backups and policies own; the next backup then reads the whole volume")
-	command.Must(cmd.MarkFlagRequired("size"))
 	return c.WithVolume(cmd, command.Arg(0))
 }
 
 func volumeUndoShrink(c *command.Cluster) *cobra.Command {
-	var forget bool
+	var r admin.UndoShrink
 	cmd := &cobra.Command{
 		Use: "undo-shrink NAME", Short: "Undo a shrink, restoring the volume's size and data", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume undo-shrink db",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().UndoShrink(ctx, args[0], forget)
+			r.Name = args[0]
+			return s.Volumes().UndoShrink(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&forget, "forget", false, "make the shrink permanent now instead")
-	return cmd
+	return command.Bind(cmd, &r)
 }

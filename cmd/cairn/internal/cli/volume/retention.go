@@ -15,7 +15,7 @@ import (
 )
 
 func volumeRetention(c *command.Cluster) *cobra.Command {
-	var minimum time.Duration
+	var set admin.SetRetention
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "retention", Short: "Show or set the minimum undelete period", Args: cobra.NoArgs,
@@ -25,10 +25,8 @@ they can change it. A change applies to later deletions.`,
 		Example: "  cairn volume retention\n  cairn volume retention --minimum 3d\n  cairn volume retention --minimum 0   # none",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-		if command.FlagGiven(cmd, "minimum") {
-			if err := s.Volumes().SetRetention(ctx, minimum); err != nil {
-				return err
-			}
+		if err := s.Volumes().SetRetention(ctx, set); err != nil {
+			return err
 		}
 		r, err := s.Volumes().Retention(ctx)
 		if err != nil {
@@ -39,6 +37,6 @@ they can change it. A change applies to later deletions.`,
 		}
 		return out.Result(r, "minimum undelete period: "+units.Span(time.Duration(r.MinimumSeconds)*time.Second))
 	})
-	units.SpanVar(cmd.Flags(), &minimum, "minimum", 0, "the new period, such as 12h or 7d; 0 for none")
+	command.Bind(cmd, &set)
 	return out.On(cmd)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -13,19 +14,11 @@ import (
 // A tag's value is taken literally, including commas, quotes and line breaks.
 func TestTagValuesAreLiteral(t *testing.T) {
 	values := []string{"anna,note=b", "a, b", `say "hi"`, "one\ntwo", `"x"`, "a=b", "", " größe "}
-	for _, cmd := range []*cobra.Command{volumeCreate(&command.Cluster{}), volumeSet(&command.Cluster{})} {
-		for _, v := range values {
-			if err := cmd.ParseFlags([]string{"--tag", "k=" + v, "--tag=also=" + v}); err != nil {
-				t.Fatalf("%s: %q: %v", cmd.Name(), v, err)
-			}
-			list, err := cmd.Flags().GetStringArray("tag")
-			if err != nil {
-				t.Fatal(err)
-			}
-			tags, err := parseTags(list)
-			if want := map[string]string{"k": v, "also": v}; err != nil || !maps.Equal(tags, want) {
-				t.Errorf("%s: %q makes %q, %v", cmd.Name(), v, tags, err)
-			}
+	for _, v := range values {
+		var r admin.CreateVolume
+		err := command.Bind(&cobra.Command{}, &r).ParseFlags([]string{"--tag", "k=" + v, "--tag=also=" + v})
+		if want := map[string]string{"k": v, "also": v}; err != nil || !maps.Equal(r.Tags, want) {
+			t.Errorf("%q makes %q, %v", v, r.Tags, err)
 		}
 	}
 	cmd := volumeSet(&command.Cluster{})
@@ -36,7 +29,7 @@ func TestTagValuesAreLiteral(t *testing.T) {
 		t.Errorf("--untag: %q, %v", got, err)
 	}
 	for _, bad := range []string{"", "x", "=y", "a\nb=c"} {
-		if _, err := parseTags([]string{bad}); err == nil {
+		if err := cmd.Flags().Set("tag", bad); err == nil {
 			t.Errorf("%q is a tag", bad)
 		}
 	}

@@ -27,13 +27,7 @@ func Command(c *command.Cluster) *cobra.Command {
 }
 
 func volumeCreate(c *command.Cluster) *cobra.Command {
-	var size uint64
-	var domain, tenant string
-	var replicas uint32
-	var thick bool
-	var key string
-	var tags []string
-	var q qosFlags
+	var r admin.CreateVolume
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use:     "create NAME... --size SIZE",
@@ -43,17 +37,13 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				r := admin.CreateVolume{SizeBytes: size, Replicas: replicas, Domain: domain, Tenant: tenant, Thick: thick, WrappedBy: key, QoS: q.change(cmd)}
-				if r.Tags, err = parseTags(tags); err != nil {
-					return err
-				}
 				made, err := s.Volumes().CreateMany(ctx, args, r)
 				if err != nil {
 					return err
 				}
-				if tenant != "" {
+				if r.Tenant != "" {
 					ts, _ := s.Tenants().List(ctx) // the volumes exist, so a failed query is not an error
-					if text := admin.NewTenant(ts, tenant, len(made)); text != "" {
+					if text := admin.NewTenant(ts, r.Tenant, len(made)); text != "" {
 						command.Say("%s", text)
 					}
 				}
@@ -65,27 +55,19 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 					return out.Show(views, nil, nil)
 				}
 				for _, v := range made {
-					command.Say("volume %s: %s, %s", v.Name, ids.FormatSize(size), replicaSummary(units.Count(int(v.Replicas), "replica"), v.ReplicasWanted, v.Domain))
+					command.Say("volume %s: %s, %s", v.Name, ids.FormatSize(r.SizeBytes), replicaSummary(units.Count(int(v.Replicas), "replica"), v.ReplicasWanted, v.Domain))
 				}
 				return nil
 			})
 		},
 	})
-	units.SizeVar(cmd.Flags(), &size, "size", "", "size of the volume, such as 512M, 10G or 1T")
-	cmd.Flags().Uint32Var(&replicas, "replicas", 0, command.ReplicasUsage)
-	cmd.Flags().StringVar(&domain, "domain", "host", "failure domain that no two replicas share: host, rack or zone")
-	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that owns the volume and whose quotas apply")
-	cmd.Flags().BoolVar(&thick, "thick", false, "reserve space for the whole volume (thick provisioning)")
-	command.EncryptFlag(cmd, &key, command.EncryptUsage)
-	tagsFlag(cmd, &tags)
-	q.register(cmd)
-	command.Must(cmd.MarkFlagRequired("size"))
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func volumeList(c *command.Cluster) *cobra.Command {
+	var r admin.ListVolumes
 	var out output.Flag
-	var deleted, all bool
+	var all bool
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn volume ls\n  cairn volume ls db web\n  cairn volume ls --deleted -o json",
 		Use:     "ls [NAME…]", Aliases: []string{"list"}, Short: "List volumes", Args: cobra.ArbitraryArgs,
@@ -93,10 +75,10 @@ func volumeList(c *command.Cluster) *cobra.Command {
 			"unavailable; \"cairn volume show\" and -o json give the reason.\n" +
 			"\nThis command queries only the metadata, while \"cairn volume show\" also queries the hosts.",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, names []string) error {
-			if deleted && len(names) > 0 {
+			if r.Deleted && len(names) > 0 {
 				return command.Usagef("--deleted lists all deleted volumes; omit the names")
 			}
-			if deleted {
+			if r.Deleted {
 				return listDeleted(ctx, s, &out)
 			}
 			l := out.List("NAME", "SIZE", "ALLOCATED", "REPLICAS", "STATE", "ATTACHED ON", "HEALTH")
@@ -117,8 +99,8 @@ func volumeList(c *command.Cluster) *cobra.Command {
 		}),
 	})
 	cmd.Flags().BoolVar(&all, "all", false, "include images and cloud-init volumes; JSON output always includes them")
-	cmd.Flags().BoolVar(&deleted, "deleted", false, "list deleted volumes that can still be undeleted")
-	return cmd
+	command.Bind(cmd, &r)
+	return command.Local(cmd, "it only affects the table", "all")
 }
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {

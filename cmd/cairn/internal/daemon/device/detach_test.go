@@ -26,7 +26,9 @@ func TestDetachFollowsFailover(t *testing.T) {
 	byClient := func(ctx context.Context, v *pb.Volume) error {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: v.Client}).leave(ctx, true)
 	}
-	byAdmin := func(ctx context.Context, v *pb.Volume) error { return session.Volumes().Detach(ctx, v.Name, true) }
+	byAdmin := func(ctx context.Context, v *pb.Volume) error {
+		return session.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true})
+	}
 	byOtherClient := func(ctx context.Context, v *pb.Volume) error {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: "other"}).free(ctx, v, true)
 	}

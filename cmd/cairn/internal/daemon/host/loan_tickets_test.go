@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/meta/access"
@@ -29,7 +28,7 @@ func newBorrower(t *testing.T, root *admin.Session, hosts []*Host, tenant, user 
 	if _, err := root.Volumes().Create(t.Context(), admin.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
 		t.Fatal(err)
 	}
-	token, err := root.Users().APIToken(t.Context(), tenant+"/"+user, "tenant", time.Hour)
+	token, err := root.Users().APIToken(t.Context(), admin.NewCredential{Name: user, Tenant: tenant, KeySeconds: 3600})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +179,7 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 	if err := attach(h.Name); status.Of(err) != status.Conflict {
 		t.Errorf("attaching the new volume's snapshot: %v", err)
 	}
-	must(root.Volumes().Detach(ctx, "db@s", false))
+	must(root.Volumes().Detach(ctx, admin.DetachVolume{Name: "db@s"}))
 	must(attach(h.Name))
 	bob.open(alias, "db@s", "", status.OK)
 }

@@ -216,7 +216,7 @@ func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.T
 		if replaces {
 			err = nodes.Replace(ctx, cfg.API, replace)
 		} else {
-			err = nodes.Add(ctx, cfg.API)
+			err = nodes.Add(ctx, admin.AddNode{API: cfg.API})
 		}
 		return status.Of(err) != status.NotFound && status.Of(err) != status.Permission
 	})

@@ -120,7 +120,7 @@ func (m *testMachine) hostToken(r admin.CreateHostToken) string {
 
 func (m *testMachine) metaToken(name string) string {
 	m.t.Helper()
-	token, err := m.root().MetaNodes().CreateToken(m.t.Context(), name, time.Hour)
+	token, err := m.root().MetaNodes().CreateToken(m.t.Context(), admin.CreateNodeToken{Replaces: name, ValidSeconds: 3600})
 	must(m.t, err)
 	return token
 }

@@ -16,7 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
@@ -140,7 +139,7 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 		use(ctx, t, s, "sealed", "host-1", reads(secret))
 		for name, text := range map[string][]byte{"sealed": secret, "plain": open} {
 			use(ctx, t, s, name, "host-1", func(dev *nbdclient.Client) error {
-				return cmp.Or(s.Volumes().Rekey(ctx, name, ""), reads(text)(dev))
+				return cmp.Or(s.Volumes().Rekey(ctx, admin.RekeyVolume{Name: name}), reads(text)(dev))
 			})
 		}
 		use(ctx, t, s, "plain", "host-2", reads(open))
@@ -170,10 +169,12 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
 		create(ctx, t, s, "v", vault.Default)
 		use(ctx, t, s, "v", "host-1", writes(first))
-		if _, err := s.Snapshots().Create(ctx, "gold", []string{"v"}); err != nil {
+		if _, err := s.Snapshots().Create(ctx, admin.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
 			t.Fatal(err)
 		}
-		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error { return cmp.Or(s.Volumes().Rekey(ctx, "v", ""), writes(second)(dev)) })
+		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error {
+			return cmp.Or(s.Volumes().Rekey(ctx, admin.RekeyVolume{Name: "v"}), writes(second)(dev))
+		})
 		use(ctx, t, s, "v@gold", "host-2", reads(first))
 		do(ctx, s, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "gold", Name: "k"}}})
 		use(ctx, t, s, "k", "host-2", reads(first))
@@ -184,7 +185,7 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 		}
 		use(ctx, t, s, "k", "host-2", reads(append(slices.Clone(own[:5000]), first[5000:]...)))
 		use(ctx, t, s, "v", "host-2", reads(second))
-		if err := s.Volumes().Detach(ctx, "v", true); err != nil {
+		if err := s.Volumes().Detach(ctx, admin.DetachVolume{Name: "v", Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		do(ctx, s, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: "v", Snapshot: "gold"}}})
@@ -215,7 +216,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 		text, tenant := say("what both have. "), "zeta"
 		create(ctx, t, s, "v", vault.Default)
 		use(ctx, t, s, "v", "host-1", writes(text))
-		if _, err := s.Snapshots().Create(ctx, "gold", []string{"v"}); err != nil {
+		if _, err := s.Snapshots().Create(ctx, admin.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range []string{"idle", "used"} {
@@ -224,7 +225,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 		use(ctx, t, s, "used", "host-2", reads(text))
 		for range 5 { // a clone can be removed immediately, even while it is being flattened
 			do(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "gold", Name: "x", Tenant: &tenant}}})
-			if err := s.Volumes().Remove(ctx, "x", 0, false); err != nil {
+			if err := s.Volumes().Remove(ctx, admin.RemoveVolume{Name: "x"}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -236,7 +237,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 				}
 			}
 		}
-		if err := s.Volumes().Detach(ctx, "v", true); err != nil {
+		if err := s.Volumes().Detach(ctx, admin.DetachVolume{Name: "v", Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		do(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "v"}}})
@@ -260,7 +261,7 @@ func TestEncryptedAfterTheBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error {
-			return cmp.Or(s.Volumes().Rekey(ctx, "v", ""), writes(later[:5000])(dev))
+			return cmp.Or(s.Volumes().Rekey(ctx, admin.RekeyVolume{Name: "v"}), writes(later[:5000])(dev))
 		})
 		use(ctx, t, s, "v", "host-2", reads(later[:5000])) // this host's key is in the header too
 	})
@@ -311,7 +312,7 @@ func TestVMDiskBelongsToVMTenant(t *testing.T) {
 	}
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
-		if err := s.Images().Import(ctx, "debian", image.Source{Path: file, Say: t.Logf}, 2); err != nil {
+		if err := s.Images().Import(ctx, admin.ImportImage{Name: "debian", Path: file, Replicas: 2}); err != nil {
 			t.Fatal(err)
 		}
 		vm := &pb.VM{Name: "web", Cpus: 1, MemoryBytes: 64 << 20, Desired: "stopped", Needs: &pb.VMNeeds{Tenant: "acme"}}

@@ -32,7 +32,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 	}
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
 		snapshot := func(name string, volumes ...string) {
-			_, err := s.Snapshots().Create(ctx, name, volumes)
+			_, err := s.Snapshots().Create(ctx, admin.CreateSnapshot{Name: name, Volumes: volumes})
 			must(err)
 		}
 		for name, key := range map[string]string{"merged": vault.Default, "rolled": ""} {
@@ -48,9 +48,9 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 		use(ctx, t, s, "merged", "host-1", writes(second))
 		use(ctx, t, s, "rolled", "host-1", writes(second))
 		snapshot("new", "merged", "rolled")
-		must(s.Snapshots().Remove(ctx, []string{"merged@old"}, true, false))
+		must(s.Snapshots().Remove(ctx, admin.RemoveSnapshots{Snapshots: []string{"merged@old"}, Wait: true}))
 		use(ctx, t, s, "merged", "host-1", writes(third))
-		must(s.Volumes().Detach(ctx, "rolled", true))
+		must(s.Volumes().Detach(ctx, admin.DetachVolume{Name: "rolled", Force: true}))
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: "rolled", Snapshot: "old"}}}))
 		use(ctx, t, s, "rolled", "host-2", reads(first))
 	})

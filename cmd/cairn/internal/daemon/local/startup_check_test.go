@@ -32,7 +32,7 @@ func TestUpReplacesNoMissingPart(t *testing.T) {
 		if _, err := os.Stat(store); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("the missing store was created again: %v", err)
 		}
-		if _, err := s.Stores().Format(ctx, "host-2", store, false); err != nil {
+		if _, err := s.Stores().Format(ctx, admin.FormatStore{Host: "host-2", Path: store}); err != nil {
 			t.Error(err)
 		}
 	})
