@@ -85,7 +85,7 @@ func TestSlowTasksDoNotBlockRequests(t *testing.T) {
 		var slow op
 		slow.command = func(any) []string { return nil }
 		slow.run = func(context.Context, *admin.Session, any) (any, error) { <-finish; return none{}, nil }
-		mux.HandleFunc("POST "+prefix+"/slow", func(w http.ResponseWriter, r *http.Request) { s.runTask(w, r, visitOf(r).who, slow, nil) })
+		mux.HandleFunc("POST "+prefix+"/slow", func(w http.ResponseWriter, r *http.Request) { s.runTask(w, r, visitOf(r).who, slow, &none{}) })
 		mux.HandleFunc("GET "+prefix+"/me", s.me)
 		h, codes := s.admit(mux), make(chan int, 100)
 		send := func(method, path string) {

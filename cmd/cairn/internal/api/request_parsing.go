@@ -43,7 +43,9 @@ func readRequest(r *http.Request, in any) error {
 		if text == "" {
 			continue
 		}
-		if err := request.Parse(v.FieldByIndex(f.Index), text); err != nil {
+		if err := request.Parse(v.FieldByIndex(f.Index), text); err != nil && f.Type == reflect.TypeFor[request.Span]() {
+			return status.Errorf(status.Invalid, "%s: %w", f.Tag.Get("query"), err)
+		} else if err != nil {
 			return status.Errorf(status.Invalid, "%q is not a valid value for %s", text, f.Tag.Get("path")+f.Tag.Get("query"))
 		}
 	}
