@@ -283,6 +283,13 @@ var rights = map[string]Role{
 	"Meta/Do/promote_standby": work,
 	"Meta/Do/delete_standby":  work,
 
+	"Meta/Do/put_notify_target":    Admin,
+	"Meta/Do/delete_notify_target": Admin,
+	"Meta/Query/notify_targets":    Admin,
+	"Notifier/SealSecrets":         Admin,
+	"Notifier/TestTarget":          Admin,
+	"Notifier/Exchange":            Node,
+
 	"Grantor/Beat":   Host,
 	"Grantor/Refuse": Node,
 	"Grantor/Heard":  Node,

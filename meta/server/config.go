@@ -49,6 +49,9 @@ type Config struct {
 	Program      string            // the build's commit, for status replies
 	Work         func() []*pb.Work // work in progress, for status replies; may be nil
 
+	Notifier pb.NotifierServer   // served at the API address; may be nil
+	Describe func(*pb.NodeReply) // adds to status replies, without blocking; may be nil
+
 	Tiebreaker bool // lead only while the other nodes cannot reach each other (tiebreaker.go)
 
 	BackupDir        string // directory for automatic backups, whose parent must exist; "": none are made

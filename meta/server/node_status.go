@@ -51,6 +51,9 @@ func (s *Server) node() *pb.NodeReply {
 	}
 	rep.Version, rep.AuditTroubles = s.cfg.Version, s.cfg.Audit.Troubles()
 	rep.RunsAsRoot = s.cfg.RunsAsRoot
+	if s.cfg.Describe != nil {
+		s.cfg.Describe(rep)
+	}
 	if s.cfg.Work != nil {
 		rep.Work = s.cfg.Work()
 	}

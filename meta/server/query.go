@@ -286,6 +286,8 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 		}
 	case *pb.QueryRequest_Networks:
 		rep.Networks = state.Networks(kv)
+	case *pb.QueryRequest_NotifyTargets:
+		rep.NotifyTargets = state.NotifyTargets(kv)
 	case *pb.QueryRequest_Tokens:
 		rep.Tokens = state.Tokens(kv)
 	case *pb.QueryRequest_Waste:

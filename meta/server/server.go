@@ -214,6 +214,9 @@ func (s *Server) serve() {
 	s.grpc = grpc.NewServer(opts...)
 	pb.RegisterMetaServer(s.grpc, s)
 	pb.RegisterGrantorServer(s.grpc, s.grants)
+	if s.cfg.Notifier != nil {
+		pb.RegisterNotifierServer(s.grpc, s.cfg.Notifier)
+	}
 	for _, l := range s.cfg.listeners()[1:] {
 		s.wg.Go(func() {
 			if err := s.grpc.Serve(l); err != nil && s.ctx.Err() == nil {

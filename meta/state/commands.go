@@ -23,6 +23,8 @@ var commands = []command{
 	row[*pb.PutNetwork]{since: 6, handler: (*apply).putNetwork,
 		values: networkVersion},
 	row[*pb.DeleteNetwork]{since: 6, handler: (*apply).deleteNetwork},
+	row[*pb.PutNotifyTarget]{since: 8, handler: (*apply).putNotifyTarget},
+	row[*pb.DeleteNotifyTarget]{since: 8, handler: (*apply).deleteNotifyTarget},
 
 	// HTTP requests.
 	row[*pb.RecordRequest]{since: 8, flags: anyTenant | quiet | unlimited, handler: (*apply).recordRequest},

@@ -78,6 +78,7 @@ var migrations = [Format + 1][]func(*apply){
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
 	//   - Backups: surveys of damage, scheduled verifications, sweeps of full repositories.
 	//   - Tasks: restores in place.
+	//   - Notification targets, and the addresses of hosts' metrics.
 	//   - HTTP requests: idempotency keys, and locks for If-Match.
 	//   - Standbys, and read-only repositories.
 	//   - Budgets: bandwidth limits of repositories, disks that a policy leaves out, one drill for each tenant,
