@@ -62,6 +62,10 @@ var layers = map[string]int{
 
 	"cmd/cairn/internal/daemon/peers": 4,
 	"cmd/cairn/internal/readonly":     4,
+	"cmd/cairn/internal/notify":       4,
+
+	"cmd/cairn/internal/daemon/notifier": 5,
+	"cmd/cairn/internal/notify/smtptest": 0,
 
 	"chunk/internal/signature":  0,
 	"chunk/internal/imagecache": 3,
@@ -206,6 +210,9 @@ var reasons = map[string]string{
 	"github.com/vbauerster/mpb/v8":                "progress bars that work on a terminal and in a log",
 	"github.com/vishvananda/netlink":              "routes, links and addresses by netlink without calling ip(8)",
 	"github.com/vishvananda/netns":                "network namespaces for the storage network's tests and labs",
+	"github.com/wneessen/go-mail":                 "encodes and sends notification mail; net/smtp is frozen, and has neither MIME nor the LOGIN mechanism",
+	"github.com/emersion/go-smtp":                 "an SMTP server that is independent of the client; imported only by tests",
+	"github.com/emersion/go-sasl":                 "the authentication of that server",
 	"github.com/spf13/pflag":                      "the flag set of cobra, named where commands share flags",
 	"go.etcd.io/bbolt":                            "error values that distinguish a damaged Raft log file from a locked one",
 	"golang.org/x/crypto":                         "Argon2id for deriving keys from passphrases, and the SSH key format; neither is in the standard library",

@@ -20,6 +20,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -31,6 +32,9 @@ const ownCert = "http.pem"
 
 // ownCertAge is the validity of the self-signed certificate. Browsers reject a longer one.
 const ownCertAge = 397 * 24 * time.Hour
+
+// ownCertRenewal is how long before its expiry it is replaced.
+const ownCertRenewal = 30 * 24 * time.Hour
 
 // certificate returns the server's TLS configuration. It returns nil for a loopback address without
 // a configured certificate, because browsers trust such an address without TLS.
@@ -58,8 +62,17 @@ func certificate(cfg *config.MetaNode, log *slog.Logger) (*tls.Config, error) {
 		sum := sha256.Sum256(first.Certificate[0])
 		log.Info("the console uses a self-signed certificate; browsers will ask whether to trust it", "sha256", hex.EncodeToString(sum[:]))
 	}
+	var renewing sync.Mutex
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		c, err := loadPair(cfg, cert, key) // it may have been renewed
+		if err == nil && cfg.HTTPCert == "" && time.Until(c.Leaf.NotAfter) < ownCertRenewal {
+			renewing.Lock()
+			defer renewing.Unlock()
+			if err := makeCert(cert, host, cfg.HTTPNames); err != nil {
+				log.Warn("cannot renew the console's self-signed certificate", "err", err)
+			}
+			c, err = loadPair(cfg, cert, key)
+		}
 		if err != nil {
 			return &first, nil
 		}
@@ -82,7 +95,7 @@ func loadPair(cfg *config.MetaNode, cert, key string) (tls.Certificate, error) {
 
 // makeCert writes a self-signed certificate, unless the existing one is valid for 30 more days.
 func makeCert(path, host string, names []string) error {
-	if c, err := tls.LoadX509KeyPair(path, path); err == nil && time.Now().Before(c.Leaf.NotAfter.Add(-30*24*time.Hour)) {
+	if c, err := tls.LoadX509KeyPair(path, path); err == nil && time.Now().Before(c.Leaf.NotAfter.Add(-ownCertRenewal)) {
 		return nil
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%s is damaged: remove it, and the node will generate a new one (%w)", path, err)

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"log/slog"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 )
@@ -37,4 +39,17 @@ func TestCertificate(t *testing.T) {
 			t.Errorf("%s: %v, %v", addr, conf, err)
 		}
 	}
+}
+
+func TestOwnCertificateIsRenewedWithoutRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conf, err := certificate(&config.MetaNode{HTTP: "192.0.2.1:7103", Dir: t.TempDir()}, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(ownCertAge + time.Hour) // in virtual time
+		if c, err := conf.GetCertificate(&tls.ClientHelloInfo{}); err != nil || c.Leaf.NotAfter.Before(time.Now()) {
+			t.Errorf("no valid certificate: %v", err)
+		}
+	})
 }

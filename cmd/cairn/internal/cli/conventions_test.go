@@ -18,7 +18,7 @@ var withoutJSON = map[string][]string{
 		"backup rm", "chaos allow", "device detach", "down", "host ban", "host maintenance", "host resume", "host rm", "image rm",
 		"image share", "image unshare",
 		"key adopt", "logout", "meta remove", "net lab cut", "net lab drop-data", "net lab heal", "net lab narrow", "net lab silence",
-		"repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot hold", "snapshot release", "snapshot rm", "standby rm",
+		"notify rm", "repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot hold", "snapshot release", "snapshot rm", "standby rm",
 		"store resume", "store retire", "store rm", "tenant rm", "user revoke", "user rm", "user set",
 		"vm disk rm", "vm network rm", "vm nic rm", "vm nic set", "vm pause", "vm reboot", "vm reset", "vm resume", "vm rm", "vm set", "vm stop",
 		"volume detach", "volume flatten", "volume purge", "volume rekey", "volume rename", "volume rm", "volume rollback", "volume set",

@@ -50,6 +50,7 @@ var confirmations = map[string]string{
 	"cairn host rm":         "host %s is removed",
 	"cairn host ban":        "host %s is permanently banned",
 	"cairn repo passphrase": "%s has a new passphrase",
+	"cairn notify rm":       "notification target %s is removed",
 	"cairn tenant rm":       "tenant %s is removed",
 	"cairn tenant set":      "tenant %s is saved",
 	"cairn vm network rm":   "network %s is removed",

@@ -286,6 +286,9 @@ type MetaNode struct {
 	BackupUnixNs  int64  `json:"-"` // of its newest automatic backup
 	BackupProblem string `json:"-"`
 
+	Deliveries             []*pb.Delivery `json:"-"`
+	CertificateUntilUnixNs int64          `json:"-"`
+
 	AuditTroubles []*pb.AuditTrouble `json:"-"`
 	RunsAsRoot    string             `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
 

@@ -43,6 +43,8 @@ type Finding struct {
 
 	Object string `json:"object,omitempty"` // what it is about: a kind, such as tenants, or one object, such as hosts/host-1
 	Cause  string `json:"cause,omitempty"`  // the host or store whose failure it reports or results from, in the same form
+
+	Subject string `json:"-"` // tells findings with the same code and object apart, for notifications
 }
 
 // about sets the object of the findings that have none.
@@ -96,6 +98,9 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 		out = append(out, Finding{Code: "no-hosts", Severity: Warning, What: "no host has joined the cluster yet", Object: "hosts", Means: "no volume can be created", Next: "start the service cairn-host on each host; if one is already running, its log shows what it is waiting for"})
 	}
 	out = append(out, about("users", accessHealth(w)...)...)
+	out = append(out, about("users", credentialHealth(w.Keys, now)...)...)
+	out = append(out, about("meta", certificateHealth(w, now)...)...)
+	out = append(out, about("notifications", notificationHealth(w)...)...)
 	for _, h := range w.Hosts {
 		out = append(out, about("hosts/"+h.Name, hostHealth(w, h, now)...)...)
 	}

@@ -20,7 +20,7 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 	if sev == "" {
 		return nil
 	}
-	f := Finding{Code: "store-filling", Severity: sev, What: fmt.Sprintf("store %s on host %s is %d %% full: %s left for new data", s.ID[:8], h.Name, percent, ids.FormatSize(left)),
+	f := Finding{Code: "store-filling", Severity: sev, Subject: s.ID, What: fmt.Sprintf("store %s on host %s is %d %% full: %s left for new data", s.ID[:8], h.Name, percent, ids.FormatSize(left)),
 		Means: "when it is full, writes to unallocated space wait while their chunk moves; if no store can take it, they fail (ENOSPC) " +
 			"or continue without this replica; existing data can still be read, overwritten and removed",
 		Next: whenFull(left, s.FillRate, watched)}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -132,4 +133,10 @@ func (c *Cluster) Session() *admin.Session {
 	s := command.NewSession(addrs, nil, command.GiveUp)
 	c.T.Cleanup(func() { c.Must(s.Meta.Close()) })
 	return s
+}
+
+// UntilFinding is Until for what follows from a finding, and may take as long.
+func UntilFinding(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	until(t, findingTimeout, what, ok)
 }

@@ -21,7 +21,7 @@ var SampleMachines = []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}
 var ownLines = regexp.MustCompile(`(?m)^(id|name|api|raft|metrics|http|data|control|guard)( *= *").*$`)
 
 // of23 matches the parts of a sample that concern only the second and third machine.
-var of23 = regexp.MustCompile(`(?s), "10\.0\.0\.[23]:\d+"|\[\[peer\]\]\nid *= "meta-[23]"\n[^[]*|# The same file on all three machines.*?\.\n`)
+var of23 = regexp.MustCompile(`(?s) *- \{url: "https://10\.0\.0\.[23]:[^\n]*\n|, "10\.0\.0\.[23]:\d+"|\[\[peer\]\]\nid *= "meta-[23]"\n[^[]*|# The same file on all three machines.*?\.\n`)
 
 // metaNodesOf returns those machines of a new cluster that run a metadata node. Two nodes would be
 // less available than one.
@@ -46,7 +46,7 @@ func ForMachine(sample string, machines []string, this string) (string, error) {
 	switch {
 	case !strings.Contains(sample, SampleMachines[0]+":"):
 		return "", status.Errorf(status.Invalid, "this sample does not depend on the %d machines: omit --machines and --this", len(SampleMachines))
-	case len(nodes) < len(machines) && !clusterLine.MatchString(sample):
+	case len(nodes) < len(machines) && !clusterLine.MatchString(sample) && !strings.Contains(sample, "http_sd_configs"):
 		return "", status.Errorf(status.Invalid, "this sample is for one machine or for %d machines: add the others to it yourself", len(SampleMachines))
 	case n >= len(nodes) && strings.Contains(sample, "[[peer]]"):
 		return "", status.Errorf(status.Invalid, "%s needs only a host.toml: the metadata is on %s", this, strings.Join(nodes, ", "))

@@ -325,7 +325,7 @@ func (h *Host) introduce(ctx context.Context) error {
 		labels[k] = v
 	}
 	host := &pb.Host{
-		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard,
+		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard, MetricsAddr: h.cfg.Metrics,
 		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
 		Key: h.keys.Key(), KeepsTags: true, Features: state.Features(), Wraps: h.readKeys(), Platform: h.platform.Load(),
 	}

@@ -22,6 +22,9 @@ func metaMetrics(m *Node) metrics.Collect {
 			metrics.MetaRenewals: float64(c.Renewals), metrics.MetaWatchers: float64(c.Watchers), metrics.MetaAudit: float64(n.AuditHash & (1<<52 - 1)), metrics.MetaAuditAt: float64(n.AuditIndex)} {
 			emit(f.Of(v))
 		}
+		if code, known := m.notifier.Verdict(); known && n.Leader {
+			emit(metrics.ClusterStatus.Of(float64(code)))
+		}
 		k := srv.Census()
 		if k == nil {
 			return

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metrics"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/notifier"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
@@ -42,6 +43,9 @@ type Node struct {
 	sidecars []io.Closer
 	worker   atomic.Pointer[Worker] // the sidecar that reports background tasks, if any
 	Done     chan struct{}          // closed when the node has stopped permanently
+
+	notifier         *notifier.Notifier
+	certificateUntil atomic.Int64 // as in pb.NodeReply
 
 	mu     sync.Mutex // guards srv and closed
 	srv    *server.Server
@@ -86,6 +90,7 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 		return nil, err
 	}
 	m.keys.OnRefused(m.audit.Refused)
+	notify := m.newNotifier()
 	srv, err := m.open()
 	if err != nil {
 		return nil, errors.Join(err, m.audit.Close())
@@ -94,17 +99,20 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 	if len(server.RecordedAPIs(cfg.Dir)) == 1 { // there is no other leader to wait for
 		srv.Campaign()
 	}
+	m.self = client.New(client.Config{Addrs: m.Cfg.APIs(), Who: cfg.ID, Keys: m.keys})
 	if cfg.Metrics != "" {
-		if m.metrics, err = metrics.Serve(cfg.Metrics, metaMetrics(m), m.keys, log); err != nil {
+		lists := []metrics.Discovery{{Name: "meta", List: m.discoverNodes()}, {Name: "hosts", List: m.discoverHosts}}
+		if m.metrics, err = metrics.Serve(cfg.Metrics, metaMetrics(m), m.keys, log, lists...); err != nil {
 			return nil, errors.Join(err, srv.Close())
 		}
 	}
-	m.self = client.New(client.Config{Addrs: m.Cfg.APIs(), Who: cfg.ID, Keys: m.keys})
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
 	m.wg.Go(func() { m.self.KeepKey(ctx, log) })
 	m.wg.Go(func() { m.self.ReportKeyUse(ctx, log) })
 	m.wg.Go(func() { m.watchMembers(ctx) })
+	m.wg.Go(func() { m.watchCertificate(ctx) })
+	m.wg.Go(func() { notify(ctx) })
 	go m.watch()
 	for _, serve := range sidecars {
 		c, err := serve(cfg, m.keys, m.audit, log)
@@ -152,6 +160,7 @@ func (m *Node) open() (*server.Server, error) {
 	sc.RaftListener, sc.APIListener, sc.Placer, sc.Log, sc.Keys, sc.Audit = raftL, apiL, driver.New(), m.log, m.keys, m.audit
 	sc.Work, sc.MembersFile = m.work, filepath.Join(m.keys.Dir(), membersFile)
 	sc.RunsAsRoot = m.kept.root
+	sc.Notifier, sc.Describe = m.notifier, m.describe
 	sc.BackupDir = filepath.Join(m.keys.Dir(), "backups") // outlives the node's directory, with the key that a restore needs
 	move := m.Cfg.Move()
 	sc.Local, sc.Search = append(m.localListeners(m.Cfg.API), m.formerListeners(move.Former)...), move.Nodes
@@ -159,6 +168,7 @@ func (m *Node) open() (*server.Server, error) {
 	if err != nil {
 		return nil, errors.Join(err, link.IgnoreClosed(raftL.Close()), link.IgnoreClosed(apiL.Close()))
 	}
+	m.notifier.Use(srv)
 	return srv, nil
 }
 

@@ -65,7 +65,7 @@ func (c Collect) Collect(ch chan<- prometheus.Metric) {
 }
 
 // Serve starts serving metrics to clients that may read the cluster's state.
-func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Server, error) {
+func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger, lists ...Discovery) (*Server, error) {
 	l, err := link.ListenPatiently(link.Config{Addr: addr, UserTimeout: 30 * time.Second}) // a scraper may be far away, or read slowly
 	if err != nil {
 		return nil, err
@@ -74,6 +74,9 @@ func Serve(addr string, c Collect, keys *keyring.Ring, log *slog.Logger) (*Serve
 	reg.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", http.TimeoutHandler(shared(promhttp.HandlerFor(reg, promhttp.HandlerOpts{})), scrapeWait, "collecting the metrics has timed out\n"))
+	for _, d := range lists {
+		mux.Handle("GET /discovery/"+d.Name, shared(d))
+	}
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
 	m := &Server{&http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		WriteTimeout: writeWait, ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) }}}
@@ -140,6 +143,7 @@ var (
 
 	ClusterVolumes = gauge("volumes", "Volumes by state (degraded, last_copy: replicas are missing, other than through maintenance or too "+
 		"small a cluster; unserved: attached on a host that does not serve them); from the leader only.", "state")
+	ClusterStatus   = gauge("status", "Exit status of `cairn status --exit-code`: 0 healthy, 1 warning, 2 critical, 3 unknown; from the leader only.")
 	ClusterHealth   = gauge("volumes_by_health", "Volumes that are healthy, degraded or unavailable, as in `cairn volume ls`; from the leader only.", "health")
 	ClusterHosts    = gauge("hosts", "Hosts that are up, down, or down for maintenance; from the leader only.", "state")
 	ClusterStores   = gauge("stores", "Stores in service, by health; from the leader only.", "state")

@@ -1,0 +1,60 @@
+// This file defines the operations on notification targets.
+
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+var putNotifyTarget = []rpc{commandRPC(&pb.Command_PutNotifyTarget{PutNotifyTarget: &pb.PutNotifyTarget{}})}
+
+var notifyOps = []op{
+	get("/notification-targets", "notifyTargets", "List the targets of notifications", []rpc{queryRPC(&pb.QueryRequest_NotifyTargets{NotifyTargets: true})},
+		fixedCommand[none]("notify", "ls", "-o", "json"),
+		func(ctx context.Context, s *admin.Session, _ none) ([]admin.NotifyTarget, error) {
+			return s.Notifications().List(ctx)
+		}),
+	mutate(http.MethodPost, "/notification-targets", "addNotifyTarget", "Send notifications by mail or to a webhook", putNotifyTarget,
+		func(in admin.AddNotifyTarget) []string {
+			return withNotifyFiles(request.Words("notify add {Name}", &in), in.NotifySettings)
+		},
+		func(ctx context.Context, s *admin.Session, in admin.AddNotifyTarget) (admin.NotifyTarget, error) {
+			return s.Notifications().Add(ctx, in)
+		}),
+	mutate(http.MethodPost, "/notification-targets/{name}", "setNotifyTarget", "Change the settings of a notification target that the request names", putNotifyTarget,
+		func(in admin.SetNotifyTarget) []string {
+			return withNotifyFiles(request.Words("notify set {Name}", &in), in.NotifySettings)
+		},
+		func(ctx context.Context, s *admin.Session, in admin.SetNotifyTarget) (admin.NotifyTarget, error) {
+			return s.Notifications().Set(ctx, in)
+		}),
+	mutate(http.MethodPost, "/notification-targets/{name}/test", "testNotifyTarget", "Send a test message", []rpc{{pb.Notifier_TestTarget_FullMethodName, nil}},
+		withFlags[admin.TestNotifyTarget]("notify test {Name}"),
+		func(ctx context.Context, s *admin.Session, in admin.TestNotifyTarget) (admin.NotifyTest, error) {
+			return s.Notifications().Test(ctx, in)
+		}),
+	mutate(http.MethodDelete, "/notification-targets/{name}", "removeNotifyTarget", "Remove a notification target",
+		[]rpc{commandRPC(&pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{}})},
+		withFlags[named]("notify rm {Name}"), byName((*admin.Session).Notifications, admin.NotifyService.Remove)),
+}
+
+// withNotifyFiles adds placeholders for the settings that the command reads from files.
+func withNotifyFiles(cmd []string, in admin.NotifySettings) []string {
+	file := func(flag string, text *string) {
+		if text != nil && *text == "" {
+			cmd = append(cmd, flag, "")
+		} else if text != nil {
+			cmd = append(cmd, flag, "FILE")
+		}
+	}
+	file("--password-file", in.Password)
+	file("--url-file", in.URL)
+	file("--token-file", in.Token)
+	file("--ca-file", in.CA)
+	return cmd
+}

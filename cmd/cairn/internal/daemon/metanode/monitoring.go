@@ -1,0 +1,63 @@
+// This file connects the notifier to the node, and adds to the node's status what the server does not know.
+
+package metanode
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/pem"
+	"os"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/notifier"
+	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+const (
+	leaderWait       = 3 * time.Second // before a status reports that the quorum is lost
+	certificateEvery = 30 * time.Second
+)
+
+// newNotifier sets m.notifier, and returns the function that runs it.
+func (m *Node) newNotifier() (run func(context.Context)) {
+	meta := client.New(client.Config{Addrs: m.Cfg.APIs(), Who: m.Cfg.ID, Keys: m.keys, GiveUp: leaderWait})
+	s := &admin.Session{Meta: meta, Conns: &admin.ConnPool{Meta: meta}, Who: m.Cfg.ID, Say: func(string, ...any) {}}
+	m.notifier = notifier.New(notifier.Config{Node: m.Cfg.ID, Dir: m.keys.Dir(), Meta: meta, Status: s.Cluster().Status, Log: m.log})
+	return func(ctx context.Context) {
+		m.notifier.Run(ctx)
+		s.Conns.Close()
+		if err := meta.Close(); err != nil {
+			m.log.Warn("cannot close the notifier's connections", "err", err)
+		}
+	}
+}
+
+func (m *Node) describe(rep *pb.NodeReply) {
+	rep.Deliveries, rep.MetricsAddr, rep.CertificateUntilUnixNs = m.notifier.Deliveries(), m.Cfg.Metrics, m.certificateUntil.Load()
+}
+
+// watchCertificate follows the expiry of the configured HTTPS certificate until ctx ends.
+func (m *Node) watchCertificate(ctx context.Context) {
+	if m.Cfg.HTTP == "" || m.Cfg.HTTPCert == "" {
+		return
+	}
+	read := m.Cfg.ReadFile
+	if read == nil {
+		read = os.ReadFile
+	}
+	for ok := true; ok; ok = linux.Sleep(ctx, certificateEvery) == nil {
+		text, err := read(m.Cfg.HTTPCert)
+		if err != nil {
+			m.log.Debug("cannot read the console's certificate", "err", err)
+		}
+		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+			if c, err := x509.ParseCertificate(block.Bytes); err == nil { // the file may begin with the key
+				m.certificateUntil.Store(int64(c.NotAfter.Sub(time.Unix(0, 0)))) // unlike UnixNano, this saturates
+				break
+			}
+		}
+	}
+}

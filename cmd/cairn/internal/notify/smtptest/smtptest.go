@@ -1,0 +1,134 @@
+// Package smtptest runs a mail server on loopback for tests. It shares no code with cairn's client.
+package smtptest
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io"
+	"log"
+	"mime"
+	"mime/quotedprintable"
+	"net"
+	"net/mail"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/emersion/go-sasl"
+	"github.com/emersion/go-smtp"
+)
+
+// Password is the one that a server with TLS requires of any user.
+const Password = "correct horse"
+
+// Mail is a received and decoded message.
+type Mail struct {
+	To            []string // of the envelope
+	Header        mail.Header
+	Subject, Body string
+}
+
+// Server is a running mail server.
+type Server struct {
+	Addr string
+	CA   string      // its certificate, in PEM
+	Busy atomic.Bool // it refuses all mail
+
+	mu    sync.Mutex // guards mails
+	mails []Mail
+}
+
+// Certificate returns a self-signed certificate for 127.0.0.1 and its key, in PEM.
+func Certificate(t *testing.T, validFor time.Duration) (cert, key []byte) {
+	public, private, keyErr := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{NotAfter: time.Now().Add(validFor), IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	cert, certErr := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	if err := errors.Join(keyErr, certErr, err); err != nil {
+		t.Fatal(err)
+	}
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
+}
+
+// Start runs a server until the test ends. mode is starttls, tls or none.
+func Start(t *testing.T, mode string) *Server {
+	cert, key := Certificate(t, time.Hour)
+	pair, pairErr := tls.X509KeyPair(cert, key)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err := errors.Join(pairErr, err); err != nil {
+		t.Fatal(err)
+	}
+	s := &Server{Addr: l.Addr().String(), CA: string(cert)}
+	srv := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &session{s: s, admitted: mode == "none"}, nil }))
+	srv.ErrorLog = log.New(io.Discard, "", 0)
+	switch conf := (&tls.Config{Certificates: []tls.Certificate{pair}}); mode {
+	case "starttls":
+		srv.TLSConfig = conf
+	case "tls":
+		l = tls.NewListener(l, conf)
+	}
+	go func() { _ = srv.Serve(l) }() // until it is closed
+	t.Cleanup(func() { _, _ = srv.Close(), l.Close() })
+	return s
+}
+
+// Mails returns all mail so far.
+func (s *Server) Mails() []Mail {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.mails)
+}
+
+// session implements smtp.AuthSession.
+type session struct {
+	s        *Server
+	admitted bool
+	to       []string
+}
+
+func (*session) AuthMechanisms() []string { return []string{sasl.Plain} }
+func (*session) Logout() error            { return nil }
+func (c *session) Reset()                 { c.to = nil }
+
+func (c *session) Auth(string) (sasl.Server, error) {
+	return sasl.NewPlainServer(func(_, _, password string) error {
+		if c.admitted = password == Password; !c.admitted {
+			return errors.New("wrong password " + password) // as a careless server might
+		}
+		return nil
+	}), nil
+}
+
+func (c *session) Mail(string, *smtp.MailOptions) error {
+	if !c.admitted {
+		return smtp.ErrAuthRequired
+	}
+	if c.s.Busy.Load() {
+		return errors.New("too busy")
+	}
+	return nil
+}
+
+func (c *session) Rcpt(to string, _ *smtp.RcptOptions) error {
+	c.to = append(c.to, to)
+	return nil
+}
+
+func (c *session) Data(r io.Reader) error {
+	m, err := mail.ReadMessage(r)
+	if err != nil {
+		return err
+	}
+	subject, subjectErr := new(mime.WordDecoder).DecodeHeader(m.Header.Get("Subject"))
+	body, err := io.ReadAll(quotedprintable.NewReader(m.Body))
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	c.s.mails = append(c.s.mails, Mail{c.to, m.Header, subject, string(body)})
+	return errors.Join(subjectErr, err)
+}
