@@ -23,21 +23,15 @@ var notifyOps = []op{
 		func(in admin.AddNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify add {Name}", &in), in.NotifySettings)
 		},
-		func(ctx context.Context, s *admin.Session, in admin.AddNotifyTarget) (admin.NotifyTarget, error) {
-			return s.Notifications().Add(ctx, in)
-		}),
+		call((*admin.Session).Notifications, admin.NotifyService.Add)),
 	mutate(http.MethodPost, "/notification-targets/{name}", "setNotifyTarget", "Change the settings of a notification target that the request names", putNotifyTarget,
 		func(in admin.SetNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify set {Name}", &in), in.NotifySettings)
 		},
-		func(ctx context.Context, s *admin.Session, in admin.SetNotifyTarget) (admin.NotifyTarget, error) {
-			return s.Notifications().Set(ctx, in)
-		}),
+		call((*admin.Session).Notifications, admin.NotifyService.Set)),
 	mutate(http.MethodPost, "/notification-targets/{name}/test", "testNotifyTarget", "Send a test message", []rpc{{pb.Notifier_TestTarget_FullMethodName, nil}},
 		withFlags[admin.TestNotifyTarget]("notify test {Name}"),
-		func(ctx context.Context, s *admin.Session, in admin.TestNotifyTarget) (admin.NotifyTest, error) {
-			return s.Notifications().Test(ctx, in)
-		}),
+		call((*admin.Session).Notifications, admin.NotifyService.Test)),
 	mutate(http.MethodDelete, "/notification-targets/{name}", "removeNotifyTarget", "Remove a notification target",
 		[]rpc{commandRPC(&pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{}})},
 		withFlags[named]("notify rm {Name}"), byName((*admin.Session).Notifications, admin.NotifyService.Remove)),
