@@ -313,3 +313,12 @@ groups:
           summary: '{{ $value }} volumes have no policy.'
           description: Run `cairn protect ls --volumes` to see which.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnvolumeswithoutpolicy
+      - alert: CairnStatusUnhealthy
+        expr: max(cairn_status) > 0
+          unless on () ALERTS{alertname=~"Cairn.+", alertname!="CairnStatusUnhealthy", alertstate="firing", severity!="notice"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has a problem that no other alert reports.
+          description: Run `cairn status`, and follow its advice.
+          runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstatusunhealthy

@@ -47,6 +47,7 @@ var notInLifecycle = map[string][]string{
 	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},
 	"it binds only callers other than administrators, and rounds have none":                       {"volume retention"},
 	"it deletes the copy of another cluster's data, and rounds have one cluster":                  {"standby rm"},
+	"they change who is told of problems, not what is stored":                                     {"notify"},
 	"they change only who may clone an image":                                                     {"image share", "image unshare"},
 	"they run Argon2id for a second; chunk/backup interrupts them at every operation":             {"repo encrypt", "repo passphrase"},
 	"it declares another key file to be the right one, and rounds have only right ones":           {"key adopt"},

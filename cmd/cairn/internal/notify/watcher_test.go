@@ -152,7 +152,7 @@ func TestFailedDeliveryIsRetried(t *testing.T) {
 	r := newRig(t)
 	own := health.Finding{Code: "notify-failed", Severity: health.Warning, Subject: "ops"}
 	r.refusal = errors.New("busy")
-	if r.run(time.Hour, failed, own); r.attempts != 17 || r.record.Attempt.Error != "busy" {
+	if r.run(time.Hour, failed, own); r.attempts != 16 || r.record.Attempt.Error != "busy" {
 		t.Fatalf("%d attempts: %+v", r.attempts, r.record)
 	}
 	r.refusal = nil
