@@ -22,7 +22,7 @@ func names() (out []string) {
 			}
 		}
 	}
-	for _, f := range []protoreflect.FileDescriptor{pb.File_proto_pb_meta_proto, pb.File_proto_pb_host_proto, pb.File_proto_pb_guard_proto} {
+	for _, f := range []protoreflect.FileDescriptor{pb.File_proto_pb_meta_proto, pb.File_proto_pb_host_proto, pb.File_proto_pb_guard_proto, pb.File_proto_pb_notify_proto} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
 			for j := range s.Methods().Len() {

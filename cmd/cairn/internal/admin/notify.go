@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -123,6 +124,9 @@ func (s NotifyService) Add(ctx context.Context, r AddNotifyTarget) (NotifyTarget
 
 // Set changes the settings that the request names.
 func (s NotifyService) Set(ctx context.Context, r SetNotifyTarget) (NotifyTarget, error) {
+	if reflect.ValueOf(r.NotifySettings).IsZero() {
+		return NotifyTarget{}, status.Errorf(status.Invalid, "nothing to change: give a setting, such as --to or --password-file")
+	}
 	old, err := s.target(ctx, r.Name)
 	if err != nil {
 		return NotifyTarget{}, err

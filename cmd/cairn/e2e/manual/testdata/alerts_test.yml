@@ -270,3 +270,11 @@ tests:
         exp_alerts: [{exp_labels: {severity: warning, policy: prod, state: drill_overdue}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairndrilloverdue',
           summary: Policy prod has 2 volumes or VMs with an overdue restore drill.,
           description: "Drills run one at a time, and those that boot a VM need free space."}}]
+  # The verdict of `cairn status` alerts only while nothing else does.
+  - interval: 1m
+    input_series:
+      - {series: cairn_status, values: 1x20}
+      - {series: cairn_meta_leader, values: 1x17 0x3}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="CairnStatusUnhealthy", alertstate="firing"})', eval_time: 17m, exp_samples: [{value: 1}]}
+      - {expr: 'count(ALERTS{alertname="CairnStatusUnhealthy"})', eval_time: 20m, exp_samples: []}
