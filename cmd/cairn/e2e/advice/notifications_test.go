@@ -70,7 +70,7 @@ func TestLongFailedDiskIsOneMail(t *testing.T) {
 
 	leader := c.Leader()
 	c.Stop(leader, syscall.SIGTERM)
-	in.next("warning: metadata node " + leader)
+	in.next("critical: metadata node " + leader)
 	if m := in.Mails()[1]; strings.Contains(m.Body, "cairn store replace") {
 		t.Fatal("the new leader has repeated the first mail")
 	}
@@ -97,7 +97,7 @@ func TestLongLostQuorumIsMailed(t *testing.T) {
 		survivor = "meta-2"
 	}
 	for _, name := range nodes {
-		c.Stop(name, syscall.SIGTERM)
+		c.Stop(name, syscall.SIGKILL)
 	}
 	c.Start(survivor)
 	in.next("critical: the metadata service is unreachable", "--without-quorum", "node "+survivor)
@@ -119,7 +119,7 @@ func TestLongNotificationFails(t *testing.T) {
 	in := addInbox(c)
 	in.Busy.Store(true)
 	c.Fails("too busy", "notify", "test", "ops")
-	c.Fails("give the password again", "notify", "set", "ops", "--smtp", hook.Listener.Addr().String())
+	c.Refuses("give the password again", "notify", "set", "ops", "--smtp", hook.Listener.Addr().String())
 	c.Stop("host-1", syscall.SIGKILL)
 	advice := c.AwaitFinding("notify-failed")
 	testkit.WantText(t, c.Cairn("notify", "ls"), "failing", "too busy")

@@ -26,6 +26,7 @@ const (
 	roundPause   = 5 * time.Second
 	volumePause  = 200 * time.Microsecond // added for each volume, which the status must read
 	statusWait   = 2 * time.Minute
+	stopWait     = 2 * time.Second  // for deliveries in progress, which might otherwise be repeated
 	scrapeCounts = 10 * time.Minute // how long after a scrape the verdict is kept up to date
 )
 
@@ -146,6 +147,9 @@ func (n *Notifier) round(ctx context.Context) (volumes int) {
 
 // tell sends the messages that are due, to all targets at once.
 func (n *Notifier) tell(ctx context.Context, o notify.Observation) {
+	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopWait, cancel) })()
 	var wg sync.WaitGroup
 	watchers, tested := map[[2]uint64]*notify.Watcher{}, n.tested.Swap(false)
 	for _, t := range n.local.Load().active() {
@@ -159,7 +163,7 @@ func (n *Notifier) tell(ctx context.Context, o notify.Observation) {
 		}
 		wg.Go(func() {
 			before := n.shared.record(t.Id)
-			after := w.Step(o, before, time.Now(), func(m notify.Message) error { return n.deliver(ctx, t, m) })
+			after := w.Step(o, before, time.Now(), func(m notify.Message) error { return n.deliver(sending, t, m) })
 			if ctx.Err() != nil && after.Attempt.Failing != 0 {
 				return // the node is stopping, which is not the target's fault
 			}

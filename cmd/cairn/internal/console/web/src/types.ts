@@ -555,6 +555,26 @@ export interface NetworkEvent {
   what: string;
 }
 
+export interface NotifyTarget {
+  error?: string;
+  from?: string;
+  hasCredential: boolean;
+  kind: string;
+  lastSent?: string;
+  name: string;
+  privateCa: boolean;
+  server: string;
+  severity: string;
+  state: string;
+  tls?: string;
+  to?: string[];
+  user?: string;
+}
+
+export interface NotifyTest {
+  nodes: string[];
+}
+
 export interface OpStats {
   buckets: Bucket[];
   bytes: number;
