@@ -105,3 +105,29 @@ func TestHostFailureAndReturn(t *testing.T) {
 		t.Errorf("the event log says %q, want %q", told, want)
 	}
 }
+
+func TestJoinIsNotAnOutage(t *testing.T) {
+	r := newHealthRig(t)
+	up := []string{"a", "b", "c", "d", "e", "f"}
+	r.run(time.Minute, up...)
+	for _, name := range []string{"slow", "dead"} {
+		r.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: name}}}})
+	}
+	wantOutages := func(want string) {
+		t.Helper()
+		got := ""
+		for _, e := range state.Events(r.kv, 0, 0) {
+			got += e.Noticed.GetSilentHost()
+		}
+		if got != want {
+			t.Fatalf("outages of %q, want %q", got, want)
+		}
+	}
+	r.run(20*time.Second, up...)
+	r.run(time.Second, append(up, "slow")...)
+	wantOutages("")
+	r.run(20*time.Second, up...)
+	wantOutages("slow")
+	r.run(2*time.Minute, up...)
+	wantOutages("slow" + "dead")
+}

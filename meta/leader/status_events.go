@@ -14,6 +14,7 @@ import (
 
 const (
 	silentNews = 10 * time.Second // a shorter outage is not logged
+	joinNews   = 2 * time.Minute  // a new host creates its stores before its first heartbeat
 	poolSlack  = 2                // hysteresis below a threshold, in percent
 )
 
@@ -25,6 +26,8 @@ type reported struct {
 	silent map[string]int64 // hosts logged as down, with the event's time in Unix nanoseconds
 	step   int              // the pool threshold logged as exceeded; 0: none
 	stepAt int64            // time of that event
+
+	joining map[string]time.Duration // for every host, until when its first heartbeat is awaited; 0 if it is not
 }
 
 // Warn logs the status changes since the last call. Events that could not be committed are retried
@@ -43,7 +46,7 @@ func (t *Term) Warn(now time.Duration) error {
 		for _, e := range state.Events(kv, t.reported.upTo, 0) {
 			t.reported.read(e)
 		}
-		news = t.reported.news(hosts)
+		news = t.reported.news(t.reported.withoutJoining(hosts, now))
 	})
 	for _, n := range news {
 		if err == nil {
@@ -51,6 +54,24 @@ func (t *Term) Warn(now time.Duration) error {
 		}
 	}
 	return err
+}
+
+// withoutJoining leaves out the hosts that have just joined, and have not sent a heartbeat yet.
+func (w *reported) withoutJoining(hosts []*pb.HostState, now time.Duration) (rest []*pb.HostState) {
+	before := w.joining
+	w.joining = make(map[string]time.Duration, len(hosts))
+	for _, h := range hosts {
+		until, known := before[h.Host.Name]
+		if h.Up && h.LastSeenMs >= 0 {
+			until = 0
+		} else if !known && before != nil {
+			until = now + joinNews
+		}
+		if w.joining[h.Host.Name] = until; now >= until {
+			rest = append(rest, h)
+		}
+	}
+	return rest
 }
 
 // read processes one event. Events must arrive in order.
