@@ -171,6 +171,7 @@ var layers = map[string]int{
 	"internal/risk":       0,
 	"internal/restores":   0,
 	"internal/reason":     0,
+	"internal/behalf":     0,
 	"internal/backlog":    0,
 	"internal/resolve":    0,
 	"internal/s3lab":      0,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -39,7 +40,7 @@ func (g *Gateway) Session() string { return g.session }
 // asked, the handover is canceled; after that, HandOver waits for the outcome. Any error other than
 // status.Unknown means that all volumes continue to serve here and their clients were only delayed.
 func (g *Gateway) HandOver(ctx context.Context, names []string, to Target) error {
-	p := &handoverGroup{g: g, to: to, calls: map[*Volume]*pb.HandOver{}, done: make(chan struct{})}
+	p := &handoverGroup{g: g, to: to, user: behalf.Of(ctx), calls: map[*Volume]*pb.HandOver{}, done: make(chan struct{})}
 	defer p.leave()
 	for _, name := range names {
 		v, err := g.Volume(name)
@@ -83,6 +84,7 @@ func (g *Gateway) HandOver(ctx context.Context, names []string, to Target) error
 type handoverGroup struct {
 	g    *Gateway
 	to   Target
+	user behalf.User
 	vols []*Volume
 
 	told workGroup     // engines that have made their request and not yet received the result
@@ -176,7 +178,7 @@ func (p *handoverGroup) commit() error {
 	op.Bind, op.MapApart = p.to.Bind, true
 	unsure := false
 	for {
-		_, err := p.g.cfg.Meta.Do(p.g.ctx, &pb.Command{Op: &pb.Command_HandOver{HandOver: op}})
+		_, err := p.g.cfg.Meta.Do(behalf.With(p.g.ctx, p.user), &pb.Command{Op: &pb.Command_HandOver{HandOver: op}})
 		switch status.Of(err) {
 		case status.OK:
 			return nil

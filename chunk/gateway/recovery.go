@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -25,6 +26,7 @@ func (g *Gateway) RecoverCopies(ctx context.Context, name string, r *volume.Reco
 		return nil, err
 	}
 	defer v.close()
+	v.endedFor.Store(behalf.Of(ctx))
 	g.mu.Lock()
 	g.recovering[v] = true
 	g.mu.Unlock()

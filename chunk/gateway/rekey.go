@@ -7,6 +7,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -66,7 +67,7 @@ func (g *Gateway) awaitKeyWork(ctx context.Context, name string, work func(life 
 	done := make(chan error, 2)
 	began := v.workOnKeys(func(life context.Context) error {
 		defer v.stayAttached()()
-		return work(life, v, func() { done <- nil })
+		return work(behalf.With(life, behalf.Of(ctx)), v, func() { done <- nil })
 	}, func(err error) { done <- err })
 	if !began {
 		return status.Errorf(status.Shutdown, "host %s is shutting down; rekey volume %s on another host", g.cfg.Host, name)

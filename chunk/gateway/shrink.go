@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/internal/signature"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -76,8 +77,9 @@ func (v *Volume) shrink(ctx context.Context, r ShrinkRequest) error {
 		v.step(&volume.Limit{})
 		return err
 	}
+	commit := behalf.With(v.ctx, behalf.Of(ctx))
 	// An interrupted commit would have to be repeated, and the repetition could override an undo.
-	if _, err = v.g.cfg.Meta.Do(v.ctx, cmd); err != nil && !outcomeUnknown(err) {
+	if _, err = v.g.cfg.Meta.Do(commit, cmd); err != nil && !outcomeUnknown(err) {
 		v.step(&volume.Limit{})
 		return err
 	}
@@ -85,7 +87,7 @@ func (v *Volume) shrink(ctx context.Context, r ShrinkRequest) error {
 		if linux.Sleep(v.ctx, shrinkRetry) != nil {
 			return err
 		}
-		_, err = v.g.cfg.Meta.Do(v.ctx, cmd)
+		_, err = v.g.cfg.Meta.Do(commit, cmd)
 	}
 	for v.refresh(v.ctx) != nil {
 		if linux.Sleep(v.ctx, shrinkRetry) != nil {

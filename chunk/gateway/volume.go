@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -45,7 +46,8 @@ type Volume struct {
 	ended  chan struct{} // closed when the engine has ended
 	wg     workGroup
 
-	shrinking sync.Mutex // serializes shrinks
+	endedFor  atomic.Value // the behalf.User who waits for its detach or recovery
+	shrinking sync.Mutex   // serializes shrinks
 	keys      keyWork
 	locked    locked
 	holding
@@ -250,6 +252,9 @@ func (v *Volume) callMeta(c *volume.MetaCall) {
 	var res *pb.Result
 	var err error
 	ctx := v.ctx
+	if user, ok := v.endedFor.Load().(behalf.User); ok && (c.Detach != nil || c.Recover != nil) {
+		ctx = behalf.With(ctx, user)
+	}
 	switch {
 	case c.Change != nil:
 		res, err = v.g.members.do(ctx, c.Change)
@@ -424,6 +429,8 @@ const (
 
 // detach drains and flushes the volume, and waits until metadata has released it.
 func (v *Volume) detach(ctx context.Context, force bool) error {
+	v.endedFor.Store(behalf.Of(ctx))
+	defer v.endedFor.Store(behalf.User{})
 	v.g.cfg.OnClosed(v.name)
 	if force {
 		fctx, cancel := context.WithTimeout(ctx, forceFlush)

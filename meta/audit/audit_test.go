@@ -138,7 +138,7 @@ func TestLineSizeIsBounded(t *testing.T) {
 	l := newTestLog(t, Settings{})
 	for _, unit := range []string{"x", "<", "\x00", `"`, "\xff", "\u2028", "é", "𝄞"} {
 		long := strings.Repeat(unit, 1<<16)
-		l.Add(Entry{Who: long, Key: long, From: long, Process: long, For: long, Client: long, Ask: long, Of: long, Outcome: long})
+		l.Add(Entry{Who: long, Key: long, From: long, Process: long, For: long, Client: long, Ask: long, Of: long, With: long, Event: long, Outcome: long})
 	}
 	b, err := os.ReadFile(l.cfg.Path)
 	if n, _, cerr := Check(bytes.NewReader(b)); err != nil || cerr != nil || n != 8 {

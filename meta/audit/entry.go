@@ -19,10 +19,12 @@ type Entry struct {
 	Key     string `json:"key,omitempty"`     // prefix of the key
 	From    string `json:"from,omitempty"`    // remote address; empty for a local caller
 	Process string `json:"process,omitempty"` // user ID and process ID of a local caller
-	For     string `json:"for,omitempty"`     // the user on whose behalf a metadata node called with its own key
-	Client  string `json:"client,omitempty"`  // address of the client on whose behalf a metadata node called
+	For     string `json:"for,omitempty"`     // the user on whose behalf a machine called with its own key
+	Client  string `json:"client,omitempty"`  // address of the client on whose behalf a machine called
 	Ask     string `json:"ask"`               // the RPC, and the command in it
 	Of      string `json:"of,omitempty"`      // the objects that it named
+	With    string `json:"with,omitempty"`    // the values that it set
+	Event   string `json:"event,omitempty"`   // what it added to the event log
 	Outcome string `json:"outcome"`           // "done", "started", or the error
 	Repeats int    `json:"repeats,omitempty"` // the line stands for this many requests that have no line of their own
 	Before  string `json:"before"`            // SHA-256 of the previous line, without its newline; "" for the very first line
@@ -65,8 +67,10 @@ func (l *Log) Refused(from net.Addr, who keyring.Peer, why error) {
 
 // Limits on an entry's texts, as written. Most may echo the caller's input.
 const (
-	textBytes = 1 << 10 // the objects, and the outcome
-	nameBytes = 192     // any other text, and each object's name
+	textBytes   = 1 << 10 // the objects; and the outcome together with the event
+	valueBytes  = 384     // the values, which also get what the objects leave
+	suffixBytes = 32      // marks a shortened text
+	nameBytes   = 192     // any other text, and each object's name
 )
 
 func (e Entry) bounded() Entry {
@@ -74,12 +78,20 @@ func (e Entry) bounded() Entry {
 		*s = clip(*s, nameBytes)
 	}
 	e.Of, e.Outcome = clip(e.Of, textBytes), clip(e.Outcome, textBytes)
+	e.With = clip(e.With, valueBytes+textBytes-encodedLen(e.Of))
+	e.Event = clip(e.Event, max(suffixBytes, textBytes-encodedLen(e.Outcome)))
 	return e
+}
+
+func encodedLen(s string) (n int) {
+	for _, r := range s {
+		n += encodedBytes(r)
+	}
+	return n
 }
 
 // clip shortens s so that its JSON encoding has at most limit bytes between the quotes.
 func clip(s string, limit int) string {
-	const suffixBytes = 32
 	size, keep := 0, 0
 	for i, r := range s {
 		if size <= limit-suffixBytes {

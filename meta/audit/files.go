@@ -178,7 +178,11 @@ func firstLine(path string) (at time.Time, before string) {
 		return at, ""
 	}
 	defer f.Close() // nothing was written
-	line, _ := bufio.NewReader(io.LimitReader(f, tailBytes)).ReadBytes('\n')
+	return firstLineOf(f)
+}
+
+func firstLineOf(f *os.File) (at time.Time, before string) {
+	line, _ := bufio.NewReader(io.NewSectionReader(f, 0, tailBytes)).ReadBytes('\n')
 	return begin(line)
 }
 

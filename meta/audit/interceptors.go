@@ -27,7 +27,7 @@ var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts":
 
 // reads lists the other calls that change nothing and return none of a guest's data. Any call that
 // is not listed counts as a change.
-var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true}
+var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true, "SearchAudit": true}
 
 // isRead reports whether the call is a Read. Two queries are not: they give a host access to a volume,
 // and start moves.
@@ -49,9 +49,7 @@ func (l *Log) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, ne
 		if err := c.admit(req); err != nil {
 			return nil, err
 		}
-		if isUser(c.who) {
-			ctx = l.passOn(ctx, c.caller())
-		}
+		ctx = context.WithValue(c.delegating(ctx), effectKey{}, &c.effect)
 	}
 	rep, err := next(ctx, req)
 	c.resolved().ended(req, rep, err)
@@ -65,6 +63,7 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 		return next(srv, ss)
 	}
 	s := &stream{ServerStream: ss, call: l.newCall(ss.Context(), info.FullMethod)}
+	s.ctx = s.call.delegating(ss.Context())
 	err := next(srv, s)
 	if first := s.first.Load(); first != nil {
 		s.call.resolved().ended(first, nil, s.result(err))
@@ -76,10 +75,14 @@ func (l *Log) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 
 type stream struct {
 	grpc.ServerStream
+	ctx     context.Context
 	call    *call
 	first   atomic.Value          // its first message, once that was admitted
 	failure atomic.Pointer[error] // the last one that a reply has reported
 }
+
+// Context implements grpc.ServerStream.
+func (s *stream) Context() context.Context { return s.ctx }
 
 // closedByCaller is the outcome of a stream whose caller has left first, as many do once they have
 // their answer.
@@ -133,6 +136,7 @@ type call struct {
 	ctx    context.Context
 	who    keyring.Peer
 	method string
+	effect effect
 	caller func() Entry // returns an entry that identifies the caller
 }
 
@@ -206,6 +210,17 @@ func (c *call) record(class Class, req any, outcome string) {
 	what, of := about(req)
 	e := c.caller()
 	e.Ask, e.Of, e.Outcome = strings.TrimSuffix(path.Base(c.method)+" "+what, " "), of, outcome
+	if u := statedUser(c.ctx, c.who, req); u.Name != "" && e.For == "" {
+		if e.For = u.Name; !c.who.Anybody {
+			e.Client = u.Addr
+		}
+	}
+	if c.effect.volume != "" && strings.Contains(of, "volume_id=") {
+		e.Of = "volume=" + c.effect.volume + " " + of
+	}
+	if e.Event = c.effect.events; !c.isRead(req) && !e.machinesOwn() {
+		e.With = valuesOf(req)
+	}
 	joined := outcome == Done && path.Base(c.method) == "Join" // the caller had a token instead of a credential
 	if c.who.Name == "" && !c.who.Anybody && !joined {
 		c.l.RecordStranger(e)

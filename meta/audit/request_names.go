@@ -14,26 +14,35 @@ import (
 // about returns a request's command or query, and the names of the objects in it. It never includes
 // secrets.
 func about(req any) (what, of string) {
-	m, ok := req.(proto.Message)
-	if !ok {
+	what, r := operationOf(req)
+	if r == nil {
 		return "", ""
 	}
-	r := m.ProtoReflect()
+	var names []string
+	collect(r, &names)
+	slices.Sort(names) // fields are visited in no particular order
+	return what, strings.Join(names, " ")
+}
+
+// operationOf returns a request's command or query, and the message with its arguments, or nil.
+func operationOf(req any) (what string, r protoreflect.Message) {
+	m, ok := req.(proto.Message)
+	if !ok {
+		return "", nil
+	}
+	r = m.ProtoReflect()
 	for _, name := range []protoreflect.Name{"op", "q"} { // the oneofs of a command and of a query
 		if o := m.ProtoReflect().Descriptor().Oneofs().ByName(name); o != nil {
 			set := r.WhichOneof(o)
 			if set == nil {
-				return "", ""
+				return "", nil
 			}
 			if what = string(set.Name()); set.Message() != nil {
 				r = r.Get(set).Message()
 			}
 		}
 	}
-	var names []string
-	collect(r, &names)
-	slices.Sort(names) // fields are visited in no particular order
-	return what, strings.Join(names, " ")
+	return what, r
 }
 
 // named lists the fields that name objects or contain such fields, as in RegisterHost{host:

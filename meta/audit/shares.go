@@ -78,7 +78,10 @@ func newLedger(c *chain, maxShares int, size [classes]int64) *ledger {
 // shareName returns the name of the share that an entry counts against. Names that are cheap to get
 // have one together: the users of a tenant, and the ports and addresses of one machine.
 func shareName(e Entry) string {
-	who := cmp.Or(e.For, e.Who)
+	who := e.Who
+	if strings.HasPrefix(who, "meta/") { // a host must not use up the share of a user by naming that user
+		who = cmp.Or(e.For, who)
+	}
 	if rest, is := strings.CutPrefix(who, "tenant/"); is {
 		tenant, _, _ := strings.Cut(rest, "/")
 		return "tenant/" + tenant

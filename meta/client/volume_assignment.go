@@ -48,14 +48,14 @@ func giveAgain(req, rep any) bool {
 func (c *Client) givingCall(host string) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, rep any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		c.giveFirst(ctx, host, req)
-		return next(c.asTask(ctx), method, req, rep, cc, opts...)
+		return next(c.asTask(c.named(ctx)), method, req, rep, cc, opts...)
 	}
 }
 
 // givingStream returns an interceptor that makes the assignment before each message of a stream.
 func (c *Client) givingStream(host string) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-		s, err := next(c.asTask(ctx), desc, cc, method, opts...)
+		s, err := next(c.asTask(c.named(ctx)), desc, cc, method, opts...)
 		if err != nil {
 			return nil, err
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/leader"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -28,6 +29,7 @@ const (
 func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	who := keyring.Caller(ctx)
 	cmd.Who, cmd.Owner = access.Who(who, cmd.Who), access.Owner(who)
+	cmd.ForUser = audit.StatedUser(ctx)
 	keyring.NoteClaim(ctx, cmd.Who)
 	if access.TenantOf(who) != "" {
 		access.AliasesOf(s.cfg.Keys.Trust()).Show(cmd)
@@ -44,6 +46,8 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 			res.Leader = s.leaderAPI()
 		}
 	}
+	audit.NoteResult(ctx, res)
+	res.Events = nil
 	if tenant := access.TenantOf(who); tenant != "" {
 		state.TheirResult(tenant, res)
 		access.AliasesOf(s.cfg.Keys.Trust()).Hide(res)

@@ -179,7 +179,7 @@ func (f *fsm) applyPart(logs []*raft.Log, cmds []*pb.Command) []any {
 		}
 		last = l.Index
 		if cmds[i] != nil {
-			out[i] = state.Apply(over, cmds[i])
+			out[i] = applyWithEvents(over, cmds[i])
 		}
 	}
 	byKey := map[string]*pb.Change{}

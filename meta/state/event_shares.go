@@ -125,6 +125,10 @@ func subjectTenant(kv KV, cmd *pb.Command) string {
 	case *pb.PutVM:
 		return op.GetVm().GetNeeds().GetTenant()
 	case *pb.Note:
+		if rest, is := strings.CutPrefix(op.What, "VM "); is && cmd.ForUser != "" {
+			name, _, _ := strings.Cut(rest, ": ")
+			return VMByName(kv, name).GetNeeds().GetTenant()
+		}
 		if rest, is := strings.CutPrefix(op.What, volumeNotePrefix); is {
 			name, _, _ := strings.Cut(rest, ": ")
 			name, _, _ = strings.Cut(name, "@")
@@ -160,7 +164,7 @@ func (a *apply) taskEvent(t *pb.Task, e *pb.Event) {
 // LastEvents returns up to limit events with a sequence number above after. If last is not 0, it skips
 // all but the newest so many.
 func LastEvents(kv KV, after uint64, limit, last int) []*pb.Event {
-	newest := u64(kv.Get(key(tMeta, "event")))
+	newest := NewestEvent(kv)
 	if last == 0 || after >= newest {
 		return Events(kv, after, limit)
 	}
@@ -198,8 +202,9 @@ func (s scope) events(q *pb.Events) (out []*pb.Event) {
 		if seq <= q.GetAfter() || q.GetLast() > 0 && len(out) == int(q.GetLast()) {
 			break
 		}
-		if e := one[pb.Event](s.kv, key(tEvent, seq)); strings.HasPrefix(e.GetWho(), s.tenant+"/") {
-			if e.Outcome != "" { // the caller was already told the reason
+		if e := one[pb.Event](s.kv, key(tEvent, seq)); strings.HasPrefix(cmp.Or(e.GetForUser(), e.GetWho()), s.tenant+"/") {
+			e.Who, e.ForUser, e.TaskHost = cmp.Or(e.ForUser, e.Who), "", "" // tenants do not see the names of hosts
+			if e.Outcome != "" {                                            // the caller was already told the reason
 				e.Outcome = "refused"
 			}
 			out = append(out, e)

@@ -231,3 +231,21 @@ func TestNoCallerFillsTheTaskQueue(t *testing.T) {
 		}
 	}
 }
+
+// The name that a host passes on shows a tenant its own events, and nobody else's.
+func TestEventOfAHostNamesItsUser(t *testing.T) {
+	c := newTaskCluster(t)
+	c.ok(creationOfTenant("acme"))
+	c.vmOf("acme.a", 1, &pb.VMNeeds{Tenant: "acme"})
+	for _, what := range []string{"VM acme.a: reset", "VM other: reset"} {
+		note := noteOf(what)
+		note.ForUser = "acme/ann"
+		c.as("host/host-1", note)
+		if e := LastEvents(c.kv, 0, 0, 1)[0]; e.Who != "host-1" || e.ForUser != "acme/ann" {
+			t.Errorf("%v", e)
+		}
+	}
+	if got := (scope{kv: c.kv, tenant: "acme"}).events(nil); len(got) != 1 || got[0].Who != "acme/ann" || got[0].What != "VM acme.a: reset" {
+		t.Errorf("the tenant sees %v", got)
+	}
+}

@@ -5,6 +5,7 @@ package state
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -151,7 +152,7 @@ func (a *apply) registerStore(op *pb.RegisterStore) (*pb.Result, error) {
 	a.setStore(s.Id, s)
 	switch {
 	case old == nil:
-		a.event("store %x joined on host %s", s.Id[:4], s.Host)
+		a.event("store %x joined on host %s with a capacity of %s", s.Id[:4], s.Host, ids.FormatSize(s.CapacityBytes))
 	case old.Incarnation != s.Incarnation:
 		why := "came back"
 		if op.Older {

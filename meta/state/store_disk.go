@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -25,8 +26,8 @@ func (a *apply) describeStore(op *pb.DescribeStore) (*pb.Result, error) {
 		return nil, status.Errorf(status.TooBig, "the description of the disk of store %x has %d bytes, and the limit is %d", s.Id[:4], n, maxDiskBytes)
 	}
 	if op.CapacityBytes > s.CapacityBytes {
+		a.event("store %x on host %s has grown from a capacity of %s to %s", s.Id[:4], s.Host, ids.FormatSize(s.CapacityBytes), ids.FormatSize(op.CapacityBytes))
 		s.CapacityBytes = op.CapacityBytes
-		a.event("store %x on host %s has grown", s.Id[:4], s.Host)
 	}
 	s.Disk = op.Disk
 	a.setStore(s.Id, s)

@@ -83,6 +83,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - Standbys, and read-only repositories.
 	//   - Budgets: bandwidth limits of repositories, disks that a policy leaves out, one drill for each tenant,
 	//     a count of a task's restarts. The snapshots of the cluster's policies do not count for tenants.
+	//   - Events name the user for whom a host has acted, and the host of a task.
 	8: {
 		(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision,
 		(*apply).moveTenantsDrill, (*apply).dischargeClusterSnapshots,

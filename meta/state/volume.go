@@ -246,8 +246,9 @@ func (a *apply) resizeVolume(op *pb.ResizeVolume) (*pb.Result, error) {
 			return nil, err
 		}
 	}
+	from := v.SizeBytes
 	v.SizeBytes = op.SizeBytes
 	put(a.kv, key(tVolume, v.Id), v)
-	a.event("volume %s grown to %s", v.Name, ids.FormatSize(v.SizeBytes))
+	a.event("volume %s grown from %s to %s", v.Name, ids.FormatSize(from), ids.FormatSize(v.SizeBytes))
 	return &pb.Result{Volume: v}, nil
 }

@@ -102,7 +102,9 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 	dropKeyChecks(v)
 	a.recordRecovery(v)
 	m.keep()
-	a.who = op.Who
+	if a.cmd.GetForUser() == "" {
+		a.who = op.Who
+	}
 	a.event("volume %s: %d out-of-sync replicas recovered, based on report %s: %s", v.Name, len(op.Copies), op.Token, op.Loss)
 	return &pb.Result{Volume: v}, nil
 }

@@ -4,6 +4,9 @@
 package state
 
 import (
+	"maps"
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -87,8 +90,19 @@ func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 		}
 		a.event("volume %s: limit %d IOPS and %s/s, reservation %d IOPS and %s/s (0: none)", v.Name, op.Qos.IopsMax, ids.FormatSize(op.Qos.BytesPerSecondMax), op.Qos.IopsMin, ids.FormatSize(op.Qos.BytesPerSecondMin))
 	} else if len(op.SetTags)+len(op.RemoveTags) > 0 || op.Tenant == nil && op.WrappedBy == "" {
-		a.event("volume %s: %s", v.Name, counted(len(tags), "tag"))
+		a.event("volume %s: %s%s", v.Name, counted(len(tags), "tag"), tagChanges(op))
 	}
 	put(a.kv, key(tVolume, v.Id), v)
 	return &pb.Result{Volume: v}, nil
+}
+
+// tagChanges names the tags that an update sets and removes, for its event.
+func tagChanges(op *pb.UpdateVolume) (text string) {
+	if len(op.SetTags) > 0 {
+		text = "; set " + listed(slices.Sorted(maps.Keys(op.SetTags)))
+	}
+	if len(op.RemoveTags) > 0 {
+		text += "; removed " + listed(op.RemoveTags)
+	}
+	return shortened(text)
 }

@@ -111,6 +111,7 @@ store resume STORE
 store scrub STORE --wait --pace 1G → "id":"STORE"
 user create ann → "token":"cairn-
 host drain host-3 --dry-run → "name":"host-3"
+audit → "searched":
 meta audit DIR/c/meta-1/audit.log → "comparison":
 host token → "token":"cairn-
 meta token → "token":"cairn-

@@ -19,13 +19,42 @@ type Event struct {
 	Seq     uint64 `json:"seq"`
 	Time    string `json:"time"`
 	Who     string `json:"who"`
+	Via     string `json:"via,omitempty"` // the host that acted for the user
 	What    string `json:"what"`
 	Outcome string `json:"outcome"` // "done", or the reason for the failure
 }
 
 // ViewEvent converts an event to its JSON form.
 func ViewEvent(e *pb.Event) Event {
-	return Event{e.Seq, units.Time(e.TimeUnixNs), units.Dash(e.Who), e.What, cmp.Or(e.Outcome, "done")}
+	who, via := e.Who, e.TaskHost
+	if e.ForUser != "" {
+		who, via = e.ForUser, e.Who
+	}
+	return Event{e.Seq, units.Time(e.TimeUnixNs), units.Dash(who), via, e.What, cmp.Or(e.Outcome, "done")}
+}
+
+// Author returns the user, with the host that acted for that user.
+func (e Event) Author() string {
+	if e.Via == "" {
+		return e.Who
+	}
+	return e.Who + " (via " + e.Via + ")"
+}
+
+// ListEvents selects events.
+type ListEvents struct {
+	After uint64 `json:"-" query:"after" flag:"after" doc:"sequence number after which to start"`
+	Last  int    `json:"-" query:"last" flag:"last" short:"n" doc:"number of most recent events to show (default: all that the log keeps)"`
+}
+
+// ListEvents returns events, oldest first.
+func (s ClusterService) ListEvents(ctx context.Context, r ListEvents) ([]Event, error) {
+	list, err := s.LastEvents(ctx, r.After, uint64(max(r.Last, 0)))
+	out := []Event{}
+	for _, e := range list {
+		out = append(out, ViewEvent(e))
+	}
+	return out, err
 }
 
 // FollowEvents calls take for each new event until ctx ends. The watch only signals that there are

@@ -100,7 +100,7 @@ func incidents(all []*pb.Event, machines map[string]bool, now time.Time) []Incid
 		}
 		out[i].TookMs = (until - began[i]) / int64(time.Millisecond)
 		for _, e := range all {
-			if machines[e.Who] && e.TimeUnixNs >= began[i]-int64(incidentLead) && e.TimeUnixNs <= until+int64(incidentTail) {
+			if machines[e.Who] && e.ForUser == "" && e.TimeUnixNs >= began[i]-int64(incidentLead) && e.TimeUnixNs <= until+int64(incidentTail) {
 				out[i].Events = append(out[i].Events, ViewEvent(e))
 			}
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/internal/behalf"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -328,6 +329,7 @@ func runAttempt(ctx context.Context, s *Session, kinds map[string]taskFunc) erro
 	if err != nil {
 		return err
 	}
+	ctx = behalf.With(ctx, creatorOf(res.Task))
 	r := newTaskRun(s, res.Task)
 	s.Say, s.Progress, s.run = r.say, r.startProgress, r
 
@@ -349,6 +351,14 @@ func runAttempt(ctx context.Context, s *Session, kinds map[string]taskFunc) erro
 		rerr = r.report(ctx, outcome(nil, fmt.Errorf("cannot record the task's result: %w", rerr)))
 	}
 	return errors.Join(err, rerr)
+}
+
+// creatorOf returns the user who has started a task, or nobody for the cluster's own tasks.
+func creatorOf(t *pb.Task) behalf.User {
+	if t.Creator == "" && t.Policy == "" && t.Who != state.LeaderName {
+		return behalf.Local(t.Who)
+	}
+	return behalf.User{Name: t.Creator}
 }
 
 func (r *TaskRun) runKind(ctx context.Context, kinds map[string]taskFunc) (any, error) {

@@ -68,7 +68,7 @@ func (o *op) allowed(p keyring.Peer) error {
 
 // session returns an admin session that uses the caller's credential.
 func session(who *caller, say func(string, ...any), progress func(string, int64) admin.Progress) *admin.Session {
-	return &admin.Session{Meta: who.meta, Who: "console", Say: say, Progress: progress}
+	return &admin.Session{Meta: who.meta, Who: access.Who(who.peer, "console"), Say: say, Progress: progress}
 }
 
 // serveOp handles a request for an operation.

@@ -46,11 +46,6 @@ type oneSnapshot struct {
 	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
 }
 
-type eventsAfter struct {
-	After uint64 `json:"-" query:"after" doc:"return only events with a higher sequence number"`
-	Last  uint64 `json:"-" query:"last" doc:"return only this many of the latest events"`
-}
-
 type startVM struct {
 	named
 	Host string `json:"host,omitempty" doc:"host to start on; default: chosen by the scheduler"`

@@ -4,7 +4,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -22,10 +21,7 @@ var clusterOps = []op{
 	get("/df", "df", "Show space usage", seeCluster, fixedCommand[none]("df", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (*admin.Pool, error) { return s.Cluster().Pool(ctx) }),
 	get("/events", "events", "List the event log", []rpc{queryRPC(&pb.QueryRequest_Events{Events: &pb.Events{}})},
-		func(in eventsAfter) []string {
-			cmd := appendIf([]string{"events", "-o", "json"}, in.After > 0, "--after", fmt.Sprint(in.After))
-			return appendIf(cmd, in.Last > 0, "--last", fmt.Sprint(in.Last))
-		}, events),
+		withFlags[admin.ListEvents]("events -o json"), call((*admin.Session).Cluster, admin.ClusterService.ListEvents)),
 	get("/heat", "heat", "List the most active chunks, of the most active volumes or of one volume", []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})},
 		withFlags[ofVolume]("top --chunks {Volume} -o json"),
 		func(ctx context.Context, s *admin.Session, in ofVolume) (*admin.Heat, error) {
@@ -35,15 +31,6 @@ var clusterOps = []op{
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Incident, error) {
 			return s.Cluster().Incidents(ctx)
 		}),
-}
-
-func events(ctx context.Context, s *admin.Session, in eventsAfter) ([]admin.Event, error) {
-	list, err := s.Cluster().LastEvents(ctx, in.After, in.Last)
-	out := []admin.Event{}
-	for _, e := range list {
-		out = append(out, admin.ViewEvent(e))
-	}
-	return out, err
 }
 
 // Summary is the cluster's status in a size that does not depend on the number of volumes.

@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/hex"
 	"net/http"
-	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
@@ -44,8 +43,6 @@ func (in *auditSearch) configure(s *Server) error {
 	return nil
 }
 
-const defaultAuditLines, maxAuditLines = 200, 5000
-
 var changeTrust = []rpc{commandRPC(&pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{}})}
 
 var securityOps = []op{
@@ -63,6 +60,8 @@ var securityOps = []op{
 	mutate(http.MethodPost, "/keys/{name}/adopt", "adoptKey", "Make one host's encryption key the cluster's key of that name", []rpc{commandRPC(&pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{}})},
 		withFlags[admin.AdoptKey]("key adopt {Name}"), do((*admin.Session).Security, admin.SecurityService.AdoptKey)),
 	get("/audit", "audit", "List the latest lines of this node's audit log, newest first", seeTokens, fixedCommand[auditSearch](), searchAudit),
+	get("/audit/search", "searchAudit", "Search the audit logs of all metadata nodes", []rpc{metaRPC("SearchAudit")},
+		withFlags[admin.SearchAudit]("audit -o json"), call((*admin.Session).Security, admin.SecurityService.SearchAudit)),
 }
 
 func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (*Authentication, error) {
@@ -77,10 +76,8 @@ func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (
 }
 
 func searchAudit(_ context.Context, _ *admin.Session, in auditSearch) (out []AuditEntry, err error) {
-	search := strings.ToLower(in.Search)
-	entries, err := in.log.Recent(int(min(cmp.Or(in.Last, defaultAuditLines), maxAuditLines)), func(e audit.Entry) bool {
-		return (in.Reads || !e.OnlyRead()) && strings.Contains(strings.ToLower(strings.Join([]string{e.Who, e.For, e.From, e.Client, e.Ask, e.Of, e.Outcome}, " ")), search)
-	})
+	q := &pb.AuditSearch{Text: in.Search, Reads: in.Reads, Machines: true}
+	entries, err := in.log.Recent(int(min(cmp.Or(in.Last, admin.DefaultAuditLines), audit.MaxFound)), func(e audit.Entry) bool { return e.Matches(q) })
 	for _, e := range entries {
 		out = append(out, AuditEntry(e))
 	}

@@ -26,7 +26,7 @@ var synonyms = map[string][]string{
 var suggestions = map[string][]string{
 	"cairn df":             {"pool", "pools", "space", "usage", "capacity"},
 	"cairn store":          {"disk", "disks", "osd"},
-	"cairn events":         {"log", "logs", "history", "audit"},
+	"cairn events":         {"log", "logs", "history"},
 	"cairn volume stats":   {"iostat", "perf"},
 	"cairn vm migrate":     {"move"},
 	"cairn host drain":     {"retire", "evacuate", "cordon"},

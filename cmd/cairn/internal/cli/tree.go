@@ -47,7 +47,7 @@ func addCommands(c *command.Cluster, root *cobra.Command) {
 	}
 	add("Storage", volumes, snapshots, backup.Command(c), backup.Repo(c), protect.Command(c), protect.Standby(c), device.Command(c))
 	add("Virtual machines", command.Group(vm.Command(c), libvirt.DomainXML(c)), image.Command(c), command.Group(place.Command(c), bench.Simulate()))
-	add("Monitoring", cluster.Status(c), task.Command(c), cluster.DF(c), cluster.Events(c), cluster.Top(c), cluster.Why(c), notify.Command(c), cluster.Support(c))
+	add("Monitoring", cluster.Status(c), task.Command(c), cluster.DF(c), cluster.Events(c), cluster.Audit(c), cluster.Top(c), cluster.Why(c), notify.Command(c), cluster.Support(c))
 	add("Cluster", cluster.Up(c), cluster.Down(c), config.Command(), host.Command(c), host.Guard(), store.Command(c), meta.Command(c),
 		command.Group(net.Command(c), chaoscmd.NetLab(c.LocalDir)), net.Route(c), cluster.Upgrade(c))
 	add("Users and security", user.Command(c), user.Login(), user.Logout(c), user.API(c), user.Secure(c), tenant.Command(c), key.Command(c))

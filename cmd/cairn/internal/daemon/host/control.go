@@ -122,7 +122,7 @@ func (c *control) BorrowVolume(st grpc.BidiStreamingServer[pb.BorrowRequest, pb.
 		return say(err)
 	}
 	giveBack := func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), lendWait)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(st.Context()), lendWait)
 		defer cancel()
 		return c.h.gw.Return(ctx, l)
 	}

@@ -33,7 +33,7 @@ func (c *control) DiffVolume(r *pb.DiffRequest, to grpc.ServerStreamingServer[pb
 
 // RecoverVolume implements pb.HostControlServer.
 func (c *control) RecoverVolume(ctx context.Context, r *pb.RecoverVolumeRequest) (*pb.RecoverVolumeReply, error) {
-	how := &volume.Recovery{Accept: r.Accept, Who: r.Who}
+	how := &volume.Recovery{Accept: r.Accept, Who: access.Who(keyring.Caller(ctx), r.Who)}
 	for _, b := range r.Without {
 		id, err := ids.StoreIDFromBytes(b)
 		if err != nil {

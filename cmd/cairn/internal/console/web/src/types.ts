@@ -30,6 +30,7 @@ export interface AuditEntry {
   ask: string;
   before: string;
   client?: string;
+  event?: string;
   for?: string;
   from?: string;
   key?: string;
@@ -39,6 +40,32 @@ export interface AuditEntry {
   repeats?: number;
   time: string;
   who: string;
+  with?: string;
+}
+
+export interface AuditLine {
+  ask: string;
+  before: string;
+  client?: string;
+  event?: string;
+  for?: string;
+  from?: string;
+  key?: string;
+  node: string;
+  of?: string;
+  outcome: string;
+  process?: string;
+  repeats?: number;
+  time: string;
+  who: string;
+  with?: string;
+}
+
+export interface AuditResult {
+  lines: AuditLine[];
+  missing: UnsearchedNode[];
+  nextUntil?: string;
+  searched: string[];
 }
 
 export interface Authentication {
@@ -215,6 +242,7 @@ export interface Event {
   outcome: string;
   seq: number;
   time: string;
+  via?: string;
   what: string;
   who: string;
 }
@@ -1203,6 +1231,11 @@ export interface Trend {
   bytesPerDay: number;
   fullInSeconds?: number;
   observedSeconds: number;
+}
+
+export interface UnsearchedNode {
+  node: string;
+  reason: string;
 }
 
 export interface Upgraded {

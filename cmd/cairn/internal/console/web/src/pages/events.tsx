@@ -44,10 +44,13 @@ function Incidents() {
   );
 }
 
+/** The user of an event, with the host that acted for that user. */
+export const author = (e: Event): string => (e.via ? `${e.who} (via ${e.via})` : e.who);
+
 const columns: Column<Event>[] = [
   { title: "Time", value: (e) => e.seq, cell: (e) => <time dateTime={e.time}>{moment(e.time)}</time> },
   { title: "Event", style: "wide", value: (e) => e.what },
-  { title: "User", style: "minor", value: (e) => e.who },
+  { title: "User", style: "minor", value: author },
   { title: "Outcome", value: (e) => e.outcome, cell: (e) => (e.outcome === "done" ? e.outcome : <div class="wide bad">{e.outcome}</div>) },
 ];
 

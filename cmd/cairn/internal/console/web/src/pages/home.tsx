@@ -8,6 +8,7 @@ import { Problems, SomeVolumes } from "../problems";
 import { Rebuilds } from "../rebuilds";
 import type { Event, Overview as Summary } from "../types";
 import { Age, Bar, Link, Section, useNow } from "../ui";
+import { author } from "./events";
 import { Volumes } from "./volumes";
 import { Who } from "../who";
 
@@ -126,7 +127,7 @@ function RecentEvents() {
       <ul class="line">
         {[...(events.data ?? [])].reverse().map((e) => (
           <li key={e.seq}>
-            <time>{moment(e.time)}</time> {e.what} {e.outcome !== "done" && <span class="tag bad">failed</span>} <small>{e.who}</small>
+            <time>{moment(e.time)}</time> {e.what} {e.outcome !== "done" && <span class="tag bad">failed</span>} <small>{author(e)}</small>
           </li>
         ))}
       </ul>
