@@ -6,6 +6,7 @@ import { strict as assert } from "node:assert";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { desktop, phone, visitors } from "./browser.mjs";
+import { manageNotifications } from "./notifications.mjs";
 import { bootSector, talkToGuest } from "./reach.mjs";
 import { base, dir, joinHost, log, pidOf, start, withCluster } from "./rig.mjs";
 import { sshKey } from "./vms.mjs";
@@ -297,6 +298,7 @@ await withCluster(["--store-size", "8G"], async (browser, link) => {
     await bootVM(admin);
     await protect(admin);
     await createTenant(admin, await person(desktop));
+    await manageNotifications(admin);
     await admin.place("Overview");
     await zoom(admin);
     await tour(admin, "healthy");

@@ -15,6 +15,7 @@ import { Login } from "./pages/login";
 import { Map } from "./pages/map";
 import { Networks } from "./pages/networks";
 import { Nodes } from "./pages/nodes";
+import { Notifications } from "./pages/notifications";
 import { Policies, PolicyPage } from "./pages/policies";
 import { Removed } from "./pages/removed";
 import { Repositories } from "./pages/repositories";
@@ -47,6 +48,7 @@ const pages: Record<string, [ComponentType, ComponentType<{ name: string }>?]> =
   disks: [Disks, DiskPage],
   nodes: [Nodes],
   map: [Map],
+  notifications: [Notifications],
   users: [Users],
   tenants: [Tenants],
   events: [Events],

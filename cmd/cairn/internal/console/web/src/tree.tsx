@@ -1,5 +1,5 @@
 // The pages that the user may see, with the number of things that are wrong on each.
-import { Archive, Building2, CalendarClock, Database, DatabaseBackup, Disc3, HardDrive, LayoutDashboard, LifeBuoy, ListChecks, Monitor, Network, ScrollText, Server, Trash2, Users, Vote, Waypoints, type LucideIcon } from "lucide-preact";
+import { Archive, Bell, Building2, CalendarClock, Database, DatabaseBackup, Disc3, HardDrive, LayoutDashboard, LifeBuoy, ListChecks, Monitor, Network, ScrollText, Server, Trash2, Users, Vote, Waypoints, type LucideIcon } from "lucide-preact";
 import { useContext } from "preact/hooks";
 import { useKnown } from "./api";
 import type { Overview } from "./types";
@@ -13,7 +13,7 @@ const groups: [string, Entry[]][] = [
   ["", [["", "Overview", LayoutDashboard, "overview"]]],
   ["Workloads", [["volumes", "Volumes", Database, "volumes"], ["vms", "VMs", Monitor, "vms"], ["images", "Images", Disc3, "images"], ["networks", "VM networks", Network, "networks"], ["removed", "Removed", Trash2, "volumes"]]],
   ["Protection", [["policies", "Policies", CalendarClock, "policies"], ["backups", "Backups", DatabaseBackup, "repositories"], ["standbys", "Standbys", LifeBuoy, "standbys"], ["repositories", "Repositories", Archive, "repositories"]]],
-  ["Cluster", [["hosts", "Hosts", Server, "status"], ["disks", "Disks", HardDrive, "stores"], ["nodes", "Metadata nodes", Vote, "metaNodes"], ["map", "Map", Waypoints, "network"]]],
+  ["Cluster", [["hosts", "Hosts", Server, "status"], ["disks", "Disks", HardDrive, "stores"], ["nodes", "Metadata nodes", Vote, "metaNodes"], ["map", "Map", Waypoints, "network"], ["notifications", "Notifications", Bell, "notifyTargets"]]],
   ["Access", [["users", "Users", Users, "users"], ["tenants", "Tenants", Building2, "tenants"]]],
   ["Logs", [["events", "Events", ListChecks, "events"], ["audit", "Audit log", ScrollText, "audit"]]],
 ];
