@@ -143,6 +143,7 @@ func (n roleCluster) checkGRPCRoles(t *testing.T, l *local.Cluster) {
 			defer func() { _ = conn.Close() }()
 			conns[service] = conn
 		}
+		conns["Notifier"] = conns["Meta"]
 		for line := range strings.Lines(string(table)) {
 			words := strings.Fields(line)
 			call, permitted := strings.Split(words[0], "/"), slices.Contains(words[1:], role)
