@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/internal/behalf"
-	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -41,7 +40,7 @@ func (c *call) delegating(ctx context.Context) context.Context {
 	}
 	e, u := c.caller(), behalf.User{Name: c.who.Name}
 	if c.who.Is("local") {
-		u = behalf.Local(access.Who(c.who, ""))
+		u = behalf.Local(strings.TrimPrefix(keyring.LocalName(u.EventName()), "user/")) // with the machine's name
 	}
 	u.Addr = cmp.Or(e.Client, e.From, e.Process)
 	return behalf.With(c.l.passOn(ctx, e), u)

@@ -20,7 +20,7 @@ func wantLines(t *testing.T, text string, patterns ...string) {
 
 func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	t.Parallel()
-	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "3")
+	n := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "3", "--processes")
 	ask, ann := auditedClient(n), n.OK("api", "token", "ann", "--role", "admin")
 	if c := credentialsOf(t, n.OK, "ann")[0]; c.LastUsed != "" {
 		t.Errorf("a new token counts as used: %+v", c)

@@ -179,6 +179,7 @@ async function createTenant(admin, user) {
   await user.look("tenant", ["light"]);
   await place("Audit log");
   await row("Audit log", /acme\/bob HTTP POST \/volumes/).first().waitFor();
+  await row("Audit log", /acme\/bob Do create_volume volume acme\.data created.* meta-\d/).waitFor();
 }
 
 /** Waits until a page has its data. */
