@@ -4,6 +4,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -16,23 +17,23 @@ import (
 
 // CreateBackup describes a backup of one or more volumes.
 type CreateBackup struct {
-	Volumes []string
-	// Location is where Open looks, as the user wrote it; it may be empty.
-	Location string
-	// Open opens or creates the repository. It is called only if all volumes exist.
-	Open      func() (*backup.Repo, error)
-	BeginOnly bool                // only take the snapshots; the next call copies the data
-	Full      bool                // read the whole volume, not only the changes
-	Rate      uint64              // limit of the copy in bytes per second; 0 for none
-	BreakLock bool                // proceed even if another process holds the repository lock
-	Done      func(*backup.Index) // called for each volume's backup
+	Volumes []string `json:"volumes" doc:"volumes, which are snapshotted at the same instant"`
+	// Location is, for Create, where Open looks, as the user wrote it; it may be empty.
+	Location string `json:"-" path:"name" doc:"name of the repository"`
+	BackupOptions
+
+	// The rest is only for a repository that is not registered.
+	BeginOnly bool                         `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
+	BreakLock bool                         `json:"-"` // proceed even if another process holds the repository lock
+	Open      func() (*backup.Repo, error) `json:"-"` // opens or creates the repository; called only if all volumes exist
+	Done      func(*backup.Index)          `json:"-"` // called for each volume's backup
 }
 
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
 // one ID. They hold the data as of this call, or as of the call with BeginOnly that precedes it.
 func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	steps, err := s.Tasks().Here(notRegistered)
-	if err != nil {
+	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return err
 	}
 	names := r.Volumes

@@ -28,8 +28,8 @@ func CheckBackupNames(names []string) error {
 
 // RemoveBackups holds the options for deleting backups.
 type RemoveBackups struct {
-	BreakLock bool
-	Force     bool // an administrator may also delete a policy's recovery points, except the newest good one
+	BreakLock bool `json:"-"`
+	Force     bool `json:"-" query:"force" flag:"force" doc:"also delete backups that a policy keeps, except its newest good one; needs the admin role"`
 }
 
 // Remove deletes backups. In a registered repository the next sweep frees their space, and without

@@ -24,11 +24,10 @@ type Swept struct {
 	Locked int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
 }
 
-// SweepRepository holds the options of a sweep.
+// SweepRepository holds the options of a sweep. It is also the stored arguments of its task.
 type SweepRepository struct {
 	BreakLock bool `json:"-"`
-	// Abandon first ends what killed sweeps, and the restores of other clusters, have left.
-	Abandon bool `json:"abandon,omitempty"`
+	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"give up on killed sweeps, and on other clusters' restores of deleted backups; only while no other sweep or deletion is running or suspended"`
 }
 
 // Sweep deletes the objects that no backup needs: in a task if the repository is registered, and

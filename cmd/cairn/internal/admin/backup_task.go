@@ -25,15 +25,16 @@ const (
 
 // CreateIn backs volumes up to a registered repository, from snapshots that a task takes at the
 // same instant. It never joins an earlier task, whose snapshots would lack the latest writes.
-func (s BackupService) CreateIn(ctx context.Context, repository string, names []string, full bool, bytesPerSecond uint64) (made []Backup, err error) {
+func (s BackupService) CreateIn(ctx context.Context, r CreateBackup) (made []Backup, err error) {
+	repository, names := r.Location, r.Volumes
 	if len(names) == 0 || len(names) > MaxBackupGroup {
 		return nil, status.Errorf(status.Invalid, "a backup to a registered repository takes 1 to %d volumes", MaxBackupGroup)
 	}
 	row, err := s.Repositories().get(ctx, repository)
-	if err != nil {
+	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return nil, err
 	}
-	args := backupArguments{Full: full, Rate: bytesPerSecond}
+	args := backupArguments{Full: r.Full, Rate: r.Rate}
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		v, err := s.Meta.Volume(ctx, name)
 		if err != nil {
@@ -82,7 +83,11 @@ type restoreArguments struct {
 
 // Restore creates a volume from a backup: in a task if the repository is registered, and otherwise
 // in this process.
-func (r RepoRef) Restore(ctx context.Context, req RestoreBackup) error {
+func (r RepoRef) Restore(ctx context.Context, asked RestoreNewVolume) error {
+	req, err := asked.arguments(asked.Backup, asked.Name, asked.Tenant)
+	if err != nil {
+		return err
+	}
 	s := r.Session.Backups()
 	if r.Repo != nil {
 		if _, err := s.Tasks().Here(notRegistered); err != nil {

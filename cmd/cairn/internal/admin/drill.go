@@ -225,7 +225,7 @@ func (d *drill) boot(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	if err := d.VMs().Start(ctx, d.scratch, "", true); err != nil {
+	if err := d.VMs().Start(ctx, StartVM{VM: d.scratch, NoWait: true}); err != nil {
 		return notMismatch(fmt.Errorf("the backup equals its snapshots, but the restored VM does not start: %w", err))
 	}
 	for {
@@ -233,7 +233,7 @@ func (d *drill) boot(ctx context.Context) error {
 		switch {
 		case err == nil:
 			d.Say("the guest agent of the restored VM answered after %.0f s", time.Since(began).Seconds())
-			return notMismatch(d.VMs().Stop(ctx, d.scratch, true, 0))
+			return notMismatch(d.VMs().stop(ctx, d.scratch, true, 0))
 		case time.Since(began) > drillBootWait:
 			return GiveUp(status.Errorf(status.Timeout, "the backup equals its snapshots, but the guest agent of the restored VM did not answer within %v (%s): "+
 				"check that the guest starts qemu-guest-agent without a network, or turn off --boot", drillBootWait, status.Plain(err)))

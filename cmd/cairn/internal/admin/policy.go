@@ -29,24 +29,25 @@ const (
 
 // SetPolicy describes changes to a policy. A nil field keeps its value, and an empty one clears it.
 type SetPolicy struct {
-	Volumes            []string          `json:"volumes,omitempty" doc:"names of the volumes to protect"`
-	VMs                []string          `json:"vms,omitempty" doc:"names of the VMs to protect"`
-	Without            []string          `json:"without,omitempty" doc:"names of volumes, and of data disks of VMs, that get no backups"`
-	Tags               map[string]string `json:"tags,omitempty" doc:"protect the volumes that have all these tags, and the VMs that have such a disk"`
-	Tenant             *string           `json:"tenant,omitempty" doc:"protect this tenant's volumes and VMs; with tags, only those that match both"`
-	All                *bool             `json:"all,omitempty" doc:"protect all volumes and VMs"`
-	Metadata           *bool             `json:"metadata,omitempty" doc:"also back up the cluster's metadata"`
-	EverySeconds       *int64            `json:"everySeconds,omitempty" doc:"time between runs; default: an hour with keep, otherwise the time between backups"`
-	Keep               map[string]uint32 `json:"keep,omitempty" doc:"snapshots to keep, by tier: last, hourly, daily, weekly, monthly, yearly"`
-	Repository         *string           `json:"repository,omitempty" doc:"registered repository for backups; an empty string ends backups and drills"`
-	BackupEverySeconds *int64            `json:"backupEverySeconds,omitempty" doc:"time between backups; default: a day with backupAt, otherwise every run"`
-	BackupAt           *string           `json:"backupAt,omitempty" doc:"time of day at which backups start, as HH:MM in UTC"`
-	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty" doc:"backups to keep, by tier"`
-	DrillEverySeconds  *int64            `json:"drillEverySeconds,omitempty" doc:"time between restore drills; 0 for none"`
-	VerifyEverySeconds *int64            `json:"verifyEverySeconds,omitempty" doc:"time between verifications of all backups; 0 for none"`
-	Boot               *bool             `json:"boot,omitempty" doc:"a drill of a VM also boots it, without NICs"`
-	From               *string           `json:"from,omitempty" doc:"registered repository of whose backups the policy keeps standbys"`
-	FromCluster        *string           `json:"fromCluster,omitempty" doc:"id of the cluster to follow, if that repository has backups of several"`
+	Name               string     `json:"-" path:"name" doc:"name of the policy"`
+	Volumes            []string   `json:"volumes,omitempty" flag:"volume,list" doc:"volumes to protect, separated by commas"`
+	VMs                []string   `json:"vms,omitempty" flag:"vm,list" doc:"VMs to protect, separated by commas"`
+	Without            []string   `json:"without,omitempty" flag:"without,list" doc:"volumes, and data disks of VMs, that get no backups, separated by commas"`
+	Tags               PolicyTags `json:"tags,omitempty" flag:"tag" sample:"env=prod" doc:"tag that a volume, or a disk of a VM, must have, as name=value"`
+	Tenant             *string    `json:"tenant,omitempty" flag:"tenant" doc:"tenant whose volumes and VMs to protect; with --tag, only those that match both"`
+	All                *bool      `json:"all,omitempty" flag:"all" doc:"protect all volumes and VMs"`
+	Metadata           *bool      `json:"metadata,omitempty" flag:"metadata" doc:"also back up the cluster's metadata; needs an encrypted repository"`
+	EverySeconds       *int64     `json:"everySeconds,omitempty" flag:"every,seconds" doc:"time between runs (default 1h with --keep, otherwise the time between backups)"`
+	Keep               TierCounts `json:"keep,omitempty" flag:"keep" sample:"daily=7" doc:"snapshots to keep, as in hourly=24,daily=7; the other tiers are last, weekly, monthly and yearly"`
+	Repository         *string    `json:"repository,omitempty" flag:"to" doc:"registered repository for backups; an empty string ends backups and drills"`
+	BackupEverySeconds *int64     `json:"backupEverySeconds,omitempty" flag:"backup-every,seconds" doc:"time between backups, a multiple of --every (default 1d with --backup-at, otherwise every run)"`
+	BackupAt           *string    `json:"backupAt,omitempty" flag:"backup-at" doc:"time of day, as HH:MM in UTC; the backups start within the following hour"`
+	KeepBackups        TierCounts `json:"keepBackups,omitempty" flag:"keep-backups" sample:"daily=7" doc:"backups to keep, as in daily=7,weekly=4,monthly=12"`
+	DrillEverySeconds  *int64     `json:"drillEverySeconds,omitempty" flag:"drill,seconds" doc:"time between restore drills; 0 for none"`
+	VerifyEverySeconds *int64     `json:"verifyEverySeconds,omitempty" flag:"verify,seconds" doc:"time between verifications of all backups; 0 for none"`
+	Boot               *bool      `json:"boot,omitempty" flag:"boot" doc:"a drill of a VM also boots it without NICs, and waits for its guest agent"`
+	From               *string    `json:"from,omitempty" flag:"from" doc:"registered repository of whose backups the policy keeps standbys"`
+	FromCluster        *string    `json:"fromCluster,omitempty" flag:"from-cluster" doc:"id of the cluster to follow, if that repository has backups of several"`
 }
 
 func (s PolicyService) query(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
@@ -113,7 +114,11 @@ func (s PolicyService) Get(ctx context.Context, name string, points bool) (*heal
 }
 
 // Set changes a policy, and creates it if it does not exist.
-func (s PolicyService) Set(ctx context.Context, name string, r SetPolicy) (*health.Policy, error) {
+func (s PolicyService) Set(ctx context.Context, r SetPolicy) (*health.Policy, error) {
+	if min(valueOr(r.EverySeconds, 0), valueOr(r.BackupEverySeconds, 0), valueOr(r.DrillEverySeconds, 0), valueOr(r.VerifyEverySeconds, 0)) < 0 {
+		return nil, status.Errorf(status.Invalid, "a duration cannot be negative")
+	}
+	name := r.Name
 	p := &pb.ProtectionPolicy{Name: name, Selector: &pb.PolicySelector{}}
 	if valueOr(r.VerifyEverySeconds, 0) != 0 { // an older metadata leader would store it, and never act on it
 		if rep, err := s.query(ctx, "", false); !rep.GetPolicies().GetSurveys() {
@@ -269,17 +274,24 @@ func (s PolicyService) Pause(ctx context.Context, name string, paused bool) (*he
 	return s.Get(ctx, name, false)
 }
 
+// RemovePolicy describes the removal of a policy.
+type RemovePolicy struct {
+	Name          string `json:"-" path:"name" doc:"name of the policy"`
+	DropSnapshots bool   `json:"-" query:"dropSnapshots" flag:"drop-snapshots" doc:"also delete the policy's snapshots"`
+}
+
 // Remove removes a policy, and returns it as it was. Its backups stay, and so do its snapshots unless
-// deleteSnapshots is set. Those go first, so that an interrupted command can be repeated.
-func (s PolicyService) Remove(ctx context.Context, name string, deleteSnapshots bool) (*health.Policy, error) {
+// DropSnapshots is set. Those go first, so that an interrupted command can be repeated.
+func (s PolicyService) Remove(ctx context.Context, r RemovePolicy) (*health.Policy, error) {
+	name := r.Name
 	w, err := s.Get(ctx, name, false)
 	if err != nil {
 		return nil, err
 	}
-	if deleteSnapshots && w.From != "" && len(w.Subjects) > 1 { // one is the scan
+	if r.DropSnapshots && w.From != "" && len(w.Subjects) > 1 { // one is the scan
 		return nil, status.Errorf(status.Held, "the standbys of policy %s need their snapshots: omit --drop-snapshots, and delete them afterwards with `cairn standby rm`", name)
 	}
-	if deleteSnapshots {
+	if r.DropSnapshots {
 		if err := s.deleteSnapshots(ctx, name); err != nil {
 			return nil, err
 		}
@@ -287,7 +299,7 @@ func (s PolicyService) Remove(ctx context.Context, name string, deleteSnapshots 
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_DeletePolicy{DeletePolicy: &pb.DeletePolicy{Name: name}}}); err != nil {
 		return nil, err
 	}
-	if !deleteSnapshots {
+	if !r.DropSnapshots {
 		s.Say("the snapshots and backups of policy %s stay, and no longer expire", name)
 	} else if w.Repository != "" {
 		s.Say("the backups of policy %s stay, and no longer expire", name)

@@ -22,10 +22,10 @@ const policyPoll, policyPollPerSubject = 250 * time.Millisecond, 2 * time.Millis
 
 // RequestRuns asks for a run, or a drill, of a policy's subjects.
 type RequestRuns struct {
-	Policy string
-	Names  []string // volumes, VMs or "metadata"; empty for all
-	Drill  bool
-	Detach bool // return without waiting
+	Policy string   `json:"-" path:"name" doc:"name of the policy"`
+	Names  []string `json:"names,omitempty" doc:"volumes, VMs or metadata (default: all that the policy selects)"`
+	Drill  bool     `json:"-"`
+	Detach bool     `json:"detach,omitempty" flag:"detach" doc:"return at once, instead of waiting for the results"`
 
 	anyOf bool // the policy need not select all of Names
 }

@@ -18,9 +18,9 @@ import (
 
 // S3Credentials give access to a bucket.
 type S3Credentials struct {
-	AccessKey    string `json:"accessKey,omitempty"`
-	SecretKey    string `json:"secretKey,omitempty"`
-	SessionToken string `json:"sessionToken,omitempty"`
+	AccessKey    string `json:"accessKey,omitempty" doc:"S3 access key"`
+	SecretKey    string `json:"secretKey,omitempty" doc:"S3 secret key"`
+	SessionToken string `json:"sessionToken,omitempty" doc:"S3 session token"`
 }
 
 // repoSecrets is the plaintext of pb.RepositorySecrets.sealed.

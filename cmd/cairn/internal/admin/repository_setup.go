@@ -26,30 +26,35 @@ import (
 // AllHosts in a list of hosts stands for the hosts that the cluster has now.
 const AllHosts = "all"
 
-// RepoLocation says where a repository is, and how to open it.
-type RepoLocation struct {
-	URL              string // an absolute path on its hosts, or s3://BUCKET[/PREFIX]
-	Endpoint, Region string
+// RepoConnection says how to reach and open a repository. It has no flags, so that no command line shows it.
+type RepoConnection struct {
+	Endpoint string `json:"endpoint,omitempty" doc:"endpoint of the S3 service (default: AWS)"`
+	Region   string `json:"region,omitempty" doc:"region of the S3 service"`
 	S3Credentials
-	// Passphrase opens an existing repository, and may be its recovery phrase. If its text is set,
-	// it also protects a new one.
-	Passphrase *backup.Passphrase
+	Passphrase string `json:"passphrase,omitempty" doc:"opens an existing repository, or protects a new one; the recovery phrase also opens one"`
+	// Ask prompts for the passphrase of an existing repository. It may be nil.
+	Ask func(ctx context.Context, repo string) (string, error) `json:"-"`
+}
+
+func (a RepoConnection) passphrase() *backup.Passphrase {
+	return &backup.Passphrase{Text: a.Passphrase, Ask: a.Ask}
 }
 
 // AddRepository describes a repository to register.
 type AddRepository struct {
-	Name string
-	RepoLocation
-	Hosts       []string
-	Tenant      string
-	Lock        time.Duration
-	Key         string // the hosts' key that protects the credentials; "" for the default
-	Rate        uint64 // bytes per second for all its tasks together; 0 for no limit
-	Unencrypted bool
-	ReadOnly    bool
+	Name        string   `json:"name" doc:"name of the repository"`
+	URL         string   `json:"url" doc:"an absolute path on the hosts, or s3://BUCKET[/PREFIX]"`
+	Hosts       []string `json:"hosts" flag:"hosts,list" doc:"hosts that can reach the repository and run its tasks, separated by commas, or \"all\" for the current ones"`
+	Tenant      string   `json:"tenant,omitempty" flag:"tenant" doc:"tenant whose users may use the repository; it then takes only that tenant's volumes"`
+	LockSeconds uint32   `json:"lockSeconds,omitempty" flag:"lock,seconds" doc:"period for which S3 Object Lock makes each backup undeletable, such as 30d"`
+	Key         string   `json:"credentialsKey,omitempty" flag:"key" doc:"the hosts' [[key]] that protects the stored credentials (default \"default\")"`
+	Rate        uint64   `json:"bytesPerSecond,omitempty" flag:"bwlimit,rate" doc:"bytes of volume data per second for all the repository's tasks together, such as 50M; 0 for no limit"`
+	Unencrypted bool     `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"create, or accept, an unencrypted repository"`
+	ReadOnly    bool     `json:"readOnly,omitempty" flag:"read-only" doc:"never write to the repository, which another cluster fills"`
+	RepoConnection
 	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
 	// once the user has proved to have a copy. It may be nil.
-	Confirm func(ctx context.Context, phrase string) error
+	Confirm func(ctx context.Context, phrase string) error `json:"-"`
 }
 
 var errLockReadOnly = status.Errorf(status.Invalid, "a read-only repository takes no --lock: set it in the cluster that writes to the repository")
@@ -64,17 +69,18 @@ type AddedRepository struct {
 // Add registers the repository at a location, and first creates it if the location is empty. By the
 // time that a repository is created, the user has a way to open it without the cluster.
 func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepository, error) {
-	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: units.Seconds(r.Lock), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted, BytesPerSecond: r.Rate}
-	if row.ReadOnly = r.ReadOnly; r.ReadOnly && r.Lock != 0 {
+	lock := time.Duration(r.LockSeconds) * time.Second
+	row := &pb.Repository{Name: r.Name, Tenant: r.Tenant, LockSeconds: int64(r.LockSeconds), WrappedBy: cmp.Or(r.Key, vault.Default), Encrypted: !r.Unencrypted, BytesPerSecond: r.Rate}
+	if row.ReadOnly = r.ReadOnly; r.ReadOnly && lock != 0 {
 		return nil, errLockReadOnly
 	}
-	if r.Lock != 0 && (r.Lock < backup.MinLock || r.Lock > backup.MaxLock) { // before a recovery phrase is typed in vain
+	if lock != 0 && (lock < backup.MinLock || lock > backup.MaxLock) { // before a recovery phrase is typed in vain
 		return nil, status.Errorf(status.Invalid, "the lock period must be between %s and %s", units.Span(backup.MinLock), units.Span(backup.MaxLock))
 	}
 	if err := s.checkAdministrator(ctx, "register a repository"); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(r.applyTo(row), s.setHosts(ctx, row, r.Hosts)); err != nil {
+	if err := cmp.Or(r.applyTo(row, r.URL), s.setHosts(ctx, row, r.Hosts)); err != nil {
 		return nil, err
 	}
 	if err := cmp.Or(state.CheckRepository(row), s.checkNameFree(ctx, r.Name)); err != nil {
@@ -124,13 +130,13 @@ func (s RepositoryService) checkAdministrator(ctx context.Context, to string) er
 }
 
 // applyTo records the location in row.
-func (l RepoLocation) applyTo(row *pb.Repository) (err error) {
-	if row.Url, err = parseLocation(l.URL); err != nil {
+func (a RepoConnection) applyTo(row *pb.Repository, location string) (err error) {
+	if row.Url, err = parseLocation(location); err != nil {
 		return err
 	}
 	if row.Endpoint, row.Region = "", ""; isS3(row.Url) {
-		row.Endpoint, row.Region = l.Endpoint, l.Region
-		return l.S3Credentials.check()
+		row.Endpoint, row.Region = a.Endpoint, a.Region
+		return a.S3Credentials.check()
 	}
 	return nil
 }
@@ -214,7 +220,7 @@ func (s RepositoryService) hostForSetup(ctx context.Context, row *pb.Repository)
 
 // chooseSecrets decides with what the repository is opened or created.
 func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, found locationState, setup *repoSetup) (err error) {
-	given := valueOr(r.Passphrase, backup.Passphrase{}).Text
+	given := r.Passphrase
 	setup.Create = !found.Exists
 	switch {
 	case r.ReadOnly && !found.Exists:
@@ -225,8 +231,8 @@ func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, fo
 		return status.Errorf(status.Conflict, "the repository in %s is not encrypted: encrypt it with `cairn repo encrypt %s`, or accept that with --no-encrypt", row.Url, ids.ShellWord(row.Url))
 	case r.Unencrypted:
 	case found.Exists:
-		setup.Passphrase, err = r.Passphrase.Get(ctx, row.Url)
-	case r.Passphrase.IsRecovery():
+		setup.Passphrase, err = r.passphrase().Get(ctx, row.Url)
+	case r.passphrase().IsRecovery():
 		return status.Errorf(status.NotFound, "there is no repository in %s that the recovery phrase could open: check the location, and that its file system is mounted", row.Url)
 	case given != "":
 		setup.Passphrase, setup.NewPhrase = given, backup.NewRecoveryPhrase()
@@ -280,20 +286,23 @@ func (s RepositoryService) checkHosts(ctx context.Context, row *pb.Repository) e
 
 // SetRepository describes changes to a registered repository. Nil or empty fields stay as they are.
 type SetRepository struct {
-	Name        string
-	Hosts       []string
-	Tenant      *string
-	Lock        *time.Duration
-	Rate        *uint64
-	Key         string
-	Credentials *S3Credentials
-	// Location replaces the location, the credentials and the key. The stored ones are not used, so
-	// they are never sent to another place.
-	Location *RepoLocation
+	Name        string   `json:"-" path:"name" doc:"name of the repository"`
+	Hosts       []string `json:"hosts,omitempty" flag:"hosts,list" doc:"hosts that can reach the repository and run its tasks, separated by commas, or \"all\" for the current ones"`
+	Tenant      *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant whose users may use the repository; it then takes only that tenant's volumes; '' for none"`
+	LockSeconds *uint32  `json:"lockSeconds,omitempty" flag:"lock,seconds" doc:"period for which S3 Object Lock makes each backup undeletable, such as 30d; existing locks stay"`
+	Key         string   `json:"credentialsKey,omitempty" flag:"key" doc:"the hosts' [[key]] that protects the stored credentials"`
+	Rate        *uint64  `json:"bytesPerSecond,omitempty" flag:"bwlimit,rate,clears" doc:"bytes of volume data per second for all the repository's tasks together, such as 50M; 0 for no limit"`
+	// With URL, the stored credentials and key are not used, so they are never sent to another place.
+	URL            string `json:"url,omitempty" flag:"url" doc:"new location of the same repository; needs its endpoint, credentials and passphrase again"`
+	NewCredentials bool   `json:"-" flag:"credentials" doc:"replace the S3 credentials with those in the environment"`
+	RepoConnection
 }
 
 // Set changes a registered repository. New credentials are stored only if they open it.
 func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository, error) {
+	if r.URL == "" && r.Endpoint+r.Region+r.Passphrase != "" {
+		return Repository{}, status.Errorf(status.Invalid, "the endpoint, the region and the passphrase can be given only together with the url")
+	}
 	row, err := s.get(ctx, r.Name)
 	if err == nil {
 		err = s.checkAdministrator(ctx, "change a repository")
@@ -311,7 +320,7 @@ func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository
 		}
 		row.Revision++
 	}
-	if err == nil && (r.Lock != nil || r.Key != "" || r.Credentials != nil || r.Location != nil) {
+	if err == nil && (r.LockSeconds != nil || r.Key != "" || r.NewCredentials || r.URL != "") {
 		err = s.setSecrets(ctx, row, r)
 	}
 	if err != nil {
@@ -325,27 +334,30 @@ func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository
 
 // setSecrets makes the changes that need the repository's storage or its secrets.
 func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r SetRepository) (err error) {
-	setup := repoSetup{Credentials: r.Credentials, Stored: r.Location == nil}
+	setup := repoSetup{Stored: r.URL == ""}
 	row.WrappedBy = cmp.Or(r.Key, row.WrappedBy, vault.Default)
-	if r.Lock != nil {
-		if err := s.changeLock(ctx, row, *r.Lock); err != nil {
+	if r.LockSeconds != nil {
+		if err := s.changeLock(ctx, row, time.Duration(*r.LockSeconds)*time.Second); err != nil {
 			return err
 		}
 	}
-	switch l := r.Location; {
-	case l != nil:
-		setup.Credentials, err = &l.S3Credentials, l.applyTo(row)
-	case r.Credentials != nil && !isS3(row.Url):
+	if r.URL != "" || r.NewCredentials {
+		setup.Credentials = &r.S3Credentials
+	}
+	switch {
+	case r.URL != "":
+		err = r.applyTo(row, r.URL)
+	case r.NewCredentials && !isS3(row.Url):
 		err = status.Errorf(status.Invalid, "repository %s is a directory, and has no credentials", row.Name)
-	case r.Credentials != nil:
-		err = r.Credentials.check()
+	case r.NewCredentials:
+		err = r.S3Credentials.check()
 	}
 	if err = cmp.Or(err, state.CheckRepository(row)); err != nil {
 		return err
 	}
 	host, err := s.hostForSetup(ctx, row)
-	if err == nil && r.Location != nil {
-		err = s.checkMoved(ctx, host, row, r.Location.Passphrase, &setup)
+	if err == nil && r.URL != "" {
+		err = s.checkMoved(ctx, host, row, r.passphrase(), &setup)
 	}
 	if err == nil {
 		row, err = s.prepare(ctx, host, row, setup)

@@ -12,7 +12,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -216,7 +215,7 @@ func TestDocumentsThroughAHost(t *testing.T) {
 func TestSecretsOfANewRegistration(t *testing.T) {
 	phrase, shown := backup.NewRecoveryPhrase(), ""
 	confirm := func(_ context.Context, phrase string) error { shown = phrase; return nil }
-	given := func(text string) RepoLocation { return RepoLocation{Passphrase: &backup.Passphrase{Text: text}} }
+	given := func(text string) RepoConnection { return RepoConnection{Passphrase: text} }
 	encrypted, plain := locationState{true, true}, locationState{Exists: true}
 	for what, c := range map[string]struct {
 		r     AddRepository
@@ -227,11 +226,11 @@ func TestSecretsOfANewRegistration(t *testing.T) {
 		"confirmed":                {AddRepository{Confirm: confirm}, locationState{}, status.OK, true},
 		"not confirmed":            {AddRepository{Confirm: func(context.Context, string) error { return status.Invalid }}, locationState{}, status.Invalid, false},
 		"no terminal":              {AddRepository{}, locationState{}, status.Invalid, false},
-		"a script":                 {AddRepository{RepoLocation: given("some words")}, locationState{}, status.OK, true},
-		"wrong place for a phrase": {AddRepository{RepoLocation: given(phrase), Confirm: confirm}, locationState{}, status.NotFound, false},
-		"after a disaster":         {AddRepository{RepoLocation: given(phrase)}, encrypted, status.OK, false},
+		"a script":                 {AddRepository{RepoConnection: given("some words")}, locationState{}, status.OK, true},
+		"wrong place for a phrase": {AddRepository{RepoConnection: given(phrase), Confirm: confirm}, locationState{}, status.NotFound, false},
+		"after a disaster":         {AddRepository{RepoConnection: given(phrase)}, encrypted, status.OK, false},
 		"existing, no phrase":      {AddRepository{}, encrypted, status.Permission, false},
-		"unexpectedly plain":       {AddRepository{RepoLocation: given(phrase)}, plain, status.Conflict, false},
+		"unexpectedly plain":       {AddRepository{RepoConnection: given(phrase)}, plain, status.Conflict, false},
 		"unexpectedly encrypted":   {AddRepository{Unencrypted: true}, encrypted, status.Conflict, false},
 		"plain":                    {AddRepository{Unencrypted: true}, plain, status.OK, false},
 	} {
@@ -298,7 +297,7 @@ func TestDirectoryOrRegisteredName(t *testing.T) {
 }
 
 func TestLockIsNotRemovedWithANewLocation(t *testing.T) {
-	r := SetRepository{Name: "r", Lock: new(time.Duration), Location: &RepoLocation{URL: "/mnt/backup"}}
+	r := SetRepository{Name: "r", LockSeconds: new(uint32), URL: "/mnt/backup"}
 	err := RepositoryService{}.setSecrets(t.Context(), &pb.Repository{Name: "r", LockSeconds: 3600}, r)
 	if status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "cannot be removed") {
 		t.Error(err)

@@ -19,12 +19,12 @@ import (
 
 const inPlaceKind = "restore-in-place"
 
-// RestoreInPlace describes a restore into an existing volume or VM.
+// RestoreInPlace describes a restore into an existing VM. It is also the stored arguments of that task, and of one for a volume.
 type RestoreInPlace struct {
-	Backup  string   `json:"backup"` // NAME@ID, or NAME for its newest backup
-	Into    string   `json:"into"`
-	Without []string `json:"without,omitempty"`        // volumes of a VM's backup to leave out
-	Rate    uint64   `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
+	Backup  string   `json:"backup" doc:"VM@ID, or VM for its latest backup"`
+	Into    string   `json:"into" doc:"stopped VM to overwrite"`
+	Without []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave as they are"`
+	CopyLimit
 }
 
 // RestoredInPlace is the result of a restore in place.
@@ -71,8 +71,8 @@ type inPlacePart struct {
 func (p inPlacePart) target() *pb.Volume { return cmp.Or(p.into, p.begun) }
 
 // RestoreInto replaces the contents of a detached volume with those of a backup.
-func (r RepoRef) RestoreInto(ctx context.Context, req RestoreInPlace) (done RestoredInPlace, err error) {
-	if err := cmp.Or(r.checkRegistered(), RestoreBackup{Backup: req.Backup, Name: req.Into}.check()); err != nil {
+func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done RestoredInPlace, err error) {
+	if err := cmp.Or(req.checkRate(), r.checkRegistered(), RestoreBackup{Backup: req.Backup, Name: req.Into}.check()); err != nil {
 		return done, err
 	}
 	v, err := r.Meta.Volume(ctx, req.Into)
@@ -83,8 +83,8 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreInPlace) (done Rest
 	if err != nil {
 		return done, err
 	}
-	req.Backup = b.Name()
-	return r.startInPlace(ctx, req, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil)
+	args := RestoreInPlace{Backup: b.Name(), Into: req.Into, CopyLimit: req.CopyLimit}
+	return r.startInPlace(ctx, args, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil)
 }
 
 func (r RepoRef) checkRegistered() error {

@@ -29,17 +29,17 @@ func (s *Session) Standbys() StandbyService { return StandbyService{s} }
 // Promote selects the standbys to promote.
 type Promote struct {
 	Names []string `json:"names,omitempty" doc:"VMs or volumes"`
-	All   bool     `json:"all,omitempty" doc:"all standbys, except those that were deleted at the source or demoted here"`
-	Force bool     `json:"force,omitempty" doc:"use the last complete point; this does not stop the other cluster"`
+	All   bool     `json:"all,omitempty" flag:"all" doc:"all standbys, except those that were deleted at the source or demoted here"`
+	Force bool     `json:"force,omitempty" flag:"force" doc:"use the last complete point, without a final backup; this does not stop the other cluster"`
 }
 
 // Demote selects the volumes and VMs to demote.
 type Demote struct {
 	Names      []string `json:"names,omitempty" doc:"stopped VMs or detached volumes"`
-	All        bool     `json:"all,omitempty" doc:"all that a policy backs up"`
-	To         string   `json:"to,omitempty" doc:"id of the cluster that may promote them"`
-	Repository string   `json:"repository,omitempty" doc:"for the final backups; default: that of their policy"`
-	Force      bool     `json:"force,omitempty" doc:"write no final backup, and keep the data in a held snapshot"`
+	All        bool     `json:"all,omitempty" flag:"all" doc:"all VMs and volumes that a policy backs up, or that were promoted here"`
+	To         string   `json:"to,omitempty" flag:"to" doc:"id of the cluster that takes over"`
+	Repository string   `json:"repository,omitempty" flag:"repo" doc:"registered repository for the final backups (default: that of their policy)"`
+	Force      bool     `json:"force,omitempty" flag:"force" doc:"write no final backup, and keep the data in a held snapshot"`
 }
 
 // loanPatience is how long a demotion waits for a backup to return a volume.
@@ -85,12 +85,18 @@ func mayHaveOwnData(s *pb.Standby) bool {
 	return !s.Active && s.Subject != nil && (s.Applied == nil || !s.Exact)
 }
 
+// RemoveStandby describes the deletion of a standby.
+type RemoveStandby struct {
+	Name  string `json:"-" path:"name" doc:"name of the standby"`
+	Force bool   `json:"-" query:"force" flag:"force" doc:"also if it was demoted, and still holds this cluster's own data"`
+}
+
 // Remove deletes a standby with its volumes. Without force, it must hold a copy of another cluster's data.
-func (s StandbyService) Remove(ctx context.Context, name string, force bool) error {
+func (s StandbyService) Remove(ctx context.Context, r RemoveStandby) error {
 	rep, err := s.Policies().query(ctx, "", false)
 	all := rep.GetPolicies().GetStandbys()
-	w, missing := findStandby(health.ViewStandbys(all), name)
-	if !force && slices.ContainsFunc(all, func(st *pb.StandbyStatus) bool { return st.Standby.Id == w.ID && mayHaveOwnData(st.Standby) }) {
+	w, missing := findStandby(health.ViewStandbys(all), r.Name)
+	if !r.Force && slices.ContainsFunc(all, func(st *pb.StandbyStatus) bool { return st.Standby.Id == w.ID && mayHaveOwnData(st.Standby) }) {
 		return status.Errorf(status.Held, "%s may hold the only copy of data that was written in this cluster: if another cluster has that data, add --force", w.Label())
 	}
 	if err = cmp.Or(err, missing); err == nil {

@@ -142,24 +142,24 @@ func TestRollbackWhoseRestartFails(t *testing.T) {
 func TestDiskOfTwoVMs(t *testing.T) {
 	s, m := withTwoVMs(t)
 	const warning = "volume c is also a disk of VM dup: only one of the two VMs can run at a time"
-	_, err := s.Create(t.Context(), &pb.VM{Name: "web", Volume: "c"}, VMFrom{}, "")
+	_, err := s.Create(t.Context(), CreateVM{Name: "web", Volume: "c"})
 	m.says(t, err, warning)
-	m.says(t, s.AddDisk(t.Context(), "web", "d", "", "", ""), "")
+	m.says(t, s.AddDisk(t.Context(), AddVMDisk{VM: "web", Volume: "d"}), "")
 	m.change(func() { m.web.Volume = "e" })
-	m.says(t, s.AddDisk(t.Context(), "web", "c", "", "", ""), warning)
-	wantRefusal(t, s.Start(t.Context(), "web", "", false), status.Held, "`cairn vm stop dup`")
+	m.says(t, s.AddDisk(t.Context(), AddVMDisk{VM: "web", Volume: "c"}), warning)
+	wantRefusal(t, s.Start(t.Context(), StartVM{VM: "web"}), status.Held, "`cairn vm stop dup`")
 	sameHost := status.Errorf(status.Held, "VM web: volume c is in use by VM dup")
 	wantRefusal(t, s.explainHeldDisk(t.Context(), &pb.VM{Name: "web"}, sameHost), status.Held, "`cairn vm stop dup`")
 	m.change(func() { m.dup.Host, m.dup.Desired = "", "stopped" })
-	wantRefusal(t, s.Start(t.Context(), "web", "", false), status.Held, "detach it there")
+	wantRefusal(t, s.Start(t.Context(), StartVM{VM: "web"}), status.Held, "detach it there")
 }
 
 func TestPendingChangesAreReportedByTheirOwnCommands(t *testing.T) {
 	s, m := withTwoVMs(t)
 	model := "e1000e"
-	m.says(t, s.SetNIC(t.Context(), "web", "nic0", NICChange{Model: &model}), "model or boot file of nic0; a guest reboot is not enough")
+	m.says(t, s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", Model: &model}), "model or boot file of nic0; a guest reboot is not enough")
 	m.change(func() { m.later = []string{"the bus of disk c", "disk slow"} })
-	m.says(t, s.SetDisk(t.Context(), "web", "c", "", "sata"), "the bus of disk c, disk slow; a guest reboot is not enough")
+	m.says(t, s.SetDisk(t.Context(), SetVMDisk{VM: "web", Volume: "c", Bus: "sata"}), "the bus of disk c, disk slow; a guest reboot is not enough")
 	vm := &pb.VM{Name: "web", Host: "host-1"}
 	m.says(t, s.applyDisc(t.Context(), vm, "web-cdrom"), "")
 	m.says(t, s.applyDisc(t.Context(), vm, "slow"), "to get disk slow; a guest reboot is not enough")
@@ -170,16 +170,16 @@ func TestNICNeedsAHostAddress(t *testing.T) {
 	m.change(func() { m.web.Host, m.web.Desired = "", "stopped" })
 	for addr, is := range map[string]string{"10.0.4.0": "network", "10.0.5.255": "broadcast", "10.9.0.0/24": "network", "10.9.0.3/30": "broadcast",
 		"10.0.4.255": "", "10.0.5.0/23": "", "10.9.0.0/31": "", "10.9.0.1/31": "", "10.9.0.0/32": "", "fd00::ff/120": "", "none": ""} {
-		err := s.SetNIC(t.Context(), "web", "nic0", NICChange{Addrs: &[]string{addr}})
+		err := s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", Addrs: &[]string{addr}})
 		if is == "" {
 			m.says(t, err, "")
 			continue
 		}
 		wantRefusal(t, err, status.Invalid, is+" address")
-		card := &pb.NIC{Bridge: "br0", Addrs: []string{addr}}
-		_, err = s.AddNIC(t.Context(), "web", card)
+		card := "bridge=br0,ip=" + addr
+		_, err = s.AddNIC(t.Context(), AddNIC{VM: "web", NIC: card})
 		wantRefusal(t, err, status.Invalid, is+" address")
-		_, err = s.Create(t.Context(), &pb.VM{Name: "new", Volume: "d", Nics: []*pb.NIC{card}}, VMFrom{}, "")
+		_, err = s.Create(t.Context(), CreateVM{Name: "new", Volume: "d", NICs: []string{card}})
 		wantRefusal(t, err, status.Invalid, is+" address")
 	}
 }

@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -20,21 +21,21 @@ import (
 
 // BackUpVM describes a backup of a VM. It is also the arguments of a task of the kind "vm-backup".
 type BackUpVM struct {
-	VM   string `json:"vm"`
-	Full bool   `json:"full,omitempty"`           // read the whole volumes, not only the changes
-	Rate uint64 `json:"bytesPerSecond,omitempty"` // limit of the copy; 0 for none
+	VM string `json:"vm" doc:"VM to back up"`
+	BackupOptions
+	Without []string `json:"without,omitempty" flag:"without,list" doc:"data disks to leave out, separated by commas; a restore creates them empty"`
 
-	Without []string `json:"without,omitempty"` // data disks to leave out
-
-	BreakLock bool `json:"-"` // proceed even if another command holds the repository's locks
+	Repository string `json:"-" path:"name" doc:"name of the repository"`
+	BreakLock  bool   `json:"-"` // proceed even if another command holds the repository's locks
 }
 
-// BackUp backs up a VM's definition and volumes as they are now: in a task if repository is the name
+// BackUp backs up a VM's definition and volumes as they are now: in a task if r.Repository is the name
 // of a registered one, and otherwise in this process, to the repository that open returns. open is
 // called with the VM's volumes.
-func (s VMService) BackUp(ctx context.Context, r BackUpVM, repository string, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
+func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
+	repository := r.Repository
 	vm, err := s.Get(ctx, r.VM)
-	if err != nil {
+	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return made, err
 	}
 	if _, err := s.SnapshotNamed(ctx, r.VM, backupSnapshot); status.Of(err) == status.Unsupported { // before a repository is created

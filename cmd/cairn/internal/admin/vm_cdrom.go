@@ -94,20 +94,33 @@ func (s VMService) setDrives(ctx context.Context, c deviceChange, images []strin
 	return nil
 }
 
+// InsertDisc names an image and the drive to put it into.
+type InsertDisc struct {
+	VM    string `json:"-" path:"name" doc:"name of the VM"`
+	Image string `json:"image" doc:"ISO image to insert"`
+	Drive string `json:"drive,omitempty" flag:"drive" sample:"cdrom1" doc:"drive, such as cdrom1 (default: the first empty drive, or the only drive)"`
+}
+
 // InsertDisc puts an image into a drive of a stopped or running VM, in the place of any disc there.
 // Without a drive's name, it takes the first empty drive, or else the only one. A stopped VM gets
 // the drive if it is the next one.
-func (s VMService) InsertDisc(ctx context.Context, name, drive, image string) error {
-	if _, err := s.Images().find(ctx, image); err != nil {
+func (s VMService) InsertDisc(ctx context.Context, r InsertDisc) error {
+	if _, err := s.Images().find(ctx, r.Image); err != nil {
 		return err
 	}
-	return s.changeDisc(ctx, name, drive, image)
+	return s.changeDisc(ctx, r.VM, r.Drive, r.Image)
+}
+
+// EjectDisc names the drive to empty.
+type EjectDisc struct {
+	VM    string `json:"-" path:"name" doc:"name of the VM"`
+	Drive string `json:"drive,omitempty" flag:"drive" sample:"cdrom1" doc:"drive, such as cdrom1 (default: the only drive with a disc)"`
 }
 
 // EjectDisc empties a drive of a stopped or running VM. Without a drive's name, it takes the only
 // drive that has a disc.
-func (s VMService) EjectDisc(ctx context.Context, name, drive string) error {
-	return s.changeDisc(ctx, name, drive, EmptyDrive)
+func (s VMService) EjectDisc(ctx context.Context, r EjectDisc) error {
+	return s.changeDisc(ctx, r.VM, r.Drive, EmptyDrive)
 }
 
 // changeDisc ejects on the host, changes the definition and its volumes in one command, and inserts on

@@ -19,24 +19,32 @@ import (
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
+// VMCopy has the options of the operations that create a VM from another's definition.
+type VMCopy struct {
+	Hostname string   `json:"hostname,omitempty" flag:"hostname" doc:"host name of a guest with a new cloud-init identity (default: the VM's name)"`
+	NICs     []string `json:"nics,omitempty" flag:"nic" sample:"network=lan" doc:"NIC in place of the original's, as for \"cairn vm create\""`
+	NoNICs   bool     `json:"noNics,omitempty" flag:"no-nics" doc:"leave out all NICs"`
+	Tenant   *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the VM and its volumes; empty for none (default: the original's)"`
+	Without  []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`
+}
+
 // CloneVM describes a new VM that starts as a copy-on-write clone of another.
 type CloneVM struct {
-	VM       string
-	Snapshot string // "": the VM as it is now
-	Name     string // of the clone
-	Hostname string // of its guest, if it has a cloud-init seed; default: derived from Name
-	Tenant   *string
-	NewTPM   bool      // an empty TPM, instead of a copy of the original's state
-	Without  []string  // volumes to leave out
-	NICs     []*pb.NIC // replace the original's NICs
-	NoNICs   bool
+	VM       string `json:"-" path:"name" doc:"name of the VM"`
+	Snapshot string `json:"snapshot,omitempty" doc:"snapshot to clone (default: the VM's present state)"`
+	Name     string `json:"name" doc:"name of the new VM"`
+	NewTPM   bool   `json:"newTpm,omitempty" flag:"new-tpm" doc:"give the clone an empty TPM instead of a copy"`
+	VMCopy
+
+	nics []*pb.NIC // NICs, parsed
 }
 
 // Clone creates a stopped VM with clones of another's volumes, and with its own MACs, addresses,
 // host name and cloud-init instance ID. The VM and its volumes are created in one metadata command.
 func (s VMService) Clone(ctx context.Context, r CloneVM) (vm *pb.VM, err error) {
 	r.Hostname = cmp.Or(r.Hostname, seed.HostnameOf(r.Name))
-	if err := cmp.Or(s.checkNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
+	r.nics, err = ParseNICs(r.NICs)
+	if err := cmp.Or(err, s.checkNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
 		return nil, err
 	}
 	var snap *pb.VMSnapshot
@@ -104,7 +112,7 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	op.Updates = auxiliaryTags(vm)
 	s.giveNewIdentity(vm, r.Hostname)
 	if r.NoNICs || len(r.NICs) > 0 {
-		vm.Nics = r.NICs
+		vm.Nics = r.nics
 	}
 	return op, s.resolveNetworks(ctx, vm.Nics)
 }

@@ -25,9 +25,18 @@ type vmLog struct {
 	end   func() error
 }
 
+// ReadVMLog selects one of a VM's logs.
+type ReadVMLog struct {
+	VM       string `json:"-" path:"name" doc:"name of the VM"`
+	QEMU     bool   `json:"-" query:"qemu" flag:"qemu" doc:"show QEMU's log instead of the serial console's"`
+	Previous bool   `json:"-" query:"previous" flag:"previous" short:"p" doc:"show the log of the previous run, or the older part of a rotated log"`
+	Follow   bool   `json:"-" flag:"follow" short:"f" doc:"print new output until Ctrl-C"`
+}
+
 // Log writes a VM's log to out. For a stopped VM it uses the host with the most recently written
 // log.
-func (s VMService) Log(ctx context.Context, ask *pb.VMLogRequest, out io.Writer) error {
+func (s VMService) Log(ctx context.Context, which ReadVMLog, out io.Writer) error {
+	ask := &pb.VMLogRequest{Vm: which.VM, Qemu: which.QEMU, Previous: which.Previous, Follow: which.Follow}
 	vm, err := s.Get(ctx, ask.Vm)
 	if err != nil {
 		return err

@@ -17,9 +17,9 @@ import (
 // VMDevices describes changes of the devices that have a volume of their own. A nil field changes
 // nothing.
 type VMDevices struct {
-	Firmware *string // uefi, uefi-secure, or "" for BIOS
-	TPM      *bool
-	CDROMs   *[]string // a base image or EmptyDrive for each drive
+	Firmware *string   `json:"firmware,omitempty" flag:"firmware" enum:"bios,uefi,uefi-secure" doc:"firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables"`
+	TPM      *bool     `json:"tpm,omitempty" flag:"tpm" doc:"add a TPM 2.0 device to a stopped VM; --tpm=false removes it"`
+	CDROMs   *[]string `json:"cdroms,omitempty" flag:"cdrom" doc:"ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; '' removes all drives"`
 }
 
 // roleSuffixes are appended to a VM's name for the names of its auxiliary volumes.
@@ -105,6 +105,9 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 		return err
 	}
 	c := newDeviceChange(vm)
+	if valueOr(to.Firmware, "") == "bios" {
+		to.Firmware = new("")
+	}
 	if to.Firmware != nil && *to.Firmware != vm.Firmware {
 		vm.Firmware = *to.Firmware
 		c.renew(state.RoleFirmware, vm.Firmware != "", disk)
@@ -114,7 +117,7 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 	}
 	ports := len(vm.Sata)
 	if to.CDROMs != nil {
-		if err := s.setDrives(ctx, c, *to.CDROMs); err != nil {
+		if err := s.setDrives(ctx, c, nonEmpty(*to.CDROMs)); err != nil {
 			return err
 		}
 	}

@@ -8,9 +8,21 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// ExecInVM describes a program to run in a guest.
+type ExecInVM struct {
+	VM        string   `json:"-" path:"name" doc:"name of the VM"`
+	Argv      []string `json:"argv" sample:"uptime" doc:"the program and its arguments; no shell interprets them"`
+	Input     []byte   `json:"input,omitempty" doc:"standard input of the program"`
+	TimeoutMs uint32   `json:"timeoutMs,omitempty" flag:"timeout,ms" default:"1m" doc:"time to wait for the program to exit"`
+}
+
 // Exec runs a program in a VM through the guest agent. A non-zero exit status is returned in the
 // reply, not as an error.
-func (s VMService) Exec(ctx context.Context, ask *pb.ExecVMRequest) (*pb.ExecVMReply, error) {
+func (s VMService) Exec(ctx context.Context, r ExecInVM) (*pb.ExecVMReply, error) {
+	if len(r.Argv) == 0 {
+		return nil, status.Errorf(status.Invalid, "argv is empty: name a program")
+	}
+	ask := &pb.ExecVMRequest{Vm: r.VM, Argv: r.Argv, Input: r.Input, TimeoutMs: int64(r.TimeoutMs)}
 	vm, err := s.Get(ctx, ask.Vm)
 	if err != nil {
 		return nil, err

@@ -7,11 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -42,9 +41,16 @@ func (s VMService) setDesired(ctx context.Context, name, desired, host string, q
 	return err
 }
 
-// Start starts a VM on host, or on the scheduler's choice if host is empty. If no host has
-// capacity, the VM is queued, unless noWait is set.
-func (s VMService) Start(ctx context.Context, name, host string, noWait bool) error {
+// StartVM describes the start of a VM.
+type StartVM struct {
+	VM     string `json:"-" path:"name" doc:"name of the VM"`
+	Host   string `json:"host,omitempty" flag:"host" doc:"host to start on (default: the host with enough capacity that has most of the VM's data)"`
+	NoWait bool   `json:"noWait,omitempty" flag:"no-wait" doc:"fail instead of waiting in the queue"`
+}
+
+// Start starts a VM, or queues it if no host has capacity.
+func (s VMService) Start(ctx context.Context, r StartVM) error {
+	name, host := r.VM, r.Host
 	vm, err := s.Get(ctx, name)
 	if err = cmp.Or(err, state.CheckNotMoving(vm)); err == nil {
 		err = s.renewSeed(ctx, vm)
@@ -63,7 +69,7 @@ func (s VMService) Start(ctx context.Context, name, host string, noWait bool) er
 	case host != "":
 		return s.startOn(ctx, vm, host)
 	}
-	return s.startAnywhere(ctx, vm, noWait)
+	return s.startAnywhere(ctx, vm, r.NoWait)
 }
 
 // startOn binds a VM to a host and starts it there.
@@ -116,25 +122,6 @@ const (
 	DefaultShutdownTimeout = time.Minute // how long a guest may take to shut down
 )
 
-// Create defines a stopped VM, together with the volumes that from and the VM's firmware need.
-// A VM has one vCPU and DefaultVMMemory unless vm specifies otherwise. All its disks get the
-// given transport; "" stands for NBD.
-func (s VMService) Create(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (*pb.VM, error) {
-	transport = cmp.Or(transport, state.TransportNBD)
-	if err := cmp.Or(state.CheckTransport(transport), state.CheckBus(cmp.Or(from.Bus, state.BusVirtio))); err != nil {
-		return nil, err
-	}
-	vm.Cpus, vm.MemoryBytes = max(1, vm.Cpus), cmp.Or(vm.MemoryBytes, DefaultVMMemory)
-	vm.Desired, vm.Needs = cmp.Or(vm.Desired, "stopped"), cmp.Or(vm.Needs, &pb.VMNeeds{})
-	if hw := vm.Hardware; hw != nil && len(hw.CpuFlags) == 0 {
-		setCPU(hw, hw.CpuModel)
-	}
-	if from.Image == "" && from.Seed == nil && !from.TPM && len(from.CDROMs) == 0 && vm.Firmware == "" {
-		return s.define(ctx, vm, transport, from.Bus, nil)
-	}
-	return s.createWithVolumes(ctx, vm, from, transport)
-}
-
 // List returns the definitions of all VMs.
 func (s VMService) List(ctx context.Context) ([]*pb.VM, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
@@ -144,11 +131,6 @@ func (s VMService) List(ctx context.Context) ([]*pb.VM, error) {
 // define stores a new VM's definition, and returns it with the addresses assigned to its NICs.
 // See addSATA for bus and discs.
 func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string, discs []string) (*pb.VM, error) {
-	for _, file := range []string{vm.Kernel, vm.Initrd} {
-		if _, err := os.Stat(file); file != "" && errors.Is(err, fs.ErrNotExist) {
-			s.Say("warning: %s does not exist on this machine; it must exist on the VM's host", file)
-		}
-	}
 	disks := append([]string{vm.Volume}, vm.Disks...)
 	for i, disk := range disks {
 		var err error
@@ -191,8 +173,30 @@ func (s VMService) Get(ctx context.Context, name string) (*pb.VM, error) {
 	return rep.Vms[0], nil
 }
 
-// Stop stops a VM. Without force, the guest gets timeout to shut down, or a minute if timeout is 0.
-func (s VMService) Stop(ctx context.Context, name string, force bool, timeout time.Duration) error {
+// StopVM describes the shutdown of a VM.
+type StopVM struct {
+	VM      string       `json:"-" path:"name" doc:"name of the VM"`
+	Force   bool         `json:"force,omitempty" flag:"force" doc:"force the VM off without a guest shutdown"`
+	Timeout request.Span `json:"timeout,omitempty" flag:"timeout" default:"1m" doc:"time for the guest to shut down before it is forced off"`
+}
+
+func checkShutdownTimeout(timeout time.Duration) error {
+	if timeout < time.Millisecond || timeout > time.Hour {
+		return status.Errorf(status.Invalid, "--timeout %v must be between 1ms and 1h; to skip the guest shutdown, use --force or `cairn vm reset`", timeout)
+	}
+	return nil
+}
+
+// Stop stops a VM.
+func (s VMService) Stop(ctx context.Context, r StopVM) error {
+	if err := checkShutdownTimeout(r.Timeout.Duration()); err != nil {
+		return err
+	}
+	return s.stop(ctx, r.VM, r.Force, r.Timeout.Duration())
+}
+
+// stop stops a VM. Without force, the guest gets timeout to shut down, or a minute if timeout is 0.
+func (s VMService) stop(ctx context.Context, name string, force bool, timeout time.Duration) error {
 	vm, err := s.Get(ctx, name)
 	if force && errors.Is(err, status.NotFound) {
 		return s.stopUnknown(ctx, name, err)
@@ -215,7 +219,7 @@ func (s VMService) Stop(ctx context.Context, name string, force bool, timeout ti
 			if moved, err := s.movedOn(ctx, vm); err != nil {
 				return err
 			} else if moved {
-				return s.Stop(ctx, name, false, left)
+				return s.stop(ctx, name, false, left)
 			}
 		}
 		return s.setDesired(ctx, name, "stopped", "", nil)
@@ -256,9 +260,18 @@ func Stopped(name string) error {
 	return status.Errorf(status.Conflict, "VM %s is stopped: start it with `cairn vm start %s`", name, name)
 }
 
-// Reboot shuts a VM's guest down and boots it again. After timeout, the VM is reset.
-func (s VMService) Reboot(ctx context.Context, name string, timeout time.Duration) error {
-	return s.reboot(ctx, &pb.VMRef{Vm: name, TimeoutMs: timeout.Milliseconds()})
+// RebootVM describes the reboot of a VM.
+type RebootVM struct {
+	VM      string       `json:"-" path:"name" doc:"name of the VM"`
+	Timeout request.Span `json:"timeout,omitempty" flag:"timeout" default:"1m" doc:"time for the guest to shut down before it is reset"`
+}
+
+// Reboot shuts a VM's guest down and boots it again.
+func (s VMService) Reboot(ctx context.Context, r RebootVM) error {
+	if err := checkShutdownTimeout(r.Timeout.Duration()); err != nil {
+		return err
+	}
+	return s.reboot(ctx, &pb.VMRef{Vm: r.VM, TimeoutMs: r.Timeout.Duration().Milliseconds()})
 }
 
 // Reset restarts a VM immediately, without a guest shutdown.

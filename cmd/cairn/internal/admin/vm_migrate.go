@@ -28,19 +28,19 @@ type Migration struct {
 
 // MigrateVM holds the options of a migration.
 type MigrateVM struct {
-	To        string // "": the best other host
-	Cold      bool   // shut the guest down and start it on the target
-	Bandwidth uint64 // limit in bytes per second; 0: the cluster's
-
-	AcrossVendors bool // To may have a CPU of another vendor
+	VM            string `json:"-" path:"name" doc:"name of the VM"`
+	To            string `json:"to,omitempty" flag:"to" doc:"target host (default: the best other host; see \"cairn place explain\")"`
+	Cold          bool   `json:"cold,omitempty" flag:"cold" doc:"shut the guest down and start it on the target host"`
+	Bandwidth     uint64 `json:"bandwidthBytes,omitempty" flag:"bandwidth,rate" doc:"limit for copying the memory, in bytes per second, such as 100M (default: that of \"cairn place policy\")"`
+	AcrossVendors bool   `json:"acrossVendors,omitempty" flag:"across-vendors" doc:"allow a target whose CPU is of another vendor, although the guest may crash there; needs --to"`
 }
 
 // movePoll is the interval at which a migration's progress is queried.
 const movePoll = 100 * time.Millisecond
 
 // Migrate moves a running or paused VM to another host, and waits for the result.
-func (s VMService) Migrate(ctx context.Context, name string, how MigrateVM) (*Migration, error) {
-	begun, to, cold := time.Now(), how.To, how.Cold
+func (s VMService) Migrate(ctx context.Context, how MigrateVM) (*Migration, error) {
+	begun, name, to, cold := time.Now(), how.VM, how.To, how.Cold
 	vm, err := s.Get(ctx, name)
 	if err != nil {
 		return nil, err

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -17,16 +18,18 @@ import (
 
 // NICChange describes new settings of a NIC. A nil field changes nothing.
 type NICChange struct {
-	Allow     *[]string // inbound firewall rules; empty allows everything
-	Addrs     *[]string // or state.NoAddress
-	Gateways  *[]string // empty: the network's
-	DNS       *[]string // likewise
-	Trunks    *[]string
-	ExtraMACs *[]string
-	MTU       *uint32
-	Bandwidth *uint64 // bytes per second
-	Model     *string
-	BootFile  *string
+	VM        string    `json:"-" path:"name" doc:"name of the VM"`
+	NIC       string    `json:"-" path:"nic" doc:"name of the NIC, such as nic0"`
+	Allow     *[]string `json:"allow,omitempty" flag:"allow,list" doc:"allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; or none; may be repeated; an empty list allows everything"`
+	Addrs     *[]string `json:"addresses,omitempty" flag:"ip,list" doc:"IP address of the guest, or none to let the guest choose any; may be repeated"`
+	Gateways  *[]string `json:"gateways,omitempty" flag:"gateway,list" doc:"default gateway instead of the network's; one per address family"`
+	DNS       *[]string `json:"dns,omitempty" flag:"dns,list" doc:"DNS server instead of the network's; may be repeated"`
+	Trunks    *[]string `json:"trunks,omitempty" flag:"trunk,list" doc:"VLAN ID or range, such as 20-29, that the guest tags itself; may be repeated"`
+	ExtraMACs *[]string `json:"extraMACs,omitempty" flag:"extra-mac,list" doc:"extra MAC address that the guest may use; may be repeated"`
+	MTU       *uint32   `json:"mtu,omitempty" flag:"mtu" doc:"MTU in bytes, at most the bridge's; 0 for the guest's default"`
+	Bandwidth *uint64   `json:"bandwidthBytes,omitempty" flag:"bandwidth,rate,clears" doc:"limit in bytes per second for each direction, such as 100M; 0 for none"`
+	Model     *string   `json:"model,omitempty" flag:"model" doc:"device that the guest sees: virtio, or e1000e for guests without virtio drivers"`
+	BootFile  *string   `json:"bootFile,omitempty" flag:"boot-file" doc:"tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it"`
 }
 
 func (to NICChange) apply(n *pb.NIC) (err error) {
@@ -45,7 +48,11 @@ func (to NICChange) apply(n *pb.NIC) (err error) {
 
 // SetNIC changes a NIC. The firewall of a running VM follows immediately; its guest gets another MTU,
 // model or boot file at the next start.
-func (s VMService) SetNIC(ctx context.Context, name, card string, to NICChange) error {
+func (s VMService) SetNIC(ctx context.Context, to NICChange) error {
+	if !request.AnyFlag(&to) {
+		return status.Errorf(status.Invalid, "nothing to change: specify a setting, such as allow")
+	}
+	name, card := to.VM, to.NIC
 	vm, old, err := s.changeNICs(ctx, name, func(vm *pb.VM) error {
 		at := slices.IndexFunc(vm.Nics, func(n *pb.NIC) bool { return n.Name == card })
 		if at < 0 {

@@ -76,7 +76,7 @@ func withOneVM(t *testing.T, queue *pb.VMQueue) (VMService, *oneVM) {
 func TestRefusedMTUIsNotKept(t *testing.T) {
 	s, _ := withOneVM(t, nil)
 	mtu := uint32(9000)
-	if err := s.SetNIC(t.Context(), "web", "nic0", NICChange{MTU: &mtu, Allow: &[]string{"icmp"}}); status.Of(err) != status.Unsupported {
+	if err := s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", MTU: &mtu, Allow: &[]string{"icmp"}}); status.Of(err) != status.Unsupported {
 		t.Errorf("got %v", err)
 	}
 	if vm, err := s.Get(t.Context(), "web"); err != nil || vm.Nics[0].Mtu != 1400 || len(vm.Nics[0].Allow) != 1 {
@@ -86,7 +86,7 @@ func TestRefusedMTUIsNotKept(t *testing.T) {
 
 func TestMigratingVMKeepsItsNIC(t *testing.T) {
 	s, m := withOneVM(t, &pb.VMQueue{Step: state.StepMigrating, NextHost: "host-2"})
-	if s.RemoveNIC(t.Context(), "web", "nic0") == nil || s.SetNIC(t.Context(), "web", "nic0", NICChange{Allow: &[]string{"icmp"}}) == nil {
+	if s.RemoveNIC(t.Context(), "web", "nic0") == nil || s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", Allow: &[]string{"icmp"}}) == nil {
 		t.Error("a NIC was changed during the migration")
 	}
 	m.mu.Lock()

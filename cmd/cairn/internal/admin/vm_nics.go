@@ -229,8 +229,19 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 	return nil
 }
 
+// AddNIC describes a new NIC of a VM.
+type AddNIC struct {
+	VM  string `json:"-" path:"name" doc:"name of the VM"`
+	NIC string `json:"nic" sample:"network=lan" doc:"the NIC as in cairn vm nic add, such as network=lan,allow=tcp:22"`
+}
+
 // AddNIC adds a NIC to a VM, and hot-plugs it if the VM is running.
-func (s VMService) AddNIC(ctx context.Context, name string, card *pb.NIC) (NIC, error) {
+func (s VMService) AddNIC(ctx context.Context, r AddNIC) (NIC, error) {
+	name := r.VM
+	card, err := ParseNIC(r.NIC)
+	if err != nil {
+		return NIC{}, err
+	}
 	if err := cmp.Or(s.resolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
 		return NIC{}, err
 	}
@@ -310,19 +321,45 @@ func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.
 	}
 }
 
-// Set applies change to a VM network, which it creates if it does not exist.
-func (s NetworkService) Set(ctx context.Context, name string, change func(*pb.Network)) error {
+// SetVMNetwork describes changes to a VM network. A nil field changes nothing.
+type SetVMNetwork struct {
+	Name      string   `json:"-" path:"name" doc:"name of the network"`
+	Bridge    *string  `json:"bridge" flag:"bridge" doc:"bridge on the hosts that carries the network"`
+	VLAN      *uint32  `json:"vlan,omitempty" flag:"vlan" doc:"VLAN ID, 1 to 4094 (default: untagged)"`
+	Subnets   []string `json:"subnets,omitempty" flag:"subnet" doc:"subnet, such as 10.0.5.0/24; one per address family"`
+	Ranges    []string `json:"ranges,omitempty" flag:"range" doc:"address range for VMs, FIRST-LAST (default: the whole subnet)"`
+	Gateways  []string `json:"gateways,omitempty" flag:"gateway" doc:"default gateway, which may be outside the subnet; one per address family"`
+	DNS       []string `json:"dns,omitempty" flag:"dns" doc:"DNS server"`
+	Tenants   []string `json:"tenants,omitempty" flag:"tenant" doc:"tenant whose users may attach NICs"`
+	MTU       *uint32  `json:"mtu,omitempty" flag:"mtu" doc:"MTU of its NICs in bytes, at most the bridge's; 0 for the guest's default"`
+	Bandwidth *uint64  `json:"bandwidthBytes,omitempty" flag:"bandwidth,rate,clears" doc:"limit of each NIC in bytes per second for each direction, such as 100M; 0 for none"`
+}
+
+// Set changes a VM network, which it creates if it does not exist.
+func (s NetworkService) Set(ctx context.Context, r SetVMNetwork) (VMNetwork, error) {
 	all, err := s.List(ctx)
 	if err != nil {
-		return err
+		return VMNetwork{}, err
 	}
-	n := &pb.Network{Name: name}
-	if at := slices.IndexFunc(all, func(n *pb.Network) bool { return n.Name == name }); at >= 0 {
-		n = all[at]
+	if at := slices.IndexFunc(all, func(n *pb.Network) bool { return n.Name == r.Name }); at >= 0 {
+		return s.change(ctx, all[at], r)
 	}
-	change(n)
-	_, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
-	return err
+	return s.Replace(ctx, r)
+}
+
+// Replace is Set, but resets the settings that r leaves out.
+func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork, error) {
+	return s.change(ctx, &pb.Network{Name: r.Name}, r)
+}
+
+func (s NetworkService) change(ctx context.Context, n *pb.Network, r SetVMNetwork) (VMNetwork, error) {
+	n.Bridge, n.Vlan, n.Mtu, n.BandwidthBytes = valueOr(r.Bridge, n.Bridge), valueOr(r.VLAN, n.Vlan), valueOr(r.MTU, n.Mtu), valueOr(r.Bandwidth, n.BandwidthBytes)
+	for list, to := range map[*[]string][]string{&n.Subnets: r.Subnets, &n.Ranges: r.Ranges, &n.Gateways: r.Gateways, &n.Dns: r.DNS, &n.Tenants: r.Tenants} {
+		if to != nil {
+			*list = to
+		}
+	}
+	return NetworkView(n), s.Do(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})
 }
 
 // VMNetwork is the JSON form of a VM network.

@@ -14,9 +14,19 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Remove removes a VM's definition and its auxiliary volumes, which can be undeleted for keep. Its
-// other volumes stay.
-func (s VMService) Remove(ctx context.Context, name string, keep time.Duration) error {
+// RemoveVM describes the deletion of a VM.
+type RemoveVM struct {
+	VM   string       `json:"-" path:"name" doc:"name of the VM"`
+	Keep request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the VM can be undeleted, such as 12h or 7d"`
+	Now  bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
+}
+
+// Remove removes a VM's definition and its auxiliary volumes. Its other volumes stay.
+func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
+	name, keep := r.VM, r.Keep.Duration()
+	if r.Now {
+		keep = 0
+	}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name, KeepSeconds: units.Seconds(keep)}}})
 	if err != nil {
 		return err
@@ -63,10 +73,10 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 
 // UndeleteVM describes the return of a deleted VM.
 type UndeleteVM struct {
-	VM           string   // its name, or id:N
-	Name         string   // "" for its old name
-	Without      []string // volumes to leave out
-	NewAddresses bool     // its NICs get new MAC and IP addresses
+	VM           string   `json:"-" path:"name" doc:"name of the VM, or id:N"`
+	Name         string   `json:"name,omitempty" flag:"name" doc:"new name of the VM (default: its old name)"`
+	Without      []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`
+	NewAddresses bool     `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`
 }
 
 // Undelete restores a deleted VM as a stopped VM, with its snapshots and its deleted volumes.

@@ -46,7 +46,11 @@ type vmRestoreArguments struct {
 
 // RestoreVM creates a stopped VM from a backup: in a task if the repository is registered, and
 // otherwise in this process.
-func (r RepoRef) RestoreVM(ctx context.Context, req RestoreVM) (*pb.VM, error) {
+func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, error) {
+	req, err := asked.vmArguments()
+	if err != nil {
+		return nil, err
+	}
 	s := r.VMs()
 	m, original, err := r.chooseManifest(ctx, &req)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 
 // RestoreVMInto replaces the definition and the disks' contents of a stopped VM with those of a backup.
 func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done RestoredInPlace, err error) {
-	if err := cmp.Or(r.checkRegistered(), state.CheckName("VM", req.Into)); err != nil {
+	if err := cmp.Or(req.checkRate(), r.checkRegistered(), state.CheckName("VM", req.Into)); err != nil {
 		return done, err
 	}
 	s, chosen := r.VMs(), RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: req.Into}, Without: req.Without}

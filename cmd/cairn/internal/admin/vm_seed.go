@@ -29,8 +29,8 @@ func randomWord() string { return strings.ToLower(rand.Text()[:8]) }
 
 // SeedChange describes new content for a VM's seed. A nil field changes nothing.
 type SeedChange struct {
-	Keys     *[]string // lines of authorized_keys
-	UserData *[]byte
+	Keys     *[]string `json:"sshKeys,omitempty" doc:"SSH public keys for cloud-init, as lines of authorized_keys; they replace any present ones. A new VM needs an image for this"`
+	UserData *string   `json:"userData,omitempty" doc:"cloud-init user data, which replaces any present data. A new VM needs an image for this"`
 }
 
 // checkSeed validates the content of a seed, and warns of user data that cloud-init would ignore.
@@ -44,10 +44,23 @@ func (s VMService) checkSeed(content seed.Seed) error {
 	return nil
 }
 
-// SetSeed replaces the SSH keys or the user data in a VM's seed, from the guest's next boot. A stopped VM
+func (to SeedChange) content(hostname string) (content seed.Seed, err error) {
+	content = seed.Seed{Hostname: hostname, UserData: []byte(valueOr(to.UserData, ""))}
+	if lines := valueOr(to.Keys, nil); len(lines) > 0 {
+		if content.Keys, err = seed.ParseKeys([]byte(strings.Join(lines, "\n"))); err != nil {
+			return content, fmt.Errorf("sshKeys: %w", err)
+		}
+	}
+	return content, nil
+}
+
+// setSeed replaces the SSH keys or the user data in a VM's seed, from the guest's next boot. A stopped VM
 // without a seed gets one.
-func (s VMService) SetSeed(ctx context.Context, name string, to SeedChange) error {
-	content := seed.Seed{Hostname: seed.HostnameOf(name), Keys: valueOr(to.Keys, nil), UserData: valueOr(to.UserData, nil)}
+func (s VMService) setSeed(ctx context.Context, name string, to SeedChange) error {
+	content, err := to.content(seed.HostnameOf(name))
+	if err != nil {
+		return err
+	}
 	vm, err := s.Get(ctx, name)
 	if err == nil {
 		err = s.checkSeed(content)

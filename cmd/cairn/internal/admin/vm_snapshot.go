@@ -19,9 +19,9 @@ import (
 
 // SnapshotVM describes a snapshot of a VM to take.
 type SnapshotVM struct {
-	VM    string
-	Name  string // default: the current time
-	Owner string // as in pb.Layer; "" for a user's
+	VM    string `json:"-" path:"name" doc:"name of the VM"`
+	Name  string `json:"name,omitempty" flag:"name" doc:"name of the snapshot (default: the current time)"`
+	Owner string `json:"-"` // as in pb.Layer; "" for a user's
 }
 
 // WantVMSnapshot parses VM@SNAPSHOT.
@@ -186,10 +186,11 @@ func (s VMService) markSnapshotDeleted(ctx context.Context, vm, name string) err
 
 // RollbackVM describes a rollback of a VM.
 type RollbackVM struct {
-	VM, Snapshot string
-	Without      []string // volumes of the snapshot that stay as they are
-	NewAddresses bool     // the NICs get new MAC and IP addresses
-	Restart      bool     // shut the VM down if it is not stopped, and start it afterwards
+	VM           string   `json:"-" path:"name" doc:"name of the VM"`
+	Snapshot     string   `json:"-" path:"snapshot" doc:"snapshot name"`
+	Without      []string `json:"without,omitempty" flag:"without,list" doc:"volumes that are not rolled back"`
+	NewAddresses bool     `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`
+	Restart      bool     `json:"restart,omitempty" flag:"restart" doc:"shut the VM down if it is running, and start it after the rollback"`
 }
 
 // Rollback reverts a VM's definition and volumes to a snapshot, all of them or none.
@@ -217,7 +218,7 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		if err := s.checkRestartQuota(ctx, old.GetNeeds().GetTenant(), snap.Vm); err != nil {
 			return fmt.Errorf("VM %s was not rolled back and is still %s, because it could not start again: %w", r.VM, old.Desired, err)
 		}
-		if err := s.Stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
+		if err := s.stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
 			return err
 		}
 		defer func() { err = errors.Join(err, s.startAfterRollback(ctx, r, res.GetVm() != nil)) }()
@@ -246,7 +247,7 @@ func (s VMService) checkRestartQuota(ctx context.Context, tenant string, vm *pb.
 
 // startAfterRollback starts a VM that was stopped for a rollback. Its error says whether that was done.
 func (s VMService) startAfterRollback(ctx context.Context, r RollbackVM, done bool) error {
-	switch err := s.Start(ctx, r.VM, "", false); {
+	switch err := s.Start(ctx, StartVM{VM: r.VM}); {
 	case err == nil:
 		return nil
 	case done:

@@ -176,6 +176,25 @@ func (w VM) Rows() [][]string {
 	return rows
 }
 
+// ShowVM selects a VM to show.
+type ShowVM struct {
+	VM   string `json:"-" path:"name" doc:"name of the VM"`
+	QEMU bool   `json:"-" query:"qemu" flag:"qemu" doc:"also show QEMU's command line and the state that QEMU reports"`
+}
+
+// Show returns the view of a VM.
+func (s VMService) Show(ctx context.Context, r ShowVM) (*VM, error) {
+	vm, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return nil, err
+	}
+	w := s.View(ctx, vm)
+	if r.QEMU {
+		w.QEMU, err = s.Inspect(ctx, vm)
+	}
+	return &w, err
+}
+
 // Inspect returns the command line and the status of a VM's QEMU.
 func (s VMService) Inspect(ctx context.Context, vm *pb.VM) (*QEMU, error) {
 	if vm.Host == "" {

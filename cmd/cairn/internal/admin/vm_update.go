@@ -6,13 +6,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -20,78 +20,41 @@ import (
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
-// vmSetters maps each flag of `cairn vm set` to a function that copies that setting from to into
-// vm.
-var vmSetters = map[string]func(vm, to *pb.VM){
-	"cpus":            func(vm, to *pb.VM) { vm.Cpus = to.Cpus },
-	"memory":          func(vm, to *pb.VM) { vm.MemoryBytes = to.MemoryBytes },
-	"kernel":          func(vm, to *pb.VM) { vm.Kernel, vm.PublicBoot = to.Kernel, false }, // the state marks it again if it must,
-	"initrd":          func(vm, to *pb.VM) { vm.Initrd = to.Initrd },
-	"append":          func(vm, to *pb.VM) { vm.Append = to.Append },
-	"boot":            func(vm, to *pb.VM) { vm.Boot = nonEmpty(to.Boot) },
-	"display":         func(vm, to *pb.VM) { vm.Display = to.Display },
-	"timezone":        func(vm, to *pb.VM) { vm.Timezone = to.Timezone },
-	"cpu":             func(vm, to *pb.VM) { setCPU(hardwareOf(vm), to.Hardware.GetCpuModel()) },
-	"machine-type":    func(vm, to *pb.VM) { hardwareOf(vm).MachineType = to.Hardware.GetMachineType() },
-	"queues":          func(vm, to *pb.VM) { hardwareOf(vm).Queues = to.Hardware.GetQueues() },
-	"local-disk":      func(vm, to *pb.VM) { vm.Needs.DiskBytes = to.Needs.DiskBytes },
-	"bandwidth":       func(vm, to *pb.VM) { vm.Needs.BandwidthBytes = to.Needs.BandwidthBytes },
-	"network":         func(vm, to *pb.VM) { vm.Needs.Networks = nonEmpty(to.Needs.Networks) },
-	"storage-network": func(vm, to *pb.VM) { vm.Needs.Networks = nonEmpty(to.Needs.Networks) },
-	"group":           func(vm, to *pb.VM) { vm.Needs.Group = to.Needs.Group },
-	"near":            func(vm, to *pb.VM) { vm.Needs.Near = to.Needs.Near },
-	"apart":           func(vm, to *pb.VM) { vm.Needs.Apart = to.Needs.Apart },
-	"domain":          func(vm, to *pb.VM) { vm.Needs.Domain = to.Needs.Domain },
-	"tenant":          func(vm, to *pb.VM) { vm.Needs.Tenant = to.Needs.Tenant },
-	"class":           func(vm, to *pb.VM) { vm.Needs.Batch = to.Needs.Batch },
-	"restart":         func(vm, to *pb.VM) { vm.Needs.Restart = to.Needs.Restart },
-	"priority":        func(vm, to *pb.VM) { vm.Needs.Priority = to.Needs.Priority },
-	"duration":        func(vm, to *pb.VM) { vm.Needs.DurationMs = to.Needs.DurationMs },
-	"profile":         func(vm, to *pb.VM) { vm.Profile, vm.Timezone = to.Profile, cmp.Or(vm.Timezone, to.Timezone) },
-	"label": func(vm, to *pb.VM) {
-		labels := maps.Clone(vm.Needs.Labels)
-		if labels == nil {
-			labels = map[string]string{}
-		}
-		maps.Copy(labels, to.Needs.Labels)
-		maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
-		vm.Needs.Labels = labels
-	},
-}
-
 // nonEmpty returns words without the empty strings.
 func nonEmpty(words []string) []string {
 	return slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "" })
 }
 
-// Update copies the settings that flags names from to into a VM's definition, after it has changed
-// the devices and the seed. The settings take effect immediately where possible.
-func (s VMService) Update(ctx context.Context, name string, to *pb.VM, flags []string, devices VMDevices, content SeedChange) error {
-	var err error
-	if devices != (VMDevices{}) {
-		err = s.setDevices(ctx, name, devices)
+// SetVM describes changes to a VM. A nil field changes nothing.
+type SetVM struct {
+	VM      string  `json:"-" path:"name" doc:"name of the VM"`
+	Display *string `json:"display,omitempty" flag:"display" enum:"vnc" doc:"display type: vnc, which \"cairn vm display\" shows, or an empty string for the serial console only"`
+	VMSettings
+	VMDevices
+	SeedChange
+}
+
+// Update changes a VM's devices, its seed and then its settings. These take effect immediately where possible.
+func (s VMService) Update(ctx context.Context, r SetVM) error {
+	if !request.AnyFlag(&r) && r.SeedChange == (SeedChange{}) {
+		return status.Errorf(status.Invalid, "nothing to change: see `cairn vm set --help`")
 	}
-	if err == nil && content != (SeedChange{}) {
-		err = s.SetSeed(ctx, name, content)
+	old, err := s.Get(ctx, r.VM)
+	if err == nil {
+		err = r.check(machine.Spec{Name: old.Name, Kernel: old.Kernel, Disks: make([]machine.Disk, 1)})
 	}
-	if changed := devices != (VMDevices{}) || content != (SeedChange{}); err != nil || changed && !slices.ContainsFunc(flags, func(f string) bool { return vmSetters[f] != nil }) {
+	if err == nil && r.VMDevices != (VMDevices{}) {
+		err = s.setDevices(ctx, r.VM, r.VMDevices)
+	}
+	if err == nil && r.SeedChange != (SeedChange{}) {
+		err = s.setSeed(ctx, r.VM, r.SeedChange)
+	}
+	if err != nil || r.Display == nil && !request.AnyFlag(&r.VMSettings) {
 		return err
 	}
-	return s.changeVM(ctx, name, func(vm *pb.VM) error {
-		if vm.Needs == nil {
-			vm.Needs = &pb.VMNeeds{}
-		}
-		n := 0
-		for _, f := range flags {
-			if change := vmSetters[f]; change != nil {
-				change(vm, to)
-				n++
-			}
-		}
-		if n == 0 {
-			return status.Errorf(status.Invalid, "nothing to change: see `cairn vm set --help`")
-		}
-		if !slices.Contains(flags, "boot") {
+	return s.changeVM(ctx, r.VM, func(vm *pb.VM) error {
+		vm.Display = valueOr(r.Display, vm.Display)
+		if r.applyTo(vm); r.Boot == nil {
 			return nil
 		}
 		defer s.warnOfNetworkBoot(vm)
@@ -163,9 +126,19 @@ func (s VMService) changeMachine(ctx context.Context, vm *pb.VM) (later []string
 	return rep.Later, nil
 }
 
+// AddVMDisk describes a new disk of a VM.
+type AddVMDisk struct {
+	VM        string `json:"-" path:"name" doc:"name of the VM"`
+	Volume    string `json:"volume" doc:"volume to add as a disk"`
+	Role      string `json:"as,omitempty" flag:"as" enum:"tpm,firmware,seed,cdrom" doc:"role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom"`
+	Transport string `json:"transport,omitempty" flag:"transport" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user (default: nbd)"`
+	Bus       string `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"bus of the disk: virtio, or sata if the VM is stopped (default: virtio)"`
+}
+
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
 // becomes a device of a stopped VM instead. Without a transport and a bus, a new disk uses NBD and virtio.
-func (s VMService) AddDisk(ctx context.Context, name, volume, role, transport, bus string) error {
+func (s VMService) AddDisk(ctx context.Context, r AddVMDisk) error {
+	name, volume, role, transport, bus := r.VM, r.Volume, r.Role, r.Transport, r.Bus
 	if err := state.CheckTransport(cmp.Or(transport, state.TransportNBD)); err != nil {
 		return err
 	}
@@ -214,10 +187,22 @@ func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) e
 		"Stop the VM first, or add the disk over NBD", volume, name)
 }
 
+// SetVMDisk describes changes to a VM's disk.
+type SetVMDisk struct {
+	VM        string `json:"-" path:"name" doc:"name of the VM"`
+	Volume    string `json:"-" path:"volume" doc:"volume of the disk"`
+	Transport string `json:"transport,omitempty" flag:"transport" typical:"true" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user"`
+	Bus       string `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"bus of the disk: virtio or sata"`
+}
+
 // SetDisk sets the transport, the bus or both of one of a VM's disks. A running VM gets them at its
 // next start.
-func (s VMService) SetDisk(ctx context.Context, name, volume, transport, bus string) error {
-	if err := state.CheckTransport(transport); err != nil && (transport != "" || bus == "") {
+func (s VMService) SetDisk(ctx context.Context, r SetVMDisk) error {
+	name, volume, transport, bus := r.VM, r.Volume, r.Transport, r.Bus
+	if transport+bus == "" {
+		return status.Errorf(status.Invalid, "nothing to change: add --transport nbd, --transport vhost-user, --bus virtio or --bus sata")
+	}
+	if err := state.CheckTransport(transport); err != nil && transport != "" {
 		return err
 	}
 	volume, err := s.Meta.ResolveVolume(ctx, volume)

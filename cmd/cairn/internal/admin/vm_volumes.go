@@ -19,26 +19,16 @@ import (
 // seedTag marks a VM's auxiliary volumes.
 const seedTag = state.AuxiliaryTag
 
-// VMFrom describes the volumes to create for a new VM.
-type VMFrom struct {
-	Image string     // base image to clone as the first disk; "": the disk exists
-	Size  uint64     // size of that disk; 0: the size of the image
-	Seed  *seed.Seed // cloud-init seed; nil: none
-	TPM   bool
-
-	WrappedBy string // with Image: the encryption key of the new volumes; "": the tenant's or the image's
-	Replicas  uint32 // with Image: their replica count; 0: the default
-
-	CDROMs []string // a base image or EmptyDrive for each CD-ROM drive
-	Bus    string   // of all its disks; "": virtio
-}
-
 // createWithVolumes creates a VM together with its own volumes: a first disk cloned from an image
 // and grown to size, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
 // state. If a step fails, the earlier steps are rolled back.
-func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom, transport string) (_ *pb.VM, err error) {
-	if err = s.checkNameFree(ctx, vm.Name); err == nil && from.Seed != nil {
-		err = s.checkSeed(*from.Seed)
+func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from CreateVM) (_ *pb.VM, err error) {
+	content, err := from.content(cmp.Or(from.Hostname, seed.HostnameOf(vm.Name)))
+	if err == nil && from.Image != "" {
+		err = s.checkSeed(content)
+	}
+	if err == nil {
+		err = s.checkNameFree(ctx, vm.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -56,7 +46,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 		disk, err = s.Meta.Volume(ctx, vm.Volume)
 	} else {
 		vm.Volume = cmp.Or(vm.Volume, vm.Name)
-		if disk, err = s.Images().clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.WrappedBy, from.Size); err == nil {
+		if disk, err = s.Images().clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Key, from.Size); err == nil {
 			made = append(made, disk.Name)
 		}
 		if err == nil && from.Replicas != 0 {
@@ -104,11 +94,11 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from VMFrom
 	}
 	whole, cancel := uninterruptible(ctx) // otherwise it would be unknown whether the VM exists
 	defer cancel()
-	def, err := s.define(whole, vm, transport, from.Bus, discs)
-	if err != nil || from.Seed == nil {
+	def, err := s.define(whole, vm, from.Transport, from.Bus, discs)
+	if err != nil || from.Image == "" {
 		return def, err
 	}
-	return s.createSeed(ctx, def, *from.Seed, func(bytes uint64) error {
+	return s.createSeed(ctx, def, content, func(bytes uint64) error {
 		return own(def, machine.Seed, s.stateVolumeCreator(ctx, disk, from.Replicas, bytes))
 	})
 }

@@ -47,14 +47,6 @@ func appendIf(cmd []string, given bool, words ...string) []string {
 	return cmd
 }
 
-// appendEach appends a flag for each of its values.
-func appendEach(cmd []string, flag string, values []string) []string {
-	for _, v := range values {
-		cmd = append(cmd, flag, v)
-	}
-	return cmd
-}
-
 // SampleCommands returns, by operation, the equivalent commands of the smallest and the largest request.
 func SampleCommands() map[string][]string {
 	lines := map[string][]string{}
@@ -73,7 +65,7 @@ func sample(t reflect.Type, full bool) any {
 	_ = request.Decode(in, func() error { // which cannot fail
 		for o := range request.Options(in) {
 			optional := o.Tag.Get("query") != "" || strings.Contains(o.Tag.Get("json"), ",omit")
-			if o.APIName() != "" && (full || !optional || o.Tag.Get("typical") != "") {
+			if o.APIName()+o.Tag.Get("sample") != "" && (full || !optional || o.Tag.Get("typical") != "") {
 				first, _, _ := strings.Cut(o.Tag.Get("enum"), ",")
 				setSample(o.Value, cmp.Or(o.Tag.Get("sample"), first, strings.ToUpper(o.APIName())))
 			}

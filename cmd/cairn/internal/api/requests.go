@@ -45,32 +45,3 @@ type oneSnapshot struct {
 	named
 	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
 }
-
-type startVM struct {
-	named
-	Host string `json:"host,omitempty" doc:"host to start on; default: chosen by the scheduler"`
-}
-
-type stopVM struct {
-	named
-	Force bool `json:"force,omitempty" doc:"force off without a guest shutdown"`
-}
-
-type moveVM struct {
-	named
-	To        string `json:"to,omitempty" doc:"target host; default: chosen by the scheduler"`
-	Cold      bool   `json:"cold,omitempty" doc:"shut the guest down and start it on the target"`
-	Bandwidth uint64 `json:"bandwidthBytes,omitempty" doc:"limit for copying the memory, in bytes per second; default: that of the cluster"`
-
-	AcrossVendors bool `json:"acrossVendors,omitempty" doc:"allow a target whose CPU is of another vendor, although the guest may crash there"`
-}
-
-type newDisk struct {
-	named
-	Volume string `json:"volume" doc:"volume to add as a disk"`
-}
-
-type oldDisk struct {
-	named
-	Volume string `json:"-" path:"volume" doc:"volume to remove from the VM"`
-}

@@ -21,7 +21,7 @@ import (
 // because the node would access that location with its own local privileges.
 type repository struct {
 	Where      string    `json:"-" sample:"REPO"`
-	Passphrase string    `json:"-" sample:"FILE"` // path of the passphrase file
+	Passphrase string    `json:"-" flag:"passphrase-file" sample:"FILE"` // path of the passphrase file
 	opened     *openRepo `json:"-"`
 
 	read func(string) ([]byte, error) `json:"-"` // see config.MetaNode.ReadFile
@@ -73,10 +73,6 @@ func checkBackupName(name string) error {
 	return state.CheckName("backup", id)
 }
 
-func (r repository) line(words ...string) []string {
-	return appendIf(words, r.Passphrase != "", "--passphrase-file", r.Passphrase)
-}
-
 type backupsOf struct {
 	repository
 	ofVolume
@@ -85,48 +81,24 @@ type backupsOf struct {
 type newBackup struct {
 	repository
 	named
+	admin.BackupOptions
 }
 
 type restore struct {
 	repository
-	restoreSettings
-}
-
-type restoreSettings struct {
-	Backup string  `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
-	New    string  `json:"name" doc:"name of the new volume"`
-	Key    string  `json:"encryptedWith,omitempty" doc:"encrypt the volume; the name of the key that wraps its key, such as default. Default: the original's key"`
-	Plain  bool    `json:"unencrypted,omitempty" doc:"do not encrypt the volume, although the original was"`
-	Tenant *string `json:"tenant,omitempty" doc:"tenant that owns the volume, or an empty string for none. Default: the original's"`
-
-	Salvage bool `json:"salvage,omitempty" doc:"write zeros for what is missing or damaged; the request then fails, but the volume stays"`
-}
-
-func (in restoreSettings) request() admin.RestoreBackup {
-	return admin.RestoreBackup{Backup: in.Backup, Name: in.New, Key: in.Key, Unencrypted: in.Plain, Tenant: in.Tenant, Salvage: in.Salvage}
-}
-
-func (in restoreSettings) withFlags(line []string) []string {
-	if line = appendIf(line, in.Key != "", "--encrypt="+in.Key); in.Tenant != nil {
-		line = append(line, "--tenant="+*in.Tenant)
-	}
-	return appendIf(appendIf(line, in.Plain, "--no-encrypt"), in.Salvage, "--salvage")
+	admin.RestoreNewVolume
 }
 
 // The repository holds every tenant's backups, so all these operations require cluster-wide access.
 var backupOps = []op{
 	get("/backups", "backups", "List the backups in this node's repository, of all volumes or of one", seeCluster,
-		func(in backupsOf) []string {
-			return in.line(appendIf([]string{"volume", "backup", "ls", "-o", "json", in.Where}, in.Volume != "", in.Volume)...)
-		}, backups),
+		withFlags[backupsOf]("volume backup ls -o json {Where} {Volume}"), backups),
 	mutate(http.MethodPost, "/volumes/{name}/backups", "backupVolume", "Back up a volume incrementally",
 		append([]rpc{commandRPC(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}}), hostRPC("BorrowVolume")}, seeCluster...),
-		func(in newBackup) []string { return in.line("volume", "backup", "create", in.Name, in.Where) }, backUp),
+		withFlags[newBackup]("volume backup create {Name} {Where}"), backUp),
 	mutate(http.MethodPost, "/backups/restore", "restoreVolume", "Restore a backup to a new volume",
 		append([]rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}}), hostRPC("BorrowVolume")}, seeCluster...),
-		func(in restore) []string {
-			return in.withFlags(in.line("volume", "restore", in.Where, in.Backup, in.New))
-		}, restoreVolume),
+		withFlags[restore]("volume restore {Where} {Backup} {Name}"), restoreVolume),
 }
 
 func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backup, error) {
@@ -144,7 +116,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 }
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
-	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where,
+	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
 		Open: func() (*backup.Repo, error) {
 			if in.Passphrase == "" {
 				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{})
@@ -163,8 +135,5 @@ func restoreVolume(ctx context.Context, s *admin.Session, in restore) (*health.V
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Backups().Restore(ctx, repo, in.request()); err != nil {
-		return nil, err
-	}
-	return s.Volumes().Show(ctx, in.New)
+	return restoreAndShow(ctx, admin.RepoRef{Session: s, Repo: repo}, in.RestoreNewVolume)
 }

@@ -4,33 +4,12 @@ package api
 
 import (
 	"context"
-	"fmt"
-	"maps"
 	"net/http"
-	"slices"
-	"strings"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 )
-
-type setPolicy struct {
-	named
-	admin.SetPolicy
-}
-
-type removePolicy struct {
-	named
-	DropSnapshots bool `json:"-" query:"dropSnapshots" doc:"also delete the policy's snapshots"`
-}
-
-type runPolicy struct {
-	named
-	Names []string `json:"names,omitempty" doc:"volumes, VMs or metadata; default: all that the policy selects"`
-}
 
 var (
 	seePolicies = []rpc{queryRPC(&pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{}})}
@@ -56,17 +35,10 @@ var policyOps = []op{
 		func(ctx context.Context, s *admin.Session, in named) (*health.Policy, error) {
 			return s.Policies().Get(ctx, in.Name, true)
 		}),
-	mutate(http.MethodPost, "/policies/{name}", "setPolicy", "Create a policy, or change the given settings", putPolicy, setPolicy.command,
-		func(ctx context.Context, s *admin.Session, in setPolicy) (*health.Policy, error) {
-			return s.Policies().Set(ctx, in.Name, in.SetPolicy)
-		}),
+	mutate(http.MethodPost, "/policies/{name}", "setPolicy", "Create a policy, or change the given settings", putPolicy,
+		withFlags[admin.SetPolicy]("protect set {Name}"), call((*admin.Session).Policies, admin.PolicyService.Set)),
 	mutate(http.MethodDelete, "/policies/{name}", "removePolicy", "Remove a policy; its backups stay", []rpc{commandRPC(&pb.Command_DeletePolicy{DeletePolicy: &pb.DeletePolicy{}})},
-		func(in removePolicy) []string {
-			return appendIf([]string{"protect", "rm", in.Name}, in.DropSnapshots, "--drop-snapshots")
-		},
-		func(ctx context.Context, s *admin.Session, in removePolicy) (*health.Policy, error) {
-			return s.Policies().Remove(ctx, in.Name, in.DropSnapshots)
-		}),
+		withFlags[admin.RemovePolicy]("protect rm {Name}"), call((*admin.Session).Policies, admin.PolicyService.Remove)),
 	pausePolicyOp("pause", "Pause a policy's schedule"),
 	pausePolicyOp("resume", "Resume a paused policy"),
 	runPolicyOp("run", "Run a policy now"),
@@ -83,37 +55,9 @@ func pausePolicyOp(verb, does string) op {
 
 func runPolicyOp(verb, does string) op {
 	return mutate(http.MethodPost, "/policies/{name}/"+verb, verb+"Policy", does, []rpc{commandRPC(&pb.Command_RequestRun{RequestRun: &pb.RequestRun{}})},
-		func(in runPolicy) []string { return append([]string{"protect", verb, in.Name}, in.Names...) },
-		func(ctx context.Context, s *admin.Session, in runPolicy) ([]health.Subject, error) {
-			return s.Policies().Request(ctx, admin.RequestRuns{Policy: in.Name, Names: in.Names, Drill: verb == "drill"})
+		withFlags[admin.RequestRuns]("protect "+verb+" {Policy} {Names}"),
+		func(ctx context.Context, s *admin.Session, in admin.RequestRuns) ([]health.Subject, error) {
+			in.Drill = verb == "drill"
+			return s.Policies().Request(ctx, in)
 		})
-}
-
-func (in setPolicy) command() []string {
-	cmd := []string{"protect", "set", in.Name}
-	cmd = appendIf(cmd, in.Volumes != nil, "--volume", strings.Join(in.Volumes, ","))
-	cmd = appendIf(cmd, in.VMs != nil, "--vm", strings.Join(in.VMs, ","))
-	cmd = appendIf(cmd, in.Without != nil, "--without", strings.Join(in.Without, ","))
-	cmd = appendIf(cmd, in.Tags != nil && len(in.Tags) == 0, "--tag", "")
-	for _, name := range slices.Sorted(maps.Keys(in.Tags)) {
-		cmd = append(cmd, "--tag", name+"="+in.Tags[name])
-	}
-	cmd = appendIf(cmd, in.Keep != nil, "--keep", health.FormatKeep(in.Keep))
-	cmd = appendIf(cmd, in.KeepBackups != nil, "--keep-backups", health.FormatKeep(in.KeepBackups))
-	for i, text := range []*string{in.Tenant, in.Repository, in.BackupAt, in.From, in.FromCluster} {
-		if text != nil {
-			cmd = append(cmd, []string{"--tenant", "--to", "--backup-at", "--from", "--from-cluster"}[i], *text)
-		}
-	}
-	for i, seconds := range []*int64{in.EverySeconds, in.BackupEverySeconds, in.DrillEverySeconds, in.VerifyEverySeconds} {
-		if seconds != nil {
-			cmd = append(cmd, []string{"--every", "--backup-every", "--drill", "--verify"}[i], units.Span(time.Duration(*seconds)*time.Second))
-		}
-	}
-	for i, on := range []*bool{in.All, in.Metadata, in.Boot} {
-		if on != nil {
-			cmd = append(cmd, fmt.Sprintf("%s=%t", []string{"--all", "--metadata", "--boot"}[i], *on))
-		}
-	}
-	return cmd
 }

@@ -3,34 +3,16 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"net/http"
-	"strconv"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
-type vmRemoval struct {
+type oneDisk struct {
 	named
-	Keep string `json:"-" query:"keep" sample:"24h" doc:"how long the VM can be undeleted, such as 12h or 7d; default 24h"`
-}
-
-type newDevice struct {
-	newDisk
-	Role      string `json:"as,omitempty" enum:"tpm,firmware,seed,cdrom" doc:"role in which the volume replaces a stopped VM's own: tpm, firmware, seed or cdrom"`
-	Transport string `json:"transport,omitempty" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user; default nbd"`
-	Bus       string `json:"bus,omitempty" enum:"virtio,sata" doc:"bus of the disk: virtio, or sata if the VM is stopped; default virtio"`
-}
-
-type diskChange struct {
-	named
-	Volume    string `json:"-" path:"volume" doc:"volume of the disk"`
-	Transport string `json:"transport,omitempty" flag:"transport" typical:"true" enum:"nbd,vhost-user" doc:"new transport of the disk"`
-	Bus       string `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"new bus of the disk"`
+	Volume string `json:"-" path:"volume" doc:"volume to remove from the VM"`
 }
 
 var putVM = []rpc{commandRPC(&pb.Command_PutVm{PutVm: &pb.PutVM{}})}
@@ -39,63 +21,31 @@ var bindVM = []rpc{commandRPC(&pb.Command_BindVm{BindVm: &pb.BindVM{}})}
 
 var vmOps = []op{
 	get("/vms", "vms", "List the VMs", seeVMs, fixedCommand[none]("vm", "ls", "-o", "json"), vms),
-	get("/vms/{name}", "vm", "Show a VM", seeVMs, func(in named) []string { return []string{"vm", "show", in.Name, "-o", "json"} },
-		func(ctx context.Context, s *admin.Session, in named) (*admin.VM, error) {
-			vm, err := s.VMs().Get(ctx, in.Name)
-			return viewVM(ctx, s, vm, err)
-		}),
+	get("/vms/{name}", "vm", "Show a VM", seeVMs,
+		withFlags[admin.ShowVM]("vm show {VM} -o json"), call((*admin.Session).VMs, admin.VMService.Show)),
 	mutate(http.MethodPost, "/vms/{name}/start", "startVM", "Start a VM", bindVM,
-		func(in startVM) []string {
-			return appendIf([]string{"vm", "start", in.Name}, in.Host != "", "--host", in.Host)
-		},
-		func(ctx context.Context, s *admin.Session, in startVM) (none, error) {
-			return none{}, s.VMs().Start(ctx, in.Name, in.Host, false)
-		}),
+		withFlags[admin.StartVM]("vm start {VM}"), do((*admin.Session).VMs, admin.VMService.Start)),
 	mutate(http.MethodPost, "/vms/{name}/stop", "stopVM", "Shut down a VM", bindVM,
-		func(in stopVM) []string { return appendIf([]string{"vm", "stop", in.Name}, in.Force, "--force") },
-		func(ctx context.Context, s *admin.Session, in stopVM) (none, error) {
-			return none{}, s.VMs().Stop(ctx, in.Name, in.Force, 0)
-		}),
+		withFlags[admin.StopVM]("vm stop {VM}"), do((*admin.Session).VMs, admin.VMService.Stop)),
 	mutate(http.MethodDelete, "/vms/{name}", "removeVM", "Remove a VM and keep its volumes", []rpc{commandRPC(&pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{}})},
-		func(in vmRemoval) []string {
-			return appendIf([]string{"vm", "rm", in.Name}, in.Keep != "", "--keep", in.Keep)
-		}, removeVM),
+		withFlags[admin.RemoveVM]("vm rm {VM}"), do((*admin.Session).VMs, admin.VMService.Remove)),
 	mutate(http.MethodPost, "/vms/{name}/reboot", "rebootVM", "Reboot a VM", bindVM,
-		func(in named) []string { return []string{"vm", "reboot", in.Name} },
-		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.VMs().Reboot(ctx, in.Name, admin.DefaultShutdownTimeout)
-		}),
+		withFlags[admin.RebootVM]("vm reboot {VM}"), do((*admin.Session).VMs, admin.VMService.Reboot)),
 	mutate(http.MethodPost, "/vms/{name}/disks", "addDisk", "Add a disk to a VM, with hot-plug if it is running", putVM,
-		func(in newDevice) []string {
-			cmd := appendIf([]string{"vm", "disk", "add", in.Name, in.Volume}, in.Role != "", "--as", in.Role)
-			return appendIf(appendIf(cmd, in.Transport != "", "--transport", in.Transport), in.Bus != "", "--bus", in.Bus)
-		},
-		func(ctx context.Context, s *admin.Session, in newDevice) (none, error) {
-			return none{}, s.VMs().AddDisk(ctx, in.Name, in.Volume, in.Role, in.Transport, in.Bus)
-		}),
+		withFlags[admin.AddVMDisk]("vm disk add {VM} {Volume}"), do((*admin.Session).VMs, admin.VMService.AddDisk)),
 	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport or the bus of a VM's disk, from the VM's next start", putVM,
-		withFlags[diskChange]("vm disk set {Name} {Volume}"),
-		func(ctx context.Context, s *admin.Session, in diskChange) (none, error) {
-			if in.Transport+in.Bus == "" {
-				return none{}, errNothingToChange
-			}
-			return none{}, s.VMs().SetDisk(ctx, in.Name, in.Volume, in.Transport, in.Bus)
-		}),
+		withFlags[admin.SetVMDisk]("vm disk set {VM} {Volume}"), do((*admin.Session).VMs, admin.VMService.SetDisk)),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
-		func(in oldDisk) []string { return []string{"vm", "disk", "rm", in.Name, in.Volume} },
-		func(ctx context.Context, s *admin.Session, in oldDisk) (none, error) {
+		withFlags[oneDisk]("vm disk rm {Name} {Volume}"),
+		func(ctx context.Context, s *admin.Session, in oneDisk) (none, error) {
 			return none{}, s.VMs().RemoveDisk(ctx, in.Name, in.Volume)
 		}),
-	insertDisc, ejectDisc,
+	mutate(http.MethodPost, "/vms/{name}/cdrom/insert", "insertDisc", "Insert an ISO image into a VM's CD-ROM drive, even while the VM is running", assembleVM,
+		withFlags[admin.InsertDisc]("vm cdrom insert {VM} {Image}"), do((*admin.Session).VMs, admin.VMService.InsertDisc)),
+	mutate(http.MethodPost, "/vms/{name}/cdrom/eject", "ejectDisc", "Eject a disc from a VM's CD-ROM drive", assembleVM,
+		withFlags[admin.EjectDisc]("vm cdrom eject {VM}"), do((*admin.Session).VMs, admin.VMService.EjectDisc)),
 	mutate(http.MethodPost, "/vms/{name}/migrate", "migrateVM", "Migrate a running VM to another host", append([]rpc{hostRPC("LookNow")}, bindVM...),
-		func(in moveVM) []string {
-			words := appendIf(appendIf([]string{"vm", "migrate", in.Name}, in.To != "", "--to", in.To), in.Cold, "--cold")
-			words = appendIf(words, in.AcrossVendors, "--across-vendors")
-			return appendIf(words, in.Bandwidth > 0, "--bandwidth", strconv.FormatUint(in.Bandwidth, 10))
-		},
-		func(ctx context.Context, s *admin.Session, in moveVM) (*admin.Migration, error) {
-			return s.VMs().Migrate(ctx, in.Name, admin.MigrateVM{To: in.To, Cold: in.Cold, Bandwidth: in.Bandwidth, AcrossVendors: in.AcrossVendors})
-		}),
+		withFlags[admin.MigrateVM]("vm migrate {VM}"), call((*admin.Session).VMs, admin.VMService.Migrate)),
 	mutate(http.MethodPost, "/vms/{name}/migrate/cancel", "cancelMigration", "Cancel a VM's live migration", []rpc{hostRPC("CancelMigration")},
 		func(in named) []string { return []string{"vm", "migrate", in.Name, "--cancel"} },
 		func(ctx context.Context, s *admin.Session, in named) (*admin.VM, error) {
@@ -110,12 +60,4 @@ func vms(ctx context.Context, s *admin.Session, _ none) ([]admin.VM, error) {
 		out = append(out, s.VMs().View(ctx, vm))
 	}
 	return out, err
-}
-
-func removeVM(ctx context.Context, s *admin.Session, in vmRemoval) (none, error) {
-	keep, err := units.ParseSpan(cmp.Or(in.Keep, "24h"))
-	if err != nil {
-		return none{}, status.Errorf(status.Invalid, "keep: %w", err)
-	}
-	return none{}, s.VMs().Remove(ctx, in.Name, keep)
 }

@@ -33,7 +33,7 @@ func (o Option) NewFlag() *pflag.Flag {
 	}
 	if o.Type.Kind() == reflect.Pointer {
 		f.Value = After(f.Value, func(text string) error {
-			if text != "" || !o.Has("size", "rate") {
+			if text != "" || !o.Has("size", "rate") || o.Has("clears") {
 				o.Value.Set(target.Addr())
 			}
 			return nil

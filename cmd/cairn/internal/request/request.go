@@ -16,6 +16,7 @@
 // The forms of a flag are:
 //
 //	size, rate   a number of bytes, or of bytes per second, with a unit
+//	clears       with size or rate: an empty value means 0, and not that the flag is left out
 //	seconds, ms  a duration, which the field holds in that unit, rounded up; it may be negative if the field is signed
 //	list         a slice or map whose flag also separates values by commas
 //	joined       the name of an encryption key, which follows an equals sign and may be left out

@@ -47,6 +47,8 @@ func Words(template string, r any) (line []string) {
 func (o Option) words() (words []string) {
 	switch flag, v := "--"+o.Flag, reflect.Indirect(o.Value); {
 	case !v.IsValid():
+	case v.Kind() == reflect.Bool && v.Addr().Type().Implements(reflect.TypeFor[pflag.Value]()):
+		return []string{flag, texts(v)[0]}
 	case v.Kind() == reflect.Bool && v.Bool():
 		return []string{flag}
 	case v.Kind() == reflect.Bool, o.Has("joined"):
@@ -72,6 +74,9 @@ func (o Option) words() (words []string) {
 
 // texts returns the text of a value, or those of its elements.
 func texts(v reflect.Value) (out []string) {
+	if repeated, is := v.Addr().Interface().(interface{ GetSlice() []string }); is {
+		return repeated.GetSlice()
+	}
 	if custom, is := v.Addr().Interface().(pflag.Value); is {
 		return []string{custom.String()}
 	}

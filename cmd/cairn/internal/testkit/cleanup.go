@@ -8,6 +8,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -40,7 +41,7 @@ func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
 		return err
 	}
 	for _, p := range protection.Policies {
-		_, err := s.Policies().Remove(ctx, p.Name, false)
+		_, err := s.Policies().Remove(ctx, admin.RemovePolicy{Name: p.Name})
 		errs = found(errs, "policy", p.Name, err)
 	}
 	repos, err := s.Repositories().List(ctx)
@@ -53,7 +54,8 @@ func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
 func removeVMs(ctx context.Context, s *admin.Session) error {
 	vms, errs := s.VMs().List(ctx)
 	for _, vm := range vms {
-		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, vm.Name, true, 0), s.VMs().Remove(ctx, vm.Name, 0))
+		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Force: true, Timeout: request.Span(admin.DefaultShutdownTimeout)}),
+			s.VMs().Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true}))
 	}
 	networks, err := s.Networks().List(ctx)
 	for _, n := range networks {

@@ -84,10 +84,8 @@ is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
 			return errors.Join(err, out.Result(made, ""))
 		},
 	})
-	cmd.Flags().BoolVar(&r.BeginOnly, "begin", false, "only take the snapshot, for programs that freeze the guest's file systems meanwhile")
-	cmd.Flags().BoolVar(&r.Full, "full", false, "back up the whole volume, not only the changes")
-	command.BwlimitFlag(cmd, &r.Rate)
-	breakLockFlag(cmd, &r.BreakLock)
+	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "begin")
+	command.BreakLockFlag(cmd, &r.BreakLock)
 	return c.AsTask(cmd)
 }
 
@@ -100,7 +98,8 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	case name != "" && r.BeginOnly:
 		return command.Usagef("--begin needs a directory or s3://: a backup to a registered repository freezes a VM's file systems through its guest agent")
 	case name != "":
-		made, err := s.Backups().CreateIn(ctx, name, r.Volumes, r.Full, r.Rate)
+		r.Location = name
+		made, err := s.Backups().CreateIn(ctx, r)
 		for _, b := range made {
 			done(b)
 		}
@@ -114,18 +113,13 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	return s.Backups().Create(ctx, r)
 }
 
-func breakLockFlag(cmd *cobra.Command, to *bool) {
-	cmd.Flags().BoolVar(to, "break-lock", false, "ignore the repository lock of another command; use only if that command is dead")
-}
-
 // Restore returns `cairn backup restore`.
 func Restore(c *command.Cluster) *cobra.Command {
 	var pass command.Passphrase
 	arg := command.RepoArg{Cluster: c, Passphrase: &pass}
-	var r admin.RestoreBackup
-	var tenant, into string
-	var cmd *cobra.Command
-	cmd = &cobra.Command{
+	var r admin.RestoreNewVolume
+	var into string
+	cmd := &cobra.Command{
 		Use: "restore REPO VOLUME[@BACKUP] [NEW]", Short: "Restore a backup to a new volume, or into an existing one", Args: cobra.ExactArgs(3),
 		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored.
 
@@ -147,23 +141,15 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 				return err
 			}
 			if into != "" {
-				_, err := repo.RestoreInto(ctx, admin.RestoreInPlace{Backup: args[1], Into: into, Rate: r.Rate})
+				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, CopyLimit: r.CopyLimit})
 				return err
 			}
-			if r.Backup, r.Name = args[1], args[2]; cmd.Flags().Changed("tenant") {
-				r.Tenant = &tenant
-			}
+			r.Backup, r.Name = args[1], args[2]
 			return repo.Restore(ctx, r)
 		}),
 		ValidArgsFunction: noCompletion,
 	}
-	cmd.Flags().Uint32Var(&r.Replicas, "replicas", 0, "number of replicas, 1 to 5 (default: as many as the original had)")
-	cmd.Flags().StringVar(&tenant, "tenant", "", "tenant that owns the volume, or '' for none (default: the original's)")
-	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volume, although the original was; a tenant's own key still applies")
-	command.BwlimitFlag(cmd, &r.Rate)
-	command.SalvageFlag(cmd, &r.Salvage)
-	command.EncryptFlag(cmd, &r.Key, command.EncryptUsage)
-	command.IntoFlag(cmd, &into, "volume", "bwlimit")
+	command.IntoFlag(command.Bind(cmd, &r), &into, "volume", "bwlimit")
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), func(args []string) string { return into + strings.Join(args[2:], "") }))
 }
@@ -290,17 +276,17 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 }
 
 func backupExport(arg *command.RepoArg) *cobra.Command {
-	var salvage bool
-	return command.SalvageFlag(command.WithFile(arg.AsOfFlag(&cobra.Command{
+	var o admin.SalvageOption
+	return command.Bind(command.WithFile(arg.AsOfFlag(&cobra.Command{
 		Use: "export REPO VOLUME[@BACKUP] FILE", Short: "Export a backup to a raw image file", Args: cobra.ExactArgs(3),
 		Long: `Export a backup to a new, sparse raw image file. Without @BACKUP, the latest backup is exported. With a
 directory or s3://, this command needs no cluster. To restore a backup to a volume, use "cairn backup
 restore".` + command.RepoHelp,
 		Example: "  cairn backup export /mnt/backup db db.raw",
 		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
-			return repo.Export(ctx, args[0], args[1], salvage)
+			return repo.Export(ctx, args[0], args[1], o.Salvage)
 		}),
-	})), &salvage)
+	})), &o)
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {
@@ -319,7 +305,6 @@ as those left by interrupted backups.` + command.RepoHelp,
 			return repo.Remove(ctx, names, o)
 		}),
 	}
-	breakLockFlag(cmd, &o.BreakLock)
-	cmd.Flags().BoolVar(&o.Force, "force", false, "also delete backups that a policy keeps, except its newest good one; needs the admin role")
-	return cmd
+	command.BreakLockFlag(cmd, &o.BreakLock)
+	return command.Bind(cmd, &o)
 }

@@ -24,19 +24,14 @@ import (
 // setupWait is the timeout of a command that may wait for a recovery phrase to be written down.
 const setupWait = time.Hour
 
-const (
-	hostsUsage  = `hosts that can reach the repository and run its tasks, separated by commas, or "all" for the current ones`
-	tenantUsage = "tenant whose users may use the repository; it then takes only that tenant's volumes"
-	lockUsage   = "period for which S3 Object Lock makes each backup undeletable, such as 30d"
-	rateUsage   = "bytes of volume data per second for all the repository's tasks together, such as 50M; 0 for no limit"
-	keyUsage    = `the hosts' [[key]] that protects the stored credentials`
-)
-
-// locationOf returns a location with the passphrase and, for S3, the credentials of this process.
-func locationOf(url string, pass *command.Passphrase) (l admin.RepoLocation, err error) {
-	l.URL = url
-	if l.Passphrase, err = pass.Get(); err != nil || !strings.HasPrefix(strings.ToLower(url), "s3://") {
+// accessTo returns the passphrase and, for S3, the credentials of this process.
+func accessTo(url string, pass *command.Passphrase) (l admin.RepoConnection, err error) {
+	given, err := pass.Get()
+	if err != nil {
 		return l, err
+	}
+	if l.Passphrase, l.Ask = given.Text, given.Ask; !strings.HasPrefix(strings.ToLower(url), "s3://") {
+		return l, nil
 	}
 	cfg, err := configToStore()
 	l.Endpoint, l.Region, l.S3Credentials = cfg.Endpoint, cfg.Region, credentialsOf(cfg)
@@ -79,11 +74,11 @@ For an existing repository, the command asks for its recovery phrase or passphra
   cairn repo add offsite s3://disks/cluster-1 --hosts all --lock 30d
   cairn repo add acme s3://disks/acme --hosts all --tenant acme --passphrase-file passphrase`,
 		RunE: c.Run(setupWait, func(ctx context.Context, s *admin.Session, args []string) (err error) {
-			r.Name = args[0]
-			if r.RepoLocation, err = locationOf(args[1], pass); err != nil {
+			r.Name, r.URL = args[0], args[1]
+			if r.RepoConnection, err = accessTo(r.URL, pass); err != nil {
 				return err
 			}
-			if r.Passphrase.Ask != nil { // there is a terminal
+			if r.Ask != nil { // there is a terminal
 				r.Confirm = func(ctx context.Context, phrase string) error { return confirmPhrase(ctx, phrase, prompt.Ask) }
 			}
 			added, err := s.Repositories().Add(ctx, r)
@@ -95,7 +90,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 				what = "new"
 			}
 			command.Say("repository %s: %s, %s, on %s", added.Name, what, protection(added.Repository), units.Some(added.Hosts))
-			if r.Passphrase.Text == "" { // the user has typed it, and it must not end up in a log
+			if r.Passphrase == "" { // the user has typed it, and it must not end up in a log
 				added.RecoveryPhrase = ""
 			}
 			if added.RecoveryPhrase != "" {
@@ -104,14 +99,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 			return out.Result(added, added.RecoveryPhrase)
 		}),
 	})
-	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
-	cmd.Flags().StringVar(&r.Tenant, "tenant", "", tenantUsage)
-	units.SpanVar(cmd.Flags(), &r.Lock, "lock", 0, lockUsage)
-	units.RateVar(cmd.Flags(), &r.Rate, "bwlimit", "", rateUsage)
-	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage+` (default "default")`)
-	cmd.Flags().BoolVar(&r.ReadOnly, "read-only", false, "never write to the repository, which another cluster fills")
-	cmd.Flags().BoolVar(&r.Unencrypted, "no-encrypt", false, "create, or accept, an unencrypted repository")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // confirmTries is how often the recovery phrase may be mistyped.
@@ -224,10 +212,6 @@ func repoShow(c *command.Cluster) *cobra.Command {
 
 func repoSet(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var r admin.SetRepository
-	var tenant, url string
-	var lock time.Duration
-	var rate uint64
-	var credentials bool
 	var out output.Flag
 	var cmd *cobra.Command
 	cmd = out.On(&cobra.Command{
@@ -239,26 +223,18 @@ func repoSet(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 repository. --url is for a repository that has moved, and for stored credentials whose key is lost. It
 needs the credentials and the recovery phrase or passphrase again.`,
 		Example: "  cairn repo set nas --hosts host-1,host-2,host-4\n  AWS_PROFILE=backup cairn repo set offsite --credentials",
-		RunE: c.Run(setupWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			changed := cmd.Flags().Changed
-			if r.Name = args[0]; changed("tenant") {
-				r.Tenant = &tenant
-			}
-			if changed("bwlimit") {
-				r.Rate = &rate
-			}
-			switch r.Lock = command.IfGiven(cmd, "lock", lock); {
-			case url != "":
-				l, err := locationOf(url, pass)
-				if r.Location = &l; err != nil {
+		RunE: c.Run(setupWait, func(ctx context.Context, s *admin.Session, args []string) (err error) {
+			switch r.Name = args[0]; {
+			case r.URL != "":
+				if r.RepoConnection, err = accessTo(r.URL, pass); err != nil {
 					return err
 				}
-			case credentials:
+			case r.NewCredentials:
 				cfg, err := configToStore()
-				if r.Credentials = new(credentialsOf(cfg)); err != nil {
+				if r.S3Credentials = credentialsOf(cfg); err != nil {
 					return err
 				}
-			case len(r.Hosts) == 0 && r.Tenant == nil && r.Lock == nil && r.Rate == nil && r.Key == "":
+			case len(r.Hosts) == 0 && r.Tenant == nil && r.LockSeconds == nil && r.Rate == nil && r.Key == "":
 				return command.Usagef("nothing to change: see `%s --help`", cmd.CommandPath())
 			}
 			saved, err := s.Repositories().Set(ctx, r)
@@ -269,14 +245,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 			return out.Result(saved, "")
 		}),
 	})
-	cmd.Flags().StringSliceVar(&r.Hosts, "hosts", nil, hostsUsage)
-	cmd.Flags().StringVar(&tenant, "tenant", "", tenantUsage+"; '' for none")
-	units.SpanVar(cmd.Flags(), &lock, "lock", 0, lockUsage+"; existing locks stay")
-	units.RateVar(cmd.Flags(), &rate, "bwlimit", "", rateUsage)
-	cmd.Flags().StringVar(&r.Key, "key", "", keyUsage)
-	cmd.Flags().BoolVar(&credentials, "credentials", false, "replace the S3 credentials with those in the environment")
-	cmd.Flags().StringVar(&url, "url", "", "new location of the same repository")
-	return cmd
+	return command.Local(command.Bind(cmd, &r), "the API takes the credentials themselves", "credentials")
 }
 
 func repoRemove(c *command.Cluster) *cobra.Command {

@@ -69,9 +69,8 @@ backups that it was restoring. --abandon ends both. Use it only while no other s
 			})
 		},
 	})
-	breakLockFlag(cmd, &o.BreakLock)
-	cmd.Flags().BoolVar(&o.Abandon, "abandon", false, "give up on killed sweeps, and on other clusters' restores of deleted backups")
-	return c.AsTask(cmd)
+	command.BreakLockFlag(cmd, &o.BreakLock)
+	return c.AsTask(command.Bind(cmd, &o))
 }
 
 func repoUpgrade(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
@@ -91,7 +90,7 @@ be undone.` + command.RepoHelp,
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
 		},
 	}
-	breakLockFlag(cmd, &breakLock)
+	command.BreakLockFlag(cmd, &breakLock)
 	return cmd
 }
 
@@ -144,7 +143,7 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 			return printRecovery(&out, repo)
 		},
 	}
-	breakLockFlag(cmd, &breakLock)
+	command.BreakLockFlag(cmd, &breakLock)
 	return out.On(cmd)
 }
 

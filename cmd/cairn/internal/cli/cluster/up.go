@@ -11,8 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 )
@@ -64,7 +66,7 @@ func stopVMs(metaAddrs []string) (err error) {
 			continue
 		}
 		all.Go(func() {
-			if err := s.VMs().Stop(ctx, vm.Name, false, downGrace); err != nil {
+			if err := s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: request.Span(downGrace)}); err != nil {
 				command.Say("VM %s: %v", vm.Name, err)
 			}
 		})

@@ -19,6 +19,7 @@ type Passphrase struct{ file string }
 // Register adds --passphrase-file to f.
 func (p *Passphrase) Register(f *pflag.FlagSet) {
 	f.StringVar(&p.file, "passphrase-file", "", "file with the repository's passphrase or recovery phrase (default: CAIRN_PASSPHRASE, or a prompt)")
+	Must(f.SetAnnotation("passphrase-file", LocalKey, []string{"it names a local file"}))
 }
 
 // Get returns the passphrase, or a way to prompt for it when it is needed.

@@ -28,19 +28,17 @@ type RepoArg struct {
 	Cluster    *Cluster
 	Passphrase *Passphrase
 
-	asOf string
+	options admin.InRepository
 }
 
 // AsOfFlag adds --as-of to a command that only reads the repository.
 func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().StringVar(&a.asOf, "as-of", "", "read a versioned S3 bucket as it was at this time, such as 2026-01-02 or 2026-01-02T15:04:05Z")
-	return cmd
+	return Bind(cmd, &a.options)
 }
 
 // In returns the repository for a command that has a session.
 func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref admin.RepoRef, err error) {
-	ref.Session = s
-	if ref.AsOf, err = admin.ParseAsOf(a.asOf); err != nil {
+	if ref, err = a.options.Ref(s); err != nil {
 		return ref, err
 	}
 	if s.Meta != nil {
@@ -97,8 +95,11 @@ func (c *Cluster) Offline() *admin.Session {
 		Progress: func(what string, total int64) admin.Progress { return NewBar(what, total) }}
 }
 
-// SalvageFlag adds --salvage to a command that restores or exports a backup.
-func SalvageFlag(cmd *cobra.Command, to *bool) *cobra.Command {
-	cmd.Flags().BoolVar(to, "salvage", false, "write zeros for what is missing or damaged, list those ranges, and fail if there are any")
-	return cmd
+// OnlyUnregistered is the reason for Local of the flags that have no meaning for a registered repository.
+const OnlyUnregistered = "it concerns a repository that the command opens itself"
+
+// BreakLockFlag adds --break-lock.
+func BreakLockFlag(cmd *cobra.Command, to *bool) {
+	cmd.Flags().BoolVar(to, "break-lock", false, "ignore the repository lock of another command; use only if that command is dead")
+	Local(cmd, OnlyUnregistered, "break-lock")
 }

@@ -34,11 +34,3 @@ func FlagGiven(cmd *cobra.Command, flag string) bool {
 	f := cmd.Flags().Lookup(flag)
 	return f.Changed && f.Value.String() != ""
 }
-
-// IfGiven returns a pointer to value if the flag was given with a value, and nil otherwise.
-func IfGiven[T any](cmd *cobra.Command, flag string, value T) *T {
-	if !FlagGiven(cmd, flag) {
-		return nil
-	}
-	return &value
-}

@@ -37,22 +37,22 @@ func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
 
 func remove(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var snapshots bool
+	var r admin.RemovePolicy
 	cmd := &cobra.Command{
 		Use: "rm POLICY", Short: "Remove a policy", Args: cobra.ExactArgs(1),
 		Long: `Remove a policy, and cancel its tasks. Its backups stay, and so do its snapshots unless you add
 --drop-snapshots. They no longer expire, not even under a new policy of the same name.`,
 		Example: "  cairn protect rm prod\n  cairn protect rm prod --drop-snapshots",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.Policies().Remove(ctx, args[0], snapshots)
+			r.Name = args[0]
+			w, err := s.Policies().Remove(ctx, r)
 			if err != nil {
 				return err
 			}
 			return out.Result(w, "")
 		}),
 	}
-	cmd.Flags().BoolVar(&snapshots, "drop-snapshots", false, "also delete the policy's snapshots")
-	return out.On(cmd)
+	return out.On(command.Bind(cmd, &r))
 }
 
 func run(c *command.Cluster) *cobra.Command {
@@ -80,16 +80,16 @@ A policy's drills run one at a time. Only --boot needs free space. Ctrl-C does n
 
 func request(c *command.Cluster, drill bool, cmd *cobra.Command) *cobra.Command {
 	var out output.Flag
-	var detach bool
+	r := admin.RequestRuns{Drill: drill}
 	cmd.Args = cobra.MinimumNArgs(1)
 	cmd.RunE = c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-		subjects, err := s.Policies().Request(ctx, admin.RequestRuns{Policy: args[0], Names: args[1:], Drill: drill, Detach: detach})
-		if subjects == nil || detach && !out.JSON() {
+		r.Policy, r.Names = args[0], args[1:]
+		subjects, err := s.Policies().Request(ctx, r)
+		if subjects == nil || r.Detach && !out.JSON() {
 			return err
 		}
 		header, rows := subjectTable(subjects)
 		return errors.Join(out.Show(subjects, header, rows), err)
 	})
-	cmd.Flags().BoolVar(&detach, "detach", false, "return at once, instead of waiting for the results")
-	return out.On(cmd)
+	return out.On(command.Bind(cmd, &r))
 }

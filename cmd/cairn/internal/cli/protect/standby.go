@@ -81,9 +81,7 @@ cluster the winner of a split brain.`,
 			return showStandbys(&out, all, err)
 		}),
 	}
-	cmd.Flags().BoolVar(&r.All, "all", false, "all standbys, except those that were deleted at the source or demoted here")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "use the last complete point, without a final backup")
-	return out.On(cmd)
+	return out.On(command.Bind(cmd, &r))
 }
 
 func demote(c *command.Cluster) *cobra.Command {
@@ -103,24 +101,20 @@ cluster's data in a held snapshot.`,
 			return showStandbys(&out, all, err)
 		}),
 	}
-	cmd.Flags().BoolVar(&r.All, "all", false, "all VMs and volumes that a policy backs up, or that were promoted here")
-	cmd.Flags().StringVar(&r.To, "to", "", "id of the cluster that takes over")
-	cmd.Flags().StringVar(&r.Repository, "repo", "", "registered repository for the final backups (default: that of their policy)")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "write no final backup, and keep the data in a held snapshot")
-	return out.On(cmd)
+	return out.On(command.Bind(cmd, &r))
 }
 
 func removeStandby(c *command.Cluster) *cobra.Command {
-	var force bool
+	var r admin.RemoveStandby
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a standby with its volumes", Args: cobra.ExactArgs(1),
 		Long: `Delete a standby with its volumes and snapshots. For 24 hours you can undelete them as an unrelated
 copy. A policy that still selects the source creates the standby again.`,
 		Example: "  cairn standby rm web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Standbys().Remove(ctx, args[0], force)
+			r.Name = args[0]
+			return s.Standbys().Remove(ctx, r)
 		}),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also if it was demoted, and still holds this cluster's own data")
-	return cmd
+	return command.Bind(cmd, &r)
 }

@@ -19,8 +19,6 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-const breakLockUsage = "ignore the repository lock of another command; use only if that command is dead"
-
 // backUp returns `cairn vm backup`, which both creates a backup and has subcommands.
 func backUp(c *command.Cluster) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: &command.Passphrase{}}
@@ -53,7 +51,8 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 				if err != nil {
 					return err
 				}
-				made, err := s.VMs().BackUp(ctx, r, registered, func(volumes []*pb.Volume) (*backup.Repo, error) {
+				r.Repository = registered
+				made, err := s.VMs().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
 					if err := cmp.Or(s.Repositories().CheckNotMistyped(ctx, args[1]), s.Backups().CheckNotUnmounted(args[1], volumes...)); err != nil {
 						return nil, err
 					}
@@ -66,10 +65,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 			})
 		},
 	})
-	cmd.Flags().BoolVar(&r.Full, "full", false, "read the whole volumes, not only the changes")
-	cmd.Flags().StringSliceVar(&r.Without, "without", nil, "data disks to leave out, separated by commas; a restore creates them empty")
-	command.BwlimitFlag(cmd, &r.Rate)
-	cmd.Flags().BoolVar(&r.BreakLock, "break-lock", false, breakLockUsage)
+	command.BreakLockFlag(command.Bind(cmd, &r), &r.BreakLock)
 	return arg.Cluster.AsTask(cmd)
 }
 
@@ -117,8 +113,7 @@ func backupRemove(arg *command.RepoArg) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, breakLockUsage)
-	cmd.Flags().BoolVar(&o.Force, "force", false, "also delete backups that a policy keeps, except its newest good one; needs the admin role")
+	command.BreakLockFlag(command.Bind(cmd, &o), &o.BreakLock)
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) {
 		return map[string][]string{"removed": args[1:]}, nil
 	})
@@ -126,8 +121,7 @@ func backupRemove(arg *command.RepoArg) *cobra.Command {
 
 func restore(c *command.Cluster) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: &command.Passphrase{}}
-	var r admin.RestoreVM
-	var flags copyFlags
+	var r admin.RestoreNewVM
 	var into string
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
@@ -145,18 +139,15 @@ differences are downloaded, and a snapshot keeps the previous state. This needs 
 From a registered repository, the cluster restores the VM as a task (see "cairn task"). Otherwise, run
 the same command again to resume an interrupted restore.` + command.RepoHelp,
 		Example: "  cairn vm restore offsite web\n  cairn vm restore offsite web@20260102-030405-678 web-then --no-nics\n  cairn vm restore offsite web --into web",
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			r.Backup, r.Name = args[1], strings.Join(args[2:], "")
-			if r.NICs, r.Tenant, err = flags.parse(cmd); err != nil {
-				return err
-			}
 			return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
 				repo, err := arg.In(ctx, s, args[0])
 				if err != nil {
 					return err
 				}
 				if into != "" {
-					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, Rate: r.Rate}); err != nil {
+					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
 					return showResult(ctx, s, &out, into)
@@ -169,16 +160,8 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 			})
 		},
 	})
-	f := cmd.Flags()
-	command.BwlimitFlag(cmd, &r.Rate)
-	flags.register(cmd, &r.Hostname, &r.NoNICs)
-	f.BoolVar(&r.NewAddresses, "new-addresses", false, newAddressesUsage)
-	f.StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
-	f.Uint32Var(&r.Replicas, "replicas", 0, "number of replicas of each volume, 1 to 5 (default: as many as the original had)")
-	f.BoolVar(&r.Unencrypted, "no-encrypt", false, "do not encrypt the volumes, although the originals were; a tenant's own key still applies")
-	command.SalvageFlag(cmd, &r.Salvage)
-	command.EncryptFlag(cmd, &r.Key, "encrypt the volumes; the optional value names the [[key]] that wraps their keys")
+	command.Bind(cmd, &r).MarkFlagsMutuallyExclusive("nic", "no-nics")
 	command.IntoFlag(cmd, &into, "VM", "bwlimit", "without", "output")
-	arg.Passphrase.Register(f)
+	arg.Passphrase.Register(cmd.Flags())
 	return c.AsTask(arg.AsOfFlag(cmd))
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
@@ -100,20 +99,16 @@ func display(c *command.Cluster) *cobra.Command {
 }
 
 func logs(c *command.Cluster) *cobra.Command {
-	ask := &pb.VMLogRequest{}
+	var r admin.ReadVMLog
 	cmd := &cobra.Command{
 		Use: "logs NAME", Short: "Print a VM's serial console log", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm logs web\n  cairn vm logs web --follow\n  cairn vm logs web --qemu --previous",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ask.Vm = args[0]
+			r.VM = args[0]
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Log(ctx, ask, &machine.Text{To: os.Stdout})
+				return s.VMs().Log(ctx, r, &machine.Text{To: os.Stdout})
 			})
 		},
 	}
-	f := cmd.Flags()
-	f.BoolVar(&ask.Qemu, "qemu", false, "print QEMU's log instead")
-	f.BoolVarP(&ask.Previous, "previous", "p", false, "print the log of the previous run, or the older part of a rotated log")
-	f.BoolVarP(&ask.Follow, "follow", "f", false, "print new output until Ctrl-C")
-	return cmd
+	return command.Local(command.Bind(cmd, &r), "the API streams the console instead", "follow")
 }

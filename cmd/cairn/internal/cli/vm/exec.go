@@ -11,7 +11,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -19,7 +18,7 @@ import (
 // This file implements `cairn vm exec`.
 
 func exec(c *command.Cluster) *cobra.Command {
-	var timeout time.Duration
+	var r admin.ExecInVM
 	var input bool
 	cmd := &cobra.Command{
 		Use: "exec NAME -- PROGRAM [ARGUMENT...]", Short: "Run a program in a VM through the guest agent", Args: cobra.MinimumNArgs(2),
@@ -27,19 +26,19 @@ func exec(c *command.Cluster) *cobra.Command {
 is started directly, without a shell.`,
 		Example: "  cairn vm exec web -- uptime\n  cairn vm exec web -- sh -c 'df -h | tail -n +2'\n  cairn vm exec web --input -- tee /etc/motd <motd",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ask := &pb.ExecVMRequest{Vm: args[0], Argv: args[1:], TimeoutMs: timeout.Milliseconds()}
+			r.VM, r.Argv = args[0], args[1:]
 			if input {
 				var err error
-				if ask.Input, err = io.ReadAll(io.LimitReader(os.Stdin, execInputMax+1)); err != nil {
+				if r.Input, err = io.ReadAll(io.LimitReader(os.Stdin, execInputMax+1)); err != nil {
 					return err
 				}
-				if len(ask.Input) > execInputMax {
+				if len(r.Input) > execInputMax {
 					return status.Errorf(status.TooBig, "standard input exceeds %d bytes; use a disk or the network to transfer larger data to the guest", execInputMax)
 				}
 			}
 			var rep *pb.ExecVMReply
-			err := c.With(cmd.Context(), timeout+command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				rep, err = s.VMs().Exec(ctx, ask)
+			err := c.With(cmd.Context(), time.Duration(r.TimeoutMs)*time.Millisecond+command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
+				rep, err = s.VMs().Exec(ctx, r)
 				return err
 			})
 			_, oerr := fromGuest(os.Stdout).Write(rep.GetOut())
@@ -53,9 +52,8 @@ is started directly, without a shell.`,
 			return nil
 		},
 	}
-	units.SpanVar(cmd.Flags(), &timeout, "timeout", time.Minute, "time to wait for the program to exit")
 	cmd.Flags().BoolVar(&input, "input", false, "pass standard input to the program, up to 256 KiB")
-	return cmd
+	return command.Local(command.Bind(cmd, &r), "the API takes the input itself", "input")
 }
 
 // execInputMax is the largest input for a program in a guest, in bytes.

@@ -12,7 +12,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -51,7 +50,8 @@ Interrupting the command does not stop the migration; --cancel does.`,
 				}
 				return out.Result(w, "")
 			}
-			w, err := s.VMs().Migrate(ctx, args[0], how)
+			how.VM = args[0]
+			w, err := s.VMs().Migrate(ctx, how)
 			if err != nil {
 				return err
 			}
@@ -62,13 +62,8 @@ Interrupting the command does not stop the migration; --cancel does.`,
 			return out.Show(w, nil, append(rows, []string{"reason", w.Reason}))
 		}),
 	})
-	f := cmd.Flags()
-	f.StringVar(&how.To, "to", "", "target host (default: the best other host; see \"cairn place explain\")")
-	f.StringVar(&how.To, "host", "", "same as --to")
-	f.BoolVar(&how.Cold, "cold", false, "shut the guest down and start it on the target host")
-	units.RateVar(f, &how.Bandwidth, "bandwidth", "", "limit for copying the memory, in bytes per second, such as 100M (default: that of \"cairn place policy\")")
-	f.BoolVar(&how.AcrossVendors, "across-vendors", false, "allow a target whose CPU is of another vendor, although the guest may crash there; needs --to")
-	f.BoolVar(&cancel, "cancel", false, "cancel the VM's live migration and leave it on its current host")
+	aliasFlag(command.Bind(cmd, &how), "host", "to")
+	cmd.Flags().BoolVar(&cancel, "cancel", false, "cancel the VM's live migration and leave it on its current host")
 	cmd.MarkFlagsMutuallyExclusive("to", "host", "cancel")
 	cmd.MarkFlagsMutuallyExclusive("cold", "bandwidth", "cancel")
 	return cmd

@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -24,11 +25,7 @@ func nic(c *command.Cluster) *cobra.Command {
 		Use: "add VM NIC", Short: "Add a NIC to a VM; a running VM gets it immediately", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm nic add web bridge=br0,vlan=5\n  cairn vm nic add web network=lan,ip=10.0.5.20",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			card, err := admin.ParseNIC(args[1])
-			if err != nil {
-				return err
-			}
-			w, err := s.VMs().AddNIC(ctx, args[0], card)
+			w, err := s.VMs().AddNIC(ctx, admin.AddNIC{VM: args[0], NIC: args[1]})
 			if err != nil {
 				return err
 			}
@@ -45,7 +42,7 @@ func nic(c *command.Cluster) *cobra.Command {
 }
 
 func nicSet(c *command.Cluster) *cobra.Command {
-	var n pb.NIC
+	var r admin.NICChange
 	cmd := &cobra.Command{
 		Use: "set VM NIC", Short: "Change a NIC's firewall rules, addresses or other settings", Args: cobra.ExactArgs(2),
 		Long: `Change a NIC. A flag that may be repeated replaces the whole list, and '' empties it. Without any flag,
@@ -58,27 +55,13 @@ or --boot-file at its next start.`,
 		Example: "  cairn vm nic set web nic0 --allow tcp:22@10.0.0.0/8 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0\n" +
 			"  cairn vm nic set web nic0 --ip 10.0.5.20 --mtu 9000 --bandwidth 100M\n  cairn vm nic set router nic1 --ip none --trunk 10 --trunk 20-29",
 	}
-	f := cmd.Flags()
-	f.StringSliceVar(&n.Allow, "allow", nil, "allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; or none; may be repeated")
-	f.StringSliceVar(&n.Addrs, "ip", nil, "IP address of the guest, or none to let the guest choose any; may be repeated")
-	f.StringSliceVar(&n.OwnGateways, "gateway", nil, "default gateway instead of the network's; one per address family")
-	f.StringSliceVar(&n.OwnDns, "dns", nil, "DNS server instead of the network's; may be repeated")
-	f.Uint32Var(&n.Mtu, "mtu", 0, "MTU in bytes, at most the bridge's; 0 for the guest's default")
-	f.StringSliceVar(&n.Trunks, "trunk", nil, "VLAN ID or range, such as 20-29, that the guest tags itself; may be repeated")
-	f.StringSliceVar(&n.ExtraMacs, "extra-mac", nil, "extra MAC address that the guest may use; may be repeated")
-	units.RateVar(f, &n.BandwidthBytes, "bandwidth", "", "limit in bytes per second for each direction, such as 100M; 0 for none")
-	f.StringVar(&n.Model, "model", "", "device that the guest sees: virtio, or e1000e for guests without virtio drivers")
-	f.StringVar(&n.BootFile, "boot-file", "", "tftp://ADDRESS/FILE for network boot, if cairn assigns the NIC's address; empty removes it")
 	cmd.RunE = c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		to := admin.NICChange{Allow: ifChanged(cmd, "allow", n.Allow), Addrs: ifChanged(cmd, "ip", n.Addrs), Gateways: ifChanged(cmd, "gateway", n.OwnGateways),
-			DNS: ifChanged(cmd, "dns", n.OwnDns), MTU: ifChanged(cmd, "mtu", n.Mtu), Trunks: ifChanged(cmd, "trunk", n.Trunks), ExtraMACs: ifChanged(cmd, "extra-mac", n.ExtraMacs),
-			Bandwidth: ifChanged(cmd, "bandwidth", n.BandwidthBytes), Model: ifChanged(cmd, "model", n.Model), BootFile: ifChanged(cmd, "boot-file", n.BootFile)}
-		if to == (admin.NICChange{}) {
-			to.Allow = &n.Allow
+		if r.VM, r.NIC = args[0], args[1]; !request.AnyFlag(&r) {
+			r.Allow = new([]string)
 		}
-		return s.VMs().SetNIC(ctx, args[0], args[1], to)
+		return s.VMs().SetNIC(ctx, r)
 	})
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func network(c *command.Cluster) *cobra.Command {
@@ -91,45 +74,17 @@ func network(c *command.Cluster) *cobra.Command {
 }
 
 func networkSet(c *command.Cluster) *cobra.Command {
-	var n pb.Network
+	var r admin.SetVMNetwork
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or change a network; changes apply only to new NICs", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm network set lan --bridge br0 --vlan 5 --subnet 10.0.5.0/24 --range 10.0.5.100-10.0.5.199 --gateway 10.0.5.1 --dns 10.0.5.1",
 	}
-	f := cmd.Flags()
-	f.StringVar(&n.Bridge, "bridge", "", "bridge on the hosts that carries the network")
-	f.Uint32Var(&n.Vlan, "vlan", 0, "VLAN ID, 1 to 4094 (default: untagged)")
-	f.Uint32Var(&n.Mtu, "mtu", 0, "MTU of its NICs in bytes, at most the bridge's; 0 for the guest's default")
-	units.RateVar(f, &n.BandwidthBytes, "bandwidth", "", "limit of each NIC in bytes per second for each direction, such as 100M; 0 for none")
-	lists := map[string]*[]string{"subnet": &n.Subnets, "range": &n.Ranges, "gateway": &n.Gateways, "dns": &n.Dns, "tenant": &n.Tenants}
-	for name, help := range map[string]string{
-		"subnet": "subnet, such as 10.0.5.0/24; one per address family", "range": "address range for VMs, FIRST-LAST (default: the whole subnet); may be repeated",
-		"gateway": "default gateway, which may be outside the subnet; one per address family", "dns": "DNS server; may be repeated", "tenant": "tenant whose users may attach NICs; may be repeated",
-	} {
-		f.StringArrayVar(lists[name], name, nil, help)
-	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		return s.Networks().Set(ctx, args[0], func(is *pb.Network) {
-			if f.Changed("bridge") {
-				is.Bridge = n.Bridge
-			}
-			if f.Changed("vlan") {
-				is.Vlan = n.Vlan
-			}
-			if f.Changed("mtu") {
-				is.Mtu = n.Mtu
-			}
-			if f.Changed("bandwidth") {
-				is.BandwidthBytes = n.BandwidthBytes
-			}
-			for name, to := range map[string]*[]string{"subnet": &is.Subnets, "range": &is.Ranges, "gateway": &is.Gateways, "dns": &is.Dns, "tenant": &is.Tenants} {
-				if f.Changed(name) {
-					*to = *lists[name]
-				}
-			}
-		})
+		r.Name = args[0]
+		_, err := s.Networks().Set(ctx, r)
+		return err
 	})
-	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
+	return c.WithObject(command.Bind(cmd, &r), func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		n, err := findNetwork(ctx, s, args[0])
 		if n == nil {
 			return nil, err

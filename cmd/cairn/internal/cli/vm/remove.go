@@ -5,34 +5,27 @@ package vm
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 func remove(c *command.Cluster) *cobra.Command {
-	var keep time.Duration
-	var now bool
+	var r admin.RemoveVM
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a VM and keep its disks; it can be undeleted for a day", Args: cobra.ExactArgs(1),
 		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept.
 The VM's name and addresses are free at once. "cairn vm undelete" brings it back, with its snapshots.`,
 		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if now {
-				keep = 0
-			}
-			return s.VMs().Remove(ctx, args[0], keep)
+			r.VM = args[0]
+			return s.VMs().Remove(ctx, r)
 		}),
 	}
-	units.SpanVar(cmd.Flags(), &keep, "keep", command.Keep, "period during which the VM can be undeleted, such as 12h or 7d")
-	cmd.Flags().BoolVar(&now, "now", false, "delete permanently: at once for an administrator, otherwise after the minimum undelete period")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func undelete(c *command.Cluster) *cobra.Command {
@@ -51,11 +44,7 @@ func undelete(c *command.Cluster) *cobra.Command {
 			return showResult(ctx, s, &out, vm.Name)
 		}),
 	})
-	f := cmd.Flags()
-	f.StringVar(&r.Name, "name", "", "new name of the VM (default: its old name)")
-	f.StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
-	f.BoolVar(&r.NewAddresses, "new-addresses", false, newAddressesUsage)
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {

@@ -15,7 +15,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // wholeWait is the timeout of a command that attaches each of a VM's volumes.
@@ -30,7 +29,7 @@ func snapshot(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotCreate(c *command.Cluster) *cobra.Command {
-	var flag string
+	var r admin.SnapshotVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VM[@NAME]", Short: "Create a snapshot of a VM's definition and all its volumes", Args: cobra.ExactArgs(1),
@@ -44,11 +43,12 @@ If the guest runs qemu-guest-agent, its file systems are frozen for the snapshot
 				return command.Usagef("name one VM to snapshot, or use create, ls or rm: see `%s --help`", cmd.CommandPath())
 			}
 			vm, name := ids.ParseName(args[0])
-			if ids.IsSnapshot(args[0]) && (name == "" || flag != "" && flag != name) {
+			if ids.IsSnapshot(args[0]) && (name == "" || r.Name != "" && r.Name != name) {
 				return command.Usagef("give the snapshot one name: VM@NAME, or --name")
 			}
 			return c.With(cmd.Context(), wholeWait, func(ctx context.Context, s *admin.Session) error {
-				snap, err := s.VMs().Snapshot(ctx, admin.SnapshotVM{VM: vm, Name: cmp.Or(name, flag)})
+				r.VM, r.Name = vm, cmp.Or(name, r.Name)
+				snap, err := s.VMs().Snapshot(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -56,8 +56,7 @@ If the guest runs qemu-guest-agent, its file systems are frozen for the snapshot
 			})
 		},
 	})
-	cmd.Flags().StringVar(&flag, "name", "", "name of the snapshot (default: the current time)")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func snapshotList(c *command.Cluster) *cobra.Command {
@@ -107,8 +106,6 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) { return map[string][]string{"removed": args}, nil })
 }
 
-const newAddressesUsage = "give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"
-
 func rollback(c *command.Cluster) *cobra.Command {
 	var r admin.RollbackVM
 	var out output.Flag
@@ -130,11 +127,7 @@ returns. The VM keeps its tenant and its placement settings.`,
 			return showResult(ctx, s, &out, r.VM)
 		}),
 	})
-	f := cmd.Flags()
-	f.BoolVar(&r.Restart, "restart", false, "shut the VM down if it is running, and start it after the rollback")
-	f.StringSliceVar(&r.Without, "without", nil, "volumes that are not rolled back")
-	f.BoolVar(&r.NewAddresses, "new-addresses", false, newAddressesUsage)
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // showResult prints what `cairn vm show` does, if the user has asked for JSON.
@@ -149,30 +142,8 @@ func showResult(ctx context.Context, s *admin.Session, out *output.Flag, name st
 	return out.Show(s.VMs().View(ctx, vm), nil, nil)
 }
 
-// copyFlags are the flags of the commands that create a VM from another's definition.
-type copyFlags struct {
-	nics   []string
-	tenant string
-}
-
-func (v *copyFlags) register(cmd *cobra.Command, hostname *string, noNICs *bool) {
-	f := cmd.Flags()
-	f.StringArrayVar(&v.nics, "nic", nil, `NIC in place of the original's, as for "cairn vm create"; may be repeated`)
-	f.BoolVar(noNICs, "no-nics", false, "leave out all NICs")
-	cmd.MarkFlagsMutuallyExclusive("nic", "no-nics")
-	f.StringVar(hostname, "hostname", "", "host name of a guest with a new cloud-init identity (default: the VM's name)")
-	f.StringVar(&v.tenant, "tenant", "", "tenant that owns the VM and its volumes; empty for none (default: the original's)")
-}
-
-// parse returns the NICs, and the tenant if one was given.
-func (v *copyFlags) parse(cmd *cobra.Command) (nics []*pb.NIC, tenant *string, err error) {
-	nics, err = admin.ParseNICs(v.nics)
-	return nics, ifChanged(cmd, "tenant", v.tenant), err
-}
-
 func clone(c *command.Cluster) *cobra.Command {
 	var r admin.CloneVM
-	var flags copyFlags
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "clone VM[@SNAPSHOT] NEW", Short: "Create a VM as a copy-on-write clone of another", Args: cobra.ExactArgs(2),
@@ -189,9 +160,6 @@ same TPM keys as the original. Use --new-tpm if nothing is sealed.`,
 					return err
 				}
 			}
-			if r.NICs, r.Tenant, err = flags.parse(cmd); err != nil {
-				return err
-			}
 			return c.With(cmd.Context(), 2*wholeWait, func(ctx context.Context, s *admin.Session) error {
 				if _, err := s.VMs().Clone(ctx, r); err != nil {
 					return err
@@ -200,8 +168,6 @@ same TPM keys as the original. Use --new-tpm if nothing is sealed.`,
 			})
 		},
 	})
-	flags.register(cmd, &r.Hostname, &r.NoNICs)
-	cmd.Flags().BoolVar(&r.NewTPM, "new-tpm", false, "give the clone an empty TPM instead of a copy")
-	cmd.Flags().StringSliceVar(&r.Without, "without", nil, "volumes to leave out")
+	command.Bind(cmd, &r).MarkFlagsMutuallyExclusive("nic", "no-nics")
 	return cmd
 }

@@ -2,10 +2,10 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"path/filepath"
-	"time"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -15,9 +15,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
 // Command returns `cairn vm`.
@@ -29,160 +26,71 @@ func Command(c *command.Cluster) *cobra.Command {
 		simple(c, "resume", "Resume a paused VM", admin.VMService.Resume))
 }
 
-// vmFlags are the flags for the parts of a VM's definition that `cairn vm set` can change.
-type vmFlags struct {
-	vm       *pb.VM
-	needs    needFlags
-	hardware hardwareFlags
-}
-
-func (v *vmFlags) register(cmd *cobra.Command) {
-	v.vm = &pb.VM{Desired: "stopped", Needs: &pb.VMNeeds{}}
-	f := cmd.Flags()
-	units.SizeVar(f, &v.vm.MemoryBytes, "memory", "512M", "memory size, such as 512M or 4G")
-	f.Uint32Var(&v.vm.Cpus, "cpus", 1, "number of vCPUs")
-	v.hardware.register(f)
-	v.needs.register(f, v.vm.Needs)
-	f.StringVar(&v.vm.Kernel, "kernel", "", "kernel file on the host, for direct boot (default: boot from disk)")
-	f.StringVar(&v.vm.Initrd, "initrd", "", "initial RAM disk for --kernel")
-	f.StringVar(&v.vm.Append, "append", "", "kernel command line for --kernel; visible to all users on the host's machine")
-	f.StringSliceVar(&v.vm.Boot, "boot", nil, "volumes, CD-ROM drives (cdrom0) and NICs (nic0) to boot from first, in this order (default: the disks, then the drives)")
-	registerProfile(f, v.vm)
-	f.StringVar(&v.vm.Display, "display", "", "display type: vnc, which \"cairn vm display\" shows (default: serial console only)")
-}
-
-// into validates the flags, makes their paths absolute, and completes v.vm.
-func (v *vmFlags) into(name string, disks int) (err error) {
-	vm := v.vm
-	is := machine.Spec{Name: name, CPUs: int(vm.Cpus), MemoryBytes: vm.MemoryBytes, Kernel: vm.Kernel, Initrd: vm.Initrd, Append: vm.Append, Disks: make([]machine.Disk, disks)}
-	if err := is.Possible(); err != nil { // otherwise every start would fail
-		return err
-	}
-	for _, p := range []*string{&vm.Kernel, &vm.Initrd} {
-		if *p != "" {
-			if *p, err = filepath.Abs(*p); err != nil {
-				return err
-			}
-		}
-	}
-	completeProfile(vm)
-	if err := v.hardware.into(vm); err != nil {
-		return err
-	}
-	return v.needs.into(vm.Needs)
-}
-
 func create(c *command.Cluster) *cobra.Command {
-	var v vmFlags
-	var from imageFlags
-	var nics []string
-	var transport string
+	var r admin.CreateVM
+	var files seedFlags
 	cmd := &cobra.Command{
 		Use: "create NAME --volume VOLUME|--image IMAGE", Short: "Create a VM without starting it", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm create web --volume web-root --memory 512M --cpus 2\n  cairn vm create web2 --image debian-12 --size 20G --ssh-key ~/.ssh/id_ed25519.pub --nic bridge=br0\n  cairn vm create tiny --volume v --kernel vmlinuz --initrd initrd.img --append console=ttyS0",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			v.vm.Name = args[0]
-			if err := v.into(args[0], 1+len(v.vm.Disks)+from.extraDisks(v.vm)); err != nil {
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if r.Name = args[0]; slices.Contains(files.keys, "") {
+				return command.Usagef("--ssh-key needs the name of a file")
+			}
+			r.SeedChange, err = completeSettings(cmd, &r.VMSettings, files)
+			if err := cmp.Or(r.Check(), err); err != nil {
 				return err
 			}
-			var err error
-			if v.vm.Nics, err = admin.ParseNICs(nics); err != nil {
+			return c.With(cmd.Context(), 4*command.Wait, func(ctx context.Context, s *admin.Session) error {
+				_, err := s.VMs().Create(ctx, r)
 				return err
-			}
-			return from.create(cmd, c, v.vm, transport)
-		},
-	}
-	v.register(cmd)
-	cmd.Flags().StringVar(&v.vm.Volume, "volume", "", "volume for the first disk")
-	cmd.Flags().StringVar(&v.vm.Firmware, "firmware", "", "firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)")
-	cmd.Flags().StringArrayVar(&v.vm.Disks, "disk", nil, "additional volume; may be repeated")
-	cmd.Flags().StringArrayVar(&nics, "nic", nil, "NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK, or "+
-		"user[,forward=PORT:PORT] for NAT in tests; may be repeated; the flags of \"cairn vm nic set\" are options too")
-	cmd.Flags().StringVar(&transport, "transport", "", "transport of all its disks: nbd or vhost-user (default: nbd)")
-	from.register(cmd)
-	return withVM(c, cmd)
-}
-
-func set(c *command.Cluster) *cobra.Command {
-	var v vmFlags
-	var firmware string
-	var files seedFlags
-	var discs discsFlag
-	var tpm bool
-	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a VM, immediately where possible and otherwise at its next start", Args: cobra.ExactArgs(1),
-		Example: "  cairn vm set web --cpus 4 --memory 4G\n  cairn vm set web --apart db --label rack=r1 --label zone=\n  cairn vm set web --restart never --priority 5\n  cairn vm set web --firmware uefi-secure --tpm --cdrom ''",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := v.into(args[0], 1); err != nil {
-				return err
-			}
-			var flags []string
-			cmd.Flags().Visit(func(f *pflag.Flag) { flags = append(flags, f.Name) })
-			if firmware == "bios" {
-				firmware = ""
-			}
-			keys, userData, err := files.read()
-			if err != nil {
-				return err
-			}
-			content := admin.SeedChange{Keys: ifChanged(cmd, "ssh-key", keys), UserData: ifChanged(cmd, "user-data", userData)}
-			devices := admin.VMDevices{Firmware: ifChanged(cmd, "firmware", firmware), TPM: ifChanged(cmd, "tpm", tpm), CDROMs: ifChanged(cmd, "cdrom", []string(discs))}
-			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Update(ctx, args[0], v.vm, flags, devices, content)
 			})
 		},
 	}
-	v.register(cmd)
-	f := cmd.Flags()
-	f.StringVar(&firmware, "firmware", "", "firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables")
-	f.StringArrayVar(&files.keys, "ssh-key", nil, "file with SSH public keys that replace those in the cloud-init seed, from the next boot; may be repeated; '' removes all")
-	f.StringVar(&files.userData, "user-data", "", "file that replaces the cloud-init user data, which runs at the next boot; '' removes it")
-	f.BoolVar(&tpm, "tpm", false, "add a TPM 2.0 device to a stopped VM; --tpm=false removes it")
-	f.Var(&discs, "cdrom", "ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; may be repeated; '' removes all drives")
-	return cmd
+	return withVM(c, bindSettings(cmd, &r, &files, "file with authorized SSH public keys, with --image; may be repeated", "cloud-init user data file, with --image"))
 }
 
-// ifChanged returns a pointer to value if the flag was given, even with an empty value.
-func ifChanged[T any](cmd *cobra.Command, flag string, value T) *T {
-	if !cmd.Flags().Changed(flag) {
-		return nil
+func set(c *command.Cluster) *cobra.Command {
+	var r admin.SetVM
+	var files seedFlags
+	cmd := &cobra.Command{
+		Use: "set NAME", Short: "Change a VM, immediately where possible and otherwise at its next start", Args: cobra.ExactArgs(1),
+		Example: "  cairn vm set web --cpus 4 --memory 4G\n  cairn vm set web --apart db --label rack=r1 --label zone=\n  cairn vm set web --restart never --priority 5\n  cairn vm set web --firmware uefi-secure --tpm --cdrom ''",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			r.VM = args[0]
+			if r.SeedChange, err = completeSettings(cmd, &r.VMSettings, files); err != nil {
+				return err
+			}
+			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Update(ctx, r) })
+		},
 	}
-	return &value
+	return bindSettings(cmd, &r, &files, "file with SSH public keys that replace those in the cloud-init seed, from the next boot; may be repeated; '' removes all",
+		"file that replaces the cloud-init user data, which runs at the next boot; '' removes it")
 }
 
 func diskAdd(c *command.Cluster) *cobra.Command {
-	var role, transport, bus string
+	var r admin.AddVMDisk
 	cmd := &cobra.Command{
 		Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm disk add web data\n  cairn vm disk add web db --transport vhost-user\n  cairn vm disk add web old-tpm --as tpm",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().AddDisk(ctx, args[0], args[1], role, transport, bus)
+			r.VM, r.Volume = args[0], args[1]
+			return s.VMs().AddDisk(ctx, r)
 		}),
 	}
-	cmd.Flags().StringVar(&role, "as", "", "role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom")
-	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user (default: nbd)")
-	cmd.Flags().StringVar(&bus, "bus", "", "bus of the disk: virtio, or sata if the VM is stopped (default: virtio)")
-	return withVM(c, cmd)
+	return withVM(c, command.Bind(cmd, &r))
 }
 
 func diskSet(c *command.Cluster) *cobra.Command {
-	var transport, bus string
+	var r admin.SetVMDisk
 	cmd := &cobra.Command{
 		Use: "set NAME VOLUME", Short: "Change the transport or the bus of a VM's disk, from the VM's next start", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm disk set web data --transport vhost-user\n  cairn vm disk set win c --bus virtio",
-		PreRunE: func(*cobra.Command, []string) error {
-			if transport == "" && bus == "" {
-				return command.Usagef("nothing to change: add --transport nbd, --transport vhost-user, --bus virtio or --bus sata")
-			}
-			return nil
-		},
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().SetDisk(ctx, args[0], args[1], transport, bus)
+			r.VM, r.Volume = args[0], args[1]
+			return s.VMs().SetDisk(ctx, r)
 		}),
 	}
-	cmd.Flags().StringVar(&transport, "transport", "", "transport of the disk: nbd or vhost-user")
-	cmd.Flags().StringVar(&bus, "bus", "", "bus of the disk: virtio or sata")
-	return withVM(c, cmd)
+	return withVM(c, command.Bind(cmd, &r))
 }
 
 func disk(c *command.Cluster) *cobra.Command {
@@ -197,41 +105,27 @@ func disk(c *command.Cluster) *cobra.Command {
 }
 
 func stop(c *command.Cluster) *cobra.Command {
-	var force bool
-	var timeout time.Duration
+	var r admin.StopVM
 	cmd := &cobra.Command{
 		Use: "stop NAME", Short: "Shut down a VM and detach its volumes", Args: cobra.ExactArgs(1), Example: "  cairn vm stop web\n  cairn vm stop web --timeout 10s\n  cairn vm stop web --force",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return graceful(cmd.Context(), c, timeout, func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Stop(ctx, args[0], force, timeout)
-			})
+			r.VM = args[0]
+			return c.With(cmd.Context(), r.Timeout.Duration()+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Stop(ctx, r) })
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "force the VM off without a guest shutdown")
-	units.SpanVar(cmd.Flags(), &timeout, "timeout", admin.DefaultShutdownTimeout, "time for the guest to shut down before it is forced off")
-	return cmd
-}
-
-// graceful validates a shutdown timeout, and runs f with a deadline that allows for it.
-func graceful(ctx context.Context, c *command.Cluster, timeout time.Duration, f func(ctx context.Context, s *admin.Session) error) error {
-	if timeout < time.Millisecond || timeout > time.Hour {
-		return status.Errorf(status.Invalid, "--timeout %v must be between 1ms and 1h; to skip the guest shutdown, use --force or `cairn vm reset`", timeout)
-	}
-	return c.With(ctx, timeout+command.Wait, f)
+	return command.Bind(cmd, &r)
 }
 
 func reboot(c *command.Cluster) *cobra.Command {
-	var timeout time.Duration
+	var r admin.RebootVM
 	cmd := &cobra.Command{
 		Use: "reboot NAME", Short: "Reboot a VM gracefully", Args: cobra.ExactArgs(1), Example: "  cairn vm reboot web\n  cairn vm reboot web --timeout 10s",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return graceful(cmd.Context(), c, timeout, func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Reboot(ctx, args[0], timeout)
-			})
+			r.VM = args[0]
+			return c.With(cmd.Context(), r.Timeout.Duration()+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Reboot(ctx, r) })
 		},
 	}
-	units.SpanVar(cmd.Flags(), &timeout, "timeout", admin.DefaultShutdownTimeout, "time for the guest to shut down before it is reset")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 func reset(c *command.Cluster) *cobra.Command {
@@ -280,35 +174,34 @@ func list(c *command.Cluster) *cobra.Command {
 
 func show(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var qemu bool
+	var r admin.ShowVM
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn vm show web\n  cairn vm show web --qemu",
 		Use:     "show NAME", Short: "Show a VM", Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			vm, err := s.VMs().Get(ctx, args[0])
+			r.VM = args[0]
+			w, err := s.VMs().Show(ctx, r)
 			if err != nil {
 				return err
-			}
-			w := s.VMs().View(ctx, vm)
-			if qemu {
-				if w.QEMU, err = s.VMs().Inspect(ctx, vm); err != nil {
-					return err
-				}
 			}
 			return out.Show(w, nil, w.Rows())
 		}),
 	})
-	cmd.Flags().BoolVar(&qemu, "qemu", false, "also show QEMU's command line and the state that QEMU reports")
-	return cmd
+	return command.Bind(cmd, &r)
 }
 
 // withVM adds -o json to a command whose first argument is a VM. It prints what `cairn vm show` does.
 func withVM(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
-		vm, err := s.VMs().Get(ctx, args[0])
-		if err != nil {
-			return nil, err
-		}
-		return s.VMs().View(ctx, vm), nil
+		return s.VMs().Show(ctx, admin.ShowVM{VM: args[0]})
 	})
+}
+
+// aliasFlag gives one of cmd's flags a second name.
+func aliasFlag(cmd *cobra.Command, name, of string) *pflag.Flag {
+	f := *cmd.Flags().Lookup(of)
+	f.Name, f.Usage, f.Annotations = name, "same as --"+of, nil
+	cmd.Flags().AddFlag(&f)
+	command.Local(cmd, f.Usage, name)
+	return &f
 }

@@ -31,7 +31,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 		create(ctx, t, s, "a", "")
 		create(ctx, t, s, "b", "")
 		create(ctx, t, s, "disk", "")
-		if _, err := s.VMs().Create(ctx, &pb.VM{Name: "web", Volume: "disk", Cpus: 1, MemoryBytes: 64 << 20, Desired: "stopped"}, admin.VMFrom{}, ""); err != nil {
+		if _, err := s.VMs().Create(ctx, admin.CreateVM{Name: "web", Volume: "disk"}); err != nil {
 			t.Fatal(err)
 		}
 		snapshots := func(name string) int {
@@ -46,7 +46,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 				return s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func() (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
 			},
 			"disk": func(repo *backup.Repo) error {
-				_, err := s.VMs().BackUp(ctx, admin.BackUpVM{VM: "web"}, "", func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
+				_, err := s.VMs().BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
 				return err
 			},
 		} {

@@ -315,8 +315,8 @@ func TestVMDiskBelongsToVMTenant(t *testing.T) {
 		if err := s.Images().Import(ctx, admin.ImportImage{Name: "debian", Path: file, Replicas: 2}); err != nil {
 			t.Fatal(err)
 		}
-		vm := &pb.VM{Name: "web", Cpus: 1, MemoryBytes: 64 << 20, Desired: "stopped", Needs: &pb.VMNeeds{Tenant: "acme"}}
-		if _, err := s.VMs().Create(ctx, vm, admin.VMFrom{Image: "debian"}, ""); err != nil {
+		vm := admin.CreateVM{Name: "web", Image: "debian", VMSettings: admin.VMSettings{Tenant: new("acme")}}
+		if _, err := s.VMs().Create(ctx, vm); err != nil {
 			t.Fatal(err)
 		}
 		if v, err := s.Meta.Volume(ctx, "web"); err != nil || v.Tenant != "acme" {

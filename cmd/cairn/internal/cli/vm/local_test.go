@@ -16,8 +16,8 @@ func TestSeedFilesMayStartWithATilde(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	flags := imageFlags{seedFlags: seedFlags{keys: []string{"~/key.pub"}, userData: "~/user"}}
-	if got, err := flags.seed("web"); err != nil || len(got.Keys) != 1 || len(got.UserData) == 0 {
-		t.Errorf("%+v, %v", got, err)
+	flags := seedFlags{keys: []string{"~/key.pub"}, userData: "~/user"}
+	if keys, userData, err := flags.read(); err != nil || len(keys) != 1 || len(userData) == 0 {
+		t.Errorf("%q, %q, %v", keys, userData, err)
 	}
 }

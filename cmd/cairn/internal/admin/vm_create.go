@@ -1,0 +1,95 @@
+// This file turns the request for a new VM into its definition.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/machine"
+)
+
+// CreateVM describes a new VM, and the volumes to create for it.
+type CreateVM struct {
+	Name   string   `json:"name" doc:"name of the VM"`
+	Volume string   `json:"volume,omitempty" flag:"volume" doc:"volume for the first disk"`
+	Image  string   `json:"image,omitempty" flag:"image" typical:"true" doc:"image to clone as the first disk; the clone is named by --volume (default: the VM's name)"`
+	Disks  []string `json:"disks,omitempty" flag:"disk" doc:"additional volume"`
+	VMSettings
+	Display   VNCDisplay `json:"display,omitempty" flag:"display" sample:"vnc" doc:"add a display of the type vnc, which \"cairn vm display\" shows (default: serial console only)"`
+	Transport string     `json:"transport,omitempty" flag:"transport" enum:"nbd,vhost-user" doc:"transport of all its disks: nbd or vhost-user (default: nbd)"`
+	Bus       string     `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"bus of all its disks: virtio, or sata for guests without virtio drivers (default: virtio)"`
+	NICs      []string   `json:"nics,omitempty" flag:"nic" sample:"network=lan" doc:"NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK, or user[,forward=PORT:PORT] for NAT in tests; the flags of \"cairn vm nic set\" are options too"`
+	CDROMs    []string   `json:"cdroms,omitempty" flag:"cdrom" doc:"ISO image for a CD-ROM drive, such as an installer, or - for an empty drive"`
+	Firmware  string     `json:"firmware,omitempty" flag:"firmware" enum:"uefi,uefi-secure" doc:"firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)"`
+	TPM       bool       `json:"tpm,omitempty" flag:"tpm" doc:"add a TPM 2.0 device; requires swtpm on the hosts"`
+
+	Size     uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of the first disk, with --image (default: the size of the image)"`
+	Replicas uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas of the new volumes, with --image (default: the image's for the first disk)"`
+	Key      string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the new volumes, with --image; --encrypt=NAME selects the [[key]]"`
+	Hostname string `json:"hostname,omitempty" flag:"hostname" doc:"hostname of the guest, with --image (default: the VM's name)"`
+	SeedChange
+}
+
+// VNCDisplay is a boolean in the API, and a display type on the command line. It implements pflag.Value.
+type VNCDisplay bool
+
+// Type implements pflag.Value.
+func (VNCDisplay) Type() string { return "string" }
+
+func (d VNCDisplay) String() string {
+	if d {
+		return "vnc"
+	}
+	return ""
+}
+
+// Set implements pflag.Value.
+func (d *VNCDisplay) Set(kind string) error {
+	if *d = kind != ""; kind != d.String() {
+		return errors.New("the only display type is vnc")
+	}
+	return nil
+}
+
+// Check makes those checks of Create that need no cluster.
+func (r CreateVM) Check() error {
+	disks := 1 + len(r.Disks) + len(nonEmpty(append([]string{r.Image, r.Firmware}, r.CDROMs...))) // an image brings a seed
+	if r.TPM {
+		disks++
+	}
+	_, nicErr := ParseNICs(r.NICs)
+	if err := cmp.Or(r.check(machine.Spec{Name: r.Name, Disks: make([]machine.Disk, disks)}), nicErr); err != nil || r.Image != "" {
+		return err
+	}
+	given := []bool{r.Size > 0, len(valueOr(r.Keys, nil)) > 0, valueOr(r.UserData, "") != "", r.Hostname != "", r.Key != "", r.Replicas > 0}
+	if i := slices.Index(given, true); i >= 0 {
+		return status.Errorf(status.Invalid, "--%s requires --image", []string{"size", "ssh-key", "user-data", "hostname", "encrypt", "replicas"}[i])
+	}
+	if r.Volume == "" {
+		return status.Errorf(status.Invalid, "a VM needs a disk: name a volume with --volume, or an image with --image")
+	}
+	return nil
+}
+
+// Create defines a stopped VM, together with the volumes that it needs.
+func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
+	r.Transport, r.CDROMs = cmp.Or(r.Transport, state.TransportNBD), nonEmpty(r.CDROMs)
+	nics, err := ParseNICs(r.NICs)
+	if err := cmp.Or(r.Check(), err, state.CheckTransport(r.Transport), state.CheckBus(cmp.Or(r.Bus, state.BusVirtio))); err != nil {
+		return nil, err
+	}
+	vm := &pb.VM{Name: r.Name, Desired: "stopped", Cpus: 1, MemoryBytes: DefaultVMMemory, Volume: r.Volume, Disks: slices.Clone(r.Disks), Nics: nics,
+		Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{Restart: state.RestartAlways}}
+	r.applyTo(vm)
+	vm.Needs.Labels = r.Labels // including the empty ones
+	if r.Image == "" && !r.TPM && len(r.CDROMs) == 0 && r.Firmware == "" {
+		return s.define(ctx, vm, r.Transport, r.Bus, nil)
+	}
+	return s.createWithVolumes(ctx, vm, r)
+}
