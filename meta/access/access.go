@@ -154,6 +154,7 @@ var rights = map[string]Role{
 	"Meta/Query/tasks":     Host | see | Tenant,
 	"Meta/Query/task_call": Host,
 
+	"Meta/Do/sign_on":        Node,
 	"Meta/Do/set_role":       Admin,
 	"Meta/Do/revoke_key":     users, // the metadata service restricts all but an Admin to their own keys
 	"Meta/Do/record_key_use": Host | Node,
@@ -341,6 +342,9 @@ func Check(p keyring.Peer, method string, req any) error {
 			return nil // an empty request, which the handler rejects
 		}
 		return status.Errorf(status.Permission, "%s may not do this (%s): ask an administrator for a role that allows it", p.Name, name)
+	}
+	if err := checkSignedOn(p, name, req); err != nil {
+		return err
 	}
 	if role == Attach {
 		return checkAttachOnly(p, req)

@@ -124,7 +124,7 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		res.FormatInUse, _ = s.formatInUse() // if it is 0, the client asks when it needs to know
 	case *pb.Command_BindVm, *pb.Command_PutVm, *pb.Command_DeleteVm, *pb.Command_SetPlacement, *pb.Command_RegisterHost:
 		s.kickQueue()
-	case *pb.Command_ChangeTrust, *pb.Command_SetRole, *pb.Command_RevokeKey:
+	case *pb.Command_ChangeTrust, *pb.Command_SetRole, *pb.Command_RevokeKey, *pb.Command_SignOn:
 		if last { // the caller's connection is about to be closed, so the reply cannot wait
 			return res, nil
 		}

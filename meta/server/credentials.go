@@ -65,7 +65,7 @@ func (s *Server) reduceForAttach(p keyring.Peer, rep *pb.QueryReply) {
 
 // changesKeyList reports whether a client's command creates a new version of the key list.
 func changesKeyList(cmd *pb.Command) bool {
-	return cmd.GetChangeTrust() != nil || cmd.GetSetRole() != nil || cmd.GetRevokeKey() != nil
+	return cmd.GetChangeTrust() != nil || cmd.GetSetRole() != nil || cmd.GetRevokeKey() != nil || cmd.GetSignOn() != nil
 }
 
 // endsCaller reports whether a change of the key list closes its caller's connection.

@@ -70,7 +70,7 @@ func NoKey(id string) error {
 // setLocalRole records the role, or "" for none, of a name that a member of the group cairn could
 // have: USER@MACHINE. Otherwise the member would get a new operator's key with the next command.
 func (a *apply) setLocalRole(t *pb.Trust, name, role string) {
-	if FormatOf(a.kv) < CredentialsFormat || !strings.HasPrefix(name, UserKind) || !strings.Contains(name, "@") {
+	if FormatOf(a.kv) < CredentialsFormat || !strings.HasPrefix(name, UserKind) || !strings.Contains(name, "@") || a.isProviderName(name) {
 		return
 	}
 	if t.LocalRoles == nil {

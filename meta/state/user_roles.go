@@ -104,6 +104,8 @@ func (a *apply) setRole(t *pb.Trust, op *pb.SetRole) (*pb.Result, error) {
 	switch name := UserName(op.Name); {
 	case !strings.HasPrefix(op.Name, UserKind):
 		return nil, status.Errorf(status.Invalid, "the role of %s cannot be changed: tenant users and machines have fixed roles", name)
+	case a.isProviderName(op.Name):
+		return nil, errProviderName(op.Name)
 	case !known:
 		return nil, status.Errorf(status.Invalid, "there is no role %q: valid roles are %s", op.Role, strings.Join(slices.Sorted(maps.Keys(weakerRoles)), ", "))
 	case was == "" && !local && len(validKeys(t, op.Name, a.now)) == 0:

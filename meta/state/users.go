@@ -14,18 +14,27 @@ func IsPerson(name string) bool {
 	return strings.HasPrefix(name, UserKind) || strings.HasPrefix(name, TenantKind)
 }
 
-// checkPerson refuses a user of a tenant that does not exist or has a dot in its name. The names of
-// a tenant's objects begin with the tenant's name, and the part before the first dot must identify
-// the tenant.
+// checkPerson refuses a name that a local user cannot have.
 func (a *apply) checkPerson(name string) error {
+	if a.isProviderName(name) {
+		return errProviderName(name)
+	}
 	name, is := strings.CutPrefix(name, TenantKind)
 	if !is {
 		return nil
 	}
 	tenant, person, _ := strings.Cut(name, "/")
-	switch {
-	case !validName(person):
+	if !validName(person) {
 		return badName("user", person)
+	}
+	return a.checkMayHaveUsers(tenant)
+}
+
+// checkMayHaveUsers refuses a tenant that does not exist or has a dot in its name. The names of
+// a tenant's objects begin with the tenant's name, and the part before the first dot must identify
+// the tenant.
+func (a *apply) checkMayHaveUsers(tenant string) error {
+	switch {
 	case a.kv.Get(key(tTenant, tenant)) == nil || tenant == "":
 		return status.Errorf(status.NotFound, "there is no tenant %q: create it with `cairn tenant create`", tenant)
 	case strings.Contains(tenant, "."):

@@ -77,6 +77,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - VMs: CPU vendors and flags, recorded accelerators, pvpanic, an overhead that grows with the memory,
 	//     pending starts and stops, migrations while paused. Hosts without KVM do not lower defaults.
 	//   - Backups: surveys of damage, scheduled verifications, sweeps of full repositories.
+	//   - Users: single sign-on, with reserved names.
 	//   - Tasks: restores in place.
 	//   - Notification targets, and the addresses of hosts' metrics.
 	//   - HTTP requests: idempotency keys, and locks for If-Match.
