@@ -75,7 +75,7 @@ func (n roleCluster) checkHTTPRoles(t *testing.T, addr string) {
 		})
 		for method, operation := range methods.(map[string]any) {
 			method, name := strings.ToUpper(method), operation.(map[string]any)["operationId"]
-			if name == "login" || name == "logout" {
+			if name == "login" || name == "logout" || name == "startSignOn" || name == "finishSignOn" {
 				continue
 			}
 			roles := rolesOfOperation(root, commands, operation.(map[string]any))

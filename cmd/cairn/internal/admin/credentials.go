@@ -21,7 +21,7 @@ type User struct {
 	Role      string `json:"role"`
 	Until     string `json:"until"` // expiry time; "": never expires
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`      // login, token, local, narrowed or pending; "": from an earlier release
+	Kind      string `json:"kind"`      // login, token, local, narrowed, sso or pending; "": from an earlier release
 	Created   string `json:"created"`   // "": unknown
 	CreatedBy string `json:"createdBy"` // the id of the credential with which the user created this token
 	LastUsed  string `json:"lastUsed"`  // "": no use is recorded

@@ -63,7 +63,7 @@ func TestAnonymousRequestsLeaveRoomForUsers(t *testing.T) {
 func TestLogoutIsNotRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, token := loneServer(t)
-		value, err := s.sessions.open(token, "", share.Owner{}, "")
+		value, err := s.sessions.open(token, "", share.Owner{}, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -51,7 +51,7 @@ func (s *Server) statusOfMe(cookie string, headers ...string) int {
 func TestBackgroundRequestsDoNotKeepASession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, token := loneServer(t)
-		value, err := s.sessions.open(token, "x", share.Owner{}, "")
+		value, err := s.sessions.open(token, "x", share.Owner{}, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -51,6 +51,7 @@ type Me struct {
 	Node    string          `json:"node"`              // the node that serves this request
 	May     map[string]bool `json:"may"`               // by operation name
 	Backups string          `json:"backups,omitempty"` // this node's backup repository
+	SignOn  string          `json:"signOn,omitempty"`  // the address at which this node offers single sign-on
 }
 
 func cookieName(of string) string {
@@ -116,7 +117,7 @@ func (s *Server) openSession(r *http.Request, who *caller) (string, error) {
 	if err := s.endSession(r); err != nil {
 		return "", err
 	}
-	return s.sessions.open(who.token, r.Header.Get(secretHeader), who.owner(), who.peer.Name)
+	return s.sessions.open(who.token, r.Header.Get(secretHeader), who.owner(), who.peer.Name, nil)
 }
 
 // endSession ends the session of a request's cookie, also if the request has a bearer token.
@@ -148,11 +149,11 @@ func (s *Server) logout(w http.ResponseWriter, r *http.Request, secure bool) {
 }
 
 func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, value string, age int, secure bool) {
-	c := http.Cookie{Name: s.cookie(), Value: value, Path: "/", MaxAge: age, HttpOnly: true, Secure: secure, SameSite: http.SameSiteStrictMode}
-	http.SetCookie(w, &c)
+	c := s.newCookie(r, s.cookie(), value, age, secure)
+	http.SetCookie(w, c)
 	if _, err := r.Cookie(s.tokenCookie()); err == nil {
-		c.Name, c.Value, c.MaxAge = s.tokenCookie(), "", -1
-		http.SetCookie(w, &c)
+		c.Name, c.Value, c.Path, c.MaxAge = s.tokenCookie(), "", "/", -1
+		http.SetCookie(w, c)
 	}
 }
 
@@ -185,14 +186,14 @@ func (s *Server) join(ctx context.Context, from share.Owner, token string) (stri
 // identity instead of 401, which browsers would log as a page error.
 func (s *Server) me(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("maybe") == "true" && errors.Is(visitOf(r).err, errNoLogin) {
-		writeJSON(w, http.StatusOK, &Me{May: map[string]bool{}})
+		writeJSON(w, http.StatusOK, &Me{May: map[string]bool{}, SignOn: s.signOnURL()})
 	} else if who := s.authenticate(w, r); who != nil {
 		writeJSON(w, http.StatusOK, s.identityOf(who))
 	}
 }
 
 func (s *Server) identityOf(who *caller) *Me {
-	m := &Me{Name: access.Who(who.peer, ""), Role: who.peer.Role, Tenant: access.TenantOf(who.peer), Cluster: s.cfg.Cluster, Node: s.cfg.ID, May: map[string]bool{}}
+	m := &Me{Name: access.Who(who.peer, ""), Role: who.peer.Role, Tenant: access.TenantOf(who.peer), Cluster: s.cfg.Cluster, Node: s.cfg.ID, SignOn: s.signOnURL(), May: map[string]bool{}}
 	if who.peer.Anybody {
 		m.Role = "admin"
 	}

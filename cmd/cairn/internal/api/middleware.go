@@ -29,6 +29,9 @@ func (s *Server) protect(next http.Handler) http.Handler {
 		writeError(w, status.Errorf(status.Permission, "cross-origin request refused: open the console directly"))
 	}))
 	names := append([]string{"localhost"}, s.cfg.HTTPNames...)
+	if h := s.cfg.PublicURL().Hostname(); h != "" {
+		names = append(names, h)
+	}
 	if h, err := os.Hostname(); err == nil {
 		names = append(names, h)
 	}

@@ -25,6 +25,7 @@ var Document = sync.OnceValue(func() object {
 		d.add(o.method, o.path, d.operation(&o))
 	}
 	d.addSessions()
+	d.addSignOn()
 	d.addTasksAndHistory()
 	d.addStreams()
 	var tags []any

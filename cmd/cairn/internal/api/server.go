@@ -46,13 +46,14 @@ type Server struct {
 	keys     *keyring.Ring
 	log      *slog.Logger
 	audit    *audit.Log         // nil: none
-	meta     *metaclient.Client // uses this node's own credential: for discovering the cluster, never on behalf of a caller
+	meta     *metaclient.Client // uses this node's own credential: for discovering the cluster and for single sign-on, never on behalf of a caller
 	conns    *admin.ConnPool    // uses the same credential to poll hosts: for the charts, and for callers who may see the whole cluster
 	srv      *http.Server
 	callers  *callerCache
 	tasks    *tasks
 	rates    *history.Log
 	sessions *sessionStore
+	signOn   *signOn
 	shares   shares
 	ctx      context.Context
 	stop     context.CancelFunc
@@ -96,6 +97,8 @@ func Serve(cfg *config.MetaNode, keys *keyring.Ring, auditLog *audit.Log, log *s
 func New(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (*Server, error) {
 	s := &Server{cfg: cfg, keys: keys, log: log, tasks: newTasks(), rates: history.NewLog()}
 	s.sessions = openSessions(filepath.Join(cfg.Dir, sessionFile), cfg.SessionIdle, log)
+	s.signOn = newSignOn(cfg)
+	s.sessions.endUnmapped(s.signOn.provider)
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	filter := restores.InMemory(nil, log)
 	s.meta = metaclient.New(metaclient.Config{Addrs: cfg.APIs(), Who: cfg.ID, Keys: keys, DialOptions: filter.DialOptions()})
@@ -110,6 +113,7 @@ func New(cfg *config.MetaNode, keys *keyring.Ring, log *slog.Logger) (*Server, e
 func (s *Server) serve(l net.Listener, secure bool, run func(net.Listener) error) {
 	s.srv.Handler = s.Handler(secure)
 	s.wg.Go(s.sampleActivity)
+	s.wg.Go(s.revokeOrphanedKeys)
 	s.wg.Go(func() { s.sessions.run(s.ctx) })
 	s.wg.Go(func() {
 		if err := run(&sharedListener{Listener: l}); !errors.Is(err, http.ErrServerClosed) {
@@ -126,6 +130,8 @@ func (s *Server) Handler(secure bool) http.Handler {
 		mux.HandleFunc(o.method+" "+prefix+o.path, strict(o.parameters(), func(w http.ResponseWriter, r *http.Request) { s.serveOp(w, r, o) }))
 	}
 	mux.HandleFunc("POST "+prefix+"/login", strict(nil, func(w http.ResponseWriter, r *http.Request) { s.login(w, r, secure) }))
+	mux.HandleFunc("POST "+prefix+"/login/sso", s.signOnStep(secure, s.startSignOn))
+	mux.HandleFunc("POST "+prefix+"/login/sso/finish", s.signOnStep(secure, s.finishSignOn))
 	mux.HandleFunc(logoutRoute, strict(nil, func(w http.ResponseWriter, r *http.Request) { s.logout(w, r, secure) }))
 	mux.HandleFunc("GET "+prefix+"/me", s.me)
 	mux.HandleFunc("GET "+prefix+"/tasks", s.listTasks)
@@ -137,8 +143,8 @@ func (s *Server) Handler(secure bool) http.Handler {
 	mux.HandleFunc("POST "+prefix+"/typed/{id}", strict(nil, s.typed))
 	mux.HandleFunc("GET "+prefix+"/openapi.json", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, Document()) })
 	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) { writeError(w, errNoRoute(r)) })
-	mux.Handle("/", console.Handler())
-	return s.audited(s.protect(s.admit(mux)))
+	mux.Handle("/", console.Handler(s.cfg.PublicURL().Path))
+	return s.underPublicPath(s.audited(s.protect(s.admit(mux))))
 }
 
 // Close closes all connections, cancels the running tasks and waits for them.

@@ -1,4 +1,4 @@
-// This file keeps the sessions that POST /login opens.
+// This file keeps the sessions that logins open.
 
 package api
 
@@ -47,6 +47,8 @@ type loginSession struct {
 	Console bool      `json:"console"` // it has a secret
 	Began   time.Time `json:"began"`
 	Used    time.Time `json:"used"` // guarded by the store's mutex
+
+	SignOn *signOnTerms `json:"signOn,omitempty"` // nil: its user has logged in with a token
 
 	ended chan struct{}
 }
@@ -107,7 +109,7 @@ func sessionKeys(cookie, secret string) (string, cipher.AEAD, error) {
 
 // open starts a session and returns its cookie. At a limit it ends the least recently used session
 // of the caller that has the most.
-func (st *sessionStore) open(token, secret string, owner share.Owner, user string) (string, error) {
+func (st *sessionStore) open(token, secret string, owner share.Owner, user string, terms *signOnTerms) (string, error) {
 	cookie := rand.Text()
 	id, aead, err := sessionKeys(cookie, secret)
 	if err != nil {
@@ -124,7 +126,7 @@ func (st *sessionStore) open(token, secret string, owner share.Owner, user strin
 		st.remove(all[share.Victim(all, func(s *loginSession) string { return s.Owner })])
 	}
 	st.by[id], st.dirty = &loginSession{ID: id, Token: aead.Seal(nil, nil, []byte(token), nil), Owner: owner.Name, User: user, Console: secret != "",
-		Began: now, Used: now, ended: make(chan struct{})}, true
+		Began: now, Used: now, SignOn: terms, ended: make(chan struct{})}, true
 	st.mu.Unlock()
 	st.saveOrWarn()
 	return cookie, nil
@@ -173,6 +175,9 @@ func (st *sessionStore) end(s *loginSession) error {
 
 // expired, expire and remove need st.mu.
 func (st *sessionStore) expired(s *loginSession) bool {
+	if s.SignOn != nil && !time.Now().Before(s.SignOn.Until) {
+		return true
+	}
 	idle := sessionMaxAge
 	if s.Console {
 		idle = sessionIdle

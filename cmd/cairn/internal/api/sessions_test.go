@@ -21,7 +21,7 @@ func testSessions(path string, idle time.Duration) *sessionStore {
 
 func (st *sessionStore) mustOpen(t *testing.T, secret, owner, user string) string {
 	t.Helper()
-	cookie, err := st.open(testToken, secret, share.Owner{Name: owner}, user)
+	cookie, err := st.open(testToken, secret, share.Owner{Name: owner}, user, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -57,11 +57,13 @@ func TestPagesAreBuiltFromTheirSource(t *testing.T) {
 
 // The page refers only to assets that the node serves, and client-side routes return the page.
 func TestPagesLoadFromTheNodeAlone(t *testing.T) {
-	srv := httptest.NewServer(Handler())
+	srv := httptest.NewServer(http.StripPrefix("/cairn", Handler("/cairn")))
 	defer srv.Close()
-	page := files(t, "dist")["index.html"]
+	res := httptest.NewRecorder()
+	srv.Config.Handler.ServeHTTP(res, httptest.NewRequest(http.MethodGet, "/cairn/volumes/db", nil))
+	page := res.Body.String()
 	for _, ref := range regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page, -1) {
-		if !strings.HasPrefix(ref[1], "/") {
+		if !strings.HasPrefix(ref[1], "/cairn/") {
 			t.Errorf("the page loads %s", ref[1])
 			continue
 		}
@@ -69,7 +71,7 @@ func TestPagesLoadFromTheNodeAlone(t *testing.T) {
 			t.Errorf("%s is not there", ref[1])
 		}
 	}
-	if kind := get(t, srv.URL+"/volumes/db"); !strings.HasPrefix(kind, "text/html") {
+	if kind := get(t, srv.URL+"/cairn/volumes/db"); !strings.HasPrefix(kind, "text/html") {
 		t.Errorf("a place in the console is %s", kind)
 	}
 }

@@ -2,6 +2,7 @@ import { defineConfig } from "vite";
 
 // The result is checked in: names and contents depend on the source alone.
 export default defineConfig({
+  base: "./", // the node puts a reverse proxy's sub-path into index.html
   build: { outDir: "../dist", emptyOutDir: true, target: "es2022", sourcemap: false, modulePreload: false, assetsInlineLimit: 0 },
   esbuild: { jsx: "automatic", jsxImportSource: "preact", legalComments: "none" },
 });

@@ -54,9 +54,12 @@ type MetaNode struct {
 	HTTPSessionIdle string        `toml:"http_session_idle,omitempty"` // how long an unused session lasts
 	SessionIdle     time.Duration `toml:"-"`                           // the same; 0: the default
 
+	HTTPURL string `toml:"http_url,omitempty"` // the console's address in browsers, with a reverse proxy's sub-path
+	OIDC    *OIDC  `toml:"oidc,omitempty"`     // nil: no single sign-on
+
 	Audit
 
-	ReadFile func(path string) ([]byte, error) `toml:"-"` // reads HTTPCert, HTTPKey and HTTPPhrase; nil: the node opens them itself
+	ReadFile func(path string) ([]byte, error) `toml:"-"` // reads the files that the console's settings name; nil: the node opens them itself
 }
 
 type Peer struct {

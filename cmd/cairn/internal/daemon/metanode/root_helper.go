@@ -1,10 +1,11 @@
 // This file has the small process that stays root when a node switches to its user. It reads the
-// console's certificate, key and passphrase, which root may replace at any time, and tells whether the
+// console's certificates and secrets, which root may replace at any time, and tells whether the
 // machine is shutting down. Each request is one byte, so that it parses nothing that the node sends.
 
 package metanode
 
 import (
+	"cmp"
 	"encoding/gob"
 	"errors"
 	"fmt"
@@ -25,14 +26,16 @@ import (
 )
 
 // helperName is the argv[0] that tells the re-executed binary to be the helper. Its arguments are
-// the three files, and the node's user and group.
+// the files, and the node's user and group.
 const helperName = "cairn-meta-helper"
 
-// The requests. The first three are the positions of their files among the arguments.
+// The requests. All but the last are the positions of their files among the arguments.
 const (
 	askCert = iota
 	askKey
 	askPassphrase
+	askClientSecret
+	askProviderCA
 	askShutdown
 )
 
@@ -117,7 +120,9 @@ type rootHelper struct {
 }
 
 func (a account) startRootHelper(cfg *config.MetaNode) (*rootHelper, error) {
-	h := &rootHelper{files: []string{askCert: cfg.HTTPCert, askKey: cfg.HTTPKey, askPassphrase: cfg.HTTPPhrase}}
+	oidc := cmp.Or(cfg.OIDC, &config.OIDC{})
+	h := &rootHelper{files: []string{askCert: cfg.HTTPCert, askKey: cfg.HTTPKey, askPassphrase: cfg.HTTPPhrase,
+		askClientSecret: oidc.ClientSecretFile, askProviderCA: oidc.CAFile}}
 	args := slices.Concat([]string{helperName}, h.files, []string{fmt.Sprintf("%d:%d", a.uid, a.gid)})
 	h.cmd = &exec.Cmd{Path: "/proc/self/exe", Args: args, Env: []string{"GOMAXPROCS=1"}, Stderr: os.Stderr}
 	requests, inErr := h.cmd.StdinPipe()

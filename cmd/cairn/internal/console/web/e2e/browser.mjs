@@ -23,19 +23,19 @@ async function withWholePage(page, steps) {
   await page.setViewportSize(size);
 }
 
-/** The users of one test. Screenshots go to the directory shots, if there is one. */
-export async function visitors(browser, link, shots) {
+/** The users of one test. Screenshots go to the directory shots, if there is one. others are the URLs of further servers. */
+export async function visitors(browser, link, shots, others = []) {
   if (shots) mkdirSync(shots, { recursive: true });
   const check = await responseChecker(link);
   const complaints = [];
   const refusals = []; // that a step asks for: the browser logs each as an error
 
   async function person(size) {
-    const page = await (await browser.newContext({ viewport: size })).newPage();
+    const page = await (await browser.newContext({ viewport: size, ignoreHTTPSErrors: others.length > 0 })).newPage();
     page.setDefaultTimeout(60_000);
     page.on("console", (m) => m.type() === "error" && complaints.push(`${m.text()} ${m.location().url}`));
     page.on("pageerror", (e) => complaints.push(String(e.stack)));
-    page.on("request", (r) => new URL(r.url()).host === new URL(link).host || r.url().startsWith("data:") || complaints.push(`loads ${r.url()}`));
+    page.on("request", (r) => new URL(r.url()).host === new URL(link).host || ["data:", ...others].some((start) => r.url().startsWith(start)) || complaints.push(`loads ${r.url()}`));
     page.on("response", async (r) => complaints.push(...(await check(r))));
     const dialog = page.getByRole("dialog");
     const press = (name) => dialog.getByRole("button", { name, exact: true }).click();

@@ -19,7 +19,7 @@ export async function responseChecker(link) {
   return async (response) => {
     const [url, method, status] = [new URL(response.url()), response.request().method().toLowerCase(), response.status()];
     if (response.headers()["content-type"] !== "application/json" || url.searchParams.has("only")) return [];
-    const route = routes.find((r) => document.paths[r][method] && new RegExp(`^${prefix}${r.replace(/{\w+}/g, "[^/]+")}$`).test(url.pathname));
+    const route = routes.find((r) => document.paths[r][method] && new RegExp(`${prefix}${r.replace(/{\w+}/g, "[^/]+")}$`).test(url.pathname));
     if (!route) return [`${method} ${url.pathname} is not in openapi.json`];
     const body = await response.json().catch(() => undefined); // the page may be gone
     const key = status >= 500 ? "default" : status >= 400 ? "4XX" : status;

@@ -27,7 +27,7 @@ export async function talkToGuest(page) {
   }
 }
 
-export async function useVM(page) {
+export async function useVM(page, root = "") {
   const button = (name) => page.getByRole("button", { name, exact: true });
   const file = join(base, "boot");
   writeFileSync(file, bootSector());
@@ -36,7 +36,7 @@ export async function useVM(page) {
   cairn("volume", "detach", "echo");
   cairn("vm", "create", "echo", "--volume", "echo", "--memory", "64M", "--display", "vnc");
   cairn("vm", "start", "echo");
-  await page.goto(new URL("/vms/echo", page.url()).href);
+  await page.goto(new URL(`${root}/vms/echo`, page.url()).href);
 
   log("the display shows the firmware's text");
   await button("Display").click();

@@ -281,7 +281,7 @@ export function Action(a: ActionOf) {
   const [open, setOpen] = useState(false);
   const button = useRef<HTMLButtonElement>(null);
   const me = useContext(Who);
-  const why = me?.may[a.may] ? a.disabled : `Your role (${me?.role || "none"}) does not allow this`;
+  const why = me?.may[a.may] ? a.disabled : me?.role === "admin" ? "Single sign-on does not allow this: log in with a token" : `Your role (${me?.role || "none"}) does not allow this`;
   const close = () => {
     setOpen(false);
     setTimeout(() => button.current?.focus({ preventScroll: true }));

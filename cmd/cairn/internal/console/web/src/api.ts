@@ -1,11 +1,12 @@
 // The way to the node that serves this page: requests, what is known and how old it is, and
 // live changes.
 import { useEffect, useState } from "preact/hooks";
+import { base } from "./base";
 import { sessionHeaders } from "./credentials";
 import { readEvents } from "./sse";
 import type { Failure, Task } from "./types";
 
-const prefix = "/api/v1";
+export const prefix = `${base}/api/v1`;
 
 /** A refusal or failure, in the server's words. */
 export class Refused extends Error {

@@ -3,6 +3,7 @@ import { LogOut, Menu, Moon, Sun, SunMoon } from "lucide-preact";
 import type { ComponentType } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { act, follow, forget, get, prefetch, refresh, Refused, session } from "./api";
+import { base } from "./base";
 import { Notices } from "./notices";
 import { Audit } from "./pages/audit";
 import { Backups } from "./pages/backups";
@@ -27,6 +28,7 @@ import { Volumes } from "./pages/volumes";
 import { VolumePage } from "./pages/volume";
 import { go, usePlace } from "./route";
 import { Search } from "./search";
+import { backFromProvider, finishSignOn } from "./sign-on";
 import { Tasks } from "./tasks";
 import { titleOf, Tree } from "./tree";
 import type { Me } from "./types";
@@ -92,7 +94,7 @@ function takeLogin(): string {
 
 // The overview is the slowest request of the first screen, so it does not wait for the user's role.
 const sawOverview = "sawOverview";
-if (localStorage.getItem(sawOverview) && !location.hash) prefetch("/overview");
+if (localStorage.getItem(sawOverview) && !location.hash && !backFromProvider()) prefetch("/overview");
 
 export function App() {
   const [me, setMe] = useState<Me | null>(null);
@@ -107,7 +109,7 @@ export function App() {
     session.ended = () => setMe(null);
     const token = takeLogin();
     const known = () => get<Me>("/me?maybe=true").then((m) => (m.role ? m : null));
-    const first: Promise<Me | null> = token ? act<Me>("POST", "/login", { token }).then((d) => d.out!) : known();
+    const first: Promise<Me | null> = token ? act<Me>("POST", "/login", { token }).then((d) => d.out!) : backFromProvider() ? finishSignOn() : known();
     first
       .catch((err: Refused) => {
         setTrouble(err.message);
@@ -128,7 +130,7 @@ export function App() {
     first.current = false;
   }, [place.join("/")]);
   useEffect(() => {
-    document.title = [place[1] ?? titleOf(place[0]), me && clusterName(me)].filter(Boolean).join(" · ");
+    document.title = [place[1] ?? titleOf(place[0]), me ? clusterName(me) : "cairn"].filter(Boolean).join(" · ");
   }, [place.join("/"), me]);
 
   if (!asked) return <p class="quiet center">Loading…</p>;
@@ -151,7 +153,7 @@ export function App() {
           <Menu size={20} aria-hidden="true" />
         </button>
         <Link to="/" class="home">
-          <img src="/icon.svg" alt="" width="24" height="24" /> <b>{me.tenant || clusterName(me)}</b>
+          <img src={`${base}/icon.svg`} alt="" width="24" height="24" /> <b>{me.tenant || clusterName(me)}</b>
         </Link>
         <Search />
         <span class="who">

@@ -474,6 +474,7 @@ export interface Me {
   name: string;
   node: string;
   role: string;
+  signOn?: string;
   tenant?: string;
 }
 
@@ -1004,6 +1005,10 @@ export interface Session {
   name: string;
   since: string;
   state: string;
+}
+
+export interface SignOnStart {
+  url: string;
 }
 
 export interface SlowRequest {

@@ -2,6 +2,7 @@
 import type { ComponentChildren, JSX } from "preact";
 import { useContext, useEffect, useState } from "preact/hooks";
 import type { Known } from "./api";
+import { base } from "./base";
 import { moment, span } from "./format";
 import { go, to } from "./route";
 import { Who } from "./who";
@@ -13,7 +14,7 @@ export function Link(p: { to: string; class?: string; current?: boolean; childre
     go(p.to);
   };
   return (
-    <a href={p.to} class={p.class} aria-current={p.current ? "page" : undefined} onClick={click}>
+    <a href={base + p.to} class={p.class} aria-current={p.current ? "page" : undefined} onClick={click}>
       {p.children}
     </a>
   );

@@ -1,12 +1,12 @@
 // Sends a file as the body of a request. Unlike fetch, XMLHttpRequest reports its progress.
-import { refresh } from "./api";
+import { prefix, refresh } from "./api";
 import { sessionHeaders } from "./credentials";
 import type { Failure } from "./types";
 
 export function upload(path: string, file: File, progress: (share: number) => void, signal: AbortSignal): Promise<unknown> {
   return new Promise((resolve, reject) => {
     const request = new XMLHttpRequest();
-    request.open("PUT", `/api/v1${path}`);
+    request.open("PUT", prefix + path);
     request.responseType = "json";
     for (const [name, value] of Object.entries(sessionHeaders())) request.setRequestHeader(name, value);
     request.upload.onprogress = (e) => progress(e.loaded / e.total);

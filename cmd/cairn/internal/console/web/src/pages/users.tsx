@@ -58,7 +58,7 @@ function Buttons({ p }: { p: Person }): JSX.Element {
   const own = useContext(Who)?.name === p.name;
   return (
     <>
-      {roleOf(p) !== "tenant" && (
+      {roleOf(p) !== "tenant" && p.credentials[0].kind !== "sso" && (
         <Action may="setRole" button="Change role" title={`Change the role of ${p.name}`} text="It applies to all the user's credentials at once." fields={[choice("role", "Role", roles, { value: roleOf(p) })]} path={() => to("users", p.name)} body={(v) => ({ role: v.role })} />
       )}
       <Action may="removeUser" button="Remove" danger title={`Remove ${p.name}`} text={own ? "This is you: you will be logged out." : "All the user's credentials and tokens are revoked."} confirm={p.name} method="DELETE" path={() => to("users", p.name)} />
@@ -74,7 +74,7 @@ const personColumns: Column<Person>[] = [
   { title: "", cell: (p) => <Buttons p={p} /> },
 ];
 
-const kinds: Record<string, string> = { login: "login", token: "API token", narrowed: "API token, narrowed", local: "local user", pending: "unused login token" };
+const kinds: Record<string, string> = { login: "login", token: "API token", narrowed: "API token, narrowed", local: "local user", sso: "single sign-on", pending: "unused login token" };
 
 const credentialColumns: Column<User>[] = [
   { title: "User", value: (c) => c.name },

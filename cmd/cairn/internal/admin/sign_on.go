@@ -1,0 +1,39 @@
+// This file adds and revokes the keys of single sign-on sessions. Only a metadata node may add one.
+
+package admin
+
+import (
+	"context"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// signOnHostWait is short, because users often log in to deal with a host that hangs.
+const signOnHostWait = 3 * time.Second
+
+// SignOn enrols a session's key, and gives the hosts time to learn it.
+func (s UserService) SignOn(ctx context.Context, op *pb.SignOn) error {
+	err := s.Do(ctx, &pb.Command{Op: &pb.Command_SignOn{SignOn: op}})
+	switch kind := status.Of(err); {
+	case err == nil:
+	case kind == status.Unsupported:
+		return status.Errorf(kind, "single sign-on needs a finished upgrade: log in with a token, upgrade every machine, then run `cairn upgrade finish`")
+	case kind == status.Unavailable || ctx.Err() != nil:
+		return status.Errorf(status.Unavailable, "single sign-on needs a quorum of the metadata nodes: retry, or log in with a token (%w)", err)
+	default:
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, signOnHostWait)
+	defer cancel()
+	if t, _, err := s.Security().Trust(ctx); err == nil {
+		_ = s.Security().awaitTrust(ctx, t.GetNumber()) // a late host gets the key with its next heartbeat
+	}
+	return nil
+}
+
+// SignOff revokes a session's key. The tasks that its user has started continue.
+func (s UserService) SignOff(ctx context.Context, key []byte) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: key}}})
+}
