@@ -24,7 +24,7 @@ import (
 // readOnly are the commands that change nothing in a cluster.
 var readOnly = []string{
 	"audit", "df", "events", "status", "support", "top", "version", "why", "manual", "completion", "help",
-	"config check", "config sample", "device ls", "host here", "host ls", "host show", "image ls", "key ls",
+	"config check", "config sample", "device ls", "host devices", "host here", "host ls", "host show", "image ls", "key ls",
 	"meta audit", "meta ls", "net show", "place explain", "place simulate", "repo recovery", "route ls", "route watch",
 	"store dump", "store ls", "store rescue", "store show", "tenant ls", "user ls",
 	"protect ls", "protect show", "repo ls", "repo show", "standby ls", "task ls", "task show", "vm backup ls", "vm snapshot ls",

@@ -33,7 +33,7 @@ import (
 var httpRoles = map[string]string{
 	"me": "any", "tasks": "any", "typed": "any", // they concern only what the caller has started or may see
 	"changes": "viewer,tenant", "reachVM": "operator,tenant",
-	"history": "viewer", "rebuilds": "viewer", "df": "viewer", "heat": "viewer", "incidents": "viewer", // of the whole cluster
+	"history": "viewer", "loadHistory": "viewer", "rebuilds": "viewer", "df": "viewer", "heat": "viewer", "incidents": "viewer", // of the whole cluster
 	"backups": "viewer", "backupVolume": "operator", "restoreVolume": "operator", // the node's repository holds everybody's backups
 	"importImage":  "admin",                                                            // a host downloads the URL
 	"attachVolume": "operator,tenant,attach", "detachVolume": "operator,tenant,attach", // the host restricts the role attach

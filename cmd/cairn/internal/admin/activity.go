@@ -1,4 +1,4 @@
-// This file samples the I/O counters and the space of the whole cluster.
+// This file samples the I/O counters, the load and the space of the whole cluster.
 
 package admin
 
@@ -48,6 +48,11 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 	} else {
 		s.Conns.reports.Store(heard)
 	}
+	vms, err := s.reportedVMs(ctx, heard)
+	if err != nil {
+		return nil, err
+	}
+	out.addLoads(heard.replies, vms)
 	stored := map[uint64]uint64{}
 	for _, rep := range heard.mergeInto(views) {
 		out.add(rep)
@@ -127,4 +132,34 @@ func (a *Activity) addDisks(rep *pb.HostStatusReply) {
 		sum.Used, sum.Capacity = sum.Used+u.UsedBytes, sum.Capacity+u.CapacityBytes
 	}
 	a.Hosts[rep.Host] = sum
+}
+
+// addLoads adds the counters of the hosts and their VMs. During a migration, two hosts report a VM.
+func (a *Activity) addLoads(replies map[string]*pb.HostStatusReply, vms []*pb.VM) {
+	a.HostLoads, a.VMLoads = map[string]history.LoadCounts{}, map[string]history.LoadCounts{}
+	byName := map[string]*pb.VM{}
+	for _, vm := range vms {
+		byName[vm.Name] = vm
+	}
+	for host, rep := range replies {
+		for _, c := range rep.GetLoads() {
+			counts := history.LoadCounts{LoadCounters: c, Host: host}
+			if c.Vm == "" {
+				a.HostLoads[host] = counts
+			} else if vm := byName[c.Vm]; vm.GetHost() == host {
+				a.VMLoads[history.VMKey(vm)] = counts
+			}
+		}
+	}
+}
+
+// reportedVMs returns the definitions of all VMs, unless no host runs any.
+func (s ClusterService) reportedVMs(ctx context.Context, heard *hostReports) ([]*pb.VM, error) {
+	for _, rep := range heard.replies {
+		if heard.vms == nil && len(rep.GetMachines()) > 0 {
+			all, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+			return all.GetVms(), err
+		}
+	}
+	return heard.vms, nil
 }

@@ -24,3 +24,15 @@ func TestActivityTellsVolumesOfOneNameApart(t *testing.T) {
 		t.Errorf("%+v", a.Volumes)
 	}
 }
+
+func TestActivityTakesAVMsLoadFromItsOwnHost(t *testing.T) {
+	a, vm := newActivity(), &pb.VM{Name: "web", Host: "source"}
+	a.addLoads(map[string]*pb.HostStatusReply{
+		"source": {Loads: []*pb.LoadCounters{{}, {Vm: "web", Pid: 1}, {Vm: "deleted"}}},
+		"target": {Loads: []*pb.LoadCounters{{}, {Vm: "web", Pid: 2}, {Vm: "arriving"}}},
+		"older":  {},
+	}, []*pb.VM{vm, {Name: "arriving", Host: "older"}})
+	if len(a.HostLoads) != 2 || len(a.VMLoads) != 1 || a.VMLoads[history.VMKey(vm)].GetPid() != 1 {
+		t.Errorf("%v, %v", a.HostLoads, a.VMLoads)
+	}
+}

@@ -33,7 +33,11 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 	if err != nil {
 		return nil, err
 	}
-	d := &HostDetail{Host: health.ViewHost(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Labels: h.Host.Labels, Platform: viewPlatform(h.Host)}
+	d := &HostDetail{Host: health.ViewHost(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Platform: viewPlatform(h.Host)}
+	if !s.Meta.ForTenant() {
+		rep := s.pollStatus(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{}).replies[name]
+		d.Program, d.Version = rep.GetProgram(), rep.GetVersion()
+	}
 	add := func(v *pb.Volume) error {
 		if v.HolderHost == name && v.HolderSession != "" {
 			d.Volumes = append(d.Volumes, v.Name)
@@ -99,12 +103,12 @@ func (s HostService) RevokeToken(ctx context.Context, token string) error {
 // HostDetail is the output of `cairn host show -o json`.
 type HostDetail struct {
 	health.Host
-	Labels  map[string]string `json:"labels"`
-	Volumes []string          `json:"attached"` // volumes attached on the host
-	VMs     []string          `json:"vms"`
-	Copies  []HostCopy        `json:"copies"` // volumes with a replica on the host
+	Volumes []string   `json:"attached"` // volumes attached on the host
+	VMs     []string   `json:"vms"`
+	Copies  []HostCopy `json:"copies"` // volumes with a replica on the host
 
 	Platform HostPlatform `json:"platform"`
+	Version  string       `json:"version,omitempty"` // of cairn; empty if the host does not respond
 
 	Departures []Departure `json:"departures,omitempty"` // while it is being evacuated
 }

@@ -1,4 +1,4 @@
-// This file samples and serves the I/O and rebuild history that the console charts.
+// This file samples and serves the I/O, load and rebuild history that the console charts.
 
 package api
 
@@ -89,23 +89,36 @@ func (s *Server) sampleOverview(sess *admin.Session) {
 const historySeconds = 3600 // default time range
 
 // history serves the rates of a volume, a store, a host or the whole cluster.
-func (s *Server) history(w http.ResponseWriter, r *http.Request) {
+func (s *Server) history(w http.ResponseWriter, r *http.Request) { servePoints(s, w, r, s.points) }
+
+// historyOfLoad serves the use of CPU, memory and network by a host or a VM.
+func (s *Server) historyOfLoad(w http.ResponseWriter, r *http.Request) {
+	servePoints(s, w, r, s.loadPoints)
+}
+
+type timeRange struct {
+	Seconds uint32 `json:"-" query:"seconds" doc:"time range in seconds; default 3600"`
+}
+
+func (t timeRange) seconds() uint32 { return t.Seconds }
+
+func servePoints[In interface{ seconds() uint32 }, P any](s *Server, w http.ResponseWriter, r *http.Request, find func(context.Context, *caller, In) ([]P, error)) {
 	who := s.authenticate(w, r)
 	if who == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), readWait)
 	defer cancel()
-	var in historyRequest
+	var in In
 	if err := parseRequest(r, &in); err != nil {
 		writeError(w, err)
 		return
 	}
-	if in.Seconds == 0 && r.URL.Query().Get("seconds") != "" {
+	if in.seconds() == 0 && r.URL.Query().Get("seconds") != "" {
 		writeError(w, status.Errorf(status.Invalid, "0 is not a valid number of seconds"))
 		return
 	}
-	points, err := s.points(ctx, who, in)
+	points, err := find(ctx, who, in)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -114,10 +127,10 @@ func (s *Server) history(w http.ResponseWriter, r *http.Request) {
 }
 
 type historyRequest struct {
-	Volume  string `json:"-" query:"volume" doc:"return the history of this volume"`
-	Host    string `json:"-" query:"host" doc:"return the history of this host: the I/O of the volumes that it serves, and the space of its stores"`
-	Store   string `json:"-" query:"store" doc:"return the history of this store: the I/O of its block device, and its space"`
-	Seconds uint32 `json:"-" query:"seconds" doc:"time range in seconds; default 3600"`
+	Volume string `json:"-" query:"volume" doc:"return the history of this volume"`
+	Host   string `json:"-" query:"host" doc:"return the history of this host: the I/O of the volumes that it serves, and the space of its stores"`
+	Store  string `json:"-" query:"store" doc:"return the history of this store: the I/O of its block device, and its space"`
+	timeRange
 }
 
 func (s *Server) points(ctx context.Context, who *caller, in historyRequest) ([]history.Rate, error) {
@@ -144,6 +157,31 @@ func (s *Server) points(ctx context.Context, who *caller, in historyRequest) ([]
 		return s.rates.DiskPoints(hex.EncodeToString(st.GetId()), now, seconds), err
 	}
 	return s.rates.Points("", now, seconds), nil
+}
+
+type loadRequest struct {
+	Host string `json:"-" query:"host" doc:"return the history of this host's machine"`
+	VM   string `json:"-" query:"vm" doc:"return the history of this VM"`
+	timeRange
+}
+
+func (s *Server) loadPoints(ctx context.Context, who *caller, in loadRequest) ([]history.Load, error) {
+	now, seconds := time.Now().Unix(), int64(cmp.Or(in.Seconds, historySeconds))
+	if in.VM != "" && in.Host == "" { // the metadata service decides whether the caller may see the VM
+		vm, err := session(who, nil, nil).VMs().Get(ctx, in.VM)
+		if err != nil {
+			return nil, err
+		}
+		return s.rates.VMLoad(vm, now, seconds), nil
+	}
+	if err := (&op{requires: seeCluster}).allowed(who.peer); err != nil {
+		return nil, err
+	}
+	if in.VM != "" || in.Host == "" {
+		return nil, status.Errorf(status.Invalid, "give either host or vm")
+	}
+	_, err := who.meta.Host(ctx, in.Host)
+	return s.rates.HostLoad(in.Host, now, seconds), err
 }
 
 // rebuilds serves the replica resyncs, store drains and store rebuilds that this node has observed.

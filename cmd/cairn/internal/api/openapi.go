@@ -95,6 +95,7 @@ func (d *document) addTasksAndHistory() {
 	task["x-command"] = "cairn task show 1 -o json"
 	d.add(http.MethodGet, "/tasks/{id}", task)
 	d.add(http.MethodGet, "/history", d.plain("history", "Show the I/O and the space of the cluster, a volume, a host or a store over time; gaps are periods without samples", historyRequest{}, []history.Rate{}))
+	d.add(http.MethodGet, "/history/load", d.plain("loadHistory", "Show the use of CPU, memory and network by a host or a VM over time", loadRequest{}, []history.Load{}))
 	d.add(http.MethodGet, "/rebuilds", d.plain("rebuilds", "List replica resyncs, store drains and store rebuilds, with estimated and actual durations", none{}, []history.Rebuild{}))
 }
 

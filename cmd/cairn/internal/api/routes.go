@@ -14,7 +14,7 @@ import (
 // table lists all operations except logins, streams and reading tasks. Nothing else is exposed. Permission
 // to run an operation follows from the cluster calls that it makes.
 var table = slices.Concat(clusterOps, volumeOps, snapshotOps, backupOps, repositoryOps, vmOps, vmCreateOps, networkOps, imageOps, vmSnapshotOps, vmBackupOps, inPlaceOps, policyOps, standbyOps, hostOps, taskOps,
-	storeOps, metaOps, notifyOps, placementOps, routingOps, securityOps, tenantOps, userOps, vmControlOps, volumeSettingOps, volumeRescueOps, []op{uploadImage})
+	storeOps, hostDeviceOps, metaOps, notifyOps, placementOps, routingOps, securityOps, tenantOps, userOps, vmControlOps, volumeSettingOps, volumeRescueOps, []op{uploadImage})
 
 // Cluster calls that several operations require.
 var (

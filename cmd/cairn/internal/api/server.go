@@ -138,6 +138,7 @@ func (s *Server) Handler(secure bool) http.Handler {
 	mux.HandleFunc("GET "+prefix+"/tasks/{id}", s.showTask)
 	mux.HandleFunc(changesRoute, s.changes)
 	mux.HandleFunc("GET "+prefix+"/history", s.history)
+	mux.HandleFunc("GET "+prefix+"/history/load", s.historyOfLoad)
 	mux.HandleFunc("GET "+prefix+"/rebuilds", s.rebuilds)
 	mux.HandleFunc(consoleRoute, s.terminal)
 	mux.HandleFunc("POST "+prefix+"/typed/{id}", strict(nil, s.typed))

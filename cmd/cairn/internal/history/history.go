@@ -1,5 +1,5 @@
-// Package history records the I/O rates and the space of volumes, disks, hosts and the cluster, and
-// the progress of rebuilds, for the console's charts.
+// Package history records the I/O rates and the space of volumes, disks, hosts and the cluster, the
+// load of hosts and VMs, and the progress of rebuilds, for the console's charts.
 //
 // It computes rates between samples and keeps them in fixed-size ring buffers. The caller supplies
 // the samples and the time.
@@ -23,17 +23,23 @@ const (
 	maxDisks                 = 1000 // likewise
 )
 
-// ring keeps the most recent points at both resolutions.
-type ring struct {
-	fine, coarse []Rate
-	fines, many  int // capacities of fine and coarse
-	since        []Rate
+// point is a Rate or a loadPoint.
+type point[P any] interface {
+	end() int64  // in Unix seconds
+	merge([]P) P // ignores its receiver
 }
 
-func keep(rs []Rate, r Rate, most int) []Rate {
+// ring keeps the most recent points at both resolutions.
+type ring[P point[P]] struct {
+	fine, coarse []P
+	fines, many  int // capacities of fine and coarse
+	since        []P
+}
+
+func keep[P any](rs []P, r P, most int) []P {
 	if len(rs) < most {
 		if len(rs) == cap(rs) { // append would over-allocate by half
-			rs = append(make([]Rate, 0, min(most, 2*len(rs)+8)), rs...)
+			rs = append(make([]P, 0, min(most, 2*len(rs)+8)), rs...)
 		}
 		return append(rs, r)
 	}
@@ -43,38 +49,45 @@ func keep(rs []Rate, r Rate, most int) []Rate {
 }
 
 // add appends a fine point. Every CoarseStep/FineStep of them produce a coarse point.
-func (x *ring) add(r Rate) {
+func (x *ring[P]) add(r P) {
 	x.fine = keep(x.fine, r, x.fines)
 	if x.since = append(x.since, r); len(x.since) == CoarseStep/FineStep {
-		x.coarse = keep(x.coarse, mean(x.since), x.many)
+		x.coarse = keep(x.coarse, r.merge(x.since), x.many)
 		x.since = x.since[:0]
 	}
 }
 
-// series is the history of one volume, disk or host.
-type series struct {
-	ring
+// series is the history of one volume, disk, host or VM.
+type series[P point[P]] struct {
+	ring[P]
 	busy int64 // when it last had I/O
 }
 
+func newSeries[P point[P]]() *series[P] {
+	return &series[P]{ring: ring[P]{fines: volumeFine, many: volumeMany}}
+}
+
 // charts are the series of one kind of object.
-type charts map[string]*series
+type charts map[string]*series[Rate]
 
 // Log is the history of a cluster. It is safe for concurrent use.
 type Log struct {
 	mu       sync.Mutex // guards the fields below
-	all      ring
+	all      ring[Rate]
 	by       charts // of volumes; at most maxVolumes entries
 	disks    charts // at most maxDisks entries
 	hosts    charts
 	last     Sample
 	lastAt   float64   // in Unix seconds
 	rebuilds []Rebuild // oldest first
+
+	hostLoads, vmLoads loadCharts
 }
 
 // NewLog returns an empty Log.
 func NewLog() *Log {
-	return &Log{all: ring{fines: clusterFine, many: clusterMany}, by: charts{}, disks: charts{}, hosts: charts{}}
+	return &Log{all: ring[Rate]{fines: clusterFine, many: clusterMany}, by: charts{}, disks: charts{}, hosts: charts{},
+		hostLoads: loadCharts{}, vmLoads: loadCharts{}}
 }
 
 // Key returns the key of a volume's chart. Unlike a name, it is never given to another volume.
@@ -86,6 +99,9 @@ type Sample struct {
 	Disks   map[string]Counts // by store ID
 	Hosts   map[string]Space  // by name
 	Cluster Space             // for volumes with the default number of replicas
+
+	HostLoads map[string]LoadCounts // by name
+	VMLoads   map[string]LoadCounts // by VMKey
 }
 
 // Take records a sample at a time in Unix seconds. It retains the sample's maps.
@@ -112,6 +128,8 @@ func (l *Log) Take(now float64, s Sample) {
 	l.by.take(volumes, at, seconds, maxVolumes)
 	l.disks.take(since(s.Disks, l.last.Disks), at, seconds, maxDisks)
 	l.hosts.take(hosts, at, seconds, maxDisks)
+	l.hostLoads.take(s.HostLoads, l.last.HostLoads, at)
+	l.vmLoads.take(s.VMLoads, l.last.VMLoads, at)
 	l.last, l.lastAt = s, now
 }
 
@@ -126,7 +144,7 @@ func since(now, before map[string]Counts) map[string]Counts {
 	return out
 }
 
-func (s *series) take(r Rate) {
+func addRate(s *series[Rate], r Rate) {
 	if s.add(r); r.busy() {
 		s.busy = r.At
 	}
@@ -138,7 +156,7 @@ func (cs charts) take(counts map[string]Counts, now int64, seconds float64, most
 	first := map[string]Rate{} // of objects that have no chart yet
 	for name, c := range counts {
 		if s := cs[name]; s != nil {
-			s.take(c.Rate(now, seconds))
+			addRate(s, c.Rate(now, seconds))
 		} else if c.ReadOps+c.WriteOps > 0 || len(cs)+len(first) < most {
 			first[name] = c.Rate(now, seconds)
 		}
@@ -152,8 +170,8 @@ func (cs charts) take(counts map[string]Counts, now int64, seconds float64, most
 			delete(cs, quiet[0])
 			quiet = quiet[1:]
 		}
-		cs[name] = &series{ring: ring{fines: volumeFine, many: volumeMany}}
-		cs[name].take(r)
+		cs[name] = newSeries[Rate]()
+		addRate(cs[name], r)
 	}
 }
 
@@ -199,11 +217,11 @@ func (cs charts) points(name string, now, seconds int64) []Rate {
 }
 
 // points uses the fine resolution if that covers the period.
-func (x *ring) points(now, seconds int64) []Rate {
+func (x *ring[P]) points(now, seconds int64) []P {
 	points := x.fine
 	if seconds > int64(x.fines*FineStep) {
 		points = x.coarse
 	}
-	i, _ := slices.BinarySearchFunc(points, now-seconds, func(p Rate, at int64) int { return cmp.Compare(p.At, at) })
-	return append([]Rate{}, points[i:]...)
+	i, _ := slices.BinarySearchFunc(points, now-seconds, func(p P, at int64) int { return cmp.Compare(p.end(), at) })
+	return append([]P{}, points[i:]...)
 }

@@ -106,9 +106,11 @@ func (h Histogram) quantile(q float64) float32 {
 
 func (r Rate) busy() bool { return r.Reads+r.Writes > 0 }
 
-// mean merges several points into one. Mean latencies are weighted by the number of requests.
+func (r Rate) end() int64 { return r.At }
+
+// merge turns several points into one. Mean latencies are weighted by the number of requests.
 // Percentiles cannot be merged, so the highest stands for all.
-func mean(rs []Rate) Rate {
+func (Rate) merge(rs []Rate) Rate {
 	var out Rate
 	for _, r := range rs {
 		out.At, out.Seconds, out.Used, out.Capacity = r.At, out.Seconds+r.Seconds, r.Used, r.Capacity

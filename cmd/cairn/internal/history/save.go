@@ -16,37 +16,41 @@ const saveVersion = 1
 
 type saved struct {
 	Version  int
-	All      savedRing
-	Volumes  map[string]savedRing
+	All      savedRing[Rate]
+	Volumes  map[string]savedRing[Rate]
 	Rebuilds []Rebuild
 
-	Disks, Hosts map[string]savedRing // earlier releases ignore them
+	// Earlier releases ignore these.
+	Disks, Hosts       map[string]savedRing[Rate]
+	HostLoads, VMLoads map[string]savedRing[loadPoint]
 }
 
-type savedRing struct {
-	Fine, Coarse, Since []Rate
+type savedRing[P point[P]] struct {
+	Fine, Coarse, Since []P
 	Busy                int64
 }
 
-func (x *ring) saved(busy int64) savedRing { return savedRing{x.fine, x.coarse, x.since, busy} }
-
-func (s savedRing) ring(fines, many int) ring {
-	last := func(rs []Rate, n int) []Rate { return rs[max(0, len(rs)-n):] }
-	return ring{fine: last(s.Fine, fines), coarse: last(s.Coarse, many), since: last(s.Since, CoarseStep/FineStep-1), fines: fines, many: many}
+func (x *ring[P]) saved(busy int64) savedRing[P] {
+	return savedRing[P]{x.fine, x.coarse, x.since, busy}
 }
 
-func (cs charts) saved() map[string]savedRing {
-	out := map[string]savedRing{}
+func (s savedRing[P]) ring(fines, many int) ring[P] {
+	last := func(rs []P, n int) []P { return rs[max(0, len(rs)-n):] }
+	return ring[P]{fine: last(s.Fine, fines), coarse: last(s.Coarse, many), since: last(s.Since, CoarseStep/FineStep-1), fines: fines, many: many}
+}
+
+func savedCharts[P point[P]](cs map[string]*series[P]) map[string]savedRing[P] {
+	out := map[string]savedRing[P]{}
 	for name, s := range cs {
 		out[name] = s.saved(s.busy)
 	}
 	return out
 }
 
-func (cs charts) load(rings map[string]savedRing, most int) {
+func restoreCharts[P point[P]](cs map[string]*series[P], rings map[string]savedRing[P], most int) {
 	for name, r := range rings {
 		if len(cs) < most {
-			cs[name] = &series{ring: r.ring(volumeFine, volumeMany), busy: r.Busy}
+			cs[name] = &series[P]{ring: r.ring(volumeFine, volumeMany), busy: r.Busy}
 		}
 	}
 }
@@ -55,7 +59,8 @@ func (cs charts) load(rings map[string]savedRing, most int) {
 func (l *Log) Save(w io.Writer) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := saved{Version: saveVersion, All: l.all.saved(0), Volumes: l.by.saved(), Disks: l.disks.saved(), Hosts: l.hosts.saved(), Rebuilds: l.rebuilds}
+	s := saved{Version: saveVersion, All: l.all.saved(0), Volumes: savedCharts(l.by), Disks: savedCharts(l.disks), Hosts: savedCharts(l.hosts), Rebuilds: l.rebuilds,
+		HostLoads: savedCharts(l.hostLoads), VMLoads: savedCharts(l.vmLoads)}
 	z := gzip.NewWriter(w)
 	return errors.Join(gob.NewEncoder(z).Encode(s), z.Close())
 }
@@ -76,9 +81,11 @@ func (l *Log) Load(r io.Reader) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = s.All.ring(clusterFine, clusterMany)
-	l.by.load(s.Volumes, maxVolumes)
-	l.disks.load(s.Disks, maxDisks)
-	l.hosts.load(s.Hosts, maxDisks)
+	restoreCharts(l.by, s.Volumes, maxVolumes)
+	restoreCharts(l.disks, s.Disks, maxDisks)
+	restoreCharts(l.hosts, s.Hosts, maxDisks)
+	restoreCharts(l.hostLoads, s.HostLoads, maxLoads)
+	restoreCharts(l.vmLoads, s.VMLoads, maxLoads)
 	for _, r := range s.Rebuilds {
 		if r.State == "running" { // its end was not observed
 			r.State = "unknown"

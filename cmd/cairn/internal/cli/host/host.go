@@ -30,7 +30,7 @@ func Command(c *command.Cluster) *cobra.Command {
 	}
 	run.Flags().StringVar(&file, "config", "", "configuration file")
 	command.Must(run.MarkFlagRequired("config"))
-	cmd.AddCommand(run, hostListCommand(c), hostShowCommand(c), hostHereCommand(), hostDrainCommand(c), hostMaintenanceCommand(c), hostResumeCommand(c), hostLostCommand(c), hostRemoveCommand(c), hostBanCommand(c), hostWitnessesCommand(c), hostTokenCommand(c), hostJoinCommand(),
+	cmd.AddCommand(run, hostListCommand(c), hostDevicesCommand(c), hostShowCommand(c), hostHereCommand(), hostDrainCommand(c), hostMaintenanceCommand(c), hostResumeCommand(c), hostLostCommand(c), hostRemoveCommand(c), hostBanCommand(c), hostWitnessesCommand(c), hostTokenCommand(c), hostJoinCommand(),
 		command.Alias("add", "cairn host join", hostJoinCommand()), hostSetAddressCommand())
 	return cmd
 }

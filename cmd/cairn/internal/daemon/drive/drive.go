@@ -1,5 +1,5 @@
-// Package drive finds the physical drives under a store, and reads their health with smartctl. It
-// changes nothing, and what it cannot find out stays empty.
+// Package drive lists block devices, finds the physical drives under a store, and reads their health
+// with smartctl. It changes nothing, and what it cannot find out stays empty.
 package drive
 
 import (
@@ -104,18 +104,21 @@ func Describe(path string, drives []Drive) *pb.Disk {
 // StablePath returns a name that survives a reboot for a device such as /dev/sdb. It returns any
 // other path, and one without such a name, unchanged.
 func StablePath(path string) string {
-	return cmp.Or(linkTo(path, "/dev/disk/by-id"), path)
+	return cmp.Or(stableNames(byID)[path], path)
 }
 
-// linkTo returns the first link in dir that leads to path, or "".
-func linkTo(path, dir string) string {
+const byID = "/dev/disk/by-id"
+
+// stableNames returns, for each device, the first link in dir that leads to it.
+func stableNames(dir string) map[string]string {
+	names := map[string]string{}
 	links, _ := os.ReadDir(dir) // missing without udev
 	for _, l := range links {
 		link := filepath.Join(dir, l.Name())
 		// The name of a physical volume disappears when the disk is erased.
-		if target, err := filepath.EvalSymlinks(link); err == nil && target == path && !strings.HasPrefix(l.Name(), "lvm-pv-") {
-			return link
+		if target, err := filepath.EvalSymlinks(link); err == nil && !strings.HasPrefix(l.Name(), "lvm-pv-") {
+			names[target] = cmp.Or(names[target], link)
 		}
 	}
-	return ""
+	return names
 }

@@ -42,7 +42,7 @@ func TestDrivesUnderADevice(t *testing.T) {
 
 func TestStableName(t *testing.T) {
 	dev := tree(t, map[string]string{"sda": "", "sdb": "", "by-id/ata-A": "->sda", "by-id/lvm-pv-uuid-1": "->sdb", "by-id/wwn-B": "->sdb"})
-	if got := linkTo(dev+"/sdb", dev+"/by-id"); got != dev+"/by-id/wwn-B" {
+	if got := stableNames(dev + "/by-id")[dev+"/sdb"]; got != dev+"/by-id/wwn-B" {
 		t.Errorf("sdb is called %q", got)
 	}
 }

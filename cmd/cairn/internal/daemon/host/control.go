@@ -358,6 +358,9 @@ func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.
 	for _, v := range c.h.gw.Volumes() {
 		rep.Attachments = append(rep.Attachments, c.attachment(v.Name(), r.GetWithIo()))
 	}
+	if r.GetWithIo() {
+		rep.Loads = c.h.loadCounters(ctx)
+	}
 	rep.AttachedSnapshots = uint32(len(c.h.gw.Shown()))
 	live := map[ids.VolumeID]uint64{}
 	for _, s := range c.h.stores {

@@ -345,12 +345,29 @@ export interface HostDetail {
   silent: boolean;
   stores: Store[];
   up: boolean;
+  version?: string;
   vms: string[];
   vmsNotIsolated?: string;
   vmsRefused?: boolean;
   vmsTrouble?: string;
   vmsUnlimited?: string;
   withoutKvm?: string;
+}
+
+export interface HostDevice {
+  detail?: string;
+  device: string;
+  model: string;
+  path: string;
+  serial: string;
+  sizeBytes: number;
+  state: string;
+  store?: string;
+}
+
+export interface HostDevices {
+  devices: HostDevice[];
+  omitted: number;
 }
 
 export interface HostLoss {
@@ -449,6 +466,16 @@ export interface Link {
   name: string;
   to: string;
   up: boolean;
+}
+
+export interface Load {
+  at: number;
+  cpuPercent?: number;
+  memoryBytes?: number;
+  memoryUsedBytes?: number;
+  receivedBytesPerSecond?: number;
+  seconds: number;
+  sentBytesPerSecond?: number;
 }
 
 export interface LostVolume {

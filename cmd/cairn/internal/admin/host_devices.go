@@ -1,0 +1,72 @@
+// This file lists the block devices of a host.
+
+package admin
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// ListHostDevices names the host whose block devices to list.
+type ListHostDevices struct {
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
+// HostDevices are the block devices of a host.
+type HostDevices struct {
+	Devices []HostDevice `json:"devices"`
+	Omitted uint32       `json:"omitted"`
+}
+
+// HostDevice is a drive, a partition or a logical volume.
+type HostDevice struct {
+	health.Disk
+	Device    string `json:"device"`
+	SizeBytes uint64 `json:"sizeBytes"`
+	State     string `json:"state"`
+	Detail    string `json:"detail,omitempty"`
+	Store     string `json:"store,omitempty"`
+}
+
+// Devices lists a host's block devices, and what each one holds.
+func (s HostService) Devices(ctx context.Context, r ListHostDevices) (*HostDevices, error) {
+	rep, err := metaclient.OnHost(ctx, s.Meta, r.Name, pb.HostControlClient.ListBlockDevices, &pb.ListBlockDevicesRequest{})
+	if status.Of(err) == status.Unsupported {
+		err = status.Errorf(status.Unsupported, "the version of cairn on host %s cannot list its devices: upgrade it, or run lsblk there", r.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	hosts, err := s.Meta.Hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return viewHostDevices(rep, hosts), nil
+}
+
+// viewHostDevices counts a store that the cluster does not have as data that may be erased.
+func viewHostDevices(rep *pb.ListBlockDevicesReply, hosts []*pb.HostState) *HostDevices {
+	hostOf := map[string]string{}
+	for _, h := range hosts {
+		for _, st := range h.Stores {
+			hostOf[string(st.Store.Id)] = h.Host.Name
+		}
+	}
+	out := &HostDevices{Devices: []HostDevice{}, Omitted: rep.Omitted}
+	for _, d := range rep.Devices {
+		v := HostDevice{Disk: health.ViewDisk(d.Disk), Device: d.Device, SizeBytes: d.SizeBytes, State: d.State, Detail: d.Detail}
+		if host, ours := hostOf[string(d.Store)]; ours {
+			v.Store, v.Detail = hex.EncodeToString(d.Store), fmt.Sprintf("%.4x of host %s", d.Store, host)
+		} else if len(d.Store) > 0 {
+			v.State, v.Detail = "signature", fmt.Sprintf("store %.4x, which was removed or belongs to another cluster", d.Store)
+		}
+		out.Devices = append(out.Devices, v)
+	}
+	return out
+}
