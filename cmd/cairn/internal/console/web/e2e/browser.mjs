@@ -43,8 +43,17 @@ export async function visitors(browser, link, shots, others = []) {
       page,
       dialog,
       press,
+      open: (path) => page.goto(new URL(path, link).href),
       button: (name) => page.getByRole("button", { name, exact: true }),
       field: (label) => dialog.getByLabel(label, { exact: true }),
+      /** Fills the rows of a list with texts, or those of tags with names and values. */
+      async fillRows(label, ...rows) {
+        const part = (name) => dialog.getByLabel(`${label}: ${name}`, { exact: true });
+        for (const [i, row] of rows.entries()) {
+          if (i > 0) await part("add a row").click();
+          for (const [column, text] of Object.entries(Array.isArray(row) ? { name: row[0], value: row[1] } : { entry: row })) await part(`${column} ${i + 1}`).fill(text);
+        }
+      },
       row: (table, name) => page.getByRole("table", { name: table, exact: true }).getByRole("row", { name }),
       title: (name) => page.getByRole("heading", { name, exact: true, level: 1 }).waitFor(),
       place: (name) => page.getByRole("navigation").getByRole("link", { name }).first().click(),

@@ -1,17 +1,9 @@
 // The console while machines fail for good. This leaves the cluster without a quorum.
 import { strict as assert } from "node:assert";
-import { writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { cairn, dir, log, pidOf } from "./rig.mjs";
-
-function switchOff(name) {
-  writeFileSync(join(dir, "run", `${name}.hold`), "");
-  process.kill(pidOf(name), "SIGKILL");
-}
+import { cairn, log, switchOff } from "./rig.mjs";
 
 /** It needs a volume db with data on all three hosts. */
-export async function loseMachines({ page, dialog, button, press, submit, row, look }, refusals) {
-  const open = (path) => page.goto(new URL(path, page.url()).href);
+export async function loseMachines({ page, open, dialog, button, press, submit, row, look }, refusals) {
   log("the usage of an offline disk is unknown");
   switchOff("host-3");
   await open("/disks");

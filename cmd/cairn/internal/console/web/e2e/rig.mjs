@@ -17,6 +17,12 @@ export const pidOf = (name) => Number(readFileSync(join(dir, "run", `${name}.pid
 const began = Date.now();
 export const log = (what) => console.log(`${((Date.now() - began) / 1000).toFixed(1).padStart(6)} s  ${what}`);
 
+/** Kills a daemon, and keeps `cairn up` from restarting it. */
+export function switchOff(name) {
+  writeFileSync(join(dir, "run", `${name}.hold`), "");
+  process.kill(pidOf(name), "SIGKILL");
+}
+
 const started = [];
 
 /** Starts a program, by default cairn; it ends with the rig. */

@@ -20,7 +20,7 @@ async function addHost({ place, button, press, dialog, row }) {
   await press("Add a host");
   joinHost(4, (await dialog.getByText(/^cairn host join /).textContent()).split(" ").pop());
   await press("Close");
-  await row("Hosts", /host-4 up/).waitFor();
+  await row("Hosts", /host-4 .* up/).waitFor();
 }
 
 async function createVolume({ place, button, field, submit, title }, name) {
@@ -48,7 +48,7 @@ async function createVolumes(admin) {
   const load = ["--name=db", "--ioengine=nbd", "--rw=randrw", "--rwmixread=70", "--bs=16k", "--size=192M", "--rate_iops=140,60", "--rate_process=poisson", "--time_based", "--runtime=1h"];
   start([...load, `--uri=${await attach(admin, "host-1")}`], "ignore", "fio");
   await admin.button("Settings").click();
-  await admin.field("Tags").fill("tier=gold");
+  await admin.fillRows("Tags", ["tier", "gold"]);
   await admin.submit("Settings");
 }
 
@@ -108,13 +108,13 @@ async function bootVM(admin) {
   await place(/^VMs/);
 }
 
-async function protect({ page, place, button, field, dialog, press, submit, title, row }) {
+async function protect({ page, place, button, field, fillRows, dialog, press, submit, title, row }) {
   log("add a repository, and set a backup policy");
   await place("Repositories");
   await button("Add a repository").click();
   await field("Name").fill("nas");
   await field("Location").fill(join(base, "nas"));
-  await field("Hosts that can reach it").fill("host-1, host-2");
+  await fillRows("Hosts that can reach it", "host-1", "host-2");
   await field("Passphrase").fill("a passphrase for this test");
   await press("Add a repository");
   await dialog.getByText(/recovery phrase/).waitFor();
@@ -123,8 +123,8 @@ async function protect({ page, place, button, field, dialog, press, submit, titl
   await button("Create a policy").click();
   await field("Name").fill("nightly");
   await dialog.getByLabel("Protect all volumes and VMs").uncheck();
-  await field("VMs").fill("web");
-  await field("Volumes with these tags").fill("tier=gold");
+  await fillRows("VMs", "web");
+  await fillRows("Volumes with these tags", ["tier", "gold"]);
   await dialog.getByLabel("Also back up the cluster's metadata").check();
   await dialog.getByText(/--metadata=true/).waitFor();
   await dialog.getByLabel("Also back up the cluster's metadata").uncheck();
@@ -139,7 +139,8 @@ async function protect({ page, place, button, field, dialog, press, submit, titl
   await submit("Test a restore");
   await row("Protected objects", /^web .*passed/).waitFor();
   await button("Edit").click();
-  await field("Backups to keep").fill("daily=14");
+  await field("Backups to keep: daily").fill("14");
+  await field("Backups to keep: weekly").fill("");
   await submit("Edit");
   await page.getByText(/to nas, keeping daily=14/).waitFor();
   await place(/^Volumes/);
@@ -267,6 +268,7 @@ async function replaceDisk({ page, place, row, field, dialog, submit }) {
   log("replace a disk");
   await place("Disks");
   await row("Disks", /host-2/).getByRole("button", { name: "Replace" }).click();
+  await field("A file, or another path").check();
   await field("Path of the new disk").fill(join(base, "new-disk"));
   await field("Size of the file").fill("8");
   await dialog.getByLabel(/on demand/).check();

@@ -2,7 +2,7 @@
 import { strict as assert } from "node:assert";
 import { cairn, log } from "./rig.mjs";
 
-export async function useTable({ page, dialog, button, field, press, place, submit, row }, refusals) {
+export async function useTable({ page, dialog, button, fillRows, press, place, submit, row }, refusals) {
   const table = page.getByRole("table", { name: "Volumes", exact: true });
   const names = () => table.locator("tbody tr td:nth-child(2)").allTextContents();
   const filter = page.getByLabel("Filter Volumes");
@@ -25,7 +25,7 @@ export async function useTable({ page, dialog, button, field, press, place, subm
   await page.getByLabel(/^Select all/).check();
   await filter.fill("team=web");
   await button("Set tags").click();
-  await field("Tags to add").fill("tier=gold");
+  await fillRows("Tags to add", ["tier", "gold"]);
   await submit("Set tags");
   await filter.fill("x-");
   await row("Volumes", /x-big .*tier=gold/).waitFor();

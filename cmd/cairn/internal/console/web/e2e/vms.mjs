@@ -14,7 +14,7 @@ export function sshKey() {
   return `ssh-ed25519 ${Buffer.concat([field(Buffer.from("ssh-ed25519")), field(key)]).toString("base64")} test`;
 }
 
-export async function createVM({ page, dialog, button, field, submit, place, title, look }) {
+export async function createVM({ page, dialog, button, field, fillRows, submit, place, title, look }) {
   log("import an image");
   const server = createServer((_, res) => res.setHeader("Content-Length", 1 << 20).end(Buffer.alloc(1 << 20, 0x33))).listen(0, "127.0.0.1");
   await once(server, "listening");
@@ -34,12 +34,12 @@ export async function createVM({ page, dialog, button, field, submit, place, tit
   await button("Create a network").click();
   await field("Name").fill("lan");
   await field("Bridge").fill("br0");
-  await field("Subnets").fill("10.0.5.0/24");
+  await fillRows("Subnets", "10.0.5.0/24");
   await submit("Create a network");
   cairn("vm", "network", "set", "lan", "--mtu", "1400", "--vlan", "7");
   await page.getByRole("row", { name: /^lan br0 7 / }).waitFor();
   await button("Edit").click();
-  await field("Gateways").fill("10.0.5.1");
+  await fillRows("Gateways", "10.0.5.1");
   await submit("Edit");
   const [lan] = json("vm", "network", "ls");
   assert.deepEqual([lan.mtu, lan.vlan, lan.gateways], [1400, 7, ["10.0.5.1"]]);
@@ -72,7 +72,7 @@ export async function createVM({ page, dialog, button, field, submit, place, tit
 
   log("add a NIC and remove the first");
   await button("Add a NIC").click();
-  await field("Allowed inbound traffic").fill("tcp:22, tcp:443");
+  await fillRows("Allowed inbound traffic", "tcp:22", "tcp:443");
   await submit("Add a NIC");
   await page.getByText(/nic1: lan, .*10\.0\.5\.\d+/).waitFor();
   await look("vm", ["light"]);

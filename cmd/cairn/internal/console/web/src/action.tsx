@@ -1,7 +1,7 @@
 // Something to be done: a button, a dialog with what it needs, and the command that does the
 // same.
 import type { LucideIcon } from "lucide-preact";
-import type { ComponentChildren } from "preact";
+import { Fragment, type ComponentChildren } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { act, commandFor, refresh } from "./api";
 import { notify } from "./notices";
@@ -24,6 +24,13 @@ export interface Field {
   leastBytes?: number; // of a size
   invalid?: (value: string) => string; // why a value is refused, or ""
   when?: (v: Values) => boolean; // the field is shown only while this holds
+  input?: (p: InputProps) => ComponentChildren; // instead of a kind
+}
+
+export interface InputProps {
+  f: Field;
+  values: Values;
+  set: (more: Values) => void;
 }
 
 export interface Request {
@@ -48,6 +55,7 @@ export interface ActionOf {
   body?: (v: Values) => Record<string, unknown>;
   preview?: (v: Values) => Request; // a dry run, whose messages the dialog shows
   review?: (set: (more: Values) => void) => ComponentChildren; // a preview that adds values to the request
+  ready?: (v: Values) => boolean; // the request can be sent only while this holds
   first?: (v: Values) => Request | false; // must succeed before the request
   each?: (v: Values) => Request[]; // instead of path: independent requests
   result?: (out: unknown) => ComponentChildren; // if there is any, the dialog shows it
@@ -62,9 +70,6 @@ export function sizeOf(text: string): number {
   const [n, unit] = text.split(" ");
   return Math.ceil(Number(n) * 1024 ** sizeUnits.indexOf(unit)) * 2 ** 20;
 }
-
-/** Splits a field that holds a list at commas and white space. */
-export const listOf = (text: string): string[] => text.split(/[\s,]+/).filter(Boolean);
 
 function Input({ f, value, set }: { f: Field; value: string; set: (v: string, file?: File) => void }) {
   const id = `field-${f.name}`;
@@ -213,10 +218,13 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
     setBusy(false);
     refresh();
   };
+  const setMore = (more: Values) => {
+    setV((old) => ({ ...old, ...more }));
+    setErrors([]);
+  };
   const set = (f: Field) => (text: string, chosen?: File) => {
     file.current = f.kind === "file" ? chosen : file.current;
-    setV({ ...v, [f.name]: text });
-    setErrors([]);
+    setMore({ [f.name]: text });
   };
   return (
     <dialog ref={box} onClose={close} aria-labelledby="action-title">
@@ -238,9 +246,9 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
             </div>
           )}
           {a.preview && <Preview key={JSON.stringify(a.preview(v))} of={a.preview(v)} />}
-          {a.review?.((more) => setV((old) => ({ ...old, ...more })))}
+          {a.review?.(setMore)}
           {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (
-            <Input key={f.name} f={f} value={v[f.name]} set={set(f)} />
+            <Fragment key={f.name}>{f.input?.({ f, values: v, set: setMore }) ?? <Input f={f} value={v[f.name]} set={set(f)} />}</Fragment>
           ))}
           {a.confirm && (
             <div class="field">
@@ -266,7 +274,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
             <button type="button" onClick={close}>
               Cancel
             </button>
-            <button type="submit" class={a.danger ? "danger" : "main"} disabled={busy || (a.confirm !== undefined && typed !== a.confirm)}>
+            <button type="submit" class={a.danger ? "danger" : "main"} disabled={busy || a.ready?.(v) === false || (a.confirm !== undefined && typed !== a.confirm)}>
               {busy ? "Working…" : a.button}
             </button>
           </footer>

@@ -1,5 +1,5 @@
 // Fields that several dialogs have, and the conversion of their values for requests.
-import { listOf, sizeOf, type Field, type Values } from "./action";
+import { sizeOf, type Field, type Values } from "./action";
 
 export type Choice = [string, string];
 export type Body = Record<string, unknown>;
@@ -19,9 +19,6 @@ export function sizeText(bytes: number): string {
 }
 
 export const sizeLimit = (name: string, label: string, now = 0): Field => ({ name, label, kind: "size", optional: true, half: true, value: sizeText(now) });
-
-/** Parses "a=1, b=2". */
-export const pairsOf = (text: string): Record<string, string> => Object.fromEntries(listOf(text).map((pair) => [pair.split("=")[0], pair.split("=").slice(1).join("=")]));
 
 /** The values that the user has changed, each under its field's name and in the type of the API. */
 export function changed(fields: Field[], v: Values): Body {

@@ -70,11 +70,11 @@ export function Ago({ time, never = "never" }: { time?: string; never?: string }
 /** A time as a number that sorts. */
 export const timeOf = (time?: string): number => Date.parse(time ?? "") || 0;
 
-/** The tags that users have set, as name=value. */
-export const userTags = (tags?: Record<string, string>): string[] =>
-  Object.entries(tags ?? {})
-    .filter(([name]) => !name.startsWith("cairn."))
-    .map(([name, value]) => (value ? `${name}=${value}` : name));
+/** The names and values of the tags that users have set. */
+export const userPairs = (tags?: Record<string, string>): [string, string][] => Object.entries(tags ?? {}).filter(([name]) => !name.startsWith("cairn."));
+
+/** The same as name=value, for display. */
+export const userTags = (tags?: Record<string, string>): string[] => userPairs(tags).map(([name, value]) => (value ? `${name}=${value}` : name));
 
 export function Labels({ of }: { of: string[] }): JSX.Element {
   return (

@@ -3,12 +3,17 @@ import type { JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import type { Rate } from "./types";
 
-export interface Line {
+/** An interval that ends at a time in Unix seconds. */
+export interface Point {
+  at: number;
+  seconds: number;
+}
+
+export interface Line<P> {
   name: string;
   /** null leaves a gap. */
-  of: (r: Rate) => number | null;
+  of: (r: P) => number | null;
   /** A CSS variable. */
   colour: string;
   dashed?: boolean;
@@ -17,13 +22,13 @@ export interface Line {
 /** From and to, in Unix seconds. */
 export type Period = [number, number];
 
-export interface PlotProps {
+export interface PlotProps<P> {
   title: string;
-  lines: Line[];
+  lines: Line<P>[];
   format: (n: number) => string;
   /** The axis counts in powers of two. */
   binary?: boolean;
-  points: Rate[];
+  points: P[];
   period: Period;
   zoom: (period: Period | null) => void;
 }
@@ -34,8 +39,8 @@ const style = (name: string): string => getComputedStyle(document.documentElemen
 const clock = (seconds: number, options: Intl.DateTimeFormatOptions): string => new Date(seconds * 1000).toLocaleString([], { hourCycle: "h23", ...options });
 
 /** The columns for uPlot. Where the node has no samples, an empty point breaks the lines. */
-function columns(points: Rate[], lines: Line[]): uPlot.AlignedData {
-  const spaced = points.flatMap((r, i) => (i > 0 && r.at - points[i - 1].at > 2.5 * r.seconds ? [points[i - 1].at + 1, r] : [r]));
+function columns<P extends Point>(points: P[], lines: Line<P>[]): uPlot.AlignedData {
+  const spaced = points.flatMap<P | number>((r, i) => (i > 0 && r.at - points[i - 1].at > 2.5 * r.seconds ? [points[i - 1].at + 1, r] : [r]));
   return [spaced.map((r) => (typeof r === "number" ? r : r.at)), ...lines.map((l) => spaced.map((r) => (typeof r === "number" ? null : l.of(r))))];
 }
 
@@ -43,7 +48,7 @@ function tickLabels(_: uPlot, ticks: number[], _axis: number, _space: number, st
   return ticks.map((t) => clock(t, step >= 86_400 ? { day: "numeric", month: "short" } : { hour: "2-digit", minute: "2-digit", second: step < 60 ? "2-digit" : undefined }));
 }
 
-function options(p: PlotProps, width: number, zoom: PlotProps["zoom"]): uPlot.Options {
+function options<P>(p: PlotProps<P>, width: number, zoom: PlotProps<P>["zoom"]): uPlot.Options {
   const axis = { stroke: () => style("--quiet"), grid: { stroke: () => style("--line"), width: 1 }, ticks: { show: false }, font: "12px system-ui, sans-serif" };
   // Without a pointer over the chart, the read-out has the latest values.
   const readOut = (format: (n: number) => string) => (u: uPlot, value: number | null, series: number, at: number | null) => {
@@ -76,7 +81,7 @@ function options(p: PlotProps, width: number, zoom: PlotProps["zoom"]): uPlot.Op
   };
 }
 
-export function Plot(p: PlotProps): JSX.Element {
+export function Plot<P extends Point>(p: PlotProps<P>): JSX.Element {
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>();
   const latest = useRef(p);

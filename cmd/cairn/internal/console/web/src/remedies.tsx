@@ -3,6 +3,7 @@ import type { JSX } from "preact";
 import { Action, type ActionOf } from "./action";
 import { replaceDisk } from "./pages/disks";
 import { loseHost } from "./pages/host-lost";
+import { recoverVolume } from "./pages/volume-recover";
 import { to } from "./route";
 import type { Finding } from "./types";
 import { Link } from "./ui";
@@ -14,7 +15,7 @@ const remedies: [RegExp, (name: string, more: string) => ActionOf][] = [
   [/^host resume (\S+)$/, (n) => simple("resumeHost", `Resume ${n}`, to("hosts", n, "resume"))],
   [/^host maintenance (\S+) --end$/, (n) => simple("resumeHost", `End the maintenance of ${n}`, to("hosts", n, "resume"))],
   [/^host lost ([^A-Z\s]\S*)$/, (n) => loseHost(n)],
-  [/^store replace (\S+) PATH$/, (n) => replaceDisk(n)],
+  [/^store replace ([0-9a-f]+) \S/, (n) => replaceDisk(n)],
   [/^store drain ([0-9a-f]+)$/, (n) => simple("retireStore", "Drain the disk", to("stores", n, "retire"), { text: "Its replicas move to other disks while the volumes stay online." })],
   [/^store resume ([0-9a-f]+)$/, (n) => simple("resumeStore", "Return the disk to service", to("stores", n, "resume"))],
   [/^store rm ([0-9a-f]+)$/, (n) => simple("removeStore", "Remove the disk", to("stores", n), { method: "DELETE", danger: true })],
@@ -23,6 +24,7 @@ const remedies: [RegExp, (name: string, more: string) => ActionOf][] = [
     /^volume attach (\S+) --takeover$/,
     (n) => simple("attachVolume", `Serve ${n} elsewhere`, to("volumes", n, "attach"), { body: () => ({ takeover: true }), text: "Its present host is fenced, and its clients must connect to the new host. The disks of a VM need no takeover: they move when the VM restarts." }),
   ],
+  [/^volume recover ([^A-Z\s]\S*)$/, (n) => ({ ...recoverVolume(n), button: `Recover ${n}` })],
   [/^volume trust ([^-]\S*)$/, (n) => simple("trustVolume", `Trust ${n}`, to("volumes", n, "trust"))],
   [/^vm start (\S+)$/, (n) => simple("startVM", `Start ${n}`, to("vms", n, "start"))],
   [/^protect (run|drill|resume) (\S+)$/, (verb, n) => simple(`${verb}Policy`, { run: `Run ${n} now`, drill: `Start a drill of ${n}` }[verb] ?? `Resume ${n}`, to("policies", n, verb))],

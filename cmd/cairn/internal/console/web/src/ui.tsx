@@ -130,7 +130,7 @@ export function Section(p: { title: string; actions?: ComponentChildren; childre
 export const Facts = (p: { of: [string, ComponentChildren][] }) => (
   <dl>
     {p.of.map(([name, value]) => (
-      <div>
+      <div key={name}>
         <dt>{name}</dt>
         <dd>{value}</dd>
       </div>

@@ -1,10 +1,10 @@
 // The disks of the hosts. Each holds one store.
 import { HardDrive, Plus, Replace } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action, sizeOf, type ActionOf, type Field, type Values } from "../action";
+import { Action, sizeOf, type ActionOf } from "../action";
 import { useKnown, type Known } from "../api";
 import { History } from "../chart";
-import { choice, choicesOf, type Body } from "../fields";
+import { choice, choicesOf } from "../fields";
 import { bytes, count, span } from "../format";
 import { Empty, Heading, Usage } from "../page";
 import { Rebuilds } from "../rebuilds";
@@ -12,21 +12,12 @@ import { go, to } from "../route";
 import { DataTable, type Column } from "../table";
 import type { Drive, Host, Store, StoreDetail } from "../types";
 import { Age, Facts, HostLink, Link, State } from "../ui";
+import { diskFields, diskIsChosen, diskRequest } from "./disk-choice";
 
 const short = (id: string): string => id.slice(0, 8);
-const isFile = (v: Values): boolean => !!v.path && !v.path.startsWith("/dev/");
 
 /** The name of a disk in a list: the last part of its path. */
 const nameOf = (s: { id: string; path: string }): string => s.path.split("/").pop() || `store ${short(s.id)}`;
-
-const diskFields: Field[] = [
-  { name: "path", label: "Path of the new disk", hint: "A device such as /dev/disk/by-id/nvme-…, or a file to create on the host." },
-  { name: "size", label: "Size of the file", kind: "size", value: "100 GiB", when: isFile },
-  { name: "thin", label: "Allocate the file's space on demand", kind: "check", when: isFile },
-  { name: "erase", label: "Erase the data on the disk", kind: "check", hint: "A mounted disk and one that the cluster uses are never erased." },
-];
-
-const diskRequest = (v: Values): Body => ({ path: v.path, erase: !!v.erase, ...(isFile(v) && { sizeBytes: sizeOf(v.size), thin: !!v.thin }) });
 
 export const replaceDisk = (id: string): ActionOf => ({
   may: "replaceStore",
@@ -34,7 +25,8 @@ export const replaceDisk = (id: string): ActionOf => ({
   button: "Replace",
   title: `Replace the disk of store ${short(id)}`,
   text: "Install an empty disk in the same host. The replicas move to it while the volumes stay online. Leave a working disk in place until the task says that it is safe to remove.",
-  fields: diskFields,
+  fields: diskFields(id),
+  ready: diskIsChosen,
   path: () => to("stores", short(id), "replace"),
   body: diskRequest,
 });
@@ -48,7 +40,8 @@ export function AddDisk({ hosts }: { hosts: string[] }): JSX.Element {
       button="Add a disk"
       title="Add a disk"
       text="The host adds the disk to its configuration, and uses it without a restart."
-      fields={[choice("host", "Host", choicesOf(hosts)), ...diskFields, choice("class", "Class", [["", "Fast"], ["slow", "Slow, for cold data"]])]}
+      fields={[choice("host", "Host", choicesOf(hosts)), ...diskFields(), choice("class", "Class", [["", "Fast"], ["slow", "Slow, for cold data"]])]}
+      ready={diskIsChosen}
       disabled={hosts.length ? undefined : "No host is up"}
       path={(v) => to("hosts", v.host, "stores")}
       body={(v) => ({ ...diskRequest(v), class: v.class })}

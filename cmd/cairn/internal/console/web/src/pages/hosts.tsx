@@ -2,7 +2,7 @@ import { Plus, Server, Wrench } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
 import { Action, type ActionOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
-import { History } from "../chart";
+import { History, LoadHistory } from "../chart";
 import { bytes, count, span } from "../format";
 import { Empty, Heading, Labels, Usage, userTags } from "../page";
 import { Rebuilds } from "../rebuilds";
@@ -44,15 +44,23 @@ const capacityOf = (h: Host) => h.stores.reduce((n, s) => n + s.capacityBytes, 0
 const unknown = (): string => "–";
 
 const columnsFor = (vmsOn: (h: Host) => VM[], known: boolean): Column<Host>[] => [
-  { title: "Name", value: (h) => h.name, cell: (h) => <HostLink name={h.name} /> },
+  {
+    title: "Name",
+    value: (h) => `${h.name} ${h.controlAddr}`,
+    cell: (h) => (
+      <>
+        <HostLink name={h.name} />
+        <small class="below">{h.controlAddr}</small>
+      </>
+    ),
+  },
   { title: "State", value: howIs, cell: (h) => <State is={howIs(h)} /> },
   { title: "Disks", style: "number minor", value: (h) => h.stores.length },
   { title: "Used", style: "minor", value: (h) => usedOf(h) / (capacityOf(h) || 1), cell: (h) => <DiskUsage of={h.stores} /> },
   { title: "VMs", style: "number", value: (h) => vmsOn(h).length, cell: known ? undefined : unknown },
   { title: "vCPUs", style: "number minor", value: (h) => sum(vmsOn(h), "cpus"), cell: known ? (h) => `${sum(vmsOn(h), "cpus")} on ${count(h.cpus, "CPU")}` : unknown },
   { title: "Memory of VMs", style: "minor", value: (h) => sum(vmsOn(h), "memoryBytes") / (h.memoryBytes || 1), cell: known ? (h) => <Usage used={sum(vmsOn(h), "memoryBytes")} of={h.memoryBytes} /> : unknown },
-  { title: "Labels", style: "minor", value: (h) => userTags(h.labels).join(" "), cell: (h) => <Labels of={userTags(h.labels)} /> },
-  { title: "Address", style: "minor", value: (h) => h.controlAddr },
+  { title: "Labels", style: "minor wraps", value: (h) => userTags(h.labels).join(" "), cell: (h) => <Labels of={userTags(h.labels)} /> },
 ];
 
 const restartField: Field = { name: "restart", label: "Restart the VMs that cannot migrate live on other hosts", kind: "check" };
@@ -193,7 +201,7 @@ export function HostPage({ name }: { name: string }) {
           ["Addresses", `data ${h.dataAddr}, control ${h.controlAddr}`],
           ["VM capacity", `${h.cpus} CPUs, ${bytes(h.memoryBytes)}`],
           ["QEMU", h.platform.problem || [h.platform.qemuVersion, h.platform.accelerator].filter(Boolean).join(", ") || "unknown"],
-          ["Version", h.program || "unknown"],
+          ["Version", h.version || h.program || "unknown"],
         ]}
       />
       </section>
@@ -201,6 +209,7 @@ export function HostPage({ name }: { name: string }) {
       <Section title="Disks" actions={<AddDisk hosts={h.up ? [name] : []} />}>
         <DiskTable ofHost known={partOf(k, (x) => x.stores)} />
       </Section>
+      <LoadHistory host={name} />
       <History host={name} />
       <Rebuilds host={name} />
       <Section title="Impact if this host fails" actions={!asked && <button type="button" onClick={() => setAsked(true)}>Analyze</button>}>

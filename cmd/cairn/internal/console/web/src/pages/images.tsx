@@ -1,9 +1,10 @@
 // The base images from which VMs are created.
 import { Disc3, Link as LinkIcon, Upload } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action, listOf, type Field } from "../action";
+import { Action, type Field } from "../action";
 import { useKnown } from "../api";
 import { bytes } from "../format";
+import { listField, listOf } from "../lists";
 import { Ago, Empty, Heading, timeOf, useNamePrefix } from "../page";
 import { to } from "../route";
 import { DataTable, type Column } from "../table";
@@ -56,7 +57,7 @@ function Buttons({ i }: { i: Golden }): JSX.Element {
           button="Share"
           title={`Share ${i.name} with tenants`}
           text="They can create VMs from it, and so read all its data."
-          fields={[{ name: "tenants", label: "Tenants", optional: true, hint: "Leave this empty for all, including future ones." }]}
+          fields={[listField("tenants", "Tenants", [], { hint: "Leave this empty for all, including future ones." })]}
           path={() => at("share")}
           body={(v) => (listOf(v.tenants).length ? { tenants: listOf(v.tenants) } : {})}
         />

@@ -1,24 +1,23 @@
 // The networks to which VMs' NICs connect.
 import { Network, Plus } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action, listOf, type Field, type Values } from "../action";
+import { Action, type Field, type Values } from "../action";
 import { useKnown } from "../api";
+import { listField, listOf } from "../lists";
 import { Empty, Heading } from "../page";
 import { to } from "../route";
 import { DataTable, type Column } from "../table";
 import type { VMNetwork } from "../types";
 
-const listField = (name: string, label: string, values: string[] | undefined, hint?: string): Field => ({ name, label, value: values?.join(", "), optional: true, hint });
-
 function fieldsFor(n?: VMNetwork): Field[] {
   return [
     { name: "bridge", label: "Bridge", value: n?.bridge, hint: "A bridge that exists on the hosts, such as br0." },
     { name: "vlan", label: "VLAN", kind: "number", value: n?.vlan ? String(n.vlan) : "", optional: true },
-    listField("subnets", "Subnets", n?.subnets, "Such as 10.0.5.0/24. With a subnet, cairn assigns the guests' addresses."),
-    listField("ranges", "Address ranges", n?.ranges, "Such as 10.0.5.100-10.0.5.200. The default is the whole subnet."),
+    listField("subnets", "Subnets", n?.subnets, { hint: "Such as 10.0.5.0/24. With a subnet, cairn assigns the guests' addresses." }),
+    listField("ranges", "Address ranges", n?.ranges, { hint: "Such as 10.0.5.100-10.0.5.200. The default is the whole subnet." }),
     listField("gateways", "Gateways", n?.gateways),
     listField("dns", "DNS servers", n?.dns),
-    listField("tenants", "Tenants", n?.tenants, "The tenants whose users may connect NICs."),
+    listField("tenants", "Tenants", n?.tenants, { hint: "The tenants whose users may connect NICs." }),
   ];
 }
 

@@ -1,10 +1,11 @@
 // Protection policies, with their recovery points and restore drills.
 import { CalendarClock, Pause, Pencil, Play, Plus, ShieldCheck } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action, listOf, type ActionOf, type Field, type Values } from "../action";
+import { Action, type ActionOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
-import { choice, choicesOf, pairsOf, type Body, type Choice } from "../fields";
+import { choice, choicesOf, type Body, type Choice } from "../fields";
 import { count, moment, period } from "../format";
+import { countsField, countsOf, listField, listOf, tagsField, tagsOf } from "../lists";
 import { Ago, Empty, Heading, Labels, timeOf, useNamePrefix, userTags } from "../page";
 import { go, to } from "../route";
 import { DataTable, partOf, type Column } from "../table";
@@ -14,8 +15,7 @@ import { Age, Facts, Link, Section, State, VMLink, VolumeLink } from "../ui";
 const [hour, day] = [3600, 86_400];
 
 const keepText = (keep?: Record<string, number>): string => Object.entries(keep ?? {}).map(([tier, n]) => `${tier}=${n}`).join(", ");
-const keepOf = (text: string): Record<string, number> => Object.fromEntries(Object.entries(pairsOf(text)).map(([tier, n]) => [tier, Number(n)]));
-const badKeep = (text: string): string => (listOf(text).every((p) => /^(last|hourly|daily|weekly|monthly|yearly)=\d+$/.test(p)) ? "" : "Write tiers and numbers, such as daily=7, weekly=4.");
+const tiers = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
 
 /** A choice among intervals, which includes the present one. */
 function interval(name: string, label: string, usual: number[], now: number, more: Partial<Field> = {}): Field {
@@ -30,34 +30,33 @@ function useFields(p?: Policy): Field[] {
   const own = (v: Values): boolean => !v.from;
   const some = (v: Values): boolean => !v.all;
   const backs = (v: Values): boolean => own(v) && !!v.repository;
-  const tiers = "The tiers are last, hourly, daily, weekly, monthly and yearly.";
   return [
     choice("from", "Purpose", [["", "Protect this cluster"], ...sources], { value: p?.from ?? "", when: () => !p && !ofTenant && sources.length > 0 }),
     { name: "all", label: "Protect all volumes and VMs", kind: "check", value: !p || p.all ? "yes" : "" },
-    { name: "vms", label: "VMs", optional: true, value: p?.vms?.join(", "), when: some },
-    { name: "volumes", label: "Volumes", optional: true, value: p?.volumes?.join(", "), when: some },
-    { name: "tags", label: "Volumes with these tags", optional: true, value: userTags(p?.tags).join(", "), hint: "Such as tier=gold.", when: some },
+    listField("vms", "VMs", p?.vms, { when: some }),
+    listField("volumes", "Volumes", p?.volumes, { when: some }),
+    tagsField("tags", "Volumes with these tags", Object.entries(p?.tags ?? {}), { when: some }),
     interval("every", "Take snapshots every", [900, hour, 6 * hour, day], p?.everySeconds ?? hour, { when: own }),
     interval("updateEvery", "Update the standbys every", [60, 300, 900, hour, day], p?.everySeconds ?? 60, { when: (v) => !own(v) }),
-    { name: "keep", label: "Snapshots to keep", half: true, optional: true, value: p ? keepText(p.keep) : "hourly=24", invalid: badKeep },
+    countsField("keep", "Snapshots to keep", tiers, p ? p.keep : { hourly: 24 }, { optional: true }),
     choice("repository", "Back up to", [...choicesOf(repositories), ["", "No repository: snapshots only"]], { when: own, ...(p && { value: p.repository ?? "" }) }),
     { name: "metadata", label: "Also back up the cluster's metadata", kind: "check", value: p?.metadata ? "yes" : "", hint: "You need it if all metadata nodes are lost. The repository must be encrypted.", when: (v) => backs(v) && !ofTenant },
     interval("backupEvery", "Back up every", [hour, 6 * hour, day, 7 * day], p?.repository ? (p.backupEverySeconds ?? p.everySeconds) : day, { when: backs }),
     interval("drill", "Test a restore every", [0, day, 7 * day, 30 * day], p ? (p.drillEverySeconds ?? 0) : 7 * day, { when: backs }),
-    { name: "keepBackups", label: "Backups to keep", value: keepText(p?.keepBackups) || "daily=7, weekly=4", hint: tiers, invalid: badKeep, when: backs },
+    countsField("keepBackups", "Backups to keep", tiers, p?.keepBackups ?? { daily: 7, weekly: 4 }, { when: backs }),
   ];
 }
 
 /** The request names only what differs from the dialog's first values, so that other settings stay. */
 function requestFor(v: Values, fields: Field[], p?: Policy): Body {
   const given = (...names: string[]): boolean => !p || fields.some((f) => names.includes(f.name) && v[f.name] !== (f.value ?? ""));
-  const backups = { backupEverySeconds: Number(v.backupEvery), drillEverySeconds: Number(v.drill), keepBackups: keepOf(v.keepBackups) };
-  const some = { vms: listOf(v.vms), volumes: listOf(v.volumes), tags: pairsOf(v.tags) };
+  const backups = { backupEverySeconds: Number(v.backupEvery), drillEverySeconds: Number(v.drill), keepBackups: countsOf(v.keepBackups) };
+  const some = { vms: listOf(v.vms), volumes: listOf(v.volumes), tags: Object.fromEntries(tagsOf(v.tags)) };
   const named = Object.fromEntries(Object.entries(v.all ? { vms: [], volumes: [], tags: {} } : some).filter(([, list]) => p || Object.keys(list).length));
   const metadata = !!v.metadata && !!v.repository;
   const common = {
     ...(given("all", "vms", "volumes", "tags") && { ...((p || v.all) && { all: !!v.all }), ...named }),
-    ...(given("keep") && (p || v.keep) && { keep: keepOf(v.keep) }),
+    ...(given("keep") && (p || Object.keys(countsOf(v.keep)).length > 0) && { keep: countsOf(v.keep) }),
   };
   if (v.from) return { ...common, from: v.from, everySeconds: Number(v.updateEvery) };
   return {

@@ -1,16 +1,18 @@
 // The registered backup repositories.
 import { Archive, Plus } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
-import { Action, listOf, type Field, type Values } from "../action";
+import { Action, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import type { Body } from "../fields";
 import { count, period } from "../format";
+import { listField, listOf } from "../lists";
 import { Empty, Heading } from "../page";
 import { to } from "../route";
 import { DataTable, type Column } from "../table";
 import type { AddedRepository, Repository, Verification } from "../types";
 import { Command, Link } from "../ui";
 
+const hostsField = (now: string[]): Field => listField("hosts", "Hosts that can reach it", now, { optional: false });
 const onS3 = (v: Values): boolean => v.url.startsWith("s3://");
 
 const fields: Field[] = [
@@ -21,7 +23,7 @@ const fields: Field[] = [
   { name: "accessKey", label: "Access key", optional: true, half: true, when: onS3 },
   { name: "secretKey", label: "Secret key", kind: "password", optional: true, half: true, when: onS3 },
   { name: "lock", label: "Make backups undeletable for (days)", kind: "number", optional: true, hint: "The bucket needs S3 Object Lock.", when: onS3 },
-  { name: "hosts", label: "Hosts that can reach it", value: "all" },
+  hostsField(["all"]),
   { name: "tenant", label: "Tenant", optional: true, hint: "Its users may then back up to the repository." },
   { name: "readOnly", label: "Read-only", kind: "check", hint: "For standbys and restores from another cluster's backups." },
   { name: "encrypted", label: "Encrypt the backups", kind: "check", value: "yes" },
@@ -54,7 +56,7 @@ function Buttons({ r }: { r: Repository }): JSX.Element {
         button="Edit"
         title={`Edit ${r.name}`}
         fields={[
-          { name: "hosts", label: "Hosts that can reach it", value: r.hosts.join(", ") },
+          hostsField(r.hosts),
           { name: "tenant", label: "Tenant", optional: true, value: r.tenant },
         ]}
         path={() => at()}

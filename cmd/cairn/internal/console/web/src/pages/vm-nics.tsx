@@ -1,7 +1,8 @@
 // A VM's NICs, with the dialogs that add and remove them.
 import type { JSX } from "preact";
-import { Action, listOf } from "../action";
+import { Action } from "../action";
 import { useKnown } from "../api";
+import { listField, listOf } from "../lists";
 import { to } from "../route";
 import type { NIC, VM, VMNetwork } from "../types";
 
@@ -27,7 +28,7 @@ export function NICs({ vm }: { vm: VM }): JSX.Element {
         text="A running guest sees the NIC immediately."
         fields={[
           { name: "network", label: "Network", kind: "choice", value: networks[0]?.name, choices: networks.map((n) => [n.name, n.name]) },
-          { name: "allow", label: "Allowed inbound traffic", optional: true, hint: "Rules such as tcp:22, tcp:443@10.0.0.0/8. Without any, all traffic is allowed." },
+          listField("allow", "Allowed inbound traffic", [], { hint: "Rules such as tcp:22 or tcp:443@10.0.0.0/8. Without any, all traffic is allowed." }),
         ]}
         disabled={networks.length ? undefined : "There is no VM network: create one first"}
         path={() => to("vms", vm.name, "nics")}

@@ -1,9 +1,10 @@
 // The dialogs that change a VM, and its CD-ROM drives.
 import { KeyRound, Pencil } from "lucide-preact";
 import type { JSX } from "preact";
-import { Action, listOf, type Field, type Values } from "../action";
+import { Action, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import { changed, choice, choicesOf, sizeText, type Body } from "../fields";
+import { listField, listOf } from "../lists";
 import { to } from "../route";
 import type { Golden, VM } from "../types";
 
@@ -15,7 +16,7 @@ function fieldsFor(vm: VM): Field[] {
     { name: "memoryBytes", label: "Memory", kind: "size", half: true, value: sizeText(vm.memoryBytes) },
     choice("restart", "Restart if QEMU exits", [["always", "Always"], ["on-failure", "After a failure"], ["never", "Never"]], { value: vm.restart, half: true }),
     choice("display", "Display", [["", "Serial console only"], ["vnc", "Graphical"]], { value: vm.display ?? "", half: true }),
-    { name: "boot", label: "Boot first from", optional: true, value: vm.boot?.join(", "), hint: "Volumes, drives such as cdrom0, and NICs such as nic0." },
+    listField("boot", "Boot first from", vm.boot, { hint: "Volumes, drives such as cdrom0, and NICs such as nic0." }),
     choice("firmware", "Firmware", [["", `Unchanged (${has("firmware") ? "UEFI" : "BIOS"})`], ["bios", "BIOS"], ["uefi", "UEFI"], ["uefi-secure", "UEFI with Secure Boot"]], { when: stopped }),
     { name: "tpm", label: "TPM 2.0", kind: "check", value: has("tpm") ? "yes" : "", when: stopped },
   ];

@@ -2,6 +2,7 @@ import { ArrowRightLeft, Monitor, Pause, Play, Power, RotateCw, Trash2 } from "l
 import { useContext, useState } from "preact/hooks";
 import { Action } from "../action";
 import { useKnown } from "../api";
+import { LoadHistory } from "../chart";
 import { choice, choicesOf } from "../fields";
 import { bytes, count } from "../format";
 import { Empty, Heading } from "../page";
@@ -190,6 +191,7 @@ export function VMPage({ name }: { name: string }) {
           <pre tabIndex={0}>{v.lastLines.join("\n")}</pre>
         </Section>
       )}
+      <LoadHistory vm={name} />
       <Recovery vm={v} />
     </>
   );

@@ -5,21 +5,22 @@ import { Action, sizeOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
 import { History } from "../chart";
 import { Chunks } from "../chunks";
-import { changed, choicesOf, limit, pairsOf, sizeLimit } from "../fields";
+import { changed, choicesOf, limit, sizeLimit } from "../fields";
 import { bytes, micros, moment, outlook } from "../format";
-import { Heading, Labels, userTags } from "../page";
+import { tagsField, tagsOf } from "../lists";
+import { Heading, Labels, userPairs, userTags } from "../page";
 import { go, to } from "../route";
 import type { Backup, Host, SlowRequest, Snapshot, Store, VM, Volume, VolumeStats } from "../types";
 import { Age, Command, Facts, HostLink, Link, Section, Sentence, State, Table, usePaged, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { Restore } from "./backups";
 import { useRepositories } from "./policies";
-import { useTenantField } from "./volumes";
+import { recoverVolume } from "./volume-recover";
+import { tagChange, useTenantField } from "./volumes";
 
 function Settings({ v }: { v: Volume }) {
-  const own = userTags(v.tags);
+  const own = userPairs(v.tags);
   const fields: Field[] = [
-    { name: "tags", label: "Tags", optional: true, value: own.join(", "), hint: "Such as tier=gold, team=web." },
     { ...useTenantField(), value: v.tenant ?? "" },
     limit("iopsMax", "IOPS limit", v.qos?.iopsMax),
     sizeLimit("bytesPerSecondMax", "Throughput limit, per second", v.qos?.bytesPerSecondMax),
@@ -27,12 +28,10 @@ function Settings({ v }: { v: Volume }) {
     sizeLimit("bytesPerSecondMin", "Throughput reservation, per second", v.qos?.bytesPerSecondMin),
   ];
   const body = (x: Values) => {
-    const { tags: text, ...others } = changed(fields, x);
-    const tags = pairsOf(x.tags);
-    const removed = own.map((t) => t.split("=")[0]).filter((name) => !(name in tags));
-    return { ...others, ...(text !== undefined && { tags, ...(removed.length > 0 && { removeTags: removed }) }) };
+    const [before, now] = [new Map(own), new Map(tagsOf(x.tags))];
+    return { ...changed(fields, x), ...tagChange([...now].filter(([name, value]) => before.get(name) !== value), [...before.keys()].filter((name) => !now.has(name))) };
   };
-  return <Action may="setVolume" icon={Settings2} button="Settings" title={`Settings of ${v.name}`} text="Limits apply within seconds. Leave a field empty for none." fields={fields} path={() => to("volumes", v.name)} body={body} />;
+  return <Action may="setVolume" icon={Settings2} button="Settings" title={`Settings of ${v.name}`} text="Limits apply within seconds. Leave a field empty for none." fields={[tagsField("tags", "Tags", own), ...fields]} path={() => to("volumes", v.name)} body={body} />;
 }
 
 function Actions({ v }: { v: Volume }) {
@@ -42,6 +41,7 @@ function Actions({ v }: { v: Volume }) {
   const choices: [string, string][] = [["", "Automatic"], ...(hosts.data ?? []).filter((h) => h.up).map((h): [string, string] => [h.name, h.name])];
   return (
     <>
+      {v.health === "unavailable" && <Action {...recoverVolume(v.name)} />}
       {v.attachedOn ? (
         <Action
           may="detachVolume"
@@ -77,10 +77,34 @@ function Actions({ v }: { v: Volume }) {
       />
       <Action may="setReplicas" button="Replicas" title={`Replicas of ${v.name}`} text="Replicas are added or removed while the volume stays online." fields={[{ name: "n", label: "Replicas", kind: "choice", value: String(v.replicas), choices: ["1", "2", "3", "4", "5"].map((n) => [n, n]) }]} path={() => at("replicas")} body={(x) => ({ replicas: Number(x.n) })} />
       <Settings v={v} />
+      <Action may="renameVolume" button="Rename" title={`Rename ${v.name}`} fields={[{ name: "name", label: "New name", value: v.name }]} ready={(x) => x.name !== v.name} disabled={v.attachedOn ? "The volume is attached; detach it first" : undefined} path={() => at("rename")} body={(x) => ({ name: x.name })} done={(_, x) => go(to("volumes", x.name))} />
       <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${v.name}`} text="You can undelete the volume from the Removed page for 24 hours." confirm={v.name} disabled={v.attachedOn ? "The volume is attached; detach it first" : undefined} method="DELETE" path={() => at()} done={() => go("/removed")} />
     </>
   );
 }
+
+const Shrunk = ({ v, from }: { v: Volume; from: number }) => (
+  <span class="disk">
+    from {bytes(from)}
+    {v.undoUntil && `; the rest is kept until ${moment(v.undoUntil)}`}
+    <Action may="undoShrink" button="Undo the shrink" title={`Undo the shrink of ${v.name}`} text={`The volume returns to ${bytes(from)}, with the data that was cut off.`} path={() => to("volumes", v.name, "undo-shrink")} />
+  </span>
+);
+
+const Cloned = ({ v }: { v: Volume }) => (
+  <span class="disk">
+    depends on its parent snapshot
+    <Action
+      may="flattenVolume"
+      button="Flatten"
+      title={`Flatten ${v.name}`}
+      text="The data that the clone still reads from its parent is copied, which needs space. The volume stays online. Delete its own snapshots first."
+      fields={[{ name: "drop", label: "Delete the snapshots that backups and policies own", kind: "check", hint: "The next backup then reads the whole volume.", when: () => v.snapshots.length > 0 }]}
+      path={() => to("volumes", v.name, "flatten")}
+      body={(x) => ({ dropSnapshots: !!x.drop })}
+    />
+  </span>
+);
 
 function GiveToVM({ v }: { v: Volume }) {
   const vms = useKnown<VM[]>("/vms");
@@ -288,6 +312,8 @@ export function VolumePage({ name }: { name: string }) {
           ...(v.healthReason ? ([["Health", `${v.health}: ${v.healthReason}`]] as [string, string][]) : []),
           ["State", v.state],
           ["Size", bytes(v.sizeBytes)],
+          ...(v.shrunkFromBytes ? ([["Shrunk", <Shrunk v={v} from={v.shrunkFromBytes} />]] as [string, preact.ComponentChildren][]) : []),
+          ...(v.origin ? ([["Clone", <Cloned v={v} />]] as [string, preact.ComponentChildren][]) : []),
           ["Allocated", bytes(v.allocatedBytes)],
           ["Replicas", `${v.replicas}, one per ${v.failureDomain}${v.replicasWanted ? `; ${v.replicasWanted} as soon as the cluster has capacity` : ""}`],
           ["Attached on", v.attachedOn ? <HostLink name={v.attachedOn} /> : "no host"],

@@ -1,9 +1,10 @@
 import { Camera, Database, DatabaseBackup, Plus, Tag, Trash2 } from "lucide-preact";
 import { useContext, useMemo } from "preact/hooks";
-import { Action, listOf, sizeOf } from "../action";
+import { Action, sizeOf } from "../action";
 import { useKnown } from "../api";
-import { choice, choicesOf, pairsOf } from "../fields";
+import { choice, choicesOf } from "../fields";
 import { bytes, count } from "../format";
+import { listField, listOf, tagsField, tagsOf } from "../lists";
 import { Ago, Empty, Heading, Labels, timeOf, useNamePrefix, userTags } from "../page";
 import { go, to } from "../route";
 import { DataTable, type Column, type View } from "../table";
@@ -41,6 +42,8 @@ function Create() {
   );
 }
 
+export const tagChange = (set: [string, string][], remove: string[]) => ({ ...(set.length > 0 && { tags: Object.fromEntries(set) }), ...(remove.length > 0 && { removeTags: remove }) });
+
 function Bulk({ rows }: { rows: VolumeRow[] }) {
   const repositories = useRepositories(false);
   const some = count(rows.length, "volume");
@@ -62,8 +65,8 @@ function Bulk({ rows }: { rows: VolumeRow[] }) {
         icon={Tag}
         button="Set tags"
         title={`Set tags of ${some}`}
-        fields={[{ name: "add", label: "Tags to add", optional: true, hint: "Such as tier=gold, team=web." }, { name: "remove", label: "Names of tags to remove", optional: true }]}
-        each={(v) => rows.map((r) => ({ label: r.name, path: at(r), body: { ...(v.add && { tags: pairsOf(v.add) }), ...(v.remove && { removeTags: listOf(v.remove) }) } }))}
+        fields={[tagsField("add", "Tags to add"), listField("remove", "Names of tags to remove", [], { invalid: () => "" })]}
+        each={(v) => rows.map((r) => ({ label: r.name, path: at(r), body: tagChange(tagsOf(v.add), listOf(v.remove)) }))}
       />
       <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${some}`} text="You can undelete them for 24 hours. Attached volumes are not removed." confirm={some} each={() => rows.map((r) => ({ label: r.name, method: "DELETE", path: to("volumes", `id:${r.id}`) }))} />
     </>
