@@ -79,7 +79,7 @@ func (l *Lister) examine(ctx context.Context, d blockDevice) {
 		case p.content.Blank:
 			d.State = free
 		default:
-			d.State, d.Detail = hasSignature, cmp.Or(d.signature(l.root), "unknown data")
+			d.State, d.Detail = hasSignature, cmp.Or(d.signature(l.root), "unknown format")
 		}
 	}
 }

@@ -28,7 +28,7 @@ func machine(t *testing.T, devices []string, more map[string]string) string {
 func TestListSaysWhatEachDeviceHolds(t *testing.T) {
 	want := map[string]string{
 		"sda": "mounted sda2 at /my data", "sda1": "free", "sda2": "mounted at /my data",
-		"sdb": "free", "sdc": "store", "sdc1": "in-use part of sdc", "sdd": "partitioned", "sdd1": "signature xfs", "sde": "signature unknown data",
+		"sdb": "free", "sdc": "store", "sdc1": "in-use part of sdc", "sdd": "partitioned", "sdd1": "signature xfs", "sde": "signature unknown format",
 		"sdf": "in-use part of md0", "sdg": "mounted at /btrfs", "sdh": "mounted as swap", "sdi": "unusable read-only", "sdj": "unusable I/O error",
 		"sdk": "in-use see its partition sdk1", "sdk1": "store", "sdk2": "free",
 	}

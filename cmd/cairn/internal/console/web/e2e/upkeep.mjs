@@ -62,7 +62,7 @@ async function editTags({ open, dialog, button, field, fillRows, submit, look })
   cairn("protect", "pause", "web");
 }
 
-async function changeVolumes({ open, button, field, submit, title, look }) {
+async function changeVolumes({ open, button, field, submit, title, look }, refusals) {
   log("undo a shrink, flatten and rename");
   cairn("volume", "create", "data", "--size", "128M");
   io("data", "write -P 7 100M 64k");
@@ -78,6 +78,7 @@ async function changeVolumes({ open, button, field, submit, title, look }) {
   await button("Flatten").click();
   await submit("Flatten");
   await button("Flatten").waitFor({ state: "detached" });
+  refusals.push(/ 404 .*[/=]clone\b/); // the page may refresh before it follows the new name
   await button("Rename").click();
   await field("New name").fill("own");
   await submit("Rename");
@@ -136,6 +137,14 @@ async function changeDisks({ page, open, dialog, button, field, submit, row, loo
   writeFileSync(rules, `host-2/${basename(old.path)}: write fails EIO`);
   const used = loopDevice("data");
   for (let i = 0; i < 100 && !json("host", "show", "host-2").stores[0].state.startsWith("failed"); i++) io("data", "write -P 7 0 64k");
+  await page.route("**/api/v1/overview*", async (route) => {
+    const response = await route.fetch(); // with the advice for a disk that has the only replica of a damaged block
+    await route.fulfill({ response, body: (await response.text()).replace(/cairn store drain \w+/g, "$& --accept-loss") });
+  });
+  await open("/");
+  await button("Give up unreadable blocks").first().click();
+  await dialog.getByText(`${old.id.slice(0, 8)} --accept-loss`).waitFor();
+  await page.unrouteAll({ behavior: "wait" });
   await open("/");
   await button("Replace").first().click();
   await device(used, "holds data").waitFor();
@@ -194,6 +203,16 @@ async function recover({ page, open, dialog, button, submit, row, look }, refusa
     await dialog.getByLabel(`on ${host} is permanently lost`).click();
   }
   await dialog.getByText(/Replica on host-3 .*out of sync/).waitFor();
+
+  log("the report of a slow comparison comes from its task");
+  const asTask = async (route) => {
+    await route.fetch();
+    const tasks = await (await route.fetch({ url: new URL("/api/v1/tasks", page.url()).href, method: "GET" })).json();
+    await route.fulfill({ status: 202, json: tasks.find((t) => t.command.includes("volume recover") && t.state === "done") });
+  };
+  await page.route("**/recover", asTask, { times: 1 });
+  await Promise.all([page.waitForResponse(/\/tasks\/\d+$/), button("Compare again").click()]);
+  await dialog.getByText(/Replica on host-3/).waitFor();
   await dialog.getByText(/cairn volume recover last .*--accept/).waitFor();
   await look("recover");
   assert.equal(json("volume", "show", "last").recovered, undefined);
@@ -210,7 +229,7 @@ try {
       await admin.page.goto(link);
       await admin.place(/^Volumes/);
       await editTags(admin);
-      await changeVolumes(admin);
+      await changeVolumes(admin, refusals);
       await readHosts(admin);
       await readVM(await person(desktop));
       await changeDisks(admin, refusals);

@@ -17,6 +17,10 @@ const remedies: [RegExp, (name: string, more: string) => ActionOf][] = [
   [/^host lost ([^A-Z\s]\S*)$/, (n) => loseHost(n)],
   [/^store replace ([0-9a-f]+) \S/, (n) => replaceDisk(n)],
   [/^store drain ([0-9a-f]+)$/, (n) => simple("retireStore", "Drain the disk", to("stores", n, "retire"), { text: "Its replicas move to other disks while the volumes stay online." })],
+  [
+    /^store drain ([0-9a-f]+) --accept-loss$/,
+    (n) => simple("retireStore", "Give up unreadable blocks", to("stores", n, "retire"), { body: () => ({ acceptLoss: true }), danger: true, confirm: n, text: "This drains the disk, and loses data: a block that no replica can read returns an I/O error until it is overwritten. It needs the admin role." }),
+  ],
   [/^store resume ([0-9a-f]+)$/, (n) => simple("resumeStore", "Return the disk to service", to("stores", n, "resume"))],
   [/^store rm ([0-9a-f]+)$/, (n) => simple("removeStore", "Remove the disk", to("stores", n), { method: "DELETE", danger: true })],
   [/^volume attach (\S+)$/, (n) => simple("attachVolume", `Attach ${n}`, to("volumes", n, "attach"))],

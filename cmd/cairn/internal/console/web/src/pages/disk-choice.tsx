@@ -52,7 +52,7 @@ function Devices({ host, store, value, set }: { host?: string; store?: string; v
             <span>
               <b>{d.device}</b> {bytes(d.sizeBytes)} <span class={`tag ${d.state === "free" ? "good" : usable.includes(d.state) ? "warning" : ""}`}>{stateNames[d.state] ?? d.state}</span> {d.detail}
             </span>
-            <small>{[d.model || "unknown model", `serial ${d.serial || "unknown"}`, d.path !== d.device && d.path].filter(Boolean).join(", ")}</small>
+            <small>{[d.model || "model unknown", `serial ${d.serial || "unknown"}`, d.path !== d.device && d.path].filter(Boolean).join(", ")}</small>
           </label>
         ))}
       </div>

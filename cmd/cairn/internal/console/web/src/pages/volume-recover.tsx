@@ -29,7 +29,7 @@ const ranges = (list: Range[]): string => list.map((r) => `${r.offset}-${r.offse
 function Report({ of }: { of: Recovery }): JSX.Element {
   const also = [...of.snapshots, ...of.clones];
   return (
-    <div class="preview" role="status" tabIndex={0}>
+    <div class="preview whole" role="status">
       <p class="bad">
         <b>Loss:</b> <Sentence text={of.loss} />
       </p>

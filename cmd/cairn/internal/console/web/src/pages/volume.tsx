@@ -41,7 +41,7 @@ function Actions({ v }: { v: Volume }) {
   const choices: [string, string][] = [["", "Automatic"], ...(hosts.data ?? []).filter((h) => h.up).map((h): [string, string] => [h.name, h.name])];
   return (
     <>
-      {v.health === "unavailable" && <Action {...recoverVolume(v.name)} />}
+      {v.health === "unavailable" && <Action key="recover" {...recoverVolume(v.name)} />}
       {v.attachedOn ? (
         <Action
           may="detachVolume"
