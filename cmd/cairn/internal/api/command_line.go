@@ -39,14 +39,6 @@ func withFlags[In any](template string) func(In) []string {
 	return func(in In) []string { return request.Words(template, &in) }
 }
 
-// appendIf appends words to cmd if given is true.
-func appendIf(cmd []string, given bool, words ...string) []string {
-	if given {
-		return append(cmd, words...)
-	}
-	return cmd
-}
-
 // SampleCommands returns, by operation, the equivalent commands of the smallest and the largest request.
 func SampleCommands() map[string][]string {
 	lines := map[string][]string{}

@@ -38,14 +38,6 @@ func byName[Service any](service func(*admin.Session) Service, call func(Service
 	}
 }
 
-// valueOr returns the value of an optional field.
-func valueOr[T any](given *T, otherwise T) T {
-	if given == nil {
-		return otherwise
-	}
-	return *given
-}
-
 // call adapts a method of a service that takes the operation's request.
 func call[Service, In, Out any](service func(*admin.Session) Service, method func(Service, context.Context, In) (Out, error)) func(context.Context, *admin.Session, In) (Out, error) {
 	return func(ctx context.Context, s *admin.Session, in In) (Out, error) { return method(service(s), ctx, in) }
