@@ -71,6 +71,7 @@ async function replaceDiskAndLeave({ page, place, row, field, dialog, submit, bu
   log("replace a disk, and log out");
   await place("Disks");
   await row("Disks", /host-1/).getByRole("button", { name: "Replace" }).click();
+  await field("A file, or another path").check();
   await field("Path of the new disk").fill(join(base, "new-disk"));
   await field("Size of the file").fill("8");
   await dialog.getByLabel(/on demand/).check();
