@@ -92,7 +92,7 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	h, stores := s.fromFile(a), (&admin.Session{Meta: s.admin, Say: t.Logf}).Stores()
 	old := s.probe(a).Label.ID.String()
 	s.refused(stores.Remove(t.Context(), old), status.Conflict, "in service")
-	s.must(stores.Retire(t.Context(), old, false))
+	s.must(stores.Retire(t.Context(), admin.RetireStore{Name: old}))
 	s.refused(stores.Remove(t.Context(), old), status.Held, "the only one")
 
 	// The host died after it had created the store, and before it changed its configuration.
@@ -193,7 +193,7 @@ func TestAddWarnsOfAFileInMemory(t *testing.T) {
 		s.must(unix.Statfs(dir, &fs))
 		said := ""
 		stores := (&admin.Session{Meta: s.admin, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }}).Stores()
-		_, err := stores.Add(t.Context(), admin.NewDisk{Host: "host-1", Path: filepath.Join(dir, "b"), SizeBytes: 32 << 20, Thin: true})
+		_, err := stores.Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(dir, "b"), SizeBytes: 32 << 20, Thin: true}})
 		if s.must(err); strings.Contains(said, "warning: ") != (fs.Type == unix.TMPFS_MAGIC) {
 			t.Errorf("on a file system of type %#x: %s", fs.Type, said)
 		}
