@@ -27,7 +27,7 @@ var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts":
 
 // reads lists the other calls that change nothing and return none of a guest's data. Any call that
 // is not listed counts as a change.
-var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true, "SearchAudit": true}
+var reads = map[string]bool{"ShowVM": true, "InspectVM": true, "SlowRequests": true, "ShowStore": true, "UnusedVolume": true, "ListRepository": true, "ListDevices": true, "ListBlockDevices": true, "SearchAudit": true}
 
 // isRead reports whether the call is a Read. Two queries are not: they give a host access to a volume,
 // and start moves.
