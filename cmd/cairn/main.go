@@ -17,5 +17,6 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := cli.RootCommand().ExecuteContext(ctx)
 	stop()
+	cli.ReportJSON(os.Stderr, os.Args[1:], err)
 	os.Exit(cli.Report(err))
 }

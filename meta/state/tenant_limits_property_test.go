@@ -247,6 +247,10 @@ func (m *limitsModel) otherCommands() map[string]drawOp {
 		"RevokeKey":    func(*rapid.T) op { return &pb.RevokeKey{} },
 		"DeletePolicy": func(*rapid.T) op { return &pb.DeletePolicy{Name: "acme.p"} },
 		"RequestRun":   func(*rapid.T) op { return &pb.RequestRun{Policy: "acme.p"} },
+		"LockObject":   func(*rapid.T) op { return &pb.LockObject{Kind: "volume", Name: "acme.a", Attempt: []byte("a")} },
+		"RecordRequest": func(*rapid.T) op {
+			return &pb.RecordRequest{Key: make([]byte, requestHash), Fingerprint: make([]byte, requestHash), Attempt: []byte("a")}
+		},
 	}
 }
 

@@ -38,6 +38,9 @@ func (r RepoRef) Remove(ctx context.Context, names []string, o RemoveBackups) er
 	if err := CheckBackupNames(names); err != nil {
 		return err
 	}
+	if r.ifExists() && len(names) > 0 {
+		return r.removeListed(ctx, names, r.hasBackup, func(names []string) error { return r.Remove(ctx, names, o) })
+	}
 	if r.Repo != nil {
 		return WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) error { return r.removeHere(ctx, names) })
 	}

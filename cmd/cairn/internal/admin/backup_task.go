@@ -88,6 +88,9 @@ func (r RepoRef) Restore(ctx context.Context, asked RestoreNewVolume) error {
 	if err != nil {
 		return err
 	}
+	if r.ifNotExists() {
+		return r.ensureRestored(ctx, req, func() error { return r.Restore(ctx, asked) })
+	}
 	s := r.Session.Backups()
 	if r.Repo != nil {
 		if _, err := s.Tasks().Here(notRegistered); err != nil {

@@ -74,6 +74,9 @@ func (s ImageService) importImage(ctx context.Context, r ImportImage, src image.
 			return err
 		}
 	}
+	if s.ifNotExists() {
+		return s.Volumes().ensureImported(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true}, r.Path, func() error { return s.importImage(ctx, r, src, onlyTask) })
+	}
 	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
 		return err
 	}

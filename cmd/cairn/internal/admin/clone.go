@@ -23,6 +23,9 @@ type CloneSnapshot struct {
 
 // Clone creates a clone of a snapshot. No data is copied.
 func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {
+	if s.ifNotExists() {
+		return s.ensureClone(ctx, r)
+	}
 	op := &pb.CloneVolume{Volume: r.Volume, Snapshot: r.Snapshot, Name: r.Name, Tenant: r.Tenant, WrappedBy: r.WrappedBy}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: op}})
 	return res.GetVolume(), err

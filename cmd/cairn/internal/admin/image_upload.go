@@ -33,6 +33,9 @@ type UploadImage struct {
 // Upload creates a base image from a stream. A raw image is written as it arrives. If the stream is
 // short or has another checksum, no image is created. Upload does not read after it has returned.
 func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
+	if s.ifNotExists() {
+		return s.Volumes().ensureImported(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true}, cmp.Or(r.File, "upload"), func() error { return s.Upload(ctx, r) })
+	}
 	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
 		return err
 	}

@@ -63,6 +63,9 @@ const (
 )
 
 func (s VolumeService) startImport(ctx context.Context, args importArgs, src image.Source) error {
+	if s.ifNotExists() {
+		return s.ensureImported(ctx, args, src.Path, func() error { return s.startImport(ctx, args, src) })
+	}
 	why, err := s.whyImportHere(ctx, args.Name, src)
 	if err != nil {
 		return err

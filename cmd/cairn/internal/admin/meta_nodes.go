@@ -41,6 +41,9 @@ func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
 	if r.Replace != "" {
 		return s.Replace(ctx, r.API, r.Replace)
 	}
+	if s.ifNotExists() {
+		return s.observe(ctx, Object{"metadata node", r.API}, func() error { return s.Add(ctx, r) })
+	}
 	nodes, err := s.Meta.AddNode(ctx, r.API)
 	if err == nil {
 		s.reportQuorum(nodes)

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
@@ -139,8 +141,13 @@ func (s PolicyService) Set(ctx context.Context, r SetPolicy) (*health.Policy, er
 			return nil, err
 		}
 	}
+	had := proto.CloneOf(p)
 	if err := r.applyTo(p); err != nil {
 		return nil, err
+	}
+	if s.ifNotExists() && had.Revision != 0 {
+		w, err := s.Get(ctx, name, false)
+		return w, cmp.Or(err, s.keepIfSame("policy "+name, had, p))
 	}
 	if err := s.put(ctx, p); err != nil {
 		return nil, err

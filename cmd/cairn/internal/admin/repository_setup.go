@@ -83,6 +83,9 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if err := cmp.Or(r.applyTo(row, r.URL), s.setHosts(ctx, row, r.Hosts)); err != nil {
 		return nil, err
 	}
+	if s.ifNotExists() {
+		return s.ensureAdded(ctx, r, row)
+	}
 	if err := cmp.Or(state.CheckRepository(row), s.checkNameFree(ctx, r.Name)); err != nil {
 		return nil, err
 	}

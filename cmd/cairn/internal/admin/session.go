@@ -32,6 +32,8 @@ type Session struct {
 	Progress func(what string, total int64) Progress
 	// TaskOptions applies to operations that run as tasks.
 	TaskOptions TaskOptions
+	// Repeat applies to the one operation that the session runs. It may be nil.
+	Repeat *Repeat
 	// Vault holds the encryption keys of the host on which the session runs; nil elsewhere.
 	Vault *vault.Vault
 

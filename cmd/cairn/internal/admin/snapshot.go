@@ -70,6 +70,9 @@ type CreateSnapshot struct {
 
 // Create takes a user's snapshot.
 func (s SnapshotService) Create(ctx context.Context, r CreateSnapshot) (*Taken, error) {
+	if s.ifNotExists() {
+		return s.ensureTaken(ctx, r.Name, r.Volumes)
+	}
 	return s.CreateOwned(ctx, r.Name, r.Volumes, "")
 }
 

@@ -173,10 +173,18 @@ func (s RoutingService) Query(ctx context.Context, h *pb.Host, into any, call me
 
 // AddRoute adds a persistent static route on a host, or replaces the route to that destination.
 func (s RoutingService) AddRoute(ctx context.Context, host, route string) error {
+	if s.ifNotExists() {
+		return s.ensureRoute(ctx, host, route, func() error { return s.AddRoute(ctx, host, route) })
+	}
 	return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.AddRoute, &pb.RouteRequest{Route: route})
 }
 
 // RemoveRoute removes a host's static route to a destination.
 func (s RoutingService) RemoveRoute(ctx context.Context, host, destination string) error {
-	return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.RemoveRoute, &pb.RouteRequest{Route: destination})
+	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RemoveRoute, &pb.RouteRequest{Route: destination})
+	if status.Kind(rep.GetStatus()) == status.NotFound && s.ifExists() {
+		s.noteUnchanged()
+		return nil
+	}
+	return err
 }

@@ -57,6 +57,9 @@ func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 		}
 		d.Host = here[0]
 	}
+	if s.ifNotExists() {
+		return s.ensureAdded(ctx, d)
+	}
 	rep, err := changeDisks(ctx, s, d.Host, pb.HostControlClient.AddStore, d.request())
 	if err != nil {
 		return nil, err

@@ -74,6 +74,9 @@ type CreateTenant struct {
 
 // Create creates a tenant that does not exist yet.
 func (s TenantService) Create(ctx context.Context, r CreateTenant) error {
+	if s.Repeat != nil && s.Repeat.IfNotExists && state.CheckName("tenant", r.Name) == nil {
+		return s.Set(ctx, SetTenant(r))
+	}
 	t, err := s.named(ctx, r.Name)
 	if t != nil {
 		err = status.Errorf(status.Exists, "tenant %[1]s already exists; change it with `cairn tenant set %[1]s`", r.Name)
@@ -99,6 +102,9 @@ func (s TenantService) Set(ctx context.Context, r SetTenant) error {
 	op := &pb.SetTenant{Tenant: r.Name, WrappedBy: r.WrappedBy, CpuQuota: r.CPUs, MemoryQuotaBytes: r.MemoryBytes,
 		VolumeQuota: r.Volumes, SnapshotQuota: r.Snapshots, VmQuota: r.VMs, IopsMax: r.MaxIOPS, BytesPerSecondMax: r.MaxBandwidth,
 		LogicalQuotaBytes: valueOr(r.LogicalBytes, current.LogicalQuota), PhysicalQuotaBytes: valueOr(r.PhysicalBytes, current.PhysicalQuota)}
+	if s.ifNotExists() {
+		return s.ensureTenant(ctx, r, op)
+	}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: op}})
 }
 

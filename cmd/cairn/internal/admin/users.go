@@ -72,6 +72,9 @@ type NewCredential struct {
 
 // Invite creates a login token for a user and returns it.
 func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
+	if s.ifNotExists() {
+		return s.ensureCredential(ctx, r.NewCredential, "", func() (string, error) { return s.Invite(ctx, r) })
+	}
 	op, err := r.token(int64(r.ValidSeconds))
 	if err == nil && r.Role != "" { // it may be meant to replace the user's role
 		err = s.CheckRole(ctx, r.Name, r.Role)
@@ -123,6 +126,9 @@ func (s UserService) OneTimeLogin(ctx context.Context, name, role string, valid,
 
 // APIToken creates a credential encoded as a single string, for a program or a browser.
 func (s UserService) APIToken(ctx context.Context, r NewCredential) (string, error) {
+	if s.ifNotExists() {
+		return s.ensureCredential(ctx, r, "token", func() (string, error) { return s.APIToken(ctx, r) })
+	}
 	op, err := r.token(units.Seconds(shortWait))
 	if err != nil {
 		return "", err

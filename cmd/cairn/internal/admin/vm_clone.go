@@ -44,6 +44,9 @@ type CloneVM struct {
 func (s VMService) Clone(ctx context.Context, r CloneVM) (vm *pb.VM, err error) {
 	r.Hostname = cmp.Or(r.Hostname, seed.HostnameOf(r.Name))
 	r.nics, err = ParseNICs(r.NICs)
+	if err == nil && s.ifNotExists() {
+		return s.ensureClone(ctx, r)
+	}
 	if err := cmp.Or(err, s.checkNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
 		return nil, err
 	}

@@ -46,10 +46,15 @@ type StartVM struct {
 	VM     string `json:"-" path:"name" doc:"name of the VM"`
 	Host   string `json:"host,omitempty" flag:"host" doc:"host to start on (default: the host with enough capacity that has most of the VM's data)"`
 	NoWait bool   `json:"noWait,omitempty" flag:"no-wait" doc:"fail instead of waiting in the queue"`
+
+	IfNotRunning bool `json:"ifNotRunning,omitempty" flag:"if-not-running" doc:"succeed if the VM is already running"`
 }
 
 // Start starts a VM, or queues it if no host has capacity.
 func (s VMService) Start(ctx context.Context, r StartVM) error {
+	if r.IfNotRunning {
+		return s.ensureRunning(ctx, r)
+	}
 	name, host := r.VM, r.Host
 	vm, err := s.Get(ctx, name)
 	if err = cmp.Or(err, state.CheckNotMoving(vm)); err == nil {

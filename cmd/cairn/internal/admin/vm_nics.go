@@ -242,6 +242,9 @@ func (s VMService) AddNIC(ctx context.Context, r AddNIC) (NIC, error) {
 	if err != nil {
 		return NIC{}, err
 	}
+	if s.ifNotExists() {
+		return s.ensureNIC(ctx, name, card, func() (NIC, error) { return s.AddNIC(ctx, r) })
+	}
 	if err := cmp.Or(s.resolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
 		return NIC{}, err
 	}
@@ -357,6 +360,13 @@ func (s NetworkService) change(ctx context.Context, n *pb.Network, r SetVMNetwor
 	for list, to := range map[*[]string][]string{&n.Subnets: r.Subnets, &n.Ranges: r.Ranges, &n.Gateways: r.Gateways, &n.Dns: r.DNS, &n.Tenants: r.Tenants} {
 		if to != nil {
 			*list = to
+		}
+	}
+	if s.ifNotExists() {
+		if has, err := s.network(ctx, n.Name); err == nil {
+			return NetworkView(has), s.keepIfSame("network "+n.Name, has, n)
+		} else if !errors.Is(err, ErrAbsent) {
+			return VMNetwork{}, err
 		}
 	}
 	return NetworkView(n), s.Do(ctx, &pb.Command{Op: &pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{Network: n}}})

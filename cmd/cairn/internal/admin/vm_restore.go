@@ -51,6 +51,9 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 	if err != nil {
 		return nil, err
 	}
+	if r.ifNotExists() {
+		return r.ensureRestoredVM(ctx, req, func() (*pb.VM, error) { return r.RestoreVM(ctx, asked) })
+	}
 	s := r.VMs()
 	m, original, err := r.chooseManifest(ctx, &req)
 	if err != nil {

@@ -208,6 +208,9 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 		case rep.Foreign:
 			return false, refuse(status.Unsupported, errForeignSeed)
 		case rep.NeedsBytes == 0:
+			if rep.Changed {
+				s.noteChanged()
+			}
 			return rep.Changed, nil
 		}
 		now, err := s.Get(ctx, vm.Name)

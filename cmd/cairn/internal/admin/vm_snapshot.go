@@ -35,6 +35,9 @@ func WantVMSnapshot(s string) (vm, snapshot string, err error) {
 // Snapshot takes a snapshot of a VM's definition and of all its volumes at one instant. If the VM is
 // changed meanwhile, the volumes are cut again.
 func (s VMService) Snapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
+	if s.ifNotExists() {
+		return s.ensureSnapshot(ctx, r)
+	}
 	r.Name = cmp.Or(r.Name, defaultSnapshotName())
 	if err := state.CheckName("snapshot", r.Name); err != nil {
 		return nil, err

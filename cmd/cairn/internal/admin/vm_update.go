@@ -138,6 +138,9 @@ type AddVMDisk struct {
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
 // becomes a device of a stopped VM instead. Without a transport and a bus, a new disk uses NBD and virtio.
 func (s VMService) AddDisk(ctx context.Context, r AddVMDisk) error {
+	if s.ifNotExists() {
+		return s.ensureDisk(ctx, r)
+	}
 	name, volume, role, transport, bus := r.VM, r.Volume, r.Role, r.Transport, r.Bus
 	if err := state.CheckTransport(cmp.Or(transport, state.TransportNBD)); err != nil {
 		return err

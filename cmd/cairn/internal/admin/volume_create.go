@@ -33,6 +33,10 @@ func (r CreateVolume) proto() *pb.CreateVolume {
 
 // Create creates an empty volume.
 func (s VolumeService) Create(ctx context.Context, r CreateVolume) (*pb.Volume, error) {
+	if s.ifNotExists() {
+		all, err := s.ensureMany(ctx, []string{r.Name}, r)
+		return cmp.Or(all...), err
+	}
 	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: r.proto()}})
 	return res.GetVolume(), err
 }
@@ -40,6 +44,9 @@ func (s VolumeService) Create(ctx context.Context, r CreateVolume) (*pb.Volume, 
 // CreateMany atomically creates one volume like r for each of names, which must not be empty.
 // It ignores r.Name.
 func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateVolume) ([]*pb.Volume, error) {
+	if s.ifNotExists() {
+		return s.ensureMany(ctx, names, r)
+	}
 	r.Name = names[0]
 	if len(names) == 1 { // metadata nodes before state version 5 do not support CreateVolumes
 		v, err := s.Create(ctx, r)

@@ -4,6 +4,7 @@ package api
 
 import (
 	"encoding/json"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -87,6 +88,9 @@ func failure(err error) (int, *Failure) {
 	f := &Failure{}
 	f.Error.Kind, f.Error.Text = kind.String(), status.Plain(err)
 	code := httpCodes[kind]
+	if refusal, ok := errors.AsType[notStarted](err); ok && refusal.code != 0 {
+		code = refusal.code
+	}
 	if code == 0 {
 		code = http.StatusInternalServerError
 	}
@@ -101,7 +105,7 @@ func writeError(w http.ResponseWriter, err error) {
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	if code == http.StatusServiceUnavailable {
+	if code == http.StatusServiceUnavailable && w.Header().Get(replayedHeader) == "" {
 		w.Header().Set("Retry-After", "1")
 	}
 	w.WriteHeader(code)

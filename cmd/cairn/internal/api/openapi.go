@@ -142,6 +142,7 @@ func (d *document) operation(o *op) object {
 	if _, is := reflect.New(o.in).Interface().(upload); is {
 		out["requestBody"] = object{"required": true, "content": object{"application/octet-stream": object{}}}
 	}
+	d.describeRepeats(o, out)
 	return out
 }
 

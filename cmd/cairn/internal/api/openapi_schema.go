@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -100,7 +101,7 @@ func (d *document) fields(t, outer reflect.Type) object {
 			s = object{"oneOf": []any{s, object{"type": "null"}}}
 		}
 		describe(s, cmp.Or(request.Describe(outer, f.Name), d.descriptions[outer.Name()+"."+name], d.descriptions[t.Name()+"."+name], d.descriptions["."+name]))
-		if props[name] = s; !optional {
+		if props[name] = s; !optional && !slices.Contains(required, any(name)) { // it may shadow an embedded field
 			required = append(required, name)
 		}
 	}

@@ -26,6 +26,8 @@ type op struct {
 	in, out      reflect.Type
 	command      func(in any) []string // builds the equivalent command line
 	run          func(ctx context.Context, s *admin.Session, in any) (any, error)
+
+	header http.Header // in a request's copy: what run adds to the response
 }
 
 // none is the input or output of an operation that has none.
@@ -78,11 +80,12 @@ func (s *Server) serveOp(w http.ResponseWriter, r *http.Request, o op) {
 		return
 	}
 	in := reflect.New(o.in).Interface()
+	body := recordBody(r, in)
 	if err := errors.Join(o.allowed(who.peer), parseRequest(r, in)); err != nil {
 		writeError(w, err)
 		return
 	}
-	if err := o.resolveVolume(r.Context(), who, in); err != nil {
+	if err := s.prepareRepeats(r, who, &o, in, body.Bytes()); err != nil {
 		writeError(w, err)
 		return
 	}
@@ -107,6 +110,10 @@ func (s *Server) serveOp(w http.ResponseWriter, r *http.Request, o op) {
 	sess := session(who, func(string, ...any) {}, nil)
 	if who.seesAll() {
 		sess.Conns = s.conns
+	}
+	if err := o.setETag(ctx, w, r, sess); err != nil {
+		writeError(w, err)
+		return
 	}
 	out, err := o.run(ctx, sess, in)
 	if err != nil {

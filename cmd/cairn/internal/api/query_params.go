@@ -16,7 +16,7 @@ import (
 
 // parameters returns the query parameters that a changing operation accepts.
 func (o *op) parameters() []string {
-	names := []string{"only"}
+	names := strings.Fields("only " + o.repeatParameter())
 	for _, f := range reflect.VisibleFields(o.in) {
 		if name := f.Tag.Get("query"); name != "" {
 			names = append(names, name)

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"sync"
@@ -272,6 +273,7 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 	})
 	select {
 	case <-t.end:
+		maps.Copy(w.Header(), o.header)
 		if t.err != nil {
 			writeError(w, t.err)
 			return

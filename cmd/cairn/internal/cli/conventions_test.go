@@ -14,15 +14,8 @@ import (
 
 // withoutJSON lists the commands that have no -o json, by reason. A name covers its aliases.
 var withoutJSON = map[string][]string{
-	"they change or remove something and print no result": {
-		"backup rm", "chaos allow", "device detach", "down", "host ban", "host maintenance", "host resume", "host rm", "image rm",
-		"image share", "image unshare",
-		"key adopt", "logout", "meta remove", "net lab cut", "net lab drop-data", "net lab heal", "net lab narrow", "net lab silence",
-		"notify rm", "repo passphrase", "repo rm", "repo upgrade", "route rm", "snapshot hold", "snapshot release", "snapshot rm", "standby rm",
-		"store resume", "store retire", "store rm", "tenant rm", "user revoke", "user rm", "user set",
-		"vm disk rm", "vm network rm", "vm nic rm", "vm nic set", "vm pause", "vm reboot", "vm reset", "vm resume", "vm rm", "vm set", "vm stop",
-		"volume detach", "volume flatten", "volume purge", "volume rekey", "volume rename", "volume rm", "volume rollback", "volume set",
-		"volume trust", "volume undo-shrink",
+	"they prepare or disturb a test, and print no result": {
+		"chaos allow", "net lab cut", "net lab drop-data", "net lab heal", "net lab narrow", "net lab silence",
 	},
 	"they run until they are stopped, and log to standard error": {
 		"device keep", "device serve", "guard run", "host run", "libvirt watch", "meta run", "net lab up", "net run", "up", "vm display",

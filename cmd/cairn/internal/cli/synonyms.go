@@ -64,7 +64,7 @@ func addConfirmations(c *cobra.Command) {
 		c.RunE = func(cmd *cobra.Command, args []string) error {
 			err := run(cmd, args)
 			detached, _ := cmd.Flags().GetBool("detach") // false for a command without the flag
-			if err == nil && !detached {
+			if err == nil && !detached && !command.RepeatOf(cmd.Context()).Unchanged {
 				command.Say(text, args[0])
 			}
 			return err

@@ -179,7 +179,7 @@ func (c *Cluster) With(ctx context.Context, wait time.Duration, f func(ctx conte
 		}
 		err = errors.Join(err, s.Meta.Close())
 	}()
-	s.TaskOptions.Detach = c.detach
+	s.TaskOptions.Detach, s.Repeat = c.detach, RepeatOf(ctx)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	return f(ctx, s)

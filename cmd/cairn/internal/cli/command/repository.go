@@ -67,7 +67,9 @@ func (a *RepoArg) With(ctx context.Context, arg string, f func(context.Context, 
 	if status.Of(lookup) == status.Invalid {
 		return lookup
 	}
-	err := run(ctx, a.Cluster.Offline())
+	offline := a.Cluster.Offline()
+	offline.Repeat = RepeatOf(ctx)
+	err := run(ctx, offline)
 	if _, serr := os.Lstat(arg); lookup != nil && status.Of(lookup) != status.NotFound && err != nil && serr != nil {
 		return fmt.Errorf("%w; the cluster could not be asked for a registered repository of that name: %s", err, status.Plain(lookup))
 	}

@@ -4,11 +4,13 @@ package config
 import (
 	"fmt"
 	"io/fs"
+	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -61,9 +63,22 @@ func Command() *cobra.Command {
 			"\nKeep a copy in a safe place. Without this file, the encrypted volumes are lost.",
 		Example: "  cairn config key /etc/cairn/volume.key",
 		Args:    cobra.ExactArgs(1),
-		RunE:    func(_ *cobra.Command, args []string) error { return vault.NewFile(args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return newKeyFile(args[0], command.RepeatOf(cmd.Context()))
+		},
 	}))
 	return c
+}
+
+func newKeyFile(path string, repeat *admin.Repeat) error {
+	if _, err := os.Lstat(path); err != nil || !repeat.IfNotExists {
+		return vault.NewFile(path)
+	}
+	if _, err := vault.New([]vault.Key{{Name: vault.Default, File: path}}).Export(vault.Default); err != nil {
+		return status.Errorf(status.Conflict, "%s already exists, but is not a usable key: %v", path, err)
+	}
+	repeat.Unchanged = true
+	return nil
 }
 
 // sampleNames returns the names of the files in docs/samples.

@@ -3,7 +3,9 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"strings"
 
@@ -42,13 +44,19 @@ later grants no access.`,
 				return command.Usagef("--tiebreaker is empty: give the address of the third machine")
 			}
 			machines, err := l.Write(to)
+			repeat := command.RepeatOf(cmd.Context())
+			text := describeFiles(to, machines)
+			if repeat.Unchanged = repeat.IfNotExists && errors.Is(err, fs.ErrExist); repeat.Unchanged {
+				text = to + " already exists"
+				machines, err = l.Written(to)
+			}
 			if err != nil {
 				return err
 			}
 			if len(machines) == 2 {
 				command.Say("warning: only %s has the metadata, so the cluster stops when it fails; --tiebreaker avoids that", l.Hosts[0])
 			}
-			return out.Result(map[string]any{"directory": to, "cluster": l.Name, "machines": l.Hosts, "written": machines}, describeFiles(to, machines))
+			return out.Result(map[string]any{"directory": to, "cluster": l.Name, "machines": l.Hosts, "written": machines}, text)
 		},
 	}
 	cmd.Flags().StringSliceVar(&l.Hosts, "machines", nil, "addresses of the machines that store volumes")

@@ -84,7 +84,9 @@ copy. It never overwrites a key file. If the command is interrupted, run it agai
 				return err
 			}
 			h.Token, m.NoStart, m.Erase = strings.TrimSpace(h.Token), noStart, erase
-			return m.Join(cmd.Context(), h)
+			err = m.Join(cmd.Context(), h)
+			command.RepeatOf(cmd.Context()).Unchanged = m.WasMember
+			return err
 		},
 	}
 	f := cmd.Flags()

@@ -3,7 +3,6 @@ package output
 import (
 	"bufio"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -40,7 +39,7 @@ func (o *Flag) List(header ...string) *List {
 // Add prints v if the format is JSON, and otherwise row.
 func (l *List) Add(v any, row ...string) {
 	if l.json {
-		b, err := json.MarshalIndent(v, "  ", "  ")
+		b, err := marshalResult(v, "  ")
 		l.err = cmp.Or(l.err, err)
 		begin := ",\n  "
 		if l.count++; l.count == 1 {
@@ -90,6 +89,7 @@ func (l *List) End(err error) error {
 	case !l.json:
 		l.flushRows()
 	case l.count == 0:
+		outcome.printed = true
 		fmt.Fprintln(l.out, "[]")
 	default:
 		fmt.Fprintln(l.out, "\n]")

@@ -3,7 +3,6 @@
 package output
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -46,7 +45,7 @@ func (o *Flag) Progress() io.Writer {
 // Show prints rows as a table, or v as JSON.
 func (o *Flag) Show(v any, header []string, rows [][]string) error {
 	if o.JSON() {
-		return printJSON(json.MarshalIndent(v, "", "  "))
+		return printJSON(marshalResult(v, ""))
 	}
 	return Table(header, rows)
 }

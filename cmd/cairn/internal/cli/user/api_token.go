@@ -34,6 +34,9 @@ Without NAME, the command creates a token for yourself. This requires "cairn log
 your permissions and is valid for as long as your credential, or for --key-valid if that is shorter.`,
 		Example: "  cairn api token dashboard\n  cairn api token ci --role operator --key-valid 7d\n  cairn api token bob --tenant acme\n  cairn api token",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 && command.RepeatOf(cmd.Context()).IfNotExists {
+				return command.Usagef("--if-not-exists needs the name of the token's user")
+			}
 			if len(args) == 0 {
 				return ownToken(c, cmd, &out, time.Duration(r.KeySeconds)*time.Second)
 			}

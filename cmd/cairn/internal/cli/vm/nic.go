@@ -97,7 +97,7 @@ func networkSet(c *command.Cluster) *cobra.Command {
 func networkCreate(c *command.Cluster) *cobra.Command {
 	cmd := command.Alias("create", "cairn vm network set", command.Describe("Create a network; fails if the network exists", networkSet(c)))
 	cmd.PreRunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		if n, err := findNetwork(ctx, s, args[0]); n == nil {
+		if n, err := findNetwork(ctx, s, args[0]); n == nil || cmd.Flag("if-not-exists").Value.String() == "true" {
 			return err
 		}
 		return status.Errorf(status.Conflict, "network %[1]s already exists; change it with `cairn vm network set %[1]s`", args[0])

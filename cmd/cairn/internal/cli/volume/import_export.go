@@ -55,7 +55,7 @@ give --size, piped input is written directly, without a temporary file.
 		Example: "  cairn volume import root debian.raw\n  cairn volume import root debian.qcow2 --size 20G\n  cairn volume import root https://example.net/debian.raw.xz --detach\n  ssh old cat /dev/vg/root | cairn volume import root -",
 		Args:    cobra.ExactArgs(2),
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if err := s.Volumes().Unnamed(ctx, args[0]); err != nil { // before anything is unpacked
+			if err := s.Volumes().Unnamed(ctx, args[0]); err != nil && !s.Repeat.IfNotExists { // before anything is unpacked
 				return err
 			}
 			return s.Volumes().Import(ctx, admin.ImportVolume{Name: args[0], SizeBytes: size, Replicas: replicas, WrappedBy: key}, image.Source{Path: args[1], In: os.Stdin, Format: format, Say: command.Say, Web: true})

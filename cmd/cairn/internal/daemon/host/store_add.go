@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -125,7 +127,8 @@ func (a *addition) checkInUse(d *hostDisk) error {
 	case a.cluster.stores[id].GetStore().GetRetired():
 		return mount.Refuse(status.Held, holds+", which is drained", "`cairn store resume "+id.Short()+"` returns it to service")
 	case a.SizeBytes != 0 && a.SizeBytes != uint64(d.store.Size()), a.Thin && !d.table.Thin, a.Class != "" && a.Class != cmp.Or(d.table.Class, "fast"):
-		return mount.Refuse(status.Exists, holds+", which has other settings", "check the path; `cairn store grow` enlarges a store")
+		has := fmt.Sprintf("size %s, thin %t, class %s", ids.FormatSize(uint64(d.store.Size())), d.table.Thin, cmp.Or(d.table.Class, "fast"))
+		return mount.Refuse(status.Exists, holds+", which has other settings ("+has+")", "check the path; `cairn store grow` enlarges a store")
 	case len(a.Replaces) == 0, a.h.disks.inventory.Get(d.cfg.Path).Replaces == hex.EncodeToString(a.Replaces):
 		return nil
 	case u.LiveBytes > 0:

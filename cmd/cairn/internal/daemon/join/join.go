@@ -62,6 +62,7 @@ func (m *Machine) Join(ctx context.Context, h config.NewHost) error {
 		if err := cmp.Or(checkRepeatedStore(h.Store, &written), checkRepeatedSettings(&h, &written)); err != nil {
 			return err
 		}
+		m.WasMember = true
 		m.Say("this machine is already host %s of cluster %s: nothing was changed, and the token was not used", written.Name, written.Cluster)
 		return nil
 	}

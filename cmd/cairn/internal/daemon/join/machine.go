@@ -33,6 +33,8 @@ type Machine struct {
 	NoStart   bool // only write the configuration
 	Erase     bool // destroy the content of a joining host's disk
 	Say       func(format string, args ...any)
+
+	WasMember bool // set by Join if it had nothing to do
 }
 
 // ThisMachine returns this machine, with the package's directories.

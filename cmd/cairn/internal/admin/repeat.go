@@ -1,0 +1,186 @@
+// This file lets callers repeat an operation that creates or removes something.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// Repeat says how one operation treats work that is done already, and receives what it has found.
+type Repeat struct {
+	IfNotExists bool // an object that exists with the requested settings is a success
+	IfExists    bool // so is the removal of one that does not exist
+
+	Unchanged bool // the operation has found nothing to do
+	Changed   bool // it has changed something that no Fingerprint shows
+
+	taken bool
+}
+
+// ifNotExists reports whether the caller accepts an existing object. It does so only once, because
+// the steps of an operation must not adopt objects that they were to create.
+func (s *Session) ifNotExists() bool {
+	return s.Repeat != nil && s.Repeat.IfNotExists && s.Repeat.take()
+}
+
+// ifExists is like ifNotExists, for removals that RemoveIfExists cannot check.
+func (s *Session) ifExists() bool { return s.Repeat != nil && s.Repeat.IfExists && s.Repeat.take() }
+
+func (r *Repeat) take() (first bool) {
+	first, r.taken = !r.taken, true
+	return first
+}
+
+func (s *Session) noteUnchanged() {
+	if s.Repeat != nil {
+		s.Repeat.Unchanged = true
+	}
+}
+
+func (s *Session) noteChanged() {
+	if s.Repeat != nil {
+		s.Repeat.Changed = true
+	}
+}
+
+// ErrAbsent means that the cluster has confirmed that an object does not exist. Unlike other errors of
+// the kind NotFound, it is never about another object, such as the volume of a snapshot.
+var ErrAbsent = status.Errorf(status.NotFound, "the object does not exist")
+
+// lookedUp converts the result of a query that names only one object.
+func lookedUp[T any](v T, err error) (T, error) {
+	if status.Of(err) == status.NotFound {
+		err = ErrAbsent
+	}
+	return v, err
+}
+
+// firstThat returns the first match in the result of a query, or ErrAbsent.
+func firstThat[T any](all []T, err error, match func(T) bool) (none T, _ error) {
+	if i := slices.IndexFunc(all, match); i >= 0 && err == nil {
+		return all[i], nil
+	}
+	return none, cmp.Or(err, ErrAbsent)
+}
+
+var errUnfinished = errors.New("exists, but is incomplete")
+
+func unfinished(what, why string) error {
+	return status.Errorf(status.Conflict, "%s %w: %s; wait for the command or task that creates it, or remove it and retry", what, errUnfinished, why)
+}
+
+// ensure creates an object unless find returns it. find also compares it with the request. For an
+// unfinished object create runs too, and either completes it or refuses.
+func ensure[T any](s *Session, what string, find, create func() (T, error)) (T, error) {
+	found, err := find()
+	if errors.Is(err, ErrAbsent) || errors.Is(err, errUnfinished) {
+		made, refusal := create()
+		if status.Of(refusal) != status.Exists {
+			return made, refusal
+		}
+		if found, err = find(); errors.Is(err, ErrAbsent) { // another name is taken
+			return made, refusal
+		}
+	}
+	if err == nil {
+		s.noteUnchanged()
+		s.Say("%s already exists", what)
+	}
+	return found, err
+}
+
+// ensureDone is ensure for an operation without a result.
+func ensureDone(s *Session, what string, find, create func() error) error {
+	_, err := ensure(s, what, func() (any, error) { return nil, find() }, func() (any, error) { return nil, create() })
+	return err
+}
+
+// RemoveIfExists calls remove for those of the named objects that exist, and reports whether it may have
+// changed something. If none exists it passes them all, so that a request that is invalid or
+// not permitted still fails.
+func (s *Session) RemoveIfExists(ctx context.Context, kind string, names []string, remove func(names []string) error) (changed bool, err error) {
+	present, err := s.existing(ctx, kind, names)
+	if err != nil {
+		return false, err
+	}
+	if changed = len(present) > 0; changed {
+		names = present
+	}
+	refusal := remove(slices.Clone(names))
+	if status.Of(refusal) != status.NotFound {
+		return true, refusal
+	}
+	if left, err := s.existing(ctx, kind, names); err != nil || len(left) > 0 {
+		return changed, cmp.Or(err, refusal)
+	}
+	for _, name := range names {
+		s.Say("%s %s does not exist", kind, name)
+	}
+	return changed, nil
+}
+
+func (s *Session) existing(ctx context.Context, kind string, names []string) (present []string, err error) {
+	for _, name := range names {
+		switch _, err := s.Fingerprint(ctx, Object{kind, name}); {
+		case errors.Is(err, ErrAbsent):
+		case err != nil:
+			return nil, err
+		case !slices.Contains(present, name):
+			present = append(present, name)
+		}
+	}
+	return present, nil
+}
+
+// removeListed removes those of the named backups that listed finds. A repository that cannot be read is an error.
+func (r RepoRef) removeListed(ctx context.Context, names []string, listed func(context.Context, string) (bool, error), remove func(names []string) error) error {
+	var present []string
+	for _, name := range names {
+		switch is, err := listed(ctx, name); {
+		case err != nil:
+			return err
+		case is:
+			present = append(present, name)
+		default:
+			r.Say("backup %s does not exist", name)
+		}
+	}
+	if len(present) == 0 {
+		r.noteUnchanged()
+		return nil
+	}
+	return remove(present)
+}
+
+func (r RepoRef) hasBackup(ctx context.Context, name string) (bool, error) {
+	volume, id := ids.ParseName(name)
+	if kind, _ := (&backup.Index{Volume: volume}).Document(); kind != "" { // Backups does not list it, so the removal decides
+		return true, nil
+	}
+	all, err := r.Backups(ctx, volume)
+	return slices.ContainsFunc(all, func(b Backup) bool { return b.ID == id }), err
+}
+
+func (r RepoRef) hasVMBackup(ctx context.Context, name string) (bool, error) {
+	found, err := r.VMBackups(ctx, name)
+	return len(found) > 0 || !ids.IsSnapshot(name), err // the removal refuses a name without an ID
+}
+
+// observe calls change, and notes if that has left an object as it was.
+func (s *Session) observe(ctx context.Context, o Object, change func() error) error {
+	before, _ := s.Fingerprint(ctx, o) // without one, it counts as changed
+	if err := change(); err != nil {
+		return err
+	}
+	if after, err := s.Fingerprint(ctx, o); err == nil && after == before {
+		s.noteUnchanged()
+	}
+	return nil
+}
