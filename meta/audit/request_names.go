@@ -59,6 +59,7 @@ var namedIn = map[protoreflect.FullName]bool{
 	"cairn.v1.CreateTask.task": true, "cairn.v1.Task.kind": true, "cairn.v1.Task.summary": true, "cairn.v1.Task.scope": true,
 	"cairn.v1.TaskScope.read_volumes": true, "cairn.v1.TaskScope.write_volumes": true, "cairn.v1.CancelTask.id": true,
 	"cairn.v1.RevokeKey.key": true, "cairn.v1.PermitKeyRequest.key": true, "cairn.v1.RevokeToken.secret_sha256": true,
+	"cairn.v1.SignOn.key": true, "cairn.v1.SignOn.user": true, "cairn.v1.SignOn.group": true,
 	"cairn.v1.PutNotifyTarget.target": true, "cairn.v1.SealSecretsRequest.target": true, "cairn.v1.NotifyTarget.server": true,
 }
 
