@@ -152,6 +152,25 @@ func TestLongNotificationFails(t *testing.T) {
 	}
 }
 
+func TestLongNotifyCommandsAreRepeatable(t *testing.T) {
+	long(t)
+	c := start(t, 1, 1)
+	url := "http://" + smtptest.Start(t, "none").Addr // never called, because the target is paused
+	twice := func(args ...string) {
+		for _, want := range []bool{true, false} {
+			if got := testkit.Decode[map[string]any](t, c.OK(append(args, "-o", "json")...)); got["changed"] != want {
+				t.Errorf("%v: got %v, want changed to be %v", args, got, want)
+			}
+		}
+	}
+	add := []string{"notify", "add", "hook", "--paused", "--if-not-exists", "--url-file", fileWith(c, "a", url+"/a")}
+	twice(add...)
+	c.Fails("severity is warning, not critical", append(add, "--severity", "critical")...)
+	twice("notify", "set", "hook", "--url-file", fileWith(c, "b", url+"/b"))
+	c.Fails("URL differs", add...)
+	twice("notify", "rm", "hook", "--if-exists")
+}
+
 func TestLongCredentialAndCertificateExpire(t *testing.T) {
 	long(t)
 	c := start(t, 1, 1)

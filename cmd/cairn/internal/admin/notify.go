@@ -119,7 +119,46 @@ func (s NotifyService) Add(ctx context.Context, r AddNotifyTarget) (NotifyTarget
 	if _, err := s.target(ctx, r.Name); err != nil && status.Of(err) != status.NotFound {
 		return NotifyTarget{}, err
 	}
-	return s.put(ctx, &pb.NotifyTarget{Name: r.Name}, r.NotifySettings)
+	create := func() (NotifyTarget, error) { return s.put(ctx, &pb.NotifyTarget{Name: r.Name}, r.NotifySettings) }
+	if !s.ifNotExists() {
+		return create()
+	}
+	return ensure(s.Session, "notification target "+r.Name, func() (NotifyTarget, error) { return s.asRequested(ctx, r) }, create)
+}
+
+// asRequested returns an existing target, unless its settings or secrets differ from the request.
+func (s NotifyService) asRequested(ctx context.Context, r AddNotifyTarget) (NotifyTarget, error) {
+	has, err := lookedUp(s.target(ctx, r.Name))
+	if err != nil {
+		return NotifyTarget{}, err
+	}
+	fresh := &pb.NotifyTarget{}
+	if _, err := r.applyTo(fresh); err != nil {
+		return NotifyTarget{}, err
+	}
+	var d differences
+	d.fields("", has, &pb.NotifyTarget{Kind: fresh.Kind, Server: fresh.Server, From: fresh.From, To: fresh.To})
+	d.given("TLS", has.Tls, r.TLS)
+	d.given("user", has.User, r.User)
+	d.given("severity", has.Severity, r.MinSeverity)
+	d.given("paused", has.Paused, r.Paused)
+	if r.CA != nil && fresh.Ca != has.Ca {
+		d = append(d, "its certificate authorities differ")
+	}
+	if len(d) == 0 {
+		want, err := s.changed(ctx, has, r.NotifySettings)
+		if err != nil {
+			return NotifyTarget{}, err
+		}
+		if !proto.Equal(want.Credential, has.Credential) || !proto.Equal(want.Url, has.Url) {
+			d = append(d, "its password, token or URL differs")
+		}
+	}
+	return viewNotifyTarget(has, nil), d.err("notification target " + r.Name)
+}
+
+func (s *Session) readNotifyTarget(ctx context.Context, name string) (any, error) {
+	return lookedUp(s.Notifications().target(ctx, name))
 }
 
 // Set changes the settings that the request names.

@@ -49,6 +49,7 @@ var objectReaders = map[string]func(*Session, context.Context, string) (any, err
 	"policy": (*Session).readPolicy, "repository": (*Session).readRepository, "standby": (*Session).readStandby,
 	"tenant": (*Session).readTenant, "user": (*Session).readUser, "credential": (*Session).readCredential,
 	"host": (*Session).readHost, "store": (*Session).readStore, "stores": (*Session).readStores, "metadata node": (*Session).readMetaNode,
+	"notification target": (*Session).readNotifyTarget,
 }
 
 // withoutFields clears the fields of m, which may be nil, that names lists with blanks between them.

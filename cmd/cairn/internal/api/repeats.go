@@ -20,7 +20,7 @@ import (
 // creations lists the operations that take ifNotExists. Their services compare the existing object.
 var creations = strings.Fields(`createVolume cloneVolume takeSnapshot importImage uploadImage restoreVolume restoreFromRepository
 	createVM cloneVM restoreVM takeVMSnapshot addNIC addDisk setNetwork addRepository addStore addRoute addMetaNode
-	createTenant setTenant setPolicy addUser createAPIToken`)
+	createTenant setTenant setPolicy addUser createAPIToken addNotifyTarget`)
 
 // removals lists the operations that take ifExists, each with the object that it removes. Where that is
 // not given, the service looks for it.
@@ -46,6 +46,8 @@ var removals = map[string]admin.Object{
 	"removeRoute":      {},
 	"removeBackup":     {},
 	"removeVMBackup":   {},
+
+	"removeNotifyTarget": {Kind: "notification target", Name: "{name}"},
 }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)

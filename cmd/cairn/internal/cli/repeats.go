@@ -66,6 +66,8 @@ var repeats = map[string]command.Repeats{
 	"config new": creates, "config key": creates, "device attach": acts, "device detach": acts, "down": acts,
 	"upgrade": acts, "upgrade finish": acts, "upgrade rollback": acts, "task cancel": acts, "task resume": acts,
 
+	"notify add": creates, "notify set": sets("notification target"), "notify rm": removes("notification target"), "notify test": acts,
+
 	"tenant set": {Creates: true, Kind: "tenant"}, "tenant rm": removes("tenant"),
 	"user add": creates, "api token": creates, "user set": sets("user"), "user rm": removes("user"), "user revoke": removes("credential"),
 	"key adopt": acts, "login": acts, "logout": acts, "secure": acts,

@@ -44,7 +44,7 @@ func add(c *command.Cluster) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return out.Result(t, fmt.Sprintf("notification target %s is added; check it with `cairn notify test %[1]s`", t.Name))
+			return out.Result(t, fmt.Sprintf("notification target %s is set up; check it with `cairn notify test %[1]s`", t.Name))
 		}),
 	}))
 }
