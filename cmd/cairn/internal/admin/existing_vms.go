@@ -44,6 +44,12 @@ func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r 
 	r.applyTo(want)
 	r.applyTo(applied)
 	d.removed(vm.Needs, applied.Needs)
+	if want.Hardware.GetCpuModel() == state.DefaultHardware { // the state has replaced it
+		want.Hardware.CpuModel = ""
+	}
+	if want.Hardware.GetMachineType() == state.DefaultHardware {
+		want.Hardware.MachineType = ""
+	}
 	has := proto.CloneOf(vm)
 	has.Needs = cmp.Or(has.Needs, &pb.VMNeeds{})
 	has.Needs.Restart, has.Needs.Domain = cmp.Or(has.Needs.Restart, state.RestartAlways), cmp.Or(has.Needs.Domain, "host")

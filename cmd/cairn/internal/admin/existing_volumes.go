@@ -67,7 +67,9 @@ func (s VolumeService) ensureMany(ctx context.Context, names []string, r CreateV
 				return status.New(status.Of(err), err.Error()) // a creation completes nothing
 			}
 			var d differences
-			d.volume("", v, r.proto())
+			want := r.proto()
+			want.Domain = r.Domain // without its default
+			d.volume("", v, want)
 			d.tenant(s.Session, v.Tenant, r.Tenant)
 			d.removed(state.OwnQos(v), cmp.Or(r.QoSChange.applyTo(state.OwnQos(v)), state.OwnQos(v)))
 			if all = append(all, v); len(d) > 0 {

@@ -18,7 +18,7 @@ import (
 // changeNothing lists the commands that need no entry in repeats, by reason. A word covers every command
 // that begins or ends with it.
 var changeNothing = map[string][]string{
-	"they only read":                          {"ls", "show", "status", "df", "events", "top", "why", "version", "xml", "diff", "map", "stats", "explain", "simulate", "verify", "dump", "logs", "audit", "check", "here", "wait", "pv", "recovery"},
+	"they only read":                          {"ls", "show", "status", "df", "events", "top", "why", "version", "xml", "diff", "map", "stats", "explain", "simulate", "verify", "dump", "logs", "audit", "check", "here", "wait", "pv", "devices", "recovery"},
 	"they only write a file":                  {"export", "support", "manual", "config sample", "meta backup", "store rescue"},
 	"they run until they are stopped":         {"run", "watch", "up", "serve", "keep", "console", "display"},
 	"their output belongs to another program": {"vm exec", "libvirt hook", "csi undelete", "backup attach"},
