@@ -51,7 +51,7 @@ type badEntry struct {
 type badList struct {
 	known   map[badKey]badEntry
 	changes uint64
-	missed  bool // a block has found no room since the last scrub began
+	missed  bool // since the last scrub began, a block has found no room, or the disk seems overwritten
 }
 
 func (l *badList) set(k badKey, e badEntry) {
