@@ -185,6 +185,8 @@ func (rec *record) open(where, text string) (k key, err error) {
 		hint = ": it begins or ends with blanks, which count as part of it, so remove them unless it was set that way"
 	} else if _, ok := rec.unlock(line + " "); ok {
 		hint = ": it was set with a space at its end, so add one"
+	} else if _, ok := rec.unlock(line + "\t"); ok {
+		hint = ": it was set with a tab at its end, so add one"
 	}
 	return k, status.Errorf(status.Permission, "wrong passphrase for %s%s; you can also use the recovery phrase", where, hint)
 }

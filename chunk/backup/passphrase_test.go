@@ -36,6 +36,7 @@ func TestWrongPassphraseNamesBlanks(t *testing.T) {
 		{"secret", "secret \t", "remove them"},
 		{"secret", "\xff\xfes\x00 \x00", "remove them"},
 		{"secret ", "secret", "was set with a space at its end"},
+		{"secret\t", "secret", "was set with a tab at its end"},
 		{"secret", "other", "repo; you can also"},
 	} {
 		k := newKey()

@@ -76,6 +76,8 @@ func HostnameOf(vm string) string {
 	return strings.TrimRight(strings.NewReplacer(".", "-", "_", "-").Replace(vm), "-")
 }
 
+var keyInComment = regexp.MustCompile(`(ssh|ecdsa)-\S+\s+AAAA[A-Za-z0-9+/]{40}`)
+
 // ParseKeys parses public keys in the format of id_ed25519.pub or authorized_keys.
 func ParseKeys(b []byte) (keys []string, err error) {
 	if bytes.Contains(b, []byte("PRIVATE KEY-----")) {
@@ -88,8 +90,12 @@ func ParseKeys(b []byte) (keys []string, err error) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
-		if _, _, _, _, err := ssh.ParseAuthorizedKey([]byte(line)); err != nil {
+		_, comment, _, _, err := ssh.ParseAuthorizedKey([]byte(line))
+		if err != nil {
 			return nil, status.Errorf(status.Invalid, "%.40q is not a valid public SSH key", line)
+		}
+		if keyInComment.MatchString(comment) {
+			return nil, status.Errorf(status.Invalid, "the line %.40q has several SSH keys, of which only the first would work: put each on its own line", line)
 		}
 		keys = append(keys, line)
 	}

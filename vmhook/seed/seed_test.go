@@ -70,7 +70,7 @@ func TestParseKeys(t *testing.T) {
 		}
 	}
 	for text, says := range map[string]string{"": "no public SSH key", "hello": "not a valid public SSH key", "-----BEGIN OPENSSH PRIVATE KEY-----\nb3Bl": "private",
-		"---- BEGIN SSH2 PUBLIC KEY ----\nAAAA": "ssh-keygen -i"} {
+		"---- BEGIN SSH2 PUBLIC KEY ----\nAAAA": "ssh-keygen -i", key + " me" + key: "several SSH keys"} {
 		if _, err := ParseKeys([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v", text, err)
 		}
