@@ -23,7 +23,9 @@ func setOf(words string) map[string]bool {
 var (
 	publicTexts = setOf(`path serial class domain wrapped_by tags set_tags remove_tags labels hold holds release without route part
 		api_addr replace desired next_host disks boot firmware cpu_model restart bridge addrs allow forwards subnets ranges gateways
-		order rebalance volumes vms hostname`)
+		order rebalance volumes vms hostname kernel initrd group near apart networks profile timezone machine_type transport severity tls`)
+	// withheld lists settings of which only the presence is recorded.
+	withheld    = setOf(`append user_data`)
 	bookkeeping = setOf(`epoch above_epoch host_epoch next_epoch revision incarnation life runs marks chunks moves found progress
 		map_apart predecessor_gone by_admin created_unix_ns since_unix_ns observed platform`)
 )
@@ -46,6 +48,8 @@ func collectValues(r protoreflect.Message, values *[]string) {
 		switch {
 		case kind == protoreflect.MessageKind:
 			collectValues(v.Message(), values)
+		case withheld[name]:
+			*values = append(*values, name+"=(set)")
 		case kind == protoreflect.BytesKind, kind == protoreflect.StringKind && !publicTexts[string(f.Name())]:
 		case kind != protoreflect.BoolKind && (named[f.Name()] || namedIn[f.FullName()]):
 		default:

@@ -38,10 +38,19 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	store := testkit.Decode[admin.StoreDisk](t, n.OK("store", "add", n.Beside("disk"), "--host", "host-1", "--size", "1G", "--thin", "-o", "json"))
 	n.OK("store", "scrub", store.ID)
 
+	n.OK("repo", "add", "nas", n.Beside("nas"), "--hosts", "all", "--no-encrypt")
+	made := n.OK("backup", "create", "db", "nas")
+	n.Cairn("backup", "rm", "nas", "db@20200101-000000")
+	n.OK("backup", "rm", "nas", made)
+	testkit.Until(t, "the deletion is logged", func() bool { return strings.Contains(n.OK("events"), "1 backup deleted: "+made) })
+	if strings.Contains(n.OK("events"), "db@2020") {
+		t.Error("a refused deletion is logged")
+	}
+
 	const byAnn, byLocal = `ann \(via host-1\) +`, `@\S+ \(via host-1\) +`
 	wantLines(t, n.OK("events"), "db grown from 16 MiB to 32 MiB", byAnn+"clone copy flattened", byAnn+`task \d+ done`,
 		byAnn+"volume copy shrunk from 32 MiB to 8 MiB", byAnn+"volume copy attached", byAnn+"volume copy detached", byAnn+"volume db detached",
-		byLocal+"volume db attached", byLocal+"volume copy: rekey started", byLocal+`store \w+ joined`, byLocal+"store .* scrub requested")
+		byLocal+"volume db attached", byLocal+"volume copy: rekey started", byLocal+`store \w+ joined`, byLocal+"store .* scrub requested", byLocal+"repository nas: 1 backup deleted")
 	users := n.OK("audit")
 	wantLines(t, users, "user/ann +host/host-1 +Do flatten_volume", "user/ann +- +HTTP POST +/volumes/db/detach",
 		`(?s)Do shrink_volume +volume copy shrunk from 32 MiB to 8 MiB.*local/\S+ +host/host-1 +Do describe_store [^\n]*path=\S+/disk`)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -79,6 +80,26 @@ func (job RepositoryJob) run(ctx context.Context, input io.Reader, w *frameWrite
 		return nil, err
 	}
 	return op.run(ctx, c)
+}
+
+// RepositoryEvent returns the event to log if a call succeeds, or "".
+func RepositoryEvent(call *pb.RepositoryCall) string {
+	var req repoRequest
+	var e expiry
+	if call.Operation != "expire" || json.Unmarshal(call.Arguments, &req) != nil || json.Unmarshal(req.Arguments, &e) != nil || len(e.Names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("repository %s: %s deleted: %s", call.Repository, units.Count(len(e.Names), "backup"), units.Some(e.Names))
+}
+
+// RepositoryJobSucceeded reads the output of ServeRepositoryJob.
+func RepositoryJobSucceeded(output io.Reader) bool {
+	for frames := gob.NewDecoder(output); ; {
+		var f repoFrame
+		if err := frames.Decode(&f); err != nil || f.Ended {
+			return err == nil && f.Error == ""
+		}
+	}
 }
 
 // frameWriter writes the output of an operation. It is safe for concurrent use.

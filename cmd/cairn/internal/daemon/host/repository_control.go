@@ -67,7 +67,16 @@ func (c *control) ListRepository(r *pb.RepositoryCall, out repositoryStream) err
 
 // UseRepository implements pb.HostControlServer.
 func (c *control) UseRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoUse, r, nil, out)
+	what := admin.RepositoryEvent(r)
+	if what == "" {
+		return c.h.callRepository(admin.RepoUse, r, nil, out)
+	}
+	recorded := &recordedOutput{repositoryStream: out}
+	err := c.h.callRepository(admin.RepoUse, r, nil, recorded)
+	if admin.RepositoryJobSucceeded(&recorded.sent) {
+		c.h.noteEvent(out.Context(), what)
+	}
+	return err
 }
 
 // SetUpRepository implements pb.HostControlServer.

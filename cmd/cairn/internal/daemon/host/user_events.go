@@ -3,8 +3,10 @@
 package host
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -21,14 +23,44 @@ func (h *Host) eventUnary(ctx context.Context, req any, info *grpc.UnaryServerIn
 	if r, ok := rep.(*pb.HostReply); !ok || err != nil || r.GetStatus() != 0 {
 		return rep, err
 	}
-	if what := userEvent(h.cfg.Name, info.FullMethod, req); what != "" {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), userEventWait)
-		defer cancel()
-		if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}}); err != nil {
-			h.log.Warn("cannot log an event", "event", what, "err", err)
-		}
-	}
+	h.noteEvent(ctx, userEvent(h.cfg.Name, info.FullMethod, req))
 	return rep, nil
+}
+
+func (h *Host) noteEvent(ctx context.Context, what string) {
+	if what == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), userEventWait)
+	defer cancel()
+	if _, err := h.meta.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}}); err != nil {
+		h.log.Warn("cannot log an event", "event", what, "err", err)
+	}
+}
+
+// recordedOutput keeps what a repository's operation sends. Only operations with a short output may use it.
+type recordedOutput struct {
+	repositoryStream
+	sent bytes.Buffer
+}
+
+func (o *recordedOutput) Send(r *pb.RepositoryReply) error {
+	o.sent.Write(r.Output)
+	return o.repositoryStream.Send(r)
+}
+
+func seedEvent(r *pb.RenewSeedRequest) string {
+	var changed []string
+	if r.SetKeys {
+		changed = append(changed, fmt.Sprintf("SSH keys (now %d)", len(r.Keys)))
+	}
+	if r.UserData != nil {
+		changed = append(changed, "user data")
+	}
+	if changed == nil {
+		return ""
+	}
+	return "VM " + r.SeedOf + ": " + strings.Join(changed, " and ") + " replaced"
 }
 
 func userEvent(host, method string, req any) string {

@@ -21,6 +21,8 @@ func (c *control) RenewSeed(ctx context.Context, r *pb.RenewSeedRequest) (*pb.Re
 	rep, err := c.h.renewSeed(ctx, r)
 	if err != nil {
 		rep = &pb.RenewSeedReply{Status: uint32(status.Of(err)), Detail: err.Error()}
+	} else if rep.Changed {
+		c.h.noteEvent(ctx, seedEvent(r))
 	}
 	return rep, nil
 }
