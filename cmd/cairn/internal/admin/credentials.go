@@ -97,9 +97,12 @@ type SetRole struct {
 	Role string `json:"role" flag:"role" enum:"viewer,operator,admin,metrics,attach" doc:"new role: admin, attach, metrics, operator, viewer"`
 }
 
+// Validate checks what needs no cluster.
+func (r SetRole) Validate() error { return checkRoleName(r.Role) }
+
 // SetRole changes the role of all of a user's credentials and login tokens.
 func (s UserService) SetRole(ctx context.Context, r SetRole) error {
-	if err := checkRoleName(r.Role); err != nil {
+	if err := r.Validate(); err != nil {
 		return err
 	}
 	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})

@@ -29,16 +29,25 @@ type Maintenance struct {
 // sparePoll is the interval of checks whether a host can be spared.
 const sparePoll = time.Second
 
-// Maintain announces that a host will be down for a while, and reports the consequences. It
-// refuses a host that the cluster cannot spare, unless it is the only one.
-func (s HostService) Maintain(ctx context.Context, how Maintenance) error {
+// Validate checks what needs no cluster.
+func (how Maintenance) Validate() error {
 	switch {
 	case how.End && (how.For != 0 || how.KeepVMs || how.DryRun):
 		return status.Errorf(status.Invalid, "--end cannot be combined with --for, --keep-vms or --dry-run")
-	case how.End:
-		return s.maintain(ctx, &pb.MaintainHost{Host: how.Name})
-	case !how.DryRun && how.For.Duration() < time.Second:
+	case !how.End && !how.DryRun && how.For.Duration() < time.Second:
 		return status.Errorf(status.Invalid, "host maintenance needs --for with a duration of at least one second, such as 30m or 2h")
+	}
+	return nil
+}
+
+// Maintain announces that a host will be down for a while, and reports the consequences. It
+// refuses a host that the cluster cannot spare, unless it is the only one.
+func (s HostService) Maintain(ctx context.Context, how Maintenance) error {
+	if err := how.Validate(); err != nil {
+		return err
+	}
+	if how.End {
+		return s.maintain(ctx, &pb.MaintainHost{Host: how.Name})
 	}
 	if how.KeepVMs && how.AllowRestart {
 		return status.Errorf(status.Invalid, "VMs that are kept on host %s cannot also be restarted on other hosts: choose one of the two", how.Name)

@@ -31,10 +31,18 @@ type AddNode struct {
 	Replace string `json:"replace,omitempty" flag:"replace" doc:"dead node that the new node replaces"`
 }
 
-// Add adds a metadata node that is waiting to join.
-func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
+// Validate checks what needs no cluster.
+func (r AddNode) Validate() error {
 	if err := config.CheckAddr("--api", r.API); err != nil {
 		return status.Errorf(status.Invalid, "%s", status.Plain(err))
+	}
+	return nil
+}
+
+// Add adds a metadata node that is waiting to join.
+func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
+	if err := r.Validate(); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, MembershipWait)
 	defer cancel()

@@ -148,13 +148,13 @@ type SetPlacement struct {
 	Restart    *int64  `json:"restartMs,omitempty" flag:"restart-after,ms" doc:"time after which the VMs of an unreachable host restart elsewhere (default 30s; -1ms for never)"`
 	Rebalance  *string `json:"rebalance,omitempty" flag:"rebalance" enum:"off,follow,data,all" doc:"automatic rebalancing: off; follow, which moves hot chunks to their VMs and evens out stores (default in new clusters); data, which also moves chunks between fast and slow stores; or all, which also migrates VMs"`
 	Moves      *uint32 `json:"movesAtOnce,omitempty" flag:"moves-at-once" doc:"maximum number of concurrent VM moves (default 4)"`
-	Bytes      *uint64 `json:"bytesAtOnce,omitempty" flag:"bytes-at-once,size" shown:"0" doc:"maximum size of the chunks that move concurrently (default 1G, or more at a higher rate)"`
-	Rate       *uint64 `json:"bytesPerSecond,omitempty" flag:"rebalance-rate,size" shown:"0" doc:"average rate of automatic chunk moves in the cluster, in bytes per second (default 128M)"`
-	Migration  *uint64 `json:"migrationBandwidthBytes,omitempty" flag:"migration-bandwidth,rate" doc:"limit for each live migration, in bytes per second, such as 100M; 0 for none (default none)"`
+	Bytes      *uint64 `json:"bytesAtOnce,omitempty" flag:"bytes-at-once,size,clears" shown:"0" doc:"maximum size of the chunks that move concurrently (default 1G, or more at a higher rate)"`
+	Rate       *uint64 `json:"bytesPerSecond,omitempty" flag:"rebalance-rate,size,clears" shown:"0" doc:"average rate of automatic chunk moves in the cluster, in bytes per second (default 128M)"`
+	Migration  *uint64 `json:"migrationBandwidthBytes,omitempty" flag:"migration-bandwidth,rate,clears" doc:"limit for each live migration, in bytes per second, such as 100M; 0 for none (default none)"`
 	Cool       *int64  `json:"coolAfterMs,omitempty" flag:"cool-after,ms" doc:"idle time after which a chunk may move to a slow store (default 1h; -1ms for never)"`
 	CoolAbove  *uint32 `json:"coolAbovePercent,omitempty" flag:"cool-above" doc:"usage of a fast store, in percent, above which idle chunks move to slow stores (default 70)"`
-	RebuildMin *uint64 `json:"rebuildMinBytes,omitempty" flag:"rebuild-min,size" shown:"0" doc:"rate of rebuilds and resyncs that each store gets even if guests slow down, in bytes per second (default 16M)"`
-	RebuildMax *uint64 `json:"rebuildMaxBytes,omitempty" flag:"rebuild-max,size" shown:"0" doc:"limit for the rebuilds, resyncs and moves from and to each store, in bytes per second (default 1G)"`
+	RebuildMin *uint64 `json:"rebuildMinBytes,omitempty" flag:"rebuild-min,size,clears" shown:"0" doc:"rate of rebuilds and resyncs that each store gets even if guests slow down, in bytes per second (default 16M)"`
+	RebuildMax *uint64 `json:"rebuildMaxBytes,omitempty" flag:"rebuild-max,size,clears" shown:"0" doc:"limit for the rebuilds, resyncs and moves from and to each store, in bytes per second (default 1G)"`
 	Compare    *uint64 `json:"comparePeriodMs,omitempty" flag:"compare-period,ms" doc:"time in which the replicas of every chunk are compared (default 7d)"`
 
 	Weights map[string]float64 `json:"weights,omitempty" flag:"weight,list" doc:"tenant=weight, for the fair queue order; replaces all weights"`

@@ -168,10 +168,18 @@ type ScrubStore struct {
 	Wait bool   `json:"wait,omitempty" flag:"wait" doc:"wait for the result, and fail if damage is found"`
 }
 
+// Validate checks what needs no cluster.
+func (r ScrubStore) Validate() error {
+	if r.Pace == 0 {
+		return status.Errorf(status.Invalid, "--pace must be greater than 0")
+	}
+	return nil
+}
+
 // Scrub starts a scrub. With r.Wait, it returns the store's details at the end.
 func (s StoreService) Scrub(ctx context.Context, r ScrubStore) (_ *StoreDetail, err error) {
-	if r.Pace == 0 {
-		return nil, status.Errorf(status.Invalid, "--pace must be greater than 0")
+	if err := r.Validate(); err != nil {
+		return nil, err
 	}
 	st, err := s.Find(ctx, r.Name)
 	if err != nil {

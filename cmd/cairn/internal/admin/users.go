@@ -65,10 +65,13 @@ type InviteUser struct {
 // NewCredential describes the credential of a user, or an API token.
 type NewCredential struct {
 	Name       string `json:"name" doc:"name of the user, without the tenant's"`
-	Role       string `json:"role,omitempty" flag:"role" shown:"viewer" enum:"viewer,operator,admin,metrics,attach" doc:"role: admin, attach, metrics, operator, viewer"`
+	Role       string `json:"role,omitempty" flag:"role,nonempty" shown:"viewer" enum:"viewer,operator,admin,metrics,attach" doc:"role: admin, attach, metrics, operator, viewer"`
 	Tenant     string `json:"tenant,omitempty" flag:"tenant" doc:"tenant that the user belongs to, instead of a role"`
 	KeySeconds uint32 `json:"keyValidSeconds,omitempty" flag:"key-valid,seconds" default:"90d" doc:"lifetime of the credential"`
 }
+
+// Validate checks what needs no cluster.
+func (r NewCredential) Validate() error { return checkRoleName(cmp.Or(r.Role, "viewer")) }
 
 // Invite creates a login token for a user and returns it.
 func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
@@ -91,7 +94,7 @@ func (r NewCredential) token(validSeconds int64) (*pb.MakeToken, error) {
 	case r.Name == "":
 		return nil, status.Errorf(status.Invalid, "the user's name is missing")
 	case r.Tenant == "":
-		return op, checkRoleName(op.Role)
+		return op, r.Validate()
 	case r.Role != "":
 		return nil, status.Errorf(status.Invalid, "give either a role or a tenant: a tenant's users all have the role tenant")
 	}

@@ -192,9 +192,12 @@ func checkShutdownTimeout(timeout time.Duration) error {
 	return nil
 }
 
+// Validate checks what needs no cluster.
+func (r StopVM) Validate() error { return checkShutdownTimeout(r.Timeout.Duration()) }
+
 // Stop stops a VM.
 func (s VMService) Stop(ctx context.Context, r StopVM) error {
-	if err := checkShutdownTimeout(r.Timeout.Duration()); err != nil {
+	if err := r.Validate(); err != nil {
 		return err
 	}
 	return s.stop(ctx, r.VM, r.Force, r.Timeout.Duration())
@@ -271,9 +274,12 @@ type RebootVM struct {
 	Timeout request.Span `json:"timeout,omitempty" flag:"timeout" default:"1m" doc:"time for the guest to shut down before it is reset"`
 }
 
+// Validate checks what needs no cluster.
+func (r RebootVM) Validate() error { return checkShutdownTimeout(r.Timeout.Duration()) }
+
 // Reboot shuts a VM's guest down and boots it again.
 func (s VMService) Reboot(ctx context.Context, r RebootVM) error {
-	if err := checkShutdownTimeout(r.Timeout.Duration()); err != nil {
+	if err := r.Validate(); err != nil {
 		return err
 	}
 	return s.reboot(ctx, &pb.VMRef{Vm: r.VM, TimeoutMs: r.Timeout.Duration().Milliseconds()})

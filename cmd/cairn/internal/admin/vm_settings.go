@@ -34,8 +34,8 @@ type VMSettings struct {
 	Queues      *uint32 `json:"queues,omitempty" flag:"queues" doc:"number of queues of each virtio disk and NIC, up to 16 (default: the number of vCPUs at the first start)"`
 
 	Tenant     *string   `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the VM; tenants share the queue by weight"`
-	Class      *string   `json:"class,omitempty" flag:"class" enum:"service,batch" shown:"service" doc:"service, or batch for a VM that may be paused to let others run and is finished when it exits"`
-	Restart    *string   `json:"restart,omitempty" flag:"restart" enum:"always,on-failure,never" shown:"always" doc:"restart policy if QEMU exits: always, on-failure (not if QEMU was told to quit) or never; a guest that shuts itself down stays off"`
+	Class      *string   `json:"class,omitempty" flag:"class,nonempty" enum:"service,batch" shown:"service" doc:"service, or batch for a VM that may be paused to let others run and is finished when it exits"`
+	Restart    *string   `json:"restart,omitempty" flag:"restart,nonempty" enum:"always,on-failure,never" shown:"always" doc:"restart policy if QEMU exits: always, on-failure (not if QEMU was told to quit) or never; a guest that shuts itself down stays off"`
 	Priority   *int32    `json:"priority,omitempty" flag:"priority" doc:"scheduling priority; a higher priority starts first and can preempt lower ones"`
 	DurationMs *uint64   `json:"durationMs,omitempty" flag:"duration,ms" doc:"expected run time, for the shortest-first queue order (default: unknown)"`
 	LocalDisk  *uint64   `json:"localDiskBytes,omitempty" flag:"local-disk,size,clears" shown:"0" doc:"local disk space to reserve on the host"`

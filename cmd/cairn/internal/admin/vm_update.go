@@ -34,10 +34,18 @@ type SetVM struct {
 	SeedChange
 }
 
-// Update changes a VM's devices, its seed and then its settings. These take effect immediately where possible.
-func (s VMService) Update(ctx context.Context, r SetVM) error {
+// Check refuses what is wrong for every VM.
+func (r SetVM) Check() error {
 	if !request.AnyFlag(&r) && r.SeedChange == (SeedChange{}) {
 		return status.Errorf(status.Invalid, "nothing to change: see `cairn vm set --help`")
+	}
+	return r.check(machine.Spec{Name: r.VM, Kernel: "unknown", Disks: make([]machine.Disk, 1)})
+}
+
+// Update changes a VM's devices, its seed and then its settings. These take effect immediately where possible.
+func (s VMService) Update(ctx context.Context, r SetVM) error {
+	if err := r.Check(); err != nil {
+		return err
 	}
 	old, err := s.Get(ctx, r.VM)
 	if err == nil {

@@ -52,7 +52,13 @@ func mutate[In, Out any](method, path, name, does string, asks []rpc, command fu
 func newOp[In, Out any](method, path, name, does string, asks []rpc, command func(In) []string, run func(context.Context, *admin.Session, In) (Out, error)) op {
 	return op{method: method, path: path, name: name, summary: does, requires: asks, in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](),
 		command: func(in any) []string { return command(*in.(*In)) },
-		run:     func(ctx context.Context, s *admin.Session, in any) (any, error) { return run(ctx, s, *in.(*In)) }}
+		run: func(ctx context.Context, s *admin.Session, in any) (any, error) {
+			out, err := run(ctx, s, *in.(*In))
+			if status.Of(err) == status.Invalid {
+				err = status.New(status.Invalid, request.FieldNames(reflect.TypeFor[In](), status.Plain(err)))
+			}
+			return out, err
+		}}
 }
 
 // allowed returns an error if p may not run the operation, according to the cluster's own access

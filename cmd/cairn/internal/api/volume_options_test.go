@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
@@ -24,6 +25,10 @@ func TestVolumeOptionsTakeEffect(t *testing.T) {
 	b.want(200, "POST", "/volumes/base/snapshots/s/clone", json.RawMessage(`{"name": "db", "tenant": "acme"}`), nil)
 	if v, err := c.admin.Meta.Volume(t.Context(), "db"); err != nil || v.Tenant != "acme" {
 		t.Errorf("%v, %v", v, err)
+	}
+	var failure json.RawMessage
+	if b.want(400, "POST", "/volumes/db/attach", json.RawMessage(`{"handOver": true}`), &failure); !strings.Contains(string(failure), "handOver needs host") {
+		t.Errorf("%s", failure)
 	}
 	b.want(400, "DELETE", "/volumes/db?keep=soon", nil, nil)
 	b.want(200, "DELETE", "/volumes/db?keep=", nil, nil)

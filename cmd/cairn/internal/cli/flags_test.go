@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Every duration flag accepts days.
@@ -85,4 +87,17 @@ func findCommand(t *testing.T, path string) *cobra.Command {
 		t.Fatalf("there is no command `cairn %s`: %v", path, err)
 	}
 	return cmd
+}
+
+// These need no cluster to be refused. An empty value, as from an unset shell variable, must not select a default.
+func TestUsageErrorsComeBeforeConnecting(t *testing.T) {
+	t.Setenv("CAIRN_DIR", t.TempDir())
+	for _, line := range []string{"vm set m --restart=", "vm set m --class=", "user add u --role=", "api token u --role=", "user add u --role x", "user set u",
+		"host maintenance h", "store scrub s --pace 0", "meta add --api x", "vm stop m --timeout 0", "vm reboot m --timeout 2h", "vm set m", "vm set m --cpus 0"} {
+		root := RootCommand()
+		root.SetArgs(strings.Fields(line))
+		if err := root.ExecuteContext(t.Context()); status.Of(err) != status.Invalid {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
 }

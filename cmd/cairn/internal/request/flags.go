@@ -39,6 +39,14 @@ func (o Option) NewFlag() *pflag.Flag {
 			return nil
 		})
 	}
+	if o.Has("nonempty") {
+		f.Value = After(f.Value, func(text string) error {
+			if text == "" {
+				return errors.New("use one of " + strings.ReplaceAll(o.Tag.Get("enum"), ",", ", "))
+			}
+			return nil
+		})
+	}
 	if text := o.Tag.Get("default"); text != "" {
 		if err := f.Value.Set(text); err != nil {
 			panic(err)

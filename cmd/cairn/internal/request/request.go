@@ -20,10 +20,12 @@
 //	seconds, ms  a duration, which the field holds in that unit, rounded up; it may be negative if the field is signed
 //	list         a slice or map whose flag also separates values by commas
 //	joined       the name of an encryption key, which follows an equals sign and may be left out
+//	nonempty     the flag refuses an empty value, as from an unset shell variable; in the API that is the default
 //	required     the command needs the flag
 //
 // A type with another syntax implements pflag.Value, and may also be the element of a slice. A pointer is nil unless
-// the option is given. Whether values make sense is decided by the service, not here.
+// the option is given. Whether values make sense is decided by the service, not here. A request's method
+// Validate, if it has one, is also called before a command connects, when only the flags are filled in.
 package request
 
 import (
@@ -103,17 +105,16 @@ func Decode(r any, decode func() error) error {
 }
 
 var (
-	flagName    = regexp.MustCompile(`--[a-z][a-z0-9-]*`)
+	flagName    = regexp.MustCompile("`[^`]*`|" + `"[^"]*"|\B--[a-z][a-z0-9-]*`)
 	unitExample = regexp.MustCompile(`,? such as \+?\d[\w.]*((,| or) \d[\w.]*)*`)
 )
 
 // Describe returns the description of a field of the request type t for the API. It has the names of fields in place
 // of flags, and no examples with units for what is a plain number there.
 func Describe(t reflect.Type, field string) string {
-	names := map[string]string{}
 	var text string
 	for o := range Options(reflect.New(t).Interface()) {
-		if names["--"+o.Flag] = o.APIName(); o.Name != field {
+		if o.Name != field {
 			continue
 		}
 		if text = o.Tag.Get("doc"); o.Has("size", "rate", "seconds", "ms") {
@@ -122,6 +123,15 @@ func Describe(t reflect.Type, field string) string {
 		if value := cmp.Or(o.Tag.Get("default"), o.Tag.Get("shown")); value != "" && value != "0" {
 			text += " (default " + value + ")"
 		}
+	}
+	return FieldNames(t, text)
+}
+
+// FieldNames replaces the flags of the request type t in text by their names in the API, except in quotes.
+func FieldNames(t reflect.Type, text string) string {
+	names := map[string]string{}
+	for o := range Options(reflect.New(t).Interface()) {
+		names["--"+o.Flag] = o.APIName()
 	}
 	return flagName.ReplaceAllStringFunc(text, func(flag string) string { return cmp.Or(names[flag], flag) })
 }

@@ -12,7 +12,7 @@ import (
 )
 
 type limits struct {
-	Rate  *uint64 `json:"rate" flag:"rate,rate" doc:"limit, such as 1M or 2G; not with --replicas or --other"`
+	Rate  *uint64 `json:"rate" flag:"rate,rate" doc:"limit, such as 1M or 2G; not with --replicas or --other, a--rate, \"x --rate\""`
 	Burst uint32  `json:"burstMs" flag:"burst,ms"`
 }
 
@@ -90,7 +90,7 @@ func TestWordsOfArguments(t *testing.T) {
 }
 
 func TestDescribeUsesTheTermsOfTheAPI(t *testing.T) {
-	if got := Describe(reflect.TypeFor[example](), "Rate"); got != "limit; not with copies or --other" {
+	if got := Describe(reflect.TypeFor[example](), "Rate"); got != `limit; not with copies or --other, a--rate, "x --rate"` {
 		t.Error(got)
 	}
 }

@@ -30,6 +30,9 @@ func Bind(cmd *cobra.Command, r any, except ...string) *cobra.Command {
 			Must(cmd.MarkFlagRequired(o.Flag))
 		}
 	}
+	if r, can := r.(interface{ Validate() error }); can && cmd.PreRunE == nil {
+		cmd.PreRunE = func(*cobra.Command, []string) error { return r.Validate() }
+	}
 	return cmd
 }
 

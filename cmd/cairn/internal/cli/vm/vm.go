@@ -60,6 +60,9 @@ func set(c *command.Cluster) *cobra.Command {
 			if r.SeedChange, err = completeSettings(cmd, &r.VMSettings, files); err != nil {
 				return err
 			}
+			if err := r.Check(); err != nil {
+				return err
+			}
 			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Update(ctx, r) })
 		},
 	}
