@@ -75,7 +75,7 @@ func (l *badList) setMissed(missed bool) {
 	}
 }
 
-// ScrubDue reports whether the list lacks bad blocks that were found, and has room for them now.
+// ScrubDue reports whether the list may lack bad blocks, and has room for them now.
 func (s *Store) ScrubDue() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
