@@ -5,7 +5,6 @@ package cli
 import (
 	"context"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -17,25 +16,12 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// aboutMachines lists those commands, by group. The cluster enforces the rights itself, but it does
-// so partly by hiding things, and a command would conclude that they are missing or unreachable.
-var aboutMachines = map[string][]string{
-	"host":    {"add", "ban", "drain", "maintenance", "resume", "rm", "token", "witnesses"},
-	"key":     {"adopt", "ls"},
-	"meta":    {"add", "backup", "ls", "remove", "token"},
-	"net":     {"show"},
-	"route":   {"add", "ls", "rm", "watch"},
-	"secure":  {""},
-	"store":   {"add", "format", "grow", "ls", "replace", "resume", "retire", "rm", "scrub", "show", "verify"},
-	"upgrade": {"", "finish", "rollback"},
-}
-
-// guardMachineCommands makes the commands in aboutMachines fail at once for such a user's login.
+// guardMachineCommands makes those commands fail at once for such a user's login.
 func guardMachineCommands(c *command.Cluster, root *cobra.Command) {
 	command.Walk(root, func(cmd *cobra.Command) {
 		group, verb, _ := strings.Cut(strings.TrimPrefix(command.Canonical(cmd), "cairn "), " ")
 		run := cmd.RunE
-		if run == nil || !slices.Contains(aboutMachines[group], verb) {
+		if run == nil || !propertiesOf(cmd).machines {
 			return
 		}
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -5,7 +5,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -142,20 +141,6 @@ var argumentNames = map[string]map[string]nameLister{
 	"route":    {"[HOST…]": hostNames},
 }
 
-// specialArguments overrides argumentNames for commands whose placeholder does not describe their
-// arguments.
-var specialArguments = map[string]nameLister{
-	"cairn volume attach":   both(volumeNames, snapshotNames),
-	"cairn volume detach":   both(volumeNames, snapshotNames),
-	"cairn volume export":   both(volumeNames, snapshotNames),
-	"cairn volume diff":     both(snapshotNames, volumeNames),
-	"cairn volume clone":    snapshotNames,
-	"cairn volume rollback": snapshotNames,
-}
-
-// takesNewName lists commands whose first argument is a new name, which cannot be completed.
-var takesNewName = []string{"cairn volume create", "cairn vm create", "cairn volume import", "cairn image import", "cairn image create", "cairn tenant create"}
-
 var flagNames = map[string]nameLister{"host": hostNames, "to": hostNames, "volume": volumeNames, "image": imageNames, "tenant": tenantNames}
 
 // addCompletion registers completion functions for cmd and all commands below it.
@@ -170,7 +155,7 @@ func addCompletion(c *command.Cluster, cmd *cobra.Command) {
 		command.Must(cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)))
 	}
 	path := command.Canonical(cmd)
-	of, n := specialArguments[path], 1
+	of, n := propertiesOf(cmd).names, 1
 	words := strings.Fields(cmd.Use)
 	if of == nil && len(words) > 1 && cmd.HasParent() {
 		parents := strings.Fields(path)
@@ -179,7 +164,7 @@ func addCompletion(c *command.Cluster, cmd *cobra.Command) {
 	if strings.Contains(cmd.Use, "…") || path == "cairn volume diff" {
 		n = -1
 	}
-	if slices.Contains(takesNewName, cmd.CommandPath()) {
+	if strings.HasPrefix(cmd.Use, "create NAME") || strings.HasPrefix(cmd.Use, "import NAME") { // a new name
 		of = nil
 	}
 	if of != nil && cmd.ValidArgsFunction == nil {

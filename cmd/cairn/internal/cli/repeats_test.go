@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,7 +16,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// changeNothing lists the commands that need no entry in repeats, by reason. A word covers every command
+// changeNothing lists the commands that need no repeats in commands.go, by reason. A word covers every command
 // that begins or ends with it.
 var changeNothing = map[string][]string{
 	"they only read":                          {"ls", "show", "status", "df", "events", "top", "why", "version", "xml", "diff", "map", "stats", "explain", "simulate", "verify", "dump", "logs", "audit", "check", "here", "wait", "pv", "devices", "recovery"},
@@ -27,15 +28,15 @@ var changeNothing = map[string][]string{
 
 func TestEveryCommandDeclaresHowItRepeats(t *testing.T) {
 	exempt := slices.Concat(slices.Collect(maps.Values(changeNothing))...)
-	unused := maps.Clone(repeats)
+	unused := maps.Clone(commands)
 	command.Walk(RootCommand(), func(cmd *cobra.Command) {
 		name := repeatName(cmd)
-		how, declared := repeats[name]
+		how, declared := repeatsOf(cmd)
 		if delete(unused, name); cmd.Hidden || cmd.HasSubCommands() {
 			return
 		}
 		if !declared && !slices.ContainsFunc(exempt, func(s string) bool { return strings.HasPrefix(name, s+" ") || strings.HasSuffix(" "+name, " "+s) }) {
-			t.Errorf("`%s` does not say how it repeats: add it to repeats, or to changeNothing", name)
+			t.Errorf("`%s` does not say how it repeats: give it repeats in commands.go, or add it to changeNothing", name)
 		}
 		if how.Kind != "" && !admin.IsObjectKind(how.Kind) {
 			t.Errorf("`%s` has the unknown kind %q", name, how.Kind)
@@ -69,9 +70,9 @@ func TestRoutesRepeatLikeTheirCommands(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			how, declared := repeats[repeatName(cmd)]
+			how, declared := repeatsOf(cmd)
 			if !declared && !slices.Contains([]string{"verify", "exec"}, cmd.Name()) {
-				t.Errorf("`%s` has a changing route, but is not in repeats", line)
+				t.Errorf("`%s` has a changing route, but no repeats in commands.go", line)
 			}
 			other := slices.ContainsFunc(how.Unless, func(flag string) bool { return strings.Contains(line, "--"+flag) })
 			for parameter, want := range map[string]bool{"ifNotExists": how.Creates && !other, "ifExists": how.Removes} {
@@ -94,4 +95,9 @@ func TestErrorsAreJSONOnlyOnRequest(t *testing.T) {
 			t.Errorf("%s: %q", args, &got)
 		}
 	}
+}
+
+func repeatsOf(cmd *cobra.Command) (how command.Repeats, declared bool) {
+	row := commands[repeatName(cmd)]
+	return *cmp.Or(row.repeats, acts), row.repeats != nil
 }

@@ -37,30 +37,9 @@ var suggestions = map[string][]string{
 	"cairn volume recover": {"repair", "rescue"},
 }
 
-// confirmations holds the success messages of commands that print nothing else. %s is the command's
-// first argument.
-var confirmations = map[string]string{
-	"cairn volume detach":   "volume %s is detached",
-	"cairn volume flatten":  "volume %s no longer depends on a parent snapshot",
-	"cairn volume purge":    "volume %s is permanently deleted",
-	"cairn volume rollback": "rolled back to %s",
-	"cairn volume set":      "volume %s is updated",
-	"cairn volume undelete": "volume %s is undeleted",
-	"cairn host resume":     "host %s is back in service",
-	"cairn host rm":         "host %s is removed",
-	"cairn host ban":        "host %s is permanently banned",
-	"cairn repo passphrase": "%s has a new passphrase",
-	"cairn notify rm":       "notification target %s is removed",
-	"cairn tenant rm":       "tenant %s is removed",
-	"cairn tenant set":      "tenant %s is saved",
-	"cairn vm network rm":   "network %s is removed",
-	"cairn vm network set":  "network %s is saved",
-	"cairn vm nic rm":       "the NIC is removed from VM %s",
-}
-
-// addConfirmations makes the commands in confirmations print their message to standard error.
+// addConfirmations makes commands print their message of success to standard error.
 func addConfirmations(c *cobra.Command) {
-	if text, run := confirmations[command.Canonical(c)], c.RunE; text != "" {
+	if text, run := propertiesOf(c).done, c.RunE; text != "" {
 		c.RunE = func(cmd *cobra.Command, args []string) error {
 			err := run(cmd, args)
 			detached, _ := cmd.Flags().GetBool("detach") // false for a command without the flag

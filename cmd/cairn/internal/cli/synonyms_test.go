@@ -29,9 +29,9 @@ func TestCommandSynonymsAndSuggestions(t *testing.T) {
 			t.Errorf("cairn %s: %v, not %s", typed, err, says)
 		}
 	}
-	for path := range confirmations { // the message needs a first argument
-		if cmd, _, err := RootCommand().Find(strings.Fields(path)[1:]); err != nil || cmd.CommandPath() != path || cmd.Args(cmd, nil) == nil {
-			t.Errorf("%s is no command with an argument: %v", path, err)
+	for name, row := range commands { // the message needs a first argument
+		if cmd, _, err := RootCommand().Find(strings.Fields(name)); err != nil || cmd.CommandPath() != "cairn "+name || row.done != "" && cmd.Args(cmd, nil) == nil {
+			t.Errorf("%s is no command with an argument: %v", name, err)
 		}
 	}
 	// A command that takes a volume's name has no synonyms below it, because they would hide volumes.

@@ -13,28 +13,25 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
-// keepIDs lists the volume commands whose arguments are not resolved. They also handle deleted
-// volumes, or name a new volume.
-var keepIDs = []string{"ls", "show", "undelete", "purge", "create", "import"}
-
 // volumeArgs returns the part of a command's arguments that names existing volumes.
 func volumeArgs(cmd *cobra.Command, args []string) []string {
-	path := command.Canonical(cmd)
-	verb, ofVolume := strings.CutPrefix(path, "cairn volume ")
-	switch {
-	case len(args) == 0, slices.Contains(keepIDs, verb):
-		return nil
-	case path == "cairn backup create":
-		return args[:len(args)-1]
-	case path == "cairn protect show", path == "cairn protect run", path == "cairn protect drill":
-		return args[1:]
-	case verb == "rm", verb == "trust", verb == "diff", strings.HasPrefix(path, "cairn snapshot "):
+	switch path, selected := command.Canonical(cmd), propertiesOf(cmd).volumes; {
+	case len(args) == 0:
+	case selected != nil:
+		return selected(args)
+	case strings.HasPrefix(path, "cairn snapshot "):
 		return args
-	case ofVolume, path == "cairn why", path == "cairn top":
+	case strings.HasPrefix(path, "cairn volume "):
 		return args[:1]
 	}
 	return nil
 }
+
+func noArgs([]string) []string           { return nil } // for a command that also finds deleted volumes, or names a new one
+func allArgs(args []string) []string     { return args }
+func firstArg(args []string) []string    { return args[:1] }
+func allButFirst(args []string) []string { return args[1:] }
+func allButLast(args []string) []string  { return args[:len(args)-1] }
 
 // resolveIDs makes cmd and the commands below it accept id:N in place of a volume's name.
 func resolveIDs(c *command.Cluster, cmd *cobra.Command) {
