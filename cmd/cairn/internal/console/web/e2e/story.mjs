@@ -126,7 +126,7 @@ async function protect({ page, place, button, field, fillRows, dialog, press, su
   await fillRows("VMs", "web");
   await fillRows("Volumes with these tags", ["tier", "gold"]);
   await dialog.getByLabel("Also back up the cluster's metadata").check();
-  await dialog.getByText(/--metadata=true/).waitFor();
+  await dialog.getByText(/--metadata( |$)/).waitFor();
   await dialog.getByLabel("Also back up the cluster's metadata").uncheck();
   await submit("Create a policy");
   await title("nightly");
