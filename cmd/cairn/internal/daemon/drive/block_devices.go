@@ -47,6 +47,12 @@ func blockDevices(root string) (all []blockDevice, err error) {
 	if err != nil {
 		return nil, err
 	}
+	loops := map[string]string{} // by the path behind them
+	for _, e := range entries {
+		if behind := attribute(class, e.Name()+"/loop/backing_file", 0); behind != "" {
+			loops[filepath.Join(root, behind)] = e.Name()
+		}
+	}
 	stable := stableNames(filepath.Join(root, byID))
 	for _, e := range entries {
 		dir, err := filepath.EvalSymlinks(filepath.Join(class, e.Name()))
@@ -68,6 +74,8 @@ func blockDevices(root string) (all []blockDevice, err error) {
 		switch where := cmp.Or(mounts[d.number], mounts[node]); {
 		case where != "":
 			d.State, d.Detail = mounted, where
+		case loops[node] != "":
+			d.State, d.Detail = inUse, "part of "+loops[node]
 		case len(holders) > 0:
 			d.State, d.Detail = inUse, "part of "+cmp.Or(attribute(class, holders[0].Name()+"/dm/name", 0), holders[0].Name())
 		case attribute(dir, "ro", 0) == "1":
@@ -123,7 +131,7 @@ func (d blockDevice) signature(root string) string {
 }
 
 // relatePartitions keeps a device from looking available while it overlaps one that is not.
-func relatePartitions(all []blockDevice) {
+func relatePartitions(root string, all []blockDevice) {
 	own, byNode := map[string]string{}, map[string]blockDevice{}
 	for _, d := range all {
 		own[d.Device], byNode[d.Device] = d.State, d
@@ -134,7 +142,7 @@ func relatePartitions(all []blockDevice) {
 		name := filepath.Base(part.Device)
 		switch {
 		case !found:
-		case !available(own[part.whole]) && available(part.State):
+		case (!available(own[part.whole]) || whole.signature(root) != "") && available(part.State):
 			part.State, part.Detail = inUse, "part of "+filepath.Base(part.whole)
 		case !available(whole.State):
 		case part.State == mounted:

@@ -59,7 +59,7 @@ func (l *Lister) List(ctx context.Context) (devices []*pb.BlockDevice, omitted i
 		}
 	}
 	wg.Wait()
-	relatePartitions(all)
+	relatePartitions(l.root, all)
 	return devices, len(all) - len(listed), ctx.Err()
 }
 
@@ -76,7 +76,7 @@ func (l *Lister) examine(ctx context.Context, d blockDevice) {
 			d.State, d.Detail = unusable, printable(p.err.Error(), maxDetail)
 		case p.content.Store != nil:
 			d.State, d.Store = holdsStore, p.content.Store
-		case p.content.Blank:
+		case p.content.Blank && d.signature(l.root) == "":
 			d.State = free
 		default:
 			d.State, d.Detail = hasSignature, cmp.Or(d.signature(l.root), "unknown format")

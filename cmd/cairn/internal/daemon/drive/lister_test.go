@@ -31,10 +31,11 @@ func TestListSaysWhatEachDeviceHolds(t *testing.T) {
 		"sdb": "free", "sdc": "store", "sdc1": "in-use part of sdc", "sdd": "partitioned", "sdd1": "signature xfs", "sde": "signature unknown format",
 		"sdf": "in-use part of md0", "sdg": "mounted at /btrfs", "sdh": "mounted as swap", "sdi": "unusable read-only", "sdj": "unusable I/O error",
 		"sdk": "in-use see its partition sdk1", "sdk1": "store", "sdk2": "free",
+		"sdl": "in-use part of loop0", "sdm": "signature linux_raid_member", "sdm1": "in-use part of sdm",
 	}
 	l := NewLister(func(path string) (Content, error) {
 		switch name := filepath.Base(path); name {
-		case "sda1", "sdb", "sdc1", "sdk2":
+		case "sda1", "sdb", "sdc1", "sdk2", "sdl", "sdm", "sdm1":
 			return Content{Blank: true}, nil
 		case "sdc", "sdk1":
 			return Content{Store: []byte{1}}, nil
@@ -45,11 +46,12 @@ func TestListSaysWhatEachDeviceHolds(t *testing.T) {
 		}
 		return Content{}, nil
 	})
-	l.root = machine(t, strings.Fields("sda sda/sda1 sda/sda2 sdb sdc sdc/sdc1 sdd sdd/sdd1 sde sdf sdg sdh sdi sdj sdk sdk/sdk1 sdk/sdk2 loop0 zram0 nbd0 dm-0 nvme0c0n1"), map[string]string{
+	l.root = machine(t, strings.Fields("sda sda/sda1 sda/sda2 sdb sdc sdc/sdc1 sdd sdd/sdd1 sde sdf sdg sdh sdi sdj sdk sdk/sdk1 sdk/sdk2 sdl sdm sdm/sdm1 loop0 zram0 nbd0 dm-0 nvme0c0n1"), map[string]string{
 		"proc/self/mountinfo": "1 0 8:2 / /my\\040data rw shared:1 - ext4 /dev/root rw\n2 1 0:33 / /btrfs rw - btrfs /dev/sdg rw\n",
 		"proc/swaps":          "Filename Type\n/dev/sdh   partition\n",
 		"sys/sda/sda2/dev":    "8:2\n", "sys/sdd/sdd1/dev": "8:49\n", "run/udev/data/b8:49": "S:x\nE:ID_FS_TYPE=xfs\n",
 		"sys/sdb/device/model": "Big\n", "sys/sdb/device/serial": "S1\n", "dev/disk/by-id/ata-Big_S1": "->dev/sdb", "dev/disk/by-id/wwn-1": "->dev/sdb",
+		"sys/loop0/loop/backing_file": "/dev/sdl\n", "sys/sdm/dev": "8:192\n", "run/udev/data/b8:192": "E:ID_FS_TYPE=linux_raid_member\n",
 		"sys/sdf/holders/md0": "", "sys/sdi/ro": "1\n", "sys/loop0/size": "0\n", "sys/dm-0/slaves/nbd0": "->sys/nbd0", "sys/nvme0c0n1/hidden": "1\n",
 	})
 	devices, _, err := l.List(t.Context())
