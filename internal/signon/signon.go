@@ -10,8 +10,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Prefix begins the name of each such user, and of no local user.
+// Prefix begins the name of each such user, and of no new local user.
 const Prefix = "sso:"
+
+// KeyKind is the kind of the key of a session.
+const KeyKind = "sso"
 
 // MaxSession is the longest time for which a login is valid.
 const MaxSession = 7 * 24 * time.Hour

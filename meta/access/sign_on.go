@@ -3,7 +3,6 @@
 package access
 
 import (
-	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -16,7 +15,7 @@ func checkSignedOn(p keyring.Peer, name string, req any) error {
 	trust := cmd.GetChangeTrust()
 	grants := name == "Meta/ChangeKey" || name == "Meta/Do/make_token" || name == "Meta/Do/set_role" ||
 		len(trust.GetAdd()) > 0 || trust.GetMode() != "" && trust.GetMode() != keyring.Require
-	if grants && signon.IsUser(p.Name) {
+	if grants && p.SignedOn {
 		return status.Errorf(status.Permission, "a single sign-on session cannot create tokens, change roles or make authentication optional, because that access would outlive it: log in with an administrator's token, or use the command line")
 	}
 	return nil

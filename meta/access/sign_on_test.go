@@ -8,7 +8,7 @@ import (
 )
 
 func TestSignOnUserGrantsNoAccess(t *testing.T) {
-	local, provided := keyring.Peer{Name: "user/ann", Role: "admin"}, keyring.Peer{Name: "user/sso:ann", Role: "admin"}
+	local, provided := keyring.Peer{Name: "user/sso:early", Role: "admin"}, keyring.Peer{Name: "user/sso:ann", Role: "admin", SignedOn: true}
 	trust := func(op *pb.ChangeTrust) *pb.Command { return &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: op}} }
 	for cmd, allowed := range map[*pb.Command]bool{
 		{Op: &pb.Command_MakeToken{MakeToken: &pb.MakeToken{}}}: false,
@@ -23,7 +23,7 @@ func TestSignOnUserGrantsNoAccess(t *testing.T) {
 			t.Errorf("%v: %v", cmd, err)
 		}
 	}
-	for _, p := range []keyring.Peer{provided, {Name: "tenant/acme/sso:bob", Role: "tenant"}} {
+	for _, p := range []keyring.Peer{provided, {Name: "tenant/acme/sso:bob", Role: "tenant", SignedOn: true}} {
 		if Check(p, "/cairn.v1.Meta/ChangeKey", &pb.ChangeKeyRequest{}) == nil {
 			t.Errorf("%s can add a key", p.Name)
 		}

@@ -13,9 +13,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// SignOnKey is the kind of the key of a single sign-on session.
-const SignOnKey = "sso"
-
 const (
 	signOnFormat = 8
 
@@ -31,7 +28,7 @@ func (a *apply) signOn(t *pb.Trust, op *pb.SignOn) (*pb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(validKeys(t, id.Name, a.now), func(o *pb.Identity) bool { return o.Kind != SignOnKey }) ||
+	if slices.ContainsFunc(validKeys(t, id.Name, a.now), func(o *pb.Identity) bool { return o.Kind != signon.KeyKind }) ||
 		RoleOfName(nil, Tokens(a.kv), id.Name, a.now) != "" {
 		return nil, status.Errorf(status.Exists, "a local user is already named %s: an administrator must remove that user with `cairn user rm`", UserName(id.Name))
 	}
@@ -59,7 +56,7 @@ func (a *apply) signOn(t *pb.Trust, op *pb.SignOn) (*pb.Result, error) {
 
 // signOnIdentity validates op, and returns its entry for the key list.
 func (a *apply) signOnIdentity(op *pb.SignOn) (*pb.Identity, error) {
-	id := &pb.Identity{Key: op.Key, Name: UserKind + signon.Prefix + op.User, Role: op.Role, Kind: SignOnKey, Node: op.Node,
+	id := &pb.Identity{Key: op.Key, Name: UserKind + signon.Prefix + op.User, Role: op.Role, Kind: signon.KeyKind, Node: op.Node,
 		CreatedUnixNs: a.now, UntilUnixNs: a.now + op.ValidSeconds*1e9}
 	if err := signon.CheckGrant(op.Role, op.Tenant); err != nil {
 		return nil, err
@@ -84,9 +81,9 @@ func (a *apply) signOnIdentity(op *pb.SignOn) (*pb.Identity, error) {
 // keys in all tenants, oldest first.
 func (a *apply) makeRoomForSignOn(t *pb.Trust, user string) ([]*pb.Identity, error) {
 	t.Keys = slices.DeleteFunc(t.Keys, func(id *pb.Identity) bool {
-		return id.Kind == SignOnKey && id.RemovedUnixNs != 0 && a.now-id.RemovedUnixNs > signOnKeptNs
+		return id.Kind == signon.KeyKind && id.RemovedUnixNs != 0 && a.now-id.RemovedUnixNs > signOnKeptNs
 	})
-	keys := slices.DeleteFunc(slices.Clone(t.Keys), func(id *pb.Identity) bool { return id.Kind != SignOnKey })
+	keys := slices.DeleteFunc(slices.Clone(t.Keys), func(id *pb.Identity) bool { return id.Kind != signon.KeyKind })
 	if len(keys) >= maxSignOns {
 		return nil, status.Errorf(status.TooBig, "the cluster has had %d single sign-on sessions within an hour: retry later, or log in with a token", maxSignOns)
 	}
@@ -97,9 +94,13 @@ func (a *apply) makeRoomForSignOn(t *pb.Trust, user string) ([]*pb.Identity, err
 	return slices.DeleteFunc(keys, func(id *pb.Identity) bool { return id.RemovedUnixNs != 0 }), nil
 }
 
-// isProviderName reports whether a name is reserved for a user of the identity provider.
+// isProviderName reports whether a name is reserved for a user of the identity provider. A local
+// user who had it before that keeps it.
 func (a *apply) isProviderName(listed string) bool {
-	return FormatOf(a.kv) >= signOnFormat && signon.IsUser(listed)
+	return FormatOf(a.kv) >= signOnFormat && signon.IsUser(listed) &&
+		!slices.ContainsFunc(TrustOf(a.kv).GetKeys(), func(id *pb.Identity) bool {
+			return id.Name == listed && id.Kind != signon.KeyKind && id.RemovedUnixNs == 0
+		})
 }
 
 func errProviderName(listed string) error {

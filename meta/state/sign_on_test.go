@@ -24,6 +24,8 @@ func TestSignOnIsApartFromLocalUsers(t *testing.T) {
 		t.Errorf("the keys are %v and %v", id, p.key("local"))
 	}
 	p.want(status.Exists, p.signOn("early", "viewer", "", "b"))
+	p.want(0, p.run(commandOf(&pb.SetRole{Name: "user/sso:early", Role: "viewer"})))
+	p.want(0, p.invite("user/sso:early", "viewer", "again"))
 	p.want(status.Exists, p.signOn("invited", "viewer", "", "b"))
 	p.want(status.Invalid, p.invite("user/sso:ann", "viewer", "b"))
 	p.want(status.Invalid, p.run(commandOf(&pb.SetRole{Name: "user/sso:ann", Role: "admin"})))

@@ -29,6 +29,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
@@ -360,6 +361,8 @@ type Peer struct {
 	// is the case without a trust list, or while the list admits clients without a key; an unknown
 	// key is then treated like no key.
 	Anybody bool
+	// SignedOn means that the key is that of a single sign-on session.
+	SignedOn bool
 
 	by Key // the listed key that vouched for Key in the handshake
 }
@@ -374,7 +377,7 @@ func (r *Ring) resolve(p Peer) Peer {
 		return r.withLocalRole(p)
 	}
 	id := r.list.Load().identity(p)
-	p.Name, p.Role = id.GetName(), id.GetRole()
+	p.Name, p.Role, p.SignedOn = id.GetName(), id.GetRole(), id.GetKind() == signon.KeyKind
 	p.Anybody = id == nil && r.Trust().Mode != Require
 	return p
 }
@@ -393,7 +396,7 @@ func (l *list) peer(cs tls.ConnectionState) (Peer, error) {
 		switch id := l.byKey[key]; {
 		case id == nil:
 		case id.RemovedUnixNs == 0:
-			return Peer{Name: id.Name, Role: id.Role, Key: p.Key, by: key}, nil
+			return Peer{Name: id.Name, Role: id.Role, Key: p.Key, SignedOn: id.Kind == signon.KeyKind, by: key}, nil
 		case key == p.Key:
 			return Peer{Name: id.Name, Key: key}, errRemoved(id.Name)
 		default: // a revoked key can no longer vouch for a successor

@@ -245,6 +245,9 @@ func (s *Session) credentialsThat(ctx context.Context, match func(User) bool) (f
 }
 
 func (s *Session) readUser(ctx context.Context, name string) (any, error) {
+	if err := s.Users().checkSignOnName(ctx, name); err != nil {
+		return nil, err
+	}
 	return s.credentialsThat(ctx, func(u User) bool { return u.Name == name })
 }
 

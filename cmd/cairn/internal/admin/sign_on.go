@@ -4,8 +4,11 @@ package admin
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -36,4 +39,23 @@ func (s UserService) SignOn(ctx context.Context, op *pb.SignOn) error {
 // SignOff revokes a session's key. The tasks that its user has started continue.
 func (s UserService) SignOff(ctx context.Context, key []byte) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: key}}})
+}
+
+// checkSignOnName refuses a name that differs from that of a provider's user only in its tenant or case. An
+// administrator has chosen neither, and must not conclude that the user has no session.
+func (s UserService) checkSignOnName(ctx context.Context, name string) error {
+	if !signon.IsUser(PersonName(name)) {
+		return nil
+	}
+	users, err := s.List(ctx)
+	if slices.ContainsFunc(users, func(u User) bool { return u.Name == name }) {
+		return nil
+	}
+	bare := func(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
+	for _, u := range users {
+		if strings.EqualFold(bare(u.Name), bare(name)) {
+			return status.Errorf(status.Conflict, "%s is logged in as %s: use that name", name, u.Name)
+		}
+	}
+	return err
 }

@@ -230,5 +230,8 @@ func userName(listed string) (name string, is bool) {
 
 // Remove permanently revokes all credentials of a name.
 func (s UserService) Remove(ctx context.Context, name string) error {
+	if err := s.checkSignOnName(ctx, state.UserName(name)); err != nil {
+		return err
+	}
 	return s.changeUser(ctx, name, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
 }

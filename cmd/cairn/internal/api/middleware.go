@@ -32,6 +32,7 @@ func (s *Server) protect(next http.Handler) http.Handler {
 	names := append([]string{"localhost"}, s.cfg.HTTPNames...)
 	if h := s.cfg.PublicURL().Hostname(); h != "" {
 		names = append(names, h)
+		_ = across.AddTrustedOrigin(s.cfg.PublicURL().Scheme + "://" + s.cfg.PublicURL().Host) // the configuration has validated it
 	}
 	if h, err := os.Hostname(); err == nil {
 		names = append(names, h)

@@ -153,6 +153,9 @@ func (s *Server) finishSignOn(ctx context.Context, w http.ResponseWriter, r *htt
 		return status.Errorf(status.Permission, "the identity provider did not log you in (%.64q): retry, or ask its administrator", in.Error)
 	}
 	user, err := s.signOn.provider.Authenticate(ctx, attempt, in.Code)
+	if err != nil && user != nil {
+		s.signOffEverywhere(ctx, user.Name)
+	}
 	if err != nil {
 		return err
 	}

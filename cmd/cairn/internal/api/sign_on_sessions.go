@@ -7,10 +7,12 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/idp"
+	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -62,6 +64,18 @@ func (s *Server) openSignOnSession(r *http.Request, user *idp.User) (cookie stri
 	return cookie, peer, err
 }
 
+// signOffEverywhere ends the sessions, on all nodes, of a user who has lost all access.
+func (s *Server) signOffEverywhere(ctx context.Context, user string) {
+	for _, id := range s.keys.Trust().GetKeys() {
+		if id.Kind != signon.KeyKind || id.RemovedUnixNs != 0 || !strings.HasSuffix(id.Name, "/"+signon.Prefix+user) {
+			continue
+		}
+		if err := s.nodeUsers().SignOff(ctx, id.Key); err != nil {
+			s.log.Warn("cannot end the session of a user who has lost access", "user", id.Name, "err", err)
+		}
+	}
+}
+
 // endUnmapped ends the single sign-on sessions whose mapping is no longer configured.
 func (st *sessionStore) endUnmapped(provider *idp.Provider) {
 	st.mu.Lock()
@@ -103,7 +117,7 @@ func (p *callerCache) inUse(key []byte) bool {
 // in which a key passes from its login to its session and its requests, so it misses no use.
 func (s *Server) orphanedKeys() (keys [][]byte) {
 	for _, id := range s.keys.Trust().GetKeys() {
-		if id.Kind != state.SignOnKey || id.Node != s.cfg.ID || id.RemovedUnixNs != 0 {
+		if id.Kind != signon.KeyKind || id.Node != s.cfg.ID || id.RemovedUnixNs != 0 {
 			continue
 		}
 		if _, enrolling := s.signOn.enrolling.Load(string(id.Key)); !enrolling {

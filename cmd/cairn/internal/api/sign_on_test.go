@@ -113,6 +113,7 @@ func TestSignOnRefusesTokens(t *testing.T) {
 		{claims{"groups": []any{"Admins", claims{}}}, "none of your groups is mapped"},
 		{claims{"groups": nil}, "sent no groups"},
 		{claims{"groups": nil, "sub": "2"}, "another user"},
+		{claims{"groups": nil, "_claim_names": claims{}}, "too many groups"},
 		{claims{"email": nil}, "oidc.user_claim"},
 		{claims{"email_verified": false}, "not verified"},
 		{claims{"nonce": "other"}, "not issued for this login"},
@@ -189,4 +190,17 @@ func TestSignOnEndsWithItsMapping(t *testing.T) {
 	n.restart(func() { n.cfg.OIDC = nil })
 	vic.wantNoSignOn(404, "/login/sso", nil, "no single sign-on")
 	ann.want(200, "GET", "/me", nil, nil, asConsole...)
+}
+
+func TestSignOnAccessIsWithdrawn(t *testing.T) {
+	t.Parallel()
+	n := newSignOnNode(t)
+	n.must(n.admin.Tenants().Create(t.Context(), admin.CreateTenant{Name: "acme"}))
+	ann, tim, again := n.browser(t, ""), n.browser(t, ""), n.browser(t, "")
+	ann.want(200, "POST", finishSignOn, n.provider.visit(ann, nil), nil, asConsole...)
+	tim.want(200, "POST", finishSignOn, n.provider.visit(tim, claims{"email": "Tim", "groups": "acme"}), nil, asConsole...)
+	ann.want(409, "DELETE", "/users/sso:tim", nil, nil, asConsole...)
+	ann.want(409, "DELETE", "/users/sso:tim?ifExists=true", nil, nil, asConsole...)
+	again.wantNoSignOn(403, finishSignOn, n.provider.visit(again, claims{"groups": "other"}), "none of your groups")
+	n.awaitUsers("acme/sso:Tim")
 }

@@ -55,9 +55,11 @@ func (p *Provider) userOf(subject string, c claims) (*User, error) {
 	case name == "":
 		return nil, status.Errorf(status.Permission, "the identity provider sent no claim %q with your name: an administrator should check oidc.user_claim and oidc.scopes", p.userClaim())
 	case p.userClaim() == "email" && fmt.Sprint(c["email_verified"]) == "false": // some providers send a string
-		return nil, status.Errorf(status.Permission, "the address %.200q is not verified: verify it with the identity provider, and log in again", name)
+		return nil, status.Errorf(status.Permission, "the address %.200q is not verified: verify it with the identity provider, or ask an administrator to correct its claim email_verified or to choose another oidc.user_claim", name)
+	case c[p.groupsClaim()] == nil && c["_claim_names"] != nil:
+		return nil, status.Errorf(status.Permission, "%.200q has too many groups for the identity provider to send: an administrator should make it send only those assigned to this application", name)
 	case c[p.groupsClaim()] == nil:
-		return nil, status.Errorf(status.Permission, "%.200q has no access to this cluster, because the identity provider sent no groups: ask an administrator to add you to one, or to check oidc.groups_claim and oidc.scopes", name)
+		return &User{Name: name}, status.Errorf(status.Permission, "%.200q has no access to this cluster, because the identity provider sent no groups: ask an administrator to add you to one, or to check oidc.groups_claim and oidc.scopes", name)
 	}
 	groups, isList := c[p.groupsClaim()].([]any)
 	if !isList {
@@ -68,7 +70,7 @@ func (p *Provider) userOf(subject string, c claims) (*User, error) {
 			return &User{Name: name, Subject: subject, Group: g}, nil
 		}
 	}
-	return nil, status.Errorf(status.Permission, "%.200q has no access to this cluster, because none of your groups is mapped to a role or a tenant: ask an administrator to add you to such a group", name)
+	return &User{Name: name}, status.Errorf(status.Permission, "%.200q has no access to this cluster, because none of your groups is mapped to a role or a tenant: ask an administrator to add you to such a group", name)
 }
 
 // Fingerprint identifies a mapping, together with the settings that give it its meaning. Sessions store it.

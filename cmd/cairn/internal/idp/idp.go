@@ -52,6 +52,7 @@ func (p *Provider) LoginURL(ctx context.Context, a Attempt) (string, error) {
 
 // Authenticate redeems the code with which an attempt has returned. It refuses a user who is in no
 // mapped group.
+// If the user has no mapping, it returns the name together with the error.
 func (p *Provider) Authenticate(ctx context.Context, a Attempt, code string) (*User, error) {
 	ctx, remote, err := p.discover(ctx)
 	if err != nil {
@@ -69,7 +70,7 @@ func (p *Provider) Authenticate(ctx context.Context, a Attempt, code string) (*U
 	}
 	switch {
 	case err != nil:
-		return nil, status.Errorf(status.Permission, "the identity provider's ID token is not valid (%.200v): an administrator should check [oidc] in meta.toml, and the node's clock", err)
+		return nil, status.Errorf(status.Permission, "the identity provider's ID token is not valid (%.200v): an administrator should check [oidc] in meta.toml, the node's clock, and that the provider signs with an asymmetric key", err)
 	case id.Nonce != a.Nonce, id.Subject == "", c["azp"] != nil && c["azp"] != p.ClientID:
 		return nil, status.Errorf(status.Permission, "the identity provider's ID token was not issued for this login: log in again")
 	}
