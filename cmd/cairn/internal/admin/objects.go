@@ -149,8 +149,15 @@ func (s *Session) readGuest(ctx context.Context, name string) (any, error) {
 	if err != nil || strings.HasPrefix(w.State, "unknown") {
 		return nil, status.Errorf(status.Unknown, "the state of VM %s on host %s is unknown", name, vm.Host)
 	}
-	delete(running.Says, "query-blockstats")
-	return []any{vm, w.State, w.Pid, w.TransportsInUse, running}, nil
+	var disks []struct {
+		Qdev     string
+		Inserted struct{ File string }
+	}
+	err = json.Unmarshal(running.Says["query-block"], &disks)
+	for _, query := range []string{"query-block", "query-blockstats", "query-pci"} { // the guest itself changes these
+		delete(running.Says, query)
+	}
+	return []any{vm, w.State, w.Pid, w.TransportsInUse, running, disks}, err
 }
 
 func (s *Session) vmSnapshot(ctx context.Context, vm, name string) (*pb.VMSnapshot, error) {
