@@ -136,10 +136,15 @@ func TestLongNotificationFails(t *testing.T) {
 	c.Start("meta-1")
 	c.Start("host-1")
 	c.AwaitFinding("notify-key-missing", "give the password, URL or token again")
+	if r := c.Cairn("notify", "set", "ops", "--password-file", fileWith(c, "padded", smtptest.Password+" ")); !strings.Contains(r.Out+r.Err, "with a blank") {
+		t.Errorf("no warning: %+v", r)
+	}
 	c.OK("notify", "set", "ops", "--password-file", c.Beside("password"))
 	c.OK("notify", "set", "hook", "--url-file", c.Beside("url"))
 	c.AwaitRecovery()
 	c.OK("notify", "test", "ops")
+	c.OK("notify", "set", "ops", "--to", "ops@example.com,"+smtptest.Unknown)
+	c.Fails("except for <"+smtptest.Unknown, "notify", "test", "ops")
 
 	c.OK("support", c.Beside("bundle.tar.gz"))
 	shown := c.OK("notify", "ls", "-o", "json") + c.OK("events") + testkit.Tool(t, "tar", "-xOf", c.Beside("bundle.tar.gz"))

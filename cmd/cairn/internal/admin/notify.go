@@ -178,6 +178,9 @@ func (s NotifyService) put(ctx context.Context, old *pb.NotifyTarget, r NotifySe
 	if err != nil {
 		return NotifyTarget{}, err
 	}
+	if r.hasPaddedSecret() {
+		s.Say("warning: the password or token begins or ends with a blank; if that is a mistake, give it again with `cairn notify set %s`", t.Name)
+	}
 	if !proto.Equal(t, old) {
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_PutNotifyTarget{PutNotifyTarget: &pb.PutNotifyTarget{Target: t}}})
 	}

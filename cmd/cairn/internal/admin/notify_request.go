@@ -85,6 +85,12 @@ func (r NotifySettings) applyTo(t *pb.NotifyTarget) (*pb.SealSecretsRequest, err
 	return req, r.applyWebhook(req)
 }
 
+// hasPaddedSecret reports a blank around the password or token, which is valid but rarely meant.
+func (r NotifySettings) hasPaddedSecret() bool {
+	secret := cmp.Or(r.Password, r.Token)
+	return secret != nil && strings.TrimSpace(*secret) != *secret
+}
+
 // certificatesIn drops everything else, such as a private key, from PEM text.
 func certificatesIn(text string) (out string) {
 	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {

@@ -22,9 +22,9 @@ func accessHealth(w *Cluster) (out []Finding) {
 	}
 	for _, m := range w.Meta {
 		if why, wayOut := w.authProblem("meta", m.Name, m.Addr); m.State == "unreachable" && why != "" {
-			out = append(out, Finding{Code: "meta-key-refused", Severity: Warning, What: fmt.Sprintf("metadata node %s cannot authenticate: %s", m.Name, why), Next: wayOut})
+			out = append(out, Finding{Code: "meta-key-refused", Subject: m.Name, Severity: Warning, What: fmt.Sprintf("metadata node %s cannot authenticate: %s", m.Name, why), Next: wayOut})
 		} else if m.State == "unreachable" && m.Detail != "" {
-			out = append(out, Finding{Code: "meta-key-unknown", Severity: Warning, What: fmt.Sprintf("metadata node %s cannot authenticate: %s", m.Name, m.Detail),
+			out = append(out, Finding{Code: "meta-key-unknown", Subject: m.Name, Severity: Warning, What: fmt.Sprintf("metadata node %s cannot authenticate: %s", m.Name, m.Detail),
 				Next: fmt.Sprintf("if it has lost its key, set join_token in its configuration to a token from `cairn meta token --for %s`", m.Name)})
 		}
 	}

@@ -55,7 +55,9 @@ func (w *Protection) damageFindings() (out []Finding) {
 		for ; len(rest) > 0 && rest[0].Repository == d.Repository && rest[0].Replaced == d.Replaced; rest = rest[1:] {
 			labels, count = append(labels, Subject{Kind: rest[0].Kind, Name: rest[0].Name}.Label()), count+int(rest[0].Count)
 		}
-		out = append(out, d.finding(units.Count(count, "damaged backup")+" of "+units.Some(labels)))
+		f := d.finding(units.Count(count, "damaged backup") + " of " + units.Some(labels))
+		f.Affected = labels
+		out = append(out, f)
 	}
 	return out
 }
@@ -76,6 +78,6 @@ func (d DamagedBackups) finding(backups string) Finding {
 	if d.Kind == "metadata" {
 		create = "a policy that has --metadata"
 	}
-	return Finding{Code: "backup-damaged", Severity: Critical, What: what, Means: "the newest backup cannot be restored completely",
+	return Finding{Code: "backup-damaged", Subject: d.Repository, Severity: Critical, What: what, Means: "the newest backup cannot be restored completely",
 		Next: "check the repository's storage, and make a new backup with " + create + "; if the original is gone, restore what is left with --salvage, then run " + remove}
 }

@@ -89,10 +89,10 @@ func taskHealth(w *Cluster, now time.Time) (out []Finding) {
 		case t.State == pb.TaskState_TASK_STATE_PAUSED:
 			paused++
 		case t.State == pb.TaskState_TASK_STATE_WAITING, t.Waits > 0 && t.Reason != "": // also during a retry
-			waiting = append(waiting, Finding{Code: "task-waiting", Severity: Warning, What: name + " is waiting: " + t.Reason,
+			waiting = append(waiting, Finding{Code: "task-waiting", Affected: []string{name}, Severity: Warning, What: name + " is waiting: " + t.Reason,
 				Next: "remove the cause, and the task resumes automatically; or stop it with " + cancel})
 		case t.Restarts >= manyRestarts:
-			restarted = append(restarted, Finding{Code: "task-restarting", Severity: Warning, Means: "it may never finish",
+			restarted = append(restarted, Finding{Code: "task-restarting", Affected: []string{name}, Severity: Warning, Means: "it may never finish",
 				What: fmt.Sprintf("%s was restarted %d times, last because %s", name, t.Restarts, t.RestartReason),
 				Next: "see that host's log and remove the cause; or stop the task with " + cancel})
 		case t.State == pb.TaskState_TASK_STATE_QUEUED && t.Policy == "" && t.Reason != "" && now.Sub(time.Unix(0, t.CreatedUnixNs)) >= queuedTooLong:
@@ -138,5 +138,8 @@ func firstOf(fs []Finding, is string) []Finding {
 		return fs
 	}
 	more := Finding{Code: fs[0].Code, Severity: fs[0].Severity, What: "and " + units.Count(len(fs)-tasksShown, "more "+is+" task"), Next: "see `cairn task ls --all`"}
+	for _, f := range fs[tasksShown:] {
+		more.Affected = append(more.Affected, f.Affected...)
+	}
 	return append(fs[:tasksShown], more)
 }

@@ -34,7 +34,7 @@ func viewDiskProblems(problems []*pb.DiskProblem) (out []DiskProblem) {
 func diskHealth(w *Cluster) (out []Finding) {
 	for _, h := range w.Hosts {
 		for _, p := range h.DiskProblems {
-			f := Finding{Code: "disk-unused", Severity: Warning, What: fmt.Sprintf("disk %s on host %s is not in use: %s", p.Path, h.Name, p.Why), Since: p.Since, Means: "its space is not available", Next: p.Remedy}
+			f := Finding{Code: "disk-unused", Source: "hosts/" + h.Name, Subject: p.Path, Severity: Warning, What: fmt.Sprintf("disk %s on host %s is not in use: %s", p.Path, h.Name, p.Why), Since: p.Since, Means: "its space is not available", Next: p.Remedy}
 			if p.Store != "" {
 				f.Cause = "stores/" + p.Store
 			}

@@ -32,7 +32,7 @@ func labelHealth(w *Cluster) (out []Finding) {
 			}
 		}
 		if hosts := Unlabelled(w.Hosts, domain); len(hosts) > 0 && len(volumes) > 0 {
-			out = append(out, Finding{Code: "domain-unknown", Severity: Warning, What: fmt.Sprintf("the %s of these hosts is unknown: %s", domain, units.Some(hosts)),
+			out = append(out, Finding{Code: "domain-unknown", Affected: hosts, Severity: Warning, What: fmt.Sprintf("the %s of these hosts is unknown: %s", domain, units.Some(hosts)),
 				Means: fmt.Sprintf("each counts as a %[1]s of its own, so one %[1]s may hold several replicas of %s", domain, units.Some(volumes)),
 				Next:  fmt.Sprintf("set %s under [labels] in host.toml on each of them, and restart cairn-host there, one host at a time", domain)})
 		}

@@ -120,7 +120,7 @@ func driveHealth(s Store) (out []Finding) {
 			continue
 		}
 		disk := Disk{s.Path, s.Model, d.Serial}
-		out = append(out, Finding{Code: "drive-failing", Severity: severity, What: fmt.Sprintf("drive %s of store %s on host %s may fail soon: %s%s", d.Device, s.ID[:8], s.Host, d.Why, disk.on()),
+		out = append(out, Finding{Code: "drive-failing", Cause: "stores/" + s.ID, Severity: severity, What: fmt.Sprintf("drive %s of store %s on host %s may fail soon: %s%s", d.Device, s.ID[:8], s.Host, d.Why, disk.on()),
 			Means: "if it fails, its volumes continue on their other replicas, if they have any", Next: replaceAdvice(s.ID)})
 	}
 	return out

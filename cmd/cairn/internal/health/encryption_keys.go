@@ -37,7 +37,7 @@ func keyHealth(w *Cluster) (out []Finding) {
 	}
 	for _, h := range w.Hosts {
 		for _, t := range h.KeyTroubles {
-			f := Finding{Code: "key-service-failed", Severity: Warning, What: fmt.Sprintf("host %s cannot use %s", h.Name, t.Why), Since: t.Since,
+			f := Finding{Code: "key-service-failed", Source: "hosts/" + h.Name, Subject: t.Key, Severity: Warning, What: fmt.Sprintf("host %s cannot use %s", h.Name, t.Why), Since: t.Since,
 				Means: "volumes whose keys it has not unwrapped before cannot be served there: " + cmp.Or(units.Some(used[t.Key]), "none yet"), Next: "the host retries its key service every minute"}
 			if h.Keys[t.Key] == "" { // a key service is always listed
 				f.Code, f.Severity, f.What = "key-file-unusable", severityIfUsed(used[t.Key]), fmt.Sprintf("host %s: %s", h.Name, t.Why)
@@ -66,7 +66,7 @@ func keyFindings(w *Cluster, key string, volumes []string) (out []Finding) {
 	const keep = "Do not overwrite or delete a key file: volumes may need it. "
 	const replace = "rename the file, add its new name to old_files of that [[key]], copy the cluster's key from %s to the old path, and restart the host"
 	if len(wrong) > 0 {
-		out = append(out, Finding{Code: "key-wrong", Severity: severityIfUsed(volumes), What: fmt.Sprintf("key %s on %s is not the cluster's", key, units.Some(wrong)), Means: keyMeans(key, volumes),
+		out = append(out, Finding{Code: "key-wrong", Subject: key, Affected: wrong, Severity: severityIfUsed(volumes), What: fmt.Sprintf("key %s on %s is not the cluster's", key, units.Some(wrong)), Means: keyMeans(key, volumes),
 			Next: fmt.Sprintf(keep+"There, "+replace+". If that key is the right one, run `cairn key adopt %s --host %s` instead", cmp.Or(units.Some(right[:min(1, len(right))]), "your copy"), key, wrong[0])})
 	}
 	if len(kinds) > 1 {
@@ -78,7 +78,7 @@ func keyFindings(w *Cluster, key string, volumes []string) (out []Finding) {
 		for _, fingerprint := range slices.Sorted(maps.Keys(kinds)) {
 			who = append(who, "one on "+units.Some(kinds[fingerprint]))
 		}
-		out = append(out, Finding{Code: "keys-differ", Severity: severityIfUsed(volumes), What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: keyMeans(key, volumes),
+		out = append(out, Finding{Code: "keys-differ", Subject: key, Severity: severityIfUsed(volumes), What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: keyMeans(key, volumes),
 			Next: fmt.Sprintf(keep+first+"Choose the cluster's key with `cairn key adopt %s --host HOST`. On the other hosts, "+replace, key, "that host")})
 	}
 	if len(volumes) > 0 && noLivingHostHas(hosts, key) {
@@ -86,7 +86,7 @@ func keyFindings(w *Cluster, key string, volumes []string) (out []Finding) {
 		if len(right) > 0 {
 			next = "start " + units.Some(right) + ", or add the key to the other hosts' configuration as a [[key]] and restart them"
 		}
-		out = append(out, Finding{Code: "key-unavailable", Severity: Critical, What: fmt.Sprintf("no host that is up has key %s", key),
+		out = append(out, Finding{Code: "key-unavailable", Subject: key, Severity: Critical, What: fmt.Sprintf("no host that is up has key %s", key),
 			Means: "these volumes, or their snapshots or origins, cannot be read: " + units.Some(volumes), Next: next})
 	} else if len(without) > 0 && len(volumes) > 0 {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("key %s is not on %s", key, units.Some(without)), Means: keyMeans(key, volumes),

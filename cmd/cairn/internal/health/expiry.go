@@ -1,4 +1,4 @@
-// This file reports credentials and certificates before they expire. The keys of machines never do.
+// This file reports credentials and certificates that expire. The keys of machines never do.
 
 package health
 
@@ -17,7 +17,8 @@ import (
 
 const (
 	expiryWarning = 14 * 24 * time.Hour // for a credential, at most a quarter of its lifetime
-	shortLived    = 24 * time.Hour      // a credential with at most this lifetime is meant to expire
+	shortLived    = 7 * 24 * time.Hour  // a credential with at most this lifetime is meant to expire
+	expiredShown  = 3 * 24 * time.Hour
 )
 
 // credentialHealth warns of the first credentials to expire. Those that are short-lived or belong to
@@ -25,16 +26,21 @@ const (
 func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 	ids := slices.DeleteFunc(slices.Clone(keys.GetKeys()), func(id *pb.Identity) bool {
 		left := time.Unix(0, id.UntilUnixNs).Sub(now)
-		return id.RemovedUnixNs != 0 || left <= 0 || left > expiryWarning || renewsItself(id)
+		revoked := id.RemovedUnixNs != 0 && id.RemovedUnixNs < id.UntilUnixNs // expiry removes it too
+		return revoked || left < -expiredShown || left > expiryWarning || renewsItself(id)
 	})
 	slices.SortStableFunc(ids, func(a, b *pb.Identity) int { return cmp.Compare(a.UntilUnixNs, b.UntilUnixNs) })
 	var others []string
 	for _, id := range ids {
 		name, lifetime := state.UserName(id.Name), time.Duration(id.UntilUnixNs-id.CreatedUnixNs)
+		left, notice := time.Unix(0, id.UntilUnixNs).Sub(now), min(lifetime/4, expiryWarning)
 		switch {
-		case lifetime > shortLived && time.Unix(0, id.UntilUnixNs).Sub(now) > lifetime/4:
+		case left > notice && lifetime > 24*time.Hour:
 		case lifetime <= shortLived || !strings.HasPrefix(id.Name, state.UserKind) || len(out) == listed:
-			others = append(others, name)
+			if left > 0 {
+				others = append(others, name)
+			}
+		case left <= 0 && hasSuccessor(keys, id, notice):
 		default:
 			f := Finding{Code: "credential-expiring", Severity: Warning, Subject: state.KeyID(id.Key), Means: "whoever uses it then loses access",
 				What: fmt.Sprintf("credential %s of user %s expires at %s", state.KeyID(id.Key), name, units.Time(id.UntilUnixNs)),
@@ -48,7 +54,13 @@ func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 			if slices.ContainsFunc(ids, func(child *pb.Identity) bool { return bytes.Equal(child.Parent, id.Key) }) {
 				f.Means += ", also with the API tokens that were created with it"
 			}
-			f.Next += "; once the old one is no longer needed, run `cairn user revoke " + f.Subject + "`"
+			if left > 0 {
+				f.Next += "; once the old one is no longer needed, run `cairn user revoke " + f.Subject + "`"
+			} else {
+				f.What, f.Means = strings.Replace(f.What, " expires at ", " expired at ", 1), "whoever used it has lost access"
+				f.Next += "; if nobody needs it, this finding ends within 3 days"
+				f.Affected = []string{"user " + name}
+			}
 			out = append(out, f)
 		}
 	}
@@ -56,6 +68,14 @@ func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 		out = append(out, Finding{Severity: Info, What: "credentials of these users expire soon: " + units.Some(slices.Compact(others)), Next: "`cairn user ls` lists them"})
 	}
 	return out
+}
+
+// hasSuccessor reports whether the user has got a like credential since the warning about old began.
+func hasSuccessor(keys *pb.Trust, old *pb.Identity, notice time.Duration) bool {
+	return slices.ContainsFunc(keys.Keys, func(id *pb.Identity) bool {
+		return id.Name == old.Name && (id.Kind == old.Kind || old.Kind == "") && id.RemovedUnixNs == 0 &&
+			id.CreatedUnixNs >= old.UntilUnixNs-int64(notice) && (id.UntilUnixNs == 0 || id.UntilUnixNs > old.UntilUnixNs)
+	})
 }
 
 // renewsItself reports whether a key is replaced without an administrator, as that of a member of the
@@ -78,7 +98,7 @@ func certificateHealth(w *Cluster, now time.Time) (out []Finding) {
 		if left <= 0 {
 			severity, verb = Critical, "expired"
 		}
-		out = append(out, Finding{Code: "certificate-expiring", Severity: severity, Subject: m.Name,
+		out = append(out, Finding{Code: "certificate-expiring", Severity: severity, Source: "meta/" + m.Name,
 			What:  fmt.Sprintf("the HTTPS certificate of metadata node %s %s at %s", m.Name, verb, units.Time(m.CertificateUntilUnixNs)),
 			Means: "browsers and API clients refuse an expired certificate", Next: "replace the files that http_cert and http_key name; the node needs no restart"})
 	}

@@ -44,7 +44,10 @@ type Finding struct {
 	Object string `json:"object,omitempty"` // what it is about: a kind, such as tenants, or one object, such as hosts/host-1
 	Cause  string `json:"cause,omitempty"`  // the host or store whose failure it reports or results from, in the same form
 
-	Subject string `json:"-"` // tells findings with the same code and object apart, for notifications
+	// For notifications:
+	Subject  string   `json:"-"` // tells findings with the same code and object apart
+	Source   string   `json:"-"` // the host, store or metadata node (meta/NAME) without which it cannot be observed, if that is not the object
+	Affected []string `json:"-"` // all that it stands for; a new name is news
 }
 
 // about sets the object of the findings that have none.
@@ -167,7 +170,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 			if m.FreeBytes < metaDiskCritical {
 				sev = Critical
 			}
-			out = append(out, Finding{Code: "meta-disk-filling", Severity: sev, What: fmt.Sprintf("metadata node %s has %s left on its disk", name, ids.FormatSize(m.FreeBytes)),
+			out = append(out, Finding{Code: "meta-disk-filling", Source: "meta/" + m.Name, Severity: sev, What: fmt.Sprintf("metadata node %s has %s left on its disk", name, ids.FormatSize(m.FreeBytes)),
 				Means: "it leads only if no majority has more room; below 64 MiB it then refuses to create objects, and below 16 MiB all changes", Next: "free space on that disk; the node resumes automatically"})
 		}
 	}
@@ -184,7 +187,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 		if left < 0 {
 			means = "the quorum is lost and no change is possible; guests keep running while all their replicas respond"
 		}
-		f := Finding{Code: "meta-node-down", Severity: sev, What: fmt.Sprintf("metadata node %s is unreachable: %d of %d are up", strings.Join(silent, ", "), up, voters), Since: strings.Join(since, ", "), Means: means,
+		f := Finding{Code: "meta-node-down", Affected: silent, Severity: sev, What: fmt.Sprintf("metadata node %s is unreachable: %d of %d are up", strings.Join(silent, ", "), up, voters), Since: strings.Join(since, ", "), Means: means,
 			Next: "restart it; if its machine is lost, get a token with `cairn meta token`, and run `cairn meta join TOKEN --replace " + silent[0] + "` on a new machine"}
 		if announced && left >= 0 {
 			f.Severity, f.What, f.Next = Notice, f.What+"; its machine is in maintenance", "it rejoins when its machine is back; take no other machine down until then"
@@ -452,21 +455,21 @@ func clockHealth(w *Cluster) (out []Finding) {
 		out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("the clock of this machine is %s that of most of the cluster", describeSkew(-mine)), Means: "the times shown here are off by the same amount",
 			Next: "synchronize it (chrony, ntpd)" + dependsNot})
 	}
-	compare := func(severity, who string, ms int64, means string) {
+	compare := func(severity, who, source string, ms int64, means string) {
 		if skewed(ms - mine) {
-			out = append(out, Finding{Code: "clock-skew", Severity: severity, What: fmt.Sprintf("the clock of %s is %s %s", who, describeSkew(ms-mine), whose), Means: means,
+			out = append(out, Finding{Code: "clock-skew", Source: source, Severity: severity, What: fmt.Sprintf("the clock of %s is %s %s", who, describeSkew(ms-mine), whose), Means: means,
 				Next: "synchronize the clocks there and here (chrony, ntpd)" + dependsNot})
 		}
 	}
 	for _, m := range w.Meta {
 		if m.State != "unreachable" {
-			compare(Warning, "metadata node "+m.Name, m.ClockMs, "the cluster uses the time of the majority of metadata nodes, so dates will be wrong if another node "+
+			compare(Warning, "metadata node "+m.Name, "meta/"+m.Name, m.ClockMs, "the cluster uses the time of the majority of metadata nodes, so dates will be wrong if another node "+
 				"fails or drifts. Deadlines use elapsed time, so nothing is deleted early")
 		}
 	}
 	for _, h := range w.Hosts {
 		if h.Answers {
-			compare(Notice, "host "+h.Name, h.ClockMs, "its log has wrong timestamps")
+			compare(Notice, "host "+h.Name, "hosts/"+h.Name, h.ClockMs, "its log has wrong timestamps")
 		}
 	}
 	return out

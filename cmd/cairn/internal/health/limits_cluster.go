@@ -82,7 +82,7 @@ func tableHealth(w *Cluster) (out []Finding) {
 	for _, h := range w.Hosts {
 		for _, s := range h.Stores {
 			if room := store.TableRoom(s.Capacity); s.tableFull && s.takesData() {
-				out = append(out, Finding{Code: "store-table-full", Severity: Warning, What: fmt.Sprintf("store %.8s on host %s has a full table of volumes and snapshots%s", s.ID, h.Name, s.on()),
+				out = append(out, Finding{Code: "store-table-full", Source: "stores/" + s.ID, Severity: Warning, What: fmt.Sprintf("store %.8s on host %s has a full table of volumes and snapshots%s", s.ID, h.Name, s.on()),
 					Means: "only the volumes that it has can use its free space, and `cairn df` does not count that as writable", Next: "delete snapshots or volumes, or add a store"})
 			} else if near(entries[s.ID], room) {
 				names = append(names, fmt.Sprintf("%.8s on %s (%d of %d entries)", s.ID, h.Name, entries[s.ID], room))

@@ -11,7 +11,7 @@ import (
 func metaNodeHealth(w *Cluster) (out []Finding) {
 	for _, m := range w.Meta {
 		if latency := time.Duration(m.WriteMs) * time.Millisecond; latency >= state.SlowWrite {
-			out = append(out, Finding{Code: "meta-disk-slow", Severity: Warning,
+			out = append(out, Finding{Code: "meta-disk-slow", Source: "meta/" + m.Name, Severity: Warning,
 				What:  fmt.Sprintf("metadata node %s has a slow disk: a write to %s takes %v", m.Name, m.Dir, latency.Round(100*time.Millisecond)),
 				Means: "if a majority of the nodes has slow disks, commands and first writes to new chunks are slow",
 				Next:  "check that disk and its other users; give the metadata a disk of its own, preferably an SSD"})
@@ -23,12 +23,12 @@ func metaNodeHealth(w *Cluster) (out []Finding) {
 				Next:  "check the network between the hosts; the leadership returns automatically"})
 		}
 		if m.State == "stalled" {
-			out = append(out, Finding{Code: "meta-node-stalled", Severity: Warning,
+			out = append(out, Finding{Code: "meta-node-stalled", Source: "meta/" + m.Name, Severity: Warning,
 				What:  fmt.Sprintf("metadata node %s has stepped aside: %s", m.Name, m.Detail),
 				Means: "it does not vote, and does not count towards the quorum", Next: "free space on that disk, or repair it; the node rejoins automatically"})
 		}
 		if m.State == "restored" {
-			out = append(out, Finding{Code: "meta-node-restored", Severity: Warning,
+			out = append(out, Finding{Code: "meta-node-restored", Source: "meta/" + m.Name, Severity: Warning,
 				What:  fmt.Sprintf("metadata node %s was restored from a backup and has not joined the cluster", m.Name),
 				Means: "it does not vote", Next: m.Detail})
 		}

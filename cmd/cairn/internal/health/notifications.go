@@ -19,6 +19,10 @@ func notificationHealth(w *Cluster) (out []Finding) {
 				out = append(out, Finding{Code: "notify-failed", Severity: Warning, Subject: d.Target, Since: units.Time(d.FailingUnixNs),
 					What: fmt.Sprintf("notifications to %s fail: %s", d.Target, d.Error), Means: "its recipients do not learn of problems",
 					Next: fmt.Sprintf("repair the server, or correct the settings with `cairn notify set %s`, and then run `cairn notify test %[1]s`; delivery is retried every 5 minutes", d.Target)})
+			} else if m.Leader && d.Error != "" { // with another subject, so that the remaining recipients are told
+				out = append(out, Finding{Code: "notify-failed", Severity: Warning, Subject: d.Target + "/recipients",
+					What: fmt.Sprintf("notifications to %s fail in part: %s", d.Target, d.Error), Means: "the rejected recipients do not learn of problems",
+					Next: fmt.Sprintf("repair their mailboxes, or correct the addresses with `cairn notify set %s --to ADDRESSES`, and then run `cairn notify test %[1]s`", d.Target)})
 			}
 		}
 	}

@@ -100,7 +100,7 @@ func (p Policy) findings() (out []Finding) {
 		for _, s := range subjects {
 			labels = append(labels, s.Label())
 		}
-		f := Finding{Code: t.code, Severity: t.severity, What: fmt.Sprintf("policy %s: %s %s", p.Name, t.what, units.Some(labels)), Means: t.means, Next: strings.ReplaceAll(t.next, "POLICY", p.Name)}
+		f := Finding{Code: t.code, Affected: labels, Severity: t.severity, What: fmt.Sprintf("policy %s: %s %s", p.Name, t.what, units.Some(labels)), Means: t.means, Next: strings.ReplaceAll(t.next, "POLICY", p.Name)}
 		f.What += reasonOfFirst(labels, t.why(subjects[0]))
 		out = append(out, f)
 	}

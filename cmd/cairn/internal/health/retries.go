@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
@@ -11,7 +12,7 @@ import (
 func retryHealth(w *Cluster) (out []Finding) {
 	for _, h := range w.Hosts {
 		for _, r := range h.Retries {
-			f := Finding{Code: "host-retrying", Severity: Warning, Since: units.Time(r.SinceUnixNs), Next: "remove the cause; the host retries automatically"}
+			f := Finding{Code: "host-retrying", Source: "hosts/" + h.Name, Affected: []string{strings.TrimSpace(r.Kind + " " + r.Name)}, Severity: Warning, Since: units.Time(r.SinceUnixNs), Next: "remove the cause; the host retries automatically"}
 			switch {
 			case r.Kind == "volume" && r.Name != "":
 				continue

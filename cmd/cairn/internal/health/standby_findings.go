@@ -94,7 +94,7 @@ func (w *Protection) standbyFindings() (out []Finding) {
 		if first.Successor != "" {
 			successor = "--to " + first.Successor
 		}
-		f := Finding{Code: t.code, Severity: t.severity, What: t.what + " " + units.Some(labels), Means: t.means,
+		f := Finding{Code: t.code, Affected: labels, Severity: t.severity, What: t.what + " " + units.Some(labels), Means: t.means,
 			Next: strings.NewReplacer("NAME", first.Name, "SUCCESSOR", successor, "FOLLOWER", first.Policy).Replace(t.next)}
 		if t.why != nil {
 			f.What += reasonOfFirst(labels, t.why(first))

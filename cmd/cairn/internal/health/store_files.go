@@ -19,7 +19,7 @@ func storeFileHealth(w *Cluster) (out []Finding) {
 			}
 			if s.sideFilesError != "" && !reported {
 				reported = true
-				out = append(out, Finding{Code: "host-directory-failing", Severity: Warning, What: fmt.Sprintf("host %s cannot write to its directory: %s", h.Name, s.sideFilesError),
+				out = append(out, Finding{Code: "host-directory-failing", Source: "hosts/" + h.Name, Severity: Warning, What: fmt.Sprintf("host %s cannot write to its directory: %s", h.Name, s.sideFilesError),
 					Means: "stores that have their index on their own disk keep serving, but the host may fail to open a store or to start a VM",
 					Next:  "check the kernel log and the free space on that machine, and repair the file system of the `dir` in host.toml"})
 			}

@@ -29,7 +29,7 @@ func VMAccounting(vms []*pb.VM, said map[string]*pb.HostStatusReply, tenants []T
 	}
 	for _, t := range tenants {
 		over := func(uses, quota string) {
-			out = append(out, Finding{Code: "vms-over-quota", Severity: Warning, What: fmt.Sprintf("the VMs of tenant %s have %s, over its quota of %s", t.Name, uses, quota),
+			out = append(out, Finding{Code: "vms-over-quota", Subject: t.Name, Severity: Warning, What: fmt.Sprintf("the VMs of tenant %s have %s, over its quota of %s", t.Name, uses, quota),
 				Means: "they keep running, but none of its VMs can start or grow", Next: "stop some of them, or raise the quota with `cairn tenant set TENANT --cpus COUNT --memory SIZE`"})
 		}
 		if t.CPUQuota > 0 && cpus[t.Name] > uint64(t.CPUQuota) {
@@ -48,7 +48,7 @@ func uncountedMachines(host string, said *pb.HostStatusReply, vms map[string]*pb
 		sizes[m.Vm] = m
 	}
 	for _, name := range said.GetMachines() {
-		f := Finding{Code: "vm-unknown", Severity: Warning, What: fmt.Sprintf("host %s runs VM %s, ", host, name), Means: "placement and quotas do not count all of its vCPUs and memory"}
+		f := Finding{Code: "vm-unknown", Source: "hosts/" + host, Affected: []string{"VM " + name}, Severity: Warning, What: fmt.Sprintf("host %s runs VM %s, ", host, name), Means: "placement and quotas do not count all of its vCPUs and memory"}
 		switch vm, m := vms[name], sizes[name]; {
 		case vm == nil:
 			f.What += "which the metadata does not know"

@@ -94,7 +94,7 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 	var out []Finding
 	for _, g := range order {
 		code, next := remedy(g.cause, names[g][0])
-		f := Finding{Code: code, Severity: g.severity, What: fmt.Sprintf("%s %s: %s", units.Count(len(names[g]), "volume"), g.health, g.reason), Next: next, Cause: g.failed}
+		f := Finding{Code: code, Severity: g.severity, What: fmt.Sprintf("%s %s: %s", units.Count(len(names[g]), "volume"), g.health, g.reason), Next: next, Cause: g.failed, Affected: names[g]}
 		switch g.health {
 		case state.Unavailable:
 			f.Means = "reads or writes wait or fail: " + units.Some(names[g])

@@ -30,6 +30,10 @@ type Told struct {
 	What    string `json:"what,omitempty"`
 	Object  string `json:"object,omitempty"`
 	Flaps   int    `json:"flaps,omitempty"` // how often in a row it has returned soon after its all-clear
+
+	Affected []uint32 `json:"affected,omitempty"` // the lowest checksums of the names, in order
+	Eased    int64    `json:"eased,omitempty"`    // when it improved, if it has since the last message
+	Relapses int      `json:"relapses,omitempty"` // how often in a row it has worsened soon after that
 }
 
 // Attempt is the outcome of the last delivery. Times are in Unix nanoseconds.
@@ -37,7 +41,20 @@ type Attempt struct {
 	Version int64  `json:"version"`
 	Sent    int64  `json:"sent,omitempty"`
 	Failing int64  `json:"failing,omitempty"` // since when
-	Error   string `json:"error,omitempty"`
+	Error   string `json:"error,omitempty"`   // without Failing, that of a PartialError
+}
+
+// PartialError is the error of a message that only some recipients have got. It is not sent again.
+type PartialError struct{ Text string }
+
+func (e PartialError) Error() string { return e.Text }
+
+// Tested returns r after a test message has reached all recipients.
+func (r Record) Tested() Record {
+	if r.Attempt.Failing == 0 && r.Attempt.Error != "" {
+		r.Attempt = Attempt{Version: r.Attempt.Version + 1, Sent: r.Attempt.Sent}
+	}
+	return r
 }
 
 // Merge returns the newest news of both records.

@@ -28,12 +28,14 @@ const (
 
 // Message is one notification, in the form that a webhook receives.
 type Message struct {
+	ID          string    `json:"-"` // the same in a retry; "" in a test
 	Cluster     string    `json:"cluster"`
 	Node        string    `json:"node"`
 	Time        time.Time `json:"time"`
 	Test        bool      `json:"test,omitempty"`
-	Changes     []Change  `json:"changes"` // the worst first, and the resolved ones last
-	Open        int       `json:"open"`    // reported problems that are not resolved
+	Changes     []Change  `json:"changes"`            // the worst first, and the resolved ones last
+	Open        int       `json:"open"`               // reported problems that are not resolved
+	Warnings    int       `json:"warnings,omitempty"` // findings that a target for critical ones does not receive
 	FailedSince time.Time `json:"failedSince,omitzero"`
 }
 
@@ -47,6 +49,7 @@ type Change struct {
 	Since        string   `json:"since,omitempty"`
 	Means        string   `json:"means,omitempty"`
 	Next         string   `json:"next,omitempty"`
+	Spread       string   `json:"spread,omitempty"`  // what is newly affected
 	Related      []string `json:"related,omitempty"` // the first of its other findings
 	RelatedCount int      `json:"relatedCount,omitempty"`
 }
@@ -105,7 +108,7 @@ func (m Message) Body() string {
 	var b strings.Builder
 	for _, c := range m.Changes {
 		fmt.Fprintln(&b, c.heading())
-		for _, row := range [][2]string{{"Since:  ", c.Since}, {"Impact: ", c.Means}, {"Remedy: ", c.Next}} {
+		for _, row := range [][2]string{{"New:    ", c.Spread}, {"Since:  ", c.Since}, {"Impact: ", c.Means}, {"Remedy: ", c.Next}} {
 			if row[1] != "" {
 				fmt.Fprintln(&b, "  "+row[0]+row[1])
 			}
@@ -124,6 +127,8 @@ func (m Message) Body() string {
 	switch {
 	case m.Test:
 		fmt.Fprintln(&b, "An administrator has requested this test message.")
+	case m.Open == 0 && m.Warnings > 0:
+		fmt.Fprintf(&b, "No critical problem is open, but findings of lower severity remain (%s): see `cairn status`.\n", units.Count(m.Warnings, "warning"))
 	case m.Open == 0:
 		fmt.Fprintln(&b, "All reported problems are resolved.")
 	default:

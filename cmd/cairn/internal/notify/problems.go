@@ -20,7 +20,9 @@ const maxProblems = 100
 type Observation struct {
 	findings []health.Finding
 	partial  bool            // the metadata was unreadable, so the absence of a finding means nothing
-	hidden   map[string]bool // likewise for these objects, whose hosts do not respond
+	hidden   map[string]bool // likewise for these objects, which do not respond
+	failed   map[string]bool // and for these, apart from their failure
+	absorbed map[string]bool // the keys that findings had before a failure was taken for their cause
 }
 
 // Observe converts the result of a status call.
@@ -28,7 +30,7 @@ func Observe(w *health.Cluster, err error) Observation {
 	if err != nil {
 		return Observation{findings: []health.Finding{health.NoMetadata(err)}, partial: true}
 	}
-	o := Observation{findings: w.Evidence, hidden: map[string]bool{}}
+	o := Observation{findings: w.Evidence, hidden: map[string]bool{}, failed: map[string]bool{}, absorbed: map[string]bool{}}
 	for _, h := range w.Hosts {
 		if h.Up && !h.Silent {
 			continue
@@ -38,7 +40,35 @@ func Observe(w *health.Cluster, err error) Observation {
 			o.hidden["stores/"+s.ID] = true
 		}
 	}
+	for _, m := range w.Meta {
+		o.hidden["meta/"+m.Name] = m.State == "unreachable"
+	}
+	o.hidden["volumes"] = slices.ContainsFunc(w.Volumes, func(v health.Volume) bool { return o.hidden["hosts/"+v.Holder] })
+	for _, f := range o.findings {
+		if f.Cause == "" {
+			continue
+		}
+		if f.Object == f.Cause && !slices.Contains(symptoms, f.Code) {
+			o.failed[f.Object] = true
+		}
+		f.Cause = ""
+		key, _ := identify(f)
+		o.absorbed[key] = true
+	}
 	return o
+}
+
+// symptoms are the codes of a store that is sick, but works.
+var symptoms = []string{"store-slow", "drive-failing", "blocks-damaged"}
+
+// warningsBelow counts the warnings that a target does not receive.
+func (o Observation) warningsBelow(level string) (n int) {
+	for _, f := range o.findings {
+		if level == health.Critical && f.Severity == health.Warning {
+			n++
+		}
+	}
+	return n
 }
 
 // problem is the findings with one cause or, if they name none, of one kind.
@@ -47,6 +77,7 @@ type problem struct {
 	findings    []health.Finding // the cause first, and then the worst
 	level       string           // the worst severity
 	weight      int              // rises when it gets worse within its level
+	affected    []string         // sorted; a new one makes it worse too
 	aftermath   bool             // only replicas that are out of sync, as during the repair of any failure
 }
 
@@ -60,8 +91,11 @@ func identify(f health.Finding) (key, object string) {
 		return f.Object, f.Object
 	case strings.HasPrefix(f.Object, "volumes/"):
 		f.Object = "volumes"
+	case strings.HasPrefix(f.Object, "vms/"): // one that waited and then fails to start has not recovered
+		return "state:" + f.Object, f.Object
 	}
-	return strings.TrimSuffix(cmp.Or(f.Code, f.Severity)+":"+f.Object+":"+f.Subject, ":"), f.Object
+	parts := []string{cmp.Or(f.Code, f.Severity), f.Object, f.Source, f.Subject}
+	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), ":"), cmp.Or(f.Source, f.Object)
 }
 
 // problems groups the findings that concern a target. Those that it knows keep their keys even if there
@@ -93,11 +127,41 @@ func (o Observation) problems(target, level string, told Record) (out []*problem
 
 func (p *problem) assess() {
 	slices.SortStableFunc(p.findings, func(a, b health.Finding) int { return health.Rank(b.Severity) - health.Rank(a.Severity) })
-	p.level, p.weight = p.findings[0].Severity, len(p.findings)
-	if p.key != p.object {
-		return
+	p.level = p.findings[0].Severity
+	if p.key == p.object {
+		p.assessFailure()
+	} else {
+		for _, f := range p.findings {
+			p.weight, p.affected = p.weight+max(1, len(f.Affected)), append(p.affected, affectedBy(f)...)
+		}
 	}
-	p.weight = 1 // however many volumes it affects
+	slices.Sort(p.affected)
+	p.affected = slices.Compact(p.affected)
+}
+
+func affectedBy(f health.Finding) []string {
+	if volume, is := strings.CutPrefix(f.Object, "volumes/"); is {
+		return []string{volume}
+	}
+	return f.Affected
+}
+
+// The weights of the failure of a host or store, however many volumes it degrades.
+const (
+	sick = 1 + iota
+	dead
+	outage // is added if volumes have lost data or service
+)
+
+func (p *problem) assessFailure() {
+	p.weight = sick
+	for _, f := range p.findings {
+		if slices.Contains(symptoms, f.Code) {
+			p.affected = append(p.affected, f.Code)
+		} else if f.Severity == health.Critical && f.Code != "last-replica" {
+			p.weight, p.affected = sick+outage, append(p.affected, affectedBy(f)...)
+		}
+	}
 	root := slices.IndexFunc(p.findings, func(f health.Finding) bool { return f.Object == p.key })
 	if root < 0 {
 		p.aftermath = !slices.ContainsFunc(p.findings, func(f health.Finding) bool {
@@ -107,7 +171,8 @@ func (p *problem) assess() {
 	}
 	cause := p.findings[root]
 	p.findings = slices.Insert(slices.Delete(p.findings, root, root+1), 0, cause)
-	if cause.Code != "store-slow" {
-		p.weight = 2
+	if !slices.Contains(symptoms, cause.Code) {
+		p.weight += dead - sick
+		p.affected = append(p.affected, symptoms...) // none of them is worse than this
 	}
 }

@@ -20,6 +20,7 @@ type rig struct {
 	record          Record
 	now             time.Time
 	hosts           []health.Host
+	meta            []health.MetaNode
 	lost, refusal   error
 	sent            []Message
 	attempts, known int
@@ -35,7 +36,7 @@ func (r *rig) restart() { r.w = Watcher{Target: "ops", Level: health.Warning} }
 
 func (r *rig) run(d time.Duration, fs ...health.Finding) *rig {
 	for end := r.now.Add(d); r.now.Before(end); r.now = r.now.Add(5 * time.Second) {
-		r.record = r.w.Step(Observe(&health.Cluster{Evidence: fs, Hosts: r.hosts}, r.lost), r.record, r.now, func(m Message) error {
+		r.record = r.w.Step(Observe(&health.Cluster{Evidence: fs, Hosts: r.hosts, Meta: r.meta}, r.lost), r.record, r.now, func(m Message) error {
 			if r.attempts++; r.refusal == nil {
 				r.sent = append(r.sent, m)
 			}
@@ -112,7 +113,7 @@ func TestOnlyWorseningIsNews(t *testing.T) {
 	for range 10 {
 		r.run(time.Minute, pool(health.Critical, 95)).run(time.Minute, pool(health.Warning, 94))
 	}
-	r.want("worse pool:stores")
+	r.want("worse pool:stores", "worse pool:stores") // the first relapse is news
 	r.run(time.Hour, pool(health.Warning, 85)).want()
 	r.run(time.Minute, pool(health.Critical, 95)).want("worse pool:stores")
 	r.run(time.Minute, pool(health.Critical, 95), pool(health.Warning, 85)).want()

@@ -50,6 +50,8 @@ type Notifier struct {
 	scraped  atomic.Pointer[time.Time]
 	tested   atomic.Bool                   // a test has succeeded, so a retry may too
 	watchers map[[2]uint64]*notify.Watcher // by the target's id and revision; only Run uses it
+	busy     sync.Map                      // the ids of the targets whose watchers are taking a step
+	steps    sync.WaitGroup
 }
 
 // localState is what was last read from the node's own copy of the metadata.
@@ -76,6 +78,7 @@ func (n *Notifier) Run(ctx context.Context) {
 	for volumes := 0; linux.Sleep(ctx, roundPause+time.Duration(volumes)*volumePause) == nil; {
 		volumes = n.round(ctx)
 	}
+	n.steps.Wait()
 	close(stop)
 	wg.Wait()
 }
@@ -145,12 +148,8 @@ func (n *Notifier) round(ctx context.Context) (volumes int) {
 	return volumes
 }
 
-// tell sends the messages that are due, to all targets at once.
+// tell starts to send the messages that are due. It skips the targets that are still busy with one.
 func (n *Notifier) tell(ctx context.Context, o notify.Observation) {
-	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopWait, cancel) })()
-	var wg sync.WaitGroup
 	watchers, tested := map[[2]uint64]*notify.Watcher{}, n.tested.Swap(false)
 	for _, t := range n.local.Load().active() {
 		key := [2]uint64{t.Id, t.Revision}
@@ -158,22 +157,33 @@ func (n *Notifier) tell(ctx context.Context, o notify.Observation) {
 		if w == nil {
 			w = &notify.Watcher{Target: t.Name, Level: t.Severity}
 		}
-		if watchers[key] = w; tested {
+		watchers[key] = w
+		if _, busy := n.busy.LoadOrStore(t.Id, true); busy {
+			continue
+		}
+		if tested {
 			w.RetryNow()
 		}
-		wg.Go(func() {
-			before := n.shared.record(t.Id)
-			after := w.Step(o, before, time.Now(), func(m notify.Message) error { return n.deliver(sending, t, m) })
-			if ctx.Err() != nil && after.Attempt.Failing != 0 {
-				return // the node is stopping, which is not the target's fault
-			}
-			if n.shared.merge(nil, notify.Ledger{t.Id: after}, nil); after.Attempt != before.Attempt {
-				n.exchange(context.WithoutCancel(ctx))
-			}
+		n.steps.Go(func() {
+			defer n.busy.Delete(t.Id)
+			n.step(ctx, t, w, o)
 		})
 	}
 	n.watchers = watchers
-	wg.Wait()
+}
+
+func (n *Notifier) step(ctx context.Context, t *pb.NotifyTarget, w *notify.Watcher, o notify.Observation) {
+	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopWait, cancel) })()
+	before := n.shared.record(t.Id)
+	after := w.Step(o, before, time.Now(), func(m notify.Message) error { return n.deliver(sending, t, m) })
+	if ctx.Err() != nil && after.Attempt.Failing != 0 {
+		return // the node is stopping, which is not the target's fault
+	}
+	if n.shared.merge(nil, notify.Ledger{t.Id: after}, nil); after.Attempt != before.Attempt {
+		n.exchange(context.WithoutCancel(ctx))
+	}
 }
 
 func (n *Notifier) deliver(ctx context.Context, t *pb.NotifyTarget, m notify.Message) error {

@@ -60,6 +60,7 @@ func (n *Notifier) TestTarget(ctx context.Context, req *pb.TestTargetRequest) (*
 	}
 	if err == nil {
 		n.tested.Store(true)
+		n.shared.merge(nil, notify.Ledger{t.Id: n.shared.record(t.Id).Tested()}, nil)
 	}
 	kind, detail := outcome(err)
 	return &pb.TestTargetReply{Status: kind, Detail: detail}, nil
@@ -103,6 +104,9 @@ func (n *Notifier) adopt(theirs *pb.NotifierState) error {
 // exchange merges the keys and the ledger with those of all nodes that respond. The others catch up in
 // a later round.
 func (n *Notifier) exchange(ctx context.Context) {
+	if n.server.Load() == nil {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, exchangeWait)
 	defer cancel()
 	n.shared.merge(nil, nil, n.local.Load().targets)

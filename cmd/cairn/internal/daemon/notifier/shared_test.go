@@ -40,7 +40,7 @@ func TestFormat1(t *testing.T) {
 	for range 2 { // as it was, and saved again
 		s := loadShared(dir, slog.Default())
 		got, err := s.keySet().open(target)
-		if r := s.record(target.Id); err != nil || got != (secrets{"token", "https://example.com/hook"}) || r.Problems["stores/a"].Level != "warning" || r.Attempt.Error != "busy" {
+		if r := s.record(target.Id); err != nil || got != (secrets{"token", "https://example.com/hook"}) || r.Problems["stores/a"].Level != "warning" || len(r.Problems["stores/a"].Affected) != 1 || r.Attempt.Error != "busy" {
 			t.Fatal(got, r, err)
 		}
 		if err := s.save(); err != nil {

@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/mail"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,6 +28,9 @@ import (
 // Password is the one that a server with TLS requires of any user.
 const Password = "correct horse"
 
+// Unknown is a recipient that every server rejects.
+const Unknown = "gone@example.com"
+
 // Mail is a received and decoded message.
 type Mail struct {
 	To            []string // of the envelope
@@ -37,8 +41,9 @@ type Mail struct {
 // Server is a running mail server.
 type Server struct {
 	Addr string
-	CA   string      // its certificate, in PEM
-	Busy atomic.Bool // it refuses all mail
+	CA   string       // its certificate, in PEM
+	Busy atomic.Bool  // it refuses all mail
+	Hold sync.RWMutex // while it is locked, mail is received but not confirmed
 
 	mu    sync.Mutex // guards mails
 	mails []Mail
@@ -65,7 +70,12 @@ func Start(t *testing.T, mode string) *Server {
 		t.Fatal(err)
 	}
 	s := &Server{Addr: l.Addr().String(), CA: string(cert)}
-	srv := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &session{s: s, admitted: mode == "none"}, nil }))
+	srv := smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
+		if !strings.Contains(c.Hostname(), ".") {
+			return nil, &smtp.SMTPError{Code: 504, Message: "need a fully qualified host name"}
+		}
+		return &session{s: s, admitted: mode == "none"}, nil
+	}))
 	srv.ErrorLog = log.New(io.Discard, "", 0)
 	switch conf := (&tls.Config{Certificates: []tls.Certificate{pair}}); mode {
 	case "starttls":
@@ -99,7 +109,7 @@ func (c *session) Reset()                 { c.to = nil }
 func (c *session) Auth(string) (sasl.Server, error) {
 	return sasl.NewPlainServer(func(_, _, password string) error {
 		if c.admitted = password == Password; !c.admitted {
-			return errors.New("wrong password " + password) // as a careless server might
+			return &smtp.SMTPError{Code: 535, Message: "wrong password " + password} // as a careless server might
 		}
 		return nil
 	}), nil
@@ -116,6 +126,9 @@ func (c *session) Mail(string, *smtp.MailOptions) error {
 }
 
 func (c *session) Rcpt(to string, _ *smtp.RcptOptions) error {
+	if to == Unknown {
+		return &smtp.SMTPError{Code: 550, Message: "no such user"}
+	}
 	c.to = append(c.to, to)
 	return nil
 }
@@ -128,7 +141,9 @@ func (c *session) Data(r io.Reader) error {
 	subject, subjectErr := new(mime.WordDecoder).DecodeHeader(m.Header.Get("Subject"))
 	body, err := io.ReadAll(quotedprintable.NewReader(m.Body))
 	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
 	c.s.mails = append(c.s.mails, Mail{c.to, m.Header, subject, string(body)})
+	c.s.mu.Unlock()
+	c.s.Hold.RLock()
+	defer c.s.Hold.RUnlock()
 	return errors.Join(subjectErr, err)
 }
