@@ -66,7 +66,6 @@ var layers = map[string]int{
 	"cmd/cairn/internal/notify":       4,
 
 	"cmd/cairn/internal/daemon/notifier": 5,
-	"cmd/cairn/internal/notify/smtptest": 0,
 
 	"chunk/internal/signature":  0,
 	"chunk/internal/imagecache": 3,
@@ -177,6 +176,7 @@ var layers = map[string]int{
 	"internal/signon":     0,
 	"internal/resolve":    0,
 	"internal/s3lab":      0,
+	"internal/smtptest":   0,
 	"internal/runner":     0,
 	"internal/release":    0,
 	"internal/machines":   0,

@@ -15,8 +15,10 @@ cairn_volumes: [{name: db, size: 64M, tier: gold}, {name: scratch, size: 32M, ti
 cairn_vms: [{name: web, size: 16M, cpus: 1, memory: 64M}]
 `
 
-// The sample playbook, run over SSH, installs a cluster from the package. Later runs change only what has drifted.
-func TestLongAnsiblePlaybook(t *testing.T) {
+const playbook = "cd ansible; LC_ALL=C.UTF-8 ANSIBLE_PIPELINING=1 ansible-playbook -i inventory.yml -e @small.yml site.yml"
+
+// preparePlaybook boots three machines without cairn. The first is ready to run the playbook.
+func preparePlaybook(t *testing.T) *network {
 	n := newNetwork(t)
 	for i := 1; i <= 3; i++ {
 		n.machine(fmt.Sprintf("machine-%d", i), fmt.Sprintf("10.0.0.%d", i))
@@ -30,8 +32,12 @@ func TestLongAnsiblePlaybook(t *testing.T) {
 	must(t, os.CopyFS(first.path("/root/ansible"), os.DirFS("../../docs/samples/ansible")))
 	first.write("/root/ansible/small.yml", smallInventory)
 	first.run("ln new/*.deb ansible/cairn.deb; head -c 4M /dev/urandom >disk.raw")
+	return n
+}
 
-	const playbook = "cd ansible; LC_ALL=C.UTF-8 ANSIBLE_PIPELINING=1 ansible-playbook -i inventory.yml -e @small.yml site.yml"
+// The sample playbook, run over SSH, installs a cluster from the package. Later runs change only what has drifted.
+func TestLongAnsiblePlaybook(t *testing.T) {
+	first := preparePlaybook(t).machines[0]
 	play := func(want string) {
 		t.Helper()
 		out := first.run(playbook)

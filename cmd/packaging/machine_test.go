@@ -198,16 +198,18 @@ func (m *machine) upload(file, dir string) {
 	output(m.t, "install", "-D", "--mode=644", "--target-directory", m.path(dir), file)
 }
 
-// plugDisk gives the machine an empty block device, under a name in /dev.
-func (m *machine) plugDisk(name, size string) {
+// plugDisk gives the machine an empty block device, under a name in /dev. It returns the kernel's
+// name of the device, which the machine has too.
+func (m *machine) plugDisk(name, size string) string {
 	file := filepath.Join(m.dir, "disk-"+filepath.Base(name))
 	output(m.t, "truncate", "--size", size, file)
 	loop := output(m.t, "losetup", "--find", "--show", file)
 	m.t.Cleanup(func() { output(m.t, "losetup", "--detach", loop) }) // takes effect when the machine closes it
-	for _, node := range []string{m.path(name), filepath.Join(m.dir, name)} {
+	for _, node := range []string{m.path(name), filepath.Join(m.dir, name), m.path(loop), filepath.Join(m.dir, loop)} {
 		must(m.t, os.MkdirAll(filepath.Dir(node), 0o755))
 		output(m.t, "cp", "-a", loop, node)
 	}
+	return loop
 }
 
 // try runs shell commands as root in /root, up to the first that fails.

@@ -8,6 +8,9 @@ cairn:
   vars:
     ansible_user: root
 
+    # The cluster's name, which the console and notifications show. It applies only to the installation.
+    cairn_name: garage
+
     # Files on the machine that runs Ansible.
     cairn_package: cairn.deb
     cairn_image_file: debian-12.qcow2

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify/smtptest"
+	"github.com/cairnstore/cairn/internal/smtptest"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

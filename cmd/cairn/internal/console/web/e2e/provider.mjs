@@ -9,13 +9,14 @@ import { pipeline } from "node:stream";
 import Provider from "oidc-provider";
 import { base } from "./rig.mjs";
 
+const address = process.env.PROVIDER_ADDRESS ?? "127.0.0.1";
 export const certificate = join(base, "certificate.pem");
 const key = join(base, "key.pem");
-const selfSigned = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=test -addext subjectAltName=IP:127.0.0.1,DNS:localhost";
+const selfSigned = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=test -addext subjectAltName=IP:${address},DNS:localhost`;
 execFileSync("openssl", [...selfSigned.split(" "), "-keyout", key, "-out", certificate], { stdio: "pipe" });
 
 async function listen(host) {
-  const server = createServer({ key: readFileSync(key), cert: readFileSync(certificate) }).listen(0, "127.0.0.1").unref();
+  const server = createServer({ key: readFileSync(key), cert: readFileSync(certificate) }).listen(0, address).unref();
   await once(server, "listening");
   return { server, origin: `https://${host}:${server.address().port}` };
 }
@@ -46,9 +47,17 @@ async function interact(provider, req, res) {
   await provider.interactionFinished(req, res, { login: { accountId }, consent: { grantId: await grant.save() } });
 }
 
+/** Logs a person in to the console through that page. */
+export async function signOn({ page, button }, url, account) {
+  await page.goto(url);
+  await button("Use single sign-on").click();
+  await page.getByLabel("Account").fill(account);
+  await page.keyboard.press("Enter");
+}
+
 /** Starts a provider with one client. groups lists the groups of each account. */
 export async function startProvider(client, groups) {
-  const { server, origin } = await listen("127.0.0.1");
+  const { server, origin } = await listen(address);
   const provider = new Provider(origin, {
     clients: [client],
     claims: { email: ["email", "email_verified"], groups: ["groups"] },

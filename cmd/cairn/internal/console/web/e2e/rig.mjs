@@ -43,6 +43,8 @@ export function joinHost(n, token, size = "8G", whenIdle = false) {
   else start(args);
 }
 
+export const launchBrowser = () => chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+
 /** Runs main with a browser and the link that `cairn up` prints. */
 export async function withCluster(flags, main) {
   let browser;
@@ -58,7 +60,7 @@ export async function withCluster(flags, main) {
       });
       p.once("exit", (code) => fail(new Error(`cairn up ended with ${code}: ${said}`)));
     });
-    browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+    browser = await launchBrowser();
     await main(browser, link);
   } finally {
     await browser?.close();

@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { desktop, visitors } from "./browser.mjs";
-import { certificate, startProvider, startProxy } from "./provider.mjs";
+import { certificate, signOn, startProvider, startProxy } from "./provider.mjs";
 import { useVM } from "./reach.mjs";
 import { base, cairn, dir, log, pidOf, withCluster } from "./rig.mjs";
 
@@ -40,13 +40,6 @@ ${admins}
 name = "acme-staff"
 tenant = "acme"
 `;
-}
-
-async function signOn({ page, button }, url, account) {
-  await page.goto(url);
-  await button("Use single sign-on").click();
-  await page.getByLabel("Account").fill(account);
-  await page.keyboard.press("Enter");
 }
 
 async function useSubPath({ page, title, place, row }, proxy) {

@@ -25,7 +25,8 @@
     deb: /var/cache/cairn/{{ cairn_package | basename }}
 
 - name: Generate the configuration and the keys
-  ansible.builtin.command: cairn config new --machines {{ groups['cairn'] | join(',') }} --to {{ cairn_generated }} --if-not-exists -o json
+  ansible.builtin.command: >-
+    cairn config new --name {{ cairn_name | quote }} --machines {{ groups['cairn'] | join(',') }} --to {{ cairn_generated }} --if-not-exists -o json
   delegate_to: "{{ cairn_first }}"
   run_once: true
   register: cairn_config

@@ -1,4 +1,4 @@
-// Package smtptest runs a mail server on loopback for tests. It shares no code with cairn's client.
+// Package smtptest runs a mail server for tests. It shares no code with cairn's client.
 package smtptest
 
 import (
@@ -49,10 +49,10 @@ type Server struct {
 	mails []Mail
 }
 
-// Certificate returns a self-signed certificate for 127.0.0.1 and its key, in PEM.
-func Certificate(t *testing.T, validFor time.Duration) (cert, key []byte) {
+// Certificate returns a self-signed certificate for 127.0.0.1 and further addresses, and its key, in PEM.
+func Certificate(t *testing.T, validFor time.Duration, more ...net.IP) (cert, key []byte) {
 	public, private, keyErr := ed25519.GenerateKey(nil)
-	template := &x509.Certificate{NotAfter: time.Now().Add(validFor), IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	template := &x509.Certificate{NotAfter: time.Now().Add(validFor), IPAddresses: append([]net.IP{{127, 0, 0, 1}}, more...)}
 	cert, certErr := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	key, err := x509.MarshalPKCS8PrivateKey(private)
 	if err := errors.Join(keyErr, certErr, err); err != nil {
@@ -61,12 +61,20 @@ func Certificate(t *testing.T, validFor time.Duration) (cert, key []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
 }
 
-// Start runs a server until the test ends. mode is starttls, tls or none.
+// Start runs a server on loopback until the test ends. mode is starttls, tls or none.
 func Start(t *testing.T, mode string) *Server {
-	cert, key := Certificate(t, time.Hour)
-	pair, pairErr := tls.X509KeyPair(cert, key)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err := errors.Join(pairErr, err); err != nil {
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Serve(t, l, mode)
+}
+
+// Serve is like Start, with the caller's TCP listener.
+func Serve(t *testing.T, l net.Listener, mode string) *Server {
+	cert, key := Certificate(t, time.Hour, l.Addr().(*net.TCPAddr).IP)
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
 		t.Fatal(err)
 	}
 	s := &Server{Addr: l.Addr().String(), CA: string(cert)}
