@@ -147,7 +147,7 @@ func (d *File) completeAsync(l *loop.Loop, op *Op, began time.Duration, n int, e
 	}
 	d.mu.Unlock()
 	if !again {
-		op.Done(wrapError(op, err))
+		op.Done(d.wrapError(op, err))
 	}
 	d.mu.Lock()
 	submit := !a.reads.scheduled && a.reads.Len() > 0

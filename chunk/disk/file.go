@@ -372,7 +372,7 @@ func (d *File) perform(lane int) (*Op, error) {
 		d.crews[crewOf[lane]].idle.Signal()
 	}
 	d.mu.Unlock()
-	err := wrapError(op, d.run(op, keep))
+	err := d.wrapError(op, d.run(op, keep))
 	counted, took := d.took.histogramOf(op), now()-op.submitted
 	d.mu.Lock()
 	if counted != nil {
@@ -402,6 +402,15 @@ func wrapError(op *Op, err error) error {
 	default:
 		return status.Errorf(status.IO, "%s at %d: %w", op.Kind, op.Off, err)
 	}
+}
+
+// wrapError knows that a device has no file system below it. Linux also returns ENOSPC for a write beyond
+// the end of a device, and one that has been removed has the size 0.
+func (d *File) wrapError(op *Op, err error) error {
+	if d.device && errors.Is(err, unix.ENOSPC) {
+		return status.Errorf(status.NoSpace, "%s at %d: the device is gone, has shrunk, or its thin pool is full: %w", op.Kind, op.Off, err)
+	}
+	return wrapError(op, err)
 }
 
 func (d *File) run(op *Op, keep bool) error {

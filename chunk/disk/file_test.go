@@ -67,6 +67,17 @@ func loopOf(t *testing.T, size int64, sector int) string {
 	return dev
 }
 
+func TestLostDeviceIsNotAFullFileSystem(t *testing.T) {
+	dev := loopDevice(t, 4<<20)
+	d, err := Open(dev)
+	must(t, err, os.Truncate(run(t, "losetup", "--noheadings", "--output", "BACK-FILE", dev), 0))
+	run(t, "losetup", "--set-capacity", dev)
+	if err := WriteAt(d, Aligned(4096), 0); err == nil || !strings.Contains(err.Error(), "the device is gone") {
+		t.Errorf("the write returned %v", err)
+	}
+	must(t, d.Close())
+}
+
 // ownMounts reruns the test in a child process with a private mount namespace, so that its mounts
 // always disappear with it. It reports whether this is the child.
 func ownMounts(t *testing.T) bool {
