@@ -295,7 +295,7 @@ func storeHealth(w *Cluster, h Host, s Store) Finding {
 	}
 	if copies := w.CopiesOn(s.ID); len(copies) > 0 {
 		f.Means = fmt.Sprintf("its replicas are offline, and any others serve: %s", units.Some(copies))
-		f.Next += w.outlooks(func(m Member) bool { return m.Store == s.ID }, (*Volume).outlook)
+		f.Next += w.outlooks(func(m Member) bool { return m.Store == s.ID }, (*Volume).diskOutlook)
 	}
 	return f
 }

@@ -155,7 +155,7 @@ var hostCases = []findingCase{
 var storeCases = []findingCase{
 	{"a failed store", func(w *Cluster) {
 		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
-	}, Warning, []string{"store 22222222", "EIO", "serve: v;", "store drain 22222222"}},
+	}, Warning, []string{"store 22222222", "EIO", "serve: v;", "store drain 22222222", "without a new disk"}},
 	{"a failed store since its copy was out", func(w *Cluster) {
 		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
 		w.Volumes[0].Members[1].InSync, w.Volumes[0].Members[1].OutUnixNs = false, now.UnixNano()

@@ -61,6 +61,14 @@ func (v *Volume) outlook(r domainCount) string {
 	}
 }
 
+// diskOutlook is the outlook for a failed disk, whose replacement needs no further host.
+func (v *Volume) diskOutlook(r domainCount) string {
+	if v.repair(r) == pb.VolumeHealth_NO_DOMAIN {
+		return "without a new disk, the replicas cannot be rebuilt until a host in another failure domain is in service"
+	}
+	return v.outlook(r)
+}
+
 // outlooks groups the volumes with certain replicas by what describe says about them. Each group is a
 // clause that begins with "; ", and names its volumes unless it has them all.
 func (w *Cluster) outlooks(concerned func(Member) bool, describe func(*Volume, domainCount) string) string {
