@@ -40,8 +40,9 @@ func TestLongUnattendedCluster(t *testing.T) {
 	replaced := time.Now()
 	o.step("replace", spare)
 	o.nextMail(replaced, "resolved: store "+store[:8], "All reported problems are resolved")
-	t.Log(first.run("cairn status; cairn store ls; cairn events | tail -n 20; cairn audit --search sso:ann"))
-	first.run("cairn audit --search " + spare + " | grep 'sso:ann@example.com.*replace'")
+	t.Log(first.run("cairn status --exit-code; cairn audit --search sso:ann"))
+	first.run("cairn audit --search " + spare + " | grep 'sso:ann@example.com'")
+	first.run("cairn audit --search 'replace store " + store[:8] + "' | grep 'sso:ann@example.com.*create_task'")
 	first.run("cairn store show $(cairn store ls | grep -w " + spare + " | cut -d ' ' -f 1) | grep 'volume db'")
 	useVolume("-c 'read -P 2 0 1M' -c 'read -P 1 1M 31M'")
 	if more := o.mail.Mails()[o.read:]; len(more) > 0 {
