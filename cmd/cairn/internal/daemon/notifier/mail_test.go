@@ -12,7 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify/smtptest"
+	"github.com/cairnstore/cairn/internal/smtptest"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
