@@ -44,6 +44,7 @@ func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 	for i, repo := range []string{"nas", nas} {
 		rest := fmt.Sprint("rest", i)
 		n.Fails("64 KiB in 1 lost range", "backup", "restore", repo, "db", rest, "--salvage")
+		n.Fails("with losses", "backup", "restore", repo, "db", rest, "--if-not-exists")
 		n.Fails("64 KiB in 1 lost range", "backup", "export", repo, "db", n.Beside(rest), "--salvage")
 		if exported, err := os.ReadFile(n.Beside(rest)); err != nil || !bytes.Equal(exported, left) || !bytes.Equal(n.Image(rest), left) {
 			t.Errorf("other data was salvaged from %s: %v", repo, err)

@@ -150,6 +150,21 @@ func TestLongConditionalRequests(t *testing.T) {
 	}
 	twice("DELETE /policies/p?ifExists=true", "DELETE /vms/acme.m?ifExists=true", "DELETE /images/base?ifExists=true")
 
+	a.want(409, "DELETE /vms/acme.m?ifExists=true&now=true")
+	a.want(409, "DELETE /volumes/base?ifExists=true&now=true")
+
+	// The minimum undelete period keeps what an operator deletes, but an administrator can do more.
+	operator := apiUser{t, a.node, c.OK("api", "token", "otto", "--role", "operator")}
+	operator.awaitLogin()
+	c.OK("volume", "retention", "--minimum", "1d")
+	c.OK("volume", "undelete", "base")
+	c.OK("vm", "undelete", "acme.m")
+	for _, line := range []string{"DELETE /vms/acme.m?ifExists=true&now=true", "DELETE /volumes/base?ifExists=true&now=true"} {
+		operator.want(200, line)
+		operator.want(200, line)
+		a.want(409, line)
+	}
+
 	tenant := apiUser{t, b.node, c.OK("api", "token", "ann", "--tenant", "acme")}
 	tenant.awaitLogin()
 	tag := tenant.want(200, "GET /volumes/acme.v").Get("ETag")
@@ -168,7 +183,7 @@ func TestLongConditionalRequests(t *testing.T) {
 	c.OK("volume", "detach", "acme.v")
 	const remove = "DELETE /volumes/acme.v"
 	tenant.want(412, remove, "If-Match", tag, "Idempotency-Key", "1") // which leaves the key unused
-	tenant.want(200, remove, "If-Match", tag+", "+a.want(200, "GET /volumes/acme.v").Get("ETag"), "Idempotency-Key", "1")
+	tenant.want(200, remove, "If-Match", tag+", W/"+a.want(200, "GET /volumes/acme.v").Get("ETag"), "Idempotency-Key", "1")
 	a.want(412, remove, "If-Match", "*")
 	tenant.want(403, "DELETE /hosts/host-9?ifExists=true")
 }

@@ -2,6 +2,8 @@ package volume_test
 
 import (
 	"cmp"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"strings"
@@ -56,9 +58,11 @@ func TestLongCommandsRepeat(t *testing.T) {
 	for name, content := range map[string]string{"disk.raw": strings.Repeat("data", 1<<18), "one": "#!/bin/sh\necho 1\n", "two": "#!/bin/sh\necho 2\n"} {
 		c.Must(os.WriteFile(c.Beside(name), []byte(content), 0o600))
 	}
+	web := httptest.NewServer(http.FileServer(http.Dir(c.Beside(""))))
+	defer web.Close()
 	root, tried, id := cli.RootCommand(), map[string]bool{}, ""
 	for line := range strings.Lines(string(script)) {
-		expect, line, _ := strings.Cut(strings.NewReplacer("$DIR", c.Beside(""), "$ID", id).Replace(strings.TrimSpace(line)), " ")
+		expect, line, _ := strings.Cut(strings.NewReplacer("$DIR", c.Beside(""), "$URL", web.URL, "$ID", id).Replace(strings.TrimSpace(line)), " ")
 		line, pattern, _ := strings.Cut(line, " ! ")
 		switch expect {
 		case "", "#":

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/copier"
@@ -196,6 +197,11 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 			}
 			if err := s.copyBackup(ctx, repo.Limited(r.Rate), x, r, dev, again); err != nil {
 				return err
+			}
+			if r.lost != nil && slices.ContainsFunc(r.lost.bounded(lostInResult), func(l LostRange) bool { return l.Backup == x.Name() }) {
+				if err := s.Volumes().tag(ctx, byID(v.Id), salvagedTag, x.Name()); err != nil {
+					return err
+				}
 			}
 			return s.applyTagsAndQoS(ctx, v.Id, was)
 		})

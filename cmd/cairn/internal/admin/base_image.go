@@ -74,12 +74,6 @@ func (s ImageService) importImage(ctx context.Context, r ImportImage, src image.
 			return err
 		}
 	}
-	if s.ifNotExists() {
-		return s.Volumes().ensureImported(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true}, r.Path, func() error { return s.importImage(ctx, r, src, onlyTask) })
-	}
-	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
-		return err
-	}
 	return s.Volumes().startImport(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, onlyTask: onlyTask}, src)
 }
 

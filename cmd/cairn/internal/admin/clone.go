@@ -46,6 +46,7 @@ func (s VolumeService) Flatten(ctx context.Context, r FlattenVolume) error {
 		return err
 	}
 	if v.Origin == nil {
+		s.noteUnchanged()
 		s.Say("volume %s is not a clone", r.Name)
 		return nil
 	}

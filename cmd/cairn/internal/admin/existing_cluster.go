@@ -35,6 +35,21 @@ func (s RepositoryService) ensureAdded(ctx context.Context, r AddRepository, wan
 	}, func() (*AddedRepository, error) { return s.Add(ctx, r) })
 }
 
+// ensureInvited compares the role of the user, which may be stronger than that of one credential.
+func (s UserService) ensureInvited(ctx context.Context, r InviteUser) (string, error) {
+	_, err := r.token(0)
+	if err == nil && r.Role != "" {
+		err = s.CheckRole(ctx, r.Name, r.Role)
+	}
+	if status.Of(err) == status.Exists {
+		err = status.New(status.Conflict, err.Error())
+	}
+	if err != nil {
+		return "", err
+	}
+	return s.ensureCredential(ctx, r.NewCredential, "", func() (string, error) { return s.Invite(ctx, r) })
+}
+
 // ensureCredential returns "" instead of a new token if the user has a valid credential of the given
 // kind. For "", that is any credential or unused login token.
 func (s UserService) ensureCredential(ctx context.Context, r NewCredential, kind string, create func() (string, error)) (string, error) {

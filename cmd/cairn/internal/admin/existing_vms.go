@@ -5,6 +5,8 @@ package admin
 import (
 	"cmp"
 	"context"
+	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -37,17 +39,48 @@ func (s VMService) ensureVM(ctx context.Context, name string, compare func(*diff
 	}, create)
 }
 
+func (s VMService) ensureNew(ctx context.Context, r CreateVM, nics []*pb.NIC) (*pb.VM, error) {
+	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error { return s.compareNew(ctx, d, vm, r, nics) }, func() (*pb.VM, error) {
+		vm, err := s.Create(ctx, r)
+		if err != nil || r.Image == "" {
+			return vm, err
+		}
+		return vm, s.Volumes().recordOrigin(ctx, vm.Volume, r.Image, "")
+	})
+}
+
+// cleared notes the settings of vm to which the request gives an empty value.
+func (d *differences) cleared(vm *pb.VM, r VMSettings) {
+	has := proto.CloneOf(vm)
+	has.Hardware, has.PublicBoot = nil, false // the state sets them
+	maps.DeleteFunc(has.GetNeeds().GetLabels(), func(_, value string) bool { return value == "" })
+	applied := proto.CloneOf(has)
+	r.applyTo(applied)
+	d.removed(has, applied)
+}
+
+// cpu compares a model and its flags. The state replaces the default model, and adds flags to it.
+func (d *differences) cpu(has, want *pb.VMHardware) {
+	flags := slices.Clone(has.GetCpuFlags())
+	if cmp.Or(want.CpuModel, state.DefaultHardware) == state.DefaultHardware {
+		flags = slices.DeleteFunc(flags, func(f string) bool { return !slices.Contains(want.CpuFlags, f) })
+	} else {
+		d.compare("CPU model", has.GetCpuModel(), want.CpuModel)
+	}
+	list := func(all []string) string { return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), ",") }
+	d.compare("list of CPU flags", list(flags), list(want.CpuFlags))
+}
+
 // compareNew compares vm with the definition and the volumes of a new VM. It may have further disks and NICs.
 func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r CreateVM, nics []*pb.NIC) (err error) {
 	want := &pb.VM{Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{}}
-	applied := &pb.VM{Needs: proto.CloneOf(cmp.Or(vm.Needs, want.Needs))}
-	r.applyTo(want)
-	r.applyTo(applied)
-	d.removed(vm.Needs, applied.Needs)
-	if want.Hardware.GetCpuModel() == state.DefaultHardware { // the state has replaced it
-		want.Hardware.CpuModel = ""
+	d.cleared(vm, r.VMSettings)
+	r.LocalTimezone = "" // a default, which depends on the caller's machine
+	if r.applyTo(want); r.CPUModel != nil {
+		d.cpu(vm.Hardware, want.Hardware)
+		withoutFields(want.Hardware, "cpu_model cpu_flags")
 	}
-	if want.Hardware.GetMachineType() == state.DefaultHardware {
+	if want.Hardware.GetMachineType() == state.DefaultHardware { // the state has replaced it
 		want.Hardware.MachineType = ""
 	}
 	has := proto.CloneOf(vm)
@@ -128,9 +161,18 @@ func (d *differences) nics(vm *pb.VM, want []*pb.NIC, none bool) {
 	}
 }
 
+// canonicalAddress gives an IP address, which may have a prefix length, its usual spelling.
+func canonicalAddress(text string) string {
+	host, _, _ := strings.Cut(text, "/")
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return addr.String() + text[len(host):]
+	}
+	return text
+}
+
 func (d *differences) nic(has, want *pb.NIC) {
 	for _, addr := range want.Addrs { // the state adds prefix lengths, and addresses of the other family
-		if !slices.ContainsFunc(has.Addrs, func(a string) bool { return strings.HasPrefix(a+"/", strings.ToLower(addr)+"/") }) {
+		if !slices.ContainsFunc(has.Addrs, func(a string) bool { return strings.HasPrefix(canonicalAddress(a)+"/", canonicalAddress(addr)+"/") }) {
 			d.compare(has.Name+"'s address", cmp.Or(strings.Join(has.Addrs, ","), "none"), addr)
 		}
 	}
@@ -203,32 +245,60 @@ func (s VMService) compareCopy(ctx context.Context, d *differences, vm *pb.VM, h
 	return s.compareSeed(ctx, d, vm, seed.Seed{Hostname: hostname})
 }
 
+// eachClonedDisk calls take with the name of each data disk that a clone gets, and that of its parent.
+func (s VMService) eachClonedDisk(ctx context.Context, r CloneVM, take func(name, parent string) error) error {
+	original, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return err
+	}
+	if r.Snapshot != "" {
+		snap, err := s.SnapshotNamed(ctx, r.VM, r.Snapshot)
+		if err != nil {
+			return err
+		}
+		original = snap.Vm
+	}
+	names := volumeNamesFor(original, r.Name)
+	for _, parent := range state.VolumesOf(original) {
+		if err == nil && original.Roles[parent] == "" && !slices.Contains(r.Without, parent) {
+			err = take(names[parent], parent)
+		}
+	}
+	return err
+}
+
 func (s VMService) ensureClone(ctx context.Context, r CloneVM) (*pb.VM, error) {
 	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error {
-		original, err := s.Get(ctx, r.VM)
-		if err != nil {
-			return err
-		}
-		disk, err := s.Meta.Volume(ctx, vm.Volume)
-		if err != nil {
-			return err
-		}
 		d.given("tenant", vm.GetNeeds().GetTenant(), r.Tenant)
-		return cmp.Or(s.Volumes().compareOrigin(ctx, d, disk, original.Volume, r.Snapshot), s.compareCopy(ctx, d, vm, r.Hostname, r.nics, r.NoNICs))
-	}, func() (*pb.VM, error) { return s.Clone(ctx, r) })
+		err := s.eachClonedDisk(ctx, r, func(name, parent string) error {
+			d.disk(vm, name, "", "", "")
+			disk, err := s.Meta.Volume(ctx, name)
+			if err != nil {
+				return err
+			}
+			return s.Volumes().compareOrigin(ctx, d, disk, parent, r.Snapshot)
+		})
+		return cmp.Or(err, s.compareCopy(ctx, d, vm, r.Hostname, r.nics, r.NoNICs))
+	}, func() (*pb.VM, error) {
+		vm, err := s.Clone(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		return vm, s.eachClonedDisk(ctx, r, func(name, parent string) error { return s.Volumes().recordOrigin(ctx, name, parent, r.Snapshot) })
+	})
 }
 
 func (r RepoRef) ensureRestoredVM(ctx context.Context, req RestoreVM, restore func() (*pb.VM, error)) (*pb.VM, error) {
 	if req.Salvage {
 		return nil, errSalvageAgain
 	}
-	_, original, err := r.chooseManifest(ctx, &req)
+	m, original, err := r.chooseManifest(ctx, &req)
 	if err != nil {
 		return nil, err
 	}
 	return r.VMs().ensureVM(ctx, req.Name, func(d *differences, vm *pb.VM) error {
 		disk, err := r.Meta.Volume(ctx, vm.Volume)
-		if err != nil {
+		if err := cmp.Or(err, r.VMs().checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
 			return err
 		}
 		d.fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})

@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -90,7 +89,7 @@ func (s VolumeService) ensureMany(ctx context.Context, names []string, r CreateV
 	return all, err
 }
 
-// ensureImported does not read the source, so it compares no content.
+// ensureImported compares a.Source with what the import of the volume has recorded.
 func (s VolumeService) ensureImported(ctx context.Context, a importArgs, from string, create func() error) error {
 	what, want := "volume "+a.Name, &pb.CreateVolume{SizeBytes: a.SizeBytes, Replicas: a.Replicas, WrappedBy: a.Key}
 	if a.Image {
@@ -106,30 +105,14 @@ func (s VolumeService) ensureImported(ctx context.Context, a importArgs, from st
 		}
 		var d differences
 		d.volume("", v, want)
-		return d.err(what)
+		d.tenant(s.Session, v.Tenant, "")
+		return cmp.Or(d.err(what), checkImported(what, v, a.Source))
 	}, func() error {
 		if err := s.Unnamed(ctx, a.Name); err != nil {
 			return err
 		}
 		return create()
 	})
-}
-
-// compareOrigin notes a volume that is not a clone of the given snapshot, or of any snapshot of parent for "".
-func (s VolumeService) compareOrigin(ctx context.Context, d *differences, v *pb.Volume, parent, snapshot string) (err error) {
-	var has string
-	if v.Origin != nil {
-		has, err = s.OriginName(ctx, &health.Origin{VolumeID: v.Origin.VolumeId, Layer: v.Origin.Layer})
-	} else if p, err := s.Images().volumeOrShared(ctx, parent); err != nil || p.Tenant != v.Tenant && p.WrappedBy != "" {
-		return err // the cluster flattens such a clone
-	}
-	if snapshot == "" {
-		has, _ = ids.ParseName(has)
-	} else {
-		parent = ids.SnapshotName(parent, snapshot)
-	}
-	d.compare("the parent of "+v.Name, has, parent)
-	return err
 }
 
 func (s SnapshotService) ensureClone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {
@@ -144,7 +127,13 @@ func (s SnapshotService) ensureClone(ctx context.Context, r CloneSnapshot) (*pb.
 		d.given("encryption key", v.WrappedBy, r.WrappedBy)
 		err = s.Volumes().compareOrigin(ctx, &d, v, r.Volume, r.Snapshot)
 		return v, cmp.Or(err, d.err(what))
-	}, func() (*pb.Volume, error) { return s.Clone(ctx, r) })
+	}, func() (*pb.Volume, error) {
+		v, err := s.Clone(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		return v, s.Volumes().recordOrigin(ctx, v.Name, r.Volume, r.Snapshot)
+	})
 }
 
 var errUnnamedSnapshot = status.Errorf(status.Invalid, "a snapshot without a name is always new: give it a name, or omit --if-not-exists")
@@ -200,11 +189,12 @@ func (r RepoRef) ensureRestored(ctx context.Context, req RestoreBackup, restore 
 		if err != nil {
 			return err
 		}
-		b, err := r.Show(ctx, req.Backup)
-		var d differences
-		if d.restored(v, req, b.SizeBytes); b.Chunks > 0 && v.ChunkCount == 0 {
-			d = append(d, "it has no data of its own")
+		b, err := r.choose(ctx, req.Backup)
+		if err != nil {
+			return err
 		}
-		return cmp.Or(err, d.err(what))
+		var d differences
+		d.restored(v, req, b.SizeBytes)
+		return cmp.Or(d.err(what), checkRestored(what, b.Name(), v))
 	}, restore)
 }

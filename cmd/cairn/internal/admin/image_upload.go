@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path"
@@ -33,13 +34,18 @@ type UploadImage struct {
 // Upload creates a base image from a stream. A raw image is written as it arrives. If the stream is
 // short or has another checksum, no image is created. Upload does not read after it has returned.
 func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
+	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
 	if s.ifNotExists() {
-		return s.Volumes().ensureImported(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true}, cmp.Or(r.File, "upload"), func() error { return s.Upload(ctx, r) })
+		args.Source = sourceRecord(args.from, fmt.Sprintf("%d bytes, uploaded", r.SizeBytes), r.SHA256)
+		return s.Volumes().ensureImported(ctx, args, args.from, func() error { return s.upload(ctx, r, args) })
 	}
 	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
 		return err
 	}
-	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
+	return s.upload(ctx, r, args)
+}
+
+func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs) error {
 	src := image.Source{Path: "-", InName: args.from, Say: s.Say, KeepFree: image.DaemonKeepsFree}
 	raw, content := image.StartsRaw(r.Content, r.SizeBytes)
 	// These two formats show only at the end of the file.

@@ -42,6 +42,8 @@ type importArgs struct {
 	URL       string `json:"url"`
 	Format    string `json:"format,omitempty"`
 	SHA256    []byte `json:"sha256,omitempty"`
+	// Source has the tags that the volume gets when it is complete; see sourceRecord.
+	Source map[string]string `json:"source,omitempty"`
 
 	onlyTask bool   // this process must not read the image itself
 	from     string // the name of an uploaded file
@@ -64,7 +66,17 @@ const (
 
 func (s VolumeService) startImport(ctx context.Context, args importArgs, src image.Source) error {
 	if s.ifNotExists() {
+		detail, err := sourceDetail(src)
+		if err != nil {
+			return err
+		}
+		args.Source = sourceRecord(src.Path, detail, src.SHA256)
 		return s.ensureImported(ctx, args, src.Path, func() error { return s.startImport(ctx, args, src) })
+	}
+	if args.Image {
+		if err := s.Unnamed(ctx, args.Name); err != nil {
+			return err
+		}
 	}
 	why, err := s.whyImportHere(ctx, args.Name, src)
 	if err != nil {
@@ -73,6 +85,9 @@ func (s VolumeService) startImport(ctx context.Context, args importArgs, src ima
 	if why == "" {
 		args.URL, args.Format, args.SHA256 = src.Path, src.Format, src.SHA256
 		if why, err = s.importAsTask(ctx, args); why == "" {
+			if err == nil { // a host of an earlier release has not done this
+				err = s.recordSource(ctx, args.Name, args.Source)
+			}
 			return err
 		}
 	}
@@ -156,7 +171,10 @@ func runImport(ctx context.Context, run *TaskRun) (any, error) {
 func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.Source) error {
 	if run.Step() != stepFinish {
 		op := CreateVolume{Name: args.Name, SizeBytes: args.SizeBytes, Replicas: args.Replicas, WrappedBy: args.Key}.proto()
-		if err := importImage(ctx, run, op, src); err != nil || !args.Image {
+		if err := importImage(ctx, run, op, src); err != nil {
+			return err
+		}
+		if err := run.Volumes().recordSource(ctx, args.Name, args.Source); err != nil || !args.Image {
 			return err
 		}
 		if err := run.Commit(ctx, stepFinish, nil); err != nil {

@@ -102,7 +102,7 @@ func (s *Session) readAttachment(ctx context.Context, name string) (any, error) 
 func (s *Session) readDeletedVolume(ctx context.Context, name string) (any, error) {
 	var found []uint64
 	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
-		if v.Name == name || strings.HasPrefix(name+".", byID(v.Id)+".") {
+		if hadName(v, name) {
 			found = append(found, v.Id)
 		}
 		return nil

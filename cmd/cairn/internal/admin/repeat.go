@@ -104,10 +104,14 @@ func ensureDone(s *Session, what string, find, create func() error) error {
 
 // RemoveIfExists calls remove for those of the named objects that exist, and reports whether it may have
 // changed something. If none exists it passes them all, so that a request that is invalid or
-// not permitted still fails.
-func (s *Session) RemoveIfExists(ctx context.Context, kind string, names []string, remove func(names []string) error) (changed bool, err error) {
+// not permitted still fails. permanent says that the request allows no undelete.
+func (s *Session) RemoveIfExists(ctx context.Context, kind string, names []string, permanent bool, remove func(names []string) error) (changed bool, err error) {
 	present, err := s.existing(ctx, kind, names)
 	if err != nil {
+		return false, err
+	}
+	absent := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(present, name) })
+	if err := s.checkGone(ctx, kind, absent, permanent); err != nil {
 		return false, err
 	}
 	if changed = len(present) > 0; changed {

@@ -14,6 +14,7 @@ func TestStoredArgumentsAndCursorsOfTasks(t *testing.T) {
 	for stored, want := range map[string]any{
 		`{"volume":7}`:              &flattenArgs{Volume: 7},
 		`{"volume":7,"key":"acme"}`: &rekeyArgs{Volume: 7, Key: "acme"},
+		`{"name":"v","url":"u","source":{"cairn.source":"a"}}`: &importArgs{Name: "v", URL: "u", Source: map[string]string{sourceTag: "a"}},
 		`{"name":"v","sizeBytes":4096,"replicas":2,"key":"k","image":true,"url":"https://example.net/a","format":"raw","sha256":"AQI="}`: &importArgs{
 			Name: "v", SizeBytes: 4096, Replicas: 2, Key: "k", Image: true, URL: "https://example.net/a", Format: "raw", SHA256: []byte{1, 2}},
 		`{"sha256":"AQI=","volume":7,"offset":1048576}`: &importCursor{SHA256: []byte{1, 2}, Volume: 7, Offset: 1 << 20},

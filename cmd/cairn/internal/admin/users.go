@@ -76,7 +76,7 @@ func (r NewCredential) Validate() error { return checkRoleName(cmp.Or(r.Role, "v
 // Invite creates a login token for a user and returns it.
 func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
 	if s.ifNotExists() {
-		return s.ensureCredential(ctx, r.NewCredential, "", func() (string, error) { return s.Invite(ctx, r) })
+		return s.ensureInvited(ctx, r)
 	}
 	op, err := r.token(int64(r.ValidSeconds))
 	if err == nil && r.Role != "" { // it may be meant to replace the user's role

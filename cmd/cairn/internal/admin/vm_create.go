@@ -85,7 +85,7 @@ func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
 		return nil, err
 	}
 	if s.ifNotExists() {
-		return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error { return s.compareNew(ctx, d, vm, r, nics) }, func() (*pb.VM, error) { return s.Create(ctx, r) })
+		return s.ensureNew(ctx, r, nics)
 	}
 	vm := &pb.VM{Name: r.Name, Desired: "stopped", Cpus: 1, MemoryBytes: DefaultVMMemory, Volume: r.Volume, Disks: slices.Clone(r.Disks), Nics: nics,
 		Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{Restart: state.RestartAlways}}

@@ -11,7 +11,7 @@ import (
 // checkUserTags refuses to give a volume an internal tag, or another value for one. volume is "" for a
 // new one.
 func (s VolumeService) checkUserTags(ctx context.Context, volume string, tags map[string]string) error {
-	for _, name := range []string{imageTag, seedTag, restoringTag} {
+	for _, name := range []string{imageTag, seedTag, restoringTag, sourceTag, checksumTag, salvagedTag} {
 		value, set := tags[name]
 		if set && volume != "" {
 			v, err := s.Meta.Volume(ctx, volume)

@@ -72,6 +72,9 @@ func (o *op) requireMatch(r *http.Request, header []string) error {
 		return status.Errorf(status.Invalid, "this operation has no object with an ETag: omit If-Match")
 	}
 	tags := strings.FieldsFunc(strings.Join(header, ","), func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
+	for i, tag := range tags { // a proxy that compresses responses marks their tags as weak
+		tags[i] = strings.TrimPrefix(tag, "W/")
+	}
 	o.run = func(ctx context.Context, s *admin.Session, in any) (any, error) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

@@ -141,7 +141,7 @@ func (o *op) tolerate(r *http.Request) {
 			out, err = run(ctx, s, in)
 			changed = !s.Repeat.Unchanged
 		} else {
-			changed, err = s.RemoveIfExists(ctx, object.Kind, []string{name}, func([]string) (err error) {
+			changed, err = s.RemoveIfExists(ctx, object.Kind, []string{name}, isPermanent(in), func([]string) (err error) {
 				if out, err = run(ctx, s, in); err != nil {
 					out = emptyResult(o.out)
 				}
@@ -153,6 +153,17 @@ func (o *op) tolerate(r *http.Request) {
 		}
 		return out, err
 	}
+}
+
+// isPermanent reports whether a request for a removal allows no undelete.
+func isPermanent(in any) bool {
+	switch r := in.(type) {
+	case *admin.RemoveVolume:
+		return r.Now || r.Keep == 0
+	case *admin.RemoveVM:
+		return r.Now || r.Keep == 0
+	}
+	return false
 }
 
 // emptyResult returns a result that has an operation's type and no content.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -122,6 +123,16 @@ func (r repeatedRun) watch(o admin.Object) (same func() bool, err error) {
 	}, nil
 }
 
+// permanent reports whether a removal allows no undelete.
+func (r repeatedRun) permanent() bool {
+	now, _ := r.cmd.Flags().GetBool("now") // false for a command without the flag
+	if now || !r.cmd.Flags().Changed("keep") {
+		return now
+	}
+	keep, _ := units.ParseSpan(r.cmd.Flag("keep").Value.String()) // the flag has checked it
+	return keep == 0
+}
+
 func (r repeatedRun) removeIfExists(args []string, run func([]string) error) error {
 	r.IfExists = false // the service has nothing to add
 	names, remove := args, run
@@ -129,7 +140,7 @@ func (r repeatedRun) removeIfExists(args []string, run func([]string) error) err
 		names, remove = []string{args[0] + "/" + args[1]}, func([]string) error { return run(args) }
 	}
 	return r.cluster.With(r.cmd.Context(), Long, func(ctx context.Context, s *admin.Session) error {
-		changed, err := s.RemoveIfExists(ctx, r.Kind, names, remove)
+		changed, err := s.RemoveIfExists(ctx, r.Kind, names, r.permanent(), remove)
 		r.Unchanged = !changed
 		return err
 	})
