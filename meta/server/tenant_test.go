@@ -99,7 +99,8 @@ func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	for _, name := range []string{"put_policy", "delete_policy", "request_run"} {
 		covered[name] = true // see TestTenantSeesAndChangesOnlyItsOwnPolicies in meta/leader
 	}
-	covered["revoke_key"] = true // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/e2e/security
+	covered["revoke_key"] = true                                   // see TestCredentialsCanBeNarrowedAndRevoked in cmd/cairn/e2e/security
+	covered["record_request"], covered["lock_object"] = true, true // see requests_test.go in meta/state
 	own, others, nobodys := asks("acme", 1), asks("other", 2), asks("nobody", 99)
 	for i, cmd := range own {
 		name := string(cmd.ProtoReflect().WhichOneof(cmd.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name())

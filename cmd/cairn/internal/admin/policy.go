@@ -35,7 +35,7 @@ type SetPolicy struct {
 	Volumes            []string   `json:"volumes,omitempty" flag:"volume,list" doc:"volumes to protect, separated by commas"`
 	VMs                []string   `json:"vms,omitempty" flag:"vm,list" doc:"VMs to protect, separated by commas"`
 	Without            []string   `json:"without,omitempty" flag:"without,list" doc:"volumes, and data disks of VMs, that get no backups, separated by commas"`
-	Tags               PolicyTags `json:"tags,omitempty" flag:"tag" sample:"env=prod" doc:"tag that a volume, or a disk of a VM, must have, as name=value"`
+	Tags               PolicyTags `json:"tags,omitempty" flag:"tag" shown:"[]" sample:"env=prod" doc:"tag that a volume, or a disk of a VM, must have, as name=value"`
 	Tenant             *string    `json:"tenant,omitempty" flag:"tenant" doc:"tenant whose volumes and VMs to protect; with --tag, only those that match both"`
 	All                *bool      `json:"all,omitempty" flag:"all" doc:"protect all volumes and VMs"`
 	Metadata           *bool      `json:"metadata,omitempty" flag:"metadata" doc:"also back up the cluster's metadata; needs an encrypted repository"`

@@ -25,7 +25,7 @@ type CreateVM struct {
 	Transport string     `json:"transport,omitempty" flag:"transport" enum:"nbd,vhost-user" doc:"transport of all its disks: nbd or vhost-user (default: nbd)"`
 	Bus       string     `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"bus of all its disks: virtio, or sata for guests without virtio drivers (default: virtio)"`
 	NICs      []string   `json:"nics,omitempty" flag:"nic" sample:"network=lan" doc:"NIC: bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK, or user[,forward=PORT:PORT] for NAT in tests; the flags of \"cairn vm nic set\" are options too"`
-	CDROMs    []string   `json:"cdroms,omitempty" flag:"cdrom" doc:"ISO image for a CD-ROM drive, such as an installer, or - for an empty drive"`
+	CDROMs    []string   `json:"cdroms,omitempty" flag:"cdrom" shown:"" doc:"ISO image for a CD-ROM drive, such as an installer, or - for an empty drive"`
 	Firmware  string     `json:"firmware,omitempty" flag:"firmware" enum:"uefi,uefi-secure" doc:"firmware: uefi, or uefi-secure for Secure Boot (default: BIOS)"`
 	TPM       bool       `json:"tpm,omitempty" flag:"tpm" doc:"add a TPM 2.0 device; requires swtpm on the hosts"`
 

@@ -19,7 +19,7 @@ import (
 type VMDevices struct {
 	Firmware *string   `json:"firmware,omitempty" flag:"firmware" enum:"bios,uefi,uefi-secure" doc:"firmware of a stopped VM: bios, uefi or uefi-secure; another firmware starts with new UEFI variables"`
 	TPM      *bool     `json:"tpm,omitempty" flag:"tpm" doc:"add a TPM 2.0 device to a stopped VM; --tpm=false removes it"`
-	CDROMs   *[]string `json:"cdroms,omitempty" flag:"cdrom" doc:"ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; '' removes all drives"`
+	CDROMs   *[]string `json:"cdroms,omitempty" flag:"cdrom" shown:"" doc:"ISO image for each CD-ROM drive of a stopped VM, or - for an empty drive; '' removes all drives"`
 }
 
 // roleSuffixes are appended to a VM's name for the names of its auxiliary volumes.

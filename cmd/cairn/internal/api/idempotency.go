@@ -85,12 +85,11 @@ func canonicalJSON(body []byte) string {
 func (k *idempotencyKey) once(run runFunc, header http.Header) runFunc {
 	return func(ctx context.Context, s *admin.Session, in any) (any, error) {
 		op := &pb.RecordRequest{Key: k.id, Fingerprint: k.fingerprint, Attempt: []byte(rand.Text())}
-		cmd := &pb.Command{Op: &pb.Command_RecordRequest{RecordRequest: op}}
 		send := func(ctx context.Context) error {
-			_, err := sendLease(ctx, s, cmd)
+			_, err := s.RecordRequest(ctx, op)
 			return err
 		}
-		res, err := sendLease(ctx, s, cmd)
+		res, err := s.RecordRequest(ctx, op)
 		if err != nil {
 			return nil, fmt.Errorf("nothing was done, because the Idempotency-Key cannot be recorded: %w", err)
 		}

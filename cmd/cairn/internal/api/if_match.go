@@ -110,10 +110,7 @@ func lockObject(ctx context.Context, s *admin.Session, o admin.Object, lost func
 		return nil, err
 	}
 	op := &pb.LockObject{Kind: o.Kind, Name: o.Name, Attempt: []byte(rand.Text())}
-	send := func(ctx context.Context) error {
-		_, err := sendLease(ctx, s, &pb.Command{Op: &pb.Command_LockObject{LockObject: op}})
-		return err
-	}
+	send := func(ctx context.Context) error { return s.LockObject(ctx, op) }
 	err = send(ctx)
 	for began := time.Now(); status.Of(err) == status.Held && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
 		err = send(ctx)

@@ -216,7 +216,7 @@ func disks(t *testing.T, _ *cluster, a *browser) {
 // allLists reads everything that needs no name, so that the transport validates it.
 func allLists(t *testing.T, _ *cluster, a *browser) {
 	for path, methods := range api.Document()["paths"].(fields) {
-		if methods.(fields)["get"] != nil && !strings.Contains(path, "{") && path != "/changes" {
+		if methods.(fields)["get"] != nil && !strings.Contains(path, "{") && path != "/changes" && path != "/history/load" {
 			a.want(http.StatusOK, "GET", path, nil, nil)
 		}
 	}

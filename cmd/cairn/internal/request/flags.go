@@ -53,7 +53,9 @@ func (o Option) NewFlag() *pflag.Flag {
 		}
 		f.DefValue = f.Value.String()
 	}
-	f.DefValue = cmp.Or(o.Tag.Get("shown"), f.DefValue)
+	if text, has := o.Tag.Lookup("shown"); has {
+		f.DefValue = text
+	}
 	if f.Usage, f.Shorthand = o.Tag.Get("doc"), o.Tag.Get("short"); f.Value.Type() == "stringArray" {
 		f.Usage += "; may be repeated"
 	}

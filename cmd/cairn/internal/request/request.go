@@ -120,7 +120,7 @@ func Describe(t reflect.Type, field string) string {
 		if text = o.Tag.Get("doc"); o.Has("size", "rate", "seconds", "ms") {
 			text = unitExample.ReplaceAllString(text, "")
 		}
-		if value := cmp.Or(o.Tag.Get("default"), o.Tag.Get("shown")); value != "" && value != "0" {
+		if value := cmp.Or(o.Tag.Get("default"), o.Tag.Get("shown")); !slices.Contains([]string{"", "0", "[]"}, value) {
 			text += " (default " + value + ")"
 		}
 	}

@@ -43,10 +43,12 @@ var hostDisclosure = disclosure{
 var metaNodeDisclosure = disclosure{
 	harmless: strings.Fields(`
 		id dir cluster api raft peer.id peer.api peer.raft timeout_ms join tiebreaker
+		http_url oidc.issuer oidc.client_id oidc.ca_file oidc.scopes oidc.user_claim oidc.groups_claim oidc.session_max
+		oidc.group.name oidc.group.role oidc.group.tenant
 		log_format metrics join_token_file identity audit_retention audit_max_size audit_forward
 		http http_cert http_names http_session_idle
 	`),
-	private: []string{"http_key", "http_backups", "http_passphrase"},
+	private: []string{"oidc.client_secret_file", "http_key", "http_backups", "http_passphrase"},
 	secret:  []string{"join_token", "first_keys"},
 }
 

@@ -112,7 +112,7 @@ func (m *testMachine) root() *admin.Session {
 
 func (m *testMachine) hostToken(r admin.CreateHostToken) string {
 	m.t.Helper()
-	r.Uses, r.Valid = 1, time.Hour
+	r.Uses, r.ValidSeconds = 1, 3600
 	token, err := m.root().Hosts().CreateToken(m.t.Context(), r)
 	must(m.t, err)
 	return token
