@@ -112,6 +112,7 @@ await withCluster(["--hosts", "1", "--meta-nodes", "3"], async (browser, link) =
     provider.stop();
     await reconfigure(node, (text) => text.replace(admins, ""));
     refusals.push(/401.*overview/, /503.*login\/sso$/);
+    refusals.push(/401.*\/(hosts|stores|tasks)$/); // the page may refresh while its user logs out
     for (const { page } of [ann, bob]) await page.goto(proxy.url);
     await bob.title("Volumes of acme");
     await ann.button("Use single sign-on").click();
