@@ -21,14 +21,16 @@ import (
 
 // ImportVolume describes the volume that an import creates.
 type ImportVolume struct {
-	Name      string
-	SizeBytes uint64 // 0: as large as the image
-	Replicas  uint32 // as in CreateVolume
-	WrappedBy string // likewise
+	Name      string `json:"name" doc:"name"`
+	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of the volume (default: the size of the image)"`
+	Replicas  uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
+	WrappedBy string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
+	Format    string `json:"format,omitempty" flag:"format" doc:"required image format, such as qcow2; raw imports the bytes unchanged (default: detected)"`
 }
 
 // Import creates a volume and fills it from a disk image.
 func (s VolumeService) Import(ctx context.Context, r ImportVolume, src image.Source) error {
+	src.Format = r.Format
 	return s.startImport(ctx, importArgs{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Key: r.WrappedBy}, src)
 }
 

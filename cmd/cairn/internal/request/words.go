@@ -54,7 +54,7 @@ func (o Option) words() (words []string) {
 	case v.Kind() == reflect.Bool, o.Has("joined"):
 		return []string{fmt.Sprint(flag, "=", v)}
 	case o.Has("size", "rate"):
-		return []string{flag, SizeWord(v.Uint())}
+		return []string{flag, sizeWord(v.Uint())}
 	case o.Has("seconds", "ms") && v.CanInt():
 		return []string{flag + "=" + units.Span(time.Duration(v.Int())*o.unit())}
 	case o.Has("seconds", "ms"):
@@ -96,8 +96,8 @@ func texts(v reflect.Value) (out []string) {
 	return out
 }
 
-// SizeWord formats a size as a command-line argument, such as 10G.
-func SizeWord(n uint64) string {
+// sizeWord formats a size as a command-line argument, such as 10G.
+func sizeWord(n uint64) string {
 	for i, unit := range []string{"T", "G", "M", "K"} {
 		if shift := 40 - 10*i; n > 0 && n%(1<<shift) == 0 {
 			return fmt.Sprint(n>>shift) + unit

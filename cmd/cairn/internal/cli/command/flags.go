@@ -9,9 +9,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// ReplicasUsage is the help of --replicas for every command that creates a volume.
-const ReplicasUsage = "number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"
-
 // Keep is the default retention period, during which a deletion or a shrink can be undone.
 const Keep = admin.DefaultKeep
 

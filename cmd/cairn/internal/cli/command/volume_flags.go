@@ -1,4 +1,4 @@
-// This file has the flags that several commands for volumes and tenants share.
+// This file has the flags that several commands share.
 
 package command
 
@@ -7,19 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/nbd/kernel"
 )
-
-// EncryptUsage is the help of --encrypt for commands that create a volume.
-const EncryptUsage = "encrypt the volume; the optional value names the [[key]] that wraps its key"
-
-// EncryptFlag registers --encrypt, which takes an optional value: --encrypt=KEY.
-func EncryptFlag(cmd *cobra.Command, key *string, usage string) {
-	cmd.Flags().StringVar(key, "encrypt", "", usage)
-	cmd.Flags().Lookup("encrypt").NoOptDefVal = vault.Default
-}
 
 // DeviceFlags registers the flags of every command that attaches a block device.
 func DeviceFlags(cmd *cobra.Command, kc *kernel.Config) {

@@ -11,7 +11,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 var _ admin.Reader = (*admin.LentReader)(nil)
@@ -34,9 +33,7 @@ complete. If FILE is -, the image is written to standard output, with zeros for 
 }
 
 func volumeImport(c *command.Cluster) *cobra.Command {
-	var replicas uint32
-	var size uint64
-	var format, key string
+	var r admin.ImportVolume
 	cmd := &cobra.Command{
 		Use:   "import NAME FILE",
 		Short: "Create a volume from a disk image",
@@ -58,12 +55,10 @@ give --size, piped input is written directly, without a temporary file.
 			if err := s.Volumes().Unnamed(ctx, args[0]); err != nil && !s.Repeat.IfNotExists { // before anything is unpacked
 				return err
 			}
-			return s.Volumes().Import(ctx, admin.ImportVolume{Name: args[0], SizeBytes: size, Replicas: replicas, WrappedBy: key}, image.Source{Path: args[1], In: os.Stdin, Format: format, Say: command.Say, Web: true})
+			r.Name = args[0]
+			return s.Volumes().Import(ctx, r, image.Source{Path: args[1], In: os.Stdin, Say: command.Say, Web: true})
 		}),
 	}
-	cmd.Flags().Uint32Var(&replicas, "replicas", 0, command.ReplicasUsage)
-	command.EncryptFlag(cmd, &key, command.EncryptUsage)
-	units.SizeVar(cmd.Flags(), &size, "size", "", "size of the volume (default: the size of the image)")
-	cmd.Flags().StringVar(&format, "format", "", "required image format, such as qcow2; raw imports the bytes unchanged (default: detected)")
+	command.Bind(cmd, &r)
 	return c.AsTask(c.WithVolume(cmd, command.Arg(0)))
 }
