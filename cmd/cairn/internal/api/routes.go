@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
@@ -27,9 +26,6 @@ var (
 )
 
 var errNothingToChange = status.Errorf(status.Invalid, "nothing to change: give at least one of the fields that openapi.json lists for this operation")
-
-// seconds converts a request's number of seconds.
-func seconds(n uint32) time.Duration { return time.Duration(n) * time.Second }
 
 // byName adapts a service call that takes only a name.
 func byName[Service any](service func(*admin.Session) Service, call func(Service, context.Context, string) error) func(context.Context, *admin.Session, named) (none, error) {
