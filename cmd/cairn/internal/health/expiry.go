@@ -42,7 +42,7 @@ func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 			}
 		case left <= 0 && hasSuccessor(keys, id, notice):
 		default:
-			f := Finding{Code: "credential-expiring", Severity: Warning, Subject: state.KeyID(id.Key), Means: "whoever uses it then loses access",
+			f := Finding{Code: "credential-expiring", Severity: Warning, Subject: state.KeyID(id.Key), Means: "its clients then lose access",
 				What: fmt.Sprintf("credential %s of user %s expires at %s", state.KeyID(id.Key), name, units.Time(id.UntilUnixNs)),
 				Next: fmt.Sprintf("log in again with a token from `cairn user add %s --role %s`", name, id.Role)}
 			switch token := fmt.Sprintf("replace the API token with one from `cairn api token %s --role %s`", name, id.Role); id.Kind {
@@ -57,7 +57,7 @@ func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 			if left > 0 {
 				f.Next += "; once the old one is no longer needed, run `cairn user revoke " + f.Subject + "`"
 			} else {
-				f.What, f.Means = strings.Replace(f.What, " expires at ", " expired at ", 1), "whoever used it has lost access"
+				f.What, f.Means = strings.Replace(f.What, " expires at ", " expired at ", 1), "its clients have lost access"
 				f.Next += "; if nobody needs it, this finding ends within 3 days"
 				f.Affected = []string{"user " + name}
 			}
