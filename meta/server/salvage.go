@@ -5,6 +5,7 @@ package server
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"os"
@@ -15,7 +16,8 @@ import (
 // salvagedFile is a backup of what the node had when it last gave up its log.
 const salvagedFile = "salvaged.meta"
 
-// salvage saves the state, or the newest intact snapshot if that is newer.
+// salvage saves the state, or the newest intact snapshot if that is newer. Loading the snapshot replaces
+// the state, so the only node of a cluster does not do that while it has one.
 func (s *Server) salvage() (err error) {
 	if err := s.room(freeOpen); err != nil {
 		return err
@@ -40,7 +42,11 @@ func (s *Server) salvage() (err error) {
 			return sn.writeBackup(out, sn.lastCommand(), max(1, r.at.Term), s.members(), l)
 		})
 	}
-	return errors.Join(catchCorruption("the metadata state", save), catchCorruption("a metadata snapshot", func() error {
+	err = catchCorruption("the metadata state", save)
+	if applied, _ := r.fsm.at(); applied > 0 && len(s.others()) == 0 {
+		return err
+	}
+	return errors.Join(err, catchCorruption("a metadata snapshot", func() error {
 		if err := errors.Join(r.loadSnapshot(), r.tooNew); err != nil {
 			return err
 		}
@@ -60,6 +66,18 @@ func (s *Server) salvagedIndex() uint64 {
 		return 0
 	}
 	return h.Index
+}
+
+// failAlone adds the remedy to the corruption of a cluster's only node, whose log stays in place.
+func (s *Server) failAlone(corrupt error) error {
+	if err := s.salvage(); err != nil {
+		s.log.Warn("cannot save the intact metadata", "err", err)
+	}
+	err := fmt.Errorf("%w; this is the cluster's only node, so restore a backup (`cairn meta restore`)", corrupt)
+	if index := s.salvagedIndex(); index > 0 {
+		return fmt.Errorf("%w; %s is one up to log entry %d", err, s.dir.file(salvagedFile), index)
+	}
+	return err
 }
 
 // errAllWiped says what to do if no node is left to repair from.

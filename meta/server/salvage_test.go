@@ -55,3 +55,25 @@ func TestMetadataSurvivesDamageToEveryLog(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyNodeSavesItsStateFromADamagedLog(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	must(t, st.ctx(), st.client(), create("v"))
+	st.stopAll()
+	if err := os.WriteFile(filepath.Join(st.dirs[0], "raft.db"), bytes.Repeat([]byte{7}, 1<<16), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // systemd starts it again
+		_, err := New(st.config(0, listen(t, st.peers[0].RaftAddr), listen(t, st.peers[0].APIAddr)))
+		if err == nil || !strings.Contains(err.Error(), salvagedFile) {
+			t.Fatalf("the node does not name its backup: %v", err)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "backup")
+	if err := os.Rename(filepath.Join(st.dirs[0], salvagedFile), file); err != nil {
+		t.Fatal(err)
+	}
+	st.restore(file, 0)
+	st.oneCluster("v")
+}

@@ -62,7 +62,7 @@ func (s *Server) heal() error {
 	names := []string{"state", "state.opening"}
 	if d.rec.Doubt == doubtAll {
 		if len(s.others()) == 0 {
-			return status.Errorf(status.Corrupt, "the metadata in %s is corrupt and this is the cluster's only node: restore a backup (`cairn meta restore`)", d.path)
+			return s.failAlone(status.Errorf(status.Corrupt, "the metadata in %s is corrupt", d.path))
 		}
 		if err := s.salvage(); err != nil { // damaged data must still be replaced
 			s.log.Warn("cannot save all intact metadata before the repair", "err", err)

@@ -454,7 +454,7 @@ func TestCorruptSnapshotIsNeverServed(t *testing.T) {
 		}
 		s, err = solo(t, dir, set)
 		if err != nil {
-			if !errors.Is(err, status.Corrupt) || !strings.Contains(err.Error(), "move the directory away") {
+			if !errors.Is(err, status.Corrupt) || !strings.Contains(err.Error(), "restore a backup") {
 				t.Fatalf("%d damaged: %v", damage, err)
 			}
 			refused++

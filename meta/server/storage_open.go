@@ -52,8 +52,11 @@ func (s *Server) openHealing() error {
 		return err
 	}
 	err := s.openFiles()
-	if status.Of(err) != status.Corrupt || len(s.others()) == 0 {
+	if status.Of(err) != status.Corrupt {
 		return err
+	}
+	if len(s.others()) == 0 {
+		return s.failAlone(err)
 	}
 	s.log.Error("this metadata node's data is corrupt", "err", err)
 	if s.bolt != nil {
@@ -89,7 +92,7 @@ func (s *Server) openFiles() (err error) {
 		return fmt.Errorf("reading the metadata log: %w", err)
 	}
 	if s.dir.rec.Joined && s.dir.rec.NeedIndex == 0 && (s.dir.rec.JoinID == "" || s.dir.rec.Added) && !has {
-		return status.Errorf(status.Corrupt, "the metadata log in %s is missing: move the directory away so that this node resyncs from the others", s.dir.path)
+		return status.Errorf(status.Corrupt, "the metadata log in %s is missing", s.dir.path)
 	}
 	last, err := s.logs.LastIndex()
 	if err != nil {
@@ -147,7 +150,7 @@ func (s *Server) openLog() (whole, bad uint64, err error) {
 	})
 	switch {
 	case errors.Is(err, bolterrors.ErrInvalid), errors.Is(err, bolterrors.ErrChecksum), errors.Is(err, bolterrors.ErrVersionMismatch):
-		return 0, 0, status.Errorf(status.Corrupt, "the metadata log %s is corrupt (%w): move the directory away so that this node resyncs from the others", name, err)
+		return 0, 0, status.Errorf(status.Corrupt, "the metadata log %s is corrupt (%w)", name, err)
 	case err != nil:
 		return 0, 0, fmt.Errorf("opening the metadata log %s: %w", name, err)
 	}
@@ -200,7 +203,7 @@ func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 		return sound, nil
 	}
 	return nil, status.Errorf(status.Corrupt, "the metadata in %s is corrupt: the log is intact from entry %d on, and no valid snapshot reaches "+
-		"that far; move the directory away so that this node resyncs from the others", s.dir.path, whole)
+		"that far", s.dir.path, whole)
 }
 
 func (s *Server) closeFiles() (err error) {
