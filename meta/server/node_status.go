@@ -86,8 +86,8 @@ func (s *Server) node() *pb.NodeReply {
 		rep.State, rep.LastIndex, rep.Term = *s.phase.Load(), s.oldIndex, s.oldTerm
 		return rep
 	}
-	if _, err := os.Stat(s.dir.file("raft.db")); os.IsNotExist(err) && rep.Detail == "" {
-		rep.Detail = s.dir.file("raft.db") + " was deleted or moved"
+	if _, err := os.Stat(s.dir.file("raft.db")); os.IsNotExist(err) {
+		rep.MissingFile = s.dir.file("raft.db")
 	}
 	rep.Term, rep.LastIndex, rep.LeaderAddr = r.CurrentTerm(), r.LastIndex(), s.leaderAPI()
 	if rep.LeaderAddr == "" {

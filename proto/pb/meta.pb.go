@@ -13035,6 +13035,7 @@ type NodeReply struct {
 	Deliveries             []*Delivery            `protobuf:"bytes,3300,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
 	MetricsAddr            string                 `protobuf:"bytes,3301,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`                                       // as in Host
 	CertificateUntilUnixNs int64                  `protobuf:"varint,3302,opt,name=certificate_until_unix_ns,json=certificateUntilUnixNs,proto3" json:"certificate_until_unix_ns,omitempty"` // expiry of its configured HTTPS certificate; 0 if it has none
+	MissingFile            string                 `protobuf:"bytes,3500,opt,name=missing_file,json=missingFile,proto3" json:"missing_file,omitempty"`                                       // an open file that was deleted or moved
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -13382,6 +13383,13 @@ func (x *NodeReply) GetCertificateUntilUnixNs() int64 {
 		return x.CertificateUntilUnixNs
 	}
 	return 0
+}
+
+func (x *NodeReply) GetMissingFile() string {
+	if x != nil {
+		return x.MissingFile
+	}
+	return ""
 }
 
 // Work is a rebuild, move or backup that is running or has ended recently.
@@ -15553,7 +15561,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
-	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\x89\v\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xad\v\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -15612,7 +15620,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"deliveries\x18\xe4\x19 \x03(\v2\x12.cairn.v1.DeliveryR\n" +
 	"deliveries\x12\"\n" +
 	"\fmetrics_addr\x18\xe5\x19 \x01(\tR\vmetricsAddr\x12:\n" +
-	"\x19certificate_until_unix_ns\x18\xe6\x19 \x01(\x03R\x16certificateUntilUnixNs\"\xe8\x01\n" +
+	"\x19certificate_until_unix_ns\x18\xe6\x19 \x01(\x03R\x16certificateUntilUnixNs\x12\"\n" +
+	"\fmissing_file\x18\xac\x1b \x01(\tR\vmissingFile\"\xe8\x01\n" +
 	"\x04Work\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +

@@ -81,6 +81,7 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 // clearance is the result of the check before a maintenance.
 type clearance struct {
 	stops  string   // why the host cannot be spared, or ""
+	loses  string   // why its restart may lose data, or ""
 	doubt  string   // what may stop as well, or ""
 	spared []string // the hosts that count as down: this one, and those in maintenance
 	alone  bool     // the cluster has no other host
@@ -97,6 +98,11 @@ func (s HostService) checkSpare(ctx context.Context, name string, separateMeta b
 	if err != nil {
 		return c, err
 	}
+	h, err := s.Meta.Host(ctx, name)
+	if err != nil {
+		return c, err
+	}
+	s.pollStatus(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{}).mergeInto(w.Hosts)
 	w.Meta = s.MetaNodes().List(ctx)
 	return clearanceOf(w, name, outage, separateMeta), ctx.Err()
 }
@@ -129,7 +135,7 @@ func clearanceOf(w *health.Cluster, name string, outage health.Outage, separateM
 	if c.stops != "" && len(missing) > 0 {
 		c.stops += " (" + units.Some(missing) + ")"
 	}
-	c.spared, c.alone = append(c.spared, name), len(w.Hosts) == 1
+	c.spared, c.alone, c.loses = append(c.spared, name), len(w.Hosts) == 1, w.MachineOf(name).RestartLoses()
 	return c
 }
 

@@ -175,10 +175,8 @@ func (u *upgrader) checkPlan(ctx context.Context) error {
 // checkSpare refuses a machine that the cluster cannot do without, unless it is the only one.
 // The upgrade waits for all stores that are not retired, so they count as working and in sync.
 func (u *upgrader) checkSpare(ctx context.Context, m health.Machine) error {
-	for _, f := range u.cluster.Evidence {
-		if f.Code == "store-file-gone" || f.Code == "meta-files-gone" {
-			return status.Errorf(status.Conflict, "a restart may lose data, because %s: follow the advice of `cairn status`", f.What)
-		}
+	if why := m.RestartLoses(); why != "" {
+		return status.Errorf(status.Conflict, "%s: follow the advice of `cairn status`", why)
 	}
 	if u.AllowPause || len(u.cluster.Machines()) == 1 {
 		return nil

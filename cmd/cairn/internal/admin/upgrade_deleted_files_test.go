@@ -2,19 +2,20 @@ package admin
 
 import (
 	"testing"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-func TestUpgradeRefusesWhileStoreFileIsDeleted(t *testing.T) {
-	w := &health.Cluster{Hosts: []health.Host{{Name: "h", Up: true, Retries: []*pb.Retry{{Kind: "store-file"}}}}}
-	w.Evidence = health.Findings(w, time.Now())
+func TestUpgradeRefusesOnlyMachinesWithDeletedFiles(t *testing.T) {
+	w := &health.Cluster{Hosts: []health.Host{{Name: "a", Up: true, Retries: []*pb.Retry{{Kind: "store-file"}}}, {Name: "intact", Up: true}},
+		Meta: []health.MetaNode{{Name: "b", MissingFile: "raft.db"}}}
 	u := &upgrader{cluster: w}
 	u.AllowPause = true
-	if err := u.checkSpare(t.Context(), health.Machine{}); status.Of(err) != status.Conflict {
-		t.Errorf("got %v, want a refusal", err)
+	for _, m := range w.Machines() {
+		if err := u.checkSpare(t.Context(), m); (status.Of(err) == status.Conflict) != (m.Name != "intact") {
+			t.Errorf("%s: %v", m, err)
+		}
 	}
 }

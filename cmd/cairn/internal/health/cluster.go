@@ -285,6 +285,7 @@ type MetaNode struct {
 
 	BackupUnixNs  int64  `json:"-"` // of its newest automatic backup
 	BackupProblem string `json:"-"`
+	MissingFile   string `json:"-"` // an open file that was deleted or moved
 
 	Deliveries             []*pb.Delivery `json:"-"`
 	CertificateUntilUnixNs int64          `json:"-"`

@@ -80,6 +80,23 @@ func (m Machine) HasHost(name string) bool {
 	return slices.ContainsFunc(m.Hosts, func(h Host) bool { return h.Name == name })
 }
 
+// MachineOf returns a host and the metadata nodes that are known to share its machine.
+func (w *Cluster) MachineOf(host string) Machine {
+	return Machine{Hosts: slices.DeleteFunc(slices.Clone(w.Hosts), func(h Host) bool { return h.Name != host }),
+		Meta: slices.DeleteFunc(slices.Clone(w.Meta), func(n MetaNode) bool { return w.hostOf(n).Name != host })}
+}
+
+// RestartLoses says why a restart of the machine may lose data, or returns "".
+func (m Machine) RestartLoses() string {
+	w := &Cluster{Hosts: m.Hosts, Meta: m.Meta}
+	for _, f := range slices.Concat(retryHealth(w), metaNodeHealth(w)) {
+		if f.Code == "store-file-gone" || f.Code == "meta-files-gone" {
+			return "a restart may lose data, because " + f.What
+		}
+	}
+	return ""
+}
+
 // Applied returns the index of the last command that any metadata node has applied.
 func (w *Cluster) Applied() (index uint64) {
 	for _, n := range w.Meta {

@@ -16,9 +16,9 @@ func metaNodeHealth(w *Cluster) (out []Finding) {
 				Means: "if a majority of the nodes has slow disks, commands and first writes to new chunks are slow",
 				Next:  "check that disk and its other users; give the metadata a disk of its own, preferably an SSD"})
 		}
-		if (m.Leader || m.State == "follower") && m.Detail != "" && m.DivergedAt == 0 { // a diverged node describes its repair
+		if m.MissingFile != "" {
 			out = append(out, Finding{Code: "meta-files-gone", Source: "meta/" + m.Name, Severity: Critical,
-				What:  fmt.Sprintf("metadata node %s cannot keep its state: %s", m.Name, m.Detail),
+				What:  fmt.Sprintf("metadata node %s cannot keep its state: %s was deleted or moved", m.Name, m.MissingFile),
 				Means: "it still works, but loses its copy of the metadata when it stops",
 				Next:  "run `cairn meta backup FILE` now; if a majority of the nodes has its files, restart this node, which copies their state, and replace it like a dead node if it does not rejoin; without that majority, restore the backup"})
 		}

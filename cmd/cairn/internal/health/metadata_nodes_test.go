@@ -20,3 +20,12 @@ func TestSlowAndWaitingMetadataNodesAreNamed(t *testing.T) {
 		}
 	}
 }
+
+// A new leader does not know yet that the node has diverged.
+func TestRepairIsNotTakenForDeletedFiles(t *testing.T) {
+	w := healthyCluster()
+	w.Meta[1].Detail = "cannot copy the majority's state"
+	if found := metaNodeHealth(w); len(found) > 0 {
+		t.Error(found)
+	}
+}
