@@ -50,7 +50,7 @@ func (r *round) changeDisks(d *daemon, disks []string, args ...string) *command 
 			return err
 		}
 		if old := d.disks[0]; !slices.Contains(disks, old) {
-			if err := os.Remove(old); err != nil {
+			if err := os.RemoveAll(old); err != nil {
 				return err
 			}
 			r.emptied = true

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/chaos/internal/sick"
@@ -73,7 +72,7 @@ func damageIndex(ctx context.Context, r *round, d *daemon) error {
 // overwriteIndexes overwrites what follows the header of each index segment (docs/dev/formats.md).
 func (r *round) overwriteIndexes(d *daemon) error {
 	const smallestSegment = 1 << 20
-	total, junk := 0, bytes.Repeat([]byte{0xa5}, blockBytes)
+	total, junk := 0, junk()
 	for _, path := range d.disks {
 		left := 0
 		n, err := sick.Corrupt(path, func(block []byte) bool {
@@ -101,19 +100,14 @@ func (r *round) overwriteIndexes(d *daemon) error {
 // readOnlyDirectory makes a host's directory refuse writes. Unlike the fault system-read-only, it spares the
 // metadata, so guests must be served and the host must keep running.
 func readOnlyDirectory(ctx context.Context, r *round, d *daemon) error {
-	reported := func() error {
-		res, err := r.cairn(ctx, nil, "status", "-o", "json")
-		if err != nil || strings.Contains(res.out, `"host-directory-failing"`) {
-			return final(err)
-		}
-		return violated(truth, "the directory of %s is read-only, and `status` does not say so", d.name)
-	}
 	b := ballast{r, d.name, 1}
 	err := inOrder(ctx, b.add,
 		func(ctx context.Context) error { return mountSystemDisks(ctx, r, d) },
 		func(context.Context) error { return d.system.MakeReadOnly() },
 		b.write,
-		func(ctx context.Context) error { return r.eventually(ctx, reported) },
+		func(ctx context.Context) error {
+			return r.awaitFinding(ctx, "host-directory-failing", "the directory of "+d.name+" is read-only")
+		},
 		b.write, r.resume, r.flushGuests, b.check,
 		func(context.Context) error { return r.checkDaemons() })
 	if err != nil {

@@ -58,15 +58,29 @@ func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 	if r.saved == nil {
 		return errSkipped
 	}
-	if err := inOrder(ctx, r.repair, r.returnToService, r.undeleteAll, r.tellStores, r.settle); err != nil {
+	if err := r.prepareRestore(ctx); err != nil {
 		return err
 	}
+	return r.restoreSaved(ctx, func(context.Context) error {
+		stop(syscall.SIGTERM, r.hosts...)
+		stop(syscall.SIGTERM, r.metas...)
+		return nil
+	})
+}
+
+func (r *round) prepareRestore(ctx context.Context) error {
+	return inOrder(ctx, r.repair, r.returnToService, r.undeleteAll, r.tellStores, r.settle)
+}
+
+// restoreSaved restores metaFile after a disaster, which must leave all daemons stopped.
+func (r *round) restoreSaved(ctx context.Context, disaster func(context.Context) error) error {
 	saved, latest, predictable := r.saved, r.model, r.predictable()
 	running := r.qemus()
 	r.machinesChanged()
 	r.restored, r.late = true, nil
-	stop(syscall.SIGTERM, r.hosts...)
-	stop(syscall.SIGTERM, r.metas...)
+	if err := disaster(ctx); err != nil {
+		return err
+	}
 	for _, d := range r.metas {
 		if err := errors.Join(os.RemoveAll(d.stateDir()), r.configure(d)); err != nil {
 			return err

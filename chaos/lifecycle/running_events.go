@@ -24,7 +24,7 @@ const guestBridge = "br-guests"
 
 // needUnguarded are the operations that rewrite a host's addresses, which the test does not do for
 // fencing agents.
-var needUnguarded = []string{"readdress", "set-address", "host-join", "clone-machine"}
+var needUnguarded = []string{"readdress", "swap-addresses", "set-address", "host-join", "clone-machine"}
 
 func runningEvents() []*operation {
 	return []*operation{

@@ -191,3 +191,14 @@ func firstLine(text string) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
 	return line
 }
+
+// awaitFinding waits until `cairn status` reports a fault with the given code.
+func (r *round) awaitFinding(ctx context.Context, code, fault string) error {
+	return r.eventually(ctx, func() error {
+		res, err := r.cairn(ctx, nil, "status", "-o", "json")
+		if err != nil || strings.Contains(res.out, `"`+code+`"`) {
+			return final(err)
+		}
+		return violated(truth, "%s, and `status` does not say so", fault)
+	})
+}
