@@ -110,7 +110,7 @@ func deleteStore(ctx context.Context, r *round, a []string) error {
 	if err := r.awaitFinding(ctx, "store-file-gone", "a store file of "+d.name+" is deleted"); err != nil {
 		return err
 	}
-	if res, err := r.cairn(ctx, nil, "host", "maintenance", d.name, "--for", "1h"); err != nil || res.status == 0 {
+	if res, err := r.cairn(ctx, nil, "host", "maintenance", d.name, "--for", "1h", "--force"); err != nil || res.status == 0 {
 		return cmp.Or(err, violated(truth, "a restart of %s would lose a store, and %v", d.name, res))
 	}
 	for _, step := range []Step{{Op: "store-replace", Args: a}, {Op: "reboot", Args: []string{d.name, "crash", "same"}}} {

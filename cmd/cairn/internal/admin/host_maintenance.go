@@ -68,8 +68,8 @@ func (s HostService) awaitSpare(ctx context.Context, name string, how Maintenanc
 	for told := ""; ; {
 		c, err := s.checkSpare(ctx, name, how.SeparateMeta)
 		switch {
-		case c.loses != "" && !how.Force && !how.DryRun:
-			return c, status.Errorf(status.Conflict, "%s: follow the advice of `cairn status`, or add --force if that data is expendable", c.loses)
+		case c.loses != "" && !how.DryRun: // scripts need Force for every host with an only replica
+			return c, status.Errorf(status.Conflict, "%s: follow the advice of `cairn status`", c.loses)
 		case err != nil || c.stops == "" || c.alone || how.Force || how.DryRun && how.Wait.Duration() == 0:
 			return c, err
 		case how.Wait.Duration() > 0 && !time.Now().Before(until):
@@ -111,14 +111,16 @@ func (s HostService) beginMaintenance(ctx context.Context, name string, how Main
 		}
 	}
 	switch {
-	case how.DryRun && (c.stops != "" && !c.alone || c.loses != "") && !how.Force:
+	case c.loses != "":
+		s.Say("dry run: host %s is unchanged; its maintenance would be refused", name)
+	case how.DryRun && c.stops != "" && !c.alone && !how.Force:
 		s.Say("dry run: host %s is unchanged; its maintenance would be refused unless forced", name)
 	case how.DryRun:
 		s.Say("dry run: host %s is unchanged", name)
 	case len(d.VMs) > 0 && !how.KeepVMs:
 		s.Say("host %s is in maintenance, and %d of its %s will leave it; before you shut it down, check with `cairn host show %s` that none remains",
 			name, len(d.VMs)-stay, units.Count(len(d.VMs), "VM"), name)
-	case c.stops != "" || c.doubt != "" || c.loses != "":
+	case c.stops != "" || c.doubt != "":
 		s.Say("host %s is in maintenance", name)
 	default:
 		s.Say("host %s is in maintenance and can be shut down; its replicas will resync when it returns", name)
