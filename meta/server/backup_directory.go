@@ -35,10 +35,17 @@ const replayDir = "state.replay"
 // The node's files do not change: the state is rebuilt in a temporary directory.
 func BackupDirectory(dir string, out io.Writer) error {
 	var rec record
-	if b, err := os.ReadFile(filepath.Join(dir, "node.json")); err != nil {
+	b, err := os.ReadFile(filepath.Join(dir, "node.json"))
+	if _, noLog := os.Stat(filepath.Join(dir, "raft.db")); err != nil && noLog != nil {
 		return status.Errorf(status.Invalid, "%s is not the directory of a metadata node (%w): give the `dir` of its meta.toml", dir, err)
-	} else if json.Unmarshal(b, &rec) != nil || rec.Format != formatVersion || !rec.sound() {
-		return status.Errorf(status.Corrupt, "%s/node.json is corrupt, or of a later version: use another node's directory", dir)
+	}
+	unusable := status.Errorf(status.Corrupt, "%s/node.json is missing, corrupt or of a later version: use another node's directory", dir)
+	damaged := err != nil || json.Unmarshal(b, &rec) != nil || !rec.sound()
+	if rec.Format != 0 && rec.Format != formatVersion {
+		return unusable
+	}
+	if damaged {
+		rec = record{}
 	}
 	if _, err := os.Stat(filepath.Join(dir, supersededFile)); err == nil || rec.Removed {
 		return status.Errorf(status.Conflict, "the cluster has gone on without %s, after a removal or a restore: use another node's directory, or a backup", dir)
@@ -48,7 +55,13 @@ func BackupDirectory(dir string, out io.Writer) error {
 		return err
 	}
 	r := &replay{dir: dir}
-	return r.backUp(out, rec, tmp, r.run)
+	return r.backUp(out, rec, tmp, func() error {
+		err := r.run()
+		if err == nil && damaged && len(r.at.Configuration.Servers) > 1 { // only the record says whether it had caught up
+			return unusable
+		}
+		return err
+	})
 }
 
 // backupOwnLog is BackupDirectory for this node, while it has no leader. Its state would not do: a

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/badgercheck"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // tableBytes returns a node's memtable size, between 8 and 9 MiB. All nodes write the same data, so
@@ -37,9 +38,9 @@ func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
 	return badger.Open(opt)
 }
 
-// openFSM opens the state in dir if it can be trusted: its index must be between the newest
-// snapshot and the end of the log, and its hash must match a full scan. Otherwise the state starts
-// empty. kept reports which happened.
+// openFSM opens the state in dir if it can be trusted: it must not be older than the newest
+// snapshot, and its hash must match a full scan. Otherwise the state starts empty. kept reports which
+// happened. A trusted state that is ahead of the log stays, and proves that the log is corrupt.
 //
 // Some damage makes Badger end the process. A marker file next to dir therefore records that an open
 // has begun. A start that finds the marker does not try again, and starts empty.
@@ -69,8 +70,12 @@ func (f *fsm) open(snapIndex, logLast uint64) (kept bool, err error) {
 		}
 		if db, err := openBadger(f.dir, f.table); err == nil {
 			f.db = db
-			kept = f.trusted() && f.applied >= snapIndex && f.applied <= max(logLast, snapIndex)
+			kept = f.trusted() && f.applied >= snapIndex
 		}
+	}
+	if end := max(logLast, snapIndex); kept && f.applied > end {
+		lost := status.Errorf(status.Corrupt, "the metadata log has lost entries: it ends at %d, and the state in %s has applied %d", end, f.dir, f.applied)
+		return false, errors.Join(lost, f.db.Close(), os.Remove(begun))
 	}
 	if !kept {
 		if err := f.wipe(); err != nil {

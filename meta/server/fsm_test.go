@@ -85,19 +85,22 @@ func TestFSMReopenSkipsAppliedEntries(t *testing.T) {
 	shut(t, f)
 }
 
-// A state that is ahead of the log or behind the snapshot is wiped.
-func TestFSMWipesStateOutsideLog(t *testing.T) {
-	for _, at := range []struct{ snap, last uint64 }{{0, 10}, {12, 20}} {
-		dir := filepath.Join(t.TempDir(), "state")
-		f, _ := openState(t, dir, 0, 0)
-		f.ApplyBatch(history(t, 10))
-		shut(t, f)
-		f, kept := openState(t, dir, at.snap, at.last)
-		if kept || f.applied != 0 || hosts(t, f) != 0 {
-			t.Fatalf("snapshot %d, log end %d: kept %v at %d", at.snap, at.last, kept, f.applied)
+// A state that is ahead of the log is the only copy of the last commands. One behind the snapshot is wiped.
+func TestFSMStateOutsideLog(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "state")
+	f, _ := openState(t, dir, 0, 0)
+	f.ApplyBatch(history(t, 10))
+	shut(t, f)
+	for range 2 {
+		if _, _, err := openFSM(dir, tableBytes(""), linux.SinceBoot, 0, 10); status.Of(err) != status.Corrupt {
+			t.Fatalf("a state ahead of the log: %v", err)
 		}
-		shut(t, f)
 	}
+	f, kept := openState(t, dir, 12, 20)
+	if kept || f.applied != 0 || hosts(t, f) != 0 {
+		t.Fatalf("a state behind the snapshot: kept %v at %d", kept, f.applied)
+	}
+	shut(t, f)
 }
 
 // A state is not tried again after a start that ended while opening it.

@@ -49,6 +49,10 @@ type record struct {
 	Sum       string `json:"sum,omitempty"`        // crc32c of the rest, 8 hex digits
 }
 
+// resyncAdvice is the remedy for a damaged file that the node cannot repair.
+const resyncAdvice = "move the directory away so that this node resyncs from the others; a cluster's only node needs " +
+	"`cairn meta backup FILE --from-node DIR` and a restore instead"
+
 // nodeDir is the locked directory of one node.
 type nodeDir struct {
 	path string
@@ -82,7 +86,7 @@ func (d *nodeDir) load(id, cluster string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		for _, name := range []string{"raft.db", "snapshots", "state"} {
 			if _, err := os.Lstat(d.file(name)); err == nil {
-				return status.Errorf(status.Corrupt, "%s holds %s but no node.json: restore that file, or move the directory away so that this node resyncs from the others", d.path, name)
+				return status.Errorf(status.Corrupt, "%s holds %s but no node.json: restore that file, or "+resyncAdvice, d.path, name)
 			}
 		}
 		d.rec = record{Format: formatVersion, ID: id, Cluster: cluster}
@@ -92,13 +96,13 @@ func (d *nodeDir) load(id, cluster string) error {
 		return fmt.Errorf("reading the metadata directory: %w", err)
 	}
 	if err := json.Unmarshal(b, &d.rec); err != nil {
-		return status.Errorf(status.Corrupt, "%s is corrupt (%w): restore it, or move the directory away so that this node resyncs from the others", d.file("node.json"), err)
+		return status.Errorf(status.Corrupt, "%s is corrupt (%w): restore it, or "+resyncAdvice, d.file("node.json"), err)
 	}
 	switch {
 	case d.rec.Format != formatVersion:
 		return status.Errorf(status.Unsupported, "the metadata directory %s has format version %d and this binary supports version %d: use the cairn version that wrote it", d.path, d.rec.Format, formatVersion)
 	case !d.rec.sound():
-		return status.Errorf(status.Corrupt, "%s is corrupt (checksum mismatch): restore it, or move the directory away so that this node resyncs from the others", d.file("node.json"))
+		return status.Errorf(status.Corrupt, "%s is corrupt (checksum mismatch): restore it, or "+resyncAdvice, d.file("node.json"))
 	case d.rec.ID != id:
 		return status.Errorf(status.Conflict, "the metadata directory %s belongs to node %s, not to %s: use that node's own directory", d.path, d.rec.ID, id)
 	case cluster != "" && d.rec.Cluster != "" && d.rec.Cluster != cluster:

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -72,6 +73,20 @@ func TestOnlyNodeSavesItsStateFromADamagedLog(t *testing.T) {
 	}
 	file := filepath.Join(t.TempDir(), "backup")
 	if err := os.Rename(filepath.Join(st.dirs[0], salvagedFile), file); err != nil {
+		t.Fatal(err)
+	}
+	st.restore(file, 0)
+	st.oneCluster("v")
+}
+
+func TestOnlyNodeIsBackedUpWithoutItsRecord(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	must(t, st.ctx(), st.client(), create("v"))
+	st.stopAll()
+	var backup bytes.Buffer
+	file := filepath.Join(t.TempDir(), "backup")
+	if err := errors.Join(os.Truncate(filepath.Join(st.dirs[0], "node.json"), 0), BackupDirectory(st.dirs[0], &backup), os.WriteFile(file, backup.Bytes(), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	st.restore(file, 0)
