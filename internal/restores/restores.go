@@ -34,7 +34,7 @@ import (
 const File = "restored.json"
 
 const (
-	headerKey = "cairn-lineage-bin" // a NodeReply with only its lineage and leader fields
+	headerKey = "cairn-lineage-bin" // a NodeReply with only the fields of Header or LeaderHeader
 	warnEvery = time.Minute
 )
 
@@ -48,7 +48,11 @@ func Related(a, b *pb.Lineage) bool {
 
 // Header returns the gRPC header by which a metadata node states its lineage.
 func Header(l *pb.Lineage, leads bool) metadata.MD {
-	b, _ := proto.Marshal(&pb.NodeReply{Leader: leads, Lineage: l}) // its only string is hexadecimal
+	return headerOf(&pb.NodeReply{Leader: leads, Lineage: l})
+}
+
+func headerOf(n *pb.NodeReply) metadata.MD {
+	b, _ := proto.Marshal(n) // its only string is hexadecimal
 	return metadata.Pairs(headerKey, string(b))
 }
 

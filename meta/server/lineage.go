@@ -70,10 +70,14 @@ func pending(l *pb.Lineage) bool { return l != nil && len(l.Founders) == 0 }
 func related(a, b *pb.Lineage) bool { return restores.Related(a, b) }
 
 // stateLineage puts the lineage of a restored node into the header of its reply. A tenant, who may not
-// ask for it, is also told that the node was never restored.
+// ask for it, is also told that the node was never restored. All others learn a leader's progress.
 func (s *Server) stateLineage(ctx context.Context) {
-	if l := s.lineage.Load(); l != nil || access.TenantOf(keyring.Caller(ctx)) != "" {
-		_ = grpc.SetHeader(ctx, restores.Header(l.proto(), s.leads())) // fails only if the caller has gone
+	r, leads := s.raft.Load(), s.leads()
+	switch l, tenant := s.lineage.Load(), access.TenantOf(keyring.Caller(ctx)) != ""; {
+	case leads && r != nil && !tenant:
+		_ = grpc.SetHeader(ctx, restores.LeaderHeader(l.proto(), r.CommitIndex(), r.LastIndex())) // fails only if the caller has gone
+	case l != nil || tenant:
+		_ = grpc.SetHeader(ctx, restores.Header(l.proto(), leads))
 	}
 }
 
@@ -119,7 +123,7 @@ func readLineage(dir string) (*lineage, error) {
 	}
 	l := &lineage{}
 	if err := json.Unmarshal(b, l); err != nil {
-		return nil, status.Errorf(status.Corrupt, "%s is corrupt (%w): move the directory away so that this node resyncs from the others", path, err)
+		return nil, status.Errorf(status.Corrupt, "%s is corrupt (%w): "+resyncAdvice, path, err)
 	}
 	return l, nil
 }

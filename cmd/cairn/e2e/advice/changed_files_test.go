@@ -22,8 +22,21 @@ func TestLongOpenStoreFileIsDeleted(t *testing.T) {
 	uri := createVolume(c, "v", 1)
 	c.Must(os.Remove(c.StoresOfHost("host-1")[0].Path))
 	advice := c.AwaitFinding("store-file-gone", "do not stop the host")
-	c.Fails("a restart may lose data", "host", "maintenance", "host-1", "--for", "1h")
+	c.Fails("a restart may lose data", "host", "maintenance", "host-1", "--for", "1h", "--force")
 	advice.Run("store replace", c.Beside("new"))
+	c.Stop("host-1", syscall.SIGTERM)
+	c.Start("host-1")
+	c.AwaitRecovery()
+	wantService(c, uri)
+}
+
+func TestLongNBDSocketIsDeleted(t *testing.T) {
+	long(t)
+	c := start(t, 1, 1)
+	uri := createVolume(c, "v", 1)
+	_, socket, _ := strings.Cut(uri, "socket=")
+	c.Must(os.Remove(socket))
+	c.AwaitFinding("nbd-socket-gone", "restart the host's process")
 	c.Stop("host-1", syscall.SIGTERM)
 	c.Start("host-1")
 	c.AwaitRecovery()

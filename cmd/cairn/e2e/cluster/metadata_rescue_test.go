@@ -135,3 +135,41 @@ func TestLoginsRememberARestore(t *testing.T) {
 	users[0].Want("", "login", c.OK("user", "add", "eve", "--role", "operator"))
 	users[0].Want("", "volume", "ls")
 }
+
+// The machines of all metadata nodes are reverted to snapshots, while the host keeps running.
+func TestHostsIgnoreMetadataThatWentBack(t *testing.T) {
+	t.Parallel()
+	c := testkit.NewMachines(t)
+	c.StartAll("meta", 3)
+	c.StartAll("host", 1)
+	whileStopped := func(change func(dir string)) {
+		for _, node := range []string{"meta-1", "meta-2", "meta-3"} {
+			c.Stop(node, syscall.SIGTERM)
+			change(filepath.Join(c.Dir, node))
+		}
+		c.StartAll("meta", 3)
+	}
+	c.OK("volume", "create", "v", "--size", "64M", "--replicas", "1")
+	c.WriteTo("v", 2)
+	whileStopped(func(dir string) { testkit.Tool(t, "cp", "-a", dir, dir+".old") })
+	for _, name := range []string{"v@a", "v@b", "v@c", "v@d"} {
+		c.OK("snapshot", "create", name)
+		c.WriteTo("v", 9)
+	}
+	whileStopped(func(dir string) {
+		c.Must(os.RemoveAll(dir))
+		c.Must(os.Rename(dir+".old", dir))
+	})
+	testkit.Until(t, "the host notices", func() bool { return strings.Contains(c.Log("host-1"), "gone back in time") })
+
+	backup := c.Beside("reverted.meta")
+	c.OK("meta", "backup", backup)
+	c.Stop("host-1", syscall.SIGKILL)
+	whileStopped(func(dir string) {
+		c.Must(os.RemoveAll(dir))
+		testkit.Tool(t, c.Program, "meta", "restore", backup, "--config", dir+".toml")
+	})
+	c.Start("host-1")
+	c.OK("volume", "trust", "--all")
+	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "read -P 9 0 64k", c.OK("volume", "attach", "v", "--host", "host-1"))
+}

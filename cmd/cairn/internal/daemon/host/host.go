@@ -73,6 +73,8 @@ type Host struct {
 	authorizedHandovers sync.Map // authorized handovers; the key is volume, a zero byte, host (handover_authorization.go)
 	meta                *metaclient.Client
 	restores            *restores.Filter
+	hadSocket           atomic.Bool // it has listened at cfg.NBD
+	progress            *restores.Progress
 	uuid                atomic.Pointer[string] // the cluster's id; nil until it has one
 	stateVersion        atomic.Uint32          // that the cluster uses; 0 until it is known
 	disks               disks
@@ -171,7 +173,9 @@ func startTimed(ctx context.Context, cfg *config.Host, log *slog.Logger, timing 
 	if h.restores, err = restores.Open(cfg.Dir, h.log); err != nil {
 		return h, err
 	}
-	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.MetaAddrs(), Who: cfg.Name, Keys: h.keys, DialOptions: h.restores.DialOptions()})
+	h.progress = restores.OpenProgress(cfg.Dir, h.clusterUUID, h.log)
+	h.background(h.saveProgress)
+	h.meta = metaclient.New(metaclient.Config{Addrs: cfg.MetaAddrs(), Who: cfg.Name, Keys: h.keys, DialOptions: h.progress.DialOptions(h.restores)})
 	h.cleanups = append(h.cleanups, h.meta.Close, h.markStoresAtExit)
 	met, connected := h.connectEarly(ctx)
 	if err := h.loadDisks(); err != nil {

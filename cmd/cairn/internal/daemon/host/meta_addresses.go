@@ -33,3 +33,15 @@ func (h *Host) saveMetaAddrs(ctx context.Context) {
 		}
 	}
 }
+
+// saveProgress saves how far the metadata has come. It also runs while the host is waiting to register.
+func (h *Host) saveProgress(ctx context.Context) {
+	for ending, warned := false, false; !ending; {
+		ending = linux.Sleep(ctx, linux.UntilNext(metaAddrsPoll)) != nil
+		err := h.progress.Save(ending)
+		if err != nil && !warned {
+			h.log.Warn("cannot save the metadata's progress; will retry", "err", err)
+		}
+		warned = err != nil
+	}
+}

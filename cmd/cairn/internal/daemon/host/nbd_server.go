@@ -2,7 +2,10 @@ package host
 
 import (
 	"crypto/tls"
+	"errors"
+	"io/fs"
 	"net"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -37,6 +40,7 @@ func (h *Host) serveNBD() error {
 	if err != nil {
 		return err
 	}
+	h.hadSocket.Store(l.Addr().String() == h.cfg.NBD)
 	go h.served("NBD server", func() error { return h.nbd.Serve(l) })
 	if tcp == nil {
 		return nil
@@ -46,6 +50,14 @@ func (h *Host) serveNBD() error {
 		return err
 	}
 	go h.served("NBD server on TCP", func() error { return h.nbd.Serve(tl) })
+	return nil
+}
+
+// goneSocket reports an NBD socket whose file was deleted. It may be systemd's, so the host does not replace it.
+func (h *Host) goneSocket() []*pb.Retry {
+	if _, err := os.Lstat(h.cfg.NBD); h.hadSocket.Load() && errors.Is(err, fs.ErrNotExist) {
+		return []*pb.Retry{{Kind: "nbd-socket", Why: h.cfg.NBD + " was deleted or moved"}}
+	}
 	return nil
 }
 

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"slices"
 
 	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -19,7 +20,7 @@ const (
 
 // failedWork lists what the host is retrying, or is about to be unable to do.
 func (h *Host) failedWork() (out []*pb.Retry) {
-	out = append(h.goneFiles(), h.expiringCertificate()...)
+	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate())
 	for _, f := range h.retries.Failures() {
 		out = append(out, &pb.Retry{Kind: f.Kind, Name: f.Name, Why: f.Err.Error(), SinceUnixNs: f.Since.UnixNano()})
 	}
