@@ -29,9 +29,9 @@ const (
 	saveEvery    = 10 * time.Second
 )
 
-// LeaderHeader is Header for a leader, which also states its commit index and the end of its log.
-func LeaderHeader(l *pb.Lineage, committed, last uint64) metadata.MD {
-	return headerOf(&pb.NodeReply{Leader: true, Lineage: l, Applied: committed, LastIndex: last})
+// LeaderHeader is Header for a leader, which also states its cluster's id, its commit index and the end of its log.
+func LeaderHeader(l *pb.Lineage, cluster string, committed, last uint64) metadata.MD {
+	return headerOf(&pb.NodeReply{Leader: true, Lineage: l, Cluster: cluster, Applied: committed, LastIndex: last})
 }
 
 // position is the content of progressFile. It is replaced, never changed.
@@ -123,10 +123,11 @@ func (p *Progress) call(ctx context.Context, method string, req, reply any, conn
 	}
 	at := p.position() // before the call, so that the reply must have it
 	if at.WentBack {   // such nodes get no heartbeats or commands
-		if n, err := send(pb.Meta_Node_FullMethodName, &pb.NodeRequest{TermOnly: true}, &pb.NodeReply{}); err != nil {
+		n := &pb.NodeReply{} // a node of an earlier release sends no header
+		if _, err := send(pb.Meta_Node_FullMethodName, &pb.NodeRequest{TermOnly: true}, n); err != nil {
 			return err
 		} else if at.covers(n) {
-			return p.refuse(at)
+			return p.refuse(at, true)
 		}
 	}
 	n, err := send(method, req, reply)
@@ -144,26 +145,32 @@ func (p *Progress) call(ctx context.Context, method string, req, reply any, conn
 		return err
 	case rep.Status != 0 || !at.lacks(n):
 		return grpcstatus.Error(codes.Unavailable, "the metadata node no longer leads")
-	case rep.ClusterUuid == at.Cluster, rep.ClusterUuid == "" && len(rep.Hosts) > 0: // the latter from before an upgrade
-		return p.refuse(at)
+	case rep.ClusterUuid == at.Cluster:
+		return p.refuse(at, true)
+	case rep.ClusterUuid == "" && len(rep.Hosts) > 0: // this cluster before its upgrade, or another one
+		return p.refuse(at, false)
 	}
 	return nil // the host has its own advice for another cluster
 }
 
-// learn notes what a leader has committed.
+// learn notes what a leader of the host's cluster has committed.
 func (p *Progress) learn(n *pb.NodeReply) {
+	id := p.cluster()
+	if id == "" || n.GetCluster() != id || n.Applied == 0 {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if id := p.cluster(); id != "" && n.GetApplied() > 0 && (!p.at.covers(n) || !p.at.WentBack && n.Applied > p.at.Committed) {
+	if p.at.Cluster != id || !p.at.covers(n) || !p.at.WentBack && n.Applied > p.at.Committed {
 		p.at = &position{Cluster: id, Founders: n.Lineage.GetFounders(), Committed: n.Applied}
 	}
 }
 
-// refuse records that the lineage of at went back.
-func (p *Progress) refuse(at *position) error {
+// refuse reports that the lineage of at went back, and records it if the leader is certainly of this cluster.
+func (p *Progress) refuse(at *position, certain bool) error {
 	const what = "the metadata has gone back in time, as after reverting its machines to snapshots"
 	p.mu.Lock()
-	if !at.WentBack {
+	if certain && !at.WentBack {
 		p.at = &position{Cluster: at.Cluster, Founders: at.Founders, Committed: at.Committed, WentBack: true}
 	}
 	warn := time.Since(p.warned) > warnEvery

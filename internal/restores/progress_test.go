@@ -30,18 +30,26 @@ func TestProgressRejectsMetadataThatWentBack(t *testing.T) {
 		{"a deposed leader", nil, 90, &pb.QueryReply{Status: uint32(status.Unavailable)}, true, false},
 		{"a leader of an earlier release", nil, 0, own, true, true},
 		{"another cluster", nil, 5, &pb.QueryReply{ClusterUuid: "other"}, true, true},
+		{"another cluster with a longer log", nil, 5000, &pb.QueryReply{ClusterUuid: "other"}, true, true},
+		{"a cluster without an id", nil, 5, &pb.QueryReply{Hosts: []*pb.HostState{{}}}, true, false},
 		{"the leader again", nil, 100, own, true, true},
 		{"a reverted leader", nil, 90, own, true, false},
 		{"the same when its log has grown", nil, 200, own, false, false},
+		{"a restored leader of an earlier release", restored, 0, own, true, true},
 		{"a restored leader", restored, 30, own, true, true},
 		{"which is reverted too", restored, 20, own, true, false},
 	} {
 		p, sent := OpenProgress(dir, func() string { return "own" }, slog.New(slog.DiscardHandler)), false
 		err := p.call(t.Context(), pb.Meta_Renew_FullMethodName, nil, nil, nil, func(_ context.Context, method string, _, reply any, _ *grpc.ClientConn, opts ...grpc.CallOption) error {
 			sent = sent || method == pb.Meta_Renew_FullMethodName
-			*opts[0].(grpc.HeaderCallOption).HeaderAddr = LeaderHeader(c.lineage, c.last, c.last)
-			if rep, ok := reply.(*pb.QueryReply); ok {
-				rep.Status, rep.ClusterUuid = c.answer.Status, c.answer.ClusterUuid
+			if c.last > 0 {
+				*opts[0].(grpc.HeaderCallOption).HeaderAddr = LeaderHeader(c.lineage, c.answer.ClusterUuid, c.last, c.last)
+			}
+			switch rep := reply.(type) {
+			case *pb.QueryReply:
+				rep.Status, rep.ClusterUuid, rep.Hosts = c.answer.Status, c.answer.ClusterUuid, c.answer.Hosts
+			case *pb.NodeReply:
+				rep.Lineage = c.lineage
 			}
 			return nil
 		})

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -75,10 +76,22 @@ func (s *Server) stateLineage(ctx context.Context) {
 	r, leads := s.raft.Load(), s.leads()
 	switch l, tenant := s.lineage.Load(), access.TenantOf(keyring.Caller(ctx)) != ""; {
 	case leads && r != nil && !tenant:
-		_ = grpc.SetHeader(ctx, restores.LeaderHeader(l.proto(), r.CommitIndex(), r.LastIndex())) // fails only if the caller has gone
+		_ = grpc.SetHeader(ctx, restores.LeaderHeader(l.proto(), s.clusterUUID(), r.CommitIndex(), r.LastIndex())) // fails only if the caller has gone
 	case l != nil || tenant:
 		_ = grpc.SetHeader(ctx, restores.Header(l.proto(), leads))
 	}
+}
+
+// clusterUUID returns the cluster's id, or "" if it has none yet or the state cannot be read.
+func (s *Server) clusterUUID() (id string) {
+	if known := s.uuid.Load(); known != nil {
+		return *known
+	}
+	if err := s.fsm.read(func(kv state.KV) { id = state.ClusterUUID(kv) }); err != nil || id == "" {
+		return ""
+	}
+	s.uuid.Store(new(id))
+	return id
 }
 
 func (s *Server) lineageUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {

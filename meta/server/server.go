@@ -54,6 +54,7 @@ type Server struct {
 	known       atomic.Pointer[[]Peer] // the last known members; nil: the configured peers
 	membersFile membersFile
 	lineage     atomic.Pointer[lineage] // nil: the cluster was never restored
+	uuid        atomic.Pointer[string]  // the cluster's id, once it is known
 	changing    chan struct{}           // full while the voters are checked and changed; capacity 1
 	removing    sync.Mutex              // keeps an address update from re-adding a node that has just been removed
 

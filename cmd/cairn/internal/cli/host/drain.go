@@ -77,7 +77,8 @@ func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
 		Long: `Put a host into maintenance mode, for example for an upgrade, a reboot or a hardware repair.
 
 The command is refused if the quorum would be lost, or a volume could not be read or written, without
-the host's machine. Other hosts in maintenance count as down. The only host of a cluster is never refused.
+the host's machine. Other hosts in maintenance count as down. That does not apply to a cluster's only host.
+Even with --force, it is refused while a daemon on that machine works from a deleted file.
 
 During maintenance, the host gets no new chunks, VMs or attachments, and its replicas are not rebuilt
 elsewhere. No warning is raised if the host, or the metadata node on the same machine, is down. A
