@@ -22,7 +22,7 @@ type Observation struct {
 	partial  bool            // the metadata was unreadable, so the absence of a finding means nothing
 	hidden   map[string]bool // likewise for these objects, which do not respond
 	failed   map[string]bool // and for these, apart from their failure
-	absorbed map[string]bool // the keys that findings had before a failure was taken for their cause
+	absorbed map[string]bool // the keys that findings had before a failure or a maintenance was taken for their cause
 }
 
 // Observe converts the result of a status call.
@@ -45,6 +45,10 @@ func Observe(w *health.Cluster, err error) Observation {
 	}
 	o.hidden["volumes"] = slices.ContainsFunc(w.Volumes, func(v health.Volume) bool { return o.hidden["hosts/"+v.Holder] })
 	for _, f := range o.findings {
+		if f.Code == "meta-node-down" && f.Severity == health.Notice { // maintenance excuses the outage, but does not end it
+			key, _ := identify(f)
+			o.absorbed[key] = true
+		}
 		if f.Cause == "" {
 			continue
 		}

@@ -149,6 +149,16 @@ func TestUnobservableProblemIsNotResolved(t *testing.T) {
 	r.run(time.Hour, down).want("new hosts/h, resolved meta-unreachable:meta")
 }
 
+func TestMaintenanceDoesNotResolveAnOutage(t *testing.T) {
+	r := newRig(t)
+	node := health.Finding{Code: "meta-node-down", Severity: health.Critical, Object: "meta"}
+	r.run(time.Minute, node).want("new meta-node-down:meta")
+	node.Severity = health.Notice
+	r.run(time.Hour, node).want()
+	r.run(time.Minute).want("resolved meta-node-down:meta")
+	r.run(time.Hour, node).run(time.Hour).want()
+}
+
 func TestFailedDeliveryIsRetried(t *testing.T) {
 	r := newRig(t)
 	own := health.Finding{Code: "notify-failed", Severity: health.Warning, Subject: "ops"}
