@@ -52,7 +52,7 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 		byAnn+"volume copy shrunk from 32 MiB to 8 MiB", byAnn+"volume copy attached", byAnn+"volume copy detached", byAnn+"volume db detached",
 		byLocal+"volume db attached", byLocal+"volume copy: rekey started", byLocal+`store \w+ joined`, byLocal+"store .* scrub requested", byLocal+"repository nas: 1 backup deleted")
 	users := n.OK("audit")
-	wantLines(t, users, "user/ann +host/host-1 +Do flatten_volume", "user/ann +- +HTTP POST +/volumes/db/detach",
+	wantLines(t, users, "user/ann +host/host-1 +Do flatten_volume", "user/ann +- +HTTP POST +/volumes/db/detach", `shrunk .*\[volume=copy .*size_bytes=8388608`,
 		`(?s)Do shrink_volume +volume copy shrunk from 32 MiB to 8 MiB.*local/\S+ +host/host-1 +Do describe_store [^\n]*path=\S+/disk`)
 	if strings.Contains(users, "register_host") || !strings.Contains(n.OK("audit", "--machines"), "register_host") {
 		t.Errorf("the calls of machines are not hidden, or cannot be shown:\n%s", users)

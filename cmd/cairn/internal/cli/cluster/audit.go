@@ -59,9 +59,12 @@ func printAudit(out *output.Flag, found *admin.AuditResult) error {
 		if e.Repeats > 0 {
 			e.Ask += fmt.Sprintf(" (%s)", units.Count(e.Repeats, "time"))
 		}
-		details := cmp.Or(e.Event, e.Of)
-		if e.With != "" {
-			details = strings.TrimSpace(details + " [" + e.With + "]")
+		details, values := cmp.Or(e.Event, e.Of), e.With
+		if e.Event != "" { // it need not name all objects of the request
+			values = strings.TrimSpace(e.Of + " " + e.With)
+		}
+		if values != "" {
+			details = strings.TrimSpace(details + " [" + values + "]")
 		}
 		l.Add(e, units.Time(e.At().UnixNano()), units.Dash(user), units.Dash(via), e.Ask, units.Dash(details), e.Outcome)
 	}
