@@ -55,8 +55,8 @@ func TestLongAnsiblePlaybook(t *testing.T) {
 		t.Errorf("the second run has changed\n%s\nto\n%s", before, after)
 	}
 
-	first.run("cairn volume set db --tag tier=none; cairn vm stop web --force")
-	play("^changed=2 changed=0 changed=0$")
+	first.run("cairn volume set db --tag tier=none; cairn vm stop web --force; rm -r /var/cache/cairn")
+	play("^changed=3 changed=0 changed=0$")
 	first.run("cairn volume resize db --size 128M")
 	if out, err := first.try(playbook); err == nil || !strings.Contains(out, "size is 128 MiB, not 64 MiB") {
 		t.Errorf("a volume of another size was accepted: %v\n%s", err, out)

@@ -39,9 +39,16 @@
         mode: "0644"
       loop: ["{{ cairn_image_file }}", "{{ cairn_ssh_key }}"]
 
+    # Without a checksum, a new copy of the same image would count as another image.
+    - name: Compute the image's checksum
+      ansible.builtin.stat:
+        path: /var/cache/cairn/{{ cairn_image_file | basename }}
+        checksum_algorithm: sha256
+      register: image
+
     - name: Import the image
       ansible.builtin.command: >-
-        cairn image import {{ cairn_image }} /var/cache/cairn/{{ cairn_image_file | basename | quote }} --if-not-exists -o json
+        cairn image import {{ cairn_image }} {{ image.stat.path | quote }} --sha256 {{ image.stat.checksum }} --if-not-exists -o json
       register: result
       changed_when: *changed
 
