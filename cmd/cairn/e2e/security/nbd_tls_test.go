@@ -21,6 +21,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/nbd/client"
 )
 
@@ -170,4 +171,13 @@ func TestNBDOverTLS(t *testing.T) {
 	}
 	wantAudited(t, in("host-1/audit.log"), "nbd/db-host|127.*|NBD open|export=db|done", "nbd/auditor|127.*|NBD open read-only|export=db|done",
 		"nbd/db-host|127.*|NBD open|export=mail|this client may not")
+
+	m.Must(machines.EditConfig(in("host-1.toml"), func(cfg machines.Config) { delete(cfg["nbd_tcp"].(map[string]any), "client") }))
+	m.Start("host-1")
+	stranger, err := open("mail", a.clientConfig("stranger"))
+	if err != nil {
+		t.Fatalf("without a list of clients, the CA alone must decide: %v", err)
+	}
+	m.Must(stranger.Close())
+	wantLines(t, m.Log("host-1"), "every certificate of this CA can read and write")
 }

@@ -141,7 +141,8 @@ func number(s string, lookup func(string) (string, error)) (int, error) {
 }
 
 // Allow is the NBD server's access rule. Clients of the Unix socket have full access, since its
-// mode and owner control who connects. So do loopback clients if no clients are listed.
+// mode and owner control who connects. If no clients are listed, so does everyone who can connect
+// over TCP: on loopback, or with any certificate of the CA. Released configurations rely on that.
 func (c *NBDServer) Allow(who nbdserver.Identity, export string) nbdserver.Access {
 	if who.Local || len(c.NBDTCP.Clients) == 0 {
 		return nbdserver.AccessFull

@@ -30,6 +30,9 @@ func (h *Host) serveNBD() error {
 			}
 			sc.TLS = conf
 			h.nbdTLS.Store(conf)
+			if len(tcp.Clients) == 0 {
+				h.log.Warn("no [[nbd_tcp.client]] is listed, so every certificate of this CA can read and write every attached volume: list the clients, or remove [nbd_tcp]", "ca", tcp.CA)
+			}
 		}
 	}
 	h.nbd = nbdserver.New(sc)
