@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: Store {{ $labels.store }} on {{ $labels.instance }} has {{ $value }} unreadable blocks.
           disk: *disk
-          description: They are repaired from other replicas while their volumes are attached. Run `cairn status` to list the volumes.
+          description: They are repaired from other replicas. Run `cairn status` to list the volumes.
           runbook_url: https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorebadblocks
       - alert: CairnStoreNotVerified
         expr: cairn_store_scrub_age_seconds > 21 * 86400

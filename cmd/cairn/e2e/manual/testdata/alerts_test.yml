@@ -160,7 +160,7 @@ tests:
         alertname: CairnStoreBadBlocks
         exp_alerts: [{exp_labels: {severity: warning, instance: h1, store: s}, exp_annotations: {runbook_url: 'https://github.com/cairnstore/cairn/blob/main/docs/how-to/alerts.md#cairnstorebadblocks',
           summary: Store s on h1 has 40269 unreadable blocks., disk: '/dev/sdb, model M, serial S1',
-          description: "They are repaired from other replicas while their volumes are attached. Run `cairn status` to list the volumes."}}]
+          description: "They are repaired from other replicas. Run `cairn status` to list the volumes."}}]
 
   - name: VMs do not run as they should
     interval: 15s
