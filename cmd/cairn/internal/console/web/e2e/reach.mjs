@@ -8,8 +8,8 @@ import { base, cairn, log } from "./rig.mjs";
 /** Returns a boot sector that answers each byte on the serial port with the next one in ASCII. */
 export function bootSector() {
   const sector = Buffer.alloc(512);
-  // wait: mov dx,3fdh; in al,dx; test al,1; jz wait; mov dx,3f8h; in al,dx; inc ax; out dx,al; jmp wait
-  sector.write("bafd03eca80174f8baf803ec40eeebf0", "hex");
+  // wait: sti; hlt; mov dx,3fdh; in al,dx; test al,1; jz wait; mov dx,3f8h; in al,dx; inc ax; out dx,al; jmp wait
+  sector.write("fbf4bafd03eca80174f6baf803ec40eeebee", "hex");
   sector.write("55aa", 510, "hex");
   return sector;
 }

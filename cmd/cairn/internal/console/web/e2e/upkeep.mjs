@@ -144,6 +144,12 @@ async function changeDisks({ page, open, dialog, button, field, submit, row, loo
   await open("/");
   await button("Give up unreadable blocks").first().click();
   await dialog.getByText(`${old.id.slice(0, 8)} --accept-loss`).waitFor();
+  await page.route("**/api/v1/overview*", async (route) => {
+    const overview = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...overview, problems: [], volumes: { ...overview.volumes, unavailable: 77 } } });
+  });
+  await page.locator("h1", { hasText: "77 volumes unavailable" }).waitFor();
+  assert(await dialog.isVisible(), "the dialog has closed because the findings changed");
   await page.unrouteAll({ behavior: "wait" });
   await open("/");
   await button("Replace").first().click();

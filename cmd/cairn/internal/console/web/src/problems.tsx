@@ -1,6 +1,7 @@
 // The cluster's problems, one card for each cause.
 import { Info, OctagonAlert, TriangleAlert } from "lucide-preact";
 import type { JSX } from "preact";
+import { useRef } from "preact/hooks";
 import { count, moment } from "./format";
 import { Remedies } from "./remedies";
 import type { Names, Overview, Problem } from "./types";
@@ -66,7 +67,11 @@ function Card({ p }: { p: Problem }): JSX.Element {
   );
 }
 
-export function Problems({ of }: { of: Overview }): JSX.Element {
+/** The cards stay as they are while a dialog is open, because it would close with its card. */
+export function Problems({ of: latest }: { of: Overview }): JSX.Element {
+  const kept = useRef(latest);
+  if (!document.querySelector(".findings dialog[open]")) kept.current = latest;
+  const of = kept.current;
   const [shown, more] = usePaged(of.problems.filter((p) => p.severity !== "info"), 5);
   const hints = of.problems.filter((p) => p.severity === "info");
   const cards = (problems: Problem[], label: string): JSX.Element => (
