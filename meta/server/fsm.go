@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -124,6 +125,7 @@ func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 // ApplyBatch implements raft.BatchingFSM. It panics if the state cannot be read or written, because
 // this node must not continue with a diverged state. The next start rebuilds it.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
+	f.awaitDescriptors(logs)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.broken {
@@ -154,6 +156,19 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	}
 	return out
 }
+
+// awaitDescriptors holds back entries that were stored before the process ran out of file descriptors,
+// because they may fill the memtable. A leader's own entries are few, and their callers are waiting.
+func (f *fsm) awaitDescriptors(logs []*raft.Log) {
+	if f.mine == nil || len(logs) == 0 || f.mine(logs[0].Term) { // the first: a replay outside raft
+		return
+	}
+	for allowance.CheckDescriptors() != nil && f.ending.Load() == 0 {
+		time.Sleep(descriptorPoll)
+	}
+}
+
+const descriptorPoll = 100 * time.Millisecond
 
 // commandOf decodes a log entry. It returns nil for raft's own entries.
 func commandOf(l *raft.Log) *pb.Command {

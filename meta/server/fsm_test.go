@@ -11,6 +11,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
@@ -62,6 +63,29 @@ func hosts(t *testing.T, f *fsm) (n int) {
 		t.Fatal(err)
 	}
 	return n
+}
+
+// The limit applies to the whole process, so this test must not run in parallel.
+func TestFSMBacklogWaitsForDescriptors(t *testing.T) {
+	f, _ := openState(t, filepath.Join(t.TempDir(), "state"), 0, 0)
+	defer shut(t, f)
+	f.mine = func(uint64) bool { return false }
+	var usual syscall.Rlimit
+	if err := errors.Join(syscall.Getrlimit(syscall.RLIMIT_NOFILE, &usual), syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 3, Max: usual.Max})); err != nil {
+		t.Fatal(err)
+	}
+	meanwhile := make(chan uint64)
+	time.AfterFunc(2*descriptorPoll, func() {
+		applied, _ := f.at()
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &usual); err != nil {
+			panic(err)
+		}
+		meanwhile <- applied
+	})
+	f.ApplyBatch(history(t, 10))
+	if applied := <-meanwhile; applied != 0 || hosts(t, f) != 10 {
+		t.Errorf("%d entries were applied without descriptors, and there are %d hosts", applied, hosts(t, f))
+	}
 }
 
 func TestFSMReopenSkipsAppliedEntries(t *testing.T) {

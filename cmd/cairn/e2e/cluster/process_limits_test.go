@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -57,7 +58,7 @@ func denyFiles(c *testkit.Cluster, names ...string) (allow func()) {
 	return func() {
 		for name, pid := range pids {
 			if c.Pid(name) != pid {
-				c.T.Fatalf("%s has crashed", name)
+				c.T.Fatalf("%s has crashed: %s", name, regexp.MustCompile(`(?m)^(panic|fatal error)(.*\n){1,30}`).FindString(c.Log(name)))
 			}
 			c.Must(unix.Prlimit(pid, unix.RLIMIT_NOFILE, &usual, nil))
 		}
