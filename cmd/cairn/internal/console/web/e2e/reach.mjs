@@ -8,8 +8,10 @@ import { base, cairn, log } from "./rig.mjs";
 /** Returns a boot sector that answers each byte on the serial port with the next one in ASCII. */
 export function bootSector() {
   const sector = Buffer.alloc(512);
+  // The firmware's timer handler would take the input, so it is replaced: xor ax,ax; mov ds,ax; mov dword [20h],tick
   // wait: sti; hlt; mov dx,3fdh; in al,dx; test al,1; jz wait; mov dx,3f8h; in al,dx; inc ax; out dx,al; jmp wait
-  sector.write("fbf4bafd03eca80174f6baf803ec40eeebee", "hex");
+  // tick: push ax; mov al,20h; out 20h,al; pop ax; iret
+  sector.write("31c08ed866c70620001f7c0000" + "fbf4bafd03eca80174f6baf803ec40eeebee" + "50b020e62058cf", "hex");
   sector.write("55aa", 510, "hex");
   return sector;
 }
