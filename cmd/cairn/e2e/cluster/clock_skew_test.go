@@ -81,9 +81,17 @@ func TestLongClusterToleratesClockSkew(t *testing.T) {
 			uri := n.OK("volume", "attach", "v", "--host", host, "--takeover")
 			testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write -P "+string(rune('1'+i))+" 0 1M", "-c", "flush")
 		}
-		if r := testkit.Run(t, testkit.Binary(t), "login", n.OK("user", "add", "ann"), "--to", filepath.Join(t.TempDir(), "key")); r.Status != 0 {
-			t.Errorf("with clocks %q nobody gets in: %s", clocks, r.Err)
-		}
+		testkit.Until(t, "one node leads throughout a login", func() bool {
+			leader := n.Leader()
+			r := testkit.Run(t, testkit.Binary(t), "login", n.OK("user", "add", "ann"), "--to", filepath.Join(t.TempDir(), "key"))
+			if r.Status != 0 && n.Leader() != leader { // a token also expires by the next leader's clock
+				return false
+			}
+			if r.Status != 0 {
+				t.Errorf("with clocks %q nobody gets in: %s", clocks, r.Err)
+			}
+			return true
+		})
 		if clocks == "" {
 			n.AwaitRecovery()
 		}
