@@ -171,13 +171,17 @@ func TestNBDOverTLS(t *testing.T) {
 	}
 	wantAudited(t, in("host-1/audit.log"), "nbd/db-host|127.*|NBD open|export=db|done", "nbd/auditor|127.*|NBD open read-only|export=db|done",
 		"nbd/db-host|127.*|NBD open|export=mail|this client may not")
+	wantCAToDecideAlone(t, m, func() (*client.Client, error) { return open("mail", a.clientConfig("stranger")) })
+}
 
-	m.Must(machines.EditConfig(in("host-1.toml"), func(cfg machines.Config) { delete(cfg["nbd_tcp"].(map[string]any), "client") }))
+// wantCAToDecideAlone starts the stopped host without its list of clients.
+func wantCAToDecideAlone(t *testing.T, m *testkit.Cluster, openUnlisted func() (*client.Client, error)) {
+	m.Must(machines.EditConfig(filepath.Join(m.Dir, "host-1.toml"), func(cfg machines.Config) { delete(cfg["nbd_tcp"].(map[string]any), "client") }))
 	m.Start("host-1")
-	stranger, err := open("mail", a.clientConfig("stranger"))
+	c, err := openUnlisted()
 	if err != nil {
-		t.Fatalf("without a list of clients, the CA alone must decide: %v", err)
+		t.Fatalf("without a list of clients, a certificate of the CA is refused: %v", err)
 	}
-	m.Must(stranger.Close())
+	m.Must(c.Close())
 	wantLines(t, m.Log("host-1"), "every certificate of this CA can read and write")
 }
