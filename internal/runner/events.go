@@ -58,7 +58,7 @@ func (e *events) add(line []byte) error {
 		e.reasons[t] = m[1]
 	}
 	if ev.Output != "" && !strings.HasPrefix(ev.Output, "=== ") {
-		e.output[top] = tail(e.output[top] + ev.Output)
+		e.output[top] = excerpt(e.output[top] + ev.Output)
 	}
 	if ev.Action == "pass" || ev.Action == "fail" || ev.Action == "skip" {
 		e.end(t, ev.Action)
@@ -114,7 +114,13 @@ func (e *events) finish(exit error) {
 // shownBytes bounds the output that is printed for one failure. The suite's log has all of it.
 const shownBytes = 64 << 10
 
-func tail(s string) string { return s[max(0, len(s)-shownBytes):] }
+// excerpt keeps both ends of a long output: a test may give its reason before its logs, or after them.
+func excerpt(s string) string {
+	if len(s) <= shownBytes {
+		return s
+	}
+	return s[:shownBytes/2] + "\n[the suite's log has what is left out here]\n" + s[len(s)-shownBytes/2:]
+}
 
 func lastLine(s string) string {
 	s = strings.TrimSpace(s)

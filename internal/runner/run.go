@@ -185,7 +185,7 @@ func (r *runner) provide(ctx context.Context, name string) ([]string, error) {
 		if err == nil {
 			return strings.FieldsFunc(string(env), func(c rune) bool { return c == '\n' }), nil
 		}
-		r.say("cannot prepare %s:\n%s", name, tail(log.String()))
+		r.say("cannot prepare %s:\n%s", name, excerpt(log.String()))
 		if cmd.ProcessState.ExitCode() == exitUnavailable {
 			return nil, unavailable(lastLine(log.String()))
 		}

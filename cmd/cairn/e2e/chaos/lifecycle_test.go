@@ -107,6 +107,9 @@ func lifecycleRun(t *testing.T, args ...string) (status int, report lifecycle.Re
 	if err := json.Unmarshal(printed, &report); err != nil || !bytes.Equal(printed, saved) {
 		t.Fatalf("-o json does not print the report (%v):\n%s", err, printed)
 	}
+	for _, f := range report.Failures {
+		t.Logf("round %d: %s\n%s", f.Round, f.Why, f.Script)
+	}
 	if logs, _ := filepath.Glob(name + "-round-*.log"); len(logs) > 0 {
 		b, _ := os.ReadFile(logs[0])
 		out = append(out, b...)
