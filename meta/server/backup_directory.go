@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +56,8 @@ func BackupDirectory(dir string, out io.Writer) error {
 	r := &replay{dir: dir}
 	return r.backUp(out, rec, tmp, func() error {
 		err := r.run()
-		if err == nil && damaged && len(r.at.Configuration.Servers) > 1 { // only the record says whether it had caught up
+		// Only the record says whether one of several nodes had caught up. A node that is joining may know of one member only, and has not voted.
+		if err == nil && damaged && (len(r.at.Configuration.Servers) > 1 || !r.voted) {
 			return unusable
 		}
 		return err
@@ -130,6 +130,7 @@ type replay struct {
 	dir    string
 	fsm    *fsm
 	at     raft.SnapshotMeta // index, term and members of what fsm holds
+	voted  bool
 	tooNew error
 }
 
@@ -142,6 +143,8 @@ func (r *replay) run() (err error) {
 		return fmt.Errorf("opening the metadata log: %w", err)
 	}
 	defer func() { err = errors.Join(err, bolt.Close()) }()
+	term, _ := checksummedVote{bolt}.GetUint64([]byte("LastVoteTerm")) // a damaged vote must not prevent a rescue
+	r.voted = term > 0
 	return r.load(&checksummedLog{LogStore: bolt})
 }
 
@@ -154,19 +157,12 @@ func (r *replay) load(logs *checksummedLog) error {
 
 // loadSnapshot restores the newest snapshot that is intact, if any. The log must continue from there.
 func (r *replay) loadSnapshot() error {
-	files, err := raft.NewFileSnapshotStoreWithLogger(r.dir, snapshotsKept, raftLogger(slog.Default()))
-	if err != nil {
-		return fmt.Errorf("opening the metadata snapshots in %s (if it is read-only, copy it first): %w", r.dir, err)
+	at, data, err := openNewestSnapshot(r.dir)
+	if data == nil {
+		return err
 	}
-	snaps := &checksummedSnaps{FileSnapshotStore: files, dir: filepath.Join(r.dir, "snapshots")}
-	all, err := snaps.List()
-	for _, m := range all {
-		if at, data, err := snaps.Open(m.ID); err == nil {
-			r.at = *at
-			return errors.Join(r.fsm.Restore(io.NopCloser(data)), data.Close())
-		}
-	}
-	return err
+	r.at = *at
+	return errors.Join(r.fsm.Restore(io.NopCloser(data)), data.Close())
 }
 
 func (r *replay) applyLog(logs *checksummedLog) error {

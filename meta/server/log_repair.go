@@ -100,7 +100,7 @@ func (s *Server) snapshotInstead(bad, last uint64) (err error) {
 	if bad <= from {
 		return nil
 	}
-	f, kept, err := openFSM(s.dir.file("state"), tableBytes(s.id), s.cfg.boot, from, last)
+	f, kept, err := s.openState(from, last)
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (s *Server) snapshotInstead(bad, last uint64) (err error) {
 		return err
 	}
 	defer snap.Release()
-	sink, err := s.createSnapshotAt(f.applied)
+	sink, err := s.createSnapshotAt(min(f.applied, last))
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 const salvagedFile = "salvaged.meta"
 
 // salvage saves the state, or the newest intact snapshot if that is newer. Loading the snapshot replaces
-// the state, so the only node of a cluster does not do that while it has one.
+// the state, so the only node of a cluster does that only if the state is older.
 func (s *Server) salvage() (err error) {
 	if err := s.room(freeOpen); err != nil {
 		return err
@@ -43,7 +43,8 @@ func (s *Server) salvage() (err error) {
 		})
 	}
 	err = catchCorruption("the metadata state", save)
-	if applied, _ := r.fsm.at(); applied > 0 && len(s.others()) == 0 {
+	reach, _ := snapshotReach(r.dir) // an unreadable snapshot is no better than the state
+	if applied, _ := r.fsm.at(); applied >= reach && len(s.others()) == 0 {
 		return err
 	}
 	return errors.Join(err, catchCorruption("a metadata snapshot", func() error {

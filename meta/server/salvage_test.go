@@ -7,7 +7,49 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
+
+// editLog changes the log file of a stopped node.
+func (st *site) editLog(i int, edit func(*raftboltdb.BoltStore) error) {
+	st.t.Helper()
+	bolt, err := raftboltdb.NewBoltStore(filepath.Join(st.dirs[i], "raft.db"))
+	if err != nil {
+		st.t.Fatal(err)
+	}
+	if err := errors.Join(edit(bolt), bolt.Close()); err != nil {
+		st.t.Fatal(err)
+	}
+}
+
+// endLogAt removes the entries after index from the log of a stopped node.
+func (st *site) endLogAt(i int, index uint64) {
+	st.t.Helper()
+	st.editLog(i, func(bolt *raftboltdb.BoltStore) error { return bolt.DeleteRange(index+1, index+1000) })
+}
+
+// namesItsBackup requires that the only node refuses to start.
+func (st *site) namesItsBackup() {
+	st.t.Helper()
+	s, err := New(st.config(0, listen(st.t, st.peers[0].RaftAddr), listen(st.t, st.peers[0].APIAddr)))
+	if err == nil {
+		st.nodes[0] = s
+	}
+	if err == nil || !strings.Contains(err.Error(), salvagedFile) {
+		st.t.Fatalf("the node does not name its backup: %v", err)
+	}
+}
+
+// restoreSalvaged restores the only node from what it has saved.
+func (st *site) restoreSalvaged() {
+	st.t.Helper()
+	file := filepath.Join(st.t.TempDir(), "backup")
+	if err := os.Rename(filepath.Join(st.dirs[0], salvagedFile), file); err != nil {
+		st.t.Fatal(err)
+	}
+	st.restore(file, 0)
+}
 
 func TestMetadataSurvivesDamageToEveryLog(t *testing.T) {
 	t.Parallel()
@@ -65,18 +107,91 @@ func TestOnlyNodeSavesItsStateFromADamagedLog(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(st.dirs[0], "raft.db"), bytes.Repeat([]byte{7}, 1<<16), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // systemd starts it again
-		_, err := New(st.config(0, listen(t, st.peers[0].RaftAddr), listen(t, st.peers[0].APIAddr)))
-		if err == nil || !strings.Contains(err.Error(), salvagedFile) {
-			t.Fatalf("the node does not name its backup: %v", err)
-		}
-	}
-	file := filepath.Join(t.TempDir(), "backup")
-	if err := os.Rename(filepath.Join(st.dirs[0], salvagedFile), file); err != nil {
+	st.namesItsBackup()
+	st.namesItsBackup() // systemd starts it again
+	st.restoreSalvaged()
+	st.oneCluster("v")
+}
+
+// The state is not synced, so a power cut can leave it behind the newest snapshot.
+func TestOnlyNodeSavesASnapshotThatIsNewerThanItsState(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	must(t, st.ctx(), st.client(), create("v"))
+	st.stopAll()
+	current, old := filepath.Join(st.dirs[0], "state"), filepath.Join(t.TempDir(), "state")
+	if err := os.CopyFS(old, os.DirFS(current)); err != nil {
 		t.Fatal(err)
 	}
-	st.restore(file, 0)
+	st.start(0)
+	must(t, st.ctx(), st.client(), create("w"))
+	err := st.nodes[0].raft.Load().Snapshot().Error()
+	st.stopAll()
+	junk := bytes.Repeat([]byte{7}, 1<<16)
+	if err := errors.Join(err, os.RemoveAll(current), os.Rename(old, current), os.WriteFile(filepath.Join(st.dirs[0], "raft.db"), junk, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	st.namesItsBackup()
+	st.restoreSalvaged()
+	st.oneCluster("v", "w")
+}
+
+func TestOnlyNodeKeepsRefusingAShortenedLog(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	before := st.nodes[0].applied()
+	must(t, st.ctx(), st.client(), create("v"))
+	st.stopAll()
+	st.endLogAt(0, before)
+	st.namesItsBackup()
+	if err := os.WriteFile(filepath.Join(st.dirs[0], "state.opening"), nil, 0o600); err != nil { // the next start was killed
+		t.Fatal(err)
+	}
+	st.namesItsBackup()
+	st.restoreSalvaged()
 	st.oneCluster("v")
+}
+
+// A leader may have taken its snapshot while it replayed its log.
+func TestSnapshotAheadOfItsIndexIsNoDamage(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 3, 3)
+	st.agree()
+	follower := (st.leader() + 1) % 3
+	index := st.nodes[follower].applied()
+	must(t, st.ctx(), st.client(), create("v"))
+	st.agree()
+	snap, err := st.nodes[follower].fsm.Snapshot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	sink, err := st.nodes[follower].createSnapshotAt(index)
+	if err == nil {
+		err = snap.Persist(sink)
+	}
+	if snap.Release(); err != nil {
+		t.Fatal(err)
+	}
+	st.stop(follower)
+	st.endLogAt(follower, index)
+	if st.start(follower); st.nodes[follower].salvagedIndex() > 0 {
+		t.Error("the follower has given up its log")
+	}
+	st.oneCluster("v")
+}
+
+// A node that is being added first learns of a cluster with one member.
+func TestNodeThatNeverVotedIsNotBackedUpWithoutItsRecord(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	st.stopAll()
+	st.editLog(0, func(bolt *raftboltdb.BoltStore) error {
+		return checksummedVote{bolt}.SetUint64([]byte("LastVoteTerm"), 0)
+	})
+	err := errors.Join(os.Remove(filepath.Join(st.dirs[0], "node.json")), BackupDirectory(st.dirs[0], &bytes.Buffer{}))
+	if err == nil || !strings.Contains(err.Error(), "use another node's directory") {
+		t.Fatalf("a backup of what may be part of the metadata: %v", err)
+	}
 }
 
 func TestOnlyNodeIsBackedUpWithoutItsRecord(t *testing.T) {

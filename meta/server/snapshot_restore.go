@@ -109,12 +109,8 @@ func load(db *badger.DB, r io.Reader, room func() error) (applied, sum, words ui
 // readPairs reads a snapshot to its end and verifies its hash. The pairs passed to fn are valid
 // only if readPairs returns no error.
 func readPairs(r io.Reader, fn func(k, v []byte) error) (applied, sum uint64, err error) {
-	var head [16]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+	if applied, err = readApplied(r); err != nil {
 		return 0, 0, err
-	}
-	if string(head[:8]) != snapMagic {
-		return 0, 0, status.Errorf(status.Unsupported, "unsupported format %q", head[:8])
 	}
 	for count := uint64(0); ; count++ {
 		var n [8]byte
@@ -130,7 +126,7 @@ func readPairs(r io.Reader, fn func(k, v []byte) error) (applied, sum uint64, er
 			if binary.BigEndian.Uint64(tail[:]) != count || binary.BigEndian.Uint64(tail[8:]) != sum {
 				return 0, 0, status.Errorf(status.Corrupt, "hash mismatch")
 			}
-			return binary.BigEndian.Uint64(head[8:]), sum, nil
+			return applied, sum, nil
 		}
 		if _, err := io.ReadFull(r, n[4:]); err != nil {
 			return 0, 0, err
@@ -149,4 +145,16 @@ func readPairs(r io.Reader, fn func(k, v []byte) error) (applied, sum uint64, er
 			return 0, 0, err
 		}
 	}
+}
+
+// readApplied reads the start of a snapshot, and returns the index of its last command.
+func readApplied(r io.Reader) (uint64, error) {
+	var head [16]byte
+	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return 0, err
+	}
+	if string(head[:8]) != snapMagic {
+		return 0, status.Errorf(status.Unsupported, "unsupported format %q", head[:8])
+	}
+	return binary.BigEndian.Uint64(head[8:]), nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -72,6 +73,33 @@ func (s *checksummedSnaps) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, e
 		return nil, nil, err
 	}
 	return s.FileSnapshotStore.Open(id)
+}
+
+// openNewestSnapshot opens the newest intact snapshot in a node's directory. Without one, data is nil.
+func openNewestSnapshot(dir string) (at *raft.SnapshotMeta, data io.ReadCloser, err error) {
+	files, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, raftLogger(slog.Default()))
+	if err != nil {
+		return nil, nil, fmt.Errorf("opening the metadata snapshots in %s (if it is read-only, copy it first): %w", dir, err)
+	}
+	snaps := &checksummedSnaps{FileSnapshotStore: files, dir: filepath.Join(dir, "snapshots")}
+	all, err := snaps.List()
+	for _, m := range all {
+		if at, data, err := snaps.Open(m.ID); err == nil {
+			return at, data, nil
+		}
+	}
+	return nil, nil, err
+}
+
+// snapshotReach returns the index of the last command in the newest intact snapshot, or 0. That can be later
+// than raft's index of the snapshot, because the state is ahead of raft while a node replays its log.
+func snapshotReach(dir string) (uint64, error) {
+	_, data, err := openNewestSnapshot(dir)
+	if data == nil {
+		return 0, err
+	}
+	applied, err := readApplied(data)
+	return applied, errors.Join(err, data.Close())
 }
 
 // Create implements raft.SnapshotStore.

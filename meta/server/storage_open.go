@@ -126,7 +126,7 @@ func (s *Server) openFiles() (err error) {
 	default:
 		s.setPhase(phaseStarting)
 	}
-	if s.fsm, s.kept, err = openFSM(s.dir.file("state"), tableBytes(s.id), s.cfg.boot, newest, last); err != nil {
+	if s.fsm, s.kept, err = s.openState(newest, last); err != nil {
 		return err
 	}
 	s.fsm.knows, s.fsm.fatal, s.fsm.room, s.fsm.mine = s.cfg.format, s.fail, s.roomToStore, s.leadsIn
@@ -138,6 +138,20 @@ func (s *Server) openFiles() (err error) {
 		return tooNew(used, s.cfg.format)
 	}
 	return nil
+}
+
+// openState opens the state that belongs to the newest snapshot and a log that ends at last.
+func (s *Server) openState(snapIndex, last uint64) (f *fsm, kept bool, err error) {
+	reach, err := snapshotReach(s.dir.path)
+	if err != nil {
+		return nil, false, err
+	}
+	// Only a leader's snapshot can be ahead of an intact log. The salvaged file still proves a loss if an
+	// interrupted start has wiped the state.
+	if had, end := max(reach, s.salvagedIndex()), max(last, snapIndex); had > end && len(s.others()) == 0 {
+		return nil, false, status.Errorf(status.Corrupt, "the metadata log has lost entries: it ends at %d, and this node had applied %d", end, had)
+	}
+	return openFSM(s.dir.file("state"), tableBytes(s.id), s.cfg.boot, snapIndex, max(last, reach))
 }
 
 // openLog opens and verifies raft's log and vote. whole is the index from which the log is intact,
