@@ -163,6 +163,7 @@ func (r *round) onlyRecallsErrors(res result) bool {
 	}
 	if r.repositoryDamaged {
 		recalled += strings.Count(out, "\n!! repository "+registered+" has ")
+		recalled += strings.Count(out, "\n!! policy "+policyName+": a check found a wrong backup of ")
 	}
 	if r.lostMeta != "" {
 		recalled += strings.Count(out, "\n!! metadata node "+r.lostMeta+" is unreachable")
