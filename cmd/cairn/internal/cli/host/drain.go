@@ -76,8 +76,8 @@ func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
 		Short: "Put a host into maintenance mode for a limited time",
 		Long: `Put a host into maintenance mode, for example for an upgrade, a reboot or a hardware repair.
 
-The command is refused if the quorum would be lost, or a volume could not be read or written, without
-the host's machine. Other hosts in maintenance count as down. That does not apply to a cluster's only host.
+Unless the host is the cluster's only one, the command is refused if the quorum would be lost, or a volume
+could not be read or written, without the host's machine. Other hosts in maintenance count as down.
 Even with --force, it is refused while a daemon on that machine works from a deleted file.
 
 During maintenance, the host gets no new chunks, VMs or attachments, and its replicas are not rebuilt
