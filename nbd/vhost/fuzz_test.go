@@ -22,7 +22,7 @@ func (x oneExport) Open(string) (volume.Target, error) { return x.memVolume, nil
 // fuzzDevice returns a device that does not connect. Its volume panics at an operation out of range.
 func fuzzDevice(t *testing.T) (*Device, *memVolume) {
 	v := &memVolume{data: make([]byte, 8*kib)}
-	d := &Device{srv: New(Config{Exports: oneExport{v}}), cfg: DeviceConfig{Serial: "s", MemoryBytes: mib}}
+	d := &Device{srv: New(Config{Exports: oneExport{v}}), cfg: DeviceConfig{Export: "v", Serial: "s", MemoryBytes: mib}}
 	must(t, d.open())
 	return d, v
 }
@@ -127,6 +127,8 @@ func FuzzMessages(f *testing.F) {
 		must(t, err)
 		defer func() { must(t, file.Close()) }()
 		fds := [kindsOfFD]int{-1, memfd(t, 2*pageBytes, unix.F_SEAL_SHRINK), memfd(t, inflightBytes, unix.F_SEAL_SHRINK), event, int(file.Fd())}
+		_, err = loop.For(d.cfg.Export) // the first call opens descriptors that outlive the session
+		must(t, err)
 		files := openFiles(t)
 
 		s, ended := newSession(d, back), make(chan struct{})
