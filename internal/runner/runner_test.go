@@ -91,7 +91,7 @@ func TestRunContinuesAfterEveryKindOfFailure(t *testing.T) {
 	expect(t, "status", options{}, false, `slow +long +not run`)
 }
 
-func TestLongFailureShowsBothEnds(t *testing.T) {
+func TestFailureWithMuchOutputShowsBothEnds(t *testing.T) {
 	project(t, `{name="go", tier="short", packages=["..."]}`,
 		`a TestTalks t.Error("the reason"); for i := range 5000 { t.Logf("line %d of a daemon's log", i) }`)
 	expect(t, "short", options{}, false, "the reason.*left out.*line 4999 ", "!line 2500 ", "!left out.*left out")
