@@ -143,7 +143,7 @@ func (r *replay) run() (err error) {
 		return fmt.Errorf("opening the metadata log: %w", err)
 	}
 	defer func() { err = errors.Join(err, bolt.Close()) }()
-	term, _ := checksummedVote{bolt}.GetUint64([]byte("LastVoteTerm")) // a damaged vote must not prevent a rescue
+	term, _ := checksummedVote{bolt}.GetUint64([]byte("LastVoteTerm")) // a damaged vote counts as none, which matters only if node.json is damaged too
 	r.voted = term > 0
 	return r.load(&checksummedLog{LogStore: bolt})
 }

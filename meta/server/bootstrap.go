@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -49,8 +50,36 @@ func (v *voter) may(term uint64) (uint64, bool) {
 	if term <= v.above {
 		return v.above, false
 	}
-	return term, v.applied() >= v.need
+	return term, !v.behind()
 }
+
+// behind reports whether the node has yet to catch up. v may be nil.
+func (v *voter) behind() bool { return v != nil && v.applied() < v.need }
+
+// guardedVote is a stable store that refuses the votes which the node may not cast. The transport cannot stop a
+// node's vote for itself, which is a majority if its log has only reached a time when it was the only voter.
+type guardedVote struct {
+	raft.StableStore
+	vote *voter
+}
+
+// SetUint64 implements raft.StableStore.
+func (g guardedVote) SetUint64(key []byte, term uint64) error {
+	if string(key) == "LastVoteTerm" && g.vote.behind() {
+		return errors.New("this node votes once it has caught up")
+	}
+	return g.StableStore.SetUint64(key, term)
+}
+
+// campaignsInVain reports whether the node would win every pre-vote, and be stopped by guardedVote. Each attempt
+// raises its term, and a term that keeps rising deposes every leader.
+func (s *Server) campaignsInVain() bool {
+	v := voters(s.servers())
+	return s.trans.vote.behind() && len(v) == 1 && string(v[0].ID) == s.id
+}
+
+// alone reports whether this is its cluster's only node. One that is being added knows of no members at all.
+func (s *Server) alone() bool { return len(s.knownMembers()) > 0 && len(s.others()) == 0 }
 
 // others returns the other members, as last known or else as configured.
 func (s *Server) others() (out []Peer) {
@@ -138,7 +167,7 @@ func (s *Server) decide() error {
 		if err := s.adoptLineage(lineage); err != nil {
 			return err
 		}
-		rec.NeedIndex = index
+		rec.NeedIndex, rec.Members = index, s.knownMembers()
 		s.log.Warn("this metadata node's directory is new but the cluster is not: it votes once it has caught up", "index", index, "term", rec.AboveTerm)
 	} else if rec.Lost {
 		return s.errAllWiped()

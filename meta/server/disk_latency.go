@@ -144,6 +144,21 @@ func (s *Server) diskPatience() time.Duration {
 // while it writes.
 func (s *Server) enqueueWait() time.Duration { return enqueueTimeout + 2*s.disk.latency(1) }
 
+// adaptTimeouts lengthens elections for slow disks, and suspends those that the node cannot win.
+func (s *Server) adaptTimeouts(r *raft.Raft) {
+	const never = 365 * 24 * time.Hour
+	heartbeat, election := s.cfg.Timeout, max(s.cfg.Timeout, min(s.diskPatience(), maxElection))
+	if s.campaignsInVain() {
+		heartbeat, election = never, never
+	}
+	if c := r.ReloadableConfig(); election != c.ElectionTimeout {
+		c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
+		if err := r.ReloadConfig(c); err != nil {
+			s.log.Warn("cannot adapt the election timeout", "err", err)
+		}
+	}
+}
+
 // watchDisk adapts the election timeout to the disks' latency, and gives up the leadership if this
 // node's disk is slow, full or failing.
 func (s *Server) watchDisk() {
@@ -151,13 +166,7 @@ func (s *Server) watchDisk() {
 	led := time.Now() // when a leader was last known
 	for linux.Sleep(s.ctx, s.cfg.tick) == nil {
 		r := s.raft.Load()
-		c := r.ReloadableConfig()
-		if want := max(s.cfg.Timeout, min(s.diskPatience(), maxElection)); want != c.ElectionTimeout {
-			c.HeartbeatTimeout, c.ElectionTimeout = s.cfg.Timeout, want
-			if err := r.ReloadConfig(c); err != nil {
-				s.log.Warn("cannot adapt the election timeout to the disk latency", "err", err)
-			}
-		}
+		s.adaptTimeouts(r)
 		if _, id := r.LeaderWithID(); id != "" {
 			led = time.Now()
 		}

@@ -120,13 +120,13 @@ type membersFile struct {
 }
 
 // saveMembers brings Config.MembersFile up to date. The file exists only while the members
-// differ from the configured peers.
+// differ from the configured peers. A node that is catching up leaves it alone.
 func (s *Server) saveMembers() error {
 	f := &s.membersFile
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	members := s.members()
-	if s.cfg.MembersFile == "" || len(members) == 0 || f.current && slices.Equal(members, f.saved) {
+	if s.cfg.MembersFile == "" || len(members) == 0 || s.dir.record().NeedIndex > 0 || f.current && slices.Equal(members, f.saved) {
 		return nil
 	}
 	b, err := json.MarshalIndent(members, "", "  ")

@@ -155,6 +155,11 @@ func (s *Server) adoptLineage(of *pb.Lineage) error {
 	if of == nil {
 		return nil
 	}
+	if !related(s.lineage.Load().proto(), of) {
+		if err := os.Rename(s.dir.file(salvagedFile), s.dir.file(supersededSalvage)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
 	l := &lineage{Restore: of.Restore, Founders: of.Founders, Started: of.StartedUnixNs}
 	if err := s.dir.saveLineage(l); err != nil {
 		return err

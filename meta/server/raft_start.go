@@ -68,10 +68,11 @@ func (s *Server) start() error {
 	if s.cfg.vote != nil {
 		stable = s.cfg.vote(stable)
 	}
+	stable = patientTerm{guardedVote{meteredVote{stable, &s.disk}, vote}, s}
 	streams := newStreams(s.cfg.RaftListener, s.cfg.Keys)
 	streams.lineage, streams.admit = func() *pb.Lineage { return s.lineage.Load().proto() }, s.admitLineage
 	s.trans = newTransport(s.id, streams, s, vote, s.leadsIn, raftLogger(s.log))
-	r, err := raft.NewRaft(s.raftConfig(s.kept), s.fsm, logs, patientTerm{meteredVote{stable, &s.disk}, s}, s.snaps, s.trans)
+	r, err := raft.NewRaft(s.raftConfig(s.kept), s.fsm, logs, stable, s.snaps, s.trans)
 	if err != nil {
 		return errors.Join(cmp.Or(s.Err(), fmt.Errorf("starting raft: %w", err)), s.trans.Close())
 	}

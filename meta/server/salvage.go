@@ -13,8 +13,12 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// salvagedFile is a backup of what the node had when it last gave up its log.
-const salvagedFile = "salvaged.meta"
+// salvagedFile is a backup of what the node had when it last gave up its log. It becomes supersededSalvage
+// when the node joins a restored cluster, whose log indexes mean other commands.
+const (
+	salvagedFile      = "salvaged.meta"
+	supersededSalvage = "salvaged-before-restore.meta"
+)
 
 // salvage saves the state, or the newest intact snapshot if that is newer. Loading the snapshot replaces
 // the state, so the only node of a cluster does that only if the state is older.
@@ -69,8 +73,11 @@ func (s *Server) salvagedIndex() uint64 {
 	return h.Index
 }
 
-// failAlone adds the remedy to the corruption of a cluster's only node, whose log stays in place.
+// failAlone adds the remedy to the corruption of a node that knows of no other. Its log stays in place.
 func (s *Server) failAlone(corrupt error) error {
+	if !s.alone() {
+		return fmt.Errorf("%w; this node has not finished joining its cluster: move %s away, start it again and repeat `cairn meta add`", corrupt, s.dir.path)
+	}
 	if err := s.salvage(); err != nil {
 		s.log.Warn("cannot save the intact metadata", "err", err)
 	}

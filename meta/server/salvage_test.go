@@ -152,32 +152,38 @@ func TestOnlyNodeKeepsRefusingAShortenedLog(t *testing.T) {
 	st.oneCluster("v")
 }
 
-// A leader may have taken its snapshot while it replayed its log.
-func TestSnapshotAheadOfItsIndexIsNoDamage(t *testing.T) {
+// A snapshot does not show what was acknowledged after it.
+func TestOnlyNodeRefusesASnapshotWithoutItsLog(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	err := st.nodes[0].raft.Load().Snapshot().Error()
+	must(t, st.ctx(), st.client(), create("v"))
+	st.stopAll()
+	if err := errors.Join(err, os.RemoveAll(filepath.Join(st.dirs[0], "state")), os.Truncate(filepath.Join(st.dirs[0], "raft.db"), 0)); err != nil {
+		t.Fatal(err)
+	}
+	st.namesItsBackup()
+	st.namesItsBackup()
+}
+
+// What a node saved before the cluster was restored from an older backup proves nothing about its new log.
+func TestSalvagedFileOfAnEarlierLineageIsSetAside(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 3, 3)
-	st.agree()
-	follower := (st.leader() + 1) % 3
-	index := st.nodes[follower].applied()
+	older := st.backup(true)
 	must(t, st.ctx(), st.client(), create("v"))
 	st.agree()
-	snap, err := st.nodes[follower].fsm.Snapshot()
-	if err != nil {
+	st.stopAll()
+	st.restore(older, 0, 1)
+	st.oneCluster()
+	if err := os.WriteFile(filepath.Join(st.dirs[2], "raft.db"), bytes.Repeat([]byte{7}, 1<<16), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	sink, err := st.nodes[follower].createSnapshotAt(index)
-	if err == nil {
-		err = snap.Persist(sink)
+	st.start(2)
+	st.oneCluster()
+	if _, err := os.Stat(filepath.Join(st.dirs[2], supersededSalvage)); err != nil || st.nodes[2].salvagedIndex() > 0 {
+		t.Errorf("%s has entry %d: %v", salvagedFile, st.nodes[2].salvagedIndex(), err)
 	}
-	if snap.Release(); err != nil {
-		t.Fatal(err)
-	}
-	st.stop(follower)
-	st.endLogAt(follower, index)
-	if st.start(follower); st.nodes[follower].salvagedIndex() > 0 {
-		t.Error("the follower has given up its log")
-	}
-	st.oneCluster("v")
 }
 
 // A node that is being added first learns of a cluster with one member.

@@ -87,11 +87,11 @@ func (s *Server) openFiles() (err error) {
 		return fmt.Errorf("opening the metadata snapshots in %s: %w", s.dir.path, err)
 	}
 	s.snaps = &checksummedSnaps{files, s.dir.file("snapshots"), s.roomToStore, s.leadsDiverged}
-	has, err := raft.HasExistingState(s.logs, s.vote, s.snaps)
-	if err != nil {
+	if s.oldTerm, err = s.vote.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return fmt.Errorf("reading the metadata log: %w", err)
 	}
-	if s.dir.rec.Joined && s.dir.rec.NeedIndex == 0 && (s.dir.rec.JoinID == "" || s.dir.rec.Added) && !has {
+	// A term is stored before any entry or snapshot.
+	if s.dir.rec.Joined && s.dir.rec.NeedIndex == 0 && (s.dir.rec.JoinID == "" || s.dir.rec.Added) && s.oldTerm == 0 {
 		return status.Errorf(status.Corrupt, "the metadata log in %s is missing", s.dir.path)
 	}
 	last, err := s.logs.LastIndex()
@@ -115,9 +115,6 @@ func (s *Server) openFiles() (err error) {
 		return fmt.Errorf("removing entries that a snapshot replaced from the metadata log: %w", err)
 	}
 	s.oldIndex = max(newest, last)
-	if s.oldTerm, err = s.vote.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return fmt.Errorf("reading the metadata log: %w", err)
-	}
 	switch {
 	case !s.dir.rec.Joined:
 		s.setPhase(phaseNew)
@@ -148,7 +145,7 @@ func (s *Server) openState(snapIndex, last uint64) (f *fsm, kept bool, err error
 	}
 	// Only a leader's snapshot can be ahead of an intact log. The salvaged file still proves a loss if an
 	// interrupted start has wiped the state.
-	if had, end := max(reach, s.salvagedIndex()), max(last, snapIndex); had > end && len(s.others()) == 0 {
+	if had, end := max(reach, s.salvagedIndex()), max(last, snapIndex); had > end && s.alone() {
 		return nil, false, status.Errorf(status.Corrupt, "the metadata log has lost entries: it ends at %d, and this node had applied %d", end, had)
 	}
 	return openFSM(s.dir.file("state"), tableBytes(s.id), s.cfg.boot, snapIndex, max(last, reach))

@@ -120,7 +120,8 @@ func (s *Server) updateRecord(r *raft.Raft) error {
 		rec.NeedIndex, changed = 0, true
 		s.log.Info("caught up with the metadata cluster: this node votes again", "index", need)
 	}
-	if ps := s.members(); role(s.servers(), s.id) != "none" && !slices.Equal(ps, rec.Members) {
+	// The log of a node that is catching up may end at an earlier set of members.
+	if ps := s.members(); rec.NeedIndex == 0 && role(s.servers(), s.id) != "none" && !slices.Equal(ps, rec.Members) {
 		rec.Members, changed = ps, true
 		s.known.Store(&ps)
 	}

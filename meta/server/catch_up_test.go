@@ -1,0 +1,163 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// boundedLog stores no batch that begins after the index in limit, unless that is 0.
+type boundedLog struct {
+	raft.LogStore
+	limit *atomic.Uint64
+}
+
+func (l boundedLog) StoreLogs(logs []*raft.Log) error {
+	if limit := l.limit.Load(); limit > 0 && logs[0].Index > limit {
+		return errors.New("beyond the test's limit")
+	}
+	return l.LogStore.StoreLogs(logs)
+}
+
+// The start of a grown cluster's log says that its founder is the only voter.
+func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 3)
+	var want []string
+	for i := range raft.DefaultConfig().MaxAppendEntries {
+		want = append(want, fmt.Sprintf("v%03d", i))
+		must(t, st.ctx(), st.client(), create(want[i]))
+	}
+	for i := 1; i < 3; i++ {
+		st.start(i)
+		if _, err := st.client().AddNode(st.ctx(), st.peers[i].APIAddr); err != nil {
+			t.Fatal(err)
+		}
+	}
+	st.oneCluster(want...)
+	st.empty(0)
+
+	var limit atomic.Uint64
+	limit.Store(1)
+	set := st.set
+	st.set = func(i int, c *Config) {
+		if set(i, c); i == 0 {
+			c.tick = 5 * c.Timeout
+			c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, &limit} }
+		}
+	}
+	st.start(0)
+	until(t, func() string {
+		if n := len(st.nodes[0].servers()); n != 1 {
+			return fmt.Sprint("the founder's log has ", n, " members")
+		}
+		return ""
+	})
+	st.stop(1)
+	st.stop(2)
+	limit.Store(0)
+	for range 2 { // after a restart, it campaigns before it suspends its elections
+		s := st.nodes[0]
+		until(t, func() string {
+			if !s.leads() && s.raft.Load().ReloadableConfig().ElectionTimeout < time.Hour {
+				return "the founder keeps campaigning"
+			}
+			return ""
+		})
+		if s.leads() || len(s.others()) != 2 {
+			t.Fatalf("the founder leads: %v; it knows of these other nodes: %v", s.leads(), s.others())
+		}
+		if _, err := os.Stat(s.cfg.MembersFile); err != nil {
+			t.Fatal(err)
+		}
+		st.stop(0)
+		st.start(0)
+	}
+	st.start(1)
+	st.start(2)
+	st.oneCluster(want...)
+}
+
+// snapshotAhead gives a node a snapshot of its state under an earlier index, stops all nodes, and ends its log at that index.
+func (st *site) snapshotAhead(i int, index uint64) {
+	st.t.Helper()
+	for other := range st.nodes {
+		if other != i {
+			st.stop(other) // so that the state no longer changes
+		}
+	}
+	snap, err := st.nodes[i].fsm.Snapshot()
+	if err != nil {
+		st.t.Fatal(err)
+	}
+	sink, err := st.nodes[i].createSnapshotAt(index)
+	if err == nil {
+		err = snap.Persist(sink)
+	}
+	if snap.Release(); err != nil {
+		st.t.Fatal(err)
+	}
+	st.stop(i)
+	st.endLogAt(i, index)
+}
+
+// A leader may have taken its snapshot while it replayed its log.
+func TestSnapshotAheadOfItsIndexIsNoDamage(t *testing.T) {
+	t.Parallel()
+	for _, joining := range []bool{false, true} {
+		st := newSite(t, 2, 3)
+		st.start(2)
+		if _, err := st.client().AddNode(st.ctx(), st.peers[2].APIAddr); err != nil {
+			t.Fatal(err)
+		}
+		st.agree()
+		index := st.nodes[2].applied()
+		must(t, st.ctx(), st.client(), create("v"))
+		st.agree()
+		st.snapshotAhead(2, index)
+		if joining {
+			st.forgetMembers(2)
+		}
+		st.start(0)
+		st.start(1)
+		if st.start(2); st.nodes[2].salvagedIndex() > 0 {
+			t.Error("the follower has given up its log")
+		}
+		st.oneCluster("v")
+	}
+}
+
+// forgetMembers gives a stopped node the record of one that has not reached its own addition in the log.
+func (st *site) forgetMembers(i int) {
+	st.t.Helper()
+	c := st.config(i, nil, nil)
+	d, err := openDir(c.Dir, c.ID, c.Cluster)
+	if err != nil {
+		st.t.Fatal(err)
+	}
+	d.rec.Members = nil
+	if err := errors.Join(d.save(), d.close()); err != nil {
+		st.t.Fatal(err)
+	}
+}
+
+func TestDamagedJoiningNodeIsNotCalledTheOnlyOne(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 2)
+	st.start(1)
+	st.stop(1)
+	if err := os.WriteFile(filepath.Join(st.dirs[1], "raft.db"), []byte(strings.Repeat("x", 1<<16)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := New(st.config(1, listen(t, st.peers[1].RaftAddr), listen(t, st.peers[1].APIAddr)))
+	if err == nil || !strings.Contains(err.Error(), "cairn meta add") {
+		t.Fatalf("the wrong advice: %v", err)
+	}
+}
