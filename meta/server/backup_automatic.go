@@ -85,6 +85,9 @@ func (s *Server) worthBackingUp() (worth bool) {
 	if r := s.raft.Load(); s.leaderAPI() == "" || r.CommitIndex() == 0 || r.AppliedIndex() < r.CommitIndex() || s.fsm.diverged.Load() {
 		return false
 	}
+	if s.trans.vote.behind() || role(s.servers(), s.id) == "none" { // a follower's commit index ends with its own log
+		return false
+	}
 	err := s.fsm.read(func(kv state.KV) {
 		worth = slices.ContainsFunc(state.Volumes(kv), func(v *pb.Volume) bool { return v.RestoredUnixNs == 0 })
 	})

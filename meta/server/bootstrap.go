@@ -40,6 +40,7 @@ type voter struct {
 	above   uint64 // it votes only in higher terms
 	header  raft.RPCHeader
 	applied func() uint64
+	logged  func() uint64 // the last index
 
 	refusals atomic.Int64 // vote requests refused
 }
@@ -56,6 +57,10 @@ func (v *voter) may(term uint64) (uint64, bool) {
 // behind reports whether the node has yet to catch up. v may be nil.
 func (v *voter) behind() bool { return v != nil && v.applied() < v.need }
 
+// logBehind reports whether the node's log is too short to say who the members are. Unlike the applied index, its
+// length survives a restart, after which a node that has become the only voter has no leader to wait for. v may be nil.
+func (v *voter) logBehind() bool { return v != nil && v.logged() < v.need }
+
 // guardedVote is a stable store that refuses the votes which the node may not cast. The transport cannot stop a
 // node's vote for itself, which is a majority if its log has only reached a time when it was the only voter.
 type guardedVote struct {
@@ -65,7 +70,7 @@ type guardedVote struct {
 
 // SetUint64 implements raft.StableStore.
 func (g guardedVote) SetUint64(key []byte, term uint64) error {
-	if string(key) == "LastVoteTerm" && g.vote.behind() {
+	if string(key) == "LastVoteTerm" && g.vote.logBehind() {
 		return errors.New("this node votes once it has caught up")
 	}
 	return g.StableStore.SetUint64(key, term)
@@ -75,7 +80,7 @@ func (g guardedVote) SetUint64(key []byte, term uint64) error {
 // raises its term, and a term that keeps rising deposes every leader.
 func (s *Server) campaignsInVain() bool {
 	v := voters(s.servers())
-	return s.trans.vote.behind() && len(v) == 1 && string(v[0].ID) == s.id
+	return s.trans.vote.logBehind() && len(v) == 1 && string(v[0].ID) == s.id
 }
 
 // alone reports whether this is its cluster's only node. One that is being added knows of no members at all.

@@ -26,15 +26,57 @@ func (l boundedLog) StoreLogs(logs []*raft.Log) error {
 	return l.LogStore.StoreLogs(logs)
 }
 
+// fillBatch creates as many volumes as a leader sends entries at a time, and returns their names.
+func (st *site) fillBatch() (names []string) {
+	for i := range raft.DefaultConfig().MaxAppendEntries {
+		names = append(names, fmt.Sprintf("v%03d", i))
+		must(st.t, st.ctx(), st.client(), create(names[i]))
+	}
+	return names
+}
+
+// refillPartly wipes the first node and lets it apply one batch. It gets the rest when limit is set to 0.
+func (st *site) refillPartly() (limit *atomic.Uint64) {
+	st.empty(0)
+	limit = new(atomic.Uint64)
+	limit.Store(1)
+	set := st.set
+	st.set = func(i int, c *Config) {
+		if set(i, c); i == 0 {
+			c.tick = 5 * c.Timeout
+			c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, limit} }
+		}
+	}
+	st.start(0)
+	until(st.t, func() string {
+		if index, _ := st.nodes[0].fsm.at(); index < uint64(raft.DefaultConfig().MaxAppendEntries) {
+			return fmt.Sprint("the node has applied ", index, " entries")
+		}
+		return ""
+	})
+	return limit
+}
+
+func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 3, 3)
+	want := st.fillBatch()
+	st.oneCluster(want...)
+	limit := st.refillPartly()
+	if st.nodes[0].worthBackingUp() {
+		t.Error("the node would back up old metadata")
+	}
+	limit.Store(0)
+	until(t, func() string {
+		return map[bool]string{false: "the node makes no backups"}[st.nodes[0].worthBackingUp()]
+	})
+}
+
 // The start of a grown cluster's log says that its founder is the only voter.
 func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 1, 3)
-	var want []string
-	for i := range raft.DefaultConfig().MaxAppendEntries {
-		want = append(want, fmt.Sprintf("v%03d", i))
-		must(t, st.ctx(), st.client(), create(want[i]))
-	}
+	want := st.fillBatch()
 	for i := 1; i < 3; i++ {
 		st.start(i)
 		if _, err := st.client().AddNode(st.ctx(), st.peers[i].APIAddr); err != nil {
@@ -42,24 +84,10 @@ func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 		}
 	}
 	st.oneCluster(want...)
-	st.empty(0)
-
-	var limit atomic.Uint64
-	limit.Store(1)
-	set := st.set
-	st.set = func(i int, c *Config) {
-		if set(i, c); i == 0 {
-			c.tick = 5 * c.Timeout
-			c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, &limit} }
-		}
+	limit := st.refillPartly()
+	if servers := st.nodes[0].servers(); len(servers) != 1 {
+		t.Fatalf("the founder's log has the members %v", servers)
 	}
-	st.start(0)
-	until(t, func() string {
-		if n := len(st.nodes[0].servers()); n != 1 {
-			return fmt.Sprint("the founder's log has ", n, " members")
-		}
-		return ""
-	})
 	st.stop(1)
 	st.stop(2)
 	limit.Store(0)
@@ -71,8 +99,14 @@ func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 			}
 			return ""
 		})
+		if err := errors.Join(s.saveMembers(), s.updateRecord(s.raft.Load())); err != nil {
+			t.Fatal(err)
+		}
 		if s.leads() || len(s.others()) != 2 {
 			t.Fatalf("the founder leads: %v; it knows of these other nodes: %v", s.leads(), s.others())
+		}
+		if members := s.node().Members; len(members) != 3 { // another wiped node would ask only these
+			t.Errorf("the founder reports the members %v", members)
 		}
 		if _, err := os.Stat(s.cfg.MembersFile); err != nil {
 			t.Fatal(err)
@@ -83,6 +117,18 @@ func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 	st.start(1)
 	st.start(2)
 	st.oneCluster(want...)
+}
+
+// The other nodes were removed as soon as this one had caught up, and it stopped before it recorded that.
+func TestLastNodeLeadsOnceItsLogHasCaughtUp(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	must(t, st.ctx(), st.client(), create("v"))
+	index := st.nodes[0].applied()
+	st.stop(0)
+	st.editRecord(0, func(r *record) { r.NeedIndex = index })
+	st.start(0)
+	st.oneCluster("v")
 }
 
 // snapshotAhead gives a node a snapshot of its state under an earlier index, stops all nodes, and ends its log at that index.
@@ -123,7 +169,7 @@ func TestSnapshotAheadOfItsIndexIsNoDamage(t *testing.T) {
 		st.agree()
 		st.snapshotAhead(2, index)
 		if joining {
-			st.forgetMembers(2)
+			st.editRecord(2, func(r *record) { r.Members = nil }) // it has not reached its own addition in the log
 		}
 		st.start(0)
 		st.start(1)
@@ -134,15 +180,15 @@ func TestSnapshotAheadOfItsIndexIsNoDamage(t *testing.T) {
 	}
 }
 
-// forgetMembers gives a stopped node the record of one that has not reached its own addition in the log.
-func (st *site) forgetMembers(i int) {
+// editRecord changes the record of a stopped node.
+func (st *site) editRecord(i int, edit func(*record)) {
 	st.t.Helper()
 	c := st.config(i, nil, nil)
 	d, err := openDir(c.Dir, c.ID, c.Cluster)
 	if err != nil {
 		st.t.Fatal(err)
 	}
-	d.rec.Members = nil
+	edit(&d.rec)
 	if err := errors.Join(d.save(), d.close()); err != nil {
 		st.t.Fatal(err)
 	}

@@ -64,6 +64,9 @@ func (s *Server) node() *pb.NodeReply {
 	rep.AuditIndex, rep.AuditHash = s.fsm.audit()
 	servers := s.servers()
 	rep.Role, rep.Tiebreaker = role(servers, s.id), s.cfg.Tiebreaker
+	if s.raft.Load() != nil && s.trans.vote.logBehind() && len(s.knownMembers()) > 0 { // another wiped node asks whom this one names
+		servers = s.configuration().Servers
+	}
 	for _, sv := range servers {
 		p := s.peerOf(sv)
 		m := &pb.NodeReply{Id: p.ID, Name: nameOf(p.ID), Addr: p.APIAddr, RaftAddr: p.RaftAddr, Role: role(servers, p.ID)}

@@ -52,7 +52,7 @@ func (s *Server) start() error {
 	rec := s.dir.record()
 	var vote *voter
 	if rec.NeedIndex > 0 || rec.AboveTerm > 0 && s.oldTerm <= rec.AboveTerm { // raft itself never returns to an earlier term
-		vote = &voter{need: rec.NeedIndex, above: rec.AboveTerm, applied: s.applied,
+		vote = &voter{need: rec.NeedIndex, above: rec.AboveTerm, applied: s.applied, logged: s.logged,
 			header: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.id), Addr: []byte(s.addrs[raft.ServerID(s.id)].RaftAddr)}}
 	}
 	var logs raft.LogStore = s.logs
@@ -140,4 +140,12 @@ func (s *Server) applied() uint64 {
 		return r.AppliedIndex()
 	}
 	return 0
+}
+
+// logged returns the index of the last entry in the log or the snapshot.
+func (s *Server) logged() uint64 {
+	if r := s.raft.Load(); r != nil {
+		return r.LastIndex()
+	}
+	return s.oldIndex
 }
