@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
-	"runtime/metrics"
 	"syscall"
 	"testing"
 
@@ -27,6 +26,9 @@ func TestMain(m *testing.M) {
 	}
 	if len(os.Args) > 2 && os.Args[2] == "run" {
 		runtime.MemProfileRate = 32 << 10
+		if os.Args[1] == "meta" {
+			runtime.MemProfileRate = cacheProfileRate
+		}
 		startProbe()
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -37,7 +39,7 @@ func TestMain(m *testing.M) {
 
 func probeSocket(pid int) string { return fmt.Sprint("@cairn-soak-", pid) }
 
-// startProbe serves this process's profiles and, at /usage, its live heap and its goroutines.
+// startProbe serves this process's profiles and, at /usage, its live heap, its caches and its goroutines.
 func startProbe() {
 	l, err := net.Listen("unix", probeSocket(os.Getpid()))
 	if err != nil {
@@ -47,11 +49,8 @@ func startProbe() {
 	mux.Handle("/heap", pprof.Handler("heap"))
 	mux.Handle("/goroutine", pprof.Handler("goroutine"))
 	mux.HandleFunc("/usage", func(w http.ResponseWriter, _ *http.Request) {
-		runtime.GC()
-		runtime.GC() // the contents of a sync.Pool survive one collection
-		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-		metrics.Read(live)
-		_, _ = fmt.Fprintln(w, live[0].Value.Uint64(), runtime.NumGoroutine()) // the test notices a missing reply
+		rest, cached := heapUse()
+		_, _ = fmt.Fprintln(w, rest/mib, cached/mib, runtime.NumGoroutine()) // the test notices a missing reply
 	})
 	go func() { log.Fatal(http.Serve(l, mux)) }()
 }

@@ -25,7 +25,8 @@ const mib = 1 << 20
 // The indexes of a usage.
 const (
 	resident = iota
-	liveHeap
+	liveHeap // without the caches
+	caches
 	descriptors
 	goroutines
 	series
@@ -107,9 +108,9 @@ func (d *daemon) measure() (u usage) {
 	d.Must(err)
 	open, err := os.ReadDir(proc + "/fd")
 	d.Must(err)
-	_, err = fmt.Sscan(string(d.probe("/usage")), &u[liveHeap], &u[goroutines])
+	_, err = fmt.Sscan(string(d.probe("/usage")), &u[liveHeap], &u[caches], &u[goroutines])
 	d.Must(err)
-	u[resident], u[liveHeap], u[descriptors] = u[resident]/1024, u[liveHeap]/mib, float64(len(open))
+	u[resident], u[descriptors] = u[resident]/1024, float64(len(open))
 	if d.kind == "guard" { // it has no metrics, and uses its host's directory
 		return u
 	}
