@@ -48,13 +48,18 @@ func (st *site) refillPartly() (limit *atomic.Uint64) {
 		}
 	}
 	st.start(0)
+	st.awaitBatch(0)
+	return limit
+}
+
+// awaitBatch waits until a node has applied one batch.
+func (st *site) awaitBatch(i int) {
 	until(st.t, func() string {
-		if index, _ := st.nodes[0].fsm.at(); index < uint64(raft.DefaultConfig().MaxAppendEntries) {
+		if index, _ := st.nodes[i].fsm.at(); index < uint64(raft.DefaultConfig().MaxAppendEntries) {
 			return fmt.Sprint("the node has applied ", index, " entries")
 		}
 		return ""
 	})
-	return limit
 }
 
 func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
@@ -70,6 +75,33 @@ func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
 	until(t, func() string {
 		return map[bool]string{false: "the node makes no backups"}[st.nodes[0].worthBackingUp()]
 	})
+}
+
+func TestNodeThatIsBeingAddedMakesNoBackup(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 2)
+	st.fillBatch()
+	var limit atomic.Uint64
+	limit.Store(1)
+	set := st.set
+	st.set = func(i int, c *Config) {
+		set(i, c)
+		c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, &limit} }
+	}
+	st.start(1)
+	added, ctx, client := make(chan error, 1), st.ctx(), st.client()
+	go func() {
+		_, err := client.AddNode(ctx, st.peers[1].APIAddr)
+		added <- err
+	}()
+	st.awaitBatch(1)
+	if st.nodes[1].worthBackingUp() {
+		t.Error("the node would back up old metadata")
+	}
+	limit.Store(0)
+	if err := <-added; err != nil {
+		t.Fatal(err)
+	}
 }
 
 // The start of a grown cluster's log says that its founder is the only voter.

@@ -111,6 +111,9 @@ func (d *daemon) measure() (u usage) {
 	_, err = fmt.Sscan(string(d.probe("/usage")), &u[liveHeap], &u[caches], &u[goroutines])
 	d.Must(err)
 	u[resident], u[descriptors] = u[resident]/1024, float64(len(open))
+	if d.kind != "meta" { // it has no such caches, so none of its heap is excused
+		u[liveHeap], u[caches] = u[liveHeap]+u[caches], 0
+	}
 	if d.kind == "guard" { // it has no metrics, and uses its host's directory
 		return u
 	}
