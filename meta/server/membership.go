@@ -51,6 +51,7 @@ func (s *Server) addNode(ctx context.Context, req *pb.AddNodeRequest) error {
 	if err := s.verifyTerm(t); err != nil {
 		return err
 	}
+	s.dials.redial()
 	rep := s.askNode(ctx, req.ApiAddr)
 	if rep == nil {
 		if why := s.cfg.Keys.Mismatch(req.ApiAddr); why != nil {
@@ -151,6 +152,7 @@ func (s *Server) checkNameFree(ctx context.Context, who *pb.Identity) error {
 		if who.Name != state.MetaKind+p.Name() || slices.ContainsFunc(s.cfg.Keys.Trust().GetKeys(), func(id *pb.Identity) bool { return slices.Equal(id.Key, who.Key) }) {
 			continue
 		}
+		s.dials.redial()
 		if rep := s.askAll(ctx, []Peer{p})[0]; rep != nil {
 			return status.Errorf(status.Exists, "metadata node %s is alive at %s, and only a dead node can be replaced: stop it first", p.Name(), p.APIAddr)
 		}
@@ -228,6 +230,7 @@ func (s *Server) removeNode(ctx context.Context, req *pb.RemoveNodeRequest) erro
 	if err := s.verifyTerm(t); err != nil {
 		return err
 	}
+	s.dials.redial()
 	goes := named(s.servers(), req.Name, "")
 	if goes == nil && !req.KeepKey && s.hasStrayKey(nameOf(req.Name)) {
 		return s.expel(nameOf(req.Name))

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
@@ -53,6 +54,19 @@ func (s *Server) dialTo(addr, name string) (*grpc.ClientConn, error) {
 	}
 	d.conns[[2]string{addr, name}] = c
 	return c, nil
+}
+
+// redial drops the connections to metadata nodes that are in backoff, so that the next call to each
+// tries again. Until then, a node that has just started appears to be dead.
+func (d *connPool) redial() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for key, c := range d.conns {
+		if key[1] == keyring.AnyMeta && c.GetState() == connectivity.TransientFailure {
+			_ = c.Close() // fails only if it is closed already
+			delete(d.conns, key)
+		}
+	}
 }
 
 func (d *connPool) close() (err error) {
