@@ -5,6 +5,7 @@ package server
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -85,13 +86,24 @@ func (s *Server) worthBackingUp() (worth bool) {
 	if r := s.raft.Load(); s.leaderAPI() == "" || r.CommitIndex() == 0 || r.AppliedIndex() < r.CommitIndex() || s.fsm.diverged.Load() {
 		return false
 	}
-	if s.trans.vote.behind() || role(s.servers(), s.id) == "none" { // a follower's commit index ends with its own log
-		return false
-	}
 	err := s.fsm.read(func(kv state.KV) {
 		worth = slices.ContainsFunc(state.Volumes(kv), func(v *pb.Volume) bool { return v.RestoredUnixNs == 0 })
 	})
-	return worth && err == nil
+	return worth && err == nil && (s.leads() || s.reachesLeadersState())
+}
+
+// reachesLeadersState waits a moment for this node to apply what the leader has applied. Raft's indices do not
+// tell: a follower's commit index ends with its own log, and an entry counts as applied once it is queued.
+func (s *Server) reachesLeadersState() bool {
+	leader := s.askNode(s.ctx, s.leaderAPI())
+	ctx, cancel := context.WithTimeout(s.ctx, askTimeout)
+	defer cancel()
+	for leader.GetLeader() && linux.Sleep(ctx, learnPoll) == nil {
+		if applied, _ := s.fsm.at(); applied >= leader.Applied {
+			return true
+		}
+	}
+	return false
 }
 
 // listBackups returns the times of the backups, the nearest to now first, so that those which a wrong

@@ -51,11 +51,8 @@ func (v *voter) may(term uint64) (uint64, bool) {
 	if term <= v.above {
 		return v.above, false
 	}
-	return term, !v.behind()
+	return term, v.applied() >= v.need
 }
-
-// behind reports whether the node has yet to catch up. v may be nil.
-func (v *voter) behind() bool { return v != nil && v.applied() < v.need }
 
 // logBehind reports whether the node's log is too short to say who the members are. Unlike the applied index, its
 // length survives a restart, after which a node that has become the only voter has no leader to wait for. v may be nil.

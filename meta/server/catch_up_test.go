@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // boundedLog stores no batch that begins after the index in limit, unless that is 0.
@@ -38,17 +40,23 @@ func (st *site) fillBatch() (names []string) {
 // refillPartly wipes the first node and lets it apply one batch. It gets the rest when limit is set to 0.
 func (st *site) refillPartly() (limit *atomic.Uint64) {
 	st.empty(0)
+	limit = st.startBounded(0)
+	st.awaitBatch(0)
+	return limit
+}
+
+// startBounded starts a node with a boundedLog whose limit is 1.
+func (st *site) startBounded(node int) (limit *atomic.Uint64) {
 	limit = new(atomic.Uint64)
 	limit.Store(1)
 	set := st.set
 	st.set = func(i int, c *Config) {
-		if set(i, c); i == 0 {
+		if set(i, c); i == node {
 			c.tick = 5 * c.Timeout
 			c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, limit} }
 		}
 	}
-	st.start(0)
-	st.awaitBatch(0)
+	st.start(node)
 	return limit
 }
 
@@ -77,18 +85,27 @@ func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
 	})
 }
 
-func TestNodeThatIsBeingAddedMakesNoBackup(t *testing.T) {
+func TestNodeThatWasAwayMakesNoBackupUntilItHasCaughtUp(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 3, 3)
+	st.agree()
+	away, batch := st.nodes[0], raft.DefaultConfig().MaxAppendEntries
+	st.stop(0)
+	for i := range 2*batch + 1 {
+		must(t, st.ctx(), st.client(), create(fmt.Sprint("v", i)))
+	}
+	st.startBounded(0).Store(away.logged() + uint64(batch))
+	st.awaitBatch(0)
+	if st.nodes[0].worthBackingUp() {
+		t.Error("the node would back up old metadata")
+	}
+}
+
+func TestNodeThatIsBeingAddedMakesNoBackupAndNamesNoMembers(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 1, 2)
 	st.fillBatch()
-	var limit atomic.Uint64
-	limit.Store(1)
-	set := st.set
-	st.set = func(i int, c *Config) {
-		set(i, c)
-		c.logs = func(l raft.LogStore) raft.LogStore { return boundedLog{l, &limit} }
-	}
-	st.start(1)
+	limit := st.startBounded(1)
 	added, ctx, client := make(chan error, 1), st.ctx(), st.client()
 	go func() {
 		_, err := client.AddNode(ctx, st.peers[1].APIAddr)
@@ -97,6 +114,11 @@ func TestNodeThatIsBeingAddedMakesNoBackup(t *testing.T) {
 	st.awaitBatch(1)
 	if st.nodes[1].worthBackingUp() {
 		t.Error("the node would back up old metadata")
+	}
+	wiped := &Server{id: st.peers[0].ID}
+	wiped.known.Store(&st.peers)
+	if changed, err := wiped.learnMembers([]*pb.NodeReply{st.nodes[1].node()}); changed || err != nil {
+		t.Errorf("a wiped node would ask only %v: %v", wiped.knownMembers(), err)
 	}
 	limit.Store(0)
 	if err := <-added; err != nil {
@@ -122,7 +144,6 @@ func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 	}
 	st.stop(1)
 	st.stop(2)
-	limit.Store(0)
 	for range 2 { // after a restart, it campaigns before it suspends its elections
 		s := st.nodes[0]
 		until(t, func() string {
@@ -144,6 +165,7 @@ func TestFounderThatCatchesUpDoesNotElectItself(t *testing.T) {
 			t.Fatal(err)
 		}
 		st.stop(0)
+		limit.Store(0)
 		st.start(0)
 	}
 	st.start(1)

@@ -63,11 +63,12 @@ func (s *Server) loadMembers() error {
 }
 
 // learnMembers adopts the members reported by the running node with the longest log. It reports
-// whether they changed.
+// whether they changed. A node that does not name itself is being added, and may name an earlier set.
 func (s *Server) learnMembers(replies []*pb.NodeReply) (changed bool, err error) {
 	var best *pb.NodeReply
 	for _, r := range newestLineage(replies) {
-		if runsRaft(r) && len(r.Members) > 0 && r.LastIndex > max(1, best.GetLastIndex()) {
+		named := slices.ContainsFunc(r.Members, func(m *pb.NodeReply) bool { return m.Id == r.Id })
+		if runsRaft(r) && named && r.LastIndex > max(1, best.GetLastIndex()) {
 			best = r
 		}
 	}
