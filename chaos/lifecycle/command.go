@@ -81,7 +81,7 @@ func (r *round) execute(ctx context.Context, op *operation, c *command, plan *In
 		return err
 	}
 	r.coverage.add(op, c.volumes, outcome)
-	if outcome == interrupted && plan.Repeat {
+	if outcome == interrupted && (plan == nil || plan.Repeat) {
 		// Plan the command again: after a partial first attempt, it may now be refused.
 		return r.take(ctx, r.step)
 	}
@@ -200,8 +200,8 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	if c.ended != nil {
 		c.ended(o)
 	}
-	if cut {
-		err = r.quiesce(ctx, plan.How == crash)
+	if cut || o == interrupted {
+		err = r.quiesce(ctx, plan == nil || plan.How == crash)
 	} else if o == refused && r.exposed() && !c.refused {
 		r.endFaultNow("the command has failed")
 		err = r.quiesce(ctx, true)
@@ -224,6 +224,10 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	return res, o, err
 }
 
+// maxUnknown is how many commands of a round may end with an unknown outcome although the test caused no fault.
+// On a busy machine, the metadata can lose its leader at any time.
+const maxUnknown = 2
+
 // judge returns how a command has ended, and the effects that it may have had.
 func (r *round) judge(c *command, res result, cut bool) (outcome, []effect, error) {
 	aborted := c.aborted
@@ -241,6 +245,9 @@ func (r *round) judge(c *command, res result, cut bool) (outcome, []effect, erro
 		return 0, nil, violated(progress, "%v", res)
 	case r.impaired() || r.exposed() && !c.refused:
 		return refused, aborted, nil
+	case !c.refused && r.unknown < maxUnknown && strings.Contains(res.err, "the outcome of the command is unknown"):
+		r.unknown++
+		return interrupted, aborted, nil
 	default:
 		return refused, []effect{nil}, nil
 	}

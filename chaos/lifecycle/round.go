@@ -67,6 +67,8 @@ type round struct {
 	late   effect // of an abandoned command that has not taken effect, and still may
 	stamps stamp
 
+	unknown int // commands that have counted as interrupted because their outcome was unknown
+
 	volumes    map[string]*pb.Volume // as the metadata had them last, by name; deleted ones too
 	hostStates []*pb.HostState
 	vms        []string
