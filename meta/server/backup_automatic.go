@@ -89,7 +89,14 @@ func (s *Server) worthBackingUp() (worth bool) {
 	err := s.fsm.read(func(kv state.KV) {
 		worth = slices.ContainsFunc(state.Volumes(kv), func(v *pb.Volume) bool { return v.RestoredUnixNs == 0 })
 	})
-	return worth && err == nil && (s.leads() || s.reachesLeadersState())
+	if !worth || err != nil {
+		return false
+	}
+	if s.leads() { // until its term is ready, it may still be applying its log
+		t := s.lastTerm()
+		return t != nil && s.leadsIn(t.number)
+	}
+	return s.reachesLeadersState()
 }
 
 // reachesLeadersState waits a moment for this node to apply what the leader has applied. Raft's indices do not

@@ -70,6 +70,13 @@ func (st *site) awaitBatch(i int) {
 	})
 }
 
+// awaitBackups waits until a node would make an automatic backup.
+func (st *site) awaitBackups(i int) {
+	until(st.t, func() string {
+		return map[bool]string{false: "the node makes no backups"}[st.nodes[i].worthBackingUp()]
+	})
+}
+
 func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 3, 3)
@@ -80,9 +87,7 @@ func TestNodeThatCatchesUpMakesNoBackup(t *testing.T) {
 		t.Error("the node would back up old metadata")
 	}
 	limit.Store(0)
-	until(t, func() string {
-		return map[bool]string{false: "the node makes no backups"}[st.nodes[0].worthBackingUp()]
-	})
+	st.awaitBackups(0)
 }
 
 func TestNodeThatWasAwayMakesNoBackupUntilItHasCaughtUp(t *testing.T) {
@@ -94,11 +99,34 @@ func TestNodeThatWasAwayMakesNoBackupUntilItHasCaughtUp(t *testing.T) {
 	for i := range 2*batch + 1 {
 		must(t, st.ctx(), st.client(), create(fmt.Sprint("v", i)))
 	}
-	st.startBounded(0).Store(away.logged() + uint64(batch))
+	limit := st.startBounded(0)
+	limit.Store(away.logged() + uint64(batch))
 	st.awaitBatch(0)
 	if st.nodes[0].worthBackingUp() {
 		t.Error("the node would back up old metadata")
 	}
+	limit.Store(0)
+	st.awaitBackups(0)
+}
+
+// Until its barrier has passed, a leader may not have applied all that its predecessors committed.
+func TestNewLeaderMakesNoBackupUntilItIsReady(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 1, 1)
+	must(t, st.ctx(), st.client(), create("v"))
+	st.awaitBackups(0)
+	s := st.nodes[0]
+	next := &term{number: s.raft.Load().CurrentTerm()}
+	next.ready.Lock() // as while the barrier runs
+	s.mu.Lock()
+	s.term = next
+	s.mu.Unlock()
+	if s.worthBackingUp() {
+		t.Error("the leader would back up before it is ready")
+	}
+	next.ready.Unlock()
+	must(t, st.ctx(), st.client(), create("w"))
+	st.awaitBackups(0)
 }
 
 func TestNodeThatIsBeingAddedMakesNoBackupAndNamesNoMembers(t *testing.T) {
