@@ -101,20 +101,43 @@ func TestLongBudgetOfInstructions(t *testing.T) {
 		for stopped() != mark {
 			must(t, unix.PtraceCont(tid, 0))
 		}
-		own := 0
+		var count ownInstructions
 		for must(t, unix.PtraceSingleStep(tid)); stopped() != mark; must(t, unix.PtraceSingleStep(tid)) {
 			var regs unix.PtraceRegs
 			must(t, unix.PtraceGetRegs(tid, &regs))
-			// The child is the same binary, at the same addresses.
-			if f := runtime.FuncForPC(uintptr(regs.PC())); f != nil && strings.Contains(runtime.FuncForPC(f.Entry()).Name(), "cairnstore/cairn/") {
-				own++
-			}
+			count.step(uintptr(regs.PC()))
 		}
 		must(t, unix.PtraceCont(tid, 0))
-		if own == 0 {
+		if count.n == 0 {
 			t.Fatal("no instruction was counted")
 		}
-		b.hold(t, "instructions", float64(own), b.instructions)
+		b.hold(t, "instructions", float64(count.n), b.instructions)
+	}
+}
+
+// ownInstructions counts the instructions of cairn's functions. Every 10 ms, Go preempts the slow stepped
+// thread in a function's prologue, and then starts that function again. Such false starts are not counted,
+// because their number depends on the machine's load.
+type ownInstructions struct {
+	n, nAtEntry int
+	entry       uintptr // of the function that was called last
+	preempted   bool
+}
+
+func (c *ownInstructions) step(pc uintptr) {
+	f := runtime.FuncForPC(pc) // the child is the same binary, at the same addresses
+	if f == nil || c.preempted && pc != c.entry {
+		return
+	}
+	name := runtime.FuncForPC(f.Entry()).Name() // not that of an inlined function
+	switch {
+	case strings.HasPrefix(name, "runtime.morestack"):
+		c.n, c.preempted = c.nAtEntry, true
+	case pc == f.Entry():
+		c.entry, c.nAtEntry, c.preempted = pc, c.n, false
+	}
+	if strings.Contains(name, "cairnstore/cairn/") {
+		c.n++
 	}
 }
 
