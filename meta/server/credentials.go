@@ -8,6 +8,8 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -94,6 +96,7 @@ func (s *Server) credentials(ctx context.Context, rep *pb.QueryReply) error {
 	today := s.fsm.clock.today(s.cfg.boot())
 	err := s.fsm.read(func(kv state.KV) { rep.Credentials = state.Credentials(kv, s.cfg.Keys.Trust(), name) })
 	for _, c := range rep.Credentials {
+		c.Identity = proto.CloneOf(c.Identity) // it belongs to the live key list, and a tenant's reply is edited
 		if at := s.cfg.Keys.LastUse(c.Identity.Key); !at.IsZero() {
 			c.UsedUnixNs = max(c.UsedUnixNs, today-int64(time.Since(at)))
 		}
