@@ -24,8 +24,8 @@ const mib = 1 << 20
 
 // The indexes of a usage.
 const (
-	resident = iota // without the caches
-	liveHeap        // without the caches
+	resident = iota
+	liveHeap // without the caches
 	caches
 	descriptors
 	goroutines
@@ -114,8 +114,7 @@ func (d *daemon) measure() (u usage) {
 	if d.kind != "meta" { // it has no such caches, so none of its heap is excused
 		u[liveHeap], u[caches] = u[liveHeap]+u[caches], 0
 	}
-	u[resident] -= 2 * u[caches] // the collector lets the heap grow to twice its live size
-	if d.kind == "guard" {       // it has no metrics, and uses its host's directory
+	if d.kind == "guard" { // it has no metrics, and uses its host's directory
 		return u
 	}
 	u[series] = float64(bytes.Count(d.metrics(), []byte("\ncairn_")))
