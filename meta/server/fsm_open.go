@@ -26,9 +26,14 @@ func tableBytes(id string) int64 {
 	return 8<<20 + int64(crc32.ChecksumIEEE([]byte(id))%(1<<20))
 }
 
+// blockCacheBytes limits Badger's cache of decompressed blocks. The tables are mapped, so a miss
+// costs only the decompression of one block. A scan of the state fills the cache with blocks that
+// nothing reads again, and the garbage collector's headroom doubles their cost in resident memory.
+const blockCacheBytes = 4 << 20
+
 func openBadger(dir string, tableBytes int64) (*badger.DB, error) {
 	opt := badger.DefaultOptions(dir).WithLogger(nil).WithSyncWrites(false).
-		WithMemTableSize(tableBytes).WithNumMemtables(2).WithBlockCacheSize(16 << 20).
+		WithMemTableSize(tableBytes).WithNumMemtables(2).WithBlockCacheSize(blockCacheBytes).
 		WithChecksumVerificationMode(options.OnTableRead).WithVerifyValueChecksum(true).
 		WithValueLogFileSize(64 << 20).WithDetectConflicts(false).WithNumCompactors(2).
 		WithBypassLockGuard(true) // openFSM locks; Badger's lock would outlive a close in a forked child

@@ -21,7 +21,7 @@ var measures = [measureCount]struct {
 }{
 	resident:    {name: "RSS", slack: 24},
 	liveHeap:    {name: "HEAP", slack: 3},    // the buffers of connections vary by that much
-	caches:      {name: "CACHES", limit: 24}, // 16 MiB of blocks with their index, and 32,768 changes
+	caches:      {name: "CACHES", limit: 12}, // 4 MiB of blocks with their index, and 32,768 changes
 	descriptors: {name: "DESCRIPTORS", slack: 6},
 	goroutines:  {name: "GOROUTINES", slack: 10},
 	series:      {name: "SERIES", slack: 10},
