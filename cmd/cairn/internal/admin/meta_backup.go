@@ -71,16 +71,13 @@ func (s MetaNodeService) BackupDirectory(ctx context.Context, dir, file, name st
 }
 
 func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyOf *backup.Repo, source func(io.Writer) error) (err error) {
-	if strings.HasPrefix(file, "s3://") {
-		return status.Errorf(status.Invalid, "%s is not a local file: name one, or - for standard output; `cairn protect` backs up the metadata to a repository", file)
-	}
-	if st, serr := os.Stat(file); serr == nil && st.IsDir() || strings.HasSuffix(file, "/") {
-		return status.Errorf(status.Exists, "%s is a directory: specify a file in it, for example %s", file, filepath.Join(file, "cairn.meta"))
+	if err := checkBackupTarget(file); err != nil {
+		return err
 	}
 	tmp := file + ".new"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
 	defer func() {
 		if f != nil {
@@ -96,14 +93,11 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	in := io.Reader(f)
-	if keyOf != nil {
-		if in, err = keyOf.Unseal(name, f); err != nil {
-			return err
-		}
-	}
-	h, err := server.CheckBackup(in)
+	h, err := checkMetaBackup(name, f, keyOf)
 	if err != nil {
+		return err
+	}
+	if err := s.keepUnlessSuperseded(file, h, keyOf); err != nil {
 		return err
 	}
 	if err := f.Close(); err != nil {
@@ -115,6 +109,57 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	}
 	s.Say("%s: metadata of cluster %s up to command %d, state hash %s", name, h.Cluster, h.Index, h.Hash)
 	return nil
+}
+
+// checkBackupTarget refuses names that a rename must not replace, or that are no local files.
+func checkBackupTarget(file string) error {
+	st, err := os.Stat(file)
+	switch {
+	case strings.HasPrefix(file, "s3://"):
+		return status.Errorf(status.Invalid, "%s is not a local file: name one, or - for standard output; `cairn protect` backs up the metadata to a repository", file)
+	case err == nil && st.IsDir(), strings.HasSuffix(file, "/"):
+		return status.Errorf(status.Exists, "%s is a directory: specify a file in it, for example %s", file, filepath.Join(file, "cairn.meta"))
+	case err == nil && !st.Mode().IsRegular(), file == "/dev/stdout":
+		return status.Errorf(status.Invalid, "%s is not a regular file: name one, or - for standard output", file)
+	}
+	return nil
+}
+
+// keepUnlessSuperseded renames the backup in file if it has something that the backup next lacks: it
+// is of another cluster, or the metadata has since gone back in time. Refusing would stop scheduled
+// backups after a restore.
+func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
+	old := readableHeader(file, nil)
+	if old.Hash == "" && keyOf != nil {
+		old = readableHeader(file, keyOf)
+	}
+	if old.Hash == "" || old.Cluster == next.Cluster && old.Index <= next.Index {
+		return nil
+	}
+	kept := file + "." + filepath.Base(old.Hash)
+	if err := linux.Rename(file, kept); err != nil {
+		return fmt.Errorf("cannot keep the backup that is in %s, so name another file: %w", file, err)
+	}
+	s.Say("warning: %s held the metadata of cluster %s up to command %d, which this backup does not include; it is now %s", file, old.Cluster, old.Index, kept)
+	return nil
+}
+
+// readableHeader returns the header of the backup in file, or an empty one if it cannot be read.
+func readableHeader(file string, keyOf *backup.Repo) (h server.BackupHeader) {
+	if f, err := os.Open(file); err == nil {
+		h, _ = checkMetaBackup(file, f, keyOf) // a damaged backup, or one of a later release, still has a header
+		_ = f.Close()                          // it was only read
+	}
+	return h
+}
+
+func checkMetaBackup(name string, in io.Reader, keyOf *backup.Repo) (h server.BackupHeader, err error) {
+	if keyOf != nil {
+		if in, err = keyOf.Unseal(name, in); err != nil {
+			return h, err
+		}
+	}
+	return server.CheckBackup(in)
 }
 
 func writeMetaBackup(ctx context.Context, to io.Writer, keyOf *backup.Repo, source func(io.Writer) error) error {
