@@ -15,16 +15,22 @@ import (
 
 func nameFile(dir string) string { return filepath.Join(dir, "name") }
 
-// CheckHostName refuses a name that differs from the one recorded in a directory.
-func CheckHostName(dir, name string) error {
+// recordedName returns "" if the file is missing, or if a file system repair has left it empty.
+func recordedName(dir string) (string, error) {
 	b, err := os.ReadFile(nameFile(dir))
 	if errors.Is(err, os.ErrNotExist) {
-		return nil
+		return "", nil
 	}
+	return strings.Trim(string(b), " \t\r\n\x00"), err
+}
+
+// CheckHostName refuses a name that differs from the one recorded in a directory.
+func CheckHostName(dir, name string) error {
+	was, err := recordedName(dir)
 	if err != nil {
 		return err
 	}
-	if was := strings.TrimSpace(string(b)); was != name {
+	if was != "" && was != name {
 		return status.Errorf(status.Conflict, "%s is the directory of host %s, which cannot be renamed to %s: set name = %q again. A different "+
 			"host needs its own dir and stores", dir, was, name, was)
 	}
@@ -40,7 +46,7 @@ func (c *Host) Known() bool {
 
 // KeepHostName records the name under which the host has registered.
 func KeepHostName(dir, name string) error {
-	if _, err := os.Stat(nameFile(dir)); !errors.Is(err, os.ErrNotExist) {
+	if was, err := recordedName(dir); err != nil || was != "" {
 		return err
 	}
 	return linux.Replace(nameFile(dir), []byte(name+"\n"))
