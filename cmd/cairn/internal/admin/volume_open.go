@@ -24,6 +24,9 @@ func (s VolumeService) openLoan(ctx context.Context, l *loan) (*nbdclient.Client
 		if err == nil {
 			return dev, nil
 		}
+		if s.run != nil {
+			return nil, fmt.Errorf("cannot open the NBD socket of host %s (see `cairn status`): %w", l.host, err)
+		}
 		if l.ticket == "" {
 			return nil, fmt.Errorf("cannot open %s (the socket is on host %s: run this command there, or upgrade that host): %w", l.uri, l.host, err)
 		}

@@ -28,7 +28,7 @@ func retryHealth(w *Cluster) (out []Finding) {
 				f.Next = fmt.Sprintf("do not stop the host; run `cairn store replace %s PATH` with a new path, or if the file was only renamed, rename it back", r.Name)
 			case r.Kind == "nbd-socket":
 				f.Code, f.Since, f.What, f.Means = "nbd-socket-gone", "", "accept NBD clients", "connected clients are served, but cannot reconnect"
-				f.Next = "restart the host's process; under systemd, restart cairn-host.socket with it"
+				f.Next = "restart the host's process; under systemd, restart cairn-host.socket with it; under `cairn up`, stop and start the cluster"
 			case r.Kind == "certificate":
 				f.Code, f.Since, f.What, f.Means = "nbd-certificate-expiring", "", "keep serving NBD over TLS", "clients refuse an expired certificate"
 				f.Next = "replace the files that nbd_tcp.cert and nbd_tcp.key name with a matching pair; the host needs no restart"

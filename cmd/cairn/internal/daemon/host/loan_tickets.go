@@ -3,8 +3,10 @@ package host
 import (
 	"context"
 	"crypto/rand"
+	"strings"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
+	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/meta/access"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -64,6 +66,9 @@ func (o *externalClients) redeem(c *externalConn, who keyring.Peer, r *pb.Attach
 	o.mu.Lock()
 	t := o.tickets[r.Ticket]
 	o.mu.Unlock()
+	if t != nil && t.volume == r.Volume && t.caller != who.Name && strings.HasPrefix(t.caller, behalf.Local("").Name) {
+		return nil, status.Errorf(status.Permission, "a local command needs the host's NBD socket, but cannot open it: see `cairn status`")
+	}
 	if t == nil || t.caller != who.Name || t.volume != r.Volume {
 		return nil, status.Errorf(status.Permission, "you have not borrowed volume %.130q from this host, or have returned it: run the command again", r.Volume)
 	}

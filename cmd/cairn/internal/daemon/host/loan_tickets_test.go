@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -182,4 +183,14 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 	must(root.Volumes().Detach(ctx, admin.DetachVolume{Name: "db@s"}))
 	must(attach(h.Name))
 	bob.open(alias, "db@s", "", status.OK)
+}
+
+// A command without a login borrows as a local user, but has only a daemon's key for the control port.
+// Running it again cannot help.
+func TestLocalBorrowerIsToldThatItNeedsTheSocket(t *testing.T) {
+	o := &externalClients{tickets: map[string]*loanTicket{"t": {caller: "local/root", volume: "db"}}}
+	_, err := o.redeem(nil, keyring.Peer{Name: "meta/meta-1"}, &pb.AttachVolumeRequest{Volume: "db", Ticket: "t"})
+	if status.Of(err) != status.Permission || !strings.Contains(err.Error(), "NBD socket") {
+		t.Error(err)
+	}
 }
