@@ -223,7 +223,7 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 	case begun == 0 && (mode.IsRegular() || mode&os.ModeDevice != 0 && mode&os.ModeCharDevice == 0):
 		return f, nil
 	case begun > 0, mode&(os.ModeNamedPipe|os.ModeSocket) != 0:
-		next, err := o.spool(ctx, f)
+		next, err := o.spoolPipe(ctx, f)
 		return next, errors.Join(err, f.Close())
 	case mode.IsDir():
 		err = status.Errorf(status.Invalid, "%s is a directory: give the path of an image file", o.name)
@@ -286,7 +286,7 @@ func noSpaceError(name, dir string) error {
 		"space, or set TMPDIR to a directory that can hold the disk's data", name, dir)
 }
 
-// spool copies a stream to a sparse temporary file.
+// spool copies a stream to a sparse temporary file. A read from r must not block after ctx has ended.
 func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	f, err := o.temp()
 	if err != nil {
@@ -294,16 +294,7 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	}
 	name, dir := o.name, o.dir
 	w := &sparse{f: f, busy: func(n int64) { o.stored(name, dir, n) }}
-	done := make(chan error, 1)
-	go func() { // a pipe read cannot be canceled, so an interrupted command abandons it
-		_, err := io.CopyBuffer(w, struct{ io.Reader }{r}, make([]byte, 1<<20))
-		done <- err
-	}()
-	select {
-	case err = <-done:
-	case <-ctx.Done():
-		err = ctx.Err()
-	}
+	_, err = io.CopyBuffer(w, &contextReader{ctx, r}, make([]byte, 1<<20))
 	switch {
 	case err == nil:
 		err = f.Truncate(w.end)
@@ -311,13 +302,28 @@ func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 		err = noSpaceError(o.name, o.dir)
 	case w.err != nil:
 		err = fmt.Errorf("cannot unpack %s: %w", o.name, w.err)
-	case ctx.Err() == nil:
+	case ctx.Err() != nil:
+		err = ctx.Err()
+	default:
 		err = status.Errorf(status.Corrupt, "%s is damaged or truncated (%v): get a new copy", o.name, err)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// spoolPipe is spool for a reader that may block. Such a read cannot be canceled, so an interrupted
+// command abandons it.
+func (o *opener) spoolPipe(ctx context.Context, f *os.File) (*os.File, error) {
+	r, w := io.Pipe()
+	go func() {
+		_, err := io.CopyBuffer(w, struct{ io.Reader }{f}, make([]byte, 1<<20))
+		w.CloseWithError(err)
+	}()
+	defer context.AfterFunc(ctx, func() { r.CloseWithError(nil) })()
+	defer r.CloseWithError(nil)
+	return o.spool(ctx, r)
 }
 
 // sparse writes a file sequentially and leaves holes for blocks of zeros.
