@@ -3,34 +3,34 @@ package image
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-// cancelingReader cancels in the middle of a slow read.
-type cancelingReader struct {
-	cancel  func()
-	reading atomic.Bool
-}
-
-func (r *cancelingReader) Read(p []byte) (int, error) {
-	r.reading.Store(true)
-	defer r.reading.Store(false)
-	r.cancel()
-	time.Sleep(50 * time.Millisecond)
-	return len(p), nil
-}
-
 // The caller closes its decompressor next.
 func TestInterruptedSpoolHasFinishedWithItsReader(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	r := &cancelingReader{cancel: cancel}
-	_, err := (&opener{dir: t.TempDir()}).spool(ctx, r)
-	if !errors.Is(err, context.Canceled) || r.reading.Load() {
-		t.Errorf("%v; still reading: %v", err, r.reading.Load())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		r, w := io.Pipe()
+		done := make(chan error, 1)
+		go func() {
+			_, err := (&opener{dir: t.TempDir()}).spool(ctx, r)
+			done <- err
+		}()
+		synctest.Wait()
+		cancel()
+		synctest.Wait()
+		if len(done) > 0 {
+			t.Error("it returned during a read")
+		}
+		w.CloseWithError(io.ErrUnexpectedEOF)
+		if err := <-done; !errors.Is(err, context.Canceled) {
+			t.Error(err)
+		}
+	})
 }
 
 func TestInterruptedImportAbandonsASilentPipe(t *testing.T) {
