@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 )
 
@@ -47,9 +48,20 @@ func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
 		create(ctx, t, s, "v", "")
 		replace("an earlier backup", false, func() error { return s.MetaNodes().Backup(ctx, file, file, nil) })
 	})
-	replace("a later backup", true, func() error {
-		return (&admin.Session{Say: t.Logf}).MetaNodes().BackupDirectory(t.Context(), reverted, file, file, nil)
-	})
+	offline := func(from string, keyOf *backup.Repo) func() error {
+		return func() error {
+			return (&admin.Session{Say: t.Logf}).MetaNodes().BackupDirectory(t.Context(), from, file, file, keyOf)
+		}
+	}
+	replace("a later backup", true, offline(reverted, nil))
+	bucket, err := backup.OpenDir(t.TempDir(), true)
+	must(err)
+	repo, err := backup.Init(t.Context(), bucket, backup.InitOptions{Passphrase: "passphrase"})
+	must(err)
+	replace("an earlier backup, by an encrypted one", false, offline(filepath.Join(dir, "meta-1"), repo))
+	replace("a later encrypted backup", true, offline(reverted, repo))
+	replace("an earlier encrypted backup", false, offline(filepath.Join(dir, "meta-1"), repo))
+	must(offline(reverted, nil)())
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		for _, name := range []string{"a", "b", "c", "d", "e", "f"} { // so that its backup has the later command
 			create(ctx, t, s, name, "")
