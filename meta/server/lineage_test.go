@@ -263,22 +263,30 @@ func TestRestoreSupersedesOldNode(t *testing.T) {
 	}
 }
 
-// A backup that is restored elsewhere for a test has the same node ids as the cluster in use.
+// A backup that is restored elsewhere for a test has the same node ids as the cluster in use. A
+// copy that has no leader yet would stop this node as soon as it has one.
 func TestSurveyIgnoresRestoredCopyOfCluster(t *testing.T) {
 	t.Parallel()
-	st, rehearsal := newSite(t, 3, 3), newSite(t, 3, 3)
-	file := rehearsal.backup(true)
-	rehearsal.stopAll()
-	rehearsal.restore(file, 0, 1, 2)
-	rehearsal.oneCluster()
-	st.stop(2)
-	s, silent := st.nodes[0], st.peers[2]
-	s.book.mu.Lock()
-	s.book.announced[silent.ID] = rehearsal.peers[2].APIAddr
-	s.book.mu.Unlock()
-	s.survey()
-	if p, _ := s.member(raft.ServerID(silent.ID)); p != silent {
-		t.Errorf("%s is looked for at %s, in the restored copy", p.ID, p.APIAddr)
+	for name, restored := range map[string][]int{"with a leader": {0, 1, 2}, "without a leader": {2}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			st, rehearsal := newSite(t, 3, 3), newSite(t, 3, 3)
+			file := rehearsal.backup(true)
+			rehearsal.stopAll()
+			rehearsal.restore(file, restored...)
+			if len(restored) == 3 {
+				rehearsal.oneCluster()
+			}
+			st.stop(2)
+			s, silent := st.nodes[0], st.peers[2]
+			s.book.mu.Lock()
+			s.book.announced[silent.ID] = rehearsal.peers[2].APIAddr
+			s.book.mu.Unlock()
+			s.survey()
+			if p, _ := s.member(raft.ServerID(silent.ID)); p != silent {
+				t.Errorf("%s is looked for at %s, in the restored copy", p.ID, p.APIAddr)
+			}
+		})
 	}
 }
 
@@ -378,22 +386,4 @@ func TestAddNodeUpdatesMemberAddress(t *testing.T) {
 	}
 	must(t, st.ctx(), st.client(), create("v"))
 	st.agree()
-}
-
-// A restored copy that has no leader yet would stop this node as soon as it has one.
-func TestSilentMemberIsNotFollowedIntoLeaderlessRestore(t *testing.T) {
-	t.Parallel()
-	st, rehearsal := newSite(t, 3, 3), newSite(t, 3, 3)
-	file := rehearsal.backup(true)
-	rehearsal.stopAll()
-	rehearsal.restore(file, 2)
-	st.stop(2)
-	s, silent := st.nodes[0], st.peers[2]
-	s.book.mu.Lock()
-	s.book.announced[silent.ID] = rehearsal.peers[2].APIAddr
-	s.book.mu.Unlock()
-	s.survey()
-	if p, _ := s.member(raft.ServerID(silent.ID)); p != silent {
-		t.Errorf("%s is looked for at %s, in the restored copy", p.ID, p.APIAddr)
-	}
 }

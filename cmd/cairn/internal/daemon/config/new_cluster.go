@@ -38,12 +38,6 @@ type NewMachine struct {
 // tiebreakerLine is the setting that makes a metadata node a tiebreaker.
 const tiebreakerLine = "tiebreaker = true           # leads only while the other nodes cannot reach each other"
 
-// NewCluster writes a Layout without a tiebreaker.
-func NewCluster(machines []string, to, name string) error {
-	_, err := Layout{Name: name, Hosts: machines}.Write(to)
-	return err
-}
-
 func (l Layout) addresses() []string {
 	if l.Tiebreaker == "" {
 		return l.Hosts

@@ -10,7 +10,7 @@ import (
 // local commands find the cluster through them.
 func TestClusterOfOneMachine(t *testing.T) {
 	to := filepath.Join(t.TempDir(), "cluster")
-	if err := NewCluster([]string{"127.0.0.1"}, to, "home"); err != nil {
+	if _, err := (Layout{Name: "home", Hosts: []string{"127.0.0.1"}}).Write(to); err != nil {
 		t.Fatal(err)
 	}
 	folder := filepath.Join(to, "127.0.0.1")

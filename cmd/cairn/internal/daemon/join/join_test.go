@@ -43,7 +43,8 @@ func install(t *testing.T, address string) *testMachine {
 	root := t.TempDir()
 	m := &testMachine{t: t, Machine: Machine{ConfigDir: filepath.Join(root, "etc", address), DataDir: filepath.Join(root, "lib")}}
 	m.Say = func(format string, args ...any) { fmt.Fprintf(&m.said, format+"\n", args...) }
-	must(t, config.NewCluster([]string{address}, filepath.Join(root, "etc"), "of-"+address))
+	_, err := config.Layout{Name: "of-" + address, Hosts: []string{address}}.Write(filepath.Join(root, "etc"))
+	must(t, err)
 	for _, name := range []string{"host.toml", "meta.toml"} {
 		text := strings.NewReplacer("/var/lib/cairn", m.DataDir, "/etc/cairn", m.ConfigDir, "log_format", "timeout_ms = 200\nlog_format").Replace(string(m.read(name)))
 		if name == "host.toml" {
