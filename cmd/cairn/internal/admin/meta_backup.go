@@ -74,11 +74,11 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err := checkBackupTarget(file); err != nil {
 		return err
 	}
-	tmp := file + ".new"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
+	f, err := os.CreateTemp(filepath.Dir(file), ".cairn-meta-backup-") // backups to one file may overlap
 	if err != nil {
 		return fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
+	tmp := f.Name()
 	defer func() {
 		if f != nil {
 			err = errors.Join(err, f.Close(), os.Remove(tmp))
@@ -119,28 +119,36 @@ func checkBackupTarget(file string) error {
 		return status.Errorf(status.Invalid, "%s is not a local file: name one, or - for standard output; `cairn protect` backs up the metadata to a repository", file)
 	case err == nil && st.IsDir(), strings.HasSuffix(file, "/"):
 		return status.Errorf(status.Exists, "%s is a directory: specify a file in it, for example %s", file, filepath.Join(file, "cairn.meta"))
-	case err == nil && !st.Mode().IsRegular(), file == "/dev/stdout":
+	case err == nil && !st.Mode().IsRegular():
 		return status.Errorf(status.Invalid, "%s is not a regular file: name one, or - for standard output", file)
+	}
+	if _, err := os.Readlink(file); err == nil {
+		return status.Errorf(status.Invalid, "%s is a symbolic link, which the backup would replace: name the file itself, or - for standard output", file)
 	}
 	return nil
 }
 
-// keepUnlessSuperseded renames the backup in file if it has something that the backup next lacks: it
-// is of another cluster, or the metadata has since gone back in time. Refusing would stop scheduled
-// backups after a restore.
+// supersedes reports whether next continues the history of old, as far as their headers show.
+func supersedes(next, old server.BackupHeader) bool {
+	return old.Cluster == next.Cluster && (old.ClusterUUID == "" || old.ClusterUUID == next.ClusterUUID) &&
+		old.RestoredUnixNs == next.RestoredUnixNs && old.Term <= next.Term && old.Index <= next.Index
+}
+
+// keepUnlessSuperseded renames the backup in file if it may have something that the backup next
+// lacks. Refusing would stop scheduled backups after a restore.
 func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
 	old := readableHeader(file, nil)
 	if old.Hash == "" && keyOf != nil {
 		old = readableHeader(file, keyOf)
 	}
-	if old.Hash == "" || old.Cluster == next.Cluster && old.Index <= next.Index {
+	if old.Hash == "" || supersedes(next, old) {
 		return nil
 	}
 	kept := file + "." + filepath.Base(old.Hash)
 	if err := linux.Rename(file, kept); err != nil {
 		return fmt.Errorf("cannot keep the backup that is in %s, so name another file: %w", file, err)
 	}
-	s.Say("warning: %s held the metadata of cluster %s up to command %d, which this backup does not include; it is now %s", file, old.Cluster, old.Index, kept)
+	s.Say("warning: %s held the metadata of cluster %s up to command %d, which this backup may not include; it is now %s", file, old.Cluster, old.Index, kept)
 	return nil
 }
 

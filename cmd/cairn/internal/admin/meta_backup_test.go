@@ -1,10 +1,21 @@
 package admin
 
 import (
+	"bytes"
+	"compress/gzip"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"hash/crc32"
+	"io"
+	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/cairnstore/cairn/meta/server"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 func TestMetaBackupExplainsThatItNeedsAFile(t *testing.T) {
@@ -21,6 +32,105 @@ func TestMetaBackupRefusesASpecialFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := (MetaNodeService{}).Backup(t.Context(), fifo, fifo, nil); err == nil || !strings.Contains(err.Error(), "- for standard output") {
+		t.Error(err)
+	}
+}
+
+// metaBackupWith returns a valid backup whose header has been edited.
+func metaBackupWith(t *testing.T, edit func(*server.BackupHeader)) []byte {
+	t.Helper()
+	packed, err := os.ReadFile("../../../../meta/server/testdata/formats/backup-state7.gz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	z, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := io.ReadAll(z)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h, err := server.CheckBackup(bytes.NewReader(b))
+	if err != nil {
+		t.Fatal(err)
+	}
+	edit(&h)
+	head, err := json.Marshal(h)
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := append(binary.BigEndian.AppendUint32(bytes.Clone(b[:8]), uint32(len(head))), head...)
+	out = binary.BigEndian.AppendUint32(out, crc32.Checksum(head, crc32.MakeTable(crc32.Castagnoli)))
+	return append(out, b[16+binary.BigEndian.Uint32(b[8:]):]...)
+}
+
+// saveMetaBackup saves b, and calls midway when half of it is written.
+func saveMetaBackup(t *testing.T, file string, b []byte, midway func() error) error {
+	return (&Session{Say: t.Logf}).MetaNodes().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+		_, err := w.Write(b[:len(b)/2])
+		if err == nil && midway != nil {
+			err = midway()
+		}
+		if err == nil {
+			_, err = w.Write(b[len(b)/2:])
+		}
+		return err
+	})
+}
+
+// A cluster's name and the index of its last command do not identify its history.
+func TestMetaBackupKeepsABackupOfAnotherHistory(t *testing.T) {
+	next := metaBackupWith(t, func(h *server.BackupHeader) { h.ClusterUUID, h.Term = "this", 5 })
+	for name, c := range map[string]struct {
+		uuid     string
+		term     uint64
+		restored int64
+		kept     bool
+	}{
+		"an earlier term":                   {"this", 4, 0, false},
+		"from before the cluster had an id": {"", 5, 0, false},
+		"another cluster of the same name":  {"other", 5, 0, true},
+		"a later term":                      {"this", 6, 0, true},
+		"a restore in between":              {"this", 5, 1, true},
+	} {
+		file := filepath.Join(t.TempDir(), "cairn.meta")
+		old := metaBackupWith(t, func(h *server.BackupHeader) {
+			h.ClusterUUID, h.Term = c.uuid, c.term
+			h.RestoredUnixNs += c.restored
+		})
+		if err := errors.Join(os.WriteFile(file, old, 0o600), saveMetaBackup(t, file, next, nil)); err != nil {
+			t.Fatal(err)
+		}
+		if kept, err := filepath.Glob(file + ".*"); err != nil || (len(kept) > 0) != c.kept {
+			t.Errorf("%s: kept %v, %v", name, kept, err)
+		}
+	}
+}
+
+func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "cairn.meta")
+	slow := metaBackupWith(t, func(*server.BackupHeader) {})
+	fast := metaBackupWith(t, func(h *server.BackupHeader) { h.Members = append(h.Members, server.Peer{ID: "added"}) })
+	if err := saveMetaBackup(t, file, slow, func() error { return saveMetaBackup(t, file, fast, nil) }); err != nil {
+		t.Error(err)
+	}
+	if b, err := os.ReadFile(file); err != nil || !bytes.Equal(b, slow) {
+		t.Errorf("the file is not the backup that finished last: %v", err)
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
+		t.Errorf("%v, %v", files, err)
+	}
+}
+
+// The rename would replace the link, and leave its target outdated.
+func TestMetaBackupRefusesASymbolicLink(t *testing.T) {
+	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "cairn.meta")
+	if err := errors.Join(os.WriteFile(target, nil, 0o600), os.Symlink(target, link)); err != nil {
+		t.Fatal(err)
+	}
+	if err := saveMetaBackup(t, link, metaBackupWith(t, func(*server.BackupHeader) {}), nil); status.Of(err) != status.Invalid {
 		t.Error(err)
 	}
 }
