@@ -42,7 +42,7 @@ func readClusterFile(path string) (uuid string, exists bool, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", false, nil
 	}
-	return strings.TrimSpace(string(b)), err == nil, err
+	return strings.Trim(string(b), " \t\r\n\x00"), err == nil, err // a file system repair can leave zeros
 }
 
 // CheckDir refuses a directory of another cluster, and a missing directory from which a single node

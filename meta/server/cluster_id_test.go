@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -41,5 +42,17 @@ func TestLostDirectoriesDoNotBootstrapNewCluster(t *testing.T) {
 			}
 			return ""
 		})
+	}
+}
+
+// A file system repair can leave a file of zeros, which names no cluster.
+func TestZeroFilledClusterFileNamesNoOtherCluster(t *testing.T) {
+	t.Parallel()
+	cfg := Config{Dir: t.TempDir(), ClusterFile: filepath.Join(t.TempDir(), ClusterFileName)}
+	inner, id := filepath.Join(cfg.Dir, ClusterFileName), []byte(newUUID()+"\n")
+	for zeroed, intact := range map[string]string{inner: cfg.ClusterFile, cfg.ClusterFile: inner} {
+		if err := errors.Join(os.WriteFile(zeroed, make([]byte, len(id)), 0o600), os.WriteFile(intact, id, 0o600), CheckDir(cfg)); err != nil {
+			t.Errorf("%s: %v", zeroed, err)
+		}
 	}
 }
