@@ -205,7 +205,7 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 		o.name = cmp.Or(o.InName, "standard input")
 	} else {
 		var err error
-		if f, err = os.Open(o.Path); err != nil {
+		if f, err = openFile(ctx, o.Path); err != nil {
 			return nil, fmt.Errorf("cannot read the image: %w", err)
 		}
 	}
@@ -231,6 +231,28 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 		err = status.Errorf(status.Invalid, "%s is not a file, block device or pipe", o.name)
 	}
 	return nil, errors.Join(err, f.Close())
+}
+
+// openFile is os.Open, which waits for the writer of a named pipe. That cannot be canceled, so an
+// interrupted command abandons it.
+func openFile(ctx context.Context, path string) (*os.File, error) {
+	var f *os.File
+	opened := make(chan error)
+	go func() {
+		var err error
+		f, err = os.Open(path)
+		select {
+		case opened <- err:
+		case <-ctx.Done():
+			_ = f.Close() // nothing was read or written
+		}
+	}()
+	select {
+	case err := <-opened:
+		return f, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // temp creates a temporary file in whichever usable directory has the most free space: the image's,

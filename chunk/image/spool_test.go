@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -44,6 +46,33 @@ func TestInterruptedImportAbandonsASilentPipe(t *testing.T) {
 		t.Error(err)
 	}
 	if err := w.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestInterruptedImportAbandonsANamedPipeWithoutAWriter(t *testing.T) {
+	fifo := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := Open(ctx, Source{Path: fifo, Say: t.Logf}); !errors.Is(err, context.Canceled) {
+		t.Error(err)
+	}
+	if w, err := os.OpenFile(fifo, os.O_WRONLY, 0); err != nil || w.Close() != nil { // ends the abandoned open
+		t.Error(err)
+	}
+}
+
+func TestInterruptedImportStopsSkippingArchiveMembers(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "a.tar")
+	if err := os.WriteFile(file, tarOf(t, "notes.txt", "text"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	if _, err := Open(ctx, Source{Path: file, Say: func(string, ...any) { cancel() }}); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }

@@ -44,7 +44,7 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 	case "zip":
 		return o.unzip(ctx, f)
 	case "tar":
-		return o.members(ctx, "tar xf", tarMembers(in))
+		return o.members(ctx, "tar xf", tarMembers(&contextReader{ctx, in}))
 	}
 	if err != nil {
 		return nil, o.damaged(err)
@@ -64,7 +64,7 @@ func (o *opener) decompress(ctx context.Context, r io.Reader) (*os.File, error) 
 		return nil, o.damaged(err)
 	}
 	if recognise(head, nil, 0).name == "tar" {
-		return o.members(ctx, "tar xf", tarMembers(b))
+		return o.members(ctx, "tar xf", tarMembers(&contextReader{ctx, b}))
 	}
 	return o.spool(ctx, b)
 }
@@ -134,7 +134,7 @@ func (o *opener) members(ctx context.Context, command string, next member) (*os.
 		if errors.Is(err, io.EOF) && err != io.ErrUnexpectedEOF {
 			break
 		}
-		if k := status.Of(err); err != nil && k == status.Unsupported {
+		if err != nil && (status.Of(err) == status.Unsupported || errors.Is(err, ctx.Err())) {
 			return fail(err)
 		}
 		if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -14,7 +15,7 @@ import (
 func TestPipeFiles(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	var lent string
-	err := command.FromPipe("-", strings.NewReader("text"), func(file string) error {
+	err := command.FromPipe(t.Context(), "-", strings.NewReader("text"), func(file string) error {
 		b, err := os.ReadFile(file)
 		if lent = file; string(b) != "text" {
 			t.Errorf("it holds %q", b)
@@ -39,5 +40,20 @@ func TestPipeFiles(t *testing.T) {
 	}
 	if b, err := os.ReadFile(out.Name()); err != nil || string(b) != "half" {
 		t.Errorf("out came %q, %v", b, err)
+	}
+}
+
+func TestInterruptedCommandAbandonsSilentInput(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := command.FromPipe(ctx, "-", r, func(string) error { return nil }); !errors.Is(err, context.Canceled) {
+		t.Error(err)
+	}
+	if err := errors.Join(w.Close(), r.Close()); err != nil {
+		t.Error(err)
 	}
 }

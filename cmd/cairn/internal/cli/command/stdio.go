@@ -3,6 +3,7 @@
 package command
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -28,7 +29,7 @@ func OnTerminal() bool { return term.IsTerminal(int(os.Stderr.Fd())) }
 
 // FromPipe calls f with name. If name is "-", f gets a temporary file with the contents of in,
 // because callers read their input twice. The file is removed when f returns.
-func FromPipe(name string, in io.Reader, f func(name string) error) error {
+func FromPipe(ctx context.Context, name string, in io.Reader, f func(name string) error) error {
 	if name != "-" {
 		return f(name)
 	}
@@ -37,7 +38,16 @@ func FromPipe(name string, in io.Reader, f func(name string) error) error {
 		if err != nil {
 			return err
 		}
-		_, err = io.Copy(to, in)
+		copied := make(chan error, 1)
+		go func() {
+			_, err := io.Copy(to, struct{ io.Reader }{in}) // without splice(2), which would block Close
+			copied <- err
+		}()
+		select {
+		case err = <-copied:
+		case <-ctx.Done(): // a read cannot be canceled, so it is abandoned
+			return errors.Join(ctx.Err(), to.Close())
+		}
 		if err = errors.Join(err, to.Close()); err != nil {
 			return fmt.Errorf("cannot save standard input to a temporary file: %w", err)
 		}

@@ -115,7 +115,7 @@ With --from, the backup is one that a policy has made, and FILE is its id or "la
 			if cmd.Flags().Changed("as-of") {
 				return command.Usagef("--as-of needs --from")
 			}
-			return command.FromPipe(args[0], os.Stdin, func(file string) error {
+			return command.FromPipe(cmd.Context(), args[0], os.Stdin, func(file string) error {
 				given, err := pass.Get()
 				if err != nil {
 					return err
