@@ -69,6 +69,21 @@ func (m *mixedNodes) awaitOneState() {
 	})
 }
 
+// awaitSameIndex waits until two nodes have applied the same commands, because status compares only
+// such nodes. A follower learns of a commit up to 100 ms after the leader has answered.
+func (m *mixedNodes) awaitSameIndex(a, b string) {
+	m.T.Helper()
+	testkit.Until(m.T, a+" and "+b+" have applied the same commands", func() bool {
+		applied := map[string]uint64{}
+		if r := m.Cairn("meta", "ls", "-o", "json"); r.Out != "" {
+			for _, n := range testkit.Decode[[]health.MetaNode](m.T, r.Out) {
+				applied[n.Name] = n.Applied
+			}
+		}
+		return applied[a] > 0 && applied[a] == applied[b]
+	})
+}
+
 // firstLeads reports whether the first node leads. If not, it forces an election.
 func (m *mixedNodes) firstLeads() bool {
 	leader := m.Leader()
@@ -180,6 +195,7 @@ func TestLongRestoreEndsDivergenceWithoutMajority(t *testing.T) {
 	testkit.Until(t, "status reports different states", func() bool {
 		if m.Leader() == m.names[0] {
 			testkit.Run(t, m.third, "volume", "retention", "--minimum", "3d", "--meta", m.MetaAddrs())
+			m.awaitSameIndex(m.names[0], m.names[1])
 		} else {
 			m.install(m.names[1], m.third) // forces an election
 		}
