@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/meta/server"
@@ -74,16 +76,20 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err := checkBackupTarget(file); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(file), ".cairn-meta-backup-") // backups to one file may overlap
+	f, err := lockPartial(file)
 	if err != nil {
-		return fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
+		return err
 	}
-	tmp := f.Name()
+	renamed := false
 	defer func() {
-		if f != nil {
-			err = errors.Join(err, f.Close(), os.Remove(tmp))
+		if !renamed {
+			err = errors.Join(err, os.Remove(f.Name()))
 		}
+		err = errors.Join(err, f.Close())
 	}()
+	if err := f.Truncate(0); err != nil {
+		return err
+	}
 	if err := writeMetaBackup(ctx, f, keyOf, source); err != nil {
 		return err
 	}
@@ -100,15 +106,34 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err := s.keepUnlessSuperseded(file, h, keyOf); err != nil {
 		return err
 	}
-	if err := f.Close(); err != nil {
+	if err := os.Rename(f.Name(), file); err != nil {
 		return err
 	}
-	f = nil
-	if err := linux.Rename(tmp, file); err != nil {
-		return errors.Join(err, os.Remove(tmp))
+	renamed = true
+	if err := linux.SyncName(file); err != nil {
+		return err
 	}
 	s.Say("%s: metadata of cluster %s up to command %d, state hash %s", name, h.Cluster, h.Index, h.Hash)
 	return nil
+}
+
+// lockPartial opens the temporary file of a backup to file, which a killed command may have left. Its
+// lock excludes other backups to file, on file systems that have locks.
+func lockPartial(file string) (*os.File, error) {
+	f, err := os.OpenFile(file+".partial", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
+	}
+	held := errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK)
+	opened, err := f.Stat()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	// The lock's previous holder may have renamed or removed the file since it was opened.
+	if named, err := os.Lstat(f.Name()); held || err != nil || !os.SameFile(opened, named) {
+		return nil, errors.Join(status.Errorf(status.Held, "another command is writing a backup to %s: wait for it, or name another file", file), f.Close())
+	}
+	return f, nil
 }
 
 // checkBackupTarget refuses names that a rename must not replace, or that are no local files.

@@ -111,13 +111,22 @@ func TestMetaBackupKeepsABackupOfAnotherHistory(t *testing.T) {
 func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cairn.meta")
-	slow := metaBackupWith(t, func(*server.BackupHeader) {})
-	fast := metaBackupWith(t, func(h *server.BackupHeader) { h.Members = append(h.Members, server.Peer{ID: "added"}) })
-	if err := saveMetaBackup(t, file, slow, func() error { return saveMetaBackup(t, file, fast, nil) }); err != nil {
+	first := metaBackupWith(t, func(*server.BackupHeader) {})
+	second := metaBackupWith(t, func(h *server.BackupHeader) { h.Members = append(h.Members, server.Peer{ID: "added"}) })
+	if err := os.WriteFile(file+".partial", append(second, second...), 0o600); err != nil { // left by a killed command
+		t.Fatal(err)
+	}
+	err := saveMetaBackup(t, file, first, func() error {
+		if err := saveMetaBackup(t, file, second, nil); status.Of(err) != status.Held {
+			t.Errorf("the second backup: %v", err)
+		}
+		return nil
+	})
+	if err != nil {
 		t.Error(err)
 	}
-	if b, err := os.ReadFile(file); err != nil || !bytes.Equal(b, slow) {
-		t.Errorf("the file is not the backup that finished last: %v", err)
+	if b, err := os.ReadFile(file); err != nil || !bytes.Equal(b, first) {
+		t.Errorf("the file is not the first backup: %v", err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
 		t.Errorf("%v, %v", files, err)
