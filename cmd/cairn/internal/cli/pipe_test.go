@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
@@ -54,6 +55,26 @@ func TestInterruptedCommandAbandonsSilentInput(t *testing.T) {
 		t.Error(err)
 	}
 	if err := errors.Join(w.Close(), r.Close()); err != nil {
+		t.Error(err)
+	}
+}
+
+// A shell's process substitution names a pipe, which cannot be read twice either.
+func TestNamedPipeIsCopiedToAFile(t *testing.T) {
+	fifo := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
+	go func() { written <- os.WriteFile(fifo, []byte("text"), 0) }()
+	err := command.FromPipe(t.Context(), fifo, nil, func(file string) error {
+		b, err := os.ReadFile(file)
+		if file == fifo || string(b) != "text" {
+			t.Errorf("%s holds %q", file, b)
+		}
+		return err
+	})
+	if err := errors.Join(err, <-written); err != nil {
 		t.Error(err)
 	}
 }

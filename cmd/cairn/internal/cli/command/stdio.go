@@ -27,10 +27,10 @@ func Say(format string, args ...any) {
 // OnTerminal reports whether standard error is a terminal.
 func OnTerminal() bool { return term.IsTerminal(int(os.Stderr.Fd())) }
 
-// FromPipe calls f with name. If name is "-", f gets a temporary file with the contents of in,
-// because callers read their input twice. The file is removed when f returns.
+// FromPipe calls f with name. If name is a named pipe, or "-" for in, f gets a temporary file with the
+// pipe's contents, because callers read their input twice. The file is removed when f returns.
 func FromPipe(ctx context.Context, name string, in io.Reader, f func(name string) error) error {
-	if name != "-" {
+	if st, err := os.Stat(name); name != "-" && (err != nil || st.Mode()&os.ModeNamedPipe == 0) {
 		return f(name)
 	}
 	return admin.InTemporary(func(file string) error {
@@ -39,20 +39,30 @@ func FromPipe(ctx context.Context, name string, in io.Reader, f func(name string
 			return err
 		}
 		copied := make(chan error, 1)
-		go func() {
-			_, err := io.Copy(to, struct{ io.Reader }{in}) // without splice(2), which would block Close
-			copied <- err
-		}()
+		go func() { copied <- copyPipe(to, name, in) }()
 		select {
 		case err = <-copied:
-		case <-ctx.Done(): // a read cannot be canceled, so it is abandoned
+		case <-ctx.Done(): // opening and reading a pipe cannot be canceled, so the copy is abandoned
 			return errors.Join(ctx.Err(), to.Close())
 		}
 		if err = errors.Join(err, to.Close()); err != nil {
-			return fmt.Errorf("cannot save standard input to a temporary file: %w", err)
+			return fmt.Errorf("cannot save the input to a temporary file: %w", err)
 		}
 		return f(file)
 	})
+}
+
+func copyPipe(to io.Writer, name string, in io.Reader) (err error) {
+	if name != "-" {
+		pipe, openErr := os.Open(name)
+		if openErr != nil {
+			return openErr
+		}
+		defer func() { err = errors.Join(err, pipe.Close()) }()
+		in = pipe
+	}
+	_, err = io.Copy(to, struct{ io.Reader }{in}) // without splice(2), which would block closing the destination
+	return err
 }
 
 // ToPipe calls f with name. If name is "-", f gets a temporary file, which is copied to out only if
