@@ -35,10 +35,9 @@ func (s *Server) changed(ctx context.Context, err error) (*pb.NodesReply, error)
 	if err != nil {
 		return &pb.NodesReply{Status: uint32(status.Of(err)), Detail: err.Error(), Leader: s.leaderAPI()}, nil
 	}
-	if err := s.saveMembers(); err != nil { // the watchdog retries
-		s.log.Warn("cannot save the list of metadata nodes", "err", err)
-	}
-	return &pb.NodesReply{Nodes: s.nodes(ctx)}, nil
+	nodes := s.nodes(ctx)
+	s.recordEverywhere(ctx, nodes)
+	return &pb.NodesReply{Nodes: nodes}, nil
 }
 
 // addNode makes the node at an address a voter once it has caught up. A node that it replaces is
@@ -203,12 +202,17 @@ func (s *Server) admit(servers []raft.Server, goes *raft.Server, rep *pb.NodeRep
 	return nil
 }
 
-// waitCaughtUp waits until a learner has applied everything that this node has applied now.
+// waitCaughtUp waits until a learner has applied everything that this node has applied now, and has
+// recorded that it is a member (node_record.go).
 func (s *Server) waitCaughtUp(ctx context.Context, p Peer) error {
-	need := s.raft.Load().AppliedIndex()
+	need, _ := s.fsm.at() // raft's applied index also counts a new leader's entries, which no state applies
 	for {
-		rep := s.askNode(ctx, p.APIAddr)
-		if rep != nil && rep.Id == p.ID && rep.Applied >= need {
+		rep := s.askWith(ctx, p.APIAddr, &pb.NodeRequest{Record: true})
+		switch {
+		case rep.GetId() != p.ID:
+		case rep.RecordProblem != "":
+			return status.Errorf(status.IO, "metadata node %s cannot record that it is a member, and stays a learner (%s): correct that and retry", p.Name(), rep.RecordProblem)
+		case rep.Applied >= need && rep.Role != "none":
 			return nil
 		}
 		select {

@@ -34,7 +34,13 @@ func (s *Server) Node(ctx context.Context, req *pb.NodeRequest) (*pb.NodeReply, 
 			s.log.Debug("cannot read the key list", "err", err)
 		}
 	}
-	return s.node(), nil
+	rep := s.node() // first, so that the record is at least as new as the reply
+	if who := keyring.Caller(ctx); req.Record && (who.Anybody || who.Is("meta")) {
+		if err := s.saveRecords(); err != nil {
+			rep.RecordProblem = err.Error()
+		}
+	}
+	return rep, nil
 }
 
 // lastTerm returns the term of the last entry, without waiting for the disk.

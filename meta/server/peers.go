@@ -82,13 +82,19 @@ func (d *connPool) close() (err error) {
 
 // askNode returns the status of the node at an address, or nil if it does not respond.
 func (s *Server) askNode(ctx context.Context, addr string) *pb.NodeReply {
+	return s.askWith(ctx, addr, &pb.NodeRequest{})
+}
+
+// askWith is askNode with a given request, to which it adds this node's announcement.
+func (s *Server) askWith(ctx context.Context, addr string, req *pb.NodeRequest) *pb.NodeReply {
 	c, err := s.dial(addr)
 	if err != nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	rep, err := pb.NewMetaClient(c).Node(ctx, &pb.NodeRequest{From: &pb.NodeReply{Id: s.id, Addr: s.addrs[raft.ServerID(s.id)].APIAddr}})
+	req.From = &pb.NodeReply{Id: s.id, Addr: s.addrs[raft.ServerID(s.id)].APIAddr}
+	rep, err := pb.NewMetaClient(c).Node(ctx, req)
 	if err != nil {
 		return nil
 	}

@@ -4,11 +4,9 @@ package server
 
 import (
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -86,11 +84,7 @@ func (s *Server) keepFiles() {
 		if err := s.preallocate(); err != nil {
 			s.log.Warn("cannot preallocate space on the metadata disk", "err", err)
 		}
-		if err := s.saveMembers(); err != nil {
-			s.log.Warn("cannot save the list of metadata nodes", "err", err)
-		}
-		if err := s.updateRecord(r); err != nil {
-			s.fail(err)
+		if err := s.saveRecords(); err != nil && !passes(err) {
 			return
 		}
 	}
@@ -105,33 +99,4 @@ func (s *Server) ended() error {
 	defer s.dir.mu.Unlock()
 	s.dir.rec.Removed = true
 	return errors.Join(status.Errorf(status.Shutdown, "this node was removed from the metadata cluster"), s.dir.save())
-}
-
-// updateRecord records that the node has a log, that it has caught up, and who the members are.
-func (s *Server) updateRecord(r *raft.Raft) error {
-	d := s.dir
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	rec, was, changed := &d.rec, d.rec, false
-	if rec.JoinID != "" && !rec.Added && r.LastIndex() > 0 {
-		rec.Added, changed = true, true
-	}
-	if need := rec.NeedIndex; need > 0 && r.AppliedIndex() >= need {
-		rec.NeedIndex, changed = 0, true
-		s.log.Info("caught up with the metadata cluster: this node votes again", "index", need)
-	}
-	// The log of a node that is catching up may end at an earlier set of members.
-	if ps := s.members(); rec.NeedIndex == 0 && role(s.servers(), s.id) != "none" && !slices.Equal(ps, rec.Members) {
-		rec.Members, changed = ps, true
-		s.known.Store(&ps)
-	}
-	if !changed {
-		return nil
-	}
-	err := d.save()
-	if errors.Is(err, unix.ENOSPC) || allowance.OutOfDescriptors(err) { // retry at the next tick
-		*rec = was
-		return nil
-	}
-	return err
 }

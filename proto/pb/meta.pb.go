@@ -12926,6 +12926,7 @@ type NodeRequest struct {
 	Audit         bool                   `protobuf:"varint,280,opt,name=audit,proto3" json:"audit,omitempty"`                     // only audit_end and audit_lost are requested, by another metadata node
 	From          *NodeReply             `protobuf:"bytes,750,opt,name=from,proto3" json:"from,omitempty"`                        // a metadata node announces itself: id and addresses only
 	Reach         bool                   `protobuf:"varint,1160,opt,name=reach,proto3" json:"reach,omitempty"`                    // reaches_voters is requested too, by another metadata node
+	Record        bool                   `protobuf:"varint,2503,opt,name=record,proto3" json:"record,omitempty"`                  // another metadata node asks it to record its members in its directory before it replies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12988,6 +12989,13 @@ func (x *NodeRequest) GetReach() bool {
 	return false
 }
 
+func (x *NodeRequest) GetRecord() bool {
+	if x != nil {
+		return x.Record
+	}
+	return false
+}
+
 type NodeReply struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
 	Id                     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -13032,6 +13040,7 @@ type NodeReply struct {
 	LastTerm               uint64                 `protobuf:"varint,2500,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`                // of the entry at last_index; only while it has no leader
 	BackupUnixNs           int64                  `protobuf:"varint,2501,opt,name=backup_unix_ns,json=backupUnixNs,proto3" json:"backup_unix_ns,omitempty"`  // of its newest automatic backup; 0 if it has none
 	BackupProblem          string                 `protobuf:"bytes,2502,opt,name=backup_problem,json=backupProblem,proto3" json:"backup_problem,omitempty"`  // why it cannot make the automatic backup that is due
+	RecordProblem          string                 `protobuf:"bytes,2503,opt,name=record_problem,json=recordProblem,proto3" json:"record_problem,omitempty"`  // with record: why it could not
 	Deliveries             []*Delivery            `protobuf:"bytes,3300,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
 	MetricsAddr            string                 `protobuf:"bytes,3301,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`                                       // as in Host
 	CertificateUntilUnixNs int64                  `protobuf:"varint,3302,opt,name=certificate_until_unix_ns,json=certificateUntilUnixNs,proto3" json:"certificate_until_unix_ns,omitempty"` // expiry of its configured HTTPS certificate; 0 if it has none
@@ -13360,6 +13369,13 @@ func (x *NodeReply) GetBackupUnixNs() int64 {
 func (x *NodeReply) GetBackupProblem() string {
 	if x != nil {
 		return x.BackupProblem
+	}
+	return ""
+}
+
+func (x *NodeReply) GetRecordProblem() string {
+	if x != nil {
+		return x.RecordProblem
 	}
 	return ""
 }
@@ -15556,12 +15572,13 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05paces\x18\xe0\x12 \x01(\v2\x0f.cairn.v1.PacesR\x05paces\x12.\n" +
 	"\vpending_vms\x18\xc4\x13 \x03(\v2\f.cairn.v1.VMR\n" +
 	"pendingVms\x12$\n" +
-	"\rstate_version\x18\xc5\x13 \x01(\rR\fstateVersion\"\x82\x01\n" +
+	"\rstate_version\x18\xc5\x13 \x01(\rR\fstateVersion\"\x9b\x01\n" +
 	"\vNodeRequest\x12\x1b\n" +
 	"\tterm_only\x18\x01 \x01(\bR\btermOnly\x12\x15\n" +
 	"\x05audit\x18\x98\x02 \x01(\bR\x05audit\x12(\n" +
 	"\x04from\x18\xee\x05 \x01(\v2\x13.cairn.v1.NodeReplyR\x04from\x12\x15\n" +
-	"\x05reach\x18\x88\t \x01(\bR\x05reach\"\xad\v\n" +
+	"\x05reach\x18\x88\t \x01(\bR\x05reach\x12\x17\n" +
+	"\x06record\x18\xc7\x13 \x01(\bR\x06record\"\xd5\v\n" +
 	"\tNodeReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x16\n" +
@@ -15615,7 +15632,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0ereaches_voters\x18\x89\t \x01(\bR\rreachesVoters\x12\x1c\n" +
 	"\tlast_term\x18\xc4\x13 \x01(\x04R\blastTerm\x12%\n" +
 	"\x0ebackup_unix_ns\x18\xc5\x13 \x01(\x03R\fbackupUnixNs\x12&\n" +
-	"\x0ebackup_problem\x18\xc6\x13 \x01(\tR\rbackupProblem\x123\n" +
+	"\x0ebackup_problem\x18\xc6\x13 \x01(\tR\rbackupProblem\x12&\n" +
+	"\x0erecord_problem\x18\xc7\x13 \x01(\tR\rrecordProblem\x123\n" +
 	"\n" +
 	"deliveries\x18\xe4\x19 \x03(\v2\x12.cairn.v1.DeliveryR\n" +
 	"deliveries\x12\"\n" +
