@@ -76,7 +76,7 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err := checkBackupTarget(file); err != nil {
 		return err
 	}
-	f, err := lockPartial(file)
+	f, err := createPartial(file)
 	if err != nil {
 		return err
 	}
@@ -87,9 +87,6 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 		}
 		err = errors.Join(err, f.Close())
 	}()
-	if err := f.Truncate(0); err != nil {
-		return err
-	}
 	if err := writeMetaBackup(ctx, f, keyOf, source); err != nil {
 		return err
 	}
@@ -117,10 +114,28 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	return nil
 }
 
-// lockPartial opens the temporary file of a backup to file, which a killed command may have left. Its
-// lock excludes other backups to file, on file systems that have locks.
-func lockPartial(file string) (*os.File, error) {
-	f, err := os.OpenFile(file+".partial", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
+// createPartial creates the temporary file of a backup to file. It removes one that a killed command
+// has left, because the backup must not inherit its owner, mode or links.
+func createPartial(file string) (*os.File, error) {
+	left, err := lockPartial(file, 0)
+	if err == nil {
+		if err = errors.Join(os.Remove(left.Name()), left.Close()); err != nil {
+			return nil, fmt.Errorf("cannot remove an unfinished backup: name another file: %w", err)
+		}
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	return lockPartial(file, os.O_CREATE|os.O_EXCL)
+}
+
+// lockPartial opens the temporary file of a backup to file. Its lock excludes other backups to file, on
+// file systems that have locks.
+func lockPartial(file string, flag int) (*os.File, error) {
+	busy := status.Errorf(status.Held, "another command is writing a backup to %s: wait for it, or name another file", file)
+	f, err := os.OpenFile(file+".partial", flag|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
+	if errors.Is(err, os.ErrExist) {
+		return nil, busy
+	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
@@ -131,7 +146,7 @@ func lockPartial(file string) (*os.File, error) {
 	}
 	// The lock's previous holder may have renamed or removed the file since it was opened.
 	if named, err := os.Lstat(f.Name()); held || err != nil || !os.SameFile(opened, named) {
-		return nil, errors.Join(status.Errorf(status.Held, "another command is writing a backup to %s: wait for it, or name another file", file), f.Close())
+		return nil, errors.Join(busy, f.Close())
 	}
 	return f, nil
 }

@@ -133,6 +133,22 @@ func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
 	}
 }
 
+func TestMetaBackupInheritsNothingFromALeftoverFile(t *testing.T) {
+	file, other := filepath.Join(t.TempDir(), "cairn.meta"), filepath.Join(t.TempDir(), "other")
+	if err := errors.Join(os.WriteFile(other, []byte("other"), 0o600), os.Chmod(other, 0o666), os.Link(other, file+".partial")); err != nil {
+		t.Fatal(err)
+	}
+	if err := saveMetaBackup(t, file, metaBackupWith(t, func(*server.BackupHeader) {}), nil); err != nil {
+		t.Fatal(err)
+	}
+	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
+		t.Errorf("the backup is not private: %v", err)
+	}
+	if b, err := os.ReadFile(other); err != nil || string(b) != "other" {
+		t.Errorf("the backup has overwritten a linked file: %v", err)
+	}
+}
+
 // The rename would replace the link, and leave its target outdated.
 func TestMetaBackupRefusesASymbolicLink(t *testing.T) {
 	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "cairn.meta")
