@@ -11,58 +11,62 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// recordEverywhere has the nodes that respond record a committed change of the members. It waits only
-// briefly for one that lags, which records the change when it has caught up.
+// recordEverywhere has the running nodes record a committed change of the members. One that fails to
+// do so in time records the change later.
 func (s *Server) recordEverywhere(ctx context.Context, nodes []*pb.NodeReply) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	need := s.logged()
 	var wg sync.WaitGroup
 	for _, n := range nodes {
-		p, ok := s.member(raft.ServerID(n.Id))
-		if !ok || n.Id == s.id || n.State == "unreachable" {
-			continue
-		}
-		wg.Go(func() {
-			for { // a leader that has removed itself sends no more entries
-				rep := s.askWith(ctx, p.APIAddr, &pb.NodeRequest{Record: true})
-				if rep == nil || rep.LastIndex >= need || !s.leads() || linux.Sleep(ctx, learnPoll) != nil {
-					return
+		if p, ok := s.member(raft.ServerID(n.Id)); ok && n.State != "unreachable" && runsRaft(n) {
+			wg.Go(func() {
+				if err := s.awaitRecord(ctx, p, need); err != nil {
+					s.log.Warn("a metadata node has not recorded the change of the members yet", "peer", p.Name(), "err", err)
 				}
-			}
-		})
-	}
-	if err := s.saveRecords(); err != nil {
-		s.log.Warn("cannot record the metadata nodes", "err", err)
+			})
+		}
 	}
 	wg.Wait()
 }
 
-// saveRecords updates the record and the members file. It stops the node if the record cannot be
-// written, unless the error may pass.
+// awaitRecord waits until a node has recorded the members of a log that reaches the index need.
+func (s *Server) awaitRecord(ctx context.Context, p Peer, need uint64) error {
+	if p.ID == s.id {
+		return s.saveRecords()
+	}
+	for {
+		switch rep := s.askWith(ctx, p.APIAddr, &pb.NodeRequest{Record: true}); {
+		case rep.GetRecordProblem() != "":
+			return errors.New(rep.RecordProblem)
+		case rep.GetLastIndex() >= need:
+			return nil
+		case !s.leads(): // it has removed itself, and sends no more entries
+			return raft.ErrNotLeader
+		}
+		if err := linux.Sleep(ctx, learnPoll); err != nil {
+			return err
+		}
+	}
+}
+
+// saveRecords updates the record and the members file.
 func (s *Server) saveRecords() error {
 	r := s.raft.Load()
 	if r == nil {
 		return nil
 	}
 	err := s.updateRecord(r)
-	if err != nil && !passes(err) {
-		s.fail(err)
-	} else if err := s.saveMembers(); err != nil {
+	if err := s.saveMembers(); err != nil {
 		s.log.Warn("cannot save the list of metadata nodes", "err", err)
 	}
 	return err
 }
-
-// passes reports whether a failed write is worth repeating.
-func passes(err error) bool { return errors.Is(err, unix.ENOSPC) || allowance.OutOfDescriptors(err) }
 
 // updateRecord records that the node has a log, that it has caught up, and who the members are.
 func (s *Server) updateRecord(r *raft.Raft) error {

@@ -87,15 +87,31 @@ func TestNewVoterNoticesThatItsLogIsGone(t *testing.T) {
 	t.Parallel()
 	st := newSlowSite(t, 3, 4)
 	st.replace(0, 3)
+	st.noticesLostLog(3, 1, 2)
+}
+
+func TestRefilledNodeNoticesThatItsLogIsGoneAgain(t *testing.T) {
+	t.Parallel()
+	st := newSlowSite(t, 3, 3)
+	st.empty(0)
+	st.start(0)
+	st.oneCluster("v")
+	st.noticesLostLog(0, 1, 2)
+}
+
+// noticesLostLog deletes all but the record of a node, which must then wait for the others.
+func (st *site) noticesLostLog(node int, others ...int) {
+	st.t.Helper()
 	st.stopAll()
-	if err := errors.Join(os.Remove(filepath.Join(st.dirs[3], "raft.db")), os.RemoveAll(filepath.Join(st.dirs[3], "state"))); err != nil {
-		t.Fatal(err)
+	if err := errors.Join(os.Remove(filepath.Join(st.dirs[node], "raft.db")), os.RemoveAll(filepath.Join(st.dirs[node], "state"))); err != nil {
+		st.t.Fatal(err)
 	}
-	if st.start(3); st.nodes[3].raft.Load() != nil {
-		t.Fatal("the node runs raft before it has asked the others")
+	if st.start(node); st.nodes[node].raft.Load() != nil {
+		st.t.Fatal("the node runs raft before it has asked the others")
 	}
-	st.start(1)
-	st.start(2)
+	for _, i := range others {
+		st.start(i)
+	}
 	st.oneCluster("v")
 }
 
@@ -115,6 +131,9 @@ func TestLearnerThatCannotWriteItsRecordIsNotPromoted(t *testing.T) {
 	}
 	if got := role(st.nodes[0].servers(), st.nodes[1].id); got != "learner" {
 		t.Errorf("the node is a %s", got)
+	}
+	if err := st.nodes[1].Err(); err != nil {
+		t.Errorf("the node has stopped, so its reply may be lost: %v", err)
 	}
 }
 

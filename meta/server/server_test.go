@@ -344,7 +344,7 @@ func TestWipedNodeDoesNotVote(t *testing.T) {
 	index := tr.nodes[first].node().LastIndex
 	tr.stop(loses)
 	tr.stop(first)
-	// This is the wiped node's directory after it has queried its peers.
+	// This is the wiped node's directory after it has queried its peers, and has learned the term.
 	if err := os.RemoveAll(tr.dirs[loses]); err != nil {
 		t.Fatal(err)
 	}
@@ -353,7 +353,11 @@ func TestWipedNodeDoesNotVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.rec.Joined, d.rec.NeedIndex, d.rec.AboveTerm = true, index, 2
-	if err := errors.Join(d.save(), d.close()); err != nil {
+	log, err := openLogFile(d.file("raft.db"), quiet())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(checksummedVote{log}.SetUint64([]byte("CurrentTerm"), 2), log.Close(), d.save(), d.close()); err != nil {
 		t.Fatal(err)
 	}
 	tr.start(loses)

@@ -90,8 +90,9 @@ func (s *Server) openFiles() (err error) {
 	if s.oldTerm, err = s.vote.GetUint64([]byte("CurrentTerm")); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return fmt.Errorf("reading the metadata log: %w", err)
 	}
-	// A term is stored before any entry or snapshot.
-	if s.dir.rec.Joined && s.dir.rec.NeedIndex == 0 && (s.dir.rec.JoinID == "" || s.dir.rec.Added) && s.oldTerm == 0 {
+	// A term is stored before any entry or snapshot. A node that was being refilled asks its peers again,
+	// because it may have caught up and voted before its record said so.
+	if s.dir.rec.Joined && (s.dir.rec.JoinID == "" || s.dir.rec.Added) && s.oldTerm == 0 {
 		return status.Errorf(status.Corrupt, "the metadata log in %s is missing", s.dir.path)
 	}
 	last, err := s.logs.LastIndex()

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -84,7 +85,8 @@ func (s *Server) keepFiles() {
 		if err := s.preallocate(); err != nil {
 			s.log.Warn("cannot preallocate space on the metadata disk", "err", err)
 		}
-		if err := s.saveRecords(); err != nil && !passes(err) {
+		if err := s.saveRecords(); err != nil && !errors.Is(err, unix.ENOSPC) && !allowance.OutOfDescriptors(err) { // those may pass
+			s.fail(err)
 			return
 		}
 	}
