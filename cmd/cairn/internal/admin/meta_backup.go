@@ -80,9 +80,8 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err != nil {
 		return err
 	}
-	renamed := false
 	defer func() {
-		if !renamed {
+		if hasItsName(f) {
 			err = errors.Join(err, os.Remove(f.Name()))
 		}
 		err = errors.Join(err, f.Close())
@@ -100,13 +99,15 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err != nil {
 		return err
 	}
+	if !hasItsName(f) { // without locks, another backup takes it for a leftover
+		return errOtherBackup(file)
+	}
 	if err := s.keepUnlessSuperseded(file, h, keyOf); err != nil {
 		return err
 	}
 	if err := os.Rename(f.Name(), file); err != nil {
 		return err
 	}
-	renamed = true
 	if err := linux.SyncName(file); err != nil {
 		return err
 	}
@@ -131,24 +132,32 @@ func createPartial(file string) (*os.File, error) {
 // lockPartial opens the temporary file of a backup to file. Its lock excludes other backups to file, on
 // file systems that have locks.
 func lockPartial(file string, flag int) (*os.File, error) {
-	busy := status.Errorf(status.Held, "another command is writing a backup to %s: wait for it, or name another file", file)
 	f, err := os.OpenFile(file+".partial", flag|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return nil, busy
+		return nil, errOtherBackup(file)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
-	held := errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK)
-	opened, err := f.Stat()
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
 	// The lock's previous holder may have renamed or removed the file since it was opened.
-	if named, err := os.Lstat(f.Name()); held || err != nil || !os.SameFile(opened, named) {
-		return nil, errors.Join(busy, f.Close())
+	if errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) || !hasItsName(f) {
+		return nil, errors.Join(errOtherBackup(file), f.Close())
 	}
 	return f, nil
+}
+
+// hasItsName reports whether the name under which f was opened still leads to it.
+func hasItsName(f *os.File) bool {
+	opened, err := f.Stat()
+	if err != nil {
+		return false
+	}
+	named, err := os.Lstat(f.Name())
+	return err == nil && os.SameFile(opened, named)
+}
+
+func errOtherBackup(file string) error {
+	return status.Errorf(status.Held, "another command is writing a backup to %s: wait for it, or name another file", file)
 }
 
 // checkBackupTarget refuses names that a rename must not replace, or that are no local files.

@@ -133,6 +133,27 @@ func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
 	}
 }
 
+// On a file system without locks, a second backup replaces the temporary file of the first.
+func TestMetaBackupLeavesTheTemporaryFileOfAnotherAlone(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "cairn.meta")
+	whole := metaBackupWith(t, func(*server.BackupHeader) {})
+	if err := saveMetaBackup(t, file, whole, nil); err != nil {
+		t.Fatal(err)
+	}
+	err := saveMetaBackup(t, file, whole, func() error {
+		return errors.Join(os.Remove(file+".partial"), os.WriteFile(file+".partial", whole[:len(whole)/2], 0o600))
+	})
+	if status.Of(err) != status.Held {
+		t.Errorf("the overtaken backup: %v", err)
+	}
+	if b, err := os.ReadFile(file); err != nil || !bytes.Equal(b, whole) {
+		t.Errorf("the previous backup is not intact: %v", err)
+	}
+	if _, err := os.Stat(file + ".partial"); err != nil {
+		t.Errorf("the other backup has lost its file: %v", err)
+	}
+}
+
 func TestMetaBackupInheritsNothingFromALeftoverFile(t *testing.T) {
 	file, other := filepath.Join(t.TempDir(), "cairn.meta"), filepath.Join(t.TempDir(), "other")
 	if err := errors.Join(os.WriteFile(other, []byte("other"), 0o600), os.Chmod(other, 0o666), os.Link(other, file+".partial")); err != nil {
