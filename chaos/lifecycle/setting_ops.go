@@ -87,7 +87,7 @@ func planRekey(r *round, a []string) *command {
 }
 
 // withoutKey is the event of retiring a key: a host starts without the key's file, and must serve
-// each volume of which `volume show` does not name that key.
+// each volume of which `volume show` does not name that key. The repository's other hosts must stand in for it.
 func withoutKey(ctx context.Context, r *round, a []string) error {
 	d, key := r.named(a[0]), a[1]
 	if d == nil || key == noKey || key == rareKey {
@@ -106,6 +106,11 @@ func withoutKey(ctx context.Context, r *round, a []string) error {
 	err = r.hidden(ctx, d, d.keyFile(key), func() error {
 		for _, id := range independent {
 			if err := r.verifyOn(ctx, id, d.name); err != nil {
+				return err
+			}
+		}
+		if slices.ContainsFunc(r.inService(), func(h string) bool { return h != d.name && slices.Contains(r.repositoryHosts, h) }) {
+			if _, err := r.insist(ctx, "volume", "backup", "ls", registered); err != nil {
 				return err
 			}
 		}

@@ -55,6 +55,25 @@ func TestLongKeyIsMissingOrWrong(t *testing.T) {
 	wantService(c, c.OK("volume", "attach", "v", "--host", "host-2"))
 }
 
+func TestLongRepositoryWorksWhileOneHostLacksItsKey(t *testing.T) {
+	long(t)
+	c := start(t, 1, 2)
+	first := giveKey(c, "host-1", "")
+	second := giveKey(c, "host-2", first)
+	c.Must(os.WriteFile(c.Beside("passphrase"), []byte("some words"), 0o600))
+	c.OK("repo", "add", "nas", c.Beside("nas"), "--hosts", "all", "--passphrase-file", c.Beside("passphrase"))
+	loseKey := func(host, file string) {
+		c.Stop(host, syscall.SIGTERM)
+		moveAway(c, file)
+		c.Start(host)
+	}
+	loseKey("host-1", first)
+	c.OK("backup", "ls", "nas")
+	c.OK("backup", "verify", "nas")
+	loseKey("host-2", second)
+	c.Fails("`cairn key ls`", "backup", "ls", "nas")
+}
+
 // Only a release that did not record the cluster's key leaves it open which of two is right.
 func TestLongKeysDifferAfterUpgrade(t *testing.T) {
 	long(t)

@@ -142,6 +142,10 @@ func (r RepoRef) askAnyHost(ctx context.Context, op string, arguments any, data 
 	if err != nil {
 		return err
 	}
+	lacksKey := func(h *pb.Host) bool { return row.WrappedBy != "" && h.Wraps[row.WrappedBy] == "" }
+	if able := slices.DeleteFunc(slices.Clone(hosts), lacksKey); len(able) > 0 { // otherwise a host's refusal names the key
+		hosts = able
+	}
 	var first error
 	for _, h := range hosts {
 		err := r.askThrough(ctx, h, op, arguments, data, result)
