@@ -81,7 +81,7 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 		return err
 	}
 	defer func() {
-		if hasItsName(f) {
+		if checkOwnPartial(f, file) == nil {
 			err = errors.Join(err, os.Remove(f.Name()))
 		}
 		err = errors.Join(err, f.Close())
@@ -99,10 +99,10 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err != nil {
 		return err
 	}
-	if !hasItsName(f) { // without locks, another backup takes it for a leftover
-		return errOtherBackup(file)
-	}
 	if err := s.keepUnlessSuperseded(file, h, keyOf); err != nil {
+		return err
+	}
+	if err := checkOwnPartial(f, file); err != nil { // without locks, another backup takes it for a leftover
 		return err
 	}
 	if err := os.Rename(f.Name(), file); err != nil {
@@ -139,21 +139,26 @@ func lockPartial(file string, flag int) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
-	// The lock's previous holder may have renamed or removed the file since it was opened.
-	if errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) || !hasItsName(f) {
+	if errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
 		return nil, errors.Join(errOtherBackup(file), f.Close())
+	}
+	if err := checkOwnPartial(f, file); err != nil { // the lock's previous holder may have renamed or removed it
+		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
 }
 
-// hasItsName reports whether the name under which f was opened still leads to it.
-func hasItsName(f *os.File) bool {
+// checkOwnPartial verifies that the temporary file's name still leads to f.
+func checkOwnPartial(f *os.File, file string) error {
 	opened, err := f.Stat()
 	if err != nil {
-		return false
+		return err
 	}
 	named, err := os.Lstat(f.Name())
-	return err == nil && os.SameFile(opened, named)
+	if errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(opened, named) {
+		return errOtherBackup(file)
+	}
+	return err
 }
 
 func errOtherBackup(file string) error {

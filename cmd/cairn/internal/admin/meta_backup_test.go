@@ -154,6 +154,40 @@ func TestMetaBackupLeavesTheTemporaryFileOfAnotherAlone(t *testing.T) {
 	}
 }
 
+// Checking the previous backup reads all of it, and ends with a warning if it is kept.
+func TestMetaBackupNoticesChangesWhileItChecksThePreviousOne(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(dir string) error
+		held   bool
+	}{
+		"another backup": {func(dir string) error {
+			partial := filepath.Join(dir, "cairn.meta.partial")
+			return errors.Join(os.Remove(partial), os.WriteFile(partial, []byte("half"), 0o600))
+		}, true},
+		"an unusable directory": {func(dir string) error {
+			return errors.Join(os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
+		}, false},
+	} {
+		dir := t.TempDir()
+		file := filepath.Join(dir, "cairn.meta")
+		if err := saveMetaBackup(t, file, metaBackupWith(t, func(h *server.BackupHeader) { h.Term++ }), nil); err != nil {
+			t.Fatal(err)
+		}
+		s := &Session{Say: func(string, ...any) {
+			if err := c.change(dir); err != nil {
+				t.Error(err)
+			}
+		}}
+		err := s.MetaNodes().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+			_, err := w.Write(metaBackupWith(t, func(*server.BackupHeader) {}))
+			return err
+		})
+		if err == nil || (status.Of(err) == status.Held) != c.held {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func TestMetaBackupInheritsNothingFromALeftoverFile(t *testing.T) {
 	file, other := filepath.Join(t.TempDir(), "cairn.meta"), filepath.Join(t.TempDir(), "other")
 	if err := errors.Join(os.WriteFile(other, []byte("other"), 0o600), os.Chmod(other, 0o666), os.Link(other, file+".partial")); err != nil {
