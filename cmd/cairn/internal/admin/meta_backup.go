@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -191,28 +192,39 @@ func supersedes(next, old server.BackupHeader) bool {
 // keepUnlessSuperseded renames the backup in file if it may have something that the backup next
 // lacks. Refusing would stop scheduled backups after a restore.
 func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
-	old := readableHeader(file, nil)
-	if old.Hash == "" && keyOf != nil {
-		old = readableHeader(file, keyOf)
+	old, unread := previousHeader(file, nil)
+	if old.Hash == "" && unread == nil && keyOf != nil {
+		old, unread = previousHeader(file, keyOf)
 	}
-	if old.Hash == "" || supersedes(next, old) {
+	suffix, why := old.Hash, fmt.Sprintf("held the metadata of cluster %s up to command %d, which this backup may not include", old.Cluster, old.Index)
+	if unread != nil {
+		suffix, why = "before-"+time.Now().UTC().Format("20060102T150405.000000Z"), fmt.Sprintf("could not be read (%v), and may hold metadata that this backup lacks", unread)
+	} else if old.Hash == "" || supersedes(next, old) {
 		return nil
 	}
-	kept := file + "." + filepath.Base(old.Hash)
+	kept := file + "." + filepath.Base(suffix)
 	if err := linux.Rename(file, kept); err != nil {
 		return fmt.Errorf("cannot keep the backup that is in %s, so name another file: %w", file, err)
 	}
-	s.Say("warning: %s held the metadata of cluster %s up to command %d, which this backup may not include; it is now %s", file, old.Cluster, old.Index, kept)
+	s.Say("warning: %s %s; it is now %s", file, why, kept)
 	return nil
 }
 
-// readableHeader returns the header of the backup in file, or an empty one if it cannot be read.
-func readableHeader(file string, keyOf *backup.Repo) (h server.BackupHeader) {
-	if f, err := os.Open(file); err == nil {
-		h, _ = checkMetaBackup(file, f, keyOf) // a damaged backup, or one of a later release, still has a header
-		_ = f.Close()                          // it was only read
+// previousHeader returns the header of the backup in file, or an empty one if the file is absent or is
+// no backup. It fails only if the file system does not return the header.
+func previousHeader(file string, keyOf *backup.Repo) (server.BackupHeader, error) {
+	f, err := os.Open(file)
+	if errors.Is(err, os.ErrNotExist) {
+		return server.BackupHeader{}, nil
+	} else if err != nil {
+		return server.BackupHeader{}, err
 	}
-	return h
+	h, err := checkMetaBackup(file, f, keyOf) // a damaged backup, or one of a later release, still has a header
+	_ = f.Close()                             // it was only read
+	if failed, ok := errors.AsType[*os.PathError](err); ok && h.Hash == "" {
+		return h, failed
+	}
+	return h, nil
 }
 
 func checkMetaBackup(name string, in io.Reader, keyOf *backup.Repo) (h server.BackupHeader, err error) {

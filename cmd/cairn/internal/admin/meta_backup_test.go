@@ -108,6 +108,27 @@ func TestMetaBackupKeepsABackupOfAnotherHistory(t *testing.T) {
 	}
 }
 
+// Permissions do not stop root, so links that appear during the backup stand in for the faults.
+func TestMetaBackupKeepsAFileThatItCannotRead(t *testing.T) {
+	next := metaBackupWith(t, func(*server.BackupHeader) {})
+	for fault, target := range map[string]string{"open fails": "cairn.meta", "read fails": "."} {
+		file := filepath.Join(t.TempDir(), "cairn.meta")
+		if err := saveMetaBackup(t, file, next, func() error { return os.Symlink(target, file) }); err != nil {
+			t.Fatalf("%s: %v", fault, err)
+		}
+		if b, err := os.ReadFile(file); err != nil || !bytes.Equal(b, next) {
+			t.Errorf("%s: the file is not the new backup: %v", fault, err)
+		}
+		kept, err := filepath.Glob(file + ".before-*")
+		if err != nil || len(kept) != 1 {
+			t.Fatalf("%s: kept %v, %v", fault, kept, err)
+		}
+		if got, err := os.Readlink(kept[0]); err != nil || got != target {
+			t.Errorf("%s: %s is not the previous file: %v", fault, kept[0], err)
+		}
+	}
+}
+
 func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cairn.meta")
