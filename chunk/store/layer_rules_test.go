@@ -193,6 +193,69 @@ func TestMergeAbortsOnCorruptBlock(t *testing.T) {
 	}
 }
 
+// One attempt finds all corrupt blocks of the chunk, so the next one succeeds after their repair. A
+// read error ends the attempt with its window.
+func TestMergeListsAllBadBlocks(t *testing.T) {
+	const blocks = 3 * mergeWindow
+	version := ids.MakeVersion(1, 1)
+	corrupt := []ids.Block{1, 2, mergeWindow - 1, blocks - 1}
+	for _, kind := range []wire.Kind{wire.Merge, wire.MergeDown} {
+		mem := formatMem(t)
+		d := &onePathFails{Disk: mem}
+		s := open(t, d, testBoot)
+		source, merge := ids.LayerID(0), wire.Request{Kind: kind, Volume: 1, Chunk: 1}
+		if kind == wire.MergeDown {
+			source, merge.Block = 1, 1
+		}
+		for b := ids.Block(0); b < blocks; b += 32 {
+			mustOK(t, ask(s, layerPut(1, source, b, 32, version, uint64(b))))
+		}
+		mustOK(t, ask(s, layersOf(2, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}, [2]ids.LayerID{2})))
+		repair := func() (listed []ids.Block) {
+			for _, bad := range s.BadBlocks() {
+				listed = append(listed, bad.Block)
+				good := layerPut(1, source, bad.Block, 1, version, uint64(bad.Block))
+				mustOK(t, ask(s, wire.Request{Kind: wire.Install, Flags: wire.FlagRepair, Volume: 1, Chunk: 1, Layer: source, Data: good.Data, Limit: version + 1,
+					Entries: []wire.Entry{{Chunk: 1, Layer: source, Block: bad.Block, Kind: wire.EntryData, Version: version, Sum: good.Sums[0], Tag: tagFor(uint64(bad.Block))}}}))
+			}
+			return listed
+		}
+
+		d.below = testSize
+		if r := ask(s, merge); r.Status != status.Corrupt {
+			t.Fatalf("%v of unreadable blocks: %v", kind, r.Err())
+		}
+		d.below = 0
+		if listed := repair(); len(listed) != mergeWindow {
+			t.Fatalf("%v listed %d blocks after a read error", kind, len(listed))
+		}
+
+		for _, b := range corrupt {
+			e, err := s.idx.get(s.vols[1].chunk(1, source, false), b)
+			if err != nil {
+				t.Fatal(err)
+			}
+			mem.Flip(offset(e.loc)+7, 3)
+		}
+		if r := ask(s, merge); r.Status != status.Corrupt || r.Block != corrupt[0] {
+			t.Fatalf("%v of corrupt blocks: %v", kind, r.Err())
+		}
+		if listed := repair(); !slices.Equal(listed, corrupt) {
+			t.Fatalf("%v listed %v, not %v", kind, listed, corrupt)
+		}
+
+		mustOK(t, ask(s, merge))
+		for b := range ids.Block(blocks) {
+			q := chainRead(2, 1, 0)
+			q.Block, q.Count = b, 1
+			r := mustOK(t, ask(s, q))
+			if why := compare(state{1, version, uint64(b)}, r.Entries[0], r.Data); why != "" || r.Entries[0].Layer == source {
+				t.Fatalf("after %v, block %d is in layer %d: %s", kind, b, r.Entries[0].Layer, why)
+			}
+		}
+	}
+}
+
 // A seal aborts running merges, because the new writer first compares the replicas. Data already
 // read for a merge is discarded.
 func TestMergeAbortsOnSeal(t *testing.T) {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -16,7 +17,9 @@ import (
 //  1. gather finds the next blocks to move. Tombstones and poison are appended to the target
 //     immediately.
 //  2. The data of a window is read. Each block is verified and gets a new checksum for the
-//     target layer. A corrupt block aborts the merge, so that it can be repaired from a peer.
+//     target layer. Corrupt blocks are listed for repair from a peer, and their window is skipped.
+//     The merge then fails at the end of the chunk, so that one round of repairs is enough. It
+//     fails at once after a read error, which may have blocked the disk for seconds.
 //  3. Blocks that are still unchanged are appended with their versions, and the others are
 //     examined again. The next window starts once they are written.
 //  4. The source layer's blocks of the chunk are reset to holes. The log preserves order, so
@@ -43,9 +46,10 @@ type merge struct {
 	at        ids.Block // next block to examine
 	staged    uint64    // LSN of the last copy; the next window waits for it
 	blocks    []ids.Block
-	scattered      // the data of blocks
-	fetching  bool // gather is waiting for index pages
-	over      bool // already answered; a pending read is discarded
+	scattered             // the data of blocks
+	failure   *wire.Reply // names the first bad block; nil: there is none so far
+	fetching  bool        // gather is waiting for index pages
+	over      bool        // already answered; a pending read is discarded
 }
 
 // merge handles a Merge or MergeDown request.
@@ -129,6 +133,9 @@ func (s *Store) stepMerges(out *outbox) error {
 			}
 			m.read(s, out, func() { s.mergeWindowRead(m) })
 			return nil
+		case done && m.failure != nil:
+			s.removeMerge(m)
+			out.reply(m.c, m.failure)
 		case done:
 			if err := s.emptyLayer(m); err != nil {
 				return err
@@ -221,14 +228,12 @@ func (s *Store) mergeWindowRead(m *merge) {
 		defer s.merging.copied(s)
 		switch {
 		case m.over || s.stopped():
-		case bad >= 0 || m.failed.Load():
-			rep := &wire.Reply{Kind: m.kind, ID: m.id, Status: status.Corrupt, Block: m.blocks[max(bad, 0)]}
-			rep.Detail = status.Errorf(status.Corrupt, "layer %d cannot be merged: its block %d cannot be read", m.from.layer, rep.Block).Error()
-			if bad >= 0 { // so that it is repaired
-				s.bad.add(badKey{m.v.id, m.from.id, m.from.layer, rep.Block}, m.ents[bad])
-			}
+		case m.failed.Load():
+			s.skipWindow(m, bad)
 			s.removeMerge(m)
-			out.reply(m.c, rep)
+			out.reply(m.c, m.failure)
+		case len(bad) > 0:
+			s.skipWindow(m, bad)
 		default:
 			return s.copyMerge(m, sums)
 		}
@@ -239,18 +244,33 @@ func (s *Store) mergeWindowRead(m *merge) {
 	s.unlock(&out)
 }
 
-// verify computes the checksums of the window's blocks for the target layer. bad is the index of the
-// first corrupt block, or -1.
-func (m *merge) verify() (sums []uint32, bad int) {
+// skipWindow lists the window's bad blocks for repair, and keeps the merge from emptying its source.
+// After a read error they include all blocks of that read, which spares the disk the search for the
+// unreadable one.
+func (s *Store) skipWindow(m *merge, bad []int) {
+	first := m.blocks[0]
+	for _, i := range slices.Backward(bad) {
+		first = m.blocks[i]
+		s.bad.add(badKey{m.v.id, m.from.id, m.from.layer, first}, m.ents[i])
+	}
+	if m.failure == nil {
+		m.failure = &wire.Reply{Kind: m.kind, ID: m.id, Status: status.Corrupt, Block: first,
+			Detail: fmt.Sprintf("layer %d cannot be merged: its block %d cannot be read", m.from.layer, first)}
+	}
+}
+
+// verify computes the checksums of the window's blocks for the target layer. bad has the indexes of
+// the corrupt blocks.
+func (m *merge) verify() (sums []uint32, bad []int) {
 	for i, b := range m.blocks {
 		data, e := m.buf[i*blockBytes:(i+1)*blockBytes], &m.ents[i]
 		tag := m.tags.at(i)
 		if !m.from.holds(b, e, tag, data) {
-			return nil, i
+			bad = append(bad, i)
 		}
 		sums = append(sums, wire.SealedSum(m.v.id, m.from.id, m.into.layer, b, e.version, data, tag))
 	}
-	return sums, -1
+	return sums, bad
 }
 
 // copyMerge appends the blocks that have not changed since they were gathered.

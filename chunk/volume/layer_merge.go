@@ -44,7 +44,7 @@ import (
 const (
 	reclaimChunks = 2 // chunks merged concurrently
 	reclaimRetry  = time.Second
-	reclaimSick   = 30 * time.Second // retry delay after a bad block or a full store
+	reclaimSick   = 30 * time.Second // retry delay after a full store, or a bad block that is not repaired
 
 	// stayRatio is how many times larger than its child a layer must be to stay. Moving up is worth
 	// some more work, because it shortens the chain.
@@ -327,7 +327,10 @@ func (e *Engine) probeMerging(r *replica) {
 // reclaimFailed suspends the merge for a while. Chunks already merged stay merged.
 func (e *Engine) reclaimFailed(r *replica, rep *wire.Reply) {
 	switch rep.Status {
-	case status.Corrupt, status.NoSpace:
+	case status.Corrupt:
+		e.damageAt = e.now // the store has listed the bad blocks, and their repair resumes the merge
+		fallthrough
+	case status.NoSpace:
 		e.endReclaim(reclaimSick)
 		e.reclaimWhy = fmt.Sprintf("store %s on host %s: %s", r.store.Short(), r.host, rep.Detail)
 	case status.NotFound: // the store has a newer layer list than this engine

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -105,6 +106,38 @@ func TestScrubFindingsAreRepairedAcrossAMerge(t *testing.T) {
 	w.until("repaired", func() bool { return len(s.bad) == 0 })
 	if got := w.shows(s, s.blocks, 1); !maps.Equal(got, want) {
 		w.fail("the repaired replica shows %v instead of %v", got, want)
+	}
+}
+
+// No scrub has run, and like those of earlier releases, the store lists only the block at which a merge
+// has stopped. A block that no replica has is retried only after the long pause.
+func TestMergeResumesAfterEachRepair(t *testing.T) {
+	for _, hopeless := range []bool{false, true} {
+		w := twoSnapshots(t, 1)
+		s, listed, failures := w.stores[2], map[ids.Block]bool{}, 0
+		for _, b := range []uint64{0, 1, 3, 4, 5} { // layer 1 hides block 2
+			for _, o := range w.stores {
+				if o == s || hopeless {
+					o.bad[w.blockIn(0, b)] = true
+				}
+			}
+		}
+		s.tells = true
+		s.tamper = func(q *wire.Request, r *wire.Reply) {
+			switch {
+			case q.Kind == wire.Merge && r.Status == status.Corrupt:
+				listed[r.Block] = true
+				failures++
+			case q.Kind == wire.Damaged:
+				r.Entries = slices.DeleteFunc(r.Entries, func(en wire.Entry) bool { return !listed[en.Block] })
+			}
+		}
+		w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+		w.step(&Refresh{Volume: w.known()})
+		w.settleFor(reclaimSick / 2)
+		if pruned := w.layer(0) == nil; pruned == hopeless || hopeless && failures > reclaimChunks {
+			w.fail("no good copy: %v; pruned: %v, after %d failed merges", hopeless, pruned, failures)
+		}
 	}
 }
 

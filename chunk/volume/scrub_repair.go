@@ -127,6 +127,7 @@ func (e *Engine) healed(r *replica, result status.Kind) {
 	}
 	if d.pause = min(max(2*d.pause, damageEvery/2), damagePauseMax); d.repaired > 0 {
 		d.pause, e.damageAt = 0, e.now // a list has a limited length, so there may be more
+		e.reclaimAfter = min(e.reclaimAfter, e.now+reclaimRetry)
 	}
 	d.queue, d.after = nil, e.now+d.pause
 }
