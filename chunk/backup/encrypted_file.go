@@ -149,18 +149,25 @@ func (r *Repo) Unseal(name string, in io.Reader) (io.Reader, error) {
 	return newFileDecrypter(name, from, s.key)
 }
 
+// atEnd reports whether err is the end of the file. Any other error says nothing about its content.
+func atEnd(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) }
+
 func readHead(name string, from *bufio.Reader) (*record, error) {
 	line, err := from.ReadSlice('\n')
-	if err != nil {
+	if atEnd(err) || errors.Is(err, bufio.ErrBufferFull) {
 		return nil, status.Errorf(status.Corrupt, "%s is damaged: its key parameters are missing", name)
+	} else if err != nil {
+		return nil, err
 	}
 	return decodeRecord(name, line)
 }
 
 func newFileDecrypter(name string, from *bufio.Reader, k key) (io.Reader, error) {
 	salt := make([]byte, saltBytes)
-	if _, err := io.ReadFull(from, salt); err != nil {
+	if _, err := io.ReadFull(from, salt); atEnd(err) {
 		return nil, status.Errorf(status.Corrupt, "%s is truncated", name)
+	} else if err != nil {
+		return nil, err
 	}
 	return &fileDecrypter{newParts(k, salt), name, from, nil, false}, nil
 }
@@ -173,11 +180,11 @@ func (o *fileDecrypter) Read(b []byte) (int, error) {
 		}
 		part := make([]byte, partBytes+o.gcm.Overhead())
 		n, err := io.ReadFull(o.from, part)
-		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return 0, err
-		}
 		if err == nil {
 			_, err = o.from.Peek(1)
+		}
+		if err != nil && !atEnd(err) {
+			return 0, err
 		}
 		o.ended = err != nil
 		if o.ready, err = o.gcm.Open(part[:0], o.nonce(o.ended), part[:n], nil); err != nil {

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"syscall"
 	"testing"
+	"testing/iotest"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -53,6 +55,15 @@ func TestEncryptedFile(t *testing.T) {
 		}
 		const sealedPart = partBytes + 16
 		head := len(whole) - size - 16*(1+max(0, size-1)/partBytes)
+		for _, at := range []int{head - saltBytes - 1, head - 1, head, min(head+sealedPart, len(whole))} {
+			in, err := r.Unseal("x", io.MultiReader(bytes.NewReader(whole[:at]), iotest.ErrReader(syscall.EIO)))
+			if err == nil {
+				_, err = io.ReadAll(in)
+			}
+			if !errors.Is(err, syscall.EIO) {
+				t.Errorf("%d bytes, and a read error at %d: %v", size, at, err)
+			}
+		}
 		bad := [][]byte{whole[:len(whole)-1], whole[:head], whole[:head-1], append(bytes.Clone(whole), 0)}
 		if size > 2*partBytes { // parts omitted and swapped
 			bad = append(bad, whole[:head+sealedPart], whole[:head+2*sealedPart], append(bytes.Clone(whole[:head]), whole[head+sealedPart:]...),
