@@ -237,8 +237,14 @@ func TestMergeListsAllBadBlocks(t *testing.T) {
 			}
 			mem.Flip(offset(e.loc)+7, 3)
 		}
-		if r := ask(s, merge); r.Status != status.Corrupt || r.Block != corrupt[0] {
-			t.Fatalf("%v of corrupt blocks: %v", kind, r.Err())
+		for attempt := range 2 {
+			before := s.lsn
+			if r := ask(s, merge); r.Status != status.Corrupt || r.Block != corrupt[0] {
+				t.Fatalf("%v of corrupt blocks: %v", kind, r.Err())
+			}
+			if attempt > 0 && s.lsn != before {
+				t.Fatalf("%v copied blocks again in an attempt that had failed", kind)
+			}
 		}
 		if listed := repair(); !slices.Equal(listed, corrupt) {
 			t.Fatalf("%v listed %v, not %v", kind, listed, corrupt)

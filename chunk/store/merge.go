@@ -234,6 +234,7 @@ func (s *Store) mergeWindowRead(m *merge) {
 			out.reply(m.c, m.failure)
 		case len(bad) > 0:
 			s.skipWindow(m, bad)
+		case m.failure != nil && m.kind == wire.MergeDown: // the next attempt would copy the window again
 		default:
 			return s.copyMerge(m, sums)
 		}

@@ -148,6 +148,9 @@ type Engine struct {
 	reclaimWhy   string    // why the last layer merge was abandoned
 	refreshCall  *MetaCall // outstanding request for the volume's current metadata
 
+	reclaimFaults []mergeFault // since the last merge that succeeded; at most one for each attempt
+	reclaimAwaits *replica     // its repair ends the pause before the next attempt
+
 	reclaimKnown  uint64 // layers from before this revision may list a layer that has been pruned
 	deferral      deferral
 	reclaimUpward []merge // merges that must go upward, and wait for an absent member; ⊆ layers.merges

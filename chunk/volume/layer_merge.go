@@ -306,6 +306,9 @@ func (e *Engine) mergeChunk(rc *reclaim, c *chunk) {
 			}
 			if rep.Status != status.OK {
 				e.reclaimFailed(r, rep)
+				if rep.Status == status.Corrupt {
+					e.awaitRepair(mergeFault{r, c.id, rep.Block})
+				}
 				return
 			}
 			if left--; left == 0 {
@@ -327,10 +330,7 @@ func (e *Engine) probeMerging(r *replica) {
 // reclaimFailed suspends the merge for a while. Chunks already merged stay merged.
 func (e *Engine) reclaimFailed(r *replica, rep *wire.Reply) {
 	switch rep.Status {
-	case status.Corrupt:
-		e.damageAt = e.now // the store has listed the bad blocks, and their repair resumes the merge
-		fallthrough
-	case status.NoSpace:
+	case status.Corrupt, status.NoSpace:
 		e.endReclaim(reclaimSick)
 		e.reclaimWhy = fmt.Sprintf("store %s on host %s: %s", r.store.Short(), r.host, rep.Detail)
 	case status.NotFound: // the store has a newer layer list than this engine
@@ -345,7 +345,31 @@ func (e *Engine) reclaimFailed(r *replica, rep *wire.Reply) {
 }
 
 func (e *Engine) endReclaim(pause time.Duration) {
-	e.reclaim, e.reclaimAfter = nil, e.now+pause
+	e.reclaim, e.reclaimAfter, e.reclaimAwaits = nil, e.now+pause, nil
+}
+
+// mergeFault is a bad block at which a merge has failed.
+type mergeFault struct {
+	r     *replica
+	chunk ids.ChunkID
+	block ids.Block
+}
+
+// awaitRepair asks for the bad blocks that the store has just listed, so that their repair ends the
+// pause. A block that fails again gets the whole pause: its disk may be unable to read what it writes.
+func (e *Engine) awaitRepair(f mergeFault) {
+	e.damageAt = e.now
+	if !slices.Contains(e.reclaimFaults, f) {
+		e.reclaimFaults, e.reclaimAwaits = append(e.reclaimFaults, f), f.r
+	}
+}
+
+// resumeMerge ends the pause of a merge that waits for r's repair. It clears the reason too, because a
+// detached volume stays attached for a merge only while there is none.
+func (e *Engine) resumeMerge(r *replica) {
+	if e.reclaimAwaits == r {
+		e.reclaimAfter, e.reclaimAwaits, e.reclaimWhy = min(e.reclaimAfter, e.now+reclaimRetry), nil, ""
+	}
 }
 
 // mergeRecorded handles metadata's reply to the request that ends a merge. After an unknown outcome
@@ -354,7 +378,7 @@ func (e *Engine) endReclaim(pause time.Duration) {
 func (e *Engine) mergeRecorded(ev *MetaDone) {
 	rc := e.reclaim
 	if ev.Err == nil && ev.Result.GetVolume() != nil {
-		e.reclaim, e.reclaimWhy = nil, ""
+		e.reclaim, e.reclaimWhy, e.reclaimFaults = nil, "", nil
 		if rc.call.Prune != nil {
 			e.layers.prune(rc.layer)
 			e.deferral = deferral{} // a deferred layer may have received blocks that the top hides

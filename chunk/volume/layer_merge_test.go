@@ -141,6 +141,58 @@ func TestMergeResumesAfterEachRepair(t *testing.T) {
 	}
 }
 
+// A gateway detaches a volume that nobody uses once it is neither healing nor merging.
+func TestMergeShowsProgressAcrossARepair(t *testing.T) {
+	for _, early := range []bool{false, true} { // the repair precedes the merge's reply
+		w := twoSnapshots(t, 1)
+		s, block, failed := w.stores[2], w.blockIn(0, 1), false
+		s.bad[block], s.tells = true, true
+		s.tamper = func(q *wire.Request, r *wire.Reply) {
+			switch {
+			case q.Kind == wire.Merge && r.Status == status.Corrupt:
+				if failed = true; early {
+					delete(s.bad, block)
+				}
+			case q.Kind == wire.Damaged && !failed:
+				r.Entries = nil
+			}
+		}
+		w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+		w.step(&Refresh{Volume: w.known()})
+		w.until("merged", func() bool {
+			if why := w.e.mergeWhy(); why != "" && !w.e.healing() {
+				w.fail("early repair: %v; the merge seems stuck: %s", early, why)
+			}
+			return w.layer(0) == nil
+		})
+		if !failed {
+			w.fail("the merge met no bad block")
+		}
+	}
+}
+
+// The store keeps listing a block whose repairs succeed.
+func TestRepairsThatDoNotHelpLeaveAMergePaused(t *testing.T) {
+	for failure, want := range map[status.Kind]int{status.Corrupt: 2, status.NoSpace: 1} {
+		w := twoSnapshots(t, 1)
+		s, attempts := w.stores[2], 0
+		s.tells = true
+		s.tamper = func(q *wire.Request, r *wire.Reply) {
+			if q.Kind == wire.Merge {
+				r.Status, r.Block = failure, 1
+				s.bad[w.blockIn(1, 2)] = true
+				attempts++
+			}
+		}
+		w.layer(0).State = pb.LayerState_LAYER_STATE_DELETED
+		w.step(&Refresh{Volume: w.known()})
+		w.settleFor(reclaimSick - damageEvery)
+		if attempts != want || w.e.stats.Repaired == 0 {
+			w.fail("%v: %d attempts, want %d; %d repairs", failure, attempts, want, w.e.stats.Repaired)
+		}
+	}
+}
+
 // Store 2 has block 2 in layer 1. On the others, a newer write has moved through that layer into
 // layer 0.
 func TestRecoveryDropsOvertakenBlocks(t *testing.T) {

@@ -91,6 +91,7 @@ func (e *Engine) beginRepairs(r *replica, list []wire.Entry) {
 	switch {
 	case len(list) == 0:
 		*d = damage{}
+		e.resumeMerge(r) // the repair may have preceded the failure
 	case len(list) > d.listed || e.now >= d.after:
 		d.skip %= len(list)
 		d.queue, d.listed, d.repaired, d.failed = slices.Concat(list[d.skip:], list[:d.skip]), len(list), 0, 0
@@ -127,7 +128,7 @@ func (e *Engine) healed(r *replica, result status.Kind) {
 	}
 	if d.pause = min(max(2*d.pause, damageEvery/2), damagePauseMax); d.repaired > 0 {
 		d.pause, e.damageAt = 0, e.now // a list has a limited length, so there may be more
-		e.reclaimAfter = min(e.reclaimAfter, e.now+reclaimRetry)
+		e.resumeMerge(r)
 	}
 	d.queue, d.after = nil, e.now+d.pause
 }
