@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -130,6 +131,9 @@ func writeHeader(w io.Writer, h BackupHeader) error {
 }
 
 func damaged(err error) error {
+	if _, unreadable := errors.AsType[*os.PathError](err); unreadable {
+		return status.Errorf(status.IO, "the backup cannot be read (%w): try again, or use another copy", err)
+	}
 	return status.Errorf(status.Corrupt, "the backup is corrupt or truncated (%w): use another copy", err)
 }
 
@@ -178,7 +182,7 @@ func CheckBackup(r io.Reader) (BackupHeader, error) {
 		return h, damaged(fmt.Errorf("its state has the hash %s, not %s", got, h.Hash))
 	}
 	if _, err := br.ReadByte(); !errors.Is(err, io.EOF) {
-		return h, damaged(errors.New("unexpected data after its end"))
+		return h, damaged(cmp.Or(err, errors.New("unexpected data after its end")))
 	}
 	return h, nil
 }
@@ -273,10 +277,12 @@ func rewrite(out io.Writer, in io.Reader, h BackupHeader) error {
 	if _, err := w.Write(binary.BigEndian.AppendUint64([]byte(snapMagic), h.Index)); err != nil {
 		return err
 	}
+	var writeErr error // not the backup's fault
 	pair := func(k, v []byte) error {
 		sum += state.HashPair(k, v)
 		count++
-		return writePair(w, k, v)
+		writeErr = writePair(w, k, v)
+		return writeErr
 	}
 	re := state.Restorer{MadeUnixNs: h.Time.UnixNano()}
 	if _, _, err := readPairs(in, func(k, v []byte) error {
@@ -285,7 +291,7 @@ func rewrite(out io.Writer, in io.Reader, h BackupHeader) error {
 		}
 		return pair(k, v)
 	}); err != nil {
-		return damaged(err)
+		return cmp.Or(writeErr, damaged(err))
 	}
 	for _, m := range re.Marks() {
 		if err := pair(m[0], m[1]); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,7 +13,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -321,6 +324,12 @@ func TestBackupAndRestore(t *testing.T) {
 	h, err := CheckBackup(bytes.NewReader(whole))
 	if err != nil || h.Cluster != "test" || h.Index == 0 {
 		t.Fatalf("%+v: %v", h, err)
+	}
+	for _, at := range []int{0, 20, len(whole) - 1, len(whole)} {
+		failing := iotest.ErrReader(&os.PathError{Op: "read", Path: "backup", Err: syscall.EIO})
+		if _, err := CheckBackup(io.MultiReader(bytes.NewReader(whole[:at]), failing)); status.Of(err) != status.IO {
+			t.Fatalf("a read error at byte %d of %d: %v", at, len(whole), err)
+		}
 	}
 	for i := 0; i < len(whole); i += 1 + len(whole)/200 {
 		bad := bytes.Clone(whole)

@@ -5,8 +5,11 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -179,5 +182,21 @@ func TestOlderBinaryRefusesNewerStateVersion(t *testing.T) {
 	}
 	if _, err := CheckBackup(&file); status.Of(err) != status.Unsupported {
 		t.Errorf("a newer backup: %v", err)
+	}
+}
+
+func TestRestoreDoesNotBlameTheBackupForAFullDisk(t *testing.T) {
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer full.Close()
+	backup := bytes.NewBufferString(snapMagic + "\x00\x00\x00\x00\x00\x00\x00\x01")
+	w := bufio.NewWriter(backup)
+	if err := errors.Join(writePair(w, []byte("\xffkey"), make([]byte, 2<<20)), w.Flush()); err != nil { // more than the write buffer
+		t.Fatal(err)
+	}
+	if err := rewrite(full, backup, BackupHeader{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "backup") {
+		t.Error(err)
 	}
 }
