@@ -262,6 +262,21 @@ func TestMergeListsAllBadBlocks(t *testing.T) {
 	}
 }
 
+// A failed read leaves the buffer as it was, which may be what the block holds.
+func TestMergeListsUnreadableZeros(t *testing.T) {
+	d := &onePathFails{Disk: formatMem(t)}
+	s := open(t, d, testBoot)
+	q := put(1, 0, 1, ids.MakeVersion(1, 1), 0)
+	clear(q.Data)
+	q.Sums[0] = wire.SealedSum(1, 1, 0, 0, q.Version, q.Data, tagFor(0))
+	mustOK(t, ask(s, q))
+	mustOK(t, ask(s, layersOf(2, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}, [2]ids.LayerID{2})))
+	d.below = testSize
+	if r := ask(s, wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}); r.Status != status.Corrupt || len(s.BadBlocks()) != 1 {
+		t.Fatalf("the merge returned %v, and listed %v", r.Err(), s.BadBlocks())
+	}
+}
+
 // A seal aborts running merges, because the new writer first compares the replicas. Data already
 // read for a merge is discarded.
 func TestMergeAbortsOnSeal(t *testing.T) {

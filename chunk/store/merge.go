@@ -261,12 +261,12 @@ func (s *Store) skipWindow(m *merge, bad []int) {
 }
 
 // verify computes the checksums of the window's blocks for the target layer. bad has the indexes of
-// the corrupt blocks.
+// the corrupt and the unreadable blocks.
 func (m *merge) verify() (sums []uint32, bad []int) {
 	for i, b := range m.blocks {
 		data, e := m.buf[i*blockBytes:(i+1)*blockBytes], &m.ents[i]
 		tag := m.tags.at(i)
-		if !m.from.holds(b, e, tag, data) {
+		if m.unread[i] || !m.from.holds(b, e, tag, data) {
 			bad = append(bad, i)
 		}
 		sums = append(sums, wire.SealedSum(m.v.id, m.from.id, m.into.layer, b, e.version, data, tag))

@@ -11,6 +11,7 @@ type scattered struct {
 	ents    []entry // only data entries are read
 	tags    tags    // one per entry
 	buf     []byte  // one block per entry
+	unread  []bool  // one per entry: its read has failed, whatever buf holds
 	failed  atomic.Bool
 	reading bool
 }
@@ -25,10 +26,14 @@ func (w *scattered) read(s *Store, out *outbox, then func()) {
 	}
 	var ops []*disk.Op
 	var ended atomic.Int32
-	eachRun(w.ents, w.buf, func(_ int, off int64, b []byte) bool {
+	w.unread = make([]bool, len(w.ents))
+	eachRun(w.ents, w.buf, func(first int, off int64, b []byte) bool {
 		ops = append(ops, &disk.Op{Kind: disk.Read, Direct: s.cfg.Cache != nil, Off: off, Bufs: [][]byte{b}, Done: func(err error) {
 			if err != nil {
 				w.failed.Store(true)
+				for i := range len(b) / blockBytes {
+					w.unread[first+i] = true
+				}
 			}
 			if n := int(ended.Add(1)); n == len(ops) {
 				then()
