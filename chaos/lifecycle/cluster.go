@@ -3,7 +3,6 @@
 package lifecycle
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -19,7 +18,6 @@ import (
 	"github.com/cairnstore/cairn/chaos/internal/sick"
 	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // Names of encryption keys. Only the first host has rareKey.
@@ -315,22 +313,6 @@ func stop(how syscall.Signal, daemons ...*daemon) {
 func send(signal syscall.Signal, daemons ...*daemon) {
 	for _, d := range daemons {
 		_ = d.proc.Signal(signal) // a child process accepts every signal
-	}
-}
-
-// freeze stops a daemon, and returns when none of its threads runs.
-func freeze(ctx context.Context, d *daemon) error {
-	for send(syscall.SIGSTOP, d); ; {
-		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", d.proc.Process().Pid()))
-		if err != nil || !slices.ContainsFunc(threads, func(stat string) bool {
-			b, err := os.ReadFile(stat)
-			return err == nil && !bytes.Contains(b, []byte(") T ")) && !bytes.Contains(b, []byte(") Z "))
-		}) {
-			return err
-		}
-		if err := linux.Sleep(ctx, time.Millisecond); err != nil {
-			return err
-		}
 	}
 }
 
