@@ -325,22 +325,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if err != nil || h.Cluster != "test" || h.Index == 0 {
 		t.Fatalf("%+v: %v", h, err)
 	}
-	for _, at := range []int{0, 20, len(whole) - 1, len(whole)} {
-		failing := iotest.ErrReader(&os.PathError{Op: "read", Path: "backup", Err: syscall.EIO})
-		if _, err := CheckBackup(io.MultiReader(bytes.NewReader(whole[:at]), failing)); status.Of(err) != status.IO {
-			t.Fatalf("a read error at byte %d of %d: %v", at, len(whole), err)
-		}
-	}
-	for i := 0; i < len(whole); i += 1 + len(whole)/200 {
-		bad := bytes.Clone(whole)
-		bad[i] ^= 0x20
-		if _, err := CheckBackup(bytes.NewReader(bad)); err == nil {
-			t.Fatalf("a backup damaged at byte %d of %d was accepted", i, len(whole))
-		}
-		if _, err := CheckBackup(bytes.NewReader(whole[:i])); err == nil {
-			t.Fatalf("a backup cut at byte %d was accepted", i)
-		}
-	}
+	checkFaultyBackups(t, whole)
 	for i := range 3 {
 		tr.stop(i)
 	}
@@ -389,4 +374,25 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatalf("gone: %v of %d (forgotten by the backup) and %d (removed since): %v", rep.GetGone(), since.Id, fresh.Id, err)
 	}
 	tr.agree()
+}
+
+// checkFaultyBackups checks copies of a backup that are unreadable, damaged or truncated.
+func checkFaultyBackups(t *testing.T, whole []byte) {
+	t.Helper()
+	for _, at := range []int{0, 20, len(whole) - 1, len(whole)} {
+		failing := iotest.ErrReader(&os.PathError{Op: "read", Path: "backup", Err: syscall.EIO})
+		if _, err := CheckBackup(io.MultiReader(bytes.NewReader(whole[:at]), failing)); status.Of(err) != status.IO {
+			t.Fatalf("a read error at byte %d of %d: %v", at, len(whole), err)
+		}
+	}
+	for i := 0; i < len(whole); i += 1 + len(whole)/200 {
+		bad := bytes.Clone(whole)
+		bad[i] ^= 0x20
+		if _, err := CheckBackup(bytes.NewReader(bad)); err == nil {
+			t.Fatalf("a backup damaged at byte %d of %d was accepted", i, len(whole))
+		}
+		if _, err := CheckBackup(bytes.NewReader(whole[:i])); err == nil {
+			t.Fatalf("a backup cut at byte %d was accepted", i)
+		}
+	}
 }
