@@ -266,14 +266,21 @@ func TestMergeListsAllBadBlocks(t *testing.T) {
 func TestMergeListsUnreadableZeros(t *testing.T) {
 	d := &onePathFails{Disk: formatMem(t)}
 	s := open(t, d, testBoot)
-	q := put(1, 0, 1, ids.MakeVersion(1, 1), 0)
+	q := put(1, 1, 1, ids.MakeVersion(1, 1), 0)
 	clear(q.Data)
-	q.Sums[0] = wire.SealedSum(1, 1, 0, 0, q.Version, q.Data, tagFor(0))
+	q.Sums[0] = wire.SealedSum(1, 1, 0, 1, q.Version, q.Data, tagFor(0))
 	mustOK(t, ask(s, q))
+	// Block 0 follows block 1 in the log, so each needs its own read, and only the second fails.
+	mustOK(t, ask(s, put(1, 0, 1, q.Version, 7)))
 	mustOK(t, ask(s, layersOf(2, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}, [2]ids.LayerID{2})))
-	d.below = testSize
-	if r := ask(s, wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}); r.Status != status.Corrupt || len(s.BadBlocks()) != 1 {
-		t.Fatalf("the merge returned %v, and listed %v", r.Err(), s.BadBlocks())
+	intact, err := s.idx.get(s.vols[1].chunk(1, 0, false), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d.below = offset(intact.loc)
+	r := ask(s, wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1})
+	if bad := s.BadBlocks(); r.Status != status.Corrupt || len(bad) != 1 || bad[0].Block != 1 {
+		t.Fatalf("the merge returned %v, and listed %v", r.Err(), bad)
 	}
 }
 
