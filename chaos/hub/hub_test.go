@@ -66,15 +66,16 @@ func (h *Hub) dial(t *testing.T, from, addr string) net.Conn {
 	return c
 }
 
-// echo sends n bytes and waits for them.
+// echo sends n bytes and waits for them. It returns the errors of both calls, because the kernel
+// reports a reset only to the first: a read after the failed write sees EOF.
 func echo(c net.Conn, n int, most time.Duration) error {
 	if err := c.SetDeadline(time.Now().Add(most)); err != nil {
 		return err
 	}
-	b := make([]byte, n)
-	go func() { _, _ = c.Write(b) }() // the read below detects a failed write
+	written := make(chan error)
+	go func() { _, err := c.Write(make([]byte, n)); written <- err }()
 	_, err := io.ReadFull(c, make([]byte, n))
-	return err
+	return errors.Join(err, <-written)
 }
 
 // A 127.0.0.1 port is reachable from its own node and from others, and each path fault works until
