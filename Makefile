@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := build
 .PHONY: build run demo bench install packages kubernetes dist release console screenshots proto deps lint check \
-  test test-ci test-long test-soak chaos test-status test-save test-race test-packages test-kubernetes test-console-story api-check fuzz clean
+  test test-ci test-long test-soak chaos test-status test-save test-race test-packages test-kubernetes test-console-story fuzz clean
 
 # A static binary runs on any Linux and starts faster. Only the race detector needs cgo.
 export CGO_ENABLED := 0
@@ -60,8 +60,6 @@ test-save: # writes that into .ci/passed.tsv, for other clones
 	$(RUNNER) save
 test-race test-packages test-kubernetes test-console-story: # the suites of one subject
 	$(MAKE) test-long SUITE='$(@:test-%=%)*'
-api-check:
-	go test ./internal/apicheck
 check: SUITE = lint core unit-*
 check: test # before every commit
 lint:

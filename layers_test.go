@@ -164,7 +164,6 @@ var layers = map[string]int{
 	"netplane/keyring":    0,
 	"proto/pb":            0,
 	"internal/allowance":  0,
-	"internal/apicheck":   0,
 	"docs/samples":        0,
 	"internal/blockcache": 0,
 	"internal/buffers":    0,

@@ -14,7 +14,7 @@ import "github.com/cairnstore/cairn/proto/pb"
 // newer features exactly as an older binary does, so that old and new nodes produce the same state
 // from the same log. [Apply] does that for new operations and fields. A handler whose behaviour has
 // changed compares [FormatOf] with the version, and keeps the old behaviour for replaying old logs.
-const Format = uint32(8)
+const Format = uint32(9)
 
 // migrations describes each state version, and lists the steps that lead to it from the previous
 // one. During the steps, FormatOf returns the version from which the cluster is upgraded.
@@ -65,8 +65,7 @@ var migrations = [Format + 1][]func(*apply){
 		(*apply).dropEarlyNICSettings, (*apply).setNewClusterDefaults, (*apply).countAllSnapshots,
 	},
 
-	// The next release. Each release has its own version, even without new features: a lower version
-	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
+	// Release 3a224843 (1.2.0).
 	//   - Volumes: an accepted data loss stays recorded, also in clones. So does the epoch that gave up
 	//     unflushed writes. A host's reattach cannot undo a detach.
 	//   - Stores: an administrator can accept the loss of unreadable blocks. Until then, a rebuild keeps
@@ -89,6 +88,10 @@ var migrations = [Format + 1][]func(*apply){
 		(*apply).storeDerivedLosses, (*apply).dropEarlyAcceptance, (*apply).beginSupervision,
 		(*apply).moveTenantsDrill, (*apply).dischargeClusterSnapshots,
 	},
+
+	// The next release. Each release has its own version, even without new features: a lower version
+	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
+	9: nil,
 }
 
 // The first state versions of the features about which other packages ask.

@@ -13,7 +13,7 @@ import (
 
 // Release is this binary's semantic version. Between releases it is the next release's version with
 // "-dev". cmd/packaging/build reads it from here.
-const Release = "1.2.0"
+const Release = "1.3.0-dev"
 
 // stamped is the commit that `make build` found, for builds in which Go records none.
 var stamped string
