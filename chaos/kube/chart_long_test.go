@@ -242,13 +242,11 @@ func TestLongChartInstallAndUpgrade(t *testing.T) {
 		expect("after a rollback", "ds", "cairn-csi-node")
 		r.run(helm("uninstall", "cairn-csi")...)
 	}
-	for _, from := range release.All[2:] { // these have the device service
-		r.run("git", "-C", "../..", "archive", "--prefix=released/", "-o", r.path("released.tgz"), from.Commit+":cmd/packaging/kubernetes/cairn-csi")
-		r.run(helm("install", "cairn-csi", r.path("released.tgz"), "--set", "image=registry.example/cairn")...)
-		for _, step := range [][]string{{"upgrade", "cairn-csi", chart, "--reuse-values"}, {"rollback", "cairn-csi", "1"}} {
-			r.run(helm(step...)...)
-			expect("after the "+step[0], "ds", "cairn-csi-device cairn-csi-node")
-		}
-		r.run(helm("uninstall", "cairn-csi")...)
+	r.run("git", "-C", "../..", "archive", "--prefix=released/", "-o", r.path("released.tgz"), release.Latest.Commit+":cmd/packaging/kubernetes/cairn-csi")
+	r.run(helm("install", "cairn-csi", r.path("released.tgz"), "--set", "image=registry.example/cairn")...)
+	for _, step := range [][]string{{"upgrade", "cairn-csi", chart, "--reuse-values"}, {"rollback", "cairn-csi", "1"}} {
+		r.run(helm(step...)...)
+		expect("after the "+step[0], "ds", "cairn-csi-device cairn-csi-node")
 	}
+	r.run(helm("uninstall", "cairn-csi")...)
 }

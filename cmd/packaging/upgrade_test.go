@@ -38,7 +38,7 @@ func TestUpgradeUndoesAReleaseThatDoesNotStart(t *testing.T) {
 
 // The other tests start from the second release, whose units and users differ more.
 func TestLongUpgradeFromTheLastRelease(t *testing.T) {
-	c, last := newCluster(t, 1), release.All[len(release.All)-1]
+	c, last := newCluster(t, 1), release.Latest
 	c.admin.run("rm -r old")
 	c.admin.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "package-"+last.Commit+"/cairn_*.deb"), "/root/old")
 	c.admin.run("ln -f old/*.deb cairn-old.deb")

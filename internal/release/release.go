@@ -12,14 +12,17 @@ import (
 	"syscall"
 )
 
-// A Release is a commit whose interfaces and stored data every later version supports.
+// A Release is a commit whose stored data every later version opens.
 type Release struct {
 	Commit       string
 	StateVersion uint32 // the newest version of the metadata state that it knows
 	Toolchain    string // metadata commands use parsers of the standard library, which a newer Go may change
 }
 
-// The releases, for tests of what only one of them does.
+// Latest is release 1.2.0. Only its interfaces are promised, and only it can share a cluster with this version.
+var Latest = Release{"3a224843", 8, "go1.26.8"}
+
+// The earlier releases, for tests of their stored data.
 var (
 	First  = Release{"28b529c", 5, "go1.26.8"}
 	Second = Release{"978e5665", 6, "go1.26.8"}
@@ -27,7 +30,7 @@ var (
 )
 
 // All lists the releases, oldest first.
-var All = []Release{First, Second, Third}
+var All = []Release{First, Second, Third, Latest}
 
 // ErrNoHistory means that the working tree is a shallow clone, or no clone at all.
 var ErrNoHistory = errors.New("not in the git history; run `git fetch --unshallow`, or use a full clone")

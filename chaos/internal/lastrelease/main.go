@@ -11,7 +11,7 @@ import (
 )
 
 func main() {
-	program, err := release.All[len(release.All)-1].Program()
+	program, err := release.Latest.Program()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cannot build the latest release:", err)
 		os.Exit(1)

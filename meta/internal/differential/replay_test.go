@@ -104,7 +104,7 @@ func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]
 	r := &replay{t: t, kv: state.NewMem()}
 	r.write(r.try(raise(first), "").ours.Writes)
 	for _, e := range log {
-		if last < state.Format && restoresInPlace(e.Direct) {
+		if last < 8 && restoresInPlace(e.Direct) {
 			break
 		}
 		if min(e.Version, lastReleased) <= last {
@@ -134,7 +134,7 @@ func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]
 }
 
 // lastReleased is the newest state version that a release knows.
-var lastReleased = release.All[len(release.All)-1].StateVersion
+var lastReleased = release.Latest.StateVersion
 
 // Tests run at the newest state version, and a restored state reaches a log only as direct writes.
 func TestLastReleaseGetsDirectWrites(t *testing.T) {

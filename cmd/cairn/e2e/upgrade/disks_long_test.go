@@ -6,18 +6,15 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 )
 
-// Disks change under verified I/O in a cluster of the second release, which then uses them itself.
+// Disks change under verified I/O in a cluster of the latest release, which then uses them itself.
 func TestLongChangedDisksSurviveADowngrade(t *testing.T) {
 	testenv.Long(t)
-	u := startRelease(t, release.Second, 3)
+	u := startRelease(t, 3)
 	u.restart(u.current, "host-1")
 	added, next := filepath.Join(u.Dir, "added"), filepath.Join(u.Dir, "next")
 	old := u.StoresOfHost("host-1")[0]
-	testkit.WantText(t, u.Cairn("store", "add", added, "--size", "1G", "--host", "host-2"), "upgrade it first")
-	testkit.WantText(t, u.Cairn("store", "replace", old.ID, next, "--detach"), "--detach is not possible")
 	testkit.WantText(t, u.Cairn("store", "replace", old.ID, next, "--size", "1G"), "safe to remove")
 	u.OK("store", "grow", next, "--size", "2G")
 	u.OK("store", "grow", u.OK("store", "add", added, "--size", "128M", "--host", "host-1"), "--size", "512M")

@@ -131,6 +131,17 @@ func (f fixtureCluster) checkThirdRelease() {
 	}
 }
 
+// checkLatestRelease uses what only the fixture of 1.2.0 has.
+func (f fixtureCluster) checkLatestRelease() {
+	f.T.Helper()
+	for line, want := range map[string]string{"notify ls": "hooks.example", "place policy": "48 MiB"} {
+		if out := f.ok(strings.Fields(line)...); !strings.Contains(out, want) {
+			f.T.Errorf("cairn %s does not show %q:\n%s", line, want, out)
+		}
+	}
+	f.holds("in-place", 8)
+}
+
 // The fixture has every on-disk format of its release: a store with encrypted blocks, its
 // index and records, volume headers, a metadata directory, machine keys, a volume key, a plain
 // and an encrypted metadata backup, and an encrypted repository.
@@ -151,7 +162,7 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.Stop("host-1", syscall.SIGTERM)
 			f.Stop("meta-1", syscall.SIGTERM)
 		}
-		if len(f.indexPages()) == 0 {
+		if r != release.Latest && len(f.indexPages()) == 0 {
 			t.Error("the index has moved before the upgrade is finished")
 		}
 		f.Start("meta-1")
@@ -167,6 +178,9 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.checkContents()
 			f.ok("upgrade", "finish")
 			f.checkThirdRelease()
+		}
+		if r == release.Latest {
+			f.checkLatestRelease()
 		}
 		testkit.Until(t, "the index has moved to the store", func() bool { return len(f.indexPages()) == 0 })
 		f.Stop("host-1", syscall.SIGKILL)

@@ -23,8 +23,9 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
 
-// testdata/released lists the interfaces that releases promise to scripts, one per line. Each
-// release writes the lists itself. Lines may be added, but never removed or changed.
+// testdata/released lists the interfaces that the latest release promises to scripts, one per line. That
+// release has written the lists itself. Change or remove a line only together with an upgrade step in
+// the release notes.
 //
 //	commands   every command with its flags, their defaults, and how many arguments it takes
 //	json       every key of every -o json, with its type
@@ -277,7 +278,7 @@ func TestReleasedAnswers(t *testing.T) {
 		}
 		keys(strings.TrimSuffix(line, " -o json")+":", v, answers)
 	}
-	session := strings.Split(strings.TrimSpace(releasedSession+secondReleaseSession+thirdReleaseSession), "\n")
+	session := strings.Split(strings.TrimSpace(releasedSession), "\n")
 	for i, line := range session {
 		if query.MatchString(line) && !slices.Contains(session[i+1:], line) {
 			collect(t, "json", strings.TrimSuffix(line, " -o json")+":", answers, func() { ask(line) })
@@ -323,7 +324,7 @@ func collect(t *testing.T, name, prefix string, is map[string]bool, ask func()) 
 }
 
 // incidental matches what appears only on some machines, or at some moments.
-var incidental = regexp.MustCompile(`\.(model|serial|vmsTrouble|writeLatencyMs|drillBlocked) |\.platform\.|\.problems\[\]|\.evidence\[\]|^cairn_disk_info`)
+var incidental = regexp.MustCompile(`\.(model|serial|via|withoutKvm|vmsTrouble|writeLatencyMs|drillBlocked) |\.platform\.|\.problems\[\]|\.evidence\[\]|^cairn_disk_info`)
 
 const releasedSession = `
 tenant set acme --logical 10G
@@ -394,10 +395,7 @@ volume purge nothing
 vm rm m
 fly
 volume fly
---version`
-
-// secondReleaseSession continues releasedSession with what 978e5665 added.
-const secondReleaseSession = `
+--version
 volume create e --size 64M --replicas 2 --encrypt -o json
 volume attach e --host host-1 -o json
 volume attach e --host host-1
@@ -443,10 +441,7 @@ net show -o json
 route ls -o json
 chaos ls -o json
 meta backup DIR/metadata
-version`
-
-// thirdReleaseSession continues that with what 42b81ef5 added.
-const thirdReleaseSession = `
+version
 version -o json
 key ls -o json
 key adopt nothing --host host-1
@@ -513,4 +508,16 @@ protect resume daily -o json
 protect show nothing
 upgrade --exec false{machine} --dry-run --allow-pause -o json
 upgrade rollback --exec false{machine} --dry-run
-upgrade finish -o json`
+upgrade finish -o json
+volume create t --size 128M --replicas 2 --if-not-exists -o json
+volume rm nothing --if-exists -o json
+backup restore nas t --into t5 -o json
+notify add ops --smtp mail.example:587 --from cairn@example.com --to ops@example.com --paused -o json
+notify set ops --severity critical -o json
+notify ls -o json
+notify rm ops
+notify test nothing
+standby ls -o json
+standby promote nothing
+host lost nothing --dry-run
+audit --search nothing-like-this -o json`

@@ -17,13 +17,15 @@ func TestRescueAfterUpgrade(t *testing.T) {
 		t.Run(r.Commit, func(t *testing.T) {
 			f := unpackFixture(t, r)
 			rescue := []string{"store", "rescue", "--store", f.path("host/store-1"), "--key", f.path("volume.key")}
-			testkit.WantText(t, testkit.Run(t, testkit.Binary(t), rescue...), "no record")
-			f.Start("meta-1")
-			f.Start("host-1")
-			f.ok("upgrade", "finish")
-			testkit.Until(t, "the records are written", func() bool { return strings.Contains(f.Log("host-1"), "volume records are up to date") })
-			f.Stop("host-1", syscall.SIGTERM)
-			f.Stop("meta-1", syscall.SIGTERM)
+			if r != release.Latest { // only that release has written records
+				testkit.WantText(t, testkit.Run(t, testkit.Binary(t), rescue...), "no record")
+				f.Start("meta-1")
+				f.Start("host-1")
+				f.ok("upgrade", "finish")
+				testkit.Until(t, "the records are written", func() bool { return strings.Contains(f.Log("host-1"), "volume records are up to date") })
+				f.Stop("host-1", syscall.SIGTERM)
+				f.Stop("meta-1", syscall.SIGTERM)
+			}
 			for _, v := range []string{"plain", "secret"} {
 				for name, want := range map[string][2]int{v: {3, 2}, v + "@first": {1, 2}, v + "-clone": {1, 4}} {
 					image := filepath.Join(t.TempDir(), "image")

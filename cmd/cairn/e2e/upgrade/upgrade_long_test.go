@@ -43,14 +43,12 @@ func newUpgrade(t *testing.T, old string) *upgrade {
 	return u
 }
 
-// startRelease starts a cluster of a release, with data at rest and verified I/O.
-func startRelease(t *testing.T, from release.Release, size int) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, from))
+// startRelease starts a cluster of the latest release, with data at rest and verified I/O.
+func startRelease(t *testing.T, size int) *upgrade {
+	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Latest))
 	u.size = size
-	if from != release.First {
-		u.options["secret"] = []string{"--encrypt"}
-	}
-	u.configure(from)
+	u.options["secret"] = []string{"--encrypt"}
+	u.configure()
 	for _, kind := range []string{"meta", "host"} {
 		for n := 1; n <= u.size; n++ {
 			u.Start(fmt.Sprintf("%s-%d", kind, n))
@@ -75,25 +73,17 @@ func startRelease(t *testing.T, from release.Release, size int) *upgrade {
 func (u *upgrade) use(program string) { u.Program = program }
 
 // configure writes the configuration files with the release's own commands.
-func (u *upgrade) configure(from release.Release) {
+func (u *upgrade) configure() {
 	made := filepath.Join(u.Dir, "new")
 	if err := os.MkdirAll(u.Dir, 0o700); err != nil {
 		u.T.Fatal(err)
 	}
-	if from != release.First {
-		testkit.Tool(u.T, u.old, "config", "new", "--machines", strings.Join([]string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}[:u.size], ","), "--to", made)
-	}
+	testkit.Tool(u.T, u.old, "config", "new", "--machines", strings.Join([]string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}[:u.size], ","), "--to", made)
 	for n := 1; n <= u.size; n++ {
 		ip := fmt.Sprintf("127.0.0.%d", n)
 		for _, kind := range []string{"meta", "host"} {
-			name, text := fmt.Sprintf("%s-%d", kind, n), ""
-			if from == release.First {
-				head, tables, _ := strings.Cut(testkit.Tool(u.T, u.old, "config", "sample", kind+".toml"), "\n[")
-				head = strings.NewReplacer(`= "10.0.0.1:`, `= "`+ip+":", `"`+kind+`-1"`, `"`+name+`"`).Replace(head)
-				text = strings.ReplaceAll(head+"\n["+tables+"\n", "10.0.0.", "127.0.0.")
-			} else {
-				text = testkit.Tool(u.T, "cat", filepath.Join(made, ip, kind+".toml")) + "\n"
-			}
+			name := fmt.Sprintf("%s-%d", kind, n)
+			text := testkit.Tool(u.T, "cat", filepath.Join(made, ip, kind+".toml")) + "\n"
 			text = strings.NewReplacer("/var/lib/cairn/"+kind, filepath.Join(u.Dir, name), "/etc/cairn", filepath.Join(made, ip)).Replace(text)
 			text = regexp.MustCompile(`(?m)^size = .*$`).ReplaceAllString(text, `size = "1G"`)
 			for from, to := range u.Ports {
@@ -232,51 +222,36 @@ func (u *upgrade) finish() {
 // Daemons are upgraded by hand, and one host only after the upgrade was finished.
 func TestLongUpgrade(t *testing.T) {
 	testenv.Long(t)
-	for _, from := range release.All {
-		t.Run(from.Commit, func(t *testing.T) {
-			t.Parallel()
-			u := startRelease(t, from, 3)
-			u.restart(u.current, "meta-1", "host-1", "meta-2", "host-2")
-			u.writeVolumes("mixed")
-			u.Fails("metadata node meta-3 ", "upgrade", "finish", "--force")
-			u.restart(u.current, "meta-3")
-			u.Fails("host-3 runs ", "upgrade", "finish")
-			u.OK("upgrade", "finish", "--force")
-			testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
-			u.writeVolumes("old-host")
-			u.verify("host-3")
-			u.changes(1, "--exec", testkit.InstallCurrent)
-			u.writeVolumes("new")
-			u.use(u.old) // scripts on other machines still have the old command line
-			u.verify("host-1")
-			u.restart(u.current, "host-1", "meta-1") // from the migrated files
-			u.finish()
-		})
-	}
-}
-
-func TestLongUpgradeCommandFromFirstRelease(t *testing.T) {
-	testenv.Long(t)
-	u := startRelease(t, release.First, 3)
-	u.changes(3, "--exec", testkit.InstallCurrent)
-	u.OK("secure") // a feature of the second release
-	u.OK("upgrade", "finish")
+	t.Parallel()
+	u := startRelease(t, 3)
+	u.restart(u.current, "meta-1", "host-1", "meta-2", "host-2")
+	u.writeVolumes("mixed")
+	u.Fails("metadata node meta-3 ", "upgrade", "finish", "--force")
+	u.restart(u.current, "meta-3")
+	u.Fails("host-3 runs ", "upgrade", "finish")
+	u.OK("upgrade", "finish", "--force")
+	testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
+	u.writeVolumes("old-host")
+	u.verify("host-3")
+	u.changes(1, "--exec", testkit.InstallCurrent)
+	u.writeVolumes("new")
+	u.use(u.old) // scripts on other machines still have the old command line
+	u.verify("host-1")
+	u.restart(u.current, "host-1", "meta-1") // from the migrated files
 	u.finish()
 }
 
 // The whole cluster is upgraded, used, and rolled back. The release must read all that was written.
 func TestLongDowngrade(t *testing.T) {
 	testenv.Long(t)
-	for _, from := range release.All[1:] { // the first release has no rollback
-		for _, size := range []int{1, 3} {
-			t.Run(fmt.Sprintf("%s on %d machines", from.Commit, size), func(t *testing.T) { upgradeAndRollBack(t, from, size) })
-		}
+	for _, size := range []int{1, 3} {
+		t.Run(fmt.Sprintf("%d machines", size), func(t *testing.T) { upgradeAndRollBack(t, size) })
 	}
 }
 
-func upgradeAndRollBack(t *testing.T, from release.Release, size int) {
+func upgradeAndRollBack(t *testing.T, size int) {
 	t.Parallel()
-	u := startRelease(t, from, size)
+	u := startRelease(t, size)
 	version, repo, metadata := u.settle(), filepath.Join(u.Dir, "repo"), filepath.Join(u.Dir, "metadata")
 	u.changes(size, "--exec", testkit.InstallCurrent, "--undo", testkit.InstallOld)
 	u.logPauses()

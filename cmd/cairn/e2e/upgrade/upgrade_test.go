@@ -19,7 +19,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 )
 
 // An installer handles one such request of the process p, and returns its exit status.
@@ -114,7 +113,7 @@ func (u *upgrade) leader() (machine string) {
 func TestUpgradeSingleMachine(t *testing.T) {
 	u := newUpgrade(t, testkit.Relabeled(t))
 	u.size = 1
-	u.configure(release.Release{})
+	u.configure()
 	u.Start("meta-1")
 	u.Start("host-1")
 	u.OK("volume", "create", "db", "--size", "128M")

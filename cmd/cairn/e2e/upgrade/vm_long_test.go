@@ -24,7 +24,7 @@ func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
 	testkit.NeedQEMU(t)
 	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Second))
 	u.size = 3
-	u.configure(release.Second)
+	u.configure()
 	daemons := []string{"meta-1", "meta-2", "meta-3", "host-1", "host-2", "host-3"}
 	for _, name := range daemons {
 		if file := filepath.Join(u.Dir, name+".toml"); strings.HasPrefix(name, "host") {
@@ -62,11 +62,11 @@ func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
 	}
 }
 
-// startReleaseForVMs starts three machines of a release.
-func startReleaseForVMs(t *testing.T, from release.Release) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, from))
+// startReleaseForVMs starts three machines of the latest release.
+func startReleaseForVMs(t *testing.T) *upgrade {
+	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Latest))
 	u.size = 3
-	u.configure(from)
+	u.configure()
 	for _, kind := range []string{"meta", "guard", "host"} {
 		for n := 1; n <= 3; n++ {
 			if kind == "guard" {
@@ -83,13 +83,7 @@ func startReleaseForVMs(t *testing.T, from release.Release) *upgrade {
 func TestLongMigrateBetweenReleases(t *testing.T) {
 	testenv.Long(t)
 	testkit.NeedQEMU(t)
-	for _, from := range release.All[1:] {
-		t.Run(from.Commit, func(t *testing.T) { migrateBetweenReleases(t, from) })
-	}
-}
-
-func migrateBetweenReleases(t *testing.T, from release.Release) {
-	u := startReleaseForVMs(t, from)
+	u := startReleaseForVMs(t)
 	u.Prepend("host-3", fmt.Sprintf("qemu = %q", testkit.RejectingQEMU(t)))
 	u.restart(u.current, "meta-1", "meta-2", "meta-3", "host-1", "host-3")
 	u.StartSector("m", guest.Writer, "host-1")
@@ -105,11 +99,11 @@ func migrateBetweenReleases(t *testing.T, from release.Release) {
 	u.KeepsWriting("m")
 }
 
-// Three machines of the second release, with six writing guests, get this version of cairn and a newer
+// Three machines of the latest release, with six writing guests, get this version of cairn and a newer
 // QEMU in turn.
 func TestLongRollingUpgradeOfQEMU(t *testing.T) {
 	qemu := testkit.NewerQEMU(t)
-	u := startReleaseForVMs(t, release.Second)
+	u := startReleaseForVMs(t)
 	var guests []string
 	for i := range 6 {
 		guests = append(guests, fmt.Sprint("m", i))

@@ -54,6 +54,12 @@ cairn protect set daily --volume small --every 24h --keep last=2
 cairn protect run daily; cairn protect pause daily
 cairn volume create deep --size 8K --replicas 1
 for n in $(seq 64); do write deep "$n" 0; cairn snapshot create "deep@s$n"; done
+cairn volume create in-place --size 8K --replicas 1
+write in-place 8 0; cairn backup create in-place repo:nas
+write in-place 9 0; cairn volume detach in-place
+cairn backup restore repo:nas in-place --into in-place
+echo https://hooks.example/cairn | cairn notify add pager --url-file - --paused
+cairn place policy --rebuild-min 48M
 cairn meta backup metadata
 cairn meta backup metadata.encrypted --key-of repo
 stop
