@@ -53,7 +53,7 @@ const (
 var guarantees = [][3]string{
 	{"P1", "consistency: completed reads and writes of a block are linearizable", "operations checked for linearizability with porcupine"},
 	{"P2", "durability: flushed writes survive", "kills, with the flushed blocks checked after each"},
-	{"P3", "crash consistency: no block is torn or holds data that was never written", "blocks read back at the end of each round"},
+	{"P3", "crash consistency: no block is torn or holds data that was never written", "blocks read back after each kill and each round"},
 	{"P7", "availability: clients see no error while the server responds", "operations completed without an error"},
 }
 
@@ -66,7 +66,7 @@ type trial struct {
 	first int // number of the next load's first client
 	what  nbd.Export
 	steps sync.RWMutex // held exclusively by operations that need two requests
-	dark  atomic.Bool  // blocks connections: after a power cut the disk must be read before it is used
+	dark  atomic.Bool  // blocks connections: after a kill the disk must be read before it is used
 }
 
 // Run tests a server. An error means that the test could not be run.
@@ -178,12 +178,12 @@ func (t *trial) round(ctx context.Context, x *report.Round, held map[uint64]chec
 	}
 	x.LengthMs = t.rec.Since().Milliseconds()
 	if err == nil {
-		held, err = t.load.ReadAll(ctx)
+		held, err = t.readAll(ctx)
 	}
 	if err == nil {
 		err = t.order(ctx)
 	}
-	t.account(x)
+	t.account(x, err == nil)
 	return held, err
 }
 
@@ -201,29 +201,43 @@ func (t *trial) between(ctx context.Context, x *report.Round) error {
 	if t.cfg.Kill == "" {
 		return <-ran
 	}
-	t.dark.Store(t.cfg.Power)
-	defer t.dark.Store(false)
+	t.dark.Store(true)
 	killed := t.kill(ctx, x)
-	if killed != nil || !t.cfg.Power {
-		stop()
-		return errors.Join(<-ran, killed)
-	}
 	stop()
-	if err := <-ran; err != nil {
+	err := errors.Join(<-ran, killed)
+	t.dark.Store(false)
+	if err != nil {
 		return err
 	}
-	t.dark.Store(false)
-	// Later reads may miss unflushed writes, so this history ends here.
-	if err := t.order(context.WithoutCancel(ctx)); err != nil {
-		return err
+	return t.checkDurable(context.WithoutCancel(ctx))
+}
+
+// checkDurable reads every block after a kill. Reads after a power cut may miss unflushed writes, so
+// the history then ends before them, and a new one begins.
+func (t *trial) checkDurable(ctx context.Context) error {
+	if t.cfg.Power {
+		if err := t.order(ctx); err != nil {
+			return err
+		}
 	}
 	before := t.load.History().Ops()
-	held, err := t.load.ReadAll(context.WithoutCancel(ctx))
-	if err == nil {
-		err = check.Durable(before, held)
+	held, err := t.readAll(ctx)
+	if err != nil {
+		return err
 	}
-	t.load.AfterPowerLoss(held)
+	t.rep.Guarantee("P2").Tested++
+	if err = check.Durable(before, held); t.cfg.Power {
+		t.load.AfterPowerLoss(held)
+	}
 	return err
+}
+
+func (t *trial) readAll(ctx context.Context) (map[uint64]check.Value, error) {
+	held, err := t.load.ReadAll(ctx)
+	if err == nil {
+		t.rep.Guarantee("P3").Tested += int(t.blocks())
+	}
+	return held, err
 }
 
 // kill runs the user's command.
@@ -256,8 +270,8 @@ func (t *trial) order(ctx context.Context) error {
 	return check.Linearizable(ctx, t.load.History())
 }
 
-// account records a round's statistics and counts the guarantees that it tested.
-func (t *trial) account(x *report.Round) {
+// account records a round's statistics. Its operations have tested consistency only if all of them were checked.
+func (t *trial) account(x *report.Round, checked bool) {
 	t.rec.Fill(x)
 	st := t.load.Stats()
 	x.LostConns, x.OutageMs = st.Reconnects, float64(st.LongestOutageNs)/1e6
@@ -265,8 +279,8 @@ func (t *trial) account(x *report.Round) {
 		x.Operations += k.Count
 		x.Kinds = append(x.Kinds, report.Answer{Kind: k.Kind, Answered: k.Count, Unknown: k.Unknown})
 	}
-	for id, n := range map[string]int{"P1": x.Operations, "P2": x.Faults, "P3": int(t.blocks()), "P7": x.Operations} {
-		t.rep.Guarantee(id).Tested += n
+	if t.rep.Guarantee("P7").Tested += x.Operations; checked {
+		t.rep.Guarantee("P1").Tested += x.Operations
 	}
 }
 

@@ -133,19 +133,34 @@ func TestRunDetectsServerBugs(t *testing.T) {
 }
 
 // A disk that loses unflushed writes in a power cut passes only with Config.Power. A disk that
-// ignores flushes fails.
+// ignores flushes violates durability in both cases.
 func TestRunWithPowerCuts(t *testing.T) {
 	for _, c := range []struct {
 		lie   string
 		power bool
 		want  string // the violated guarantee
-	}{{"", true, ""}, {"", false, "P1"}, {"flushes", true, "P2"}} {
+	}{{"", true, ""}, {"", false, "P1"}, {"flushes", true, "P2"}, {"flushes", false, "P2"}} {
 		outcome(t, c.want, func(length time.Duration) (*report.Report, error) {
 			sock := filepath.Join(t.TempDir(), "s")
 			kill, end := cutBySignal(t, newFaultyDisk(c.lie, 4<<20), sock)
 			defer end()
 			return trial.Run(t.Context(), trial.Config{URI: nbd.UnixURI("v", sock), Seed: 3, For: 2 * length, Gap: length / 4, Rate: 3000, Kill: kill, Power: c.power, Log: io.Discard})
 		})
+	}
+}
+
+// A run that ends before a check has not tested that check's guarantee.
+func TestUncheckedGuaranteeIsNotKept(t *testing.T) {
+	sock := filepath.Join(t.TempDir(), "s")
+	defer serve(t, newFaultyDisk("", 4<<20), sock)()
+	r, err := trial.Run(t.Context(), trial.Config{URI: nbd.UnixURI("v", sock), Seed: 3, For: time.Minute, Gap: 100 * time.Millisecond, Kill: "false", Log: io.Discard})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []string{"P1", "P2", "P3"} {
+		if g := r.Guarantee(id); g.Verdict != report.Void {
+			t.Errorf("%s is %s, although it was never checked", id, g.Verdict)
+		}
 	}
 }
 
