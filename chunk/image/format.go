@@ -1,4 +1,4 @@
-// This file detects the format of an image from its magic bytes.
+// This file lists the formats that a file's magic bytes fit. declared_format.go chooses among them.
 
 package image
 
@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"io"
 	"os"
+	"slices"
 	"strings"
 )
 
@@ -29,7 +30,7 @@ type signature struct {
 // headBytes is how much of a file is read to detect its format.
 const headBytes = 4096
 
-// signatures are tried in order.
+// signatures are ordered by priority.
 var signatures = []signature{
 	{0, "QFI\xfb\x00\x00\x00\x01", fileFormat{name: "qcow"}},
 	{0, "QFI\xfb", fileFormat{name: "qcow2"}},
@@ -38,19 +39,21 @@ var signatures = []signature{
 	{0, "COWD", fileFormat{name: "vmdk"}},
 	{0, "conectix", fileFormat{name: "vpc"}},
 	{0, "vhdxfile", fileFormat{name: "vhdx"}},
-	{64, "\x7f\x10\xda\xbe", fileFormat{name: "vdi"}},
 	{0, "WithoutFreeSpace", fileFormat{name: "parallels"}},
 	{0, "WithouFreSpacExt", fileFormat{name: "parallels"}},
 	{0, "Bochs Virtual HD Image", fileFormat{name: "bochs"}},
 	{0, "#!/bin/sh\n#V2.0 Format\nmodprobe cloop", fileFormat{name: "cloop"}},
-	{-512, "koly\x00\x00\x00\x04", fileFormat{name: "dmg"}},
 
 	{0, "\x1f\x8b\x08", fileFormat{name: "gzip", packed: true}},
 	{4, "1AY&SY", fileFormat{name: "bzip2", packed: true}},
 	{0, "\xfd7zXZ\x00", fileFormat{name: "xz", packed: true}},
 	{0, "\x28\xb5\x2f\xfd", fileFormat{name: "zstd", packed: true}},
-	{257, "ustar", fileFormat{name: "tar", packed: true}},
 	{0, "PK\x03\x04", fileFormat{name: "zip", packed: true}},
+
+	// A compressed disk can have a guest's bytes at these offsets.
+	{64, "\x7f\x10\xda\xbe", fileFormat{name: "vdi"}},
+	{257, "ustar", fileFormat{name: "tar", packed: true}},
+	{-512, "koly\x00\x00\x00\x04", fileFormat{name: "dmg"}},
 
 	{0, "LUKS\xba\xbe", fileFormat{name: "luks", refusal: "%[1]s is encrypted (LUKS). Decrypt it with `qemu-img convert --object secret,id=key,file=KEYFILE " +
 		"--image-opts driver=luks,key-secret=key,file.filename=%[1]s -O raw plain.raw` and import plain.raw; " +
@@ -75,29 +78,29 @@ func unpackWith(command, result string) string {
 	return "%[1]s is in an unsupported archive or compression format: unpack it with `" + command + "` and import " + result
 }
 
-// detectFormat returns the format of a file.
-func detectFormat(f *os.File) (fileFormat, error) {
+// examine returns the formats that a file's contents fit, and its size.
+func examine(f *os.File) ([]fileFormat, int64, error) {
 	head := make([]byte, headBytes)
 	n, err := f.ReadAt(head, 0)
 	if err != nil && err != io.EOF {
-		return fileFormat{}, err
+		return nil, 0, err
 	}
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
-		return fileFormat{}, err
+		return nil, 0, err
 	}
 	var tail []byte
-	if size >= 512 {
-		tail = make([]byte, 512)
-		if _, err := f.ReadAt(tail, size-512); err != nil && err != io.EOF {
-			return fileFormat{}, err
+	if size >= tailBytes {
+		tail = make([]byte, tailBytes)
+		if _, err := f.ReadAt(tail, size-tailBytes); err != nil && err != io.EOF {
+			return nil, 0, err
 		}
 	}
-	return recognise(head[:n], tail, size), nil
+	return recognise(head[:n], tail, size), size, nil
 }
 
-// recognise returns the format of a file, given its first and last bytes and its size.
-func recognise(head, tail []byte, size int64) fileFormat {
+// recognise returns the formats other than Raw that a file's first and last bytes and its size fit.
+func recognise(head, tail []byte, size int64) (found []fileFormat) {
 	for _, s := range signatures {
 		part := head
 		at := s.at
@@ -105,16 +108,16 @@ func recognise(head, tail []byte, size int64) fileFormat {
 			part, at = tail, len(tail)+at
 		}
 		if at >= 0 && at < len(part) && bytes.HasPrefix(part[at:], []byte(s.magic)) {
-			return s.fileFormat
+			found = append(found, s.fileFormat)
 		}
 	}
 	if isDescriptor(head) {
-		return fileFormat{name: "vmdk"}
+		found = append(found, fileFormat{name: "vmdk"})
 	}
-	if n := fixedVHD(tail, size); n > 0 {
-		return fileFormat{name: "vpc", end: n}
+	if n := fixedVHD(tail, size); n > 0 { // its first bytes are a guest's
+		found = append(slices.DeleteFunc(found, func(f fileFormat) bool { return f.name == "vpc" }), fileFormat{name: "vpc", end: n})
 	}
-	return fileFormat{name: Raw}
+	return found
 }
 
 // isDescriptor reports whether head starts a VMDK descriptor, a text file that lists the data

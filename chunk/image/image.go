@@ -1,6 +1,6 @@
 // Package image opens disk images in common formats and exposes the raw disk in them.
 //
-// It detects a file's format from its content, unpacks compressed files and archives, converts
+// It takes a file's format from its name or its caller, unpacks compressed files and archives, converts
 // other formats with qemu-img, and rejects images that depend on other files. It knows nothing
 // about volumes or clusters, and writes only its own temporary files.
 //
@@ -8,7 +8,7 @@
 //
 //  1. A source that cannot be read twice (a pipe, a URL) is copied to a temporary file. The
 //     checksum is verified if one is given (download.go).
-//  2. The format is detected from the first bytes, or for some formats the last (format.go).
+//  2. The declared format is compared with the first or last bytes (declared_format.go, format.go).
 //  3. A compressed file or archive is unpacked, and the result goes back to stage 2.
 //  4. An image that refers to another file is rejected (external_files.go). Its author could
 //     otherwise copy any file of this machine into the volume.
@@ -43,15 +43,12 @@ const nestedMax = 4
 // Raw is the format in which the file's bytes are the disk's bytes.
 const Raw = "raw"
 
-// formatAliases maps common names of formats to those of qemu-img.
-var formatAliases = map[string]string{"vhd": "vpc", "img": Raw, "iso": Raw}
-
 // Source describes where an image comes from.
 type Source struct {
 	Path   string                           // "-" reads from In
 	In     *os.File                         // standard input
-	InName string                           // what messages call In; optional
-	Format string                           // "" to detect, Raw to skip detection, otherwise the required format
+	InName string                           // the name of the file that In delivers; optional
+	Format string                           // the required format, such as "qcow2" or "raw.gz"; "" for that of the name
 	Say    func(format string, args ...any) // reports slow steps to the user
 	Web    bool                             // Path may be an HTTP or HTTPS URL
 	SHA256 []byte                           // expected checksum of the file as published; optional
@@ -82,11 +79,11 @@ func Open(ctx context.Context, s Source) (*Image, error) {
 }
 
 func newOpener(s Source) *opener {
-	s.Format = strings.ToLower(s.Format)
-	if f := formatAliases[s.Format]; f != "" {
-		s.Format = f
+	o := &opener{Source: s, name: ShownPath(s.Path), required: declaredByCaller(s.Format)}
+	if o.named = declaredByName(o.name); s.Path == "-" {
+		o.name, o.named = cmp.Or(s.InName, "standard input"), declaredByName(s.InName)
 	}
-	return &opener{Source: s, name: ShownPath(s.Path)}
+	return o
 }
 
 func (o *opener) image(ctx context.Context) (*Image, error) {
@@ -138,6 +135,9 @@ type opener struct {
 	sum   []byte     // SHA-256 of a download
 	begun *response  // the download, if OpenStream has begun it
 	stop  context.CancelCauseFunc
+
+	named, required declaration // for the file at hand, by its name and by Format
+	around          string      // the formats that have been unpacked, as suffixes
 }
 
 func (o *opener) busy(n int64) {
@@ -163,26 +163,31 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 		}
 	}
 	for range nestedMax {
-		if err != nil || o.Format == Raw {
+		if required, _ := o.required.outer(); err != nil || required == Raw {
 			return f, err
 		}
-		form, ferr := detectFormat(f)
+		found, size, ferr := examine(f)
 		if ferr != nil {
 			return nil, errors.Join(fmt.Errorf("cannot read the image: %w", ferr), f.Close())
 		}
+		form, ferr := o.choose(found, size)
 		var next *os.File
 		switch {
+		case ferr != nil:
+			err = ferr
 		case form.packed:
 			o.Say("unpacking %s", o.name)
+			o.enter(form.name)
 			next, err = o.unpack(ctx, f, form.name)
-		case o.Format != "" && o.Format != form.name:
-			err = status.Errorf(status.Invalid, "%s is not a %s image: its content is %s", o.name, o.Format, form.name)
 		case form.refusal != "":
 			err = status.Errorf(status.Unsupported, form.refusal, ids.ShellWord(o.name))
 		case form.end > 0:
 			o.cut = form.end
 			return f, nil
 		case form.name == Raw:
+			if len(found) > 0 {
+				o.Say("%s looks like %s, but its name says that it is raw, so its bytes are imported unchanged", o.name, found[0].name)
+			}
 			return f, o.probe(ctx, f)
 		default:
 			next, err = o.convert(ctx, f, form.name)
@@ -201,9 +206,7 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 	if o.Web && IsHTTP(o.Path) {
 		return o.download(ctx)
 	}
-	if o.Path == "-" {
-		o.name = cmp.Or(o.InName, "standard input")
-	} else {
+	if o.Path != "-" {
 		var err error
 		if f, err = openFile(ctx, o.Path); err != nil {
 			return nil, fmt.Errorf("cannot read the image: %w", err)
@@ -212,6 +215,9 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 	st, err := f.Stat()
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
+	}
+	if st.Mode()&os.ModeDevice != 0 { // a disk, whatever it is called
+		o.named = ""
 	}
 	begun := int64(0) // nonzero if the parent process has already read a prefix of the file
 	if o.Path == "-" && st.Mode().IsRegular() {

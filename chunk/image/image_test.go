@@ -172,7 +172,7 @@ func TestOpenSupportedFormats(t *testing.T) {
 	f.write("d.qcow2.zst", zstdOf(t, f.read("d.qcow2")))
 	f.write("small.bz2", []byte(smallBzip2))
 	f.write("d.raw.gz", gz(t, disk))
-	f.write("twice.gz", gz(t, gz(t, f.read("d.vdi"))))
+	f.write("twice.vdi.gz.gz", gz(t, gz(t, f.read("d.vdi"))))
 	f.write("d.zip", zipOf(t, "in/d.qcow2", f.read("d.qcow2")))
 	f.write("d.ova", tarOf(t, "d.ovf", "<Envelope/>", "d-disk1.vmdk", string(f.read("stream.vmdk")), "d.mf", "SHA256"))
 	f.write("d.tar.gz", gz(t, tarOf(t, "disk.raw", string(disk))))
@@ -230,7 +230,7 @@ func TestOpenQcow2OnStdin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := f.open(Source{Path: "-", In: os.NewFile(uintptr(fd), os.Stdin.Name())}); err != nil || !bytes.Equal(got, disk) {
+	if got, err := f.open(Source{Path: "-", In: os.NewFile(uintptr(fd), os.Stdin.Name()), Format: "qcow2"}); err != nil || !bytes.Equal(got, disk) {
 		t.Errorf("%d bytes, %v", len(got), err)
 	}
 }
@@ -258,7 +258,7 @@ func TestOpenRejectsExternalFiles(t *testing.T) {
 	clear(embedded[12:20])
 	f.write("embedded.vmdk", embedded)
 	f.write("inside.tar", tarOf(t, "x.qcow2", string(f.read("data.qcow2"))))
-	f.write("packed.gz", gz(t, f.read("over.qcow2")))
+	f.write("packed.qcow2.gz", gz(t, f.read("over.qcow2")))
 	diff := make([]byte, 2048) // a differencing VHD: its parent is named in UTF-16
 	copy(diff, "conectix")
 	diff[23], diff[22], diff[63] = 0, 2, vhdDifferencing
@@ -268,7 +268,7 @@ func TestOpenRejectsExternalFiles(t *testing.T) {
 		"data.qcow2": "has its data in another file secret", "over.qcow2": "backing file secret", "json.qcow2": "backing file 'json:", "old.qcow2": "backing file secret",
 		"locked.qcow2": "backing file secret", "over.qcow": "backing file secret", "over.qed": "backing file secret", "over.vmdk": "backing file base.vmdk", "flat.vmdk": "whose data is in flat-flat.vmdk",
 		"split.vmdk": "whose data is in split-s001.vmdk", "split-s001.vmdk": "one file of a multi-file VMDK", "bare.vmdk": "whose data is in /etc/shadow",
-		"embedded.vmdk": "whose data is in base.vmdk", "inside.tar": "has its data in another file", "packed.gz": "backing file secret", "diff.vhd": "backing file base",
+		"embedded.vmdk": "whose data is in base.vmdk", "inside.tar": "has its data in another file", "packed.qcow2.gz": "backing file secret", "diff.vhd": "backing file base",
 	} {
 		got, err := f.open(Source{Path: f.at(name)})
 		if err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "whole.qcow2") {
@@ -408,7 +408,8 @@ func TestDataSkipsHoles(t *testing.T) {
 func TestTemporaryFilesAreUnlinked(t *testing.T) {
 	f := newFolder(t)
 	f.run("qemu-img convert -O qcow2 d.raw d.qcow2 && gzip d.qcow2")
-	o := &opener{Source: Source{Path: f.at("d.qcow2.gz"), Say: t.Logf}, dir: t.TempDir()}
+	o := newOpener(Source{Path: f.at("d.qcow2.gz"), Say: t.Logf})
+	o.dir = t.TempDir()
 	raw, err := o.open(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -97,7 +97,11 @@ func (o *opener) probe(ctx context.Context, f *os.File) error {
 	if _, err := exec.LookPath("qemu-img"); err != nil || f.Name() == os.Stdin.Name() {
 		return nil
 	}
-	out, err := o.qemuImg(ctx, f, "info", "--output=json", f.Name())
+	args := []string{"info", "--output=json", f.Name()}
+	if named, _ := o.named.outer(); named == Raw {
+		args = append(args, "-f", Raw)
+	}
+	out, err := o.qemuImg(ctx, f, args...)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ package image
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding"
@@ -93,15 +94,23 @@ func (o *opener) resumable(ctx context.Context, rep *response) bool {
 // isRaw reports whether an unread file, which ends with tail, is to be imported as it is.
 func (o *opener) isRaw(rep *response, tail []byte) bool {
 	head, err := rep.Peek(headBytes)
-	return err == nil && (o.Format == Raw || o.Format == "" && recognise(head, tail, rep.ContentLength).name == Raw)
+	if err != nil {
+		return false
+	}
+	form, err := o.choose(recognise(head, tail, rep.ContentLength), rep.ContentLength)
+	return err == nil && form.name == Raw
 }
 
-// StartsRaw reports whether the beginning of a file of the given size is that of a raw image. It reads
-// nothing from the returned reader, which replaces r.
-func StartsRaw(r io.Reader, size int64) (bool, io.Reader) {
-	in := bufio.NewReaderSize(r, headBytes)
+// StartsRaw reports whether the declared format and the beginning of a file of the given size are
+// those of a raw image. It reads nothing from the returned reader, which replaces r.
+func (s Source) StartsRaw(r io.Reader, size int64) (bool, io.Reader, error) {
+	o, in := newOpener(s), bufio.NewReaderSize(r, headBytes)
+	if declared, _ := cmp.Or(o.required, o.named).outer(); declared == "vpc" || declared == "dmg" { // these show at the end
+		return false, in, nil
+	}
 	head, _ := in.Peek(headBytes) // the caller meets the error again
-	return recognise(head, nil, size).name == Raw, in
+	form, err := o.choose(recognise(head, nil, size), size)
+	return form.name == Raw, in, err
 }
 
 // Tail is a writer that keeps the end of a file.
@@ -114,8 +123,15 @@ func (t *Tail) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Format returns the format that the end of a file of the given size shows, or Raw.
-func (t *Tail) Format(size int64) string { return recognise(nil, t.last, size).name }
+// EndsRaw returns an error unless a file for which StartsRaw holds is a raw image to its end.
+func (s Source) EndsRaw(t *Tail, size int64) error {
+	o := newOpener(s)
+	form, err := o.choose(recognise(nil, t.last, size), size)
+	if err == nil && form.name != Raw {
+		return o.errUndeclared(form)
+	}
+	return err
+}
 
 // versionOf identifies a file's content, or returns "". It covers the location after redirects, because
 // two files can have the same validator. The query is left out: it often holds a signature that expires.

@@ -55,15 +55,16 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 // zstdWindow is the window size that `zstd --long=31` needs.
 const zstdWindow = 2 << 30
 
-// decompress writes r to a temporary file. A tar archive is extracted on the fly, because storing
-// it first would take twice the space.
+// decompress writes r to a temporary file. A declared tar archive is extracted on the fly, because
+// storing it first would take twice the space.
 func (o *opener) decompress(ctx context.Context, r io.Reader) (*os.File, error) {
 	b := bufio.NewReaderSize(r, headBytes)
 	head, err := b.Peek(headBytes)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, o.damaged(err)
 	}
-	if recognise(head, nil, 0).name == "tar" {
+	if form, err := o.choose(recognise(head, nil, 0), 0); err == nil && form.name == "tar" {
+		o.enter(form.name)
 		return o.members(ctx, "tar xf", tarMembers(&contextReader{ctx, b}))
 	}
 	return o.spool(ctx, b)
@@ -163,6 +164,6 @@ func (o *opener) members(ctx context.Context, command string, next member) (*os.
 		}
 		return nil, status.Errorf(status.Invalid, "%[1]s is an archive with no file named like a disk image (it contains %[2]s): unpack it with `%[3]s %[1]s` and import the image", ids.ShellWord(o.name), some, command)
 	}
-	o.name += " (" + disks[0] + ")"
+	o.name, o.named = o.name+" ("+disks[0]+")", declaredByName(disks[0])
 	return disk, nil
 }

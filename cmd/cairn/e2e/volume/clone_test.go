@@ -17,7 +17,7 @@ func TestCloneChainFlattenAndRollback(t *testing.T) {
 	t.Parallel()
 	n := testkit.Shared(t)
 	base := n.Beside("")
-	raw, qcow := filepath.Join(base, "raw"), filepath.Join(base, "qcow2")
+	raw, qcow := filepath.Join(base, "raw"), filepath.Join(base, "debian.qcow2")
 	img := make([]byte, 64<<20)
 	for i := range img[:20<<20] {
 		img[i] = byte(i>>12 + i)

@@ -50,7 +50,7 @@ type ImportImage struct {
 	Name     string `json:"name" doc:"name"`
 	Path     string `json:"url" sample:"https://example.net/debian.qcow2" doc:"HTTP or HTTPS URL without a password or a query, which a host downloads"`
 	SHA256   string `json:"sha256,omitempty" flag:"sha256" doc:"expected SHA-256 checksum of the file"`
-	Format   string `json:"format,omitempty" flag:"format" sample:"qcow2" doc:"required image format, such as qcow2; raw imports the bytes unchanged (default: detected)"`
+	Format   string `json:"format,omitempty" flag:"format" sample:"qcow2" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`
 	Replicas uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
 }
 

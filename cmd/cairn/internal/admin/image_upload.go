@@ -11,8 +11,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path"
-	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/chunk/image"
@@ -23,6 +21,7 @@ import (
 // UploadImage describes a file that arrives as a stream.
 type UploadImage struct {
 	Name, File string // of the image, and of the file
+	Format     string // as in image.Source
 	Content    io.Reader
 	SizeBytes  int64 // of the file
 	SHA256     []byte
@@ -46,11 +45,11 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 }
 
 func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs) error {
-	src := image.Source{Path: "-", InName: args.from, Say: s.Say, KeepFree: image.DaemonKeepsFree}
-	raw, content := image.StartsRaw(r.Content, r.SizeBytes)
-	// These two formats show only at the end of the file.
-	if suffix := strings.ToLower(path.Ext(r.File)); suffix == ".vhd" || suffix == ".dmg" {
-		raw = false
+	src := image.Source{Path: "-", InName: args.from, Format: r.Format, Say: s.Say, KeepFree: image.DaemonKeepsFree}
+	declared := src
+	raw, content, err := declared.StartsRaw(r.Content, r.SizeBytes)
+	if err != nil {
+		return err
 	}
 	if raw {
 		src.Format, args.SizeBytes = image.Raw, (uint64(r.SizeBytes)+ids.BlockSize-1)/ids.BlockSize*ids.BlockSize
@@ -76,7 +75,7 @@ func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs
 		imported <- err
 		_ = src.In.Close() // ends the copy below; the import may have closed it already
 	}()
-	err = r.copyTo(pipe, content, raw)
+	err = r.copyTo(pipe, content, declared, raw)
 	switch {
 	case err == nil:
 		return errors.Join(pipe.Close(), <-imported)
@@ -93,7 +92,7 @@ func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs
 }
 
 // copyTo copies the content, and verifies its size, its checksum and that a raw image is one to its end.
-func (r UploadImage) copyTo(pipe io.Writer, content io.Reader, raw bool) error {
+func (r UploadImage) copyTo(pipe io.Writer, content io.Reader, declared image.Source, raw bool) error {
 	sum, tail := sha256.New(), &image.Tail{}
 	n, err := io.CopyN(io.MultiWriter(pipe, sum, tail), content, r.SizeBytes)
 	switch {
@@ -103,8 +102,8 @@ func (r UploadImage) copyTo(pipe io.Writer, content io.Reader, raw bool) error {
 		return status.Errorf(status.Invalid, "the upload ended after %d of %d bytes (%v): upload the file again", n, r.SizeBytes, err)
 	case r.SHA256 != nil && !bytes.Equal(sum.Sum(nil), r.SHA256):
 		return status.Errorf(status.Invalid, "the file has the SHA-256 checksum %x, not %x: get a new copy", sum.Sum(nil), r.SHA256)
-	case raw && tail.Format(n) != image.Raw:
-		return status.Errorf(status.Invalid, "the file is a %s image, which must be converted: give its name the usual suffix, in the API with ?file=NAME.vhd or ?file=NAME.dmg, or use `cairn image import`", tail.Format(n))
+	case raw:
+		return declared.EndsRaw(tail, n)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ type ImportVolume struct {
 	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of the volume (default: the size of the image)"`
 	Replicas  uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
 	WrappedBy string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
-	Format    string `json:"format,omitempty" flag:"format" doc:"required image format, such as qcow2; raw imports the bytes unchanged (default: detected)"`
+	Format    string `json:"format,omitempty" flag:"format" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`
 }
 
 // Import creates a volume and fills it from a disk image.

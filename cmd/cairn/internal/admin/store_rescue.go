@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -91,25 +90,15 @@ func (r Rescue) copy(ctx context.Context, name string, setSize func(int64) error
 }
 
 // Export writes a volume or snapshot to a new file, which gets its name once it is complete.
-func (r Rescue) Export(ctx context.Context, name, path string) (*rescue.Report, error) {
-	f, err := createPart(path)
-	if err != nil {
-		return nil, err
-	}
-	rep, err := r.copy(ctx, name, f.Truncate, func(off int64, b []byte) error {
-		_, err := f.WriteAt(b, off)
+func (r Rescue) Export(ctx context.Context, name string, to ImageFile) (rep *rescue.Report, err error) {
+	err = to.write(func(f *os.File) (err error) {
+		rep, err = r.copy(ctx, name, f.Truncate, func(off int64, b []byte) error {
+			_, err := f.WriteAt(b, off)
+			return err
+		})
 		return err
 	})
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = renameNoReplace(f.Name(), path)
-	}
-	if err != nil {
-		return nil, errors.Join(err, os.Remove(f.Name()))
-	}
-	return rep, linux.SyncName(path)
+	return rep, err
 }
 
 // ExportStream writes a volume or snapshot sequentially to out.

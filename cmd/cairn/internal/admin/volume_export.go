@@ -17,62 +17,19 @@ import (
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Export writes a volume to a temporary file next to path, and renames the file when it is
-// complete. An error after the rename leaves the image in place.
-func (s VolumeService) Export(ctx context.Context, name, path string) error {
-	f, err := createPart(path)
-	if err != nil {
-		return err
-	}
-	part := f.Name()
-	whole := false
-	err = s.withDevice(ctx, name, func(dev Reader) error {
-		err := s.exportTo(ctx, name, f, dev)
-		if err == nil {
-			err = f.Sync()
-		}
-		err = errors.Join(err, f.Close())
-		f = nil
-		if err == nil {
-			err = renameNoReplace(part, path)
-		}
-		if whole = err == nil; !whole {
-			return fmt.Errorf("cannot export %s: %w", name, err)
-		}
-		return linux.SyncName(path)
+// Export writes a volume or snapshot to a new file.
+func (s VolumeService) Export(ctx context.Context, name string, to ImageFile) error {
+	return to.write(func(f *os.File) error {
+		return s.withDevice(ctx, name, func(dev Reader) error {
+			if err := s.exportTo(ctx, name, f, dev); err != nil {
+				return fmt.Errorf("cannot export %s: %w", name, err)
+			}
+			return nil
+		})
 	})
-	if f != nil {
-		err = errors.Join(err, f.Close())
-	}
-	switch {
-	case whole && err != nil:
-		return fmt.Errorf("the image %s is complete, but a later step failed: %w", path, err)
-	case err != nil:
-		return errors.Join(err, os.Remove(part))
-	}
-	return nil
-}
-
-// createPart creates the temporary file for a new image at path.
-func createPart(path string) (*os.File, error) {
-	if st, err := os.Lstat(path); err == nil && st.IsDir() {
-		return nil, status.Errorf(status.Exists, "%s is a directory: specify a new file in it", path)
-	} else if err == nil {
-		return nil, status.Errorf(status.Exists, "%s already exists: specify a new file, or - for standard output", path)
-	}
-	part := path + partSuffix
-	f, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if errors.Is(err, os.ErrExist) {
-		return nil, status.Errorf(status.Exists, "%s already exists: another export is writing it, or was killed; in that case, remove the file", part)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("cannot create the image: %w", err)
-	}
-	return f, nil
 }
 
 // exportTo copies a device into an empty file.
@@ -125,32 +82,6 @@ func skipHoles(dev Reader, bar Progress) func(int64) int64 {
 		bar.Add(off - from)
 		return off
 	}
-}
-
-// renameNoReplace renames a file, and fails if the new name exists.
-func renameNoReplace(old, name string) error {
-	err := unix.Renameat2(unix.AT_FDCWD, old, unix.AT_FDCWD, name, unix.RENAME_NOREPLACE)
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.ENOTSUP) {
-		err = renameViaPlaceholder(old, name)
-	}
-	if errors.Is(err, os.ErrExist) {
-		return status.Errorf(status.Exists, "another process has created %s in the meantime", name)
-	}
-	return err
-}
-
-// renameViaPlaceholder is renameNoReplace for file systems without RENAME_NOREPLACE. It reserves
-// the name with an empty file and then replaces that file. A hard link would also work, but FAT has
-// none.
-func renameViaPlaceholder(old, name string) error {
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	if err = errors.Join(f.Close(), os.Rename(old, name)); err != nil {
-		return errors.Join(err, os.Remove(name))
-	}
-	return nil
 }
 
 // ExportStream writes a volume sequentially to out.

@@ -30,7 +30,8 @@ type upload interface {
 
 type imageUpload struct {
 	named
-	File     string `json:"-" query:"file" typical:"true" doc:"name of the file, which the image records as its source"`
+	File     string `json:"-" query:"file" typical:"true" doc:"name of the file, whose suffix gives its format, and which the image records as its source"`
+	Format   string `json:"-" query:"format" flag:"format" sample:"qcow2" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`
 	SHA256   string `json:"-" query:"sha256" flag:"sha256" doc:"expected SHA-256 checksum of the file"`
 	Replicas uint32 `json:"-" query:"replicas" flag:"replicas" doc:"number of replicas, 1 to 5; default 3, or as many as there are failure domains"`
 
@@ -51,7 +52,7 @@ func (in *imageUpload) receive(w http.ResponseWriter, r *http.Request, who *call
 	if r.ContentLength <= 0 && r.URL.Query().Get("only") == "" {
 		return status.Errorf(status.Invalid, "the body must be the image, with a Content-Length above 0")
 	}
-	in.request = admin.UploadImage{Name: in.Name, File: in.File, SizeBytes: r.ContentLength, Replicas: in.Replicas,
+	in.request = admin.UploadImage{Name: in.Name, File: in.File, Format: in.Format, SizeBytes: r.ContentLength, Replicas: in.Replicas,
 		Content: &patientBody{r.Body, http.NewResponseController(w)}, MayConvert: (&op{requires: seeTokens}).allowed(who.peer) == nil}
 	if in.SHA256 != "" {
 		in.request.SHA256, err = image.ParseSHA256(in.SHA256)

@@ -277,16 +277,19 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 
 func backupExport(arg *command.RepoArg) *cobra.Command {
 	var o admin.SalvageOption
-	return command.Bind(command.WithFile(arg.AsOfFlag(&cobra.Command{
+	var to admin.ImageFile
+	cmd := command.Bind(command.WithFile(arg.AsOfFlag(&cobra.Command{
 		Use: "export REPO VOLUME[@BACKUP] FILE", Short: "Export a backup to a raw image file", Args: cobra.ExactArgs(3),
 		Long: `Export a backup to a new, sparse raw image file. Without @BACKUP, the latest backup is exported. With a
 directory or s3://, this command needs no cluster. To restore a backup to a volume, use "cairn backup
 restore".` + command.RepoHelp,
 		Example: "  cairn backup export /mnt/backup db db.raw",
 		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
-			return repo.Export(ctx, args[0], args[1], o.Salvage)
+			to.Path = args[1]
+			return repo.Export(ctx, args[0], to, o.Salvage)
 		}),
 	})), &o)
+	return command.Bind(cmd, &to)
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {

@@ -27,6 +27,7 @@ const shownRanges = 20
 
 func storeRescueCommand() *cobra.Command {
 	var out output.Flag
+	var to admin.ImageFile
 	var stores, keys, services []string
 	cmd := out.On(&cobra.Command{
 		Use: "rescue [VOLUME[@SNAPSHOT] FILE]", Short: "List or export the volumes of stopped stores, without a cluster",
@@ -56,13 +57,14 @@ knows only the stores that you give it, and not a rollback or resize in the last
 			if len(args) == 0 {
 				return listRescuable(&out, r)
 			}
-			return rescueVolume(cmd.Context(), &out, r, args[0], args[1])
+			to.Path = args[1]
+			return rescueVolume(cmd.Context(), &out, r, args[0], to)
 		},
 	})
 	cmd.Flags().StringArrayVar(&stores, "store", nil, "file or device of a store, or a quoted pattern (repeatable)")
 	cmd.Flags().StringArrayVar(&keys, "key", nil, "file with an encryption key (repeatable)")
 	cmd.Flags().StringArrayVar(&services, "unwrap", nil, "unwrap command of a key service, as a shell command (repeatable)")
-	return cmd
+	return command.Bind(cmd, &to)
 }
 
 // expand replaces patterns with the paths that they match, if there are any.
@@ -104,11 +106,11 @@ func listRescuable(out *output.Flag, r admin.Rescue) error {
 	return out.Show(all, []string{"NAME", "ID", "SIZE", "TENANT", "KEY", "PARENT", "RECORDED", "NOTES"}, rows)
 }
 
-func rescueVolume(ctx context.Context, out *output.Flag, r admin.Rescue, name, path string) (err error) {
+func rescueVolume(ctx context.Context, out *output.Flag, r admin.Rescue, name string, to admin.ImageFile) (err error) {
 	var rep *rescue.Report
 	switch {
-	case path != "-":
-		rep, err = r.Export(ctx, name, path)
+	case to.Path != "-":
+		rep, err = r.Export(ctx, name, to)
 	case out.JSON():
 		return status.Errorf(status.Invalid, "standard output cannot take both the image and JSON: specify a file")
 	default:

@@ -17,19 +17,20 @@ var _ admin.Reader = (*admin.LentReader)(nil)
 
 // Export returns `cairn volume export`.
 func Export(c *command.Cluster) *cobra.Command {
+	var to admin.ImageFile
 	cmd := &cobra.Command{
 		Use: "export NAME FILE", Short: "Export a volume or snapshot to a sparse raw image file", Args: cobra.ExactArgs(2),
-		Long: `Export a volume or snapshot to a new, sparse raw image file. The file is named FILE.part until it is
-complete. If FILE is -, the image is written to standard output, with zeros for holes.`,
+		Long: `Export a volume or snapshot to a new, sparse raw image file. The file appears when it is complete.
+If FILE is -, the image is written to standard output, with zeros for holes.`,
 		Example: "  cairn volume export root root.raw\n  cairn volume export root@monday root.raw\n  cairn volume export root@monday - | zstd > root.raw.zst",
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if args[1] == "-" {
+			if to.Path = args[1]; to.Path == "-" {
 				return s.Volumes().ExportStream(ctx, args[0], os.Stdout)
 			}
-			return s.Volumes().Export(ctx, args[0], args[1])
+			return s.Volumes().Export(ctx, args[0], to)
 		}),
 	}
-	return command.WithFile(cmd)
+	return command.Bind(command.WithFile(cmd), &to)
 }
 
 func volumeImport(c *command.Cluster) *cobra.Command {
@@ -40,13 +41,14 @@ func volumeImport(c *command.Cluster) *cobra.Command {
 		Long: `Create a volume from a disk image. FILE may be an HTTP or HTTPS URL. If it is -, the image is read
 from standard input.
 
-The format is detected from the contents: raw, ISO, or any format that qemu-img reads (qcow2, vmdk,
-vdi, vhd, vhdx, …). The image may be compressed (gz, xz, zst, bz2) or in an archive (ova, tar, zip).
+The suffix of FILE gives the format: raw, iso, or any format that qemu-img reads (qcow2, vmdk, vdi,
+vhd, vhdx, …). The image may be compressed (gz, xz, zst, bz2) or in an archive (ova, tar, zip).
 Holes and zeros stay unallocated. An image that refers to other files, such as a backing file, is
 refused.
 
---format raw turns off detection, for a raw disk whose contents look like an image. If you also
-give --size, piped input is written directly, without a temporary file.
+A device, a pipe or a file with another suffix, such as img, is raw. If it looks like another format,
+it is refused until you give --format, because a guest can write an image to its own disk. With
+--format raw and --size, piped input is written directly, without a temporary file.
 
 ` + command.ImportHelp,
 		Example: "  cairn volume import root debian.raw\n  cairn volume import root debian.qcow2 --size 20G\n  cairn volume import root https://example.net/debian.raw.xz --detach\n  ssh old cat /dev/vg/root | cairn volume import root -",

@@ -12,6 +12,7 @@ import type { Golden } from "../types";
 import { CreateVM } from "./vm-create";
 
 const checksum: Field = { name: "sha256", label: "SHA-256 checksum", optional: true, hint: "The import fails if the file has another checksum." };
+const format: Field = { name: "format", label: "Format", optional: true, hint: "Such as qcow2 or raw, if the suffix of the file's name does not say it." };
 
 function Add({ existing }: { existing: Golden[] }): JSX.Element {
   const name: Field = { name: "name", label: "Name", value: useNamePrefix(), invalid: (n) => (existing.some((i) => i.name === n) ? "An image of this name exists." : "") };
@@ -23,9 +24,9 @@ function Add({ existing }: { existing: Golden[] }): JSX.Element {
         button="Import from a URL"
         title="Import an image"
         text="A host downloads the file."
-        fields={[name, { name: "url", label: "URL", hint: "An HTTP or HTTPS address of a disk image, such as a qcow2 cloud image." }, checksum]}
+        fields={[name, { name: "url", label: "URL", hint: "An HTTP or HTTPS address of a disk image, such as a qcow2 cloud image." }, format, checksum]}
         path={() => "/images"}
-        body={(v) => ({ name: v.name, url: v.url, sha256: v.sha256 })}
+        body={(v) => ({ name: v.name, url: v.url, format: v.format, sha256: v.sha256 })}
       />
       <Action
         may="uploadImage"
@@ -34,9 +35,9 @@ function Add({ existing }: { existing: Golden[] }): JSX.Element {
         button="Upload an image"
         title="Upload an image"
         text="Keep this dialog open until the upload has ended."
-        fields={[name, { name: "file", label: "File", kind: "file", hint: "A raw disk image or an ISO installer. Administrators can also upload qcow2 and other formats." }, checksum]}
+        fields={[name, { name: "file", label: "File", kind: "file", hint: "A raw disk image or an ISO installer. Administrators can also upload qcow2 and other formats." }, format, checksum]}
         method="PUT"
-        path={(v) => `${to("images", v.name || "NAME")}?${new URLSearchParams({ file: v.file, sha256: v.sha256 })}`}
+        path={(v) => `${to("images", v.name || "NAME")}?${new URLSearchParams({ file: v.file, format: v.format, sha256: v.sha256 })}`}
       />
     </>
   );
