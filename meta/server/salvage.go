@@ -46,7 +46,9 @@ func (s *Server) salvage() (err error) {
 			return sn.writeBackup(out, sn.lastCommand(), max(1, r.at.Term), s.members(), l)
 		})
 	}
-	err = catchCorruption("the metadata state", save)
+	if err = catchCorruption("the metadata state", save); mayBeIntact(err) {
+		return err
+	}
 	reach, _ := snapshotReach(r.dir) // an unreadable snapshot is no better than the state
 	if applied, _ := r.fsm.at(); applied >= reach && len(s.others()) == 0 {
 		return err

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"syscall"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -53,6 +54,14 @@ func (s *Server) recordDoubt(what string) error {
 	return s.dir.save()
 }
 
+// mayBeIntact reports whether err is a failure of the machine, such as an I/O error or a full disk, and
+// so does not show that the data is damaged or missing.
+func mayBeIntact(err error) bool {
+	var errno syscall.Errno
+	return errors.As(err, &errno) && errno != syscall.ENOENT ||
+		errors.Is(err, status.NoSpace) || errors.Is(err, status.Unavailable)
+}
+
 // heal wipes the suspect data before it is opened.
 func (s *Server) heal() error {
 	d := s.dir
@@ -64,7 +73,10 @@ func (s *Server) heal() error {
 		if len(s.others()) == 0 {
 			return s.failAlone(status.Errorf(status.Corrupt, "the metadata in %s is corrupt", d.path))
 		}
-		if err := s.salvage(); err != nil { // damaged data must still be replaced
+		if err := s.salvage(); mayBeIntact(err) {
+			return fmt.Errorf("this metadata node's data is corrupt, and it cannot save the intact part before it repairs itself (%w): remove the cause, "+
+				"or move %s away if the other nodes are healthy", err, d.path)
+		} else if err != nil { // damaged data must still be replaced
 			s.log.Warn("cannot save all intact metadata before the repair", "err", err)
 		}
 		names = append(names, "raft.db", "snapshots")

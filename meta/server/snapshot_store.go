@@ -64,6 +64,22 @@ func (s *checksummedSnaps) List() ([]*raft.SnapshotMeta, error) {
 	return slices.DeleteFunc(all, func(m *raft.SnapshotMeta) bool { return s.sound(m.ID) != nil }), err
 }
 
+// checkListed fails if List omits a snapshot only because its metadata cannot be read.
+func (s *checksummedSnaps) checkListed() error {
+	dirs, err := os.ReadDir(s.dir)
+	for _, d := range dirs {
+		if _, err := s.sum(d.Name()); d.IsDir() && mayBeIntact(err) {
+			return s.errUnreadable(d.Name(), err)
+		}
+	}
+	return err
+}
+
+func (s *checksummedSnaps) errUnreadable(id string, cause error) error {
+	return status.Errorf(status.IO, "cannot read the metadata snapshot %s, which may be intact (%w): remove the cause, or move that snapshot away to do without it",
+		filepath.Join(s.dir, id), cause)
+}
+
 // Open implements raft.SnapshotStore.
 func (s *checksummedSnaps) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if s.withheld != nil && s.withheld() {

@@ -187,6 +187,9 @@ const snapshotsKept = 3
 // With a gap, raft would restore the snapshot and get stuck.
 func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 	all, err := s.snaps.FileSnapshotStore.List()
+	if err == nil {
+		err = s.snaps.checkListed()
+	}
 	if err != nil {
 		return nil, fmt.Errorf("listing the metadata snapshots: %w", err)
 	}
@@ -204,6 +207,12 @@ func (s *Server) soundSnapshots(whole uint64) ([]*raft.SnapshotMeta, error) {
 		if err == nil {
 			sound = append(sound, m)
 			continue
+		}
+		if mayBeIntact(err) {
+			if len(sound) > 0 { // a newer one replaces it
+				continue
+			}
+			return nil, s.snaps.errUnreadable(m.ID, err)
 		}
 		s.log.Warn("removing a corrupt metadata snapshot", "snapshot", m.ID, "err", err)
 		if err := os.RemoveAll(filepath.Join(s.snaps.dir, m.ID)); err != nil {
