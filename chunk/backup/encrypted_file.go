@@ -106,12 +106,16 @@ type fileDecrypter struct {
 	ended bool
 }
 
+const sealedStart = `{"format":"` + formatName + `"`
+
+// IsSealed reports whether a file that starts with these bytes is encrypted with a repository's key.
+func IsSealed(start []byte) bool { return bytes.HasPrefix(start, []byte(sealedStart)) }
+
 // OpenFile returns a reader for a file that may be encrypted. name is used in messages. An
 // unencrypted file is rejected if a passphrase is given.
 func OpenFile(ctx context.Context, name string, in io.Reader, p *Passphrase) (out io.Reader, encrypted bool, err error) {
 	from := bufio.NewReaderSize(in, partBytes)
-	begin := []byte(`{"format":"` + formatName + `"`)
-	if is, err := from.Peek(len(begin)); !bytes.Equal(is, begin) {
+	if start, err := from.Peek(len(sealedStart)); !IsSealed(start) {
 		if err != nil && !errors.Is(err, io.EOF) {
 			return nil, false, err
 		}

@@ -12,7 +12,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -47,6 +49,32 @@ type BackupHeader struct {
 	Members []Peer `json:"members,omitempty"` // the voting nodes; older versions wrote none
 
 	RestoredUnixNs int64 `json:"restoredUnixNs,omitempty"` // when the cluster started after its last restore, if it had one
+
+	// Includes has the hashes of earlier backups whose states this one continues. An index and a term do not
+	// show that, because nodes whose directories were reverted reach them again with other commands.
+	Includes []string `json:"includes,omitempty"`
+}
+
+// maxIncluded is the limit of BackupHeader.Includes.
+const maxIncluded = 256
+
+// servedBackups remembers the backups that this process has made as the leader. Their commands were committed, so
+// each later state of the process continues them.
+type servedBackups struct {
+	mu     sync.Mutex
+	hashes []string // oldest first; replaced, never changed
+}
+
+func (b *servedBackups) list() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.hashes
+}
+
+func (b *servedBackups) add(hash string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.hashes = slices.Concat(b.hashes[max(0, len(b.hashes)+1-maxIncluded):], []string{hash})
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -88,6 +116,7 @@ func (s *Server) backup(req *pb.BackupRequest, out pb.Meta_BackupServer) error {
 	if err != nil {
 		return err
 	}
+	earlier := s.served.list() // before the snapshot, which must be the newer state
 	snap, err := s.fsm.Snapshot()
 	if err != nil {
 		return err
@@ -96,7 +125,11 @@ func (s *Server) backup(req *pb.BackupRequest, out pb.Meta_BackupServer) error {
 	if err := s.verifyTerm(t); err != nil {
 		return err
 	}
-	return s.writeBackup(backupWriter{out.Send}, snap.(*snapshot), t.number)
+	sn := snap.(*snapshot)
+	h := sn.header(time.Now(), t.number, s.peersOf(voters(s.servers())), s.lineage.Load())
+	h.Includes = earlier
+	s.served.add(h.Hash)
+	return sn.writeWith(backupWriter{out.Send}, h)
 }
 
 func (s *Server) writeBackup(out io.Writer, sn *snapshot, term uint64) error {
@@ -104,8 +137,15 @@ func (s *Server) writeBackup(out io.Writer, sn *snapshot, term uint64) error {
 }
 
 func (s *snapshot) writeBackup(out io.Writer, at time.Time, term uint64, members []Peer, l *lineage) error {
-	h := BackupHeader{Time: at.UTC(), Index: s.applied, Term: term, Hash: fmt.Sprintf("%016x", s.hash), Format: int(state.FormatOf(s.kv)),
+	return s.writeWith(out, s.header(at, term, members, l))
+}
+
+func (s *snapshot) header(at time.Time, term uint64, members []Peer, l *lineage) BackupHeader {
+	return BackupHeader{Time: at.UTC(), Index: s.applied, Term: term, Hash: fmt.Sprintf("%016x", s.hash), Format: int(state.FormatOf(s.kv)),
 		Cluster: state.ClusterID(s.kv), ClusterUUID: state.ClusterUUID(s.kv), Members: members, RestoredUnixNs: l.proto().GetStartedUnixNs()}
+}
+
+func (s *snapshot) writeWith(out io.Writer, h BackupHeader) error {
 	w := bufio.NewWriterSize(out, backupPiece)
 	if err := writeHeader(w, h); err != nil {
 		return err
@@ -166,6 +206,9 @@ func readHeader(r io.Reader) (h BackupHeader, err error) {
 	}
 	return h, nil
 }
+
+// IsBackup reports whether a file that starts with these bytes is a backup, intact or not.
+func IsBackup(start []byte) bool { return bytes.HasPrefix(start, []byte(backupMagic)) }
 
 // CheckBackup reads and verifies a whole backup, and returns its header.
 func CheckBackup(r io.Reader) (BackupHeader, error) {

@@ -87,6 +87,7 @@ type Server struct {
 	watches            atomic.Int64 // open Watch streams
 	votersChanged      atomic.Int64 // CLOCK_BOOTTIME at which this leader last changed the voters
 	backups, longReads share.Pool
+	served             servedBackups
 	auditEnds          atomic.Pointer[pb.AuditEnds] // the last checkpoint recorded by this node
 	counters           counters
 	quorumStalled      atomic.Bool   // a commit needs a peer that has stepped aside

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -61,6 +62,16 @@ func Replace(path string, content []byte) error {
 		return err
 	}
 	return Rename(tmp, path)
+}
+
+// ReadStart returns up to n bytes from the start of a file.
+func ReadStart(path string, n int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	b, err := io.ReadAll(io.LimitReader(f, n))
+	return b, errors.Join(err, f.Close())
 }
 
 // Rename renames a file durably. Syncing the file's content is up to the caller.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -103,7 +104,7 @@ func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyO
 	if err := s.keepUnlessSuperseded(file, h, keyOf); err != nil {
 		return err
 	}
-	if err := checkOwnPartial(f, file); err != nil { // without locks, another backup takes it for a leftover
+	if err := checkOwnPartial(f, file); err != nil { // a network file system may lock only for this machine
 		return err
 	}
 	if err := os.Rename(f.Name(), file); err != nil {
@@ -130,8 +131,10 @@ func createPartial(file string) (*os.File, error) {
 	return lockPartial(file, os.O_CREATE|os.O_EXCL)
 }
 
-// lockPartial opens the temporary file of a backup to file. Its lock excludes other backups to file, on
-// file systems that have locks.
+// flock is replaced by tests.
+var flock = linux.Lock
+
+// lockPartial opens the temporary file of a backup to file. Its lock excludes other backups to file.
 func lockPartial(file string, flag int) (*os.File, error) {
 	f, err := os.OpenFile(file+".partial", flag|os.O_RDWR|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, os.ErrExist) {
@@ -140,8 +143,10 @@ func lockPartial(file string, flag int) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot write the backup: name a file in a directory that exists and is writable: %w", err)
 	}
-	if errors.Is(linux.Lock(f, unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
+	if err := flock(f, unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, errors.Join(errOtherBackup(file), f.Close())
+	} else if err != nil {
+		return nil, errors.Join(status.Errorf(status.IO, "cannot lock %s against other backups (%w): name a file on a file system that has locks, or - for standard output", f.Name(), err), f.Close())
 	}
 	if err := checkOwnPartial(f, file); err != nil { // the lock's previous holder may have renamed or removed it
 		return nil, errors.Join(err, f.Close())
@@ -180,29 +185,47 @@ func checkBackupTarget(file string) error {
 	if _, err := os.Readlink(file); err == nil {
 		return status.Errorf(status.Invalid, "%s is a symbolic link, which the backup would replace: name the file itself, or - for standard output", file)
 	}
-	return nil
+	return checkHoldsBackup(file)
 }
 
-// supersedes reports whether next continues the history of old, as far as their headers show.
+// checkHoldsBackup refuses a file that holds something else than a backup of the metadata.
+func checkHoldsBackup(file string) error {
+	start, err := linux.ReadStart(file, 64)
+	if err != nil || len(start) == 0 || server.IsBackup(start) || backup.IsSealed(start) {
+		return nil // keepUnlessSuperseded keeps a file that cannot be read
+	}
+	return status.Errorf(status.Exists, "%s already exists, and is not a backup of the metadata: name another file, or remove it", file)
+}
+
+// supersedes reports whether next is known to have everything that old has.
 func supersedes(next, old server.BackupHeader) bool {
-	return old.Cluster == next.Cluster && (old.ClusterUUID == "" || old.ClusterUUID == next.ClusterUUID) &&
-		old.RestoredUnixNs == next.RestoredUnixNs && old.Term <= next.Term && old.Index <= next.Index
+	return old.Hash == next.Hash || slices.Contains(next.Includes, old.Hash)
 }
 
 // keepUnlessSuperseded renames the backup in file if it may have something that the backup next
 // lacks. Refusing would stop scheduled backups after a restore.
 func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
-	old, unread := previousHeader(file, nil)
-	if old.Hash == "" && unread == nil && keyOf != nil {
-		old, unread = previousHeader(file, keyOf)
+	if err := checkHoldsBackup(file); err != nil { // it may have appeared meanwhile
+		return err
 	}
-	suffix, why := old.Hash, fmt.Sprintf("held the metadata of cluster %s up to command %d, which this backup may not include", old.Cluster, old.Index)
-	if unread != nil {
-		suffix, why = "before-"+time.Now().UTC().Format("20060102T150405.000000Z"), fmt.Sprintf("could not be read (%v), and may hold metadata that this backup lacks", unread)
-	} else if old.Hash == "" || supersedes(next, old) {
+	if st, err := os.Lstat(file); errors.Is(err, os.ErrNotExist) || err == nil && st.Size() == 0 {
 		return nil
 	}
-	kept := file + "." + filepath.Base(suffix)
+	old, unread := previousHeader(file, nil)
+	if unread != nil && keyOf != nil {
+		old, unread = previousHeader(file, keyOf)
+	}
+	kept := file + ".before-" + time.Now().UTC().Format("20060102T150405.000000Z")
+	why := fmt.Sprintf("held the metadata of cluster %s up to command %d, which this backup may not include", old.Cluster, old.Index)
+	byHash := file + "." + filepath.Base(old.Hash)
+	switch _, err := os.Lstat(byHash); {
+	case unread != nil:
+		why = fmt.Sprintf("could not be read (%v), and may hold metadata that this backup lacks", unread)
+	case supersedes(next, old):
+		return nil
+	case errors.Is(err, os.ErrNotExist):
+		kept = byHash
+	}
 	if err := linux.Rename(file, kept); err != nil {
 		return fmt.Errorf("cannot keep the backup that is in %s, so name another file: %w", file, err)
 	}
@@ -210,21 +233,18 @@ func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHea
 	return nil
 }
 
-// previousHeader returns the header of the backup in file, or an empty one if the file is absent or is
-// no backup. It fails only if the file system does not return the header.
+// previousHeader returns the header of the backup in file.
 func previousHeader(file string, keyOf *backup.Repo) (server.BackupHeader, error) {
 	f, err := os.Open(file)
-	if errors.Is(err, os.ErrNotExist) {
-		return server.BackupHeader{}, nil
-	} else if err != nil {
+	if err != nil {
 		return server.BackupHeader{}, err
 	}
-	h, err := checkMetaBackup(file, f, keyOf) // a damaged backup, or one of a later release, still has a header
-	_ = f.Close()                             // it was only read
-	if failed, ok := errors.AsType[*os.PathError](err); ok && h.Hash == "" {
-		return h, failed
+	h, err := checkMetaBackup(file, f, keyOf)
+	_ = f.Close() // it was only read
+	if h.Hash == "" {
+		return h, cmp.Or(err, errors.New("its header has no hash"))
 	}
-	return h, nil
+	return h, nil // a damaged backup, or one of a later release, still has a header
 }
 
 func checkMetaBackup(name string, in io.Reader, keyOf *backup.Repo) (h server.BackupHeader, err error) {

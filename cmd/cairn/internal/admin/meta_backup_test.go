@@ -79,32 +79,58 @@ func saveMetaBackup(t *testing.T, file string, b []byte, midway func() error) er
 	})
 }
 
-// A cluster's name and the index of its last command do not identify its history.
+// Nodes whose directories were reverted reach the same term and index again, with other commands.
 func TestMetaBackupKeepsABackupOfAnotherHistory(t *testing.T) {
-	next := metaBackupWith(t, func(h *server.BackupHeader) { h.ClusterUUID, h.Term = "this", 5 })
+	old := metaBackupWith(t, func(h *server.BackupHeader) { h.Hash, h.Index, h.Term = "old", 1, 1 })
+	sealed := []byte(`{"format":"cairn-backup", with another key`)
 	for name, c := range map[string]struct {
-		uuid     string
-		term     uint64
-		restored int64
+		file     []byte
+		includes []string
 		kept     bool
 	}{
-		"an earlier term":                   {"this", 4, 0, false},
-		"from before the cluster had an id": {"", 5, 0, false},
-		"another cluster of the same name":  {"other", 5, 0, true},
-		"a later term":                      {"this", 6, 0, true},
-		"a restore in between":              {"this", 5, 1, true},
+		"the same history":    {old, []string{"older", "old"}, false},
+		"the same state":      {metaBackupWith(t, func(*server.BackupHeader) {}), nil, false},
+		"an empty file":       {nil, nil, false},
+		"another history":     {old, []string{"older"}, true},
+		"a damaged header":    {old[:20], []string{"old"}, true},
+		"an encrypted backup": {sealed, nil, true},
 	} {
 		file := filepath.Join(t.TempDir(), "cairn.meta")
-		old := metaBackupWith(t, func(h *server.BackupHeader) {
-			h.ClusterUUID, h.Term = c.uuid, c.term
-			h.RestoredUnixNs += c.restored
-		})
-		if err := errors.Join(os.WriteFile(file, old, 0o600), saveMetaBackup(t, file, next, nil)); err != nil {
-			t.Fatal(err)
+		next := metaBackupWith(t, func(h *server.BackupHeader) { h.Includes = c.includes })
+		for range 2 { // a kept file is not replaced either
+			if err := errors.Join(os.WriteFile(file, c.file, 0o600), saveMetaBackup(t, file, next, nil)); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if kept, err := filepath.Glob(file + ".*"); err != nil || (len(kept) > 0) != c.kept {
+		if kept, err := filepath.Glob(file + ".*"); err != nil || len(kept) != 2*Bit(c.kept) {
 			t.Errorf("%s: kept %v, %v", name, kept, err)
 		}
+	}
+}
+
+func TestMetaBackupRefusesAFileThatIsNoBackup(t *testing.T) {
+	for _, late := range []bool{false, true} {
+		file := filepath.Join(t.TempDir(), "db.raw")
+		midway := func() error { return os.WriteFile(file, []byte("a disk"), 0o600) }
+		if !late {
+			if err := midway(); err != nil {
+				t.Fatal(err)
+			}
+			midway = func() error { return errors.New("the backup has begun") }
+		}
+		err := saveMetaBackup(t, file, metaBackupWith(t, func(*server.BackupHeader) {}), midway)
+		if b, _ := os.ReadFile(file); status.Of(err) != status.Exists || string(b) != "a disk" {
+			t.Errorf("late %v: the file starts with %.8q: %v", late, b, err)
+		}
+	}
+}
+
+func TestMetaBackupNeedsItsLock(t *testing.T) {
+	defer func(real func(*os.File, int) error) { flock = real }(flock)
+	flock = func(*os.File, int) error { return syscall.ENOLCK }
+	file := filepath.Join(t.TempDir(), "cairn.meta")
+	if err := saveMetaBackup(t, file, metaBackupWith(t, func(*server.BackupHeader) {}), nil); !errors.Is(err, syscall.ENOLCK) {
+		t.Error(err)
 	}
 }
 
@@ -154,7 +180,7 @@ func TestOverlappingMetaBackupsLeaveOneWholeFile(t *testing.T) {
 	}
 }
 
-// On a file system without locks, a second backup replaces the temporary file of the first.
+// If locks do not reach other machines, a second backup replaces the temporary file of the first.
 func TestMetaBackupLeavesTheTemporaryFileOfAnotherAlone(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "cairn.meta")
 	whole := metaBackupWith(t, func(*server.BackupHeader) {})
@@ -191,7 +217,7 @@ func TestMetaBackupNoticesChangesWhileItChecksThePreviousOne(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		file := filepath.Join(dir, "cairn.meta")
-		if err := saveMetaBackup(t, file, metaBackupWith(t, func(h *server.BackupHeader) { h.Term++ }), nil); err != nil {
+		if err := os.WriteFile(file, metaBackupWith(t, func(h *server.BackupHeader) { h.Hash = "other" }), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		s := &Session{Say: func(string, ...any) {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/place"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -36,6 +37,9 @@ A comma-separated list of .json files shows the results of earlier runs (-o json
 					return err
 				}
 				return showResults(&out, rs, docs)
+			}
+			if err := command.CheckOutputFile(write, `# trace `); err != nil {
+				return err
 			}
 			traces, err := place.Traces(args[0], sizes, seed)
 			if err != nil {

@@ -35,6 +35,9 @@ writes may be lost. The report has the same format as that of "cairn chaos run".
 			if cfg.URI == "" {
 				return status.Errorf(status.Invalid, "--uri is required, for example --uri nbd://storage:10809/test")
 			}
+			if err := checkOutputs(cfg.History, name); err != nil {
+				return err
+			}
 			cfg.Log = out.Progress()
 			cfg.Replay = fmt.Sprintf("cairn chaos check --uri %s --seed %d --for %v --rate %d", ids.ShellWord(cfg.URI), cfg.Seed, cfg.For, cfg.Rate)
 			if cfg.Kill != "" {

@@ -3,6 +3,7 @@
 package chaos
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/scenario"
 	"github.com/cairnstore/cairn/chaos/storm"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -69,6 +71,9 @@ func chaosRunCommand() *cobra.Command {
 			"  cairn chaos run lifecycle --seed 7 --steps 1000 --jobs 4\n  cairn chaos run fabric --lab /tmp/lab\n  cairn chaos run crashes --machines 10.0.0.1,10.0.0.2,10.0.0.3",
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if err := checkOutputs(cfg.History, name); err != nil {
+				return err
+			}
 			what := defaultScenario
 			if len(args) == 1 {
 				what = args[0]
@@ -199,6 +204,16 @@ func runStorm(ctx context.Context, cfg storm.Config, name string, out *output.Fl
 		return err
 	}
 	return showReport(r, name, out)
+}
+
+// checkOutputs refuses a run whose history or report would replace another file.
+func checkOutputs(history, report string) error {
+	err := command.CheckOutputFile(history, `\{"client":`)
+	if report == "" {
+		return err
+	}
+	return cmp.Or(err, command.CheckOutputFile(report+".json", `\{\s*"version": \d+,\s*"subject":`),
+		command.CheckOutputFile(report+".xml", `<\?xml.*\s*<testsuite`), command.CheckOutputFile(report+".html", `<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n`))
 }
 
 // saveLogs writes the daemons' logs of a failed run next to its report.

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/sim"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -55,6 +56,9 @@ With -o json, each seed prints one object, and the trace goes to standard error.
 		Example: "  cairn chaos sim --seed 7 --steps 2000\n  cairn chaos sim --seed 1 --forever",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := command.CheckOutputFile(file, `(# .*\n)+seed \d+\nsteps `); err != nil {
+				return err
+			}
 			for ; cmd.Context().Err() == nil; cfg.Seed++ {
 				r := sim.Run(cfg)
 				line := fmt.Sprintf("seed %-8d hash %016x  ops %-6d faults %-4d virtual %-14s %s", cfg.Seed, r.Hash, r.Stats.Ops, r.Stats.FaultCount(), r.Stats.Virtual, r.Shape)

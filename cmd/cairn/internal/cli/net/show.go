@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -17,7 +18,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 func netShowCommand(c *command.Cluster) *cobra.Command {
@@ -28,12 +28,15 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn net show\n  cairn net show --svg network.svg",
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
+			if err := command.CheckOutputFile(svg, `<svg [^>]* font-family="sans-serif" font-size="14" text-anchor="middle">`); err != nil {
+				return err
+			}
 			w, err := s.Routing().Show(ctx)
 			if err != nil {
 				return err
 			}
 			if svg != "" {
-				if err := linux.Replace(svg, []byte(netSVG(w))); err != nil {
+				if err := os.WriteFile(svg, []byte(netSVG(w)), 0o600); err != nil {
 					return fmt.Errorf("cannot write the diagram: %w", err)
 				}
 			}

@@ -45,6 +45,8 @@ func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
 	})
 	must(os.CopyFS(reverted, os.DirFS(filepath.Join(dir, "meta-1"))))
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
+		create(ctx, t, s, "u", "")
+		replace("a backup from before a restart", true, func() error { return s.MetaNodes().Backup(ctx, file, file, nil) })
 		create(ctx, t, s, "v", "")
 		replace("an earlier backup", false, func() error { return s.MetaNodes().Backup(ctx, file, file, nil) })
 	})
@@ -58,9 +60,9 @@ func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
 	must(err)
 	repo, err := backup.Init(t.Context(), bucket, backup.InitOptions{Passphrase: "passphrase"})
 	must(err)
-	replace("an earlier backup, by an encrypted one", false, offline(filepath.Join(dir, "meta-1"), repo))
+	replace("an earlier backup, by an encrypted one", true, offline(filepath.Join(dir, "meta-1"), repo))
 	replace("a later encrypted backup", true, offline(reverted, repo))
-	replace("an earlier encrypted backup", false, offline(filepath.Join(dir, "meta-1"), repo))
+	replace("an encrypted backup of the same state", false, offline(reverted, repo))
 	must(offline(reverted, nil)())
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		for _, name := range []string{"a", "b", "c", "d", "e", "f"} { // so that its backup has the later command
