@@ -71,7 +71,10 @@ func (o *Offline) recover() error {
 	if err != nil {
 		return err
 	}
-	c.w.release()
+	s.checkProgress(c)
+	if c.w.release(); c.w.err != nil {
+		return c.w.err
+	}
 	o.s, o.state = s, OfflineState{s.incarnation, c.cut - 1, c.damage, map[ids.VolumeID]ids.Epoch{}}
 	if p, short := o.disk.(padded); short {
 		o.state.Damage = fmt.Sprintf("its last %d bytes are missing", p.size-p.Disk.Size())

@@ -34,19 +34,21 @@ func (r *Runs) active() bool { return r.Last != 0 && r.End == 0 }
 // The runs are stored in blocks 2 and 3, which are written alternately, so a torn write leaves the
 // other intact. Releases that do not know about runs leave these blocks alone.
 //
-//	 0        8     16      24     32    40     48      4092  4096
-//	+--------+-----+-------+------+-----+------+-------+-----+
-//	|CAIRNRUN| seq | store | last | end | next | 0 …   | crc |
-//	+--------+-----+-------+------+-----+------+-------+-----+
+//	 0        8     16      24     32    40     48        56      4092  4096
+//	+--------+-----+-------+------+-----+------+---------+-------+-----+
+//	|CAIRNRUN| seq | store | last | end | next | reached | 0 …   | crc |
+//	+--------+-----+-------+------+-----+------+---------+-------+-----+
+//
+// reached is an LSN that was durable in the last run, or 0 (run_progress.go). Release 1.2 ignores it.
 const (
 	runsMagic = "CAIRNRUN"
 	runsBlock = 2
 )
 
-func (r *Runs) encode(seq, mark uint64) []byte {
+func (r *Runs) encode(seq, mark, reached uint64) []byte {
 	b := disk.Aligned(blockBytes)
 	copy(b, runsMagic)
-	for i, v := range [...]uint64{seq, mark, r.Last, r.End, r.Next} {
+	for i, v := range [...]uint64{seq, mark, r.Last, r.End, r.Next, reached} {
 		le.PutUint64(b[8+8*i:], v)
 	}
 	le.PutUint32(b[blockBytes-4:], wire.Checksum(b[:blockBytes-4]))
@@ -67,7 +69,7 @@ func (s *Store) readRuns(w *window) {
 		w.expect(runsBlock+i, runsBlock+2, func(b []byte) bool {
 			r, seq, ok := decodeRuns(b, s.super.mark())
 			if ok && seq > s.runSeq {
-				s.run, s.runSeq = r, seq
+				s.run, s.runSeq, s.progress.recorded = r, seq, le.Uint64(b[48:])
 			}
 			return ok
 		})
@@ -75,15 +77,21 @@ func (s *Store) readRuns(w *window) {
 }
 
 // writeRuns overwrites the older copy. The write is durable after the next sync.
-func (s *Store) writeRuns(r Runs) error {
+func (s *Store) writeRuns(r Runs, reached uint64) error {
 	seq := s.runSeq + 1
-	if err := disk.WriteAt(s.disk, r.encode(seq, s.super.mark()), int64(runsBlock+seq%2)*blockBytes); err != nil {
-		return status.Errorf(status.IO, "write the store's runs: %w", err)
+	if err := disk.WriteAt(s.disk, r.encode(seq, s.super.mark(), reached), runsOffset(seq)); err != nil {
+		return errRunsWrite(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.run, s.runSeq = r, seq
+	s.run, s.runSeq, s.progress.recorded = r, seq, reached
 	return nil
+}
+
+func runsOffset(seq uint64) int64 { return offset(runsBlock + seq%2) }
+
+func errRunsWrite(err error) error {
+	return status.Errorf(status.IO, "write the store's runs: %w", err)
 }
 
 // endRun ends the last run during Open. It runs before Open writes to the log, and is synced
@@ -98,7 +106,7 @@ func (s *Store) endRun(found uint64) error {
 	if r == s.run {
 		return nil
 	}
-	return s.writeRuns(r)
+	return s.writeRuns(r, s.progress.recorded)
 }
 
 // Runs returns the store's current runs.
@@ -115,17 +123,17 @@ func (s *Store) Confirm() error {
 	if next == 0 {
 		return nil
 	}
-	err := s.writeRuns(Runs{Last: next})
+	err := s.writeRuns(Runs{Last: next}, 0)
 	if err == nil {
 		if err = disk.SyncAll(s.disk); err != nil {
 			err = status.Errorf(status.IO, "sync the store's runs: %w", err)
 		}
 	}
-	if err != nil {
-		var out outbox
-		s.mu.Lock()
+	var out outbox
+	s.mu.Lock()
+	if s.progress.on = err == nil; err != nil {
 		s.fail(err, &out)
-		s.unlock(&out)
 	}
+	s.unlock(&out)
 	return err
 }

@@ -151,7 +151,6 @@ type Store struct {
 	stageLost   bool   // see StageLost
 	boot        string // see Boot
 	previous    Runs   // the runs as Open found them, with the last one ended
-	runSeq      uint64 // sequence number of the newer copy of the runs; changes only before serving
 
 	segTable   atomic.Pointer[[]*segment] // segs, for use without the lock
 	lastCaller atomic.Pointer[caller]
@@ -162,6 +161,8 @@ type Store struct {
 
 	mu                sync.Mutex // guards everything below; never held while calling the disk or a sink
 	run               Runs
+	runSeq            uint64 // sequence number of the newer copy of the runs
+	progress          runProgress
 	cond              *sync.Cond    // signaled when a disk operation completes
 	generationCounter uint64        // generations issued since Open
 	failed            error         // the store has stopped permanently
@@ -491,6 +492,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 			s.whenDurable(func(*outbox) {})
 		}
 	}
+	s.stepProgress(now, out)
 	s.tickIndex()
 	if err := s.scrub.step(s, now, out); err != nil {
 		return err
@@ -527,6 +529,7 @@ func (s *Store) Close() error {
 	s.syncForClose(&outbox{})
 	if s.failed == nil {
 		var last outbox
+		s.recordProgress(&last)
 		if _, err := s.append(&record{kind: kindClean}, 0); err != nil {
 			s.fail(err, &last)
 		}
@@ -550,7 +553,7 @@ func (s *Store) syncForClose(out *outbox) {
 	}
 	s.unlock(out)
 	s.mu.Lock()
-	for s.failed == nil && s.durable < staged || s.writing != nil || s.syncing || len(s.idx.fetching) > 0 {
+	for s.failed == nil && s.durable < staged || s.writing != nil || s.syncing || s.progress.writing || len(s.idx.fetching) > 0 {
 		s.cond.Wait()
 	}
 }
