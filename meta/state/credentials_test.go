@@ -330,3 +330,11 @@ func TestJoinWithoutIdentityIsRefused(t *testing.T) {
 	p := newPeople(t, Format)
 	p.want(status.Invalid, p.run(commandOf(&pb.Housekeeping{Join: &pb.Join{}})))
 }
+
+// It may have been used up or revoked after the backup.
+func TestRestoreRevokesJoinTokens(t *testing.T) {
+	c := newCluster(t)
+	c.ok(token("secret", 3600))
+	c.restored(7).rejected(joins("new", "secret"), status.Permission, "unknown, revoked or used up")
+	c.ok(joins("new", "secret"))
+}
