@@ -265,6 +265,7 @@ type AddStoreRequest struct {
 	Replaces      []byte                 `protobuf:"bytes,6,opt,name=replaces,proto3" json:"replaces,omitempty"`                        // a store of this host, whose settings are the defaults
 	LeastBytes    uint64                 `protobuf:"varint,7,opt,name=least_bytes,json=leastBytes,proto3" json:"least_bytes,omitempty"` // the disk is refused if a store on it could not hold this much data
 	Check         bool                   `protobuf:"varint,8,opt,name=check,proto3" json:"check,omitempty"`                             // only check and describe the disk
+	Volatile      bool                   `protobuf:"varint,9,opt,name=volatile,proto3" json:"volatile,omitempty"`                       // accept a file in memory, or below a mount point with nothing mounted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -351,6 +352,13 @@ func (x *AddStoreRequest) GetLeastBytes() uint64 {
 func (x *AddStoreRequest) GetCheck() bool {
 	if x != nil {
 		return x.Check
+	}
+	return false
+}
+
+func (x *AddStoreRequest) GetVolatile() bool {
+	if x != nil {
+		return x.Volatile
 	}
 	return false
 }
@@ -775,7 +783,7 @@ const file_proto_pb_disk_proto_rawDesc = "" +
 	"\rDescribeStore\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\"\n" +
 	"\x04disk\x18\x02 \x01(\v2\x0e.cairn.v1.DiskR\x04disk\x12%\n" +
-	"\x0ecapacity_bytes\x18\x03 \x01(\x04R\rcapacityBytes\"\xd7\x01\n" +
+	"\x0ecapacity_bytes\x18\x03 \x01(\x04R\rcapacityBytes\"\xf3\x01\n" +
 	"\x0fAddStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\x12\x1d\n" +
@@ -786,7 +794,8 @@ const file_proto_pb_disk_proto_rawDesc = "" +
 	"\breplaces\x18\x06 \x01(\fR\breplaces\x12\x1f\n" +
 	"\vleast_bytes\x18\a \x01(\x04R\n" +
 	"leastBytes\x12\x14\n" +
-	"\x05check\x18\b \x01(\bR\x05check\"\x93\x01\n" +
+	"\x05check\x18\b \x01(\bR\x05check\x12\x1a\n" +
+	"\bvolatile\x18\t \x01(\bR\bvolatile\"\x93\x01\n" +
 	"\rAddStoreReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +

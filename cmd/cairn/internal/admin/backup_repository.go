@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -27,6 +29,10 @@ func openBucket(repo string, create bool) (backup.Bucket, error) {
 		return nil, err
 	case isS3(location):
 		return backup.OpenS3(location)
+	case create:
+		if err := linux.CheckMounted(location); err != nil {
+			return nil, fmt.Errorf("cannot keep backups in %s: %w; mount it, or name another directory", location, err)
+		}
 	}
 	return backup.OpenDir(location, create)
 }

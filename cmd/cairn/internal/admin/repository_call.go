@@ -68,8 +68,9 @@ type repoCall struct {
 	data      io.WriterAt // receives bulk data; safe for concurrent use
 
 	// Only on a host:
-	input  io.Reader // what the caller sends after its call
-	output *frameWriter
+	input   io.Reader // what the caller sends after its call
+	output  *frameWriter
+	hostDir string
 }
 
 // Arguments decodes the operation's arguments into v.

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -28,6 +30,7 @@ type repoSetup struct {
 	Format      int            `json:"format,omitempty"` // to create it with
 	Create      bool           `json:"create"`
 	NewPhrase   string         `json:"newPhrase,omitempty"` // the recovery phrase to create it with; "" for an unencrypted one
+	Volatile    bool           `json:"volatile,omitempty"`  // accept a directory that linux.CheckPersistent refuses
 }
 
 // locationState is the result of inspectLocation.
@@ -57,9 +60,14 @@ func (c *repoCall) setup(ctx context.Context) (setup repoSetup, row *pb.Reposito
 
 // inspectLocation finds out whether there is a repository at a location. It changes nothing.
 func inspectLocation(ctx context.Context, c *repoCall) (any, error) {
-	_, row, secrets, err := c.setup(ctx)
+	setup, row, secrets, err := c.setup(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if !isS3(row.Url) && !row.ReadOnly && !setup.Volatile {
+		if err := linux.CheckPersistent(row.Url, c.hostDir); err != nil {
+			return nil, fmt.Errorf("cannot keep backups in %s: %w; mount a disk or share there, name another directory, or add --volatile for a test", row.Url, err)
+		}
 	}
 	var found locationState
 	b, err := bucketOf(row, secrets, false)
@@ -143,8 +151,7 @@ func bucketOf(row *pb.Repository, secrets repoSecrets, create bool) (backup.Buck
 		AccessKey: secrets.AccessKey, SecretKey: secrets.SecretKey, SessionToken: secrets.SessionToken})
 }
 
-// checkParentExists keeps a mistyped path, or one on a share that is not mounted, from becoming a
-// repository on the host's own disk.
+// checkParentExists keeps a mistyped path from becoming a repository on the host's own disk.
 func checkParentExists(dir string) error {
 	parent := filepath.Dir(filepath.Clean(dir))
 	if _, err := os.Stat(parent); errors.Is(err, fs.ErrNotExist) {

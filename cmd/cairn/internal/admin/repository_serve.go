@@ -29,6 +29,7 @@ type RepositoryJob struct {
 	Repository []byte      `json:"repository"` // an encoded pb.Repository with its secrets; may be empty for RepoSetUp
 	Keys       []vault.Key `json:"keys"`
 	Rate       uint64      `json:"bytesPerSecond"` // the bandwidth limit of the caller's tenant; 0 for none
+	HostDir    string      `json:"hostDir"`
 }
 
 // ServeRepositoryJob reads a RepositoryJob from in, runs it, and writes its output to out. The
@@ -67,7 +68,7 @@ func (job RepositoryJob) run(ctx context.Context, input io.Reader, w *frameWrite
 		return nil, status.Errorf(status.Invalid, "cannot read the request: %w", err)
 	}
 	s := &Session{Who: "host", Vault: vault.New(job.Keys), Say: w.say, Progress: w.startProgress}
-	c := &repoCall{Session: s, name: row.Name, row: row, limited: !job.Admin, arguments: req.Arguments, data: w}
+	c := &repoCall{Session: s, name: row.Name, row: row, limited: !job.Admin, arguments: req.Arguments, data: w, hostDir: job.HostDir}
 	c.input, c.output = input, w
 	if op.needs < RepoSetUp {
 		var err error

@@ -51,6 +51,7 @@ type AddRepository struct {
 	Rate        uint64   `json:"bytesPerSecond,omitempty" flag:"bwlimit,rate" doc:"bytes of volume data per second for all the repository's tasks together, such as 50M; 0 for no limit"`
 	Unencrypted bool     `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"create, or accept, an unencrypted repository"`
 	ReadOnly    bool     `json:"readOnly,omitempty" flag:"read-only" doc:"never write to the repository, which another cluster fills"`
+	Volatile    bool     `json:"volatile,omitempty" flag:"volatile" doc:"accept a directory in memory, or on a file system that should be mounted and is not"`
 	RepoConnection
 	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
 	// once the user has proved to have a copy. It may be nil.
@@ -93,7 +94,7 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if err != nil {
 		return nil, err
 	}
-	setup := repoSetup{Credentials: &r.S3Credentials}
+	setup := repoSetup{Credentials: &r.S3Credentials, Volatile: r.Volatile}
 	var found locationState
 	if err := s.setUp(ctx, host, "inspect", row, setup, &found); err != nil {
 		return nil, err
@@ -298,6 +299,7 @@ type SetRepository struct {
 	// With URL, the stored credentials and key are not used, so they are never sent to another place.
 	URL            string `json:"url,omitempty" flag:"url" doc:"new location of the same repository; needs its endpoint, credentials and passphrase again"`
 	NewCredentials bool   `json:"-" flag:"credentials" doc:"replace the S3 credentials with those in the environment"`
+	Volatile       bool   `json:"volatile,omitempty" flag:"volatile" doc:"accept a directory in memory, or on a file system that should be mounted and is not"`
 	RepoConnection
 }
 
@@ -337,7 +339,7 @@ func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository
 
 // setSecrets makes the changes that need the repository's storage or its secrets.
 func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r SetRepository) (err error) {
-	setup := repoSetup{Stored: r.URL == ""}
+	setup := repoSetup{Stored: r.URL == "", Volatile: r.Volatile}
 	row.WrappedBy = cmp.Or(r.Key, row.WrappedBy, vault.Default)
 	if r.LockSeconds != nil {
 		if err := s.changeLock(ctx, row, time.Duration(*r.LockSeconds)*time.Second); err != nil {
@@ -376,7 +378,7 @@ func (s RepositoryService) checkMoved(ctx context.Context, host *pb.Host, row *p
 	var found locationState
 	err := s.setUp(ctx, host, "inspect", row, *setup, &found)
 	switch {
-	case err != nil && !p.IsRecovery():
+	case err != nil && (!p.IsRecovery() || status.Of(err) == status.Conflict):
 		return err
 	case err != nil: // the recovery phrase also opens a repository whose record is damaged
 	case !found.Exists:

@@ -25,10 +25,11 @@ type NewDisk struct {
 	Thin      bool   `json:"thin,omitempty" flag:"thin" doc:"allocate the file's space on demand"`
 	Class     string `json:"class,omitempty" flag:"class" enum:"fast,slow" doc:"fast, or slow for cold data"`
 	Erase     bool   `json:"erase,omitempty" flag:"erase" doc:"destroy the data on the disk"`
+	Volatile  bool   `json:"volatile,omitempty" flag:"volatile" doc:"accept a file in memory, or on a file system that should be mounted and is not"`
 }
 
 func (d NewDisk) request() *pb.AddStoreRequest {
-	return &pb.AddStoreRequest{Path: d.Path, SizeBytes: d.SizeBytes, Thin: d.Thin, Class: d.Class, Erase: d.Erase}
+	return &pb.AddStoreRequest{Path: d.Path, SizeBytes: d.SizeBytes, Thin: d.Thin, Class: d.Class, Erase: d.Erase, Volatile: d.Volatile}
 }
 
 // StoreDisk names a store and its disk.

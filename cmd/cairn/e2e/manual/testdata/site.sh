@@ -7,7 +7,8 @@ set -eu
 # serve runs the commands that arrive on descriptor 3, on the first machine unless they are for the site.
 serve() {
   mount -t tmpfs run /run
-  mount -t tmpfs mnt /mnt
+  mkdir -p "$ROOT/mnt"
+  mount --bind "$ROOT/mnt" /mnt
   ip link add cables type bridge
   ip link set cables up
   for n in 1 2 3 4; do

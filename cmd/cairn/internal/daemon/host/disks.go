@@ -239,6 +239,9 @@ func (h *Host) admitAndOpen(ctx context.Context, c *clusterView, d *hostDisk) (e
 		if err := h.mayCreate(c, d); err != nil {
 			return err
 		}
+		if err := h.checkPersistent(d, namesMemory(d)); err != nil {
+			return err
+		}
 		if err := h.create(d, d.cfg.Path); err != nil {
 			return err
 		}

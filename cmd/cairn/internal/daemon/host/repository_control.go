@@ -122,7 +122,7 @@ func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, la
 // repositoryJob returns the input of a call's process. Only a repository that is being set up need
 // not be registered.
 func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *pb.RepositoryCall) ([]byte, error) {
-	job := admin.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps}
+	job := admin.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps, HostDir: h.cfg.Dir}
 	job.Admin = access.RoleOf(keyring.Caller(ctx))&access.Admin != 0
 	if r.Repository != "" || allowed != admin.RepoSetUp {
 		q := &pb.RepositoryQuery{Name: r.Repository, WithSecrets: true, ForHost: h.cfg.Name}

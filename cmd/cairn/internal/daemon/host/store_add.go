@@ -12,12 +12,11 @@ import (
 	"strings"
 	"unicode"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -72,7 +71,7 @@ func (a *addition) run(ctx context.Context) (*pb.AddStoreReply, error) {
 		if err := a.checkVacant(d.cfg.Path); err != nil {
 			return nil, err
 		}
-		if err := a.h.format(ctx, d, a.Erase); err != nil {
+		if err := a.h.format(ctx, d, a.Erase, a.Volatile); err != nil {
 			return nil, err
 		}
 		return added(d, false), nil
@@ -94,22 +93,11 @@ func (a *addition) run(ctx context.Context) (*pb.AddStoreReply, error) {
 func added(d *hostDisk, existed bool) *pb.AddStoreReply {
 	id := d.store.ID()
 	rep := &pb.AddStoreReply{Store: id[:], Disk: d.store.disk(), Existed: existed}
-	if inMemory(d.cfg.Path) {
+	if linux.InMemory(d.cfg.Path) {
 		rep.Detail = d.cfg.Path + " is on a file system in memory, so a reboot destroys the store: unless this is a test, " +
 			"move it to a disk with `cairn store replace " + id.Short() + " PATH`"
 	}
 	return rep
-}
-
-// inMemory reports whether path is a file on tmpfs or ramfs. A device's node is on one too, and does
-// not count.
-func inMemory(path string) bool {
-	var fs unix.Statfs_t
-	st, err := os.Stat(path)
-	if err != nil || !st.Mode().IsRegular() || unix.Statfs(path, &fs) != nil {
-		return false
-	}
-	return uint32(fs.Type) == unix.TMPFS_MAGIC || uint32(fs.Type) == unix.RAMFS_MAGIC
 }
 
 // unregistered reports whether a disk holds the store that an interrupted request has created.
@@ -167,6 +155,9 @@ func (a *addition) plan() (*hostDisk, error) {
 	d := a.h.disks.fromTable(table, len(a.h.disks.all())+1)
 	if d.found = found; !a.unregistered(d) {
 		if err := a.checkContent(d); err != nil {
+			return nil, err
+		}
+		if err := a.h.checkPersistent(d, a.Volatile); err != nil {
 			return nil, err
 		}
 	}
@@ -240,6 +231,19 @@ func (a *addition) checkContent(d *hostDisk) error {
 		return mount.Refuse(status.Exists, d.cfg.Path+".new is in the way", "move that file, or use another path")
 	}
 	return nil
+}
+
+// checkPersistent refuses a new store in a place where it would not be after a reboot, unless that is accepted.
+func (h *Host) checkPersistent(d *hostDisk, accepted bool) error {
+	if accepted || d.found.Device || d.found.Content == mount.NoDevice {
+		return nil
+	}
+	_, err := h.prepareDisk(d, func() (string, error) { return "", linux.CheckPersistent(d.cfg.Path, h.cfg.Dir) })
+	if status.Of(err) != status.Conflict {
+		return err
+	}
+	return mount.Refuse(status.Conflict, err.Error(), fmt.Sprintf("mount a disk there or use another path; for a test, run `cairn store add %s --host %s --volatile`",
+		ids.ShellWord(d.cfg.Path), h.cfg.Name))
 }
 
 // checkVacant refuses a path that holds a store of the cluster, or from which one is missing that the

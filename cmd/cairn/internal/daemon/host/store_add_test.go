@@ -3,20 +3,18 @@ package host
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -179,23 +177,33 @@ func TestAddRefusesTheHostsOwnFiles(t *testing.T) {
 	}
 }
 
-func TestAddWarnsOfAFileInMemory(t *testing.T) {
+func TestNothingIsCreatedInMemoryUnasked(t *testing.T) {
 	t.Parallel()
+	s := newSite(t)
 	memory, err := os.MkdirTemp("/dev/shm", "cairn-test-")
-	if err != nil {
-		testenv.Missing(t, "there is no tmpfs: %v", err)
+	if err != nil || linux.InMemory(s.dir) {
+		testenv.Missing(t, "the test needs a tmpfs, and TMPDIR on a disk: %v", err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(memory) })
-	s := newSite(t)
-	s.fromFile(s.path("a"))
-	for _, dir := range []string{memory, s.dir} {
-		var fs unix.Statfs_t
-		s.must(unix.Statfs(dir, &fs))
-		said := ""
-		stores := (&admin.Session{Meta: s.admin, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }}).Stores()
-		_, err := stores.Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(dir, "b"), SizeBytes: 32 << 20, Thin: true}})
-		if s.must(err); strings.Contains(said, "warning: ") != (fs.Type == unix.TMPFS_MAGIC) {
-			t.Errorf("on a file system of type %#x: %s", fs.Type, said)
+	s.must(os.Symlink(memory, s.path("ram")))
+	h := s.fromFile(s.path("a"), s.path("ram", "listed"), filepath.Join(memory, "deliberate"))
+	eventually(t, "the listed store is refused", func() bool { return strings.Contains(s.problems("host-1"), "--volatile") })
+	s.absent(s.path("ram", "listed"))
+
+	session := &admin.Session{Meta: s.admin, Say: t.Logf}
+	for _, volatile := range []bool{false, true} {
+		_, listed := session.Stores().Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
+		_, added := session.Stores().Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
+		_, repo := session.Repositories().Add(t.Context(), admin.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
+		for _, err := range []error{listed, added, repo} {
+			if volatile {
+				s.must(err)
+			} else {
+				s.refused(err, status.Conflict, "in memory", "--volatile")
+			}
 		}
 	}
+	s.must(h.Close())
+	h = s.fromFile()
+	eventually(t, "the existing stores are used", func() bool { return len(h.inUse.all()) == 4 })
 }

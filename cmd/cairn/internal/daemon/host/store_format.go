@@ -23,7 +23,7 @@ func (c *control) FormatStore(ctx context.Context, r *pb.FormatStoreRequest) (*p
 			return status.Errorf(status.NotFound, "host %s has no [[store]] with the path %s, only %s: `cairn store add` adds a disk", h.cfg.Name, r.Path, strings.Join(h.cfg.StorePaths(), ", "))
 		}
 		d := h.disks.all()[i]
-		if err := h.format(ctx, d, r.Erase); err != nil {
+		if err := h.format(ctx, d, r.Erase, namesMemory(d)); err != nil {
 			return err
 		}
 		id := d.store.ID()
@@ -38,7 +38,7 @@ func (c *control) FormatStore(ctx context.Context, r *pb.FormatStoreRequest) (*p
 
 // format creates a store on a disk that is not in use, and puts it into use. If it is
 // interrupted after the store exists, retryDisks does the rest.
-func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
+func (h *Host) format(ctx context.Context, d *hostDisk, erase, volatile bool) error {
 	if d.inUse {
 		return h.inUseError(d)
 	}
@@ -48,6 +48,9 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
 	}
 	if h.probe(d); d.probeErr != nil {
 		return status.Errorf(status.Of(d.probeErr), "cannot format %s: %w", d.cfg.Path, d.probeErr)
+	}
+	if err := h.checkPersistent(d, volatile); err != nil {
+		return err
 	}
 	path := d.cfg.Path
 	if d.found.Content == mount.OneStore || d.found.Content == mount.OtherData {
@@ -79,6 +82,9 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase bool) error {
 	h.report(d, err)
 	return err
 }
+
+// namesMemory reports whether the configuration itself asks for a store in memory.
+func namesMemory(d *hostDisk) bool { return strings.HasPrefix(d.cfg.Path, mount.StageDir+"/") }
 
 // erasable reports whether a disk was refused for its content, not for a passing condition.
 func erasable(refusal error) bool {
