@@ -922,6 +922,7 @@ type HostReply struct {
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
 	HostFault     bool                   `protobuf:"varint,1200,opt,name=host_fault,json=hostFault,proto3" json:"host_fault,omitempty"` // StartVM failed because of this host, so another may succeed
 	Reason        *Reason                `protobuf:"bytes,1900,opt,name=reason,proto3" json:"reason,omitempty"`
+	Forced        bool                   `protobuf:"varint,4700,opt,name=forced,proto3" json:"forced,omitempty"` // StopVM, RebootVM: the guest did not shut down in time, and lost its power
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -982,6 +983,13 @@ func (x *HostReply) GetReason() *Reason {
 		return x.Reason
 	}
 	return nil
+}
+
+func (x *HostReply) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
 }
 
 type BorrowRequest struct {
@@ -6118,13 +6126,14 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
 	"\fdiscard_tail\x18\x03 \x01(\bR\vdiscardTail\x12!\n" +
 	"\fkeep_seconds\x18\x04 \x01(\x03R\vkeepSeconds\x12\x15\n" +
-	"\x05force\x18\xbe\x01 \x01(\bR\x05force\"\x86\x01\n" +
+	"\x05force\x18\xbe\x01 \x01(\bR\x05force\"\x9f\x01\n" +
 	"\tHostReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1e\n" +
 	"\n" +
 	"host_fault\x18\xb0\t \x01(\bR\thostFault\x12)\n" +
-	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\"N\n" +
+	"\x06reason\x18\xec\x0e \x01(\v2\x10.cairn.v1.ReasonR\x06reason\x12\x17\n" +
+	"\x06forced\x18\xdc$ \x01(\bR\x06forced\"N\n" +
 	"\rBorrowRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x15\n" +

@@ -115,8 +115,9 @@ type Identity struct {
 	// Of a user's key, from state version 7 on:
 	Kind          string `protobuf:"bytes,1680,opt,name=kind,proto3" json:"kind,omitempty"` // login, token, local; "" if it is older
 	CreatedUnixNs int64  `protobuf:"varint,1681,opt,name=created_unix_ns,json=createdUnixNs,proto3" json:"created_unix_ns,omitempty"`
-	Parent        []byte `protobuf:"bytes,1682,opt,name=parent,proto3" json:"parent,omitempty"` // the key with which its user added it
-	Node          string `protobuf:"bytes,2900,opt,name=node,proto3" json:"node,omitempty"`     // of the kind sso: the metadata node that holds the private key
+	Parent        []byte `protobuf:"bytes,1682,opt,name=parent,proto3" json:"parent,omitempty"`   // the key with which its user added it
+	Node          string `protobuf:"bytes,2900,opt,name=node,proto3" json:"node,omitempty"`       // of the kind sso: the metadata node that holds the private key
+	Account       string `protobuf:"bytes,4700,opt,name=account,proto3" json:"account,omitempty"` // of the kind sso: its user's issuer and subject (signon.Account)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -221,6 +222,13 @@ func (x *Identity) GetNode() string {
 	return ""
 }
 
+func (x *Identity) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
 // SignOn adds the key of one console session, for a user whom a metadata node has authenticated with
 // an identity provider; from state version 8 on.
 type SignOn struct {
@@ -231,8 +239,9 @@ type SignOn struct {
 	Tenant        string                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	ValidSeconds  int64                  `protobuf:"varint,5,opt,name=valid_seconds,json=validSeconds,proto3" json:"valid_seconds,omitempty"`
 	Node          string                 `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
-	Subject       string                 `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"` // the provider's permanent ID of the user, for the event log
-	Group         string                 `protobuf:"bytes,8,opt,name=group,proto3" json:"group,omitempty"`     // the group that gives the role, for the event log
+	Subject       string                 `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"`    // the provider's permanent ID of the user, for the event log
+	Group         string                 `protobuf:"bytes,8,opt,name=group,proto3" json:"group,omitempty"`        // the group that gives the role, for the event log
+	Account       string                 `protobuf:"bytes,4700,opt,name=account,proto3" json:"account,omitempty"` // identifies the user, whatever the name (signon.Account)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,6 +328,13 @@ func (x *SignOn) GetSubject() string {
 func (x *SignOn) GetGroup() string {
 	if x != nil {
 		return x.Group
+	}
+	return ""
+}
+
+func (x *SignOn) GetAccount() string {
+	if x != nil {
+		return x.Account
 	}
 	return ""
 }
@@ -1626,7 +1642,7 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"localRoles\x1a=\n" +
 	"\x0fLocalRolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd1\x02\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1637,7 +1653,8 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\x04kind\x18\x90\r \x01(\tB\x04\xf0\xf0\x1b\aR\x04kind\x12-\n" +
 	"\x0fcreated_unix_ns\x18\x91\r \x01(\x03B\x04\xf0\xf0\x1b\aR\rcreatedUnixNs\x12\x1d\n" +
 	"\x06parent\x18\x92\r \x01(\fB\x04\xf0\xf0\x1b\aR\x06parent\x12\x19\n" +
-	"\x04node\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\x04node\"\xc3\x01\n" +
+	"\x04node\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\x04node\x12\x1f\n" +
+	"\aaccount\x18\xdc$ \x01(\tB\x04\xf0\xf0\x1b\tR\aaccount\"\xe4\x01\n" +
 	"\x06SignOn\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
@@ -1646,7 +1663,8 @@ const file_proto_pb_trust_proto_rawDesc = "" +
 	"\rvalid_seconds\x18\x05 \x01(\x03R\fvalidSeconds\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12\x18\n" +
 	"\asubject\x18\a \x01(\tR\asubject\x12\x14\n" +
-	"\x05group\x18\b \x01(\tR\x05group\"1\n" +
+	"\x05group\x18\b \x01(\tR\x05group\x12\x1f\n" +
+	"\aaccount\x18\xdc$ \x01(\tB\x04\xf0\xf0\x1b\tR\aaccount\"1\n" +
 	"\aSetRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\">\n" +
