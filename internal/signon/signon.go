@@ -3,10 +3,13 @@
 package signon
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -22,6 +25,19 @@ const MaxSession = 7 * 24 * time.Hour
 // IsUser reports whether a name in the key list is that of a provider's user.
 func IsUser(listed string) bool {
 	return !strings.HasPrefix(listed, "meta/") && strings.Contains(listed, "/"+Prefix)
+}
+
+// Account identifies a user (OpenID Connect Core, 5.7). A name does not: it can change, and two accounts can have the same.
+func Account(issuer, subject string) string {
+	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%+q %+q", issuer, subject)))
+}
+
+// IsKeyOf reports whether a session's key belongs to a user. A key from before state version 9 has only its name.
+func IsKeyOf(id *pb.Identity, account, user string) bool {
+	if id.Account != "" {
+		return id.Account == account
+	}
+	return id.Kind == KeyKind && strings.HasSuffix(id.Name, "/"+Prefix+user)
 }
 
 // CheckGrant refuses anything but either a tenant or a role that can use the console.

@@ -24,7 +24,7 @@ const (
 )
 
 func (a *apply) signOn(t *pb.Trust, op *pb.SignOn) (*pb.Result, error) {
-	id, err := a.signOnIdentity(op)
+	id, err := a.signOnIdentity(t, op)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (a *apply) signOn(t *pb.Trust, op *pb.SignOn) (*pb.Result, error) {
 	if hasKey(a.kv, id.Name, id.Key) {
 		return &pb.Result{}, nil
 	}
-	earlier, err := a.makeRoomForSignOn(t, op.User)
+	earlier, err := a.makeRoomForSignOn(t, op)
 	if err != nil {
 		return nil, err
 	}
@@ -55,8 +55,8 @@ func (a *apply) signOn(t *pb.Trust, op *pb.SignOn) (*pb.Result, error) {
 }
 
 // signOnIdentity validates op, and returns its entry for the key list.
-func (a *apply) signOnIdentity(op *pb.SignOn) (*pb.Identity, error) {
-	id := &pb.Identity{Key: op.Key, Name: UserKind + signon.Prefix + op.User, Role: op.Role, Kind: signon.KeyKind, Node: op.Node,
+func (a *apply) signOnIdentity(t *pb.Trust, op *pb.SignOn) (*pb.Identity, error) {
+	id := &pb.Identity{Key: op.Key, Name: UserKind + signon.Prefix + op.User, Role: op.Role, Kind: signon.KeyKind, Node: op.Node, Account: op.Account,
 		CreatedUnixNs: a.now, UntilUnixNs: a.now + op.ValidSeconds*1e9}
 	if err := signon.CheckGrant(op.Role, op.Tenant); err != nil {
 		return nil, err
@@ -74,12 +74,31 @@ func (a *apply) signOnIdentity(op *pb.SignOn) (*pb.Identity, error) {
 	case op.ValidSeconds <= 0 || op.ValidSeconds > int64(signon.MaxSession/time.Second):
 		return nil, status.Errorf(status.Invalid, "a single sign-on session must last between a second and a week")
 	}
+	if op.Account != "" {
+		id.Name = nameOfAccount(t, id)
+	}
 	return id, nil
+}
+
+// nameOfAccount returns the name for a new key. A name owns credentials and tasks, so an account does not get
+// one under which another has a session, but that name with a suffix. Refusing it would let one user lock out another.
+func nameOfAccount(t *pb.Trust, id *pb.Identity) string {
+	suffix := "~" + id.Account[:min(len(id.Account), 16)]
+	apart := id.Name[:min(len(id.Name), 2*maxNameBytes-len(suffix))] + suffix
+	if slices.ContainsFunc(t.Keys, func(o *pb.Identity) bool {
+		if o.Account == id.Account {
+			return o.Name == apart && o.RemovedUnixNs == 0
+		}
+		return o.Name == id.Name && o.Account != "" && o.RemovedUnixNs == 0
+	}) {
+		return apart
+	}
+	return id.Name
 }
 
 // makeRoomForSignOn drops long-revoked keys from t and checks the limits. It returns the user's valid
 // keys in all tenants, oldest first.
-func (a *apply) makeRoomForSignOn(t *pb.Trust, user string) ([]*pb.Identity, error) {
+func (a *apply) makeRoomForSignOn(t *pb.Trust, op *pb.SignOn) ([]*pb.Identity, error) {
 	t.Keys = slices.DeleteFunc(t.Keys, func(id *pb.Identity) bool {
 		return id.Kind == signon.KeyKind && id.RemovedUnixNs != 0 && a.now-id.RemovedUnixNs > signOnKeptNs
 	})
@@ -87,9 +106,9 @@ func (a *apply) makeRoomForSignOn(t *pb.Trust, user string) ([]*pb.Identity, err
 	if len(keys) >= maxSignOns {
 		return nil, status.Errorf(status.TooBig, "the cluster has had %d single sign-on sessions within an hour: retry later, or log in with a token", maxSignOns)
 	}
-	keys = slices.DeleteFunc(keys, func(id *pb.Identity) bool { return !strings.HasSuffix(id.Name, "/"+signon.Prefix+user) })
+	keys = slices.DeleteFunc(keys, func(id *pb.Identity) bool { return !signon.IsKeyOf(id, op.Account, op.User) })
 	if len(keys) >= maxOwnSignOns {
-		return nil, status.Errorf(status.TooBig, "%s has had %d sessions within an hour: retry later", user, maxOwnSignOns)
+		return nil, status.Errorf(status.TooBig, "%s has had %d sessions within an hour: retry later", op.User, maxOwnSignOns)
 	}
 	return slices.DeleteFunc(keys, func(id *pb.Identity) bool { return id.RemovedUnixNs != 0 }), nil
 }

@@ -60,3 +60,28 @@ func TestSignOnKeysEnd(t *testing.T) {
 	p.wantValid(false, "other")
 	p.wantValid(true, "last")
 }
+
+func TestSignOnUserIsAnAccount(t *testing.T) {
+	signOn := func(p *people, account, user, role, label string) {
+		p.want(0, p.run(commandOf(&pb.SignOn{Key: sumOf(label), User: user, Account: account, Role: role, ValidSeconds: 7200})))
+	}
+	p := newPeople(t, 8)
+	signOn(p, "1", "ann", "admin", "early")
+	if id := p.key("early"); id.Account != "" {
+		t.Errorf("state version 8 has stored %v", id)
+	}
+	p.raise(9)
+	signOn(p, "1", "ann", "admin", "first")
+	p.wantValid(true, "early")
+	signOn(p, "2", "ann", "viewer", "namesake")
+	signOn(p, "1", "ann", "admin", "second")
+	p.wantValid(true, "first", "namesake")
+	if first, other := p.key("second").Name, p.key("namesake").Name; first != "user/sso:ann" || other != "user/sso:ann~2" {
+		t.Errorf("the names are %s and %s", first, other)
+	}
+	signOn(p, "1", "renamed", "viewer", "third")
+	p.wantValid(false, "first", "second")
+	signOn(p, "2", "ann", "viewer", "again")
+	p.wantValid(true, "namesake")
+	p.want(status.Invalid, p.run(commandOf(&pb.SignOn{Key: sumOf("x"), User: "a b", Account: "3", Role: "admin", ValidSeconds: 1})))
+}

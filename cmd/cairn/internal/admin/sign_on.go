@@ -41,8 +41,8 @@ func (s UserService) SignOff(ctx context.Context, key []byte) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: key}}})
 }
 
-// checkSignOnName refuses a name that differs from that of a provider's user only in its tenant or case. An
-// administrator has chosen neither, and must not conclude that the user has no session.
+// checkSignOnName refuses a name that differs from that of a provider's user only in its tenant, case or suffix. An
+// administrator has chosen none of them, and must not conclude that the user has no session.
 func (s UserService) checkSignOnName(ctx context.Context, name string) error {
 	if !signon.IsUser(PersonName(name)) {
 		return nil
@@ -51,7 +51,10 @@ func (s UserService) checkSignOnName(ctx context.Context, name string) error {
 	if slices.ContainsFunc(users, func(u User) bool { return u.Name == name }) {
 		return nil
 	}
-	bare := func(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
+	bare := func(name string) string {
+		name, _, _ = strings.Cut(name[strings.LastIndexByte(name, '/')+1:], "~")
+		return name
+	}
 	for _, u := range users {
 		if strings.EqualFold(bare(u.Name), bare(name)) {
 			return status.Errorf(status.Conflict, "%s is logged in as %s: use that name", name, u.Name)

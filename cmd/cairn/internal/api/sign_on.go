@@ -154,7 +154,7 @@ func (s *Server) finishSignOn(ctx context.Context, w http.ResponseWriter, r *htt
 	}
 	user, err := s.signOn.provider.Authenticate(ctx, attempt, in.Code)
 	if err != nil && user != nil {
-		s.signOffEverywhere(ctx, user.Name)
+		s.signOffEverywhere(ctx, user)
 	}
 	if err != nil {
 		return err

@@ -79,6 +79,9 @@ func (p *provider) visit(b *browser, changes claims) api.SignOnReturn {
 	}
 	query := to.Query()
 	c := claims{"iss": p.URL, "aud": "cairn", "sub": "1", "exp": time.Now().Add(time.Hour).Unix(), "nonce": query.Get("nonce"), "email": "ann", "groups": []string{"staff", "admins"}}
+	if name, is := changes["email"].(string); is {
+		c["sub"] = name
+	}
 	maps.Copy(c, changes)
 	payload, _ := json.Marshal(c)
 	encode := base64.RawURLEncoding.EncodeToString

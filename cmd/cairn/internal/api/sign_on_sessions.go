@@ -7,7 +7,6 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -47,7 +46,7 @@ func (s *Server) openSignOnSession(r *http.Request, user *idp.User) (cookie stri
 	defer s.signOn.enrolling.Delete(string(key))
 	ctx, cancel := context.WithTimeout(r.Context(), joinWait)
 	defer cancel()
-	if err := s.nodeUsers().SignOn(ctx, &pb.SignOn{Key: key, User: user.Name, Subject: user.Subject, Group: user.Group.Name,
+	if err := s.nodeUsers().SignOn(ctx, &pb.SignOn{Key: key, User: user.Name, Account: user.Account, Subject: user.Subject, Group: user.Group.Name,
 		Role: user.Group.Role, Tenant: user.Group.Tenant, ValidSeconds: int64(lasts / time.Second), Node: s.cfg.ID}); err != nil {
 		return "", peer, err
 	}
@@ -65,9 +64,9 @@ func (s *Server) openSignOnSession(r *http.Request, user *idp.User) (cookie stri
 }
 
 // signOffEverywhere ends the sessions, on all nodes, of a user who has lost all access.
-func (s *Server) signOffEverywhere(ctx context.Context, user string) {
+func (s *Server) signOffEverywhere(ctx context.Context, user *idp.User) {
 	for _, id := range s.keys.Trust().GetKeys() {
-		if id.Kind != signon.KeyKind || id.RemovedUnixNs != 0 || !strings.HasSuffix(id.Name, "/"+signon.Prefix+user) {
+		if id.RemovedUnixNs != 0 || !signon.IsKeyOf(id, user.Account, user.Name) {
 			continue
 		}
 		if err := s.nodeUsers().SignOff(ctx, id.Key); err != nil {

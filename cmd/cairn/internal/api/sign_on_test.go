@@ -204,3 +204,17 @@ func TestSignOnAccessIsWithdrawn(t *testing.T) {
 	again.wantNoSignOn(403, finishSignOn, n.provider.visit(again, claims{"groups": "other"}), "none of your groups")
 	n.awaitUsers("acme/sso:Tim")
 }
+
+func TestSignOnAccessFollowsTheSubject(t *testing.T) {
+	t.Parallel()
+	n := newSignOnNode(t)
+	ann, bob, other := n.browser(t, ""), n.browser(t, ""), n.browser(t, "")
+	ann.want(200, "POST", finishSignOn, n.provider.visit(ann, nil), nil, asConsole...)
+	bob.want(200, "POST", finishSignOn, n.provider.visit(bob, claims{"email": "bob"}), nil, asConsole...)
+	for _, c := range []claims{{"sub": "namesake", "groups": "other"}, {"sub": "bob", "email": "renamed", "groups": "other"}} {
+		other.wantNoSignOn(403, finishSignOn, n.provider.visit(other, c), "none of your groups")
+	}
+	if users, err := n.admin.Users().List(t.Context()); err != nil || len(users) != 1 || users[0].Name != "sso:ann" {
+		t.Errorf("the sessions are %+v, %v", users, err)
+	}
+}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/oauth2"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -20,6 +21,7 @@ import (
 type User struct {
 	Name    string
 	Subject string           // the provider's permanent ID
+	Account string           // see signon.Account
 	Group   config.OIDCGroup // the mapping that applies
 }
 
@@ -51,6 +53,7 @@ func (c claims) addUserInfo(ctx context.Context, remote *oidc.Provider, token *o
 
 func (p *Provider) userOf(subject string, c claims) (*User, error) {
 	name, _ := c[p.userClaim()].(string)
+	user := &User{Name: name, Subject: subject, Account: signon.Account(p.Issuer, subject)}
 	switch {
 	case name == "":
 		return nil, status.Errorf(status.Permission, "the identity provider sent no claim %q with your name: an administrator should check oidc.user_claim and oidc.scopes", p.userClaim())
@@ -59,7 +62,7 @@ func (p *Provider) userOf(subject string, c claims) (*User, error) {
 	case c[p.groupsClaim()] == nil && c["_claim_names"] != nil:
 		return nil, status.Errorf(status.Permission, "%.200q has too many groups for the identity provider to send: an administrator should make it send only those assigned to this application", name)
 	case c[p.groupsClaim()] == nil:
-		return &User{Name: name}, status.Errorf(status.Permission, "%.200q has no access to this cluster, because the identity provider sent no groups: ask an administrator to add you to one, or to check oidc.groups_claim and oidc.scopes", name)
+		return user, status.Errorf(status.Permission, "%.200q has no access to this cluster, because the identity provider sent no groups: ask an administrator to add you to one, or to check oidc.groups_claim and oidc.scopes", name)
 	}
 	groups, isList := c[p.groupsClaim()].([]any)
 	if !isList {
@@ -67,10 +70,11 @@ func (p *Provider) userOf(subject string, c claims) (*User, error) {
 	}
 	for _, g := range p.Groups {
 		if slices.Contains(groups, any(g.Name)) {
-			return &User{Name: name, Subject: subject, Group: g}, nil
+			user.Group = g
+			return user, nil
 		}
 	}
-	return &User{Name: name}, status.Errorf(status.Permission, "%.200q has no access to this cluster, because none of your groups is mapped to a role or a tenant: ask an administrator to add you to such a group", name)
+	return user, status.Errorf(status.Permission, "%.200q has no access to this cluster, because none of your groups is mapped to a role or a tenant: ask an administrator to add you to such a group", name)
 }
 
 // Fingerprint identifies a mapping, together with the settings that give it its meaning. Sessions store it.
