@@ -140,6 +140,8 @@ func planGuestStop(_ *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 		c.args = append(c.args, "--force")
 	} else if g.deaf {
 		c.args = append(c.args, "--timeout", "1s")
+	} else { // the guest may be stalled by a fault
+		c.args = append(c.args, "--timeout", "1m")
 	}
 	return c
 }
@@ -183,7 +185,7 @@ func planGuestMigrate(r *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 	if c.restarts {
 		c.args = append(c.args, "--cold")
 	}
-	if c.restarts && g.deaf { // that takes a minute
+	if c.restarts && g.deaf { // it would stay where it is, after a minute
 		return nil
 	}
 	return c

@@ -71,6 +71,18 @@ func parseSource(text string) (netip.Prefix, error) {
 	return p, nil
 }
 
+// keptRulesFormat is the state version from which a rollback opens no NIC.
+const keptRulesFormat = 9
+
+// keepRules gives the NICs of a restored definition that have no rules those that they have now.
+func (a *apply) keepRules(now, restored *pb.VM) {
+	for _, n := range restored.Nics {
+		if len(n.Allow) == 0 && n.Bridge != UserMode && FormatOf(a.kv) >= keptRulesFormat {
+			n.Allow = nicNamed(now, n.Name).GetAllow()
+		}
+	}
+}
+
 func hasSource(rule string) bool { return strings.Contains(rule, sourceMark) }
 
 // checkAllow rejects firewall rules that a host could not enforce.

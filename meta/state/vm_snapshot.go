@@ -240,6 +240,7 @@ func (a *apply) rollbackVM(op *pb.RollbackVM) (*pb.Result, error) {
 	a.renewGenerations(VMByName(a.kv, old.Name))
 	vm := snap.Vm
 	vm.Host, vm.Needs, vm.Owner = old.Host, old.Needs, old.Owner
+	a.keepRules(old, vm)
 	res, err := a.reinstate(&pb.PutVM{Vm: vm, Revision: old.Revision}, names, op.NewAddresses)
 	if err := cmp.Or(err, notStopped); err != nil {
 		return nil, err

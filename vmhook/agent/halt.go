@@ -35,6 +35,9 @@ func (a *Agent) Halt(ctx context.Context, name string) (forced bool, err error) 
 			return e.m.Exit() != machine.PoweredOff && ctx.Err() != nil, errors.Join(unsaved, err)
 		}
 	}
+	if errors.Is(err, status.Timeout) {
+		err = nil
+	}
 	return true, errors.Join(unsaved, err, e.stop(ctx, true, Asked))
 }
 

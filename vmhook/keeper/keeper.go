@@ -24,7 +24,8 @@ type Machines interface {
 	// Start starts a VM, paused if that is its desired state. It returns status.Exists if the VM is
 	// running.
 	Start(ctx context.Context, vm *pb.VM) error
-	// Stop stops a VM. It returns status.NotFound if the VM is not running.
+	// Stop stops a VM. It returns status.NotFound if the VM is not running. Without force, it returns
+	// status.Timeout if the guest is still running at ctx's deadline.
 	Stop(ctx context.Context, name string, force bool) error
 	Pause(ctx context.Context, name string) error
 	Resume(ctx context.Context, name string) error
@@ -55,7 +56,7 @@ type Config struct {
 const (
 	defaultQuantumMs = 60_000
 	startWait        = 60 * time.Second
-	stopWait         = 60 * time.Second // for a guest to shut down before it is forced off
+	stopWait         = 60 * time.Second // for an evicted guest to shut down
 	bindWait         = 10 * time.Second
 	heldWait         = time.Minute // for another host to release a volume; longer than a lease
 )

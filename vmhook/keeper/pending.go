@@ -3,9 +3,9 @@
 package keeper
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -20,6 +20,7 @@ const (
 	takeoverAfter = 5 * time.Second
 	// recordWait is short, because a user must be able to stop a VM without the metadata service.
 	recordWait = 3 * time.Second
+	noteWait   = time.Second
 )
 
 // takeover is a pending start or stop that nobody seems to carry out.
@@ -68,7 +69,8 @@ func (k *Keeper) recordStart(ctx context.Context, name string) {
 }
 
 // StopFor records a user's stop of a VM, and then stops its machine. The user marks the VM as stopped.
-func (k *Keeper) StopFor(ctx context.Context, name string, how *pb.StopOrder) error {
+// It reports whether it has cut the guest's power.
+func (k *Keeper) StopFor(ctx context.Context, name string, how *pb.StopOrder) (forced bool, err error) {
 	defer k.call(name)()
 	k.unrecorded.Delete(name)
 	// Each change makes a migration start over, so repeated stops could hold up an evacuation.
@@ -76,10 +78,33 @@ func (k *Keeper) StopFor(ctx context.Context, name string, how *pb.StopOrder) er
 	return k.stop(ctx, name, how)
 }
 
-func (k *Keeper) stop(ctx context.Context, name string, how *pb.StopOrder) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(how.TimeoutMs)*time.Millisecond, stopWait))
+// stop forces a guest off when the order's own time is over, but not because ctx has ended.
+func (k *Keeper) stop(ctx context.Context, name string, how *pb.StopOrder) (forced bool, err error) {
+	event := "VM " + name + ": forced off"
+	if wait := time.Duration(how.TimeoutMs) * time.Millisecond; wait > 0 {
+		if err := k.shutDown(ctx, name, wait); !errors.Is(err, status.Timeout) || ctx.Err() != nil {
+			return false, err
+		}
+		event += fmt.Sprintf(", because its guest has not shut down within %v", wait)
+	}
+	soon, cancel := context.WithTimeout(ctx, stopWait)
 	defer cancel()
-	return k.cfg.Machines.Stop(ctx, name, how.TimeoutMs == 0)
+	if err := k.cfg.Machines.Stop(soon, name, true); err != nil {
+		return false, err
+	}
+	note, cancel := context.WithTimeout(context.WithoutCancel(ctx), noteWait)
+	defer cancel()
+	if _, err := k.cfg.Meta.Do(note, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: event}}}); err != nil {
+		k.cfg.Log.Warn("cannot log an event", "event", event, "err", err)
+	}
+	return true, nil
+}
+
+// shutDown asks a guest to power off, and returns status.Timeout if it still runs after wait.
+func (k *Keeper) shutDown(ctx context.Context, name string, wait time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return k.cfg.Machines.Stop(ctx, name, false)
 }
 
 // record tries to commit a bind that changes only what is pending. It fails before state version 8.
@@ -134,7 +159,7 @@ func (k *Keeper) complete(ctx context.Context, vm *pb.VM) {
 	switch _, started := k.unrecorded.Load(vm.Name); {
 	case k.here(ctx, vm.Name).GetRevision() != vm.Revision: // the heartbeat reply is outdated
 	case vm.StopPending != nil && (!started || k.cfg.Report(vm.Name) == nil):
-		if err := k.stop(ctx, vm.Name, vm.StopPending); err == nil || errors.Is(err, status.NotFound) {
+		if _, err := k.stop(ctx, vm.Name, vm.StopPending); err == nil || errors.Is(err, status.NotFound) {
 			k.bind(ctx, vm, "", "stopped", &pb.VMQueue{Reason: "its host has completed an interrupted stop"})
 		}
 	case vm.Desired == "running" && k.cfg.Report(vm.Name) == nil:

@@ -5,6 +5,7 @@ package keeper
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"time"
 
@@ -92,23 +93,38 @@ func (k *Keeper) waits(vm *pb.VM) bool {
 	return false
 }
 
-// evict stops a VM that must leave this host, and binds it to its next host or queues it.
+// evict stops a VM that must leave this host, and binds it to its next host or queues it. A guest that does
+// not shut down stays, unless it is preempted: it could otherwise defy the priorities that an administrator has set.
 func (k *Keeper) evict(ctx context.Context, vm *pb.VM) {
-	soft, cancel := context.WithTimeout(ctx, stopWait)
-	err := k.cfg.Machines.Stop(soft, vm.Name, false)
-	cancel()
-	if err != nil && !errors.Is(err, status.NotFound) && ctx.Err() == nil {
-		k.cfg.Log.Warn("an evicted VM did not shut down; forcing it off", "vm", vm.Name, "err", err)
-		err = k.cfg.Machines.Stop(ctx, vm.Name, true)
+	var err error
+	if vm.Queue.NextHost == "" {
+		_, err = k.stop(ctx, vm.Name, &pb.StopOrder{TimeoutMs: stopWait.Milliseconds()})
+	} else if err = k.shutDown(ctx, vm.Name, stopWait); errors.Is(err, status.Timeout) && ctx.Err() == nil {
+		k.stay(ctx, vm)
+		return
 	}
 	if err != nil && !errors.Is(err, status.NotFound) {
 		k.cfg.Log.Error("cannot stop an evicted VM", "vm", vm.Name, "err", err)
 		return // the next heartbeat retries
 	}
-	ctx, cancel = context.WithTimeout(ctx, bindWait)
+	ctx, cancel := context.WithTimeout(ctx, bindWait)
 	defer cancel()
 	if next := vm.Queue.NextHost; next != "" && k.bind(ctx, vm, next, "running", &pb.VMQueue{Step: state.StepStarting, Reason: vm.Queue.Reason}) {
 		return
 	}
 	k.bind(ctx, vm, "", "running", &pb.VMQueue{Step: state.StepQueued, Reason: vm.Queue.Reason})
+}
+
+// stay gives up the move of a VM whose guest has not shut down.
+func (k *Keeper) stay(ctx context.Context, vm *pb.VM) {
+	ctx, cancel := context.WithTimeout(ctx, bindWait)
+	defer cancel()
+	if vm.Queue.Sliced { // it was resumed to shut down
+		if err := k.cfg.Machines.Pause(ctx, vm.Name); err != nil {
+			k.cfg.Log.Warn("cannot pause a batch VM that has not shut down", "vm", vm.Name, "err", err)
+			return // the next heartbeat retries
+		}
+	}
+	k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Sliced: vm.Queue.Sliced, Reason: shorten(fmt.Sprintf(
+		"its guest has not shut down within %v for the move to host %s: `cairn vm stop %s --force` forces it off", stopWait, vm.Queue.NextHost, vm.Name))})
 }

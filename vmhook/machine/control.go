@@ -15,7 +15,6 @@ import (
 )
 
 const (
-	graceDefault   = 30 * time.Second // for a guest to power off, if ctx has no deadline
 	buttonEvery    = 2 * time.Second  // a guest that is still booting misses the power button
 	quitTimeout    = 3 * time.Second  // for QEMU to exit on its own
 	killTimeout    = 10 * time.Second // for a killed QEMU to exit
@@ -27,52 +26,40 @@ const (
 	probeTimeout   = time.Second      // for checking that a disk's server is listening
 )
 
-// Stop stops the machine and returns when QEMU has exited. Unless force is set, it first asks the
-// guest to power off and waits until ctx's deadline (30 s if there is none) before forcing it off.
-// If ctx is cancelled before that, the machine is left running.
+// Stop stops the machine and returns when QEMU has exited. Only force cuts the guest's power. Otherwise
+// Stop asks the guest to power off, and leaves it running if ctx ends first: with status.Timeout at its deadline.
 func (m *Machine) Stop(ctx context.Context, force bool) error {
-	if !force {
-		off, err := m.powerDown(ctx)
-		if off || err != nil {
+	if force {
+		return m.terminate()
+	}
+	if m.Paused() { // a paused guest cannot power off
+		if err := m.Resume(ctx); err != nil && ctx.Err() == nil && m.Exit() == "" {
 			return err
 		}
 	}
-	return m.terminate()
-}
-
-// powerDown presses the power button repeatedly, and reports whether the guest powered off in time.
-func (m *Machine) powerDown(ctx context.Context) (bool, error) {
-	grace, cancel := context.WithTimeout(ctx, graceDefault)
-	if _, has := ctx.Deadline(); has {
-		cancel()
-		grace, cancel = context.WithCancel(ctx)
-	}
-	defer cancel()
-	if m.Paused() {
-		// A paused guest cannot power off.
-		if err := m.Resume(grace); err != nil && grace.Err() == nil && m.Exit() == "" {
-			return false, err
-		}
-	}
 	for {
-		press, done := context.WithTimeout(grace, buttonEvery)
+		press, done := context.WithTimeout(ctx, buttonEvery)
 		_ = m.keepOff(press, false) // undo a pending Reboot; if this fails, the guest boots again and is asked again
 		err := m.pressButton(press)
 		done()
-		if err != nil && errors.Is(err, status.Shutdown) {
-			return false, err
+		if errors.Is(err, status.Shutdown) && ctx.Err() == nil {
+			return err
 		}
 		select {
 		case <-m.done:
-			return true, nil
+			return nil
 		case <-time.After(buttonEvery):
-		case <-grace.Done():
+		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.Canceled) {
-				return false, status.Errorf(status.Shutdown, "VM %s: stopping was cancelled; it may still power off", m.spec.Name)
+				return status.Errorf(status.Shutdown, "VM %s: stopping was cancelled; it may still power off", m.spec.Name)
 			}
-			return false, nil
+			return m.errStillOn()
 		}
 	}
+}
+
+func (m *Machine) errStillOn() error {
+	return status.Errorf(status.Timeout, "the guest of VM %s has not shut down in time", m.spec.Name)
 }
 
 func (m *Machine) pressButton(ctx context.Context) error {

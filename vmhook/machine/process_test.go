@@ -305,8 +305,8 @@ func TestStopKillsHungQEMU(t *testing.T) {
 	}
 }
 
-// TestStopUnresponsiveGuest asks a machine to power off that cannot. Cancelling leaves it running,
-// and a deadline forces it off.
+// TestStopUnresponsiveGuest asks a machine to power off that cannot. Neither cancelling nor
+// a deadline cuts its power.
 func TestStopUnresponsiveGuest(t *testing.T) {
 	ctx := testContext(t)
 	m, err := Start(ctx, bare(t, "deaf"))
@@ -324,8 +324,11 @@ func TestStopUnresponsiveGuest(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
-	if err := m.Stop(short, false); err != nil || m.Exit() == "" {
-		t.Errorf("stop with a deadline: %v, exit %q", err, m.Exit())
+	if err := m.Stop(short, false); !errors.Is(err, status.Timeout) || m.Exit() != "" {
+		t.Fatalf("stop with a deadline: %v, exit %q", err, m.Exit())
+	}
+	if err := m.Reboot(ctx, time.Millisecond); !errors.Is(err, status.Timeout) {
+		t.Errorf("reboot: %v", err)
 	}
 }
 

@@ -57,8 +57,8 @@ func (m *Machine) keepOff(ctx context.Context, keep bool) error {
 	return m.do(ctx, "set-action", object{"shutdown": how}, nil)
 }
 
-// Reboot shuts the guest down and boots it again. A guest that has not shut down within grace is
-// reset.
+// Reboot shuts the guest down and boots it again. If the guest has not shut down within grace, it
+// returns status.Timeout; the guest still boots again if it shuts down later.
 func (m *Machine) Reboot(ctx context.Context, grace time.Duration) error {
 	if err := m.settled(); err != nil {
 		return err
@@ -67,7 +67,9 @@ func (m *Machine) Reboot(ctx context.Context, grace time.Duration) error {
 	before := m.boots
 	m.mu.Unlock()
 	if m.Paused() { // a paused guest cannot shut down
-		return m.Reset(ctx)
+		if err := m.Resume(ctx); err != nil {
+			return err
+		}
 	}
 	if err := m.keepOff(ctx, true); err != nil {
 		return err
@@ -84,7 +86,7 @@ func (m *Machine) Reboot(ctx context.Context, grace time.Duration) error {
 			return status.Errorf(status.Unavailable, "VM %s has not rebooted: %s", m.spec.Name, cmp.Or(m.Exit(), "waiting for it was cancelled"))
 		}
 	}
-	return m.Reset(ctx)
+	return m.errStillOn()
 }
 
 // bootsAfter waits until the boot count exceeds boots, and returns false if ctx ends or QEMU exits

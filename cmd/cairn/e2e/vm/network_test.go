@@ -110,7 +110,8 @@ func TestLongVMNetworkAndFirewall(t *testing.T) {
 	if n := l.show("web").NICs[0]; fmt.Sprint(n.Allow) != "[tcp:22]" {
 		t.Errorf("its card is %+v", n)
 	}
-	l.OK("vm", "nic", "set", "web", "nic0")
+	l.Refuses("nothing to change", "vm", "nic", "set", "web", "nic0")
+	l.OK("vm", "nic", "set", "web", "nic0", "--allow", "all")
 
 	if out := l.OK("vm", "nic", "add", "web", "bridge=br0"); !strings.Contains(out, "nic1") {
 		t.Errorf("the second card is %s", out)

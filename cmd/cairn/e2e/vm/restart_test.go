@@ -41,7 +41,9 @@ func TestLongVMRestartsUntilCrashed(t *testing.T) {
 	n.AwaitRecovery()
 	n.OK("vm", "reset", "m")
 	begun := time.Now()
-	n.OK("vm", "stop", "m", "--timeout", "2s")
+	if r := n.Cairn("vm", "stop", "m", "--timeout", "2s"); r.Status != 0 || !strings.Contains(r.Err, "was forced off") || !strings.Contains(n.OK("events"), "VM m: forced off") {
+		t.Errorf("the result or the events do not say that the power was cut: %+v", r)
+	}
 	t.Logf("a guest that does not answer is stopped after %v, 2s of them its own", time.Since(begun))
 	n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "stopped" && vm.Desired == "stopped" && vm.Host == "" })
 	n.OK("vm", "rm", "m")

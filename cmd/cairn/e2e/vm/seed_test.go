@@ -170,7 +170,8 @@ func TestLongRunningGuestGetsSeedAndNICSettings(t *testing.T) {
 	if reaches("10.0.5.1", "10.0.5.3") || reaches("10.0.5.9", "10.0.5.2") {
 		t.Error("another source reaches the guest, or the guest can use its old address")
 	}
-	l.OK("vm", "nic", "set", "web", "nic0")
+	l.Refuses("nothing to change", "vm", "nic", "set", "web", "nic0")
+	l.OK("vm", "nic", "set", "web", "nic0", "--allow", "all")
 	testkit.Until(t, "the limit drops packets", func() bool {
 		testkit.Run(t, "bash", "-c", "for i in $(seq 2000); do printf %1000s >/dev/udp/10.0.5.3/9; done")
 		return l.show("web").NICs[0].Limited > 0

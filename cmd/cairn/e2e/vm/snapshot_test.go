@@ -168,7 +168,8 @@ func TestLongVMWithUEFIAndTPMComesBack(t *testing.T) {
 		t.Errorf("a paused guest was frozen: %+v", snap)
 	}
 	n.Refuses("--restart", "vm", "rollback", "m@a")
-	n.OK("vm", "rollback", "m@a", "--restart")
+	n.Refuses("--force", "vm", "rollback", "m@a", "--restart")
+	n.OK("vm", "rollback", "m@a", "--restart", "--force")
 	g.WantStored("aaaa")
 	n.OK("vm", "stop", "m", "--force")
 	n.Kill()

@@ -180,7 +180,11 @@ func (d *differences) nic(has, want *pb.NIC) {
 		d.compare(has.Name+"'s vlan", has.Vlan, 0)
 	}
 	d.given(has.Name+"'s MAC address", has.Mac, strings.ToLower(want.Mac))
-	d.fields(has.Name+"'s ", has, withoutFields(proto.Clone(want), "addrs mac"))
+	skip := "addrs mac"
+	if opensNIC(want.Allow) && len(has.Allow) == 0 {
+		skip += " allow"
+	}
+	d.fields(has.Name+"'s ", has, withoutFields(proto.Clone(want), skip))
 }
 
 // ensureNIC identifies a NIC by its MAC address if the request has one, and otherwise by its network.

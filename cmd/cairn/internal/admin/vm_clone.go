@@ -115,6 +115,7 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	op.Updates = auxiliaryTags(vm)
 	s.giveNewIdentity(vm, r.Hostname)
 	if r.NoNICs || len(r.NICs) > 0 {
+		s.inheritRules(r.nics, vm.Nics)
 		vm.Nics = r.nics
 	}
 	return op, s.resolveNetworks(ctx, vm.Nics)

@@ -1,4 +1,4 @@
-// This file creates, starts, stops, pauses and reboots VMs.
+// This file creates, starts and pauses VMs.
 
 package admin
 
@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -178,116 +177,9 @@ func (s VMService) Get(ctx context.Context, name string) (*pb.VM, error) {
 	return rep.Vms[0], nil
 }
 
-// StopVM describes the shutdown of a VM.
-type StopVM struct {
-	VM      string       `json:"-" path:"name" doc:"name of the VM"`
-	Force   bool         `json:"force,omitempty" flag:"force" doc:"force the VM off without a guest shutdown"`
-	Timeout request.Span `json:"timeout,omitempty" flag:"timeout" default:"1m" doc:"time for the guest to shut down before it is forced off"`
-}
-
-func checkShutdownTimeout(timeout time.Duration) error {
-	if timeout < time.Millisecond || timeout > time.Hour {
-		return status.Errorf(status.Invalid, "--timeout %v must be between 1ms and 1h; to skip the guest shutdown, use --force or `cairn vm reset`", timeout)
-	}
-	return nil
-}
-
-// Validate checks what needs no cluster.
-func (r StopVM) Validate() error { return checkShutdownTimeout(r.Timeout.Duration()) }
-
-// Stop stops a VM.
-func (s VMService) Stop(ctx context.Context, r StopVM) error {
-	if err := r.Validate(); err != nil {
-		return err
-	}
-	return s.stop(ctx, r.VM, r.Force, r.Timeout.Duration())
-}
-
-// stop stops a VM. Without force, the guest gets timeout to shut down, or a minute if timeout is 0.
-func (s VMService) stop(ctx context.Context, name string, force bool, timeout time.Duration) error {
-	vm, err := s.Get(ctx, name)
-	if force && errors.Is(err, status.NotFound) {
-		return s.stopUnknown(ctx, name, err)
-	}
-	if err != nil {
-		return err
-	}
-	if vm.Host == "" {
-		s.Say("VM %s is stopped", name)
-		if vm.Desired == "stopped" && vm.GetQueue().GetCrashedOn() == "" && len(vm.GetQueue().GetFailedStarts()) == 0 {
-			return nil
-		}
-		return s.setDesired(ctx, name, "stopped", "", nil) // it was waiting for a host
-	}
-	begun := time.Now()
-	err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.StopVM, &pb.VMRef{Vm: name, Force: force, TimeoutMs: timeout.Milliseconds()})
-	switch status.Of(err) {
-	case status.OK, status.NotFound:
-		if left := cmp.Or(timeout, time.Minute) - time.Since(begun); !force && left >= time.Millisecond {
-			if moved, err := s.movedOn(ctx, vm); err != nil {
-				return err
-			} else if moved {
-				return s.stop(ctx, name, false, left)
-			}
-		}
-		return s.setDesired(ctx, name, "stopped", "", nil)
-	case status.Unavailable:
-		if h, uerr := s.Meta.Host(ctx, vm.Host); uerr != nil || h.Up {
-			return errors.Join(err, uerr) // the host may only be restarting
-		}
-		if werr := s.setDesired(ctx, name, "stopped", "", nil); werr != nil {
-			return errors.Join(err, werr)
-		}
-		s.Say("VM %s is marked as stopped, but its host %s is down. If the VM is still running there, it is "+
-			"stopped when the host returns. Until then its volumes stay attached there; `cairn volume detach` or "+
-			"`cairn volume attach --takeover` fences that host", name, vm.Host)
-		return nil
-	}
-	return err
-}
-
-// landingWait limits the wait for the last steps of a migration.
-const landingWait = 30 * time.Second
-
-// movedOn reports whether a VM has gone to another host since was, so that the end of its old QEMU process
-// says nothing about its guest. It waits for the guest to run there.
-func (s VMService) movedOn(ctx context.Context, was *pb.VM) (bool, error) {
-	for end := time.Now().Add(landingWait); ; _ = linux.Sleep(ctx, movePoll) { // Get notices the end of ctx
-		vm, err := s.Get(ctx, was.Name)
-		if err != nil || vm.Host == "" || vm.Host == was.Host {
-			return false, err
-		}
-		if step := vm.GetQueue().GetStep(); step != state.StepSwitched && step != state.StepLanded || time.Now().After(end) {
-			return true, nil
-		}
-	}
-}
-
 // Stopped returns the error for an operation that needs a running VM.
 func Stopped(name string) error {
 	return status.Errorf(status.Conflict, "VM %s is stopped: start it with `cairn vm start %s`", name, name)
-}
-
-// RebootVM describes the reboot of a VM.
-type RebootVM struct {
-	VM      string       `json:"-" path:"name" doc:"name of the VM"`
-	Timeout request.Span `json:"timeout,omitempty" flag:"timeout" default:"1m" doc:"time for the guest to shut down before it is reset"`
-}
-
-// Validate checks what needs no cluster.
-func (r RebootVM) Validate() error { return checkShutdownTimeout(r.Timeout.Duration()) }
-
-// Reboot shuts a VM's guest down and boots it again.
-func (s VMService) Reboot(ctx context.Context, r RebootVM) error {
-	if err := r.Validate(); err != nil {
-		return err
-	}
-	return s.reboot(ctx, &pb.VMRef{Vm: r.VM, TimeoutMs: r.Timeout.Duration().Milliseconds()})
-}
-
-// Reset restarts a VM immediately, without a guest shutdown.
-func (s VMService) Reset(ctx context.Context, name string) error {
-	return s.reboot(ctx, &pb.VMRef{Vm: name, Force: true})
 }
 
 // Pause halts a VM's vCPUs and keeps its memory.
@@ -298,30 +190,6 @@ func (s VMService) Pause(ctx context.Context, name string) error {
 // Resume continues a paused VM.
 func (s VMService) Resume(ctx context.Context, name string) error {
 	return s.switchState(ctx, name, "running", pb.HostControlClient.ResumeVM)
-}
-
-// reboot restarts a VM on its current host. A paused VM is running afterwards.
-func (s VMService) reboot(ctx context.Context, ask *pb.VMRef) error {
-	vm, err := s.Get(ctx, ask.Vm)
-	if err != nil {
-		return err
-	}
-	if vm.Host == "" {
-		return Stopped(vm.Name)
-	}
-	if err := s.renewSeed(ctx, vm); err != nil {
-		return err
-	}
-	err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.RebootVM, ask)
-	if errors.Is(err, status.Unavailable) && !ask.Force {
-		if moved, _ := s.movedOn(ctx, vm); moved { // otherwise the first error says more
-			return s.reboot(ctx, ask)
-		}
-	}
-	if err != nil || vm.Desired != "paused" {
-		return err
-	}
-	return s.setDesired(ctx, vm.Name, "running", vm.Host, nil)
 }
 
 // switchState makes a call to a running VM's host, and then records the VM's new desired state.

@@ -20,7 +20,7 @@ import (
 type NICChange struct {
 	VM        string    `json:"-" path:"name" doc:"name of the VM"`
 	NIC       string    `json:"-" path:"nic" doc:"name of the NIC, such as nic0"`
-	Allow     *[]string `json:"allow,omitempty" flag:"allow,list" doc:"allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; or none; may be repeated; an empty list allows everything"`
+	Allow     *[]string `json:"allow,omitempty" flag:"allow,list" doc:"allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; none; or all, which removes the rules; may be repeated"`
 	Addrs     *[]string `json:"addresses,omitempty" flag:"ip,list" doc:"IP address of the guest, or none to let the guest choose any; may be repeated"`
 	Gateways  *[]string `json:"gateways,omitempty" flag:"gateway,list" doc:"default gateway instead of the network's; one per address family"`
 	DNS       *[]string `json:"dns,omitempty" flag:"dns,list" doc:"DNS server instead of the network's; may be repeated"`
@@ -34,7 +34,7 @@ type NICChange struct {
 
 func (to NICChange) apply(n *pb.NIC) (err error) {
 	list := func(change *[]string, was []string) []string { return nonEmpty(valueOr(change, was)) }
-	n.Allow, n.Addrs, n.OwnGateways, n.OwnDns = valueOr(to.Allow, n.Allow), list(to.Addrs, n.Addrs), list(to.Gateways, n.OwnGateways), list(to.DNS, n.OwnDns)
+	n.Addrs, n.OwnGateways, n.OwnDns = list(to.Addrs, n.Addrs), list(to.Gateways, n.OwnGateways), list(to.DNS, n.OwnDns)
 	n.Trunks, n.ExtraMacs = list(to.Trunks, n.Trunks), list(to.ExtraMACs, n.ExtraMacs)
 	n.Mtu, n.BandwidthBytes, n.BootFile = valueOr(to.MTU, n.Mtu), valueOr(to.Bandwidth, n.BandwidthBytes), valueOr(to.BootFile, n.BootFile)
 	if to.Addrs != nil && len(n.Addrs) == 0 {
@@ -43,14 +43,14 @@ func (to NICChange) apply(n *pb.NIC) (err error) {
 	if to.Model != nil {
 		n.Model, err = nicModel(*to.Model)
 	}
-	return err
+	return cmp.Or(err, setRules(n, valueOr(to.Allow, n.Allow)))
 }
 
 // SetNIC changes a NIC. The firewall of a running VM follows immediately; its guest gets another MTU,
 // model or boot file at the next start.
 func (s VMService) SetNIC(ctx context.Context, to NICChange) error {
 	if !request.AnyFlag(&to) {
-		return status.Errorf(status.Invalid, "nothing to change: specify a setting, such as allow")
+		return status.Errorf(status.Invalid, "nothing to change: specify a setting, such as --allow")
 	}
 	name, card := to.VM, to.NIC
 	vm, old, err := s.changeNICs(ctx, name, func(vm *pb.VM) error {

@@ -207,8 +207,14 @@ func (s NetworkService) List(ctx context.Context) ([]*pb.Network, error) {
 	return rep.GetNetworks(), err
 }
 
-// resolveNetworks sets the bridge and the VLAN of each NIC that names a network.
+// resolveNetworks turns parsed NICs into those to store. It sets the bridge and the VLAN of each that
+// names a network, and drops the rule allowAll.
 func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
+	for _, n := range nics {
+		if opensNIC(n.Allow) {
+			n.Allow = nil
+		}
+	}
 	if !slices.ContainsFunc(nics, func(n *pb.NIC) bool { return n.Bridge == "" }) {
 		return nil
 	}

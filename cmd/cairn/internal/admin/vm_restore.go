@@ -334,6 +334,7 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	}
 	renew := p.NewAddresses || len(p.NICs) > 0 || p.writtenBy != "" && len(vm.Nics) > 0 && !p.NoNICs
 	if p.NoNICs || len(p.NICs) > 0 {
+		s.inheritRules(p.NICs, vm.Nics)
 		vm.Nics = nil
 	} else if err := s.restoreNICs(ctx, p, vm, &renew); err != nil {
 		return nil, err

@@ -194,6 +194,7 @@ type RollbackVM struct {
 	Without      []string `json:"without,omitempty" flag:"without,list" doc:"volumes that are not rolled back"`
 	NewAddresses bool     `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`
 	Restart      bool     `json:"restart,omitempty" flag:"restart" doc:"shut the VM down if it is running, and start it after the rollback"`
+	Force        bool     `json:"force,omitempty" flag:"force" doc:"with --restart, force the VM off without a guest shutdown"`
 }
 
 // Rollback reverts a VM's definition and volumes to a snapshot, all of them or none.
@@ -218,10 +219,13 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		if !r.Restart {
 			return fmt.Errorf("%w, or add --restart", err)
 		}
+		if old.Desired == "paused" && !r.Force {
+			return status.Errorf(status.Held, "VM %s is paused, so its guest cannot shut down: run `cairn vm resume %[1]s` first, or add --force", r.VM)
+		}
 		if err := s.checkRestartQuota(ctx, old.GetNeeds().GetTenant(), snap.Vm); err != nil {
 			return fmt.Errorf("VM %s was not rolled back and is still %s, because it could not start again: %w", r.VM, old.Desired, err)
 		}
-		if err := s.stop(ctx, r.VM, old.Desired == "paused", DefaultShutdownTimeout); err != nil { // a paused guest cannot shut down
+		if err := s.Stop(ctx, StopVM{VM: r.VM, Force: r.Force}); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, s.startAfterRollback(ctx, r, res.GetVm() != nil)) }()
@@ -231,6 +235,7 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		return err
 	}
 	s.reportRollback(old, res)
+	s.reportKeptRules(snap.Vm, res.Vm)
 	return s.renewSeed(ctx, res.Vm)
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -54,7 +53,7 @@ func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
 func removeVMs(ctx context.Context, s *admin.Session) error {
 	vms, errs := s.VMs().List(ctx)
 	for _, vm := range vms {
-		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Force: true, Timeout: request.Span(admin.DefaultShutdownTimeout)}),
+		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Force: true}),
 			s.VMs().Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true}))
 	}
 	networks, err := s.Networks().List(ctx)

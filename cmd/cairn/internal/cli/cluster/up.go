@@ -66,7 +66,7 @@ func stopVMs(metaAddrs []string) (err error) {
 			continue
 		}
 		all.Go(func() {
-			if err := s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: request.Span(downGrace)}); err != nil {
+			if err := s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: new(request.Span(downGrace))}); err != nil {
 				command.Say("VM %s: %v", vm.Name, err)
 			}
 		})

@@ -13,7 +13,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -45,20 +44,18 @@ func nicSet(c *command.Cluster) *cobra.Command {
 	var r admin.NICChange
 	cmd := &cobra.Command{
 		Use: "set VM NIC", Short: "Change a NIC's firewall rules, addresses or other settings", Args: cobra.ExactArgs(2),
-		Long: `Change a NIC. A flag that may be repeated replaces the whole list, and '' empties it. Without any flag,
-the command removes the firewall rules, so that all inbound traffic is allowed. Replies to connections
-that the guest opens are always allowed.
+		Long: `Change a NIC. A flag that may be repeated replaces the whole list, and '' empties it. Only --allow all
+removes the firewall rules, so that all inbound traffic is allowed. Replies to connections that the guest
+opens are always allowed.
 
 The firewall of a running VM follows immediately: after --ip, the guest can no longer use its old
 addresses. cloud-init configures the new ones at the next boot. A running VM gets another --mtu, --model
 or --boot-file at its next start.`,
-		Example: "  cairn vm nic set web nic0 --allow tcp:22@10.0.0.0/8 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0\n" +
+		Example: "  cairn vm nic set web nic0 --allow tcp:22@10.0.0.0/8 --allow tcp:8000-8080 --allow icmp\n  cairn vm nic set web nic0 --allow none\n  cairn vm nic set web nic0 --allow all\n" +
 			"  cairn vm nic set web nic0 --ip 10.0.5.20 --mtu 9000 --bandwidth 100M\n  cairn vm nic set router nic1 --ip none --trunk 10 --trunk 20-29",
 	}
 	cmd.RunE = c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		if r.VM, r.NIC = args[0], args[1]; !request.AnyFlag(&r) {
-			r.Allow = new([]string)
-		}
+		r.VM, r.NIC = args[0], args[1]
 		return s.VMs().SetNIC(ctx, r)
 	})
 	return command.Bind(cmd, &r)

@@ -111,9 +111,11 @@ func stop(c *command.Cluster) *cobra.Command {
 	var r admin.StopVM
 	cmd := &cobra.Command{
 		Use: "stop NAME", Short: "Shut down a VM and detach its volumes", Args: cobra.ExactArgs(1), Example: "  cairn vm stop web\n  cairn vm stop web --timeout 10s\n  cairn vm stop web --force",
+		Long: `Ask a VM's guest to shut down, and detach its volumes. If the guest is still running after a minute, the
+command fails and leaves it running. Only --force and --timeout cut its power.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), r.Timeout.Duration()+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Stop(ctx, r) })
+			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Stop(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)
@@ -125,7 +127,7 @@ func reboot(c *command.Cluster) *cobra.Command {
 		Use: "reboot NAME", Short: "Reboot a VM gracefully", Args: cobra.ExactArgs(1), Example: "  cairn vm reboot web\n  cairn vm reboot web --timeout 10s",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), r.Timeout.Duration()+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Reboot(ctx, r) })
+			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Reboot(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)

@@ -278,7 +278,10 @@ func (c *control) StopVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, error
 	if !r.Force {
 		how.TimeoutMs = stopTimeout(r).Milliseconds()
 	}
-	return reply(c.h.keeper.StopFor(ctx, r.Vm, how)), nil
+	forced, err := c.h.keeper.StopFor(ctx, r.Vm, how)
+	rep := reply(err)
+	rep.Forced = forced && !r.Force
+	return rep, nil
 }
 
 // defaultStopTimeout is how long a guest may take to shut down if the caller gives no timeout.
@@ -296,7 +299,20 @@ func (c *control) RebootVM(ctx context.Context, r *pb.VMRef) (*pb.HostReply, err
 	if r.Force {
 		return reply(c.h.keeper.StartFor(ctx, r.Vm, func() error { return c.h.vms.Reset(ctx, r.Vm) })), nil
 	}
-	return reply(c.h.keeper.StartFor(ctx, r.Vm, func() error { return c.h.vms.Reboot(ctx, r.Vm, stopTimeout(r)) })), nil
+	forced, end := false, time.Now().Add(stopTimeout(r))
+	rep := reply(c.h.keeper.StartFor(ctx, r.Vm, func() error {
+		err := c.h.vms.Reboot(ctx, r.Vm, stopTimeout(r))
+		if !errors.Is(err, status.Timeout) || time.Now().Before(end) {
+			return err
+		}
+		if err = c.h.vms.Reset(ctx, r.Vm); err == nil {
+			forced = true
+			c.h.noteEvent(ctx, fmt.Sprintf("VM %s: reset, because its guest has not shut down within %v", r.Vm, stopTimeout(r)))
+		}
+		return err
+	}))
+	rep.Forced = forced
+	return rep, nil
 }
 
 // PauseVM implements pb.HostControlServer.

@@ -59,9 +59,10 @@ function SnapshotButtons({ vm, s }: { vm: VM; s: VMSnapshot }): JSX.Element {
         danger
         title={`Roll ${vm.name} back to ${s.name}`}
         text={`Data written since the latest snapshot is discarded.${runs ? " The VM is shut down, and started again afterwards." : ""}`}
+        fields={runs ? [{ name: "force", label: "Force off", kind: "check", hint: "Otherwise nothing is rolled back if the guest is paused, or has not shut down after a minute." }] : []}
         confirm={vm.name}
         path={() => at("rollback")}
-        body={() => ({ restart: runs })}
+        body={(v) => ({ restart: runs, force: !!v.force })}
       />
       <Action may="removeVMSnapshot" button="Delete" danger title={`Delete ${vm.name}@${s.name}`} text="This cannot be undone. The snapshot's space is freed." confirm={s.name} method="DELETE" path={() => at()} />
     </>
