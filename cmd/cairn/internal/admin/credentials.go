@@ -93,8 +93,9 @@ func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Comm
 
 // SetRole changes a user's role.
 type SetRole struct {
-	Name string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
-	Role string `json:"role" flag:"role" enum:"viewer,operator,admin,metrics,attach" doc:"new role: admin, attach, metrics, operator, viewer"`
+	Name  string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
+	Role  string `json:"role" flag:"role" enum:"viewer,operator,admin,metrics,attach" doc:"new role: admin, attach, metrics, operator, viewer"`
+	Force bool   `json:"force,omitempty" flag:"force" doc:"even if no administrator remains"`
 }
 
 // Validate checks what needs no cluster.
@@ -105,19 +106,33 @@ func (s UserService) SetRole(ctx context.Context, r SetRole) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
+	if err := s.checkAdminRemains(ctx, PersonName(r.Name), r.Force || r.Role == "admin", everyKey); err != nil {
+		return err
+	}
 	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
 	return needsFinish(err, "changing a role")
 }
 
+// RevokeCredential names a credential to revoke.
+type RevokeCredential struct {
+	ID    string `json:"-" path:"id" doc:"ID of a credential, API token or unused login token"`
+	Force bool   `json:"-" query:"force" flag:"force" doc:"even if no administrator remains"`
+}
+
 // Revoke revokes the credential or login token with the given id, and the tokens that its user has
 // created with that credential.
-func (s UserService) Revoke(ctx context.Context, id string) error {
+func (s UserService) Revoke(ctx context.Context, r RevokeCredential) error {
+	id := r.ID
 	all, err := s.credentials(ctx)
 	if err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(all, func(c *pb.Credential) bool { return state.KeyID(c.Identity.Key) == id }); i >= 0 {
-		return s.revoke(ctx, all[i].Identity, all)
+		key := all[i].Identity
+		if err := s.checkAdminRemains(ctx, key.Name, r.Force, revokedWith(key.Key, all)); err != nil {
+			return err
+		}
+		return s.revoke(ctx, key, all)
 	}
 	tokens, err := s.loginTokens(ctx)
 	if err != nil && status.Of(err) != status.Permission {
@@ -158,13 +173,18 @@ func needsFinish(err error, what string) error {
 	return status.Errorf(status.Unsupported, "%s needs state version %d: upgrade every machine, then run `cairn upgrade finish`", what, state.CredentialsFormat)
 }
 
+// CheckLogout refuses to end the last administrator's last credential.
+func (s UserService) CheckLogout(ctx context.Context, l *Login) error {
+	return s.checkAdminRemains(ctx, PersonName(l.Name), false, func(id *pb.Identity) bool { return bytes.Equal(id.Key, l.Keys.Key()) })
+}
+
 // Logout revokes the key of a login. The user's other credentials stay valid.
 func (s UserService) Logout(ctx context.Context, l *Login) error {
 	err := s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
 	if status.Of(err) != status.Unsupported {
 		return err
 	}
-	if err := s.Remove(ctx, PersonName(l.Name)); err != nil {
+	if err := s.Remove(ctx, RemoveUser{Name: l.Name, Force: true}); err != nil {
 		return err
 	}
 	s.Say("all credentials of %s are revoked: the cluster can revoke a single one only after `cairn upgrade finish`", l.Name)

@@ -228,9 +228,16 @@ func userName(listed string) (name string, is bool) {
 	return strings.CutPrefix(listed, state.UserKind)
 }
 
-// Remove permanently revokes all credentials of a name.
-func (s UserService) Remove(ctx context.Context, name string) error {
-	if err := s.checkSignOnName(ctx, state.UserName(name)); err != nil {
+// RemoveUser names a user to remove.
+type RemoveUser struct {
+	Name  string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
+	Force bool   `json:"-" query:"force" flag:"force" doc:"even if no administrator remains"`
+}
+
+// Remove permanently revokes all credentials of a user.
+func (s UserService) Remove(ctx context.Context, r RemoveUser) error {
+	name := PersonName(r.Name)
+	if err := cmp.Or(s.checkSignOnName(ctx, r.Name), s.checkAdminRemains(ctx, name, r.Force, everyKey)); err != nil {
 		return err
 	}
 	return s.changeUser(ctx, name, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})

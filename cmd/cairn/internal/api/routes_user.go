@@ -15,14 +15,6 @@ type Token struct {
 	Token string `json:"token"`
 }
 
-type oneUser struct {
-	Name string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
-}
-
-type oneCredential struct {
-	ID string `json:"-" path:"id" doc:"ID of a credential, API token or unused login token"`
-}
-
 var userOps = []op{
 	get("/users", "users", "List the credentials of all users or, to those who cannot see the cluster, their own", []rpc{queryRPC(&pb.QueryRequest_Credentials{Credentials: true})},
 		fixedCommand[none]("user", "ls", "-o", "json"),
@@ -45,13 +37,9 @@ var userOps = []op{
 		}),
 	mutate(http.MethodPost, "/users/{name}", "setRole", "Change a user's role", []rpc{commandRPC(&pb.Command_SetRole{SetRole: &pb.SetRole{}})},
 		withFlags[admin.SetRole]("user set {Name}"), do((*admin.Session).Users, admin.UserService.SetRole)),
-	mutate(http.MethodDelete, "/users/{name}", "removeUser", "Remove a user, and revoke all their credentials", changeTrust, withFlags[oneUser]("user rm {Name}"),
-		func(ctx context.Context, s *admin.Session, in oneUser) (none, error) {
-			return none{}, s.Users().Remove(ctx, admin.PersonName(in.Name))
-		}),
+	mutate(http.MethodDelete, "/users/{name}", "removeUser", "Remove a user, and revoke all their credentials", changeTrust,
+		withFlags[admin.RemoveUser]("user rm {Name}"), do((*admin.Session).Users, admin.UserService.Remove)),
 	mutate(http.MethodDelete, "/credentials/{id}", "revokeCredential", "Revoke one credential or token; only administrators can revoke those of others",
-		[]rpc{commandRPC(&pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{}})}, withFlags[oneCredential]("user revoke {ID}"),
-		func(ctx context.Context, s *admin.Session, in oneCredential) (none, error) {
-			return none{}, s.Users().Revoke(ctx, in.ID)
-		}),
+		[]rpc{commandRPC(&pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{}})},
+		withFlags[admin.RevokeCredential]("user revoke {ID}"), do((*admin.Session).Users, admin.UserService.Revoke)),
 }

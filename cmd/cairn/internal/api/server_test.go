@@ -214,7 +214,7 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	if own.want(200, "GET", "/me", nil, &me); me.Name != "ann" || me.Role != "viewer" {
 		t.Errorf("her own other token is %+v's", me)
 	}
-	if err := c.admin.Users().Remove(t.Context(), admin.PersonName("ann")); err != nil {
+	if err := c.admin.Users().Remove(t.Context(), admin.RemoveUser{Name: "ann"}); err != nil {
 		t.Fatal(err)
 	}
 	for end := time.Now().Add(10 * time.Second); viewer.ask("GET", "/volumes", nil, nil) != 401; {

@@ -6,7 +6,8 @@
 //	query    name in the URL's query
 //	flag     name of the flag, and then any of the forms below, separated by commas
 //	short    one-letter name of the flag
-//	default  value if none is given, written as for the flag. In a body, only a Span or a pointer can override it with zero.
+//	default  value if none is given, written as for the flag. In a body, only a Span or a pointer can override it with zero;
+//	         a zero number of seconds is refused.
 //	shown    default that --help shows, but that the service applies
 //	doc      description, written for --help; Describe adapts it to the API
 //	enum     values that the API accepts, separated by commas
@@ -35,6 +36,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Option is a field of a request.
@@ -89,15 +92,21 @@ func AnyFlag(r any) bool {
 }
 
 // Decode calls decode to fill in *r, and applies the defaults.
+//
+// A lifetime of 0 seconds is refused: neither the default nor "for ever" is what its sender has asked for.
 func Decode(r any, decode func() error) error {
 	for o := range Options(r) {
-		if o.Type == spanType {
+		if o.Type == spanType || o.Has("seconds") {
 			o.Value.Set(o.byDefault())
 		}
 	}
 	err := decode()
 	for o := range Options(r) {
-		if o.Type != spanType && o.Value.IsZero() {
+		switch {
+		case o.Type == spanType || !o.Value.IsZero():
+		case o.Has("seconds") && o.Given():
+			err = cmp.Or(err, status.Errorf(status.Invalid, "%s must be at least 1: leave it out for the default of %s", o.APIName(), o.Tag.Get("default")))
+		default:
 			o.Value.Set(o.byDefault())
 		}
 	}

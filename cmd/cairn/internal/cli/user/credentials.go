@@ -67,7 +67,8 @@ if neither role includes the other.`,
 }
 
 func userRevokeCommand(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RevokeCredential
+	return command.Bind(&cobra.Command{
 		Use: "revoke ID", Short: "Revoke one credential or token", Args: cobra.ExactArgs(1),
 		Long: `Permanently revoke one credential, API token or unused login token, and close its connections. The
 API tokens that the user created with that credential are revoked too. "cairn user ls" shows the ids.
@@ -75,7 +76,8 @@ API tokens that the user created with that credential are revoked too. "cairn us
 Administrators can revoke anyone's credentials, and other users their own.`,
 		Example: "  cairn user revoke 5f0c2a91be47",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Users().Revoke(ctx, args[0])
+			r.ID = args[0]
+			return s.Users().Revoke(ctx, r)
 		}),
-	}
+	}, &r)
 }

@@ -5,6 +5,7 @@ package user
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"github.com/spf13/cobra"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Login returns `cairn login`.
@@ -55,7 +57,8 @@ key.pem in that directory holds both the private key and the certificate.`,
 
 // Logout returns `cairn logout`.
 func Logout(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var force bool
+	cmd := &cobra.Command{
 		Use: "logout", Short: "Revoke and delete your credential on this machine", Args: cobra.NoArgs,
 		Long: `Revoke and delete your credential on this machine. Your credentials on other machines and your API
 tokens stay valid.`,
@@ -69,12 +72,23 @@ tokens stay valid.`,
 				return command.Usagef("you are not logged in on this machine; if you have logins for several clusters, select one with --meta")
 			}
 			err = c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Users().Logout(ctx, cmp.Or(c.UsedLogin(), l))
+				used := cmp.Or(c.UsedLogin(), l)
+				if !force {
+					if err := s.Users().CheckLogout(ctx, used); errors.Is(err, status.Held) {
+						return err
+					}
+				}
+				return s.Users().Logout(ctx, used)
 			})
+			if errors.Is(err, status.Held) {
+				return err
+			}
 			if err != nil {
 				command.Say("cannot revoke the credential, so it stays valid until an administrator runs `cairn user revoke %s`: %v", state.KeyID(l.Keys.Key()), err)
 			}
 			return l.Forget()
 		},
 	}
+	cmd.Flags().BoolVar(&force, "force", false, "even if no administrator remains")
+	return cmd
 }

@@ -15,13 +15,15 @@ import (
 // Command returns `cairn user`.
 func Command(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{Use: "user", Short: "Manage users and their credentials"}
-	cmd.AddCommand(userAddCommand(c), command.Alias("create", "cairn user add", userAddCommand(c)), userListCommand(c), userSetCommand(c), userRevokeCommand(c), &cobra.Command{
+	var r admin.RemoveUser
+	cmd.AddCommand(userAddCommand(c), command.Alias("create", "cairn user add", userAddCommand(c)), userListCommand(c), userSetCommand(c), userRevokeCommand(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a user and revoke their credentials", Args: cobra.ExactArgs(1),
 		Example: "  cairn user rm ann\n  cairn user rm acme/bob",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Users().Remove(ctx, admin.PersonName(args[0]))
+			r.Name = args[0]
+			return s.Users().Remove(ctx, r)
 		}),
-	})
+	}, &r))
 	return cmd
 }
 

@@ -126,7 +126,7 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 	if _, err := dev.ReadAt(got, 0); err != nil || !bytes.Equal(got, data) {
 		t.Errorf("the data differs: %v", err)
 	}
-	if err := root.Users().Remove(t.Context(), "tenant/acme/ann"); err != nil {
+	if err := root.Users().Remove(t.Context(), admin.RemoveUser{Name: "acme/ann"}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "a removed user cannot read", func() bool {

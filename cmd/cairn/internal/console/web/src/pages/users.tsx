@@ -26,7 +26,7 @@ function fieldsFor(tenants: string[]): Field[] {
     { name: "name", label: "Name" },
     choice("tenant", "Tenant", [["", "None: a user of the whole cluster"], ...choicesOf(tenants)], { when: () => tenants.length > 0 }),
     choice("role", "Role", roles, { when: (v) => !v.tenant }),
-    { name: "days", label: "Valid for (days)", kind: "number", value: "90" },
+    { name: "days", label: "Valid for (days)", kind: "number", value: "90", invalid: (days) => (Number(days) >= 1 ? "" : "A credential is valid for at least a day.") },
   ];
 }
 
