@@ -96,7 +96,7 @@ func createGuest(ctx context.Context, r *round, a []string) error {
 		{"volume", "import", name, file, "--format", "raw"},
 		{"volume", "create", name + "-1", "--size", "4M"},
 		{"volume", "create", name + "-2", "--size", "4M"},
-		{"vm", "create", name, "--volume", name, "--memory", "32M", "--tenant", guestTenant, "--cdrom", guestImage},
+		{"vm", "create", name, "--volume", name, "--memory", "32M", "--tenant", guestTenant, "--across-tenants", "--cdrom", guestImage},
 	}
 	if len(r.guests) == 0 {
 		r.guests = map[string]*guest{}

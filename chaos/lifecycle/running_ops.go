@@ -169,7 +169,7 @@ func planGuestSet(r *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 	if c, m := state.Counted(vm); !fits {
 		fits = r.fitsQuota(g.name, max(c, cpus), max(m, memory))
 	}
-	return &guestCommand{command: command{args: []string{"vm", "set", g.name, "--cpus", a[0], "--memory", a[1], "--tenant", tenant}, promised: settled(vm) && fits},
+	return &guestCommand{command: command{args: []string{"vm", "set", g.name, "--cpus", a[0], "--memory", a[1], "--tenant", tenant, "--across-tenants"}, promised: settled(vm) && fits},
 		verify: func(vm *pb.VM) bool {
 			return vm.GetCpus() == cpus && vm.MemoryBytes == memory && vm.GetNeeds().GetTenant() == tenant
 		}}
@@ -227,7 +227,11 @@ func planGuestDisk(verb string) guestPlan {
 		if done(vm) && !g.diverged || verb == "rm" && vm.GetDesired() == "paused" {
 			return nil
 		}
-		return changesDevice(vm, done, "vm", "disk", verb, g.name, disk)
+		args := []string{"vm", "disk", verb, g.name, disk}
+		if verb == "add" { // a guest's volumes belong to no tenant
+			args = append(args, "--across-tenants")
+		}
+		return changesDevice(vm, done, args...)
 	}
 }
 

@@ -79,7 +79,7 @@ type RestoreNewVM struct {
 func (r RestoreNewVM) vmArguments() (RestoreVM, error) {
 	each, err := r.arguments(r.Backup, r.Name, r.Tenant)
 	nics, nicErr := ParseNICs(r.NICs)
-	return RestoreVM{RestoreBackup: each, Hostname: r.Hostname, NICs: nics, NoNICs: r.NoNICs, NewAddresses: r.NewAddresses, Without: r.Without}, cmp.Or(err, nicErr)
+	return RestoreVM{RestoreBackup: each, Hostname: r.Hostname, NICs: nics, NoNICs: r.NoNICs, NewAddresses: r.NewAddresses, Without: r.Without, Crossing: r.Crossing}, cmp.Or(err, nicErr)
 }
 
 // RestoreIntoVolume describes a restore into an existing volume.

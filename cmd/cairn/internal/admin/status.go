@@ -56,9 +56,18 @@ func (s HostService) List(ctx context.Context) ([]health.Host, error) {
 	}
 	out := []health.Host{}
 	for _, h := range hosts {
-		out = append(out, health.ViewHost(h))
+		out = append(out, s.view(h))
 	}
 	return out, nil
+}
+
+// view describes a host. A tenant's client gets its control address only in order to call it.
+func (s HostService) view(h *pb.HostState) health.Host {
+	w := health.ViewHost(h)
+	if s.Meta.ForTenant() {
+		w.Control = ""
+	}
+	return w
 }
 
 // rebalancingOff reports whether that is known to be so. It only refines some advice, so it cannot fail.

@@ -99,6 +99,7 @@ type InsertDisc struct {
 	VM    string `json:"-" path:"name" doc:"name of the VM"`
 	Image string `json:"image" doc:"ISO image to insert"`
 	Drive string `json:"drive,omitempty" flag:"drive" sample:"cdrom1" doc:"drive, such as cdrom1 (default: the first empty drive, or the only drive)"`
+	Crossing
 }
 
 // InsertDisc puts an image into a drive of a stopped or running VM, in the place of any disc there.
@@ -106,6 +107,9 @@ type InsertDisc struct {
 // the drive if it is the next one.
 func (s VMService) InsertDisc(ctx context.Context, r InsertDisc) error {
 	if _, err := s.Images().find(ctx, r.Image); err != nil {
+		return err
+	}
+	if err := s.checkAddition(ctx, r.VM, r.Crossing, vmParts{images: []string{r.Image}}); err != nil {
 		return err
 	}
 	return s.changeDisc(ctx, r.VM, r.Drive, r.Image)

@@ -26,6 +26,7 @@ type VMCopy struct {
 	NoNICs   bool     `json:"noNics,omitempty" flag:"no-nics" doc:"leave out all NICs"`
 	Tenant   *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the VM and its volumes; empty for none (default: the original's)"`
 	Without  []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`
+	Crossing
 }
 
 // CloneVM describes a new VM that starts as a copy-on-write clone of another.
@@ -118,7 +119,10 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 		s.inheritRules(r.nics, vm.Nics)
 		vm.Nics = r.nics
 	}
-	return op, s.resolveNetworks(ctx, vm.Nics)
+	if r.Tenant != nil || len(r.NICs) > 0 {
+		err = s.checkTenants(ctx, vm, r.Crossing, vmParts{nics: vm.Nics})
+	}
+	return op, cmp.Or(err, s.resolveNetworks(ctx, vm.Nics))
 }
 
 // moveToTenant gives a copy of a VM to a tenant, unless that is nil. In another tenant its disks use

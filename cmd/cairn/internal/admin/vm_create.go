@@ -34,6 +34,7 @@ type CreateVM struct {
 	Key      string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the new volumes, with --image; --encrypt=NAME selects the [[key]]"`
 	Hostname string `json:"hostname,omitempty" flag:"hostname" doc:"hostname of the guest, with --image (default: the VM's name)"`
 	SeedChange
+	Crossing
 }
 
 // VNCDisplay is a boolean in the API, and a display type on the command line. It implements pflag.Value.
@@ -91,6 +92,13 @@ func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
 		Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{Restart: state.RestartAlways}}
 	r.applyTo(vm)
 	vm.Needs.Labels = r.Labels // including the empty ones
+	parts := vmParts{volumes: r.Disks, images: append([]string{r.Image}, r.CDROMs...), nics: nics}
+	if r.Image == "" {
+		parts.volumes = append([]string{r.Volume}, r.Disks...)
+	}
+	if err := s.checkTenants(ctx, vm, r.Crossing, parts); err != nil {
+		return nil, err
+	}
 	if r.Image == "" && !r.TPM && len(r.CDROMs) == 0 && r.Firmware == "" {
 		return s.define(ctx, vm, r.Transport, r.Bus, nil)
 	}

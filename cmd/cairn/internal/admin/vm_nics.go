@@ -239,6 +239,7 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 type AddNIC struct {
 	VM  string `json:"-" path:"name" doc:"name of the VM"`
 	NIC string `json:"nic" sample:"network=lan" doc:"the NIC as in cairn vm nic add, such as network=lan,allow=tcp:22"`
+	Crossing
 }
 
 // AddNIC adds a NIC to a VM, and hot-plugs it if the VM is running.
@@ -252,6 +253,9 @@ func (s VMService) AddNIC(ctx context.Context, r AddNIC) (NIC, error) {
 		return s.ensureNIC(ctx, name, card, func() (NIC, error) { return s.AddNIC(ctx, r) })
 	}
 	if err := cmp.Or(s.resolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
+		return NIC{}, err
+	}
+	if err := s.checkAddition(ctx, name, r.Crossing, vmParts{nics: []*pb.NIC{card}}); err != nil {
 		return NIC{}, err
 	}
 	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { vm.Nics = append(vm.Nics, card); return nil })

@@ -34,6 +34,7 @@ type RestoreVM struct {
 	NoNICs       bool      `json:"noNics,omitempty"`
 	NewAddresses bool      `json:"newAddresses,omitempty"` // even if the original's are free
 	Without      []string  `json:"without,omitempty"`      // volumes to leave out
+	Crossing
 
 	writtenBy string // the tenant that may have written the definition
 }
@@ -350,6 +351,11 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	}
 	if err := s.resolveNetworks(ctx, vm.Nics); err != nil {
 		return nil, err
+	}
+	if p.Tenant != nil || len(p.NICs) > 0 {
+		if err := s.checkTenants(ctx, vm, p.Crossing, vmParts{nics: vm.Nics}); err != nil {
+			return nil, err
+		}
 	}
 	return vm, s.warnOfHostNeeds(ctx, vm)
 }

@@ -32,6 +32,7 @@ type SetVM struct {
 	VMSettings
 	VMDevices
 	SeedChange
+	Crossing
 }
 
 // Check refuses what is wrong for every VM.
@@ -50,6 +51,9 @@ func (s VMService) Update(ctx context.Context, r SetVM) error {
 	old, err := s.Get(ctx, r.VM)
 	if err == nil {
 		err = r.check(machine.Spec{Name: old.Name, Kernel: old.Kernel, Disks: make([]machine.Disk, 1)})
+	}
+	if err == nil {
+		err = s.checkUpdate(ctx, old, r)
 	}
 	if err == nil && r.VMDevices != (VMDevices{}) {
 		err = s.setDevices(ctx, r.VM, r.VMDevices)
@@ -141,6 +145,7 @@ type AddVMDisk struct {
 	Role      string `json:"as,omitempty" flag:"as" enum:"tpm,firmware,seed,cdrom" doc:"role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom"`
 	Transport string `json:"transport,omitempty" flag:"transport" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user (default: nbd)"`
 	Bus       string `json:"bus,omitempty" flag:"bus" enum:"virtio,sata" doc:"bus of the disk: virtio, or sata if the VM is stopped (default: virtio)"`
+	Crossing
 }
 
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
@@ -158,6 +163,9 @@ func (s VMService) AddDisk(ctx context.Context, r AddVMDisk) error {
 	}
 	if role != "" && bus != "" {
 		return status.Errorf(status.Invalid, "only a disk has a choice of bus, and not a VM's %s: leave out the bus", role)
+	}
+	if err := s.checkAddition(ctx, name, r.Crossing, vmParts{volumes: []string{volume}}); err != nil {
+		return err
 	}
 	if role != "" {
 		return s.addDevice(ctx, name, volume, role)

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -35,6 +36,12 @@ func TestHostDetailsAndLoadHistory(t *testing.T) {
 	} {
 		a.want(codes[0], "GET", path, nil, nil)
 		bob.want(codes[1], "GET", path, nil, nil)
+	}
+	addr := read[admin.HostDetail](a, "/hosts/host-1").Control
+	for _, path := range []string{"/hosts", "/hosts/h1"} { // its name for tenants
+		if got := jsonText(t, read[any](bob, path)); strings.Contains(got, addr) {
+			t.Errorf("%s shows the address %q to a tenant's user: %s", path, addr, got)
+		}
 	}
 	if got := read[admin.HostDetail](a, "/hosts/host-1").Version; got != build.Version() {
 		t.Errorf("the version of a running host is %q", got)

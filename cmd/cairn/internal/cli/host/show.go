@@ -31,7 +31,7 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 			l := out.List("HOST", "STATE", "STORES", "CPUS", "MEMORY", "DATA", "CONTROL")
 			for _, h := range hs {
 				if s.Meta.ForTenant() { // the rest is hidden from them
-					l.Add(h, h.Name, health.Seen(h), "-", "-", "-", "-", h.Control)
+					l.Add(h, h.Name, health.Seen(h), "-", "-", "-", "-", "-")
 					continue
 				}
 				l.Add(h, h.Name, health.Seen(h), fmt.Sprint(len(h.Stores)), fmt.Sprint(h.CPUs), ids.FormatSize(h.Memory), h.Data, h.Control)
@@ -55,7 +55,7 @@ func machineRows(d *admin.HostDetail) [][]string {
 func hostRows(d *admin.HostDetail, forTenant bool) [][]string {
 	rows := machineRows(d)
 	if forTenant { // the rest is hidden from them
-		rows = [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"addresses", "control " + d.Control}}
+		rows = [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}}
 	}
 	rows = append(rows, []string{"attached", units.Dash(strings.Join(d.Volumes, " "))}, []string{"VMs", units.Dash(strings.Join(d.VMs, " "))})
 	for _, w := range d.Departures {

@@ -20,11 +20,13 @@ import (
 
 func nic(c *command.Cluster) *cobra.Command {
 	var out output.Flag
+	var r admin.AddNIC
 	add := out.On(&cobra.Command{
 		Use: "add VM NIC", Short: "Add a NIC to a VM; a running VM gets it immediately", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm nic add web bridge=br0,vlan=5\n  cairn vm nic add web network=lan,ip=10.0.5.20",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.VMs().AddNIC(ctx, admin.AddNIC{VM: args[0], NIC: args[1]})
+			r.VM, r.NIC = args[0], args[1]
+			w, err := s.VMs().AddNIC(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -37,7 +39,7 @@ func nic(c *command.Cluster) *cobra.Command {
 			return s.VMs().RemoveNIC(ctx, args[0], args[1])
 		}),
 	}
-	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, add, nicSet(c), rm)
+	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, command.Bind(add, &r), nicSet(c), rm)
 }
 
 func nicSet(c *command.Cluster) *cobra.Command {

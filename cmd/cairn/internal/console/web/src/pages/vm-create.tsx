@@ -75,8 +75,8 @@ const diskFor = (v: Values): Request | false => fromInstaller(v) && { path: "/vo
 const mostVolumes = 500;
 
 /** The volumes that can become a VM's disk: no images, and none that is attached or belongs to a VM. */
-export function useFreeVolumes(): Pick<VolumeRow, "name" | "sizeBytes">[] | undefined {
-  const volumes = useKnown<Pick<VolumeRow, "name" | "sizeBytes" | "attachedOn">[]>(`/volumes?limit=${mostVolumes}`).data;
+export function useFreeVolumes(): Pick<VolumeRow, "name" | "sizeBytes" | "tenant">[] | undefined {
+  const volumes = useKnown<Pick<VolumeRow, "name" | "sizeBytes" | "tenant" | "attachedOn">[]>(`/volumes?limit=${mostVolumes}`).data;
   const images = useKnown<Golden[]>("/images").data;
   const vms = useKnown<VM[]>("/vms").data;
   if (!volumes || !images || !vms) return undefined;

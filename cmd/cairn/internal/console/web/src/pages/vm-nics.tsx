@@ -12,7 +12,7 @@ function describe(n: NIC): string {
 }
 
 export function NICs({ vm }: { vm: VM }): JSX.Element {
-  const networks = useKnown<VMNetwork[]>("/networks").data ?? [];
+  const networks = (useKnown<VMNetwork[]>("/networks").data ?? []).filter((n) => !vm.tenant || !n.tenants?.length || n.tenants.includes(vm.tenant));
   return (
     <>
       {vm.nics?.map((n) => (

@@ -37,7 +37,7 @@ function bulk(rows: VM[]) {
   return (
     <>
       <Action may="startVM" icon={Play} button="Start" title={`Start ${some}`} each={all("start")} />
-      <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${some}`} each={all("stop")} />
+      <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${some}`} text="A guest that has not shut down after a minute keeps running." each={all("stop")} />
       <Action may="migrateVM" icon={ArrowRightLeft} button="Migrate" title={`Migrate ${some}`} text="The scheduler chooses their new hosts." each={all("migrate")} />
       <Action may="takeVMSnapshot" button="Take snapshots" title={`Take snapshots of ${some}`} each={all("snapshots")} />
     </>
@@ -94,8 +94,8 @@ function Log({ vm }: { vm: string }) {
   return k.data ? <pre tabIndex={0}>{k.data.text.split("\n").slice(-200).join("\n") || "The guest has written nothing yet."}</pre> : <Age of={k} />;
 }
 
-function AddDisk({ vm }: { vm: string }) {
-  const free = useFreeVolumes() ?? [];
+function AddDisk({ vm, tenant }: { vm: string; tenant: string }) {
+  const free = (useFreeVolumes() ?? []).filter((v) => (v.tenant ?? "") === tenant);
   return (
     <Action
       may="addDisk"
@@ -103,7 +103,7 @@ function AddDisk({ vm }: { vm: string }) {
       title={`Add a disk to ${vm}`}
       text="A running guest sees the disk immediately."
       fields={[{ name: "volume", label: "Volume", kind: "choice", value: free[0]?.name ?? "", choices: free.map((v) => [v.name, `${v.name} (${bytes(v.sizeBytes)})`]) }]}
-      disabled={free.length ? undefined : "There is no unused volume; create one first"}
+      disabled={free.length ? undefined : `There is no unused volume${tenant && ` of tenant ${tenant}`}; create one first`}
       path={() => to("vms", vm, "disks")}
       body={(v) => ({ volume: v.volume })}
     />
@@ -125,8 +125,8 @@ export function VMPage({ name }: { name: string }) {
       <Heading title={v.name} parent={["/vms", "VMs"]} badges={[<State is={v.state} />, <Age of={k} />]}>
         {runs ? (
           <>
-            <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${name}`} fields={[{ name: "force", label: "Force off", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={() => at("stop")} body={(x) => ({ force: !!x.force })} />
-            <Action may="rebootVM" icon={RotateCw} button="Reboot" title={`Reboot ${name}`} text="The guest shuts down and boots again on the same host." fields={[{ name: "reset", label: "Reset without a shutdown", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={(x) => at(x.reset ? "reset" : "reboot")} />
+            <Action may="stopVM" icon={Power} button="Shut down" title={`Shut down ${name}`} text="If the guest has not shut down after a minute, it keeps running. Only Force off cuts its power." fields={[{ name: "force", label: "Force off", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={() => at("stop")} body={(x) => ({ force: !!x.force })} />
+            <Action may="rebootVM" icon={RotateCw} button="Reboot" title={`Reboot ${name}`} text="The guest shuts down and boots again on the same host. If it has not shut down after a minute, it keeps running." fields={[{ name: "reset", label: "Reset without a shutdown", kind: "check", hint: "Data that the guest has not written to disk is lost." }]} path={(x) => at(x.reset ? "reset" : "reboot")} />
             {v.state.startsWith("paused") ? <Action may="resumeVM" icon={Play} button="Resume" title={`Resume ${name}`} path={() => at("resume")} /> : <Action may="pauseVM" icon={Pause} button="Pause" title={`Pause ${name}`} text="The VM keeps its memory." path={() => at("pause")} />}
             {v.migration ? <Action may="cancelMigration" button="Cancel the migration" title={`Cancel the migration of ${name}`} path={() => at("migrate", "cancel")} /> : <Migrate vm={v} />}
           </>
@@ -161,7 +161,7 @@ export function VMPage({ name }: { name: string }) {
                   {n > 0 && !v.roles?.[d] && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." method="DELETE" path={() => at("disks", d)} />}
                 </span>
               ))}
-              <AddDisk vm={name} />
+              <AddDisk vm={name} tenant={v.tenant ?? ""} />
             </>,
           ],
           ["CD-ROM drives", v.cdroms?.length ? <Drives vm={v} /> : "none"],

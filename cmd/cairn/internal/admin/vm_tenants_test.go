@@ -1,0 +1,70 @@
+package admin
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// twoTenants has every volume that is asked for. One named TENANT.NAME belongs to that tenant.
+type twoTenants struct{ *twoVMs }
+
+func (m twoTenants) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	rep, err := m.twoVMs.Query(ctx, q)
+	v := rep.Volumes[0]
+	if tenant, _, has := strings.Cut(v.Name, "."); has {
+		v.Tenant = tenant
+	}
+	if strings.HasSuffix(v.Name, "iso") {
+		v.Tags = map[string]string{imageTag: "x.iso"}
+	}
+	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}})
+	return rep, err
+}
+
+func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
+	s, m := withTwoVMs(t) // of the tenant acme
+	s = serveInstead(t, s, m, twoTenants{m})
+	ctx := t.Context()
+	create := func(r CreateVM, tenant string) error {
+		r.Name, r.Tenant = "new", &tenant
+		_, err := s.Create(ctx, r)
+		return err
+	}
+	addNIC := func(card string) error { _, err := s.AddNIC(ctx, AddNIC{VM: "web", NIC: card}); return err }
+	_, cloned := s.planClone(ctx, &pb.VMSnapshot{Vm: &pb.VM{Name: "web", Volume: "c", Nics: []*pb.NIC{{Bridge: "br1"}}}, Volumes: []*pb.VMVolume{{Name: "c"}}},
+		CloneVM{VM: "web", Name: "copy", VMCopy: VMCopy{Tenant: new("other")}})
+	for what, err := range map[string]error{
+		"disk":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
+		"disk of no tenant": s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "v"}),
+		"seed":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Role: "seed"}),
+		"disc":              s.InsertDisc(ctx, InsertDisc{VM: "web", Image: "zeta.iso"}),
+		"drives":            s.Update(ctx, SetVM{VM: "web", VMDevices: VMDevices{CDROMs: &[]string{"zeta.iso"}}}),
+		"new tenant":        s.Update(ctx, SetVM{VM: "web", VMSettings: VMSettings{Tenant: new("zeta")}}),
+		"network":           addNIC("network=theirs"),
+		"its bridge":        addNIC("bridge=br1"),
+		"clone":             cloned,
+		"first disk":        create(CreateVM{Volume: "zeta.v"}, "acme"),
+		"image":             create(CreateVM{Image: "zeta.iso"}, "acme"),
+		"disks of both":     create(CreateVM{Volume: "v", Disks: []string{"acme.v", "zeta.v"}}, ""),
+	} {
+		if status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--across-tenants") {
+			t.Errorf("%s: got %v", what, err)
+		}
+	}
+	for what, err := range map[string]error{
+		"own disk":          s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "acme.v"}),
+		"on request":        s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Crossing: Crossing{true}}),
+		"repeated":          s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
+		"image of nobody":   s.checkAddition(ctx, "web", Crossing{}, vmParts{images: []string{"iso"}}),
+		"network of nobody": create(CreateVM{Volume: "acme.v", NICs: []string{"network=lan"}}, "acme"),
+		"VM of no tenant":   create(CreateVM{Volume: "acme.v", Disks: []string{"v"}}, ""),
+	} {
+		if err != nil {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+}
