@@ -215,8 +215,8 @@ func (n *node) longNames(disk string) {
 	}
 }
 
-// twoStorages checks that storages with the same prefix list and remove only their own disks, and
-// those of earlier versions, which have no tag.
+// twoStorages checks that storages with the same prefix list and remove only their own disks. Both
+// list those of earlier versions, which have no tag, and neither removes them.
 func (n *node) twoStorages(c *cluster.Cluster) {
 	n.t.Helper()
 	n.ask = object{"storages": object{"a": n.conf, "b": n.conf}}
@@ -229,6 +229,8 @@ func (n *node) twoStorages(c *cluster.Cluster) {
 		n.t.Errorf("the storages list %q and %q", a, b)
 	}
 	n.refuses("belongs to storage b", "free_image", "a", n.conf, "vm-300-disk-2")
+	n.refuses("storage b lists disk vm-300-disk-0 too", "free_image", "a", n.conf, "vm-300-disk-0")
+	n.call("free_image", "a", n.conf, n.call("alloc_image", "a", n.conf, 300, "raw", nil, 1024))
 	n.ask = nil
 	if got := n.volids("renamed", n.conf, 300); len(strings.Fields(got)) != 4 {
 		n.t.Errorf("a storage that replaces the two lists %q", got)

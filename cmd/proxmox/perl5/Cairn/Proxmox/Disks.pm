@@ -31,6 +31,14 @@ my sub other_storage {
     return ($other->{'cairn-prefix'} // '') eq ($scfg->{'cairn-prefix'} // '') ? $id : undef;
 }
 
+# The other storages that list a volume too, because its tag names none of those with its prefix.
+my sub also_listed_by {
+    my ($storeid, $scfg, $v) = @_;
+
+    return () if (($v->{tags} // {})->{ +STORAGE_TAG } // '') eq $storeid;
+    return grep { other_storage($storeid, $scfg, { tags => { STORAGE_TAG() => $_ } }) } sort keys PVE::Storage::config()->{ids}->%*;
+}
+
 # Tags a clone or an import. The disk is usable without the tag.
 sub claim {
     my ($storeid, $scfg, $volname) = @_;
@@ -111,6 +119,10 @@ sub free_image {
     return undef if !$v;
     if (my $other = other_storage($storeid, $scfg, $v)) {
         die "disk $volname belongs to storage $other and may be in use: remove it there, as $other:$volname\n";
+    }
+    if (my ($other) = also_listed_by($storeid, $scfg, $v)) {
+        die "storage $other lists disk $volname too, and may use it there: if it belongs to $storeid, "
+            . "run `cairn volume set $name --tag ${\STORAGE_TAG}=$storeid` first\n";
     }
 
     $class->unmap_volume($storeid, $scfg, $volname);
