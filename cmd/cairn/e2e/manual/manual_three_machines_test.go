@@ -47,6 +47,7 @@ for n in 1 2 3; do
   mkdir -p $ROOT/$n/lib
   cp -a /etc $ROOT/$n/etc
   mkdir -p $ROOT/$n/etc/cairn
+  echo own > $ROOT/$n/etc/cairn/volume.key # as the package creates it
 done
 for n in 1 2 3; do
   ip netns add m$n
@@ -59,11 +60,12 @@ cat $ROOT/*/out
 exit ${failed:-0}
 `
 
-// machineScript sets up one machine. It provides an scp that copies between the machines, and a
+// machineScript sets up one machine. It provides an ssh and an scp that reach the machines, and a
 // systemctl that runs the commands in the sample units.
 const machineScript = `
 ALL=$ROOT
 ROOT=$ROOT/$1
+ssh() { bash -c "${2//\/etc\//$ALL/${1#root@10.0.0.}/etc/}"; } # root@10.0.0.N COMMAND
 scp() { # -p cluster/10.0.0.N/* root@10.0.0.N:/etc/cairn
   local to=${@: -1}
   to=${to#root@10.0.0.}
@@ -137,6 +139,7 @@ func TestThreeMachinesTutorial(t *testing.T) {
 	script := machineScript +
 		"cd $ROOT\nif [ $1 = 1 ]; then\n" + shellBlock(t, threeMachinesPage, "2. Generate the configuration") + "fi\n" +
 		"until [ -e $ROOT/copied ]; do sleep 0.1; done\n" +
+		"grep -qx own /etc/cairn/volume.key.old\n" +
 		"sed -i 's/^size/thin = true\\n&/' /etc/cairn/host.toml\n" + // step 3: choose the disks
 		shellBlock(t, threeMachinesPage, "4. Start the daemons") +
 		shellBlock(t, repositoryRoot+"docs/how-to/install.md", "Set up a firewall") +

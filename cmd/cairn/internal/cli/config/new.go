@@ -36,7 +36,8 @@ metadata nodes, volumes get two replicas, and any one machine may fail.
 Each configuration file contains its machine's initial key and is readable only by its owner. The
 machines replace these keys as soon as the cluster runs, so a configuration file that is stolen
 later grants no access.`,
-		Example: "  cairn config new --machines 10.0.0.1,10.0.0.2,10.0.0.3 --to cluster\n  scp -p cluster/10.0.0.1/* 10.0.0.1:/etc/cairn/\n" +
+		Example: "  cairn config new --machines 10.0.0.1,10.0.0.2,10.0.0.3 --to cluster\n" +
+			"  ssh 10.0.0.1 mv --backup=numbered /etc/cairn/volume.key{,.old} && scp -p cluster/10.0.0.1/* 10.0.0.1:/etc/cairn/\n" +
 			"  cairn config new --machines 10.0.0.1,10.0.0.2 --tiebreaker 10.0.0.3 --to cluster",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
