@@ -41,10 +41,16 @@ func OpenBoot(path string, dirs []string) (*os.File, error) {
 	return nil, errors.Join(err, f.Close())
 }
 
+// DefaultBootDir is the only boot directory of OpenPublicBoot on a host that names none.
+const DefaultBootDir = "/var/lib/cairn/boot"
+
 // OpenPublicBoot is OpenBoot for a file that was chosen by somebody who may not read everything on
-// the host. Every user must also be able to enter the directories that lead to it, from the root or
-// from one of dirs.
+// the host. Every user must also be able to enter the directories that lead to it from one of dirs,
+// which default to DefaultBootDir.
 func OpenPublicBoot(path string, dirs []string) (*os.File, error) {
+	if len(dirs) == 0 {
+		dirs = []string{DefaultBootDir}
+	}
 	if err := checkPassable(path, path, dirs); err != nil { // first, so as not to reveal what exists there
 		return nil, err
 	}

@@ -129,7 +129,7 @@ func TestOpenBoot(t *testing.T) {
 func TestOpenPublicBoot(t *testing.T) {
 	boot := t.TempDir()
 	err := errors.Join(os.Mkdir(boot+"/open", 0o711), os.Mkdir(boot+"/closed", 0o750), os.Mkdir(boot+"/closed/open", 0o755),
-		os.Symlink("closed/open/kernel", boot+"/link"), os.Symlink("closed/open", boot+"/dir"), os.Chmod(filepath.Dir(boot), 0o711))
+		os.Symlink("closed/open/kernel", boot+"/link"), os.Symlink("closed/open", boot+"/dir"), os.Chmod(filepath.Dir(boot), 0o711), os.Chmod(boot, 0o711))
 	for _, dir := range []string{"/open", "/closed/open"} {
 		err = errors.Join(err, os.WriteFile(boot+dir+"/kernel", nil, 0o644))
 	}
@@ -145,10 +145,11 @@ func TestOpenPublicBoot(t *testing.T) {
 		{"/open/none", []string{boot}, fs.ErrNotExist},
 		{"/closed/open/kernel", []string{boot + "/closed"}, nil},
 		{"/closed/open/kernel", []string{boot}, fs.ErrPermission},
-		{"/closed/open/kernel", nil, fs.ErrPermission},
-		{"/closed/none", nil, fs.ErrPermission},
-		{"/link", nil, fs.ErrPermission},
-		{"/dir/kernel", nil, fs.ErrPermission},
+		{"/open/kernel", nil, fs.ErrPermission},
+		{"/open/none", nil, fs.ErrPermission},
+		{"/closed/none", []string{boot}, fs.ErrPermission},
+		{"/link", []string{boot}, fs.ErrPermission},
+		{"/dir/kernel", []string{boot}, fs.ErrPermission},
 	} {
 		f, err := OpenPublicBoot(boot+c.path, c.dirs)
 		if err == nil {

@@ -83,7 +83,7 @@ type Spec struct {
 	QEMU   string `json:"-"` // QEMU binary; "": search for it
 	Paused bool   `json:"-"` // start paused; Resume starts the guest
 	// BootDirs lists the directories that Kernel and Initrd may come from. If it is empty, any
-	// world-readable file is allowed.
+	// world-readable file is allowed, or with PublicBoot one in cage.DefaultBootDir.
 	BootDirs []string `json:"-"`
 	// Unfiltered lets QEMU start without its seccomp filter where that is unavailable.
 	Unfiltered bool `json:"-"`
