@@ -70,7 +70,7 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	res := n.Cairn("audit", "--search", "SHRUNK", "-o", "json")
 	wantLines(t, res.Err, others[0]+" was not searched", others[1]+" was not searched")
 	found := testkit.Decode[admin.AuditResult](t, res.Out)
-	if len(found.Lines) != 1 || len(found.Missing) != 2 {
+	if len(found.Lines) != 1 || len(found.Missing) != 2 || res.Status != 1 {
 		t.Fatalf("without a quorum: %+v", found)
 	}
 	l := found.Lines[0]

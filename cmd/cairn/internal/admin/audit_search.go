@@ -38,6 +38,17 @@ type AuditResult struct {
 	NextUntil string           `json:"nextUntil,omitempty"` // continues a search that a limit has ended
 }
 
+// Incomplete returns an error if the result could pass for proof that something has not happened, and is none.
+func (r *AuditResult) Incomplete() error {
+	switch {
+	case len(r.Missing) > 0:
+		return status.Errorf(status.Unavailable, "the result is incomplete: repeat the search when all metadata nodes answer")
+	case len(r.Lines) == 0 && r.NextUntil != "":
+		return status.Errorf(status.TooBig, "a limit has ended the search before it found a line: continue it with --until")
+	}
+	return nil
+}
+
 // AuditLine is a line of a node's audit log.
 type AuditLine struct {
 	Node string `json:"node"`

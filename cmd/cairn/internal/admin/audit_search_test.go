@@ -58,3 +58,19 @@ func TestAuditSearchTimes(t *testing.T) {
 		}
 	}
 }
+
+func TestAuditSearchThatProvesNothingIsIncomplete(t *testing.T) {
+	for _, c := range []struct {
+		found AuditResult
+		want  status.Kind
+	}{
+		{AuditResult{}, status.OK},
+		{AuditResult{Lines: make([]AuditLine, 1), NextUntil: "then"}, status.OK},
+		{AuditResult{NextUntil: "then"}, status.TooBig},
+		{AuditResult{Lines: make([]AuditLine, 1), Missing: make([]UnsearchedNode, 1)}, status.Unavailable},
+	} {
+		if err := c.found.Incomplete(); status.Of(err) != c.want {
+			t.Errorf("%+v: %v", c.found, err)
+		}
+	}
+}

@@ -24,8 +24,8 @@ func Audit(c *command.Cluster) *cobra.Command {
 	return command.Bind(out.On(&cobra.Command{
 		Use: "audit", Short: "Search the audit logs of all metadata nodes", Args: cobra.NoArgs,
 		Long: `Search the audit logs of all metadata nodes, and show the latest matching lines in order of time.
-VIA is the machine that made the request for the user. The search needs no quorum, and names the nodes
-that did not answer.`,
+VIA is the machine that made the request for the user. The search needs no quorum, but fails after
+showing its lines if a node did not answer.`,
 		Example: "  cairn audit --search db\n  cairn audit --search user/ann --since 7d --reads -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
@@ -40,7 +40,7 @@ that did not answer.`,
 				if found.NextUntil != "" {
 					command.Say("to search the older lines, add --until %s", found.NextUntil)
 				}
-				return err
+				return cmp.Or(err, found.Incomplete())
 			})
 		},
 	}), &r)
