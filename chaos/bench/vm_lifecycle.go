@@ -141,7 +141,7 @@ func plugs(ctx context.Context, l *vmLab) error {
 			return 0, err
 		}
 		there := time.Since(begun)
-		if err := l.do(ctx, "vm", "disk", "rm", "m", "data"); err != nil {
+		if err := l.do(ctx, "vm", "disk", "rm", "m", "data", "--force"); err != nil {
 			return 0, err
 		}
 		gone := time.Since(begun) - there

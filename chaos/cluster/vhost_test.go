@@ -79,7 +79,7 @@ func TestLongVhostDevice(t *testing.T) {
 	if err := m.c.Query(m.ctx, &stats, "volume", "stats", "fast"); err != nil || !strings.Contains(fmt.Sprint(stats.Ops), "{write 61440}") {
 		t.Errorf("the volume's statistics are %v, %v", stats, err)
 	}
-	m.cairn("vm", "disk", "rm", vmName, "fast")
+	m.cairn("vm", "disk", "rm", vmName, "fast", "--force")
 	m.sh("! [ -e /sys/block/vdd ]")
 	m.cairn("volume", "clone", "fast@s", "copy")
 	m.cairn("vm", "disk", "add", vmName, "copy", "--transport", "vhost-user") // into the same slot

@@ -178,7 +178,7 @@ func planSweep(r *round, _ []string) *command {
 
 // planUnregister removes the repository's registration. Its next use adds it again.
 func planUnregister(r *round, _ []string) *command {
-	return when(r.canRunTasks(), &command{args: []string{"repo", "rm", registered}, volumes: []string{}, promised: true,
+	return when(r.canRunTasks(), &command{args: []string{"repo", "rm", registered, "--forget-key"}, volumes: []string{}, promised: true,
 		setup: func(ctx context.Context) error {
 			err := r.register(ctx)
 			r.repositoryHosts = nil

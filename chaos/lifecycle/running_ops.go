@@ -230,6 +230,8 @@ func planGuestDisk(verb string) guestPlan {
 		args := []string{"vm", "disk", verb, g.name, disk}
 		if verb == "add" { // a guest's volumes belong to no tenant
 			args = append(args, "--across-tenants")
+		} else { // it has no agent
+			args = append(args, "--force")
 		}
 		return changesDevice(vm, done, args...)
 	}

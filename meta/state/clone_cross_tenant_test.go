@@ -37,6 +37,7 @@ func TestCloneAcrossTenantsIsCopied(t *testing.T) {
 		}
 	}
 	c.refused(status.NotFound, `no host has an encryption key "nobody"`, clone("x", "zeta", "nobody"))
+	c.refused(status.NotFound, "no tenant zetta, and other tenants have quotas or encryption keys", clone("x", "zetta", ""))
 
 	c.ok(&pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "zeta", PhysicalQuotaBytes: 64 << 20}}})
 	c.ok(allocate(c.volume("v"), 1, 0))

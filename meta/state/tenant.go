@@ -14,16 +14,26 @@ import (
 // quota on. Before state version 6 it disappeared with its last one; since then only removeTenant
 // removes it.
 
-// checkTenant refuses an unknown tenant in a cluster whose tenants have quotas, because a
-// misspelled tenant would have none.
+// checkTenant is CheckTenant. Keys count from state version 9 on.
 func (a *apply) checkTenant(name string) error {
 	if name == "" || FormatOf(a.kv) < 6 || a.kv.Get(key(tTenant, name)) != nil {
 		return nil
 	}
+	return CheckTenant(Tenants(a.kv), name, FormatOf(a.kv) >= 9)
+}
+
+// CheckTenant refuses an unknown tenant if others have quotas or, with keys set, encryption keys. A
+// misspelled tenant would have neither.
+func CheckTenant(tenants []*pb.Tenant, name string, keys bool) error {
 	var bound []string
-	for _, t := range Tenants(a.kv) {
-		if t.LogicalQuotaBytes+t.PhysicalQuotaBytes+t.MemoryQuotaBytes+uint64(t.CpuQuota)+t.VolumeQuota+t.SnapshotQuota+t.VmQuota > 0 {
+	what := "quotas"
+	for _, t := range tenants {
+		if t.Name == name {
+			return nil
+		} else if t.LogicalQuotaBytes+t.PhysicalQuotaBytes+t.MemoryQuotaBytes+uint64(t.CpuQuota)+t.VolumeQuota+t.SnapshotQuota+t.VmQuota > 0 {
 			bound = append(bound, t.Name)
+		} else if keys && t.WrappedBy != "" {
+			bound, what = append(bound, t.Name), "quotas or encryption keys"
 		}
 	}
 	if len(bound) == 0 {
@@ -33,8 +43,8 @@ func (a *apply) checkTenant(name string) error {
 	if len(bound) > most {
 		bound = append(bound[:most], "…")
 	}
-	return status.Errorf(status.NotFound, "there is no tenant %s, and other tenants have quotas (%s): if the name is correct, create it "+
-		"without quotas with `cairn tenant set %s --logical 0`", name, strings.Join(bound, ", "), name)
+	return status.Errorf(status.NotFound, "there is no tenant %s, and other tenants have %s (%s): if the name is correct, create it "+
+		"without quotas with `cairn tenant set %s --logical 0`", name, what, strings.Join(bound, ", "), name)
 }
 
 func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {

@@ -316,8 +316,12 @@ func (m *Machine) unmounted(ctx context.Context, d Disk) error {
 			} `json:"pci-controller"`
 		} `json:"disk"`
 	}
+	if err := m.hasAgent(ctx); errors.Is(err, status.Unsupported) {
+		return nil // the user has had to confirm it
+	}
 	if err := m.askAgent(ctx, "guest-get-fsinfo", nil, &systems); err != nil {
-		return nil // unknown without an agent
+		return status.Errorf(status.Held, "the guest agent of VM %s does not say whether disk %s is mounted (%v): retry, or unmount it, stop the agent and add --force",
+			m.spec.Name, d.Name, err)
 	}
 	var buses []struct {
 		Devices []pciDevice `json:"devices"`

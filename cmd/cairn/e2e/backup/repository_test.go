@@ -94,7 +94,7 @@ func TestRegisteredRepository(t *testing.T) {
 	checkSecretsStayWithListedHosts(n)
 	checkRepositoriesOfTenants(n)
 
-	n.OK("repo", "rm", "nas")
+	n.OK("repo", "rm", "nas", "--forget-key")
 	n.OK("repo", "add", "back", nas, "--hosts", "host-3", "--passphrase-file", secretFile(n, phrase))
 	n.OK("backup", "show", "back", all[1].Name())
 }

@@ -15,7 +15,7 @@ func TestTenantUserMeetsLimitsAndRetention(t *testing.T) {
 	t.Parallel()
 	c := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
 	c.OK("tenant", "create", "acme", "--encrypt")
-	if out := c.OK("tenant", "set", "acme", "--encrypt=", "-o", "json"); strings.Contains(out, "default") {
+	if out := c.OK("tenant", "set", "acme", "--no-encrypt", "-o", "json"); strings.Contains(out, "default") {
 		t.Errorf("the tenant keeps its key: %s", out)
 	}
 	c.OK("tenant", "set", "acme", "--encrypt", "--volumes", "4", "--snapshots", "1", "--vms", "1", "--iops", "5000", "--bandwidth", "200M")

@@ -106,6 +106,7 @@ func checkOthersObjectsSeemMissing(t *testing.T, bob func(...string) testkit.Res
 // createTwoTenants gives zeta a volume and a VM, and acme a clone of that volume.
 func createTwoTenants(n *testkit.Cluster) {
 	n.OK("tenant", "set", "acme", "--logical", "1G")
+	n.OK("tenant", "create", "zeta")
 	n.OK("volume", "create", "zeta.v", "--size", "64M", "--tenant", "zeta")
 	n.OK("volume", "snapshot", "zeta.v", "--name", "s")
 	n.OK("volume", "attach", "zeta.v")

@@ -465,7 +465,7 @@ volume rename t2 t3
 volume rm t3
 volume undelete t3 -o json
 volume import t4 IMAGE --replicas 2 -o json
-image share base
+image share base --tenant beta
 image unshare base
 repo add nas DIR/nas --hosts all --no-encrypt -o json
 repo add nas DIR/other --hosts all --no-encrypt

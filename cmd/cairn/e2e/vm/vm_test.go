@@ -107,7 +107,8 @@ func TestLongVMHotplugAndSet(t *testing.T) {
 	g.OK("vm", "disk", "add", "m", "data")
 	g.Sh("while ! grep -q data /sys/block/vdb/serial; do usleep 10000; done; echo hello > /dev/vdb")
 	g.Refuses("disk of VM m", "volume", "detach", "data")
-	g.OK("vm", "disk", "rm", "m", "data")
+	g.Refuses("add --force", "vm", "disk", "rm", "m", "data") // it has no agent
+	g.OK("vm", "disk", "rm", "m", "data", "--force")
 	g.Sh("! [ -e /sys/block/vdb ]")
 	if v := testkit.Decode[health.Volume](t, g.OK("volume", "show", "data", "-o", "json")); v.Holder != "" {
 		t.Errorf("a disk that was taken away is still attached on %s", v.Holder)
@@ -124,7 +125,7 @@ func TestLongVMHotplugAndSet(t *testing.T) {
 	if vm := g.Show(); vm.Priority != 5 || vm.Restart != "never" || vm.Memory != 256<<20 || fmt.Sprint(vm.Disks) != "[v other data]" {
 		t.Errorf("after set it is %+v", vm)
 	}
-	g.OK("vm", "disk", "rm", "m", "other") // leaves a gap in the slots, which the migration must preserve
+	g.OK("vm", "disk", "rm", "m", "other", "--force") // leaves a gap in the slots, which the migration must preserve
 	g.Move("host-2")
 	if vm := g.Show(); vm.Host != "host-2" || !strings.Contains(vm.Reason, "live-migrated") {
 		t.Fatalf("a VM that was changed does not move live: %+v", vm)
@@ -132,7 +133,7 @@ func TestLongVMHotplugAndSet(t *testing.T) {
 	if is := g.Sh("head -c 5 /dev/disk/by-id/virtio-data 2>/dev/null || head -c 5 /dev/vdc"); is != "hello" {
 		t.Errorf("the disk holds %q", is)
 	}
-	g.OK("vm", "disk", "rm", "m", "data")
+	g.OK("vm", "disk", "rm", "m", "data", "--force")
 }
 
 // With a guest agent, cairn shows the guest's addresses, freezes and thaws its file systems for a
@@ -282,7 +283,8 @@ func TestLongVMTPMSurvivesMigration(t *testing.T) {
 	if !bytes.Contains(g.Image("m-tpm"), []byte("behind")) {
 		t.Error("its volume lacks the TPM's last change")
 	}
-	g.OK("vm", "rm", "m")
+	g.Refuses("--delete-tpm", "vm", "rm", "m")
+	g.OK("vm", "rm", "m", "--delete-tpm")
 	if is := g.Volumes(); is != "[v]" {
 		t.Errorf("without the VM there are %s", is)
 	}

@@ -145,9 +145,20 @@ func (s HostService) Resume(ctx context.Context, name string) error {
 	return s.setHost(ctx, &pb.SetHost{Host: name})
 }
 
+// RemoveHost names a host that leaves the cluster.
+type RemoveHost struct {
+	Name      string `json:"-" path:"name" doc:"name"`
+	ForgetKey bool   `json:"-" query:"forgetKey" flag:"forget-key" doc:"remove it although no other host has an encryption key that volumes need"`
+}
+
 // Remove removes a host that no longer holds any replica, volume or VM.
-func (s HostService) Remove(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveHost{RemoveHost: &pb.RemoveHost{Host: name}}})
+func (s HostService) Remove(ctx context.Context, r RemoveHost) error {
+	if !r.ForgetKey {
+		if err := s.checkKeysStay(ctx, r.Name); err != nil {
+			return err
+		}
+	}
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveHost{RemoveHost: &pb.RemoveHost{Host: r.Name}}})
 }
 
 // CreateHostToken describes a join token for hosts.

@@ -13,15 +13,16 @@ import (
 // ShareImage describes who may use an image.
 type ShareImage struct {
 	Name    string   `json:"-" path:"name" doc:"name"`
-	Tenants []string `json:"tenants,omitempty" flag:"tenant,list" doc:"tenants that may use it (default: all, including future ones)"`
+	Tenants []string `json:"tenants,omitempty" flag:"tenant,list" doc:"tenants that may use it"`
+	All     bool     `json:"all,omitempty" flag:"all" doc:"share it with all tenants, including future ones"`
 }
 
-// Share lets exactly these tenants create VMs and clones from an image, or all tenants if none is named.
+// Share lets exactly these tenants create VMs and clones from an image, or all tenants.
 func (s ImageService) Share(ctx context.Context, r ShareImage) error {
-	if r.Tenants != nil && len(r.Tenants) == 0 {
-		return status.Errorf(status.Invalid, "the list of tenants is empty: name a tenant, or omit --tenant to share the image with all")
+	if r.All == (len(r.Tenants) > 0) {
+		return status.Errorf(status.Invalid, "say who may read image %s: give either --tenant with their names, or --all", r.Name)
 	}
-	if len(r.Tenants) == 0 {
+	if r.All {
 		r.Tenants = []string{state.AllTenants}
 	}
 	return s.shareWith(ctx, r.Name, r.Tenants)

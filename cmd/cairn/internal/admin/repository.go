@@ -96,10 +96,21 @@ func (s RepositoryService) query(ctx context.Context, q *pb.RepositoryQuery) (*p
 	return rep.Repositories[0], nil
 }
 
+// RemoveRepository names a repository whose registration ends.
+type RemoveRepository struct {
+	Name      string `json:"-" path:"name" doc:"name"`
+	ForgetKey bool   `json:"-" query:"forgetKey" flag:"forget-key" doc:"delete the cluster's copy of an encrypted repository's key; only its recovery phrase or passphrase then opens it"`
+}
+
 // Remove removes a repository's registration, and with it the cluster's copy of its key. The backups
 // stay.
-func (s RepositoryService) Remove(ctx context.Context, name string) error {
+func (s RepositoryService) Remove(ctx context.Context, r RemoveRepository) error {
+	name := r.Name
 	row, err := s.get(ctx, name)
+	if err == nil && row.Encrypted && !r.ForgetKey {
+		err = status.Errorf(status.Held, "the cluster may have the only copy of the key of repository %s: make sure that you have its recovery phrase "+
+			"or passphrase, and add --forget-key", name)
+	}
 	if err == nil {
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{Name: name}}})
 	}

@@ -5,10 +5,8 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -63,7 +61,8 @@ type TenantLimits struct {
 	VMs           *uint64 `json:"vmQuota,omitempty" flag:"vms" doc:"quota for the number of VMs, including stopped and deleted ones; 0 for none"`
 	MaxIOPS       *uint64 `json:"iopsMax,omitempty" flag:"iops" doc:"IOPS limit for each of the tenant's volumes; 0 for none"`
 	MaxBandwidth  *uint64 `json:"bytesPerSecondMax,omitempty" flag:"bandwidth,rate" doc:"throughput limit in bytes per second for each of the tenant's volumes; 0 for none"`
-	WrappedBy     *string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the tenant's new volumes; the optional value names the [[key]] that wraps their keys, and an empty one turns this off"`
+	WrappedBy     *string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the tenant's new volumes; the optional value names the [[key]] that wraps their keys"`
+	Unencrypted   bool    `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"encrypt the tenant's new volumes only on request"`
 }
 
 // CreateTenant describes a new tenant.
@@ -89,6 +88,12 @@ func (s TenantService) Create(ctx context.Context, r CreateTenant) error {
 
 // Set changes a tenant, and creates it if it does not exist.
 func (s TenantService) Set(ctx context.Context, r SetTenant) error {
+	if r.Unencrypted {
+		if valueOr(r.WrappedBy, "") != "" {
+			return status.Errorf(status.Invalid, "--encrypt and --no-encrypt contradict each other: give only one")
+		}
+		r.WrappedBy = new("")
+	}
 	tenants, err := s.List(ctx)
 	if err != nil {
 		return err
@@ -113,22 +118,12 @@ func (s TenantService) Remove(ctx context.Context, name string) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{Tenant: name}}})
 }
 
-// NewTenant returns a warning if a tenant was just created implicitly by its first volumes and has
-// no quota while other tenants do, because its name may be misspelt. Otherwise it returns "".
-func NewTenant(ts []health.Tenant, name string, volumes int) string {
-	var bound []string
-	for _, t := range ts {
-		has := t.LogicalQuota+t.PhysicalQuota+t.MemoryQuota+uint64(t.CPUQuota)+t.VolumeQuota+t.SnapshotQuota+t.VMCountQuota > 0
-		switch {
-		case t.Name == name && (has || t.Volumes > uint64(volumes)):
-			return ""
-		case has:
-			bound = append(bound, t.Name)
-		}
+// checkKnown refuses a name that may be a misspelt tenant's, under which a new volume would escape that
+// tenant's key and quotas. The metadata allows it, so that a restore can bring a removed tenant back.
+func (s TenantService) checkKnown(ctx context.Context, name string) error {
+	if s.Meta.ForTenant() || state.CheckName("tenant", name) != nil { // the metadata checks both
+		return nil
 	}
-	if len(bound) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("tenant %s is new and has no quota, unlike other tenants (%s): set one with `cairn tenant set %s`; "+
-		"if the name is misspelt, move the volume with `cairn volume set --tenant`", name, units.Some(bound), name)
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	return cmp.Or(err, state.CheckTenant(rep.GetTenants(), name, true))
 }

@@ -21,11 +21,12 @@ import (
 
 // VMCopy has the options of the operations that create a VM from another's definition.
 type VMCopy struct {
-	Hostname string   `json:"hostname,omitempty" flag:"hostname" doc:"host name of a guest with a new cloud-init identity (default: the VM's name)"`
-	NICs     []string `json:"nics,omitempty" flag:"nic" sample:"network=lan" doc:"NIC in place of the original's, as for \"cairn vm create\""`
-	NoNICs   bool     `json:"noNics,omitempty" flag:"no-nics" doc:"leave out all NICs"`
-	Tenant   *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the VM and its volumes; empty for none (default: the original's)"`
-	Without  []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`
+	Hostname    string   `json:"hostname,omitempty" flag:"hostname" doc:"host name of a guest with a new cloud-init identity (default: the VM's name)"`
+	NICs        []string `json:"nics,omitempty" flag:"nic" sample:"network=lan" doc:"NIC in place of the original's, as for \"cairn vm create\""`
+	NoNICs      bool     `json:"noNics,omitempty" flag:"no-nics" doc:"leave out all NICs"`
+	Tenant      *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the VM and its volumes; empty for none (default: the original's)"`
+	Without     []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`
+	CopySecrets bool     `json:"copySecrets,omitempty" flag:"copy-secrets" doc:"give another tenant the original's TPM keys, cloud-init user data and authorized SSH keys"`
 	Crossing
 }
 
@@ -100,6 +101,9 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	}
 	vm := proto.CloneOf(snap.Vm)
 	vm.Name, vm.Id, vm.Needs = r.Name, 0, cmp.Or(now.Needs, &pb.VMNeeds{})
+	if err := r.checkSecretsStay(r.VM, vm, r.NewTPM); err != nil {
+		return nil, err
+	}
 	moveToTenant(vm, r.Tenant)
 	op := &pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Create: true}}
 	names := volumeNamesFor(snap.Vm, r.Name)
@@ -146,8 +150,7 @@ func (s VMService) planVolume(ctx context.Context, op *pb.AssembleVM, snap *pb.V
 		return err
 	}
 	source, snapshot := &pb.Cut{VolumeId: v.Id, Layer: m.Layer}, snap.Name
-	unwritten := v.ChunkCount == 0 || v.ChunkCount == 1 && v.WrappedBy != "" && !v.WasPlain // the one chunk is its header
-	if role == state.RoleCDROM && v.Origin != nil && unwritten {                            // clone the image itself, so that the original can eject its disc
+	if role == state.RoleCDROM && v.Origin != nil && isUnwritten(v) { // clone the image itself, so that the original can eject its disc
 		if image, err := s.Images().find(ctx, byID(v.Origin.VolumeId)); err == nil { // a tenant's user may not see it
 			source, snapshot = &pb.Cut{VolumeId: image.Id, Layer: v.Origin.Layer}, imageSnapshot
 		}

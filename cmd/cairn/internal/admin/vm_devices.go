@@ -113,6 +113,9 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 		c.renew(state.RoleFirmware, vm.Firmware != "", disk)
 	}
 	if to.TPM != nil && *to.TPM != (state.VolumeWithRole(vm, state.RoleTPM) != "") {
+		if err := s.checkNoUsedTPM(ctx, vm, ", which also removes the TPM"); err != nil {
+			return err
+		}
 		c.renew(state.RoleTPM, *to.TPM, disk)
 	}
 	ports := len(vm.Sata)
@@ -140,7 +143,10 @@ func (s VMService) addDevice(ctx context.Context, name, volume, role string) err
 	if volume, err = s.diskName(ctx, volume); err != nil || vm.Roles[volume] == role {
 		return err
 	}
-	if err := s.checkFitsRole(ctx, volume, role); err != nil {
+	if err = s.checkFitsRole(ctx, volume, role); err == nil && role == state.RoleTPM {
+		err = s.checkNoUsedTPM(ctx, vm, " first")
+	}
+	if err != nil {
 		return err
 	}
 	c := newDeviceChange(vm)

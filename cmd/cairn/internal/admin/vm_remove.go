@@ -16,9 +16,10 @@ import (
 
 // RemoveVM describes the deletion of a VM.
 type RemoveVM struct {
-	VM   string       `json:"-" path:"name" doc:"name of the VM"`
-	Keep request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the VM can be undeleted, such as 12h or 7d"`
-	Now  bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
+	VM        string       `json:"-" path:"name" doc:"name of the VM"`
+	Keep      request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the VM can be undeleted, such as 12h or 7d"`
+	Now       bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
+	DeleteTPM bool         `json:"-" query:"deleteTpm" flag:"delete-tpm" doc:"delete the TPM state although it has been used, and may hold the only key to the disks"`
 }
 
 // Remove removes a VM's definition and its auxiliary volumes. Its other volumes stay.
@@ -26,6 +27,15 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 	name, keep := r.VM, r.Keep.Duration()
 	if r.Now {
 		keep = 0
+	}
+	if !r.DeleteTPM {
+		vm, err := s.Get(ctx, name)
+		if err == nil && vm.Desired == "stopped" { // the metadata refuses any other
+			err = s.checkNoUsedTPM(ctx, vm, ", or add --delete-tpm")
+		}
+		if err != nil {
+			return err
+		}
 	}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: name, KeepSeconds: units.Seconds(keep)}}})
 	if err != nil {

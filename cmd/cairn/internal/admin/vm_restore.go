@@ -57,6 +57,9 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 	}
 	s := r.VMs()
 	m, original, err := r.chooseManifest(ctx, &req)
+	if err == nil {
+		err = asked.checkSecretsStay(original.Name, original, false)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -264,9 +264,17 @@ func (s VMService) plainDiskName(ctx context.Context, volume string) (string, er
 	return name, err
 }
 
+// RemoveVMDisk names a disk that leaves a VM.
+type RemoveVMDisk struct {
+	VM     string `json:"-" path:"name" doc:"name of the VM"`
+	Volume string `json:"-" path:"volume" doc:"volume to remove from the VM"`
+	Force  bool   `json:"-" query:"force" flag:"force" doc:"remove it from a running guest that has no agent to confirm that it is unmounted"`
+}
+
 // RemoveDisk removes a volume from a VM. A running guest must release the disk first; if it does
-// not, the VM keeps the disk.
-func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
+// not, the VM keeps the disk. A TPM state that has been used becomes an ordinary volume.
+func (s VMService) RemoveDisk(ctx context.Context, r RemoveVMDisk) error {
+	name, volume := r.VM, r.Volume
 	vm, err := s.Get(ctx, name)
 	if err != nil {
 		return err
@@ -289,6 +297,15 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 	if err != nil {
 		return err
 	}
+	tpm := ""
+	if vm.Roles[volume] == state.RoleTPM {
+		tpm, err = s.usedTPM(ctx, vm)
+	} else if !r.Force {
+		err = s.checkAgentAnswers(ctx, vm, volume)
+	}
+	if err != nil {
+		return err
+	}
 	if vm.Host != "" {
 		err := metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.UnplugVM, &pb.UnplugVMRequest{Vm: name, Disk: volume})
 		if err != nil && status.Of(err) != status.NotFound {
@@ -304,7 +321,24 @@ func (s VMService) RemoveDisk(ctx context.Context, name, volume string) error {
 	}); err != nil {
 		return err
 	}
+	if tpm != "" {
+		return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: tpm, RemoveTags: []string{state.AuxiliaryTag}}}})
+	}
 	return s.removeOwn(ctx, vm, volume, keep)
+}
+
+// checkAgentAnswers refuses to hot-unplug a disk unless the host can ask the guest whether it is mounted.
+func (s VMService) checkAgentAnswers(ctx context.Context, vm *pb.VM, volume string) error {
+	onSATA := slices.ContainsFunc(vm.Sata, func(d *pb.SATADevice) bool { return d.Volume == volume })
+	if vm.Host == "" || vm.Roles[volume] != "" || onSATA { // the guest does not write to it, or the host refuses
+		return nil
+	}
+	_, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ExecVM, &pb.ExecVMRequest{Vm: vm.Name, Ping: true, TimeoutMs: shortWait.Milliseconds()})
+	if err == nil || status.Of(err) == status.NotFound { // no machine runs
+		return nil
+	}
+	return status.Errorf(status.Held, "cannot tell whether disk %s is mounted in VM %s, which would lose data (%s): unmount it in the guest and add --force, or stop the VM",
+		volume, vm.Name, status.Plain(err))
 }
 
 // keepRemoved returns how long a volume is kept if its removal from a VM deletes it.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -63,6 +65,19 @@ func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateV
 	return res.GetVolumes(), err
 }
 
+// checkDomainsKnown refuses to spread replicas over racks or zones while a host does not say which it is in.
+func (s VolumeService) checkDomainsKnown(ctx context.Context, op *pb.CreateVolume) error {
+	if op.Domain != "rack" && op.Domain != "zone" || op.Replicas == 1 || s.Meta.ForTenant() { // a tenant's users see no hosts
+		return nil
+	}
+	hosts, err := s.Hosts().List(ctx)
+	if names := health.Unlabelled(hosts, op.Domain); len(names) > 0 {
+		return status.Errorf(status.Conflict, "replicas could share a %[1]s, because these hosts have no %[1]s label: %s; set it under [labels] in "+
+			"host.toml and restart them, or use --domain host", op.Domain, units.Some(names))
+	}
+	return err
+}
+
 // The first host of a new cluster registers its stores a few seconds after the metadata service
 // starts. Creating the first volume waits and polls for it.
 const (
@@ -73,7 +88,8 @@ const (
 // create submits a command that creates volumes. If the cluster has no store yet, it waits for the
 // first.
 func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	if err := s.checkUserTags(ctx, "", cmp.Or(cmd.GetCreateVolume(), cmd.GetCreateVolumes().GetLike()).GetTags()); err != nil {
+	op := cmp.Or(cmd.GetCreateVolume(), cmd.GetCreateVolumes().GetLike())
+	if err := cmp.Or(s.checkUserTags(ctx, "", op.Tags), s.Tenants().checkKnown(ctx, op.Tenant), s.checkDomainsKnown(ctx, op)); err != nil {
 		return nil, err
 	}
 	wait := time.NewTimer(firstHostMaxWait)

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -23,7 +24,48 @@ func (s VolumeService) Rekey(ctx context.Context, r RekeyVolume) error {
 	if err != nil {
 		return err
 	}
+	plain, err := s.plainAuxiliary(ctx, v)
+	if err != nil {
+		return err
+	}
+	for _, aux := range plain { // first, because they are small and the command may not wait for v
+		if err := s.encryptAuxiliary(ctx, aux, cmp.Or(r.WrappedBy, v.WrappedBy)); err != nil {
+			return fmt.Errorf("cannot encrypt volume %s, which belongs to the same VM: %w", aux.Name, err)
+		}
+	}
 	return s.Tasks().Run(ctx, rekeyTask(v, r.WrappedBy), nil)
+}
+
+// plainAuxiliary returns the unencrypted seeds, UEFI variables and TPM states of the VMs whose first disk is v.
+func (s VolumeService) plainAuxiliary(ctx context.Context, v *pb.Volume) (plain []*pb.Volume, err error) {
+	vms, err := s.VMs().List(ctx)
+	for _, vm := range vms {
+		for _, name := range vm.Disks {
+			if role := vm.Roles[name]; vm.Volume != v.Name || role == "" || role == state.RoleCDROM {
+				continue
+			}
+			aux, err := s.Meta.Volume(ctx, name)
+			if err != nil {
+				return nil, err
+			}
+			if aux.WrappedBy == "" {
+				plain = append(plain, aux)
+			}
+		}
+	}
+	return plain, err
+}
+
+// encryptAuxiliary waits for its task, unless the command is detached.
+func (s VolumeService) encryptAuxiliary(ctx context.Context, v *pb.Volume, key string) error {
+	t, err := s.Tasks().Start(ctx, rekeyTask(v, key))
+	if err != nil {
+		return err
+	}
+	if s.Say("task %d is encrypting volume %s of the same VM", t.Id, v.Name); !s.TaskOptions.Detach {
+		_, err = s.Tasks().Wait(ctx, t.Id)
+	}
+	return err
 }
 
 func rekeyTask(v *pb.Volume, key string) TaskSpec {

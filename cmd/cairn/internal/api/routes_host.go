@@ -42,7 +42,7 @@ var hostOps = []op{
 	mutate(http.MethodPost, "/hosts/{name}/resume", "resumeHost", "End a host's drain or maintenance", []rpc{commandRPC(&pb.Command_SetHost{SetHost: &pb.SetHost{}})},
 		withFlags[named]("host resume {Name}"), byName((*admin.Session).Hosts, admin.HostService.Resume)),
 	mutate(http.MethodDelete, "/hosts/{name}", "removeHost", "Remove an empty host", []rpc{commandRPC(&pb.Command_RemoveHost{RemoveHost: &pb.RemoveHost{}})},
-		withFlags[named]("host rm {Name}"), byName((*admin.Session).Hosts, admin.HostService.Remove)),
+		withFlags[admin.RemoveHost]("host rm {Name}"), do((*admin.Session).Hosts, admin.HostService.Remove)),
 	mutate(http.MethodPost, "/hosts/{name}/ban", "banHost", "Permanently ban a compromised host, and serve its volumes elsewhere", changeTrust,
 		withFlags[named]("host ban {Name}"), byName((*admin.Session).Hosts, admin.HostService.Ban)),
 	mutate(http.MethodDelete, "/host-tokens/{name}", "revokeHostToken", "Revoke a join token by its ID from the event log, or all tokens", []rpc{commandRPC(&pb.Command_RevokeToken{RevokeToken: &pb.RevokeToken{}})},

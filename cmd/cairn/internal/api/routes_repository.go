@@ -77,7 +77,7 @@ var repositoryOps = []op{
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}", "removeRepository", "Remove a repository's registration; its backups stay",
 		[]rpc{commandRPC(&pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{}})},
-		withFlags[named]("repo rm {Name}"), byName((*admin.Session).Repositories, admin.RepositoryService.Remove)),
+		withFlags[admin.RemoveRepository]("repo rm {Name}"), do((*admin.Session).Repositories, admin.RepositoryService.Remove)),
 	mutate(http.MethodPost, "/repositories/{name}/sweep", "sweepRepository", "Free the space of deleted backups", startsTask("sweep"),
 		withFlags[sweepRepository]("repo sweep {Name}"),
 		func(ctx context.Context, s *admin.Session, in sweepRepository) (admin.Swept, error) {

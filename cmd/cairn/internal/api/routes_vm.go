@@ -10,11 +10,6 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-type oneDisk struct {
-	named
-	Volume string `json:"-" path:"volume" doc:"volume to remove from the VM"`
-}
-
 var putVM = []rpc{commandRPC(&pb.Command_PutVm{PutVm: &pb.PutVM{}})}
 
 var bindVM = []rpc{commandRPC(&pb.Command_BindVm{BindVm: &pb.BindVM{}})}
@@ -36,10 +31,7 @@ var vmOps = []op{
 	mutate(http.MethodPost, "/vms/{name}/disks/{volume}/transport", "setDiskTransport", "Change the transport or the bus of a VM's disk, from the VM's next start", putVM,
 		withFlags[admin.SetVMDisk]("vm disk set {VM} {Volume}"), do((*admin.Session).VMs, admin.VMService.SetDisk)),
 	mutate(http.MethodDelete, "/vms/{name}/disks/{volume}", "removeDisk", "Remove a disk from a VM, even while it is running, and keep the volume", putVM,
-		withFlags[oneDisk]("vm disk rm {Name} {Volume}"),
-		func(ctx context.Context, s *admin.Session, in oneDisk) (none, error) {
-			return none{}, s.VMs().RemoveDisk(ctx, in.Name, in.Volume)
-		}),
+		withFlags[admin.RemoveVMDisk]("vm disk rm {VM} {Volume}"), do((*admin.Session).VMs, admin.VMService.RemoveDisk)),
 	mutate(http.MethodPost, "/vms/{name}/cdrom/insert", "insertDisc", "Insert an ISO image into a VM's CD-ROM drive, even while the VM is running", assembleVM,
 		withFlags[admin.InsertDisc]("vm cdrom insert {VM} {Image}"), do((*admin.Session).VMs, admin.VMService.InsertDisc)),
 	mutate(http.MethodPost, "/vms/{name}/cdrom/eject", "ejectDisc", "Eject a disc from a VM's CD-ROM drive", assembleVM,

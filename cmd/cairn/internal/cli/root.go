@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -116,6 +117,15 @@ func expectedArgs(cmd *cobra.Command) string {
 	return "no argument"
 }
 
+// keyOrArgument returns the argument that directly follows --encrypt in a command line, or "". If the
+// command can do with one argument less, the user may have meant it as the name of a key.
+func keyOrArgument(line, args []string) string {
+	if i := slices.Index(line, "--encrypt") + 1; i > 0 && i < len(line) && slices.Contains(args, line[i]) {
+		return line[i]
+	}
+	return ""
+}
+
 // addUsageErrors makes c and all commands below it return a usage error for wrong arguments, a
 // missing required flag, an unknown output format or an unknown subcommand.
 func addUsageErrors(c *cobra.Command) {
@@ -123,6 +133,9 @@ func addUsageErrors(c *cobra.Command) {
 	c.Args = func(cmd *cobra.Command, a []string) error {
 		if args != nil && args(cmd, a) != nil {
 			return command.Usagef("%s takes %s: see `%s --help`", cmd.CommandPath(), expectedArgs(cmd), cmd.CommandPath())
+		}
+		if word := keyOrArgument(os.Args, a); word != "" && (args == nil || args(cmd, a[1:]) == nil) {
+			return command.Usagef("--encrypt %[1]s is ambiguous: write --encrypt=%[1]s if that is a key, and otherwise put --encrypt last", word)
 		}
 		if err := cmd.ValidateRequiredFlags(); err != nil {
 			return command.Usagef("%w: see `%s --help`", err, cmd.CommandPath())

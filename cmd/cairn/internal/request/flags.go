@@ -61,6 +61,12 @@ func (o Option) NewFlag() *pflag.Flag {
 	}
 	if o.Has("joined") {
 		f.NoOptDefVal = vault.Default
+		f.Value = After(f.Value, func(text string) error {
+			if text == "" { // as from an unset shell variable
+				return errors.New("name a key, or leave out the equals sign for the default key")
+			}
+			return nil
+		})
 	}
 	return f
 }

@@ -20,7 +20,8 @@
 //	clears       with size or rate: an empty value means 0, and not that the flag is left out
 //	seconds, ms  a duration, which the field holds in that unit, rounded up; it may be negative if the field is signed
 //	list         a slice or map whose flag also separates values by commas
-//	joined       the name of an encryption key, which follows an equals sign and may be left out
+//	joined       the name of an encryption key, which follows an equals sign and may be left out, but not be empty;
+//	             a request with a pointer of this form also has the flag --no-FLAG, which means ""
 //	nonempty     the flag refuses an empty value, as from an unset shell variable; in the API that is the default
 //	required     the command needs the flag
 //

@@ -45,10 +45,10 @@ func TestBodyAndItsCommandLineGiveTheSameRequest(t *testing.T) {
 	for body, want := range map[string]string{
 		`{}`:                        "",
 		`{"copies": 0, "keep": ""}`: "",
-		`{"keep": "0", "rate": 0, "key": "", "on": false, "hosts": []}`: "--rate 0 --keep 0s --encrypt= --on=false --host ",
-		`{"rate": 1048576, "burstMs": 1500, "waitMs": -1, "copies": 2}`: "--rate 1M --burst 1.5s --replicas 2 --wait=-1ms",
-		`{"hosts": ["a", "b,c"], "notes": ["x,y"], "on": true}`:         `--on --host a --host "b,c" --note x,y`,
-		`{"tags": {"b": "1,c=2", "a": ""}, "parents": {"7": 3}}`:        "--tag a= --tag b=1,c=2 --parent 7=3",
+		`{"keep": "0", "rate": 0, "key": "k", "on": false, "hosts": []}`: "--rate 0 --keep 0s --encrypt=k --on=false --host ",
+		`{"rate": 1048576, "burstMs": 1500, "waitMs": -1, "copies": 2}`:  "--rate 1M --burst 1.5s --replicas 2 --wait=-1ms",
+		`{"hosts": ["a", "b,c"], "notes": ["x,y"], "on": true}`:          `--on --host a --host "b,c" --note x,y`,
+		`{"tags": {"b": "1,c=2", "a": ""}, "parents": {"7": 3}}`:         "--tag a= --tag b=1,c=2 --parent 7=3",
 	} {
 		var r example
 		if err := Decode(&r, func() error { return json.Unmarshal([]byte(body), &r) }); err != nil {
@@ -72,7 +72,7 @@ func TestFlagValues(t *testing.T) {
 	if r, err := fromFlags("--burst=100d"); err != nil || r.Burst != math.MaxUint32 {
 		t.Errorf("%d, %v", r.Burst, err)
 	}
-	for _, bad := range []string{"--tag=a", "--tag==b", "--parent=7=x", "--parent=x=7", "--keep=-1h", "--burst=-1s"} {
+	for _, bad := range []string{"--encrypt=", "--tag=a", "--tag==b", "--parent=7=x", "--parent=x=7", "--keep=-1h", "--burst=-1s"} {
 		if _, err := fromFlags(bad); err == nil {
 			t.Errorf("%s is accepted", bad)
 		}

@@ -51,6 +51,8 @@ func (o Option) words() (words []string) {
 		return []string{flag, texts(v)[0]}
 	case v.Kind() == reflect.Bool && v.Bool():
 		return []string{flag}
+	case o.Has("joined") && v.IsZero():
+		return []string{"--no-" + o.Flag}
 	case v.Kind() == reflect.Bool, o.Has("joined"):
 		return []string{fmt.Sprint(flag, "=", v)}
 	case o.Has("size", "rate"):

@@ -45,7 +45,7 @@ func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
 	}
 	repos, err := s.Repositories().List(ctx)
 	for _, r := range repos {
-		errs = found(errs, "repository", r.Name, s.Repositories().Remove(ctx, r.Name))
+		errs = found(errs, "repository", r.Name, s.Repositories().Remove(ctx, admin.RemoveRepository{Name: r.Name, ForgetKey: true}))
 	}
 	return errors.Join(errs, err)
 }
@@ -54,7 +54,7 @@ func removeVMs(ctx context.Context, s *admin.Session) error {
 	vms, errs := s.VMs().List(ctx)
 	for _, vm := range vms {
 		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Force: true}),
-			s.VMs().Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true}))
+			s.VMs().Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true, DeleteTPM: true}))
 	}
 	networks, err := s.Networks().List(ctx)
 	for _, n := range networks {

@@ -249,14 +249,16 @@ needs the credentials and the recovery phrase or passphrase again.`,
 }
 
 func repoRemove(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RemoveRepository
+	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a repository's registration; its backups stay", Args: cobra.ExactArgs(1),
 		Long: `Remove a repository from the cluster, together with the cluster's copy of its key and credentials. The
 backups stay where they are. To read them, or to register the repository again, you need its recovery
-phrase or passphrase.`,
+phrase or passphrase, so an encrypted repository takes --forget-key.`,
 		Example: "  cairn repo rm nas",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Repositories().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Repositories().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 }

@@ -60,13 +60,15 @@ func hostBanCommand(c *command.Cluster) *cobra.Command {
 }
 
 func hostRemoveCommand(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RemoveHost
+	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove an empty host from the cluster", Args: cobra.ExactArgs(1),
 		Example: "  cairn host rm host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Hosts().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Hosts().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 }
 
 func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {

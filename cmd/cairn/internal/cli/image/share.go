@@ -19,7 +19,7 @@ func imageShare(c *command.Cluster) *cobra.Command {
 		Use: "share NAME", Short: "Let tenants create VMs and clones from an image", Args: cobra.ExactArgs(1),
 		Long: `Let tenants create VMs and clones from an image that belongs to no tenant. They can read all its data
 that way, but cannot change or delete it. The command replaces the image's earlier list of tenants.`,
-		Example: "  cairn image share debian-12\n  cairn image share windows --tenant acme,globex",
+		Example: "  cairn image share debian-12 --all\n  cairn image share windows --tenant acme,globex",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Name = args[0]

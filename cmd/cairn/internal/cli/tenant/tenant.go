@@ -88,18 +88,17 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Set a tenant's quotas, limits and encryption key", Args: cobra.ExactArgs(1),
 		Long: "Set a tenant's quotas, limits and encryption key. The tenant is created if it does not exist.\n" +
-			"\nOnce any tenant has a quota, volumes can be moved or cloned only to existing tenants. Creating a\n" +
-			"volume for an unknown tenant creates that tenant without a quota, and prints a warning.",
+			"\nOnce any tenant has a quota or a key, --tenant accepts only existing tenants.",
 		Example: "  cairn tenant set acme --logical 10T --physical 12T\n" +
 			"  cairn tenant set acme --physical 0   # remove the quota\n" +
 			"  cairn tenant set acme --cpus 64 --memory 256G\n" +
 			"  cairn tenant set acme --volumes 100 --snapshots 2000 --vms 20\n" +
 			"  cairn tenant set acme --iops 5000 --bandwidth 200M   # for each volume\n" +
-			"  cairn tenant set acme --encrypt      # encrypt new volumes; --encrypt= turns it off",
+			"  cairn tenant set acme --encrypt      # encrypt new volumes; --no-encrypt turns it off",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if r.Name = args[0]; !mustBeNew && !request.AnyFlag(&r) {
 				return command.Usagef("tenant set: nothing to change: give --logical, --physical, --cpus, --memory, --volumes, --snapshots, " +
-					"--vms, --iops or --bandwidth (0 for no limit), or --encrypt")
+					"--vms, --iops or --bandwidth (0 for no limit), --encrypt or --no-encrypt")
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if mustBeNew {

@@ -1,4 +1,4 @@
-// This file implements `cairn vm rm`, `undelete` and `ls --deleted`.
+// This file implements `cairn vm rm`, `disk rm`, `undelete` and `ls --deleted`.
 
 package vm
 
@@ -18,6 +18,7 @@ func remove(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a VM and keep its disks; it can be undeleted for a day", Args: cobra.ExactArgs(1),
 		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept.
+A TPM state that has been used may hold the only key to them, so deleting it takes --delete-tpm.
 The VM's name and addresses are free at once. "cairn vm undelete" brings it back, with its snapshots.`,
 		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
@@ -26,6 +27,17 @@ The VM's name and addresses are free at once. "cairn vm undelete" brings it back
 		}),
 	}
 	return command.Bind(cmd, &r)
+}
+
+func diskRemove(c *command.Cluster) *cobra.Command {
+	var r admin.RemoveVMDisk
+	return command.Bind(&cobra.Command{
+		Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
+		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
+			r.VM, r.Volume = args[0], args[1]
+			return s.VMs().RemoveDisk(ctx, r)
+		}),
+	}, &r)
 }
 
 func undelete(c *command.Cluster) *cobra.Command {

@@ -98,13 +98,7 @@ func diskSet(c *command.Cluster) *cobra.Command {
 
 func disk(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "disk", Short: "Add, change and remove a VM's disks"},
-		diskAdd(c), diskSet(c),
-		&cobra.Command{
-			Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
-			RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-				return s.VMs().RemoveDisk(ctx, args[0], args[1])
-			}),
-		})
+		diskAdd(c), diskSet(c), diskRemove(c))
 }
 
 func stop(c *command.Cluster) *cobra.Command {

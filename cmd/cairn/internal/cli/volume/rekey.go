@@ -18,7 +18,7 @@ func volumeRekey(c *command.Cluster) *cobra.Command {
 		Long: `Encrypt a volume with a new key. This also works for an unencrypted volume, and the volume may be in
 use. New writes use the new key, and all existing data is rewritten. Data that snapshots also
 reference then takes twice the space. Snapshots are unchanged and still need their old keys, which
-"cairn volume show" lists.
+"cairn volume show" lists. With a VM's first disk, its seed, UEFI variables and TPM state are encrypted too.
 
 ` + command.TaskHelp + ` A rekey that was cancelled either has not begun or finishes in the background.`,
 		Example: "  cairn volume rekey db\n  cairn volume rekey db --encrypt=acme   # switch to another [[key]]",

@@ -41,12 +41,6 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if r.Tenant != "" {
-					ts, _ := s.Tenants().List(ctx) // the volumes exist, so a failed query is not an error
-					if text := admin.NewTenant(ts, r.Tenant, len(made)); text != "" {
-						command.Say("%s", text)
-					}
-				}
 				if out.JSON() {
 					views := []health.Volume{}
 					for _, v := range made {

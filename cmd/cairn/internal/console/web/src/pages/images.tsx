@@ -58,9 +58,9 @@ function Buttons({ i }: { i: Golden }): JSX.Element {
           button="Share"
           title={`Share ${i.name} with tenants`}
           text="They can create VMs from it, and so read all its data."
-          fields={[listField("tenants", "Tenants", [], { hint: "Leave this empty for all, including future ones." })]}
+          fields={[{ name: "all", label: "All tenants, including future ones", kind: "check" }, listField("tenants", "Tenants", [], { when: (v) => !v.all })]}
           path={() => at("share")}
-          body={(v) => (listOf(v.tenants).length ? { tenants: listOf(v.tenants) } : {})}
+          body={(v) => (v.all ? { all: true } : { tenants: listOf(v.tenants) })}
         />
       )}
       <Action may="removeImage" button="Remove" danger title={`Remove the image ${i.name}`} text="You can undelete it for a day." disabled={i.clones.length ? "Its clones still read from it" : undefined} method="DELETE" path={() => at()} />

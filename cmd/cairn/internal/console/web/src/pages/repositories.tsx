@@ -62,7 +62,7 @@ function Buttons({ r }: { r: Repository }): JSX.Element {
         path={() => at()}
         body={(v) => ({ hosts: listOf(v.hosts), tenant: v.tenant })}
       />
-      <Action may="removeRepository" button="Remove" danger title={`Remove ${r.name}`} text="Only the registration is removed. The backups stay." confirm={r.name} method="DELETE" path={() => at()} />
+      <Action may="removeRepository" button="Remove" danger title={`Remove ${r.name}`} text="Only the registration is removed. The backups stay." fields={r.encrypted ? [{ name: "forget", label: "I have its recovery phrase or passphrase", kind: "check", hint: "The cluster's copy of the key is deleted." }] : []} confirm={r.name} method="DELETE" path={(v) => at() + (v.forget ? "?forgetKey=true" : "")} />
     </>
   );
 }

@@ -137,7 +137,7 @@ export function VMPage({ name }: { name: string }) {
         )}
         <EditVM vm={v} />
         <CloneVM vm={name} />
-        {v.desired === "stopped" && <Action may="removeVM" icon={Trash2} button="Remove" danger title={`Remove ${name}`} text="The VM's disks and their data are kept." confirm={name} method="DELETE" path={() => at()} done={() => go("/vms")} />}
+        {v.desired === "stopped" && <Action may="removeVM" icon={Trash2} button="Remove" danger title={`Remove ${name}`} text="The VM's disks and their data are kept." fields={Object.values(v.roles ?? {}).includes("tpm") ? [{ name: "tpm", label: "Delete its TPM state", kind: "check", hint: "It may hold the only key to the disks." }] : []} confirm={name} method="DELETE" path={(f) => at() + (f.tpm ? "?deleteTpm=true" : "")} done={() => go("/vms")} />}
       </Heading>
       {v.migration && <Bar part={v.migration.percent} of={100} warn={false} label={`Migration: ${v.migration.percent} % done`} />}
       {(v.why || v.reason) && (
@@ -158,7 +158,7 @@ export function VMPage({ name }: { name: string }) {
                 <span key={d} class="disk">
                   <VolumeLink name={d} />
                   {v.roles?.[d] && ` (${roleNames[v.roles[d]]})`}
-                  {n > 0 && !v.roles?.[d] && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." method="DELETE" path={() => at("disks", d)} />}
+                  {n > 0 && !v.roles?.[d] && <Action may="removeDisk" button="Detach" title={`Detach ${d} from ${name}`} text="The guest must release the disk first. The volume is kept." fields={v.desired === "stopped" ? [] : [{ name: "force", label: "The guest has no agent, and I have unmounted the disk", kind: "check" }]} method="DELETE" path={(f) => at("disks", d) + (f.force ? "?force=true" : "")} />}
                 </span>
               ))}
               <AddDisk vm={name} tenant={v.tenant ?? ""} />
