@@ -66,6 +66,7 @@ type plannedCopy struct {
 	chunk      ids.ChunkID
 	have, lack uint16 // by position
 	entries    []wire.Entry
+	final      bool // it replaces a write that was withdrawn, and is not withdrawn in turn
 }
 
 // beginReconcile lists, on every member, the blocks above the lowest durable version that any
@@ -277,7 +278,7 @@ func (a *attach) planCopy(en wire.Entry, have, lack uint16) {
 			return
 		}
 	}
-	a.plan = append(a.plan, &plannedCopy{en.Chunk, have, lack, []wire.Entry{en}})
+	a.plan = append(a.plan, &plannedCopy{chunk: en.Chunk, have: have, lack: lack, entries: []wire.Entry{en}})
 }
 
 func (e *Engine) copyPlan() {
@@ -298,7 +299,7 @@ func (e *Engine) nextTransfers() {
 		a.plan = a.plan[1:]
 		if c := e.chunks.withID(p.chunk); c != nil {
 			a.pending++
-			e.runTransfer(e.attachTransfer(c, p.have, p.lack, p.entries))
+			e.runTransfer(e.attachTransfer(c, p))
 		}
 	}
 	switch at := a.resume; {
@@ -311,14 +312,16 @@ func (e *Engine) nextTransfers() {
 	}
 }
 
-func (e *Engine) attachTransfer(c *chunk, have, lack uint16, es []wire.Entry) *transfer {
+func (e *Engine) attachTransfer(c *chunk, p *plannedCopy) *transfer {
+	es := p.entries
+	retryPoison(es, func(en wire.Entry) bool { return !p.final && e.attach.unflushed(en) })
 	a, try := e.attach, e.attach.try
 	t := &transfer{limit: ids.MakeVersion(e.epoch, 0), runs: runs(es), placed: true,
 		live: func() bool { return e.attach == a && a.try == try && a.phase == attachCopy }}
 	for pos, r := range c.replicas {
-		if have&(1<<pos) != 0 {
+		if p.have&(1<<pos) != 0 {
 			t.from = append(t.from, r)
-		} else if lack&(1<<pos) != 0 {
+		} else if p.lack&(1<<pos) != 0 {
 			t.to = append(t.to, r)
 		}
 	}
@@ -326,6 +329,15 @@ func (e *Engine) attachTransfer(c *chunk, have, lack uint16, es []wire.Entry) *t
 	// sources. That is not so if a target lacks flushed writes, like a restored image.
 	t.waits = func(s *replica) bool {
 		return e.dispensable(t.from...) && !slices.ContainsFunc(es, func(en wire.Entry) bool { return en.Version <= s.durable })
+	}
+	var withdrawn []wire.Entry
+	t.fallback = func(en wire.Entry) bool {
+		if p.final || !e.withdraws(t, en) {
+			return false
+		}
+		withdrawn = append(withdrawn, en)
+		e.install(t, nil, nil)
+		return true
 	}
 	t.ended = func(f *failure) {
 		if f != nil && unreadable(f.rep) {
@@ -340,8 +352,7 @@ func (e *Engine) attachTransfer(c *chunk, have, lack uint16, es []wire.Entry) *t
 			e.attachFailed(f.r, f.rep)
 			return
 		}
-		a.pending--
-		e.nextTransfers()
+		e.planOlder(c, t, withdrawn)
 	}
 	return t
 }

@@ -112,14 +112,15 @@ func (e *Engine) copyDifference(k *catchUp, c *chunk, sources []*replica, mine, 
 	lost := e.lostFlush(k.durable, mine.Entries, theirs.Entries)
 	e.unlessCut(k, c, func() {
 		e.reportLostFlush(lost)
-		e.copyEntries(k, c, sources, add, func() {
-			e.copyEntries(k, c, sources, remove, func() { e.copyRanges(k, c, sources, remaining) })
+		e.copyEntries(k, c, sources, add, twins(add, mine.Entries), func() {
+			e.copyEntries(k, c, sources, remove, nil, func() { e.copyRanges(k, c, sources, remaining) })
 		})
 	})
 }
 
 // copyEntries transfers some entries of a chunk, and calls then unless the catch-up fails.
-func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire.Entry, then func()) {
+func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire.Entry, twins map[place]wire.Entry, then func()) {
+	retryPoison(es, func(en wire.Entry) bool { return twins[place{en.Layer, en.Block}].Version > 0 })
 	t := &transfer{c: c, from: e.slowSourcesLast(sources), to: []*replica{k.r}, limit: k.from, paced: true, placed: k.placed, runs: runs(es),
 		live: k.live, waits: k.waits,
 		hope: func() bool {
@@ -130,6 +131,13 @@ func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire
 			}
 			return false
 		}}
+	t.fallback = func(en wire.Entry) bool {
+		twin, ok := twins[place{en.Layer, en.Block}]
+		if ok {
+			e.installTwin(t, en, twin)
+		}
+		return ok
+	}
 	t.ended = func(f *failure) {
 		e.stats.CopiedBytes += t.bytes
 		k.copied(t.bytes)

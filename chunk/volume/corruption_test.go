@@ -212,30 +212,6 @@ func TestJoinKeepsLastIntactBlock(t *testing.T) {
 	}
 }
 
-// A crashed gateway left a write on only one member, where it is then corrupted. The block becomes
-// poison everywhere instead of being rolled back.
-//
-// Safeguard: fetch installs poison after the last try, also during an attach.
-func TestAttachDoesNotRollBackCorruptBlock(t *testing.T) {
-	for seed := range uint64(50) {
-		w := filled(t, seed, 4)
-		w.keep = func(i int, q *wire.Request) bool { return i != 1 && q.Kind == wire.Write }
-		w.write(2, 99)
-		w.until("at one member", func() bool { return w.stores[1].blocks[w.key(2)].en.Version.Counter() == 5 && len(w.kept) == 2 })
-		w.stores[1].bad[w.key(2)] = true
-		w.kept, w.keep = nil, nil
-		w.serving()
-		for i, s := range w.stores {
-			if i != 1 && s.blocks[w.key(2)].en.Kind != wire.EntryPoison {
-				w.fail("member %d holds %+v", i, s.blocks[w.key(2)].en)
-			}
-		}
-		if !slices.Equal([]bool{w.vol.Members[0].InSync, w.vol.Members[1].InSync, w.vol.Members[2].InSync}, []bool{true, true, true}) {
-			w.fail("a member was excluded for a bad block")
-		}
-	}
-}
-
 // A store's reply with a block from another address is rejected, even with that block's valid
 // checksum.
 //

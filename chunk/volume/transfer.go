@@ -15,6 +15,7 @@ import (
 // block that is bad at every source is installed as poison: it then returns an error on all
 // replicas until it is overwritten, instead of blocking the transfer forever. A source whose disk only
 // failed the read keeps its data, from which the poison is repaired later (scrub_repair.go).
+// A fallback may know better than poison (unreadable_blocks.go).
 //
 //	0 ≤ active ≤ transferWindow
 type transfer struct {
@@ -37,6 +38,9 @@ type transfer struct {
 	placed bool // accepted even by a full store, because the writes were sent before
 	held   bool // waiting for the pacer
 	capped bool // held because one of its stores is at its maximum rate
+
+	fallback   func(wire.Entry) bool // reports whether it ends the run of a block that is bad at every source; may be nil
+	readFailed bool                  // a source's disk has failed a read
 }
 
 // failure is the reply that ended a transfer.
@@ -209,6 +213,9 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure)
 		if k == status.OK && !e.complete(q, run, rep) {
 			k = status.Corrupt
 		}
+		if unreadable(rep) {
+			t.readFailed = true
+		}
 		if unreadable(rep) && t.waits != nil && t.waits(s) {
 			awaited = &failure{s, rep}
 		}
@@ -234,11 +241,12 @@ func (e *Engine) fetch(t *transfer, run []wire.Entry, try int, awaited *failure)
 		case t.hope != nil && t.hope():
 			e.runDone(t)
 			e.failTransfer(t, s, &wire.Reply{Kind: wire.Read, Status: status.Corrupt, Detail: "a block is corrupt, and a replica that may have it intact is unavailable"})
+		case t.fallback != nil && t.fallback(first):
 		default:
-			if first.Kind, first.Sum, first.Tag = wire.EntryPoison, 0, (wire.Tag{}); t.lost != nil {
+			if t.lost != nil {
 				t.lost(first)
 			}
-			e.install(t, []wire.Entry{first}, nil)
+			e.install(t, []wire.Entry{poisonFor(first)}, nil)
 		}
 	})
 }
