@@ -74,6 +74,8 @@ type Term struct {
 
 	downSince map[string]time.Duration // by 16-byte store id; Outages is its only user
 
+	exports map[state.Export]time.Duration // since when each lease is unchanged; ExpireExports is its only user
+
 	mu         sync.Mutex               // guards the fields below
 	hosts      map[string]*beat         // by name; registered hosts only
 	quiet      map[string]time.Duration // how long each host's fencing agent was silent at the last poll; omits short silences

@@ -44,6 +44,7 @@ func (s *Server) runSteps() {
 	s.whileLeading(copiesEvery, nil, "cannot record the end of rebuilds", (*leader.Term).Rebuilds)
 	s.whileLeading(copiesEvery, nil, "cannot record the progress of comparisons", (*leader.Term).SaveComparisons)
 	s.whileLeading(leader.MarkEvery, nil, "cannot record store progress marks", (*leader.Term).SaveMarks)
+	s.whileLeading(leader.ExportsEvery, nil, "cannot delete the snapshots of killed exports", (*leader.Term).ExpireExports)
 	s.whileLeading(liveEvery, nil, "cannot measure tenants' space usage", s.measureLive)
 	s.whileLeading(s.cfg.auditEnds, nil, "cannot checkpoint the audit logs", s.checkpointAuditLogs)
 	s.whileLeading(warnEvery, nil, "cannot log status changes", (*leader.Term).Warn)

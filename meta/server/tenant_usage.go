@@ -133,15 +133,33 @@ func (s *Server) askLive(l *storedUsage, hosts []*pb.HostState) error {
 	return errors.Join(errs...)
 }
 
-// checkLive refuses an allocation or snapshot for a tenant that is over its quota.
+// checkLive refuses an allocation or snapshot for a tenant that is over its quota. The snapshot of an
+// export is exempt. The naming of a snapshot is checked too, because it may claim another owner.
 func (s *Server) checkLive(t *term, cmd *pb.Command) (err error) {
 	over := t.live.over.Load()
-	id, _ := state.ChunksWanted(cmd)
-	id = cmp.Or(id, cmd.GetPrepareSnapshot().GetVolumeId())
-	if over == nil || len(*over) == 0 || id == 0 {
+	if over == nil || len(*over) == 0 {
 		return nil
 	}
-	bad := s.fsm.read(func(kv state.KV) { err = (*over)[state.VolumeByID(kv, id).GetTenant()] })
+	var volumes []uint64
+	if id, _ := state.ChunksWanted(cmd); id != 0 {
+		volumes = append(volumes, id)
+	}
+	if op := cmd.GetPrepareSnapshot(); op != nil && op.GetOwner() != state.OwnerExport {
+		volumes = append(volumes, op.VolumeId)
+	}
+	if op := cmp.Or(cmd.GetNameSnapshots(), cmd.GetSnapshotVm().GetSnapshots()); !op.GetGiveUp() && op.GetOwner() != state.OwnerExport {
+		for _, cut := range op.GetCuts() {
+			volumes = append(volumes, cut.GetVolumeId())
+		}
+	}
+	if len(volumes) == 0 {
+		return nil
+	}
+	bad := s.fsm.read(func(kv state.KV) {
+		for _, id := range volumes {
+			err = cmp.Or(err, (*over)[state.VolumeByID(kv, id).GetTenant()])
+		}
+	})
 	return cmp.Or(bad, err)
 }
 

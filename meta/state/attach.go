@@ -28,6 +28,11 @@ func (a *apply) attach(op *pb.Attach) (*pb.Result, error) {
 	} else if err := a.checkAnyInSync(v); err != nil {
 		return nil, err
 	}
+	if !op.Borrow && !op.Maintenance && !op.Recover {
+		if err := a.checkMayKeep(v); err != nil {
+			return nil, err
+		}
+	}
 	abandoned := op.StandIn && v.Epoch <= op.AboveEpoch // the leader has found the holder of that epoch silent
 	if abandoned && v.HolderSession != "" && !v.Maintenance && !v.Borrowed {
 		if err := cmp.Or(checkTrusted(v), a.checkOpens(v, op.Host, true)); err != nil {
@@ -150,6 +155,9 @@ func (a *apply) lendVolume(op *pb.LendVolume) (*pb.Result, error) {
 	case op.Unleased:
 		v.Unleased = v.Client != ""
 	default:
+		if err := a.checkMayKeep(v); err != nil && !op.Borrowed {
+			return nil, err
+		}
 		v.Borrowed = op.Borrowed
 	}
 	a.recordWriter(v)

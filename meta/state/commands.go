@@ -117,7 +117,8 @@ var commands = []command{
 	row[*pb.KeepLayer]{since: 7, flags: holder, handler: (*apply).keepLayer},
 
 	// Snapshots, clones and images.
-	row[*pb.NameSnapshots]{since: 1, handler: (*apply).nameSnapshots, tenant: scope.cuts, task: taskRights.nameSnapshots},
+	row[*pb.NameSnapshots]{since: 1, handler: (*apply).nameSnapshots, tenant: scope.cuts, task: taskRights.nameSnapshots,
+		values: exportVersion},
 	row[*pb.UpdateSnapshot]{since: 7, handler: (*apply).updateSnapshot, tenant: scope.updateSnapshot, task: taskRights.updateSnapshot},
 	row[*pb.DeleteSnapshot]{since: 1, handler: (*apply).deleteSnapshot,
 		tenant: func(s scope, op *pb.DeleteSnapshot) error { return s.deletable(op.Volume, op.Name) },

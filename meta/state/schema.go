@@ -89,6 +89,7 @@ func put(kv KV, k []byte, m proto.Message) {
 		old := VolumeByID(kv, v.Id)
 		recount(kv, old, v)
 		listWanting(kv, old, v)
+		listExports(kv, old, v)
 	}
 	kv.Set(k, b)
 }

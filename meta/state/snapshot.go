@@ -106,7 +106,7 @@ func (a *apply) nameSnapshots(op *pb.NameSnapshots) (*pb.Result, error) {
 	if len(description) > MaxDescriptionBytes {
 		return nil, status.Errorf(status.Invalid, "the description of snapshot %s is too long: the limit is %d bytes", op.Name, MaxDescriptionBytes)
 	}
-	if err := cmp.Or(checkOwner(owner), checkHolds(holds)); err != nil {
+	if err := cmp.Or(a.checkNewOwner(owner, holds), checkHolds(holds)); err != nil {
 		return nil, err
 	}
 	res := &pb.Result{}
@@ -179,6 +179,9 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 	l := snapshot(v, op.Name)
 	if l == nil {
 		return nil, noSnapshot(v, op.Name)
+	}
+	if err := a.checkNotImage(v, "delete the snapshot of"); err != nil && l.Name == ImageSnapshot {
+		return nil, err
 	}
 	if err := a.checkNotOfVM(v, l); err != nil {
 		return nil, err

@@ -11,7 +11,7 @@ import (
 
 // This file limits the snapshots of a volume. Each snapshot is a layer, and so is a deleted one
 // until it is merged. Users, clones and policies have separate shares of the layers, so that none
-// of them can use up another's. The last layers are reserved for backups. A rollback needs none,
+// of them can use up another's. The last layers are reserved for backups and exports. A rollback needs none,
 // because it replaces the top layer.
 //
 // Earlier releases support wire.FewLayers layers. Any host may come to store or serve a volume, so
@@ -43,13 +43,13 @@ func hasFewLayers(h *pb.Host) bool { return !HasFeature(h, FeatureManyLayers) }
 // MaxAttachedSnapshots limits the snapshots that are attached on one host.
 const MaxAttachedSnapshots = 64
 
-// ReservedLayers returns how many of a volume's limit of layers only backups may use.
+// ReservedLayers returns how many of a volume's limit of layers only backups and exports may use.
 func ReservedLayers(limit int) int { return limit / 15 }
 
 // SnapshotCounts says what a volume's layers are used for.
 type SnapshotCounts struct {
 	Users, Clones int // snapshots that count towards MaxSnapshots and MaxCloneSnapshots
-	Others        int // snapshots of backups, policies and tasks
+	Others        int // snapshots of backups, policies, tasks and exports
 	Deleted       int // layers of deleted snapshots that have not been merged
 	Holds         int // of the snapshot that has most
 }
@@ -106,6 +106,8 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 	switch n := CountSnapshots(v); {
 	case owner == "" && n.Users >= MaxSnapshots:
 		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d snapshots: delete some with `cairn snapshot rm`", v.Name, MaxSnapshots)
+	case owner == OwnerExport && len(exportLayers(v)) >= MaxExportSnapshots:
+		return status.Errorf(status.TooBig, "volume %s already has the snapshots of %d exports, which is the limit: wait until one has ended", v.Name, MaxExportSnapshots)
 	case owner == OwnerClone && n.Clones >= MaxCloneSnapshots:
 		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d clones that each have their own snapshot: "+
 			"flatten or remove some (deleted ones count until they are purged), or clone one snapshot repeatedly", v.Name, MaxCloneSnapshots)

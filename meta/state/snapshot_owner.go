@@ -88,6 +88,9 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 	if l == nil {
 		return nil, noSnapshot(v, op.Name)
 	}
+	if l.Owner == OwnerExport {
+		return a.renewExport(v, l, op)
+	}
 	l.Holds = slices.DeleteFunc(l.Holds, func(h string) bool { return h == op.Release })
 	if op.Hold != "" && !slices.Contains(l.Holds, op.Hold) {
 		l.Holds = append(l.Holds, op.Hold)

@@ -242,7 +242,7 @@ func (a *apply) resizeVolume(op *pb.ResizeVolume) (*pb.Result, error) {
 		if v.Thick {
 			thick = more * uint64(v.Replicas)
 		}
-		if err := cmp.Or(a.checkGrow(v), a.legacyQuota(v.Tenant, more, 0), a.checkThick(thick, 0)); err != nil {
+		if err := cmp.Or(a.checkNotImage(v, "grow"), a.checkGrow(v), a.legacyQuota(v.Tenant, more, 0), a.checkThick(thick, 0)); err != nil {
 			return nil, err
 		}
 	}

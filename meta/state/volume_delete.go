@@ -223,6 +223,7 @@ func dropVolume(kv KV, v *pb.Volume) {
 	old := VolumeByID(kv, v.Id)
 	recount(kv, old, nil)
 	listWanting(kv, old, nil)
+	listExports(kv, old, nil)
 	forgetLayouts(kv, v.Id)
 	kv.Delete(key(tVolume, v.Id))
 }

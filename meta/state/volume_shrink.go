@@ -33,6 +33,9 @@ func (a *apply) shrinkVolume(op *pb.ShrinkVolume) (*pb.Result, error) {
 	if err := a.checkOpen(v); err != nil {
 		return nil, err
 	}
+	if err := a.checkNotImage(v, "shrink"); err != nil {
+		return nil, err
+	}
 	if v.Client != "" { // the client would not see the new size, and the last chunk that confirms its reads could be removed
 		return nil, status.Errorf(status.Held, "volume %s is in use by %s, which would not see the new size: run `cairn device detach` there, then shrink it", v.Name, v.Client)
 	}

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -58,6 +59,21 @@ type inPlacePlan struct {
 	omitted []string // as in pb.Standby
 }
 
+// undo returns the command that reverts the plan. It spares the disks that the VM keeps unchanged, to
+// which the guest may have written by then.
+func (p inPlacePlan) undo(snapshot string) string {
+	if p.vm == nil {
+		return "cairn volume rollback " + snapshot
+	}
+	kept := slices.DeleteFunc(state.VolumesOf(p.vm), func(name string) bool {
+		return slices.ContainsFunc(p.parts, func(part inPlacePart) bool { return name == cmp.Or(part.into.GetName(), part.create.Name) })
+	})
+	if len(kept) == 0 {
+		return "cairn vm rollback " + snapshot
+	}
+	return "cairn vm rollback " + snapshot + " --without " + strings.Join(kept, ",")
+}
+
 // inPlacePart is the backup of one volume, and its target.
 type inPlacePart struct {
 	backup string
@@ -76,6 +92,9 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		return done, err
 	}
 	v, err := r.Meta.Volume(ctx, req.Into)
+	if err == nil {
+		err = state.CheckNotImage(v, "restore into")
+	}
 	if err != nil {
 		return done, err
 	}
@@ -129,9 +148,9 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	plan, command := run.planVolumeInPlace, "cairn volume rollback "
+	plan := run.planVolumeInPlace
 	if scope.Vm != "" {
-		plan, command = run.planVMInPlace, "cairn vm rollback "
+		plan = run.planVMInPlace
 	}
 	p, err := plan(ctx, repo, args.RestoreInPlace)
 	if err == nil {
@@ -144,7 +163,7 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
 	}
 	snapshot := ids.SnapshotName(args.Into, state.UndoSnapshot(run.ID()))
-	return RestoredInPlace{Backup: args.Backup, Snapshot: snapshot, Undo: command + snapshot}, nil
+	return RestoredInPlace{Backup: args.Backup, Snapshot: snapshot, Undo: p.undo(snapshot)}, nil
 }
 
 func (r *TaskRun) planVolumeInPlace(ctx context.Context, _ *backup.Repo, req RestoreInPlace) (inPlacePlan, error) {

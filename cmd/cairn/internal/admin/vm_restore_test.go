@@ -71,3 +71,11 @@ func TestRestoreWarnsOfWhatNoHostHas(t *testing.T) {
 		}
 	}
 }
+
+func TestUndoSparesTheDisksThatARestoreLeaves(t *testing.T) {
+	p := inPlacePlan{vm: &pb.VM{Volume: "root", Disks: []string{"logs", "back", "scratch"}},
+		parts: []inPlacePart{{into: &pb.Volume{Name: "root"}}, {create: RestoreBackup{Name: "back"}}}}
+	if got, want := p.undo("web@s"), "cairn vm rollback web@s --without logs,scratch"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

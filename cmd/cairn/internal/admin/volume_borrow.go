@@ -187,6 +187,10 @@ type Reader interface {
 // withDevice opens a volume over NBD while f reads it. If the volume moves to another host or its
 // host restarts, the reader reconnects transparently.
 func (s VolumeService) withDevice(ctx context.Context, name string, f func(Reader) error) error {
+	return s.withLent(ctx, name, func(r *LentReader) error { return f(r) })
+}
+
+func (s VolumeService) withLent(ctx context.Context, name string, f func(*LentReader) error) error {
 	r := &LentReader{s: s.Session, ctx: ctx, name: name}
 	if err := r.open(); err != nil {
 		return err
@@ -206,6 +210,7 @@ type LentReader struct {
 	ctx  context.Context
 	name string
 	size uint64
+	of   SnapshotKey // what the name meant when it was first opened; a volume has layer 0
 
 	mu  sync.Mutex // guards the fields below
 	l   *loan
@@ -257,7 +262,7 @@ func (r *LentReader) reopen(lost *nbdclient.Client) error {
 	r.close()
 	for end := time.Now().Add(reconnectTimeout); ; {
 		err := r.open()
-		if err == nil || status.Of(err) == status.Permission || r.ctx.Err() != nil || time.Now().After(end) {
+		if err == nil || status.Of(err) == status.Permission || errors.Is(err, errNameReused) || r.ctx.Err() != nil || time.Now().After(end) {
 			return err
 		}
 		linux.Sleep(r.ctx, retryDelay)
@@ -275,7 +280,31 @@ func (r *LentReader) open() error {
 		l.end()
 		return err
 	}
+	if err := r.checkSame(); err != nil { // after connecting: from now on a replacement would break the connection
+		_ = dev.Close() // nothing was written
+		l.end()
+		return err
+	}
 	r.l, r.dev = l, dev
+	return nil
+}
+
+var errNameReused = errors.New("its name now belongs to another volume or snapshot")
+
+// checkSame refuses to continue with other data than at the first call.
+func (r *LentReader) checkSame() error {
+	base, snapshot := ids.ParseName(r.name)
+	v, err := r.s.Meta.Volume(r.ctx, base)
+	if err != nil {
+		return err
+	}
+	switch of := (SnapshotKey{v.Id, snapshotNamed(v, snapshot).GetId()}); r.of {
+	case SnapshotKey{}:
+		r.of = of
+	case of:
+	default:
+		return status.Errorf(status.Conflict, "cannot read the rest of %s: %w", r.name, errNameReused)
+	}
 	return nil
 }
 

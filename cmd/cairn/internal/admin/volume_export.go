@@ -20,10 +20,13 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Export writes a volume or snapshot to a new file.
+// Export writes a volume as it was at one instant, or a snapshot, to a new file.
 func (s VolumeService) Export(ctx context.Context, name string, to ImageFile) error {
 	return to.write(func(f *os.File) error {
-		return s.withDevice(ctx, name, func(dev Reader) error {
+		return s.atOneInstant(ctx, name, true, func(dev Reader) error {
+			if err := f.Truncate(0); err != nil { // it may be starting again
+				return err
+			}
 			if err := s.exportTo(ctx, name, f, dev); err != nil {
 				return fmt.Errorf("cannot export %s: %w", name, err)
 			}
@@ -84,13 +87,13 @@ func skipHoles(dev Reader, bar Progress) func(int64) int64 {
 	}
 }
 
-// ExportStream writes a volume sequentially to out.
+// ExportStream writes a volume as it was at one instant, or a snapshot, sequentially to out.
 func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File) error {
 	if term.IsTerminal(int(out.Fd())) {
 		return status.Errorf(status.Invalid, "standard output is a terminal: specify a file, or pipe the output to a program")
 	}
 	signal.Ignore(syscall.SIGPIPE) // a closed pipe must be an ordinary error, so that the volume is returned
-	return s.withDevice(ctx, name, func(dev Reader) error {
+	return s.atOneInstant(ctx, name, false, func(dev Reader) error {
 		bar := s.Progress("exporting "+name, int64(dev.Size()))
 		err := stream(ctx, out, dev, int64(dev.Size()), bar.Add)
 		if bar.Finish(err); errors.Is(err, syscall.EPIPE) {

@@ -88,6 +88,7 @@ func (d *sparseDevice) Size() uint64 { return d.size }
 
 func (d *sparseDevice) ReadAt(p []byte, off int64) (int, error) {
 	d.reads.Add(1)
+	clear(p)
 	for _, b := range d.blocks {
 		if at := int64(b) - off; at >= 0 && at < int64(len(p)) {
 			p[at] = 1
