@@ -3,7 +3,7 @@
 // makes at most maxReads reads of at most maxRead bytes.
 //
 // It verifies no checksums, because a damaged header still shows that the space is in use. It does not
-// look inside partitions, logical volumes or encrypted containers.
+// look inside partitions, logical volumes or containers.
 package signature
 
 import (
@@ -16,7 +16,7 @@ import (
 const (
 	sector   = 512
 	maxRead  = 1 << 20
-	maxReads = 20
+	maxReads = 23
 )
 
 var le, be = binary.LittleEndian, binary.BigEndian
@@ -42,6 +42,9 @@ var probes = []struct {
 	{"exFAT file system", exfat},
 	{"FAT file system", fat},
 	{"swap area", swap},
+	{"LUKS container", luks},
+	{"BitLocker container", bitLocker},
+	{"RAID member", raid},
 }
 
 // Largest returns the largest claim on a disk of size bytes, or the zero Claim if it has no known header.

@@ -88,6 +88,16 @@ func TestLVMTextWrapsAroundItsArea(t *testing.T) {
 	}
 }
 
+func TestContainersClaimTheWholeDisk(t *testing.T) {
+	for what, head := range map[string]string{
+		"LUKS": "LUKS\xba\xbe\x00\x02", "BitLocker": "\xeb\x58\x90-FVE-FS-", "RAID": strings.Repeat("\x00", 4096) + "\xfc\x4e\x2b\xa9\x01",
+	} {
+		if got := probe(t, []byte(head), 64*mib); got.Bytes != 64*mib || !strings.Contains(got.What, what) {
+			t.Errorf("%s: %v", what, got)
+		}
+	}
+}
+
 func TestOtherDataClaimsNothing(t *testing.T) {
 	b, random := make([]byte, 68<<10), rand.NewChaCha8([32]byte{})
 	for range 100 {
