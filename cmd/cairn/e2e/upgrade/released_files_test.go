@@ -79,6 +79,12 @@ func (f fixtureCluster) refusesFinish(says string) {
 	}
 }
 
+// finish declines the defaults that the second release lacks.
+func (f fixtureCluster) finish() {
+	f.T.Helper()
+	f.ok("upgrade", "finish", "--decline", "undelete-period,vm-isolation")
+}
+
 // finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
 func (f fixtureCluster) finishUpgrade() {
 	f.T.Helper()
@@ -100,7 +106,7 @@ func (f fixtureCluster) finishUpgrade() {
 				f.T.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
 			}
 		}
-		f.ok("upgrade", "finish")
+		f.finish()
 	}
 	hasFormat("early", 4)
 	f.ok("backup", "create", "plain", f.path("late"))
@@ -172,11 +178,12 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
 			f.refusesFinish("has not verified it")
 			f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
+			f.refusesFinish("cairn volume retention --minimum")
 			f.finishUpgrade()
 		} else {
 			f.Start("host-1")
 			f.checkContents()
-			f.ok("upgrade", "finish")
+			f.finish()
 			f.checkThirdRelease()
 		}
 		if r == release.Latest {

@@ -21,7 +21,7 @@ func TestRescueAfterUpgrade(t *testing.T) {
 				testkit.WantText(t, testkit.Run(t, testkit.Binary(t), rescue...), "no record")
 				f.Start("meta-1")
 				f.Start("host-1")
-				f.ok("upgrade", "finish")
+				f.finish()
 				testkit.Until(t, "the records are written", func() bool { return strings.Contains(f.Log("host-1"), "volume records are up to date") })
 				f.Stop("host-1", syscall.SIGTERM)
 				f.Stop("meta-1", syscall.SIGTERM)

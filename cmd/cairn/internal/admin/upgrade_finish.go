@@ -1,10 +1,13 @@
-// This file finishes an upgrade, and keeps to the formats of the earlier release until then.
+// This file finishes an upgrade.
 
 package admin
 
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/status"
@@ -13,12 +16,27 @@ import (
 // FinishUpgrade describes the last step of an upgrade.
 type FinishUpgrade struct {
 	Force bool `json:"force,omitempty" flag:"force" doc:"finish even if a host is down, runs another release, or has not passed its test of I/O"`
+
+	Decline []string `json:"decline,omitempty" flag:"decline,list" sample:"undelete-period" doc:"safe defaults that the cluster may go without: authentication, undelete-period, vm-isolation, fencing or cpu-mitigations"`
+}
+
+// Validate refuses unknown names.
+func (r FinishUpgrade) Validate() error {
+	for _, name := range r.Decline {
+		if !slices.Contains(health.SafeDefaults, name) {
+			return status.Errorf(status.Invalid, "%.40q is not a safe default: --decline takes %s", name, strings.Join(health.SafeDefaults, ", "))
+		}
+	}
+	return nil
 }
 
 // FinishUpgrade enables the formats and features of the release that the cluster runs, and returns
 // the state version. With r.Force, it does not insist that every host works with that release.
 func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uint32, error) {
 	u := &upgrader{Session: s.Session}
+	if err := r.Validate(); err != nil {
+		return 0, err
+	}
 	if err := u.look(ctx); err != nil {
 		return 0, err
 	}
@@ -41,11 +59,41 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	if err := u.checkMayFinish(newest.Version, r.Force); err != nil {
 		return 0, err
 	}
+	retention, err := s.Volumes().Retention(ctx)
+	if err != nil {
+		return 0, err
+	}
+	missing := u.cluster.MissingDefaults(retention.MinimumSeconds)
+	if err := checkDeclined(missing, r.Decline, u.cluster.StateVersion()); err != nil {
+		return 0, err
+	}
 	if err := s.Meta.FinishUpgrade(ctx); err != nil {
 		return 0, err
 	}
 	s.Say("the upgrade is finished: the cluster uses state version %d", newest.Knows)
+	for _, d := range missing {
+		s.Say("declined %s: %s; to change that, %s", d.Name, d.What, d.Remedy)
+	}
 	return newest.Knows, nil
+}
+
+// checkDeclined fails unless each missing default is declined. version is the state version in use.
+func checkDeclined(missing []health.MissingDefault, declined []string, version uint32) error {
+	var lines, names []string
+	for _, d := range missing {
+		if names = append(names, d.Name); slices.Contains(declined, d.Name) {
+			continue
+		}
+		if version < d.Needs {
+			d.Remedy = "decline it now, and after the upgrade " + d.Remedy
+		}
+		lines = append(lines, fmt.Sprintf("  %s: %s; %s\n", d.Name, d.What, d.Remedy))
+	}
+	if len(lines) == 0 {
+		return nil
+	}
+	return status.Errorf(status.Conflict, "the cluster lacks safe defaults:\n%sset them, or go without them by adding --decline %s; nothing was changed",
+		strings.Join(lines, ""), strings.Join(names, ","))
 }
 
 // checkMayFinish fails unless the metadata nodes agree and, without force, every host is known to work

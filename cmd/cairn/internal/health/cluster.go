@@ -327,6 +327,8 @@ type Host struct {
 	VMsRefused   bool   `json:"vmsRefused,omitempty"`   // it starts no VM, for the reason in VMsOpen
 	VMsUnlimited string `json:"vmsUnlimited,omitempty"` // why its VMs have no memory and process limits
 
+	IsolationOptional bool `json:"-"` // require_vm_isolation is not set
+
 	features  []string
 	snapshots int         // attached here
 	Version   string      `json:"-"` // as in Daemon
@@ -538,6 +540,8 @@ type Tenant struct {
 	MaxIOPS       uint64  `json:"iopsMax"`           // for each volume
 	MaxBandwidth  uint64  `json:"bytesPerSecondMax"` // for each volume
 	Key           string  `json:"encryptedWith,omitempty"`
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // VMQuota formats the tenant's vCPU and memory quotas.

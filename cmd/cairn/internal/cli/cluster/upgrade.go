@@ -88,7 +88,10 @@ func finishUpgrade(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "finish", Short: "Enable the new release's features, and give up the rollback", Args: cobra.NoArgs,
 		Long: `Raise the cluster's state version, which enables the features and formats of the new release. Earlier
-releases cannot run the cluster afterwards. Every metadata node must be up and run the new release.`,
+releases cannot run the cluster afterwards. Every metadata node must be up and run the new release.
+
+The command is refused while the cluster lacks a safe default that new clusters have. It names each one
+with the command that sets it. --decline finishes the upgrade without them.`,
 		Example: "  cairn upgrade finish",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) (err error) {
 			version, err = s.Cluster().FinishUpgrade(ctx, r)

@@ -4,11 +4,14 @@ import type { ComponentChildren, JSX } from "preact";
 import { Action } from "../action";
 import { useKnown } from "../api";
 import { bytes, count } from "../format";
+import { listField, listOf } from "../lists";
 import { Heading } from "../page";
 import { to } from "../route";
 import { DataTable, partOf, type Column } from "../table";
 import type { JoinToken, MetaNode, Summary } from "../types";
 import { Command, Section, State } from "../ui";
+
+const decline = listField("decline", "Safe defaults to go without", [], { hint: "If the cluster lacks any, the refusal names them." });
 
 const joining = (replaces?: string) => (out: unknown): ComponentChildren => [
   "Install the same package on the new machine, and run this command there as root within a day:",
@@ -68,7 +71,7 @@ export function Nodes(): JSX.Element {
       </section>
       <Section
         title="Versions"
-        actions={pending && <Action may="finishUpgrade" button="Finish the upgrade" danger title="Finish the upgrade" text="This enables the new release's features. Earlier releases cannot run the cluster afterwards." confirm="finish" path={() => "/upgrade/finish"} />}
+        actions={pending && <Action may="finishUpgrade" button="Finish the upgrade" danger title="Finish the upgrade" text="This enables the new release's features. Earlier releases cannot run the cluster afterwards." fields={[decline]} confirm="finish" path={() => "/upgrade/finish"} body={(v) => ({ decline: listOf(v.decline) })} />}
       >
         <DataTable label="Versions" plain known={partOf(k, versionsOf)} columns={versionColumns} id={(v) => v.program} empty={null} />
         {inUse > 0 && (
