@@ -126,6 +126,7 @@ var layers = map[string]int{
 	"cmd/cairn/internal/history":     1,
 	"cmd/cairn/internal/console":     1,
 	"cmd/cairn/internal/api/apitest": 0,
+	"cmd/cairn/internal/etag":        1,
 	"cmd/cairn/internal/units":       1,
 	"cmd/cairn/internal/request":     2,
 	"cmd/cairn/internal/prompt":      1,

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/image"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
@@ -35,6 +36,8 @@ type Golden struct {
 	Clones    []string `json:"clones"` // volumes that are cloned from it
 	// SharedWith lists the tenants that may use it, or "*" for all. A tenant's users see only their own.
 	SharedWith []string `json:"sharedWith,omitempty"`
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // OfImages reports whether v is a base image or a VM's auxiliary volume, which have their own
@@ -138,7 +141,7 @@ func (s ImageService) Each(ctx context.Context, take func(Golden)) error {
 		if !ok {
 			return nil
 		}
-		g := Golden{Name: v.Name, SizeBytes: v.SizeBytes, Created: units.Time(v.CreatedUnixNs), From: from, Clones: []string{}, SharedWith: v.SharedWith}
+		g := Golden{Name: v.Name, SizeBytes: v.SizeBytes, Created: units.Time(v.CreatedUnixNs), From: from, Clones: []string{}, SharedWith: v.SharedWith, ETag: etag.Of(v)}
 		for _, l := range v.Layers {
 			g.Clones = append(g.Clones, clones[SnapshotKey{v.Id, l.Id}]...)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -42,11 +43,13 @@ type NotifyTarget struct {
 	State         string   `json:"state"`
 	LastSent      string   `json:"lastSent,omitempty"`
 	Error         string   `json:"error,omitempty"`
+
+	ETag string `json:"etag,omitempty"`
 }
 
 func viewNotifyTarget(t *pb.NotifyTarget, deliveries []*pb.Delivery) NotifyTarget {
 	v := NotifyTarget{Name: t.Name, Kind: t.Kind, MinSeverity: t.Severity, Server: t.Server, TLS: t.Tls, From: t.From, To: t.To, User: t.User,
-		HasCredential: t.Credential != nil, PrivateCA: t.Ca != "", State: "active"}
+		HasCredential: t.Credential != nil, PrivateCA: t.Ca != "", State: "active", ETag: etag.Of(t)}
 	for _, d := range deliveries {
 		if d.Target != t.Name {
 			continue

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -40,11 +41,13 @@ type Repository struct {
 	ReadOnly    bool     `json:"readOnly,omitempty"`
 	Created     string   `json:"created"`
 	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
+
+	ETag string `json:"etag,omitempty"`
 }
 
 func viewRepository(r *pb.Repository) Repository {
 	view := Repository{Name: r.Name, URL: r.Url, Endpoint: r.Endpoint, Region: r.Region, ID: r.Id, Hosts: append([]string{}, r.Hosts...), Tenant: r.Tenant,
-		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Rate: r.BytesPerSecond, ReadOnly: r.ReadOnly, Created: units.Time(r.CreatedUnixNs)}
+		Encrypted: r.Encrypted, LockSeconds: r.LockSeconds, Key: r.WrappedBy, Rate: r.BytesPerSecond, ReadOnly: r.ReadOnly, Created: units.Time(r.CreatedUnixNs), ETag: etag.Of(r)}
 	if r.SweptUnixNs != 0 {
 		view.Swept = units.Time(r.SweptUnixNs)
 	}

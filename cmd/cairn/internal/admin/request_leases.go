@@ -1,31 +1,48 @@
-// This file takes, renews and ends the leases of API requests in the metadata.
+// This file takes, renews and ends the leases of idempotency keys and locks in the metadata.
 
 package admin
 
 import (
 	"context"
+	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// LeaseWait is the timeout of each such call.
-const LeaseWait = state.RequestLease / 6
+// leaseWait is the timeout of each such call, and the interval of renewals.
+const leaseWait = state.RequestLease / 6
 
 // RecordRequest changes the record of an idempotency key.
 func (s *Session) RecordRequest(ctx context.Context, op *pb.RecordRequest) (*pb.Result, error) {
 	return s.sendLease(ctx, &pb.Command{Op: &pb.Command_RecordRequest{RecordRequest: op}})
 }
 
-// LockObject changes the lock of a conditional request.
-func (s *Session) LockObject(ctx context.Context, op *pb.LockObject) error {
-	_, err := s.sendLease(ctx, &pb.Command{Op: &pb.Command_LockObject{LockObject: op}})
-	return err
-}
-
 // sendLease also works while the node shuts down.
 func (s *Session) sendLease(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), LeaseWait)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseWait)
 	defer cancel()
 	return s.Meta.Do(ctx, cmd)
+}
+
+// KeepLease calls renew until stop is called, and lost before failed renewals let the lease expire.
+func KeepLease(ctx context.Context, renew func(context.Context) error, lost func()) (stop func()) {
+	const safe = state.RequestLease - 2*leaseWait
+	ctx, cancel := context.WithCancel(ctx)
+	expiry := time.AfterFunc(safe, lost)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for linux.Sleep(ctx, leaseWait) == nil {
+			if renew(ctx) == nil {
+				expiry.Reset(safe)
+			}
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+		expiry.Stop()
+	}
 }

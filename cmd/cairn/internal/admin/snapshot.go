@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -446,6 +447,8 @@ type Snapshot struct {
 
 	Description string `json:"description,omitempty"` // for a Kubernetes VolumeSnapshot: NAMESPACE/NAME
 	DataLoss    string `json:"dataLoss,omitempty"`    // when a loss was accepted that may have changed it
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // SnapshotsOf returns the snapshots of v. clones is the result of SnapshotService.Clones.
@@ -460,7 +463,7 @@ func SnapshotsOf(v *pb.Volume, clones map[SnapshotKey][]string) []Snapshot {
 			continue
 		}
 		w := Snapshot{Volume: v.Name, Name: l.Name, Layer: l.Id, SizeBytes: l.SizeBytes, Created: units.Time(l.CreatedUnixNs), Clones: []string{},
-			Owner: state.OwnerOf(l), Holds: l.Holds, Description: l.Description, DataLoss: lossTime(v, l)}
+			Owner: state.OwnerOf(l), Holds: l.Holds, Description: l.Description, DataLoss: lossTime(v, l), ETag: etag.Of(l)}
 		for p := l; p.HasParent && w.Parent == ""; {
 			p = byID[p.Parent]
 			w.Parent = p.Name

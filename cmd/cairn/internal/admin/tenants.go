@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -16,7 +17,7 @@ func viewTenant(t *pb.Tenant) health.Tenant {
 	return health.Tenant{Name: t.Name, Volumes: t.Volumes, CPUQuota: t.CpuQuota, MemoryQuota: t.MemoryQuotaBytes, Logical: t.LogicalBytes, LogicalQuota: t.LogicalQuotaBytes,
 		Physical: t.PhysicalBytes, PhysicalQuota: t.PhysicalQuotaBytes, Deleted: t.DeletedBytes, Stored: t.StoredBytes, Key: t.WrappedBy,
 		VolumeQuota: t.VolumeQuota, Snapshots: t.Snapshots, SnapshotQuota: t.SnapshotQuota, VMs: t.Vms, VMCountQuota: t.VmQuota,
-		MaxIOPS: t.IopsMax, MaxBandwidth: t.BytesPerSecondMax}
+		MaxIOPS: t.IopsMax, MaxBandwidth: t.BytesPerSecondMax, ETag: etag.Of(t)}
 }
 
 // List returns the tenants with their usage and quotas.

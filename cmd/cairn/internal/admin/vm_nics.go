@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -395,11 +396,13 @@ type VMNetwork struct {
 
 	MTU       uint32 `json:"mtu,omitempty"`
 	Bandwidth uint64 `json:"bandwidthBytes,omitempty"` // limit of each NIC, per second in each direction
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // NetworkView converts a network to its JSON form.
 func NetworkView(n *pb.Network) VMNetwork {
-	return VMNetwork{n.Name, n.Bridge, n.Vlan, append([]string{}, n.Subnets...), n.Ranges, n.Gateways, n.Dns, n.Tenants, n.Mtu, n.BandwidthBytes}
+	return VMNetwork{n.Name, n.Bridge, n.Vlan, append([]string{}, n.Subnets...), n.Ranges, n.Gateways, n.Dns, n.Tenants, n.Mtu, n.BandwidthBytes, etag.Of(n)}
 }
 
 // Remove removes a network from which no VM has an address.

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -111,12 +112,14 @@ type VMSnapshot struct {
 	Memory  uint64   `json:"memoryBytes"`
 	Disks   []string `json:"disks"`             // by their names at that time
 	Missing []string `json:"missing,omitempty"` // disks that were deleted since, or whose snapshot was
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // ViewVMSnapshot converts a snapshot of a VM to its JSON form.
 func ViewVMSnapshot(snap *pb.VMSnapshot) VMSnapshot {
 	w := VMSnapshot{VM: snap.Vm.Name, Name: snap.Name, Created: units.Time(snap.CreatedUnixNs), Frozen: snap.Frozen, Owner: snap.Owner,
-		CPUs: snap.Vm.Cpus, Memory: snap.Vm.MemoryBytes, Disks: state.VolumesOf(snap.Vm)}
+		CPUs: snap.Vm.Cpus, Memory: snap.Vm.MemoryBytes, Disks: state.VolumesOf(snap.Vm), ETag: etag.Of(snap)}
 	for _, m := range snap.Volumes {
 		if m.Missing {
 			w.Missing = append(w.Missing, m.Name)

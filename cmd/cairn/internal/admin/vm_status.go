@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -61,6 +62,8 @@ type VM struct {
 	Migration *MigrationProgress `json:"migration,omitempty"` // while its memory is being sent
 
 	QEMU *QEMU `json:"qemu,omitempty"` // only on request
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // QEMU holds the command line of a VM's QEMU and its replies to status queries.
@@ -103,7 +106,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 			w.Last = rep.LastLines
 		}
 	}
-	w.NICs, w.Hardware = nicViews(vm, nil), hardwareView(vm.Hardware)
+	w.NICs, w.Hardware, w.ETag = nicViews(vm, nil), hardwareView(vm.Hardware), etag.Of(vm)
 	if vm.Host == "" {
 		return w
 	}

@@ -96,7 +96,7 @@ func (k *idempotencyKey) once(run runFunc, header http.Header) runFunc {
 		if res.Request != nil {
 			return k.replay(res.Request, header)
 		}
-		stop := keepLease(ctx, send, func() {}) // an abandoned key stays taken, so the operation may continue
+		stop := admin.KeepLease(ctx, send, func() {}) // an abandoned key stays taken, so the operation may continue
 		out, err := withMessages(ctx, s, in, run)
 		stop()
 		if _, op.Release = errors.AsType[notStarted](err); !op.Release {

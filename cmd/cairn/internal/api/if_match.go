@@ -1,44 +1,48 @@
-// This file implements ETag and If-Match.
+// This file implements ETag, If-Match and Cairn-Seen.
 
 package api
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// taggedPaths maps the paths whose GET returns an ETag to their kind of object. Changing requests for
-// these paths, and for those below them, accept If-Match.
+// seenHeader is If-Match without the lock. A dialog's slow request, such as a shutdown, must not
+// hold up the next one, such as a forced stop.
+const seenHeader = "Cairn-Seen"
+
+// taggedPaths maps the paths of objects that have an ETag to their kind. Changing requests for
+// these paths, and for those below them, can be conditional.
 var taggedPaths = map[string]string{
 	"/volumes/{name}": "volume", "/vms/{name}": "VM", "/policies/{name}": "policy", "/repositories/{name}": "repository",
 	"/hosts/{name}": "host", "/stores/{name}": "store", "/placement": "placement", "/retention": "retention",
+	"/images/{name}": "image", "/tenants/{name}": "tenant", "/networks/{name}": "network", "/notification-targets/{name}": "notification target",
+	"/volumes/{name}/snapshots/{snapshot}": "snapshot", "/vms/{name}/snapshots/{snapshot}": "VM snapshot",
 }
 
-// A conditional request waits this long for another one on the same object.
-const (
-	lockWait = 10 * time.Second
-	lockPoll = 200 * time.Millisecond
-)
-
+// taggedKind returns the kind of the innermost object in o's path, or "".
 func (o *op) taggedKind() string {
-	for path, kind := range taggedPaths {
-		if strings.HasPrefix(o.path+"/", path+"/") {
-			return kind
+	longest := ""
+	for path := range taggedPaths {
+		if strings.HasPrefix(o.path+"/", path+"/") && len(path) > len(longest) {
+			longest = path
 		}
 	}
-	return ""
+	return taggedPaths[longest]
+}
+
+func (o *op) taggedObject(r *http.Request) admin.Object {
+	object := admin.Object{Kind: o.taggedKind(), Name: r.PathValue("name")}
+	if snapshot := r.PathValue("snapshot"); snapshot != "" {
+		object.Name += "@" + snapshot
+	}
+	return object
 }
 
 // setETag must be called before the object is read, so that the tag is never newer than the response.
@@ -46,7 +50,7 @@ func (o *op) setETag(ctx context.Context, w http.ResponseWriter, r *http.Request
 	if taggedPaths[o.path] == "" {
 		return nil
 	}
-	tag, err := s.Fingerprint(ctx, admin.Object{Kind: taggedPaths[o.path], Name: r.PathValue("name")})
+	tag, err := s.Fingerprint(ctx, o.taggedObject(r))
 	if errors.Is(err, status.Unavailable) { // the operation explains other errors better
 		return err
 	}
@@ -64,64 +68,35 @@ type notStarted struct {
 
 func (e notStarted) Unwrap() error { return e.error }
 
-// requireMatch makes o run only if its object has one of the tags. It locks the object in the metadata
-// meanwhile, so that of two such requests, on any nodes, the second sees what the first has done.
-func (o *op) requireMatch(r *http.Request, header []string) error {
-	object, run := admin.Object{Kind: o.taggedKind(), Name: r.PathValue("name")}, o.run
+// requireMatch makes o run only if its object has one of the tags in a header.
+func (o *op) requireMatch(r *http.Request, header string) error {
+	object, run := o.taggedObject(r), o.run
 	if object.Kind == "" {
-		return status.Errorf(status.Invalid, "this operation has no object with an ETag: omit If-Match")
+		return status.Errorf(status.Invalid, "this operation has no object with an ETag: omit %s", header)
 	}
-	tags := strings.FieldsFunc(strings.Join(header, ","), func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
+	tags := strings.FieldsFunc(strings.Join(r.Header.Values(header), ","), func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
 	for i, tag := range tags { // a proxy that compresses responses marks their tags as weak
-		tags[i] = strings.TrimPrefix(tag, "W/")
+		tags[i] = strings.Trim(strings.TrimPrefix(tag, "W/"), `"`)
 	}
-	o.run = func(ctx context.Context, s *admin.Session, in any) (any, error) {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		var tag string
-		unlock, err := lockObject(ctx, s, object, cancel)
-		if err == nil {
-			defer unlock()
-			tag, err = s.Fingerprint(ctx, object)
+	o.run = func(ctx context.Context, s *admin.Session, in any) (_ any, err error) {
+		var matches bool
+		if header == seenHeader {
+			matches, err = s.Matches(ctx, object, tags)
+		} else {
+			var unlock func()
+			if ctx, unlock, err = s.LockIfMatches(ctx, object, tags); unlock != nil {
+				matches = true
+				defer unlock()
+			}
 		}
 		switch {
-		case err != nil && status.Of(err) != status.NotFound:
+		case err != nil:
 			return nil, notStarted{error: err}
-		case err != nil || !slices.Contains(tags, "*") && !slices.Contains(tags, strconv.Quote(tag)):
-			return nil, notStarted{status.Errorf(status.Conflict, "If-Match does not match, because the %s has changed or does not exist: "+
-				"read it again, and send its ETag with the quotes", object.Kind), http.StatusPreconditionFailed}
+		case !matches:
+			return nil, notStarted{status.Errorf(status.Conflict, "%s does not match, because the %s has changed or does not exist: "+
+				"read it again, and send its ETag", header, object.Kind), http.StatusPreconditionFailed}
 		}
 		return run(ctx, s, in)
 	}
 	return nil
-}
-
-// lockObject waits for an object's lock. It calls lost if the lock may expire before it is released.
-func lockObject(ctx context.Context, s *admin.Session, o admin.Object, lost func()) (unlock func(), err error) {
-	switch o.Kind { // these have several names
-	case "volume":
-		o.Name, err = s.Meta.ResolveVolume(ctx, o.Name)
-	case "store":
-		var st *pb.Store
-		st, err = s.Stores().Find(ctx, o.Name)
-		o.Name = hex.EncodeToString(st.GetId())
-	}
-	if err != nil {
-		return nil, err
-	}
-	op := &pb.LockObject{Kind: o.Kind, Name: o.Name, Attempt: []byte(rand.Text())}
-	send := func(ctx context.Context) error { return s.LockObject(ctx, op) }
-	err = send(ctx)
-	for began := time.Now(); status.Of(err) == status.Held && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
-		err = send(ctx)
-	}
-	if err != nil {
-		return nil, err
-	}
-	stop := keepLease(ctx, send, lost)
-	return func() {
-		stop()
-		op.Release = true
-		_ = send(ctx) // otherwise the lock expires
-	}, nil
 }

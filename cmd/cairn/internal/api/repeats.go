@@ -89,8 +89,9 @@ func (s *Server) prepareRepeats(r *http.Request, who *caller, o *op, in any, bod
 	if err != nil && r.URL.Query().Has(o.repeatParameter()) {
 		return status.Errorf(status.Invalid, "%.40q is not a valid value for %s: use true or false", text, o.repeatParameter())
 	}
-	keys, tags := r.Header.Values("Idempotency-Key"), r.Header.Values("If-Match")
-	if o.method == http.MethodGet || !tolerant && keys == nil && tags == nil {
+	keys := r.Header.Values("Idempotency-Key")
+	conditions := slices.DeleteFunc([]string{seenHeader, "If-Match"}, func(h string) bool { return r.Header.Values(h) == nil })
+	if o.method == http.MethodGet || !tolerant && keys == nil && len(conditions) == 0 {
 		return o.resolveVolume(r.Context(), who, in)
 	}
 	run := o.run
@@ -104,8 +105,8 @@ func (s *Server) prepareRepeats(r *http.Request, who *caller, o *op, in any, bod
 	if tolerant {
 		o.tolerate(r)
 	}
-	if tags != nil {
-		if err := o.requireMatch(r, tags); err != nil {
+	for _, header := range conditions {
+		if err := o.requireMatch(r, header); err != nil {
 			return err
 		}
 	}
@@ -202,7 +203,8 @@ func (d *document) describeRepeats(o *op, operation object) {
 	}
 	if kind != "" {
 		takes("If-Match", "header", "string", "The ETag that the "+kind+" must have, or * if it only has to exist.")
-		refuses("412", "Nothing was done, because If-Match does not match.")
+		takes(seenHeader, "header", "string", "Like If-Match, but the request neither waits for other conditional requests nor holds them up.")
+		refuses("412", "Nothing was done, because the ETag does not match.")
 	}
 	if _, is := reflect.New(o.in).Interface().(upload); !is {
 		takes("Idempotency-Key", "header", "string", "A unique text of at most 255 bytes. For a day, a retry with it gets the first response from any node.")

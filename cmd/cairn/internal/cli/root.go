@@ -87,6 +87,7 @@ Get started:
 	command.Walk(root, readDecimal)
 	resolveIDs(c, root)
 	addRepeats(c, root)
+	addConditions(c, root)
 	addConfirmations(root)
 	guardMachineCommands(c, root)
 	addUsageErrors(root)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -57,6 +58,8 @@ type Policy struct {
 	State    string    `json:"state"`             // ok, paused, or its problems
 	Missing  []string  `json:"missing,omitempty"` // volumes and VMs that it names, and that do not exist
 	Subjects []Subject `json:"subjects"`
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // Subject is a volume, a VM or the metadata under one policy.
@@ -173,7 +176,7 @@ func viewPolicy(p *pb.ProtectionPolicy) Policy {
 	w := Policy{Name: p.Name, Owner: p.Tenant, Volumes: s.GetVolumes(), VMs: s.GetVms(), Without: s.GetWithout(), Tags: s.GetTags(), Tenant: s.GetTenant(), All: s.GetAll(), Metadata: s.GetMetadata(),
 		EverySeconds: p.EverySeconds, Keep: p.Keep, Repository: p.Repository, BackupEverySeconds: p.BackupEverySeconds, KeepBackups: p.KeepBackups, VerifyEverySeconds: p.VerifyEverySeconds,
 		DrillEverySeconds: p.DrillEverySeconds, Boot: p.Boot, Paused: p.Paused, FormerKeep: p.Former.GetKeep(), FormerKeepBackups: p.Former.GetKeepBackups()}
-	w.From, w.FromCluster = p.From, p.FromCluster
+	w.From, w.FromCluster, w.ETag = p.From, p.FromCluster, etag.Of(p)
 	if at := p.BackupAtSeconds; at != nil {
 		w.BackupAt = fmt.Sprintf("%02d:%02d", *at/3600, *at/60%60)
 	}

@@ -5,6 +5,7 @@ import { Fragment, type ComponentChildren } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { act, commandFor, refresh } from "./api";
 import { notify } from "./notices";
+import { Seen } from "./seen";
 import type { Done } from "./types";
 import { Bar, Command, Sentence, Trouble } from "./ui";
 import { upload } from "./upload";
@@ -173,6 +174,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
   const box = useRef<HTMLDialogElement>(null);
   const file = useRef<File>();
   const succeeded = useRef(new Set<string>()); // a second try does not repeat these
+  const [seen] = useState(() => new Seen());
   const [closed] = useState(() => new AbortController());
   const requests = requestsOf(a, v);
   const lines = useCommands(requests, a.each ? 1 : 2);
@@ -182,7 +184,8 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
   }, []);
   const send = async (r: Request) => {
     if (r.method === "PUT") return { out: await upload(r.path, file.current!, setShare, closed.signal) };
-    const done = await act(r.method ?? "POST", r.path, r.body ?? {}, requests.length > 1);
+    const done = await act(r.method ?? "POST", r.path, r.body ?? {}, requests.length > 1, seen.tagFor(r.path));
+    seen.changed(r.path);
     succeeded.current.add(JSON.stringify(r));
     return done;
   };
@@ -198,6 +201,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
     };
     await Promise.all(Array.from({ length: atOnce }, work));
     if (failed.length) return setErrors([...(all > 1 ? [`${failed.length} of ${all} failed.`] : []), ...failed.slice(0, 5)]);
+    await seen.catchUp();
     close();
   };
   const sendInOrder = async (left: Request[]) => {
@@ -206,6 +210,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
     notify(out === undefined ? [`${a.title}: this continues in the background. Follow it under Tasks.`] : ((out as Done).messages ?? []));
     const shown = out !== undefined && a.result?.(out);
     if (shown) return setResult(shown);
+    await seen.catchUp();
     close();
     if (out !== undefined) a.done?.(out, v);
   };

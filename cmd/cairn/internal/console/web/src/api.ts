@@ -18,12 +18,12 @@ export class Refused extends Error {
 /** Called when the server no longer knows who asks. */
 export const session = { ended: () => {} };
 
-async function ask(method: string, path: string, body?: unknown, signal = AbortSignal.timeout(45_000)): Promise<Response> {
+async function ask(method: string, path: string, body?: unknown, signal = AbortSignal.timeout(45_000), seen?: string): Promise<Response> {
   let res: Response;
   try {
     res = await fetch(prefix + path, {
       method,
-      headers: { ...sessionHeaders(), ...(body === undefined ? {} : { "Content-Type": "application/json" }) },
+      headers: { ...sessionHeaders(), ...(seen && { "Cairn-Seen": seen }), ...(body === undefined ? {} : { "Content-Type": "application/json" }) },
       body: body === undefined ? undefined : JSON.stringify(body),
       signal,
     });
@@ -38,6 +38,7 @@ async function ask(method: string, path: string, body?: unknown, signal = AbortS
   } catch {
     // not from the API: the number has to do
   }
+  if (res.status === 412) said = "Nothing was done, because this was changed or removed after you opened the dialog. Close it, and look again.";
   if (res.status === 401 && path !== "/login") session.ended();
   throw new Refused(res.status, said);
 }
@@ -53,8 +54,8 @@ export interface Done<T> {
   goesOn?: Task;
 }
 
-export async function act<T>(method: string, path: string, body: unknown = {}, quiet = false): Promise<Done<T>> {
-  const res = await ask(method, path, method === "DELETE" ? undefined : body);
+export async function act<T>(method: string, path: string, body: unknown = {}, quiet = false, seen?: string): Promise<Done<T>> {
+  const res = await ask(method, path, method === "DELETE" ? undefined : body, undefined, seen);
   const out = await res.json();
   if (!quiet) refresh();
   return res.status === 202 ? { goesOn: out } : { out };
@@ -87,19 +88,26 @@ const entries = new Map<string, Entry>();
 /** For a path's first answer, which the next refresh replaces. */
 const quicker: Record<string, string> = { "/overview": "/overview?sampled=true" };
 
+/** Asks for a path, and tells its users. An answer never replaces one that was asked for later. */
+async function update(path: string, e: Entry): Promise<void> {
+  const at = Date.now(); // what is answered was true then, or later
+  try {
+    const data = await get((!e.known.at && quicker[path]) || path);
+    if (at >= e.known.at) e.known = { data, at };
+  } catch (err) {
+    e.known = { ...e.known, error: err as Refused };
+  }
+  e.users.forEach((tell) => tell(e.known));
+}
+
 async function load(path: string, e: Entry): Promise<void> {
   if (e.asking) {
     e.again = true;
     return;
   }
   e.asking = true;
-  const at = Date.now(); // what is answered was true then, or later
-  try {
-    e.known = { data: await get((!e.known.at && quicker[path]) || path), at };
-  } catch (err) {
-    e.known = { ...e.known, error: err as Refused };
-  }
-  e.users.forEach((tell) => tell(e.known));
+  const at = Date.now();
+  await update(path, e);
   await new Promise((rested) => setTimeout(rested, Math.min(2 * (Date.now() - at), 5000))); // a large cluster is not asked all the time
   e.asking = false;
   if (e.again && e.users.size > 0) {
@@ -126,6 +134,14 @@ export function useKnown<T>(path: string | null): Known<T> {
     };
   }, [path]);
   return known;
+}
+
+/** The answers that are on the screen, by path. */
+export const onScreen = (): [string, unknown][] => [...entries].map(([path, e]) => [path, e.known.data]);
+
+/** Asks for some of those paths at once. */
+export async function reload(paths: string[]): Promise<void> {
+  await Promise.all([...entries].filter(([path]) => paths.includes(path)).map(([path, e]) => update(path, e)));
 }
 
 /** Starts to load a path before anything shows it. */

@@ -73,7 +73,7 @@ function Actions({ v }: { v: Volume }) {
         text={`The current size is ${bytes(v.sizeBytes)}. A running VM sees the new size immediately; you then need to grow the file system in the guest.`}
         fields={[{ name: "size", label: "New size", kind: "size", value: `${Math.floor(v.sizeBytes / 2 ** 30) + 1} GiB`, leastBytes: v.sizeBytes }]}
         path={() => at("resize")}
-        body={(x) => ({ sizeBytes: sizeOf(x.size) })}
+        body={(x) => ({ sizeBytes: sizeOf(x.size), growOnly: true })}
       />
       <Action may="setReplicas" button="Replicas" title={`Replicas of ${v.name}`} text="Replicas are added or removed while the volume stays online." fields={[{ name: "n", label: "Replicas", kind: "choice", value: String(v.replicas), choices: ["1", "2", "3", "4", "5"].map((n) => [n, n]) }]} path={() => at("replicas")} body={(x) => ({ replicas: Number(x.n) })} />
       <Settings v={v} />

@@ -47,7 +47,7 @@ export const tagChange = (set: [string, string][], remove: string[]) => ({ ...(s
 function Bulk({ rows }: { rows: VolumeRow[] }) {
   const repositories = useRepositories(false);
   const some = count(rows.length, "volume");
-  const at = (r: VolumeRow) => to("volumes", r.name);
+  const at = (r: VolumeRow) => to("volumes", `id:${r.id}`);
   return (
     <>
       <Action may="takeSnapshot" icon={Camera} button="Take snapshots" title={`Take snapshots of ${some}`} fields={[{ name: "name", label: "Name", optional: true, hint: "Default: the current time" }]} each={(v) => rows.map((r) => ({ label: r.name, path: "/snapshots", body: { volumes: [r.name], name: v.name } }))} />
@@ -68,7 +68,7 @@ function Bulk({ rows }: { rows: VolumeRow[] }) {
         fields={[tagsField("add", "Tags to add"), listField("remove", "Names of tags to remove", [], { invalid: () => "" })]}
         each={(v) => rows.map((r) => ({ label: r.name, path: at(r), body: tagChange(tagsOf(v.add), listOf(v.remove)) }))}
       />
-      <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${some}`} text="You can undelete them for 24 hours. Attached volumes are not removed." confirm={some} each={() => rows.map((r) => ({ label: r.name, method: "DELETE", path: to("volumes", `id:${r.id}`) }))} />
+      <Action may="removeVolume" icon={Trash2} button="Remove" danger title={`Remove ${some}`} text="You can undelete them for 24 hours. Attached volumes are not removed." confirm={some} each={() => rows.map((r) => ({ label: r.name, method: "DELETE", path: at(r) }))} />
     </>
   );
 }

@@ -1,0 +1,108 @@
+// This file makes a change conditional on the version of its object that the caller has seen.
+
+package admin
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"slices"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A conditional change waits this long for another one on the same object.
+const (
+	lockWait = 10 * time.Second
+	lockPoll = 200 * time.Millisecond
+)
+
+// AnyTag matches every object that exists.
+const AnyTag = "*"
+
+// Matches reports whether an object has one of the tags. A snapshot also matches those of its volume or VM.
+func (s *Session) Matches(ctx context.Context, o Object, tags []string) (bool, error) {
+	for _, o := range slices.Compact([]Object{o.whole(), o}) {
+		tag, err := s.Fingerprint(ctx, o)
+		if status.Of(err) == status.NotFound {
+			return false, nil
+		}
+		if err != nil || slices.Contains(tags, tag) || slices.Contains(tags, AnyTag) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// whole returns the volume or VM of a snapshot, or else o.
+func (o Object) whole() Object {
+	name, _ := ids.ParseName(o.Name)
+	switch o.Kind {
+	case "snapshot":
+		return Object{"volume", name}
+	case "VM snapshot":
+		return Object{"VM", name}
+	}
+	return o
+}
+
+// LockIfMatches waits for an object's lock, and keeps it if the object matches. Of two conditional changes, on any
+// machines, the second therefore sees what the first has done. The returned context ends if the lock may expire.
+// unlock is nil if the object does not match.
+func (s *Session) LockIfMatches(ctx context.Context, o Object, tags []string) (_ context.Context, unlock func(), err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	release, err := s.lock(ctx, o.whole(), cancel)
+	if err != nil {
+		if cancel(); status.Of(err) == status.NotFound {
+			err = nil
+		}
+		return nil, nil, err
+	}
+	unlock = func() {
+		release()
+		cancel()
+	}
+	if matches, err := s.Matches(ctx, o, tags); !matches {
+		unlock()
+		return nil, nil, err
+	}
+	return ctx, unlock, nil
+}
+
+// lock calls lost if the lock may expire before it is released.
+func (s *Session) lock(ctx context.Context, o Object, lost func()) (unlock func(), err error) {
+	switch o.Kind { // these have several names
+	case "volume", "image":
+		o.Kind = "volume"
+		o.Name, err = s.Meta.ResolveVolume(ctx, o.Name)
+	case "store":
+		var st *pb.Store
+		st, err = s.Stores().Find(ctx, o.Name)
+		o.Name = hex.EncodeToString(st.GetId())
+	}
+	if err != nil {
+		return nil, err
+	}
+	op := &pb.LockObject{Kind: o.Kind, Name: o.Name, Attempt: []byte(rand.Text())}
+	send := func(ctx context.Context) error {
+		_, err := s.sendLease(ctx, &pb.Command{Op: &pb.Command_LockObject{LockObject: op}})
+		return err
+	}
+	err = send(ctx)
+	for began := time.Now(); status.Of(err) == status.Held && time.Since(began) < lockWait && linux.Sleep(ctx, lockPoll) == nil; {
+		err = send(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	stop := KeepLease(ctx, send, lost)
+	return func() {
+		stop()
+		op.Release = true
+		_ = send(ctx) // otherwise the lock expires
+	}, nil
+}
