@@ -173,7 +173,7 @@ func planCancel(r *round, a []string) *command {
 
 func planSweep(r *round, _ []string) *command {
 	return when(r.canRunTasks(), &command{args: []string{"repo", "sweep", registered}, volumes: []string{}, promised: !r.repositoryDamaged, setup: r.register,
-		then: func(ctx context.Context, _ string) error { return r.verifyBackups(ctx) }})
+		then: func(ctx context.Context, _ string) error { return inOrder(ctx, r.sweepWithoutIndexes, r.verifyBackups) }})
 }
 
 // planUnregister removes the repository's registration. Its next use adds it again.

@@ -1,4 +1,4 @@
-// This file ends what killed sweeps and lost clusters have left in a repository. Only an
+// This file ends what killed sweeps, lost clusters and lost backups have left in a repository. Only an
 // administrator can know that they will not return.
 
 package backup
@@ -15,12 +15,12 @@ import (
 )
 
 // Abandoned is the result of Abandon.
-type Abandoned struct{ Sweeps, Pins int }
+type Abandoned struct{ Sweeps, Pins, Backups int }
 
 // Abandon declares that no sweep is running, and that no task outside the given cluster is restoring
 // a deleted backup. It removes the pins of such tasks, and lets a sweep remove the lists of unfinished
 // sweeps a week later. Backups respect the lists until then, so a sweep that is running after all does
-// no harm if it ends within that week.
+// no harm if it ends within that week. Abandon also gives up the backups of which only packs are left.
 func (r *Repo) Abandon(ctx context.Context, cluster string) (done Abandoned, err error) {
 	sweeps, err := r.sweeps(ctx)
 	if err != nil {
@@ -34,7 +34,9 @@ func (r *Repo) Abandon(ctx context.Context, cluster string) (done Abandoned, err
 			done.Sweeps++
 		}
 	}
-	done.Pins, err = r.abandonPins(ctx, cluster)
+	if done.Pins, err = r.abandonPins(ctx, cluster); err == nil {
+		done.Backups, err = r.abandonOrphans(ctx)
+	}
 	return done, err
 }
 

@@ -40,7 +40,7 @@ func marked(t *testing.T, r *Repo, size int) (xs []*Index, shows [][]byte) {
 	var base *Index
 	for _, id := range []string{"1", "2"} {
 		d.write(5, []byte(markContent+id))
-		x := &Index{Volume: markVolume, VolumeID: 7, ID: id, Snapshot: markSnapshot, CutUnixNs: int64(len(xs)), SizeBytes: uint64(len(d.data))}
+		x := &Index{Volume: markVolume, VolumeID: 7, ID: id, Snapshot: markSnapshot, CutUnixNs: int64(len(xs)), Order: int64(len(xs)), SizeBytes: uint64(len(d.data))}
 		if err := errors.Join(r.Begin(ctx, x), r.Create(ctx, x, base, d.dirty, d, func(int64) {})); err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +124,7 @@ func TestEncryptedRepoHidesContentAndNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		showsAll(t, r, shows)
-		if freed, err := r.Remove(ctx, []string{xs[0].Name(), markVolume + "@3"}); err != nil || freed != 0 { // the second backup needs the pack of the first
+		if freed, err := r.Remove(ctx, []string{xs[0].Name(), markVolume + "@3"}); err != nil || freed.Freed != 0 { // the second backup needs the pack of the first
 			t.Fatalf("%d objects removed, %v", freed, err)
 		}
 		showsAll(t, r, shows[1:])
@@ -172,7 +172,7 @@ func TestVerifyReportsDamagedEncryptedObjects(t *testing.T) {
 	if err := all(); err != nil {
 		t.Fatal(err)
 	}
-	names := slices.Sorted(maps.Keys(b.objects))
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b.objects)), func(name string) bool { return strings.HasPrefix(name, sealedDir+receiptDir) }) // empty
 	for i, name := range names {
 		good := b.objects[name]
 		bad := map[string][]byte{"empty": {}, "cut off": good[:len(good)-1], "longer": append(bytes.Clone(good), 0), "another one": b.objects[names[(i+1)%len(names)]]}

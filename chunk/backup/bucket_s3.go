@@ -199,11 +199,25 @@ func (s *S3) List(ctx context.Context, prefix string, each func(string) error) e
 		if o.Err != nil {
 			return s.translateError(prefix, o.Err)
 		}
+		s.noteArchived(ctx, o)
 		if err := each(strings.TrimPrefix(o.Key, s.prefix)); err != nil {
 			return err
 		}
 	}
 	return ctx.Err() // a canceled listing may just end
+}
+
+type archivedKey struct{}
+
+// onArchived returns a context whose listings call f for each object that cannot be read in its storage class.
+func onArchived(ctx context.Context, f func(name string)) context.Context {
+	return context.WithValue(ctx, archivedKey{}, f)
+}
+
+func (s *S3) noteArchived(ctx context.Context, o minio.ObjectInfo) {
+	if f, ok := ctx.Value(archivedKey{}).(func(string)); ok && (o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE") {
+		f(strings.TrimPrefix(o.Key, s.prefix))
+	}
 }
 
 // Remove implements Bucket. Google Cloud Storage reports a missing object, unlike S3.

@@ -28,6 +28,7 @@ func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVers
 		if o.Err != nil {
 			return s.versionsError(prefix, o.Err)
 		}
+		s.noteArchived(ctx, o)
 		name := strings.TrimPrefix(o.Key, s.prefix)
 		if byName[name] == nil {
 			names = append(names, name)

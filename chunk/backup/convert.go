@@ -62,6 +62,11 @@ func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat f
 	if err != nil && status.Of(err) != status.NotFound {
 		return nil, err
 	}
+	if now != nil {
+		if err := newRepo(b, now, key{}).CheckNoneLost(ctx, ""); err != nil { // the conversion would delete its data
+			return nil, err
+		}
+	}
 	var k key
 	next, nerr := readRecord(ctx, b, nextName)
 	if status.Of(err) == status.NotFound && status.Of(nerr) == status.NotFound {
@@ -135,7 +140,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
 		return nil
 	}
-	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir}
+	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir}
 	if c.Plain == nil {
 		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
 	} else {
@@ -155,6 +160,9 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 			return err
 		}
 	}
+	if err := c.abandonPlainPacks(ctx); err != nil {
+		return err
+	}
 	pins, err := (&Repo{b: c.bucket}).names(ctx, "locks/", pinPath.MatchString) // each holds an unencrypted index
 	for _, name := range append(pins, nextName) {
 		if err == nil {
@@ -168,6 +176,15 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 		return err
 	}
 	_, err = c.Encrypted.freeSpace(ctx)
+	return err
+}
+
+// abandonPlainPacks lets a sweep free the unencrypted packs, unless the conversion had finished before.
+func (c *Conversion) abandonPlainPacks(ctx context.Context) error {
+	converting, err := c.bucket.Has(ctx, nextName)
+	if err == nil && converting {
+		_, err = c.Encrypted.abandonOrphans(ctx)
+	}
 	return err
 }
 
@@ -202,8 +219,10 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 	if err != nil {
 		return err
 	}
-	if err := removeAll(ctx, c.bucket, sealedDir+damagedDir); err != nil { // left by a failed verification
-		return err
+	for _, dir := range []string{damagedDir, receiptDir} { // left by an interrupted conversion
+		if err := removeAll(ctx, c.bucket, sealedDir+dir); err != nil {
+			return err
+		}
 	}
 	var all []*Index
 	for state, xs := range [][]*Index{stateRunning: plain.Running, stateComplete: slices.Concat(plain.Complete, plain.Documents)} {
@@ -231,6 +250,11 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 			}
 			if err := c.Encrypted.putIndex(ctx, where, &y); err != nil {
 				return err
+			}
+			if where == stateComplete {
+				if err := c.Encrypted.putReceipt(ctx, &y); err != nil {
+					return err
+				}
 			}
 			all = append(all, &y)
 		}

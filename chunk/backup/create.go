@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -69,8 +70,12 @@ func (r *Repo) newBackupRun(x, base *Index, dirty Dirty, from io.ReaderAt, step 
 func (b *backupRun) run(ctx context.Context) error {
 	r, x := b.r, b.x
 	if r.Format() >= attemptFormat && !b.independent {
-		if complete, err := b.resume(ctx); err != nil || complete {
+		if complete, err := b.resume(ctx); err != nil {
 			return err
+		} else if complete && slices.Contains(withID(b.siblings, x.ID), x.file(stateRunning)) {
+			return b.conclude(ctx)
+		} else if complete {
+			return nil
 		}
 	}
 	plan, copyRound, lockRound := b.planLoose, b.copyLooseRound, b.lockLooseRound
@@ -314,7 +319,16 @@ func (b *backupRun) publish(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.remove(ctx, x.file(stateRunning).path())
+	return b.conclude(ctx)
+}
+
+// conclude replaces the entry of a complete backup with its receipt. While the entry exists, a deletion leaves a
+// file, so that a late receipt means nothing.
+func (b *backupRun) conclude(ctx context.Context) error {
+	if err := b.r.putReceipt(ctx, b.x); err != nil {
+		return err
+	}
+	return b.r.remove(ctx, b.x.file(stateRunning).path())
 }
 
 // checkUndamaged fails if the backup or its base has a mark, or if a pack was lost during a long run.

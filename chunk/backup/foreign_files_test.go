@@ -76,8 +76,8 @@ func removeLocked(t *testing.T, r *Repo, names ...string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	freed, err := r.Remove(ctx, names)
-	return freed, errors.Join(err, l.Unlock())
+	swept, err := r.Remove(ctx, names)
+	return swept.Freed, errors.Join(err, l.Unlock())
 }
 
 // Files of other programs, in any directory, are neither listed nor deleted, and block nothing.
@@ -297,7 +297,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 			t.Error("a backup starts during the removal")
 		}
 		freed, err := full.Remove(ctx, []string{"db@1", "db@2", "db@3"})
-		if err := errors.Join(err, l.Unlock()); err != nil || freed != 3*r.filesFor(1) {
+		if err := errors.Join(err, l.Unlock()); err != nil || freed.Freed != 3*r.filesFor(1) {
 			t.Errorf("freed %d objects: %v", freed, err)
 		}
 	})

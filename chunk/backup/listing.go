@@ -5,6 +5,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -13,7 +14,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Damaged is a backup whose index is unreadable. It cannot be restored. It affects no other backup,
+// Damaged is a backup whose index is unreadable or missing. It cannot be restored. It affects no other backup,
 // except that no data is deleted until it is removed, because the objects that it needs are unknown.
 type Damaged struct {
 	Volume, ID string
@@ -36,7 +37,7 @@ func (d Damaged) MayBeNewer(id string) bool {
 }
 
 // scan reads the indexes that count, for one volume or all, if wanted accepts their files. The intact
-// ones are sorted by ByCut. Backup IDs cannot order them, because they come from the clocks of
+// ones are sorted by ByOrder. Backup IDs cannot order them, because they come from the clocks of
 // different machines.
 func (r *Repo) scan(ctx context.Context, volume string, wanted func(indexFile) bool) (Listing, error) {
 	return r.scanWith(ctx, volume, wanted, func(*Index) {})
@@ -44,7 +45,7 @@ func (r *Repo) scan(ctx context.Context, volume string, wanted func(indexFile) b
 
 // scanWith is scan that passes the indexes to each as they arrive, one at a time.
 func (r *Repo) scanWith(ctx context.Context, volume string, wanted func(indexFile) bool, each func(*Index)) (l Listing, err error) {
-	all, err := r.indexFiles(ctx, volume)
+	all, _, err := r.expectedFiles(ctx, volume)
 	if err != nil {
 		return l, err
 	}
@@ -81,7 +82,7 @@ func (r *Repo) loadAll(ctx context.Context, volume string, all []attempts, each 
 		return Listing{}, err
 	}
 	for _, xs := range [][]*Index{l.Complete, l.Running, l.Documents} {
-		slices.SortFunc(xs, ByCut)
+		slices.SortFunc(xs, ByOrder)
 	}
 	return l, nil
 }
@@ -96,6 +97,12 @@ func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
 			now, listErr := r.attemptsOf(ctx, f.volume, f.id)
 			if listErr != nil {
 				return listErr
+			}
+			if missing, err := r.isMissing(ctx, f.volume, f.id, now); err != nil {
+				return err
+			} else if missing {
+				l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, r.errMissingIndex(f.name())})
+				return nil
 			}
 			if !slices.Contains(now, f) {
 				*l = before
@@ -143,9 +150,12 @@ func (r *Repo) names(ctx context.Context, prefix string, keep func(string) bool)
 	return names, err
 }
 
-// ByCut orders backups by volume, then from oldest to newest.
-func ByCut(a, b *Index) int {
-	return cmp.Or(cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.CutUnixNs, b.CutUnixNs), cmp.Compare(a.ID, b.ID))
+// ByOrder orders backups by volume, then from oldest to newest.
+func ByOrder(a, b *Index) int { return cmp.Or(cmp.Compare(a.Volume, b.Volume), ByAge(a, b)) }
+
+// ByAge orders the backups of one volume from oldest to newest, also if it was renamed.
+func ByAge(a, b *Index) int {
+	return cmp.Or(cmp.Compare(a.rank(), b.rank()), cmp.Compare(a.CutUnixNs, b.CutUnixNs), cmp.Compare(a.ID, b.ID))
 }
 
 // Backups lists the complete backups of a volume, oldest first, without those whose index is damaged. An empty
@@ -208,20 +218,23 @@ func (r *Repo) Summaries(ctx context.Context, volume string, step func()) (Listi
 	})
 }
 
-// ListSome is List that reads only the incomplete backups, and those complete ones that choose returns.
-// It gets the IDs of all complete ones, in ascending order.
+// ListSome is List that reads only the incomplete backups, the one with the highest order, and those complete
+// ones that choose returns. It gets the IDs of all complete ones, in ascending order.
 func (r *Repo) ListSome(ctx context.Context, volume string, choose func(ids []string) []string) (Listing, error) {
-	all, err := r.indexFiles(ctx, volume)
+	all, receipts, err := r.expectedFiles(ctx, volume)
 	if err != nil {
 		return Listing{}, err
 	}
 	var complete []string
+	var last receipt
 	for _, a := range all {
-		if isComplete(a.top()) {
-			complete = append(complete, a.top().id)
+		if f := a.top(); isComplete(f) {
+			if complete = append(complete, f.id); orderIn(receipts[f.name()]) > last.order {
+				last = receipt{f.volume, f.id, orderIn(receipts[f.name()])}
+			}
 		}
 	}
-	chosen := choose(complete)
+	chosen := append(choose(complete), last.id)
 	wanted := func(f indexFile) bool { return !isComplete(f) || slices.Contains(chosen, f.id) }
 	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !slices.ContainsFunc(r.counted(a), wanted) }), func(*Index) {})
 }
@@ -248,7 +261,7 @@ func (r *Repo) checkNoneOverlooked(ctx context.Context, l Listing) error {
 }
 
 // Find returns the backup VOLUME@ID, or the newest backup of VOLUME. It does not fall back to an
-// older backup if the newest is damaged.
+// older backup if the newest is damaged or missing.
 func (r *Repo) Find(ctx context.Context, name string) (*Index, error) {
 	volume, id := ids.ParseName(name)
 	if id == "" {
@@ -260,6 +273,9 @@ func (r *Repo) Find(ctx context.Context, name string) (*Index, error) {
 		x, err = r.getIndex(ctx, f.path())
 	}
 	if status.Of(err) == status.NotFound {
+		if missing, err := r.isMissing(ctx, volume, id, nil); err != nil || missing {
+			return nil, cmp.Or(err, r.errMissingIndex(name))
+		}
 		return nil, r.errNoBackup(name)
 	}
 	if err == nil {
@@ -275,7 +291,7 @@ func (r *Repo) errNoBackup(name string) error {
 func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 	var last *Index
 	l, err := r.scanWith(ctx, volume, isComplete, func(x *Index) { // only one keeps its chunks in memory
-		if x.Left == nil && (last == nil || ByCut(last, x) < 0) {
+		if x.Left == nil && (last == nil || ByOrder(last, x) < 0) {
 			x, last = last, x
 		}
 		if x != nil {
@@ -292,13 +308,24 @@ func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 		return nil, damaged[len(damaged)-1].Err
 	}
 	x := intact[len(intact)-1]
-	if x != last { // a new attempt at the newest has just begun
+	switch err := r.checkNoneNewer(ctx, x, damaged); {
+	case status.Of(err) == status.Corrupt:
+		return nil, fmt.Errorf("%w; to use the newest intact backup instead, name it: %s", err, x.Name())
+	case err != nil:
+		return nil, err
+	case x != last: // a new attempt at the newest has just begun
 		return r.Find(ctx, x.Name())
 	}
-	for _, d := range damaged {
-		if d.MayBeNewer(x.ID) {
-			return nil, status.Errorf(status.Corrupt, "%w; to use the newest intact backup instead, name it: %s", d.Err, x.Name())
+	return x, nil
+}
+
+// checkNoneNewer fails if one of the damaged backups, or a lost one, may be newer than x.
+func (r *Repo) checkNoneNewer(ctx context.Context, x *Index, damaged []Damaged) error {
+	if len(damaged) > 0 {
+		receipts, err := r.receipts(ctx, x.Volume)
+		if i := slices.IndexFunc(damaged, func(d Damaged) bool { return d.mayFollow(x, receipts) }); err != nil || i >= 0 {
+			return cmp.Or(err, damaged[max(i, 0)].Err)
 		}
 	}
-	return x, nil
+	return r.CheckNoneLost(ctx, x.Volume)
 }

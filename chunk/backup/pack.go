@@ -18,7 +18,8 @@ import (
 )
 
 // A pack is a sequence of pieces and lists, each encoded and encrypted like an object of format 3.
-// Its name is VOLUME-BACKUP-ATTEMPT-RANDOM-NUMBER, where the first two are hashes.
+// Its name is VOLUME-BACKUP-ATTEMPT-RANDOM-NUMBER, where the first two are hashes. The number has a leading
+// zero if the backup has an order.
 const (
 	packedPieceBytes = 64 << 10
 	packBytes        = 16 << 20 // a pack ends with the piece that reaches this size
@@ -233,6 +234,9 @@ var packBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 func (r *Repo) newPackWriter(ctx context.Context, x *Index, progress func()) *packWriter {
 	prefix := fmt.Sprintf("%s-%d-%s-", r.backupTag(x), max(1, x.Attempt), strings.ToLower(r.randomName()[14:26]))
+	if x.Order != 0 {
+		prefix += "0"
+	}
 	return &packWriter{r: r, prefix: prefix, lockUntil: x.LockedUntilUnix, uploads: r.newPipeline(ctx, packUploads), progress: progress, sizes: map[string]uint32{}}
 }
 

@@ -80,7 +80,7 @@ func (b *backupRun) unfinishedSource(ctx context.Context, complete *Index) (sour
 			err = b.r.load(ctx, files, &l)
 		}
 	}
-	for _, u := range slices.SortedFunc(slices.Values(l.Running), ByCut) {
+	for _, u := range slices.SortedFunc(slices.Values(l.Running), ByOrder) {
 		if u.packed() && u.hasProgress() && u.Left != nil && u.Left.From == nameOrNone(complete) && len(u.Chunks) > 0 && (u.Rewrite || !b.x.Rewrite) {
 			source = u
 		}
@@ -131,9 +131,13 @@ func (b *backupRun) claim(ctx context.Context, from indexFile) (bool, error) {
 }
 
 func (b *backupRun) checkPacksExist(ctx context.Context, packs map[string]packUse) error {
-	missing, err := b.r.missingPacks(ctx, packs)
+	archived := false
+	missing, err := b.r.missingPacks(onArchived(ctx, func(path string) { archived = archived || packs[packAt(path)].name != "" }), packs)
 	if err != nil {
 		return err
+	}
+	if archived { // it is not damaged, but a backup that shares it could not be restored
+		err = status.Errorf(status.Corrupt, "backup %s is incomplete: %w, or in an archive class of %s: remove the lifecycle rule that archives its objects", b.x.Name(), errSourceDamaged, b.r.b)
 	}
 	for _, name := range missing {
 		err = cmp.Or(err, b.found.addMissing(packPath(name)))

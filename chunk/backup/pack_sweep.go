@@ -27,13 +27,21 @@ type packSweep struct {
 	absent  map[string]packUse // needed by a complete backup, and not listed
 	writers map[string]uint64  // for the tag of each running backup, the lowest attempt whose packs it may use
 	read    map[indexFile]bool // complete backups
+	seen    map[string]bool    // the tags of the backups that were read, or deleted before the sweep
 
 	loose, writingLoose bool // the repository has data of an older format, or a running backup of one
 }
 
 func (s *sweepRun) sweepPacks(ctx context.Context) error {
-	p := &packSweep{sweepRun: s, needed: map[string]bool{}, absent: map[string]packUse{}, writers: map[string]uint64{}, read: map[indexFile]bool{}}
-	err := s.listData(ctx, func(path string) {
+	p := &packSweep{sweepRun: s, needed: map[string]bool{}, absent: map[string]packUse{}, writers: map[string]uint64{}, read: map[indexFile]bool{}, seen: map[string]bool{}}
+	deletions, err := s.r.deletions(ctx)
+	if err != nil {
+		return err
+	}
+	for _, tag := range slices.Concat(deletions, s.deleted) {
+		p.seen[tag] = true
+	}
+	err = s.listData(ctx, func(path string) {
 		if name := packAt(path); name != "" {
 			p.needed[name] = false
 		} else if dataPath.MatchString(path) {
@@ -46,6 +54,10 @@ func (s *sweepRun) sweepPacks(ctx context.Context) error {
 	if err := p.mark(ctx); err != nil {
 		return errUndetermined(err)
 	}
+	unneeded, err := p.toDelete(ctx)
+	if err != nil {
+		return errUndetermined(err)
+	}
 	missing, err := s.r.missingPacks(ctx, p.absent) // most were written after the listing
 	if err != nil {
 		return err
@@ -53,7 +65,10 @@ func (s *sweepRun) sweepPacks(ctx context.Context) error {
 	for _, name := range missing {
 		_ = s.found.addMissing(packPath(name)) // the sweep goes on
 	}
-	if err := s.deleteFiles(ctx, p.unneeded()); err != nil || !p.loose || p.writingLoose {
+	if err := s.deleteFiles(ctx, unneeded); err != nil {
+		return err
+	}
+	if err := p.removeDeletions(ctx, deletions, unneeded); err != nil || !p.loose || p.writingLoose {
 		return err
 	}
 	return s.deleteUnreferenced(ctx) // no new backup uses them
@@ -110,6 +125,9 @@ func (p *packSweep) keep(x *Index) {
 // note records which backups a pass has read. An attempt with progress of its own takes no more from
 // earlier ones.
 func (p *packSweep) note(l Listing) {
+	for _, x := range l.all() {
+		p.seen[p.r.backupTag(x)] = true
+	}
 	for _, x := range slices.Concat(l.Complete, l.Documents) {
 		p.read[x.file(stateComplete)] = true
 	}

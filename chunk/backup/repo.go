@@ -13,6 +13,8 @@
 //	volumes/NAME/ID              the index of a complete backup
 //	running/NAME/ID              the entry of an incomplete backup, also an index
 //	damaged/NAME/ID              the mark of a damaged backup
+//	receipts/NAME/ID@ORDER       the proof that a backup should exist
+//	deleted/TAG                  the record that a backup's packs may be freed
 //	retired/…                    notes that volumes or VMs were deleted or demoted
 //	locks/ID                     a lock of a command, or the pin of a restore
 //
@@ -30,7 +32,7 @@
 //
 // Pieces and lists are written before the index or the entry that references them, and each file is
 // written atomically. An interrupted backup leaves only its entry and its data, which the next backup
-// reuses. A removal deletes the index first.
+// reuses. A removal deletes the index before any data.
 package backup
 
 import (
@@ -99,7 +101,7 @@ type Index struct {
 	VolumeID  uint64            `json:"volumeId"`
 	ID        string            `json:"id"` // local time of the machine that made the backup
 	Snapshot  string            `json:"snapshot"`
-	CutUnixNs int64             `json:"cutUnixNs"`      // cluster time; increases with each backup
+	CutUnixNs int64             `json:"cutUnixNs"`      // cluster time
 	Base      string            `json:"base,omitempty"` // base of an incremental backup
 	SizeBytes uint64            `json:"sizeBytes"`
 	Written   uint64            `json:"writtenBytes"` // size of the new pieces
@@ -123,6 +125,10 @@ type Index struct {
 	Rewrite  bool     `json:"rewrite,omitempty"`     // objects are written even if they exist
 	Stored   uint64   `json:"storedBytes,omitempty"` // size of the new pieces after compression
 
+	// Order sorts the backups of one name, whatever the clocks said; see Follow. It is 0 for as long as
+	// release 1.2.0 may delete the backup, because that would leave its receipt behind.
+	Order int64 `json:"order,omitempty"`
+
 	// Lineage is empty for the disks of a VM, whose manifest has it.
 	Lineage Lineage `json:"lineage,omitzero"`
 
@@ -140,6 +146,7 @@ type Index struct {
 	// Damage says why a complete backup cannot be restored in full. It is empty unless damage was found.
 	Damage string `json:"-"`
 
+	wrong  bool               // its damage is of a kind that checksums do not show
 	pinned bool               // by a task
 	lists  map[uint32][]piece // those that DataBytes has read
 }

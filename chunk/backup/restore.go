@@ -79,6 +79,9 @@ type restoreRun struct {
 
 // RestoreWith is the general form of Restore. It records the damage that it meets.
 func (r *Repo) RestoreWith(ctx context.Context, x *Index, o RestoreOptions) (err error) {
+	if x.wrong && o.Lost == nil {
+		return status.Errorf(status.Corrupt, "backup %s does not hold the right data: %s; restore another one, or accept that with --salvage", x.Name(), x.Damage)
+	}
 	s := &restoreRun{RestoreOptions: o, r: r, x: x, found: r.newDamage()}
 	if s.Known = cmp.Or(s.Known, &Index{}); s.Step == nil {
 		s.Step = func(int64) {}

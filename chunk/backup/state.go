@@ -13,8 +13,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// damagedDir holds the marks, as NAME/ID. Earlier releases ignore them. A mark keeps nobody from trying
-// to restore its backup.
+// damagedDir holds the marks, as NAME/ID. Earlier releases ignore them. Only a lasting mark keeps
+// a backup from being restored, unless it is salvaged.
 const damagedDir = "damaged/"
 
 type damageMark struct {
@@ -36,7 +36,7 @@ func (r *Repo) MarkDamaged(ctx context.Context, x *Index, why string) error {
 // mark records damage. If the repository refuses that, only r and its views know of it.
 func (r *Repo) mark(ctx context.Context, x *Index, why string, lasting bool) error {
 	m, path := damageMark{why, lasting}, markPath(x.Name())
-	x.Damage = why
+	x.Damage, x.wrong = why, lasting
 	err := r.putJSON(ctx, path, m, 0)
 	if isFull(err) {
 		err = r.putEmpty(ctx, path)
@@ -74,7 +74,7 @@ func (r *Repo) getMark(ctx context.Context, name string) (m damageMark, err erro
 // loadState sets x.Damage.
 func (r *Repo) loadState(ctx context.Context, x *Index) error {
 	m, err := r.getMark(ctx, x.Name())
-	x.Damage = m.Why
+	x.Damage, x.wrong = m.Why, m.Lasting
 	return err
 }
 
@@ -218,10 +218,10 @@ func (r *Repo) isUnwritten(name string) (refused bool) {
 	return refused
 }
 
-// prepareMarks creates the directory of a volume's marks, which a full disk would refuse.
+// prepareMarks creates the directories of a volume's marks and receipts, which a full disk would refuse.
 func (r *Repo) prepareMarks(volume string) error {
 	if d, ok := r.raw().(*Dir); ok && d.checkMounted() == nil {
-		return d.makeEmptyDirs(r.stored(damagedDir + volume))
+		return d.makeEmptyDirs(r.stored(damagedDir+volume), r.stored(receiptDir+volume), r.stored(deletedDir))
 	}
 	return nil
 }

@@ -27,7 +27,8 @@ type SweepOptions struct {
 	// Step is called whenever the sweep makes progress, never concurrently.
 	Step func()
 
-	exclusive bool // the caller holds the lock on the repository, so only tasks can be running
+	exclusive bool     // the caller holds the lock on the repository, so only tasks can be running
+	deleted   []string // the tags of deleted backups, which may have no record
 }
 
 func (o SweepOptions) ended(ctx context.Context, task TaskID) (bool, error) {
@@ -39,9 +40,10 @@ func (o SweepOptions) ended(ctx context.Context, task TaskID) (bool, error) {
 
 // Swept is the result of a sweep.
 type Swept struct {
-	Freed  int      // objects that were deleted
-	Locked int      // unreferenced objects that are still immutable
-	Pinned []string // expired backups whose data stays, because they are being restored
+	Freed    int      // objects that were deleted
+	Locked   int      // unreferenced objects that are still immutable
+	Doubtful int      // unreferenced packs that stay, because a backup without an order may be lost
+	Pinned   []string // expired backups whose data stays, because they are being restored
 }
 
 type sweepRun struct {
@@ -54,7 +56,7 @@ type sweepRun struct {
 }
 
 // Sweep deletes the objects that no backup needs. It marks the backups that lack one. It requires
-// format 3 or 4, and deletes nothing while an index is damaged or has been renamed.
+// format 3 or 4, and deletes nothing while an index is damaged, missing or renamed.
 func (r *Repo) Sweep(ctx context.Context, o SweepOptions) (Swept, error) {
 	if err := r.needAttemptFormat("free space while backups are running"); err != nil {
 		return Swept{}, err
@@ -166,7 +168,7 @@ func errUndetermined(err error) error {
 }
 
 func (r *Repo) errDamaged(d Damaged) error {
-	return status.Errorf(status.Corrupt, "%w; delete that backup with `cairn backup rm %s %s`", d.Err, ids.ShellWord(r.b.String()), d.Name())
+	return status.Errorf(status.Corrupt, "%w; or give that backup up with `cairn backup rm %s %s`", d.Err, ids.ShellWord(r.b.String()), d.Name())
 }
 
 // readEarlier reads the earlier attempts at incomplete backups, whose work may yet be taken over.

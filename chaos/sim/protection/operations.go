@@ -51,6 +51,9 @@ type backupTask struct {
 func (w *world) newTask() *backupTask {
 	t := &backupTask{Index: backup.Index{Volume: "a", VolumeID: 1, SizeBytes: 512, Task: uint64(len(w.tasks) + 1), ClusterUUID: manual}, data: snapshot{}}
 	t.ID, t.CutUnixNs, t.Rewrite = fmt.Sprint(t.Task), int64(t.Task), w.rng.IntN(20) == 0
+	if w.cfg.Vanish || t.Task%3 != 0 { // the others are made before the cluster's upgrade is finished
+		t.Order = t.CutUnixNs
+	}
 	offsets := []uint64{0}
 	if w.rng.IntN(3) == 0 {
 		t.Volume, t.VolumeID = "b", 2
@@ -95,7 +98,7 @@ func (w *world) attempt(t *backupTask) *process {
 // backUp writes all data again if it meets damage.
 func (w *world) backUp(r *backup.Repo, t *backupTask, x *backup.Index, usable func(base *backup.Index) bool) error {
 	err := w.copyChanges(r, t, x, usable)
-	if w.excused(err) {
+	if w.excused(err) || w.vanished > 0 && status.Of(err) == status.Corrupt { // a base that was missing keeps its mark
 		x.Rewrite = true
 		err = w.copyChanges(r, t, x, func(*backup.Index) bool { return false })
 	}
@@ -196,7 +199,14 @@ func (w *world) sweepWith(r *backup.Repo, ended func(backup.TaskID) bool) error 
 			return nil
 		},
 	})
-	w.reached["freed object"] += s.Freed
+	if w.reached["freed object"] += s.Freed; s.Doubtful > 0 && !w.attacked && w.vanished == 0 {
+		w.fail("a sweep keeps %d packs, although no backup is missing", s.Doubtful)
+	}
+	if status.Of(err) == status.Corrupt && len(w.away) > 0 {
+		w.reached["sweep that meets a missing backup"]++
+	} else if status.Of(err) == status.Corrupt && !w.attacked && w.vanished+w.harms == 0 {
+		w.fail("a sweep reports damage, although there is none: %v", err)
+	}
 	if w.sites != nil {
 		w.reached["object freed beside policies"] += s.Freed
 	}

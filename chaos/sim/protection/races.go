@@ -42,6 +42,8 @@ func (w *world) event() *process {
 		return nil
 	}
 	switch n := w.rng.IntN(24); {
+	case w.cfg.Vanish && w.rng.IntN(4) == 0:
+		return w.vanishOrReturn()
 	case w.cfg.Damage && w.rng.IntN(6) == 0:
 		w.harm()
 		return nil
@@ -101,6 +103,9 @@ func (w *world) converge() {
 	if w.attacked {
 		return
 	}
+	for len(w.away) > 0 {
+		w.comeBack()
+	}
 	for _, t := range w.tasks {
 		if unfinished(t) {
 			if w.finish(w.attempt(t)); !t.ended {
@@ -120,6 +125,9 @@ func (w *world) converge() {
 	}
 	if w.finish(w.sweep()); len(w.storage.Names(dataDir)) > 0 {
 		w.fail("without backups, objects are left: %v", w.lastError)
+	}
+	if left := slices.Concat(w.storage.Names("deleted/"), w.storage.Names("sealed/deleted/")); len(left) > 0 {
+		w.fail("without backups, records of deletions are left: %v", left)
 	}
 }
 

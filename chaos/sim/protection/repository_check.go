@@ -43,14 +43,18 @@ func (w *world) check() {
 	}
 	r := w.observer()
 	l, err := r.List(w.ctx, "")
-	if w.must(err); len(l.Damaged) > 0 {
-		w.fail("%v", l.Damaged[0].Err)
+	w.must(err)
+	for _, d := range l.Damaged {
+		if !w.isAway(d.Name()) && !w.givenUp[d.Name()] {
+			w.fail("%v", d.Err)
+		}
 	}
+	w.checkAbsencesNoticed(r, l)
 	w.complete = map[string]bool{}
 	for _, x := range l.Complete {
 		w.complete[x.Name()] = true
 		w.checkContent(r, x)
-		if x.Damage != "" && w.harms == 0 {
+		if x.Damage != "" && w.harms+w.vanished == 0 {
 			w.fail("backup %s is shown as damaged, although no object was harmed: %s", x.Name(), x.Damage)
 		}
 	}
@@ -58,7 +62,7 @@ func (w *world) check() {
 		if t.reported == nil || t.expiring && !w.isLocked(t) {
 			continue
 		}
-		if !t.expiring && !w.complete[t.Name()] {
+		if !t.expiring && !w.complete[t.Name()] && !w.isAway(t.Name()) {
 			w.fail("backup %s was reported as complete, and is not listed", t.Name())
 		}
 		if r.Immutable() {

@@ -124,6 +124,26 @@ func testDamageSeeds(t *testing.T, n uint64) {
 	})
 }
 
+func TestVanishingFileSeeds(t *testing.T) {
+	testVanishingFileSeeds(t, 15)
+}
+
+func TestLongVanishingFileSeeds(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	testVanishingFileSeeds(t, 400)
+}
+
+func testVanishingFileSeeds(t *testing.T, n uint64) {
+	inBothFormats(t, func(t *testing.T, like Config) {
+		wanted := []string{"vanished index", "returned index", "sweep that meets a missing backup", "missing backup given up"}
+		if like.Vanish = true; !like.Unpacked {
+			wanted = append(wanted, "vanished index and receipt")
+		}
+		runSeeds(t, n, like, wanted...)
+	})
+}
+
 func TestLongPolicySeedsWithDamage(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()

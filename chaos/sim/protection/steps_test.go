@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"github.com/cairnstore/cairn/chunk/backup"
 )
 
 // Each kind of process is stopped before each of its requests, while others do whole operations. Then
@@ -157,6 +159,34 @@ func TestSweepThatGivesUpLeavesNoList(t *testing.T) {
 		}
 		w.converge()
 	})
+}
+
+// A backup's files return at each step of a sweep, or vanish then. It shares the data of a deleted one.
+func TestFilesComeAndGoAtEveryStep(t *testing.T) {
+	stop := func(step int, returns, withReceipt bool) (ended bool) {
+		scriptIn(t, Config{Vanish: true}, 1, func(w *world) {
+			base, next := w.unchanged(), w.unchanged()
+			base.SizeBytes, next.SizeBytes, next.data = 2*backup.PieceBytes, 2*backup.PieceBytes, snapshot{0: 1, backup.PieceBytes: 2}
+			w.finish(w.attempt(base))
+			w.finish(w.attempt(next))
+			w.finish(w.expire(base))
+			change := []func(){func() { w.vanish(next, withReceipt) }, w.comeBack}
+			if returns {
+				change[0]()
+				change = change[1:]
+			}
+			p := w.sweep()
+			ended = w.run(p, step)
+			change[0]()
+			w.converge()
+		})
+		return ended
+	}
+	for i := range 4 {
+		for step := 1; !stop(step, i&1 != 0, i&2 != 0); {
+			step++
+		}
+	}
 }
 
 // A backup is frozen at each step while a verification finds its base damaged, and the other way round.

@@ -27,6 +27,7 @@ type Config struct {
 	Rounds   int  // of the policies under faults, about 25 minutes each; 0: no clusters
 	Unpacked bool // the repository has format 3
 	Damage   bool // it loses and damages objects, and is verified; it then has no Object Lock
+	Vanish   bool // its indexes vanish and return; it then has no Object Lock, and needs no Rounds
 	// Note, unless it is nil, receives every event, with the time that has passed at the storage.
 	Note func(at time.Duration, who, what, text string)
 }
@@ -81,6 +82,7 @@ type world struct {
 	complete map[string]bool // the backups that the last check has listed
 	pieces   map[string]byte // the first byte of each piece that was read
 	decay
+	absences
 	reached   map[string]int
 	violation *Violation
 }
@@ -105,12 +107,13 @@ func play(cfg Config, reached map[string]int, script func(*world)) (v *Violation
 		v = w.violation
 	}()
 	w.decay = decay{harmed: map[string]bool{}, vouched: map[string]bool{}}
+	w.givenUp = map[string]bool{}
 	w.createRepository()
 	script(w)
 	return nil
 }
 
-func (w *world) immutable() bool { return w.cfg.Seed%3 == 0 && !w.cfg.Damage }
+func (w *world) immutable() bool { return w.cfg.Seed%3 == 0 && !w.cfg.Damage && !w.cfg.Vanish }
 
 func (w *world) createRepository() {
 	w.storage = backup.NewMemStorage(w.immutable(), firstDay)

@@ -239,11 +239,12 @@ func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {
 	n := withNAS(t)
 	protectPaused(n, "--volume", "db")
 	n.Must(os.Rename(n.Beside("repo/volumes/db"), n.Beside("away")))
-	n.OK("repo", "sweep", "nas")
+	n.Fails("no data was deleted", "repo", "sweep", "nas")
 	if s := subjectOfP(n); !strings.Contains(s.Damage, "is missing") {
 		t.Errorf("%+v", s)
 	}
 	n.Fails("is mounted and complete", "backup", "verify", "nas")
+	n.Fails("no data was deleted", "repo", "sweep", "nas")
 	n.Must(os.Rename(n.Beside("away"), n.Beside("repo/volumes/db")))
 	n.OK("backup", "verify", "nas")
 }
@@ -259,10 +260,10 @@ func TestLongVerificationNoticesLostIndexes(t *testing.T) {
 		path, args, want string
 		emptied          bool
 	}{
-		{dir, "nas db", "has no backup", false},
+		{dir, "nas db", "a missing one", false},
 		{index, "nas " + newest.Name(), newest.ID, true},
-		{dir, "nas", "nas lacks " + newest.Name(), false},
-		{index, "nas db", "nas lacks " + newest.Name(), false},
+		{dir, "nas", "a missing one", false},
+		{index, "nas db", newest.Name(), false},
 	} {
 		if n.Must(os.Rename(c.path, away)); c.emptied {
 			n.Must(os.WriteFile(c.path, nil, 0o600))
@@ -280,12 +281,20 @@ func TestLongVerificationNoticesLostIndexes(t *testing.T) {
 		}
 	}
 
-	// Next to a newer backup, a missing one may have expired.
-	testkit.Until(t, "a backup has a later second in its name", func() bool {
-		return !strings.Contains(n.OK("backup", "create", "db", "nas"), strings.Split(newest.ID, "-")[2])
-	})
-	n.Must(os.Remove(index))
+	// Only the cluster knows of a backup that has left no trace. This one has no data of its own.
+	receipts, err := filepath.Glob(n.Beside("repo/receipts/db/" + newest.ID + "@*"))
+	n.Must(err)
+	n.Must(os.Rename(index, away))
+	n.Must(os.Rename(receipts[0], away+"-too"))
+	n.Fails("nas lacks "+newest.Name(), "backup", "restore", "nas", "db", "latest")
+	n.Fails("nas lacks "+newest.Name(), "backup", "verify", "nas")
+
+	// An administrator gives up a backup that is gone.
+	n.Must(os.Rename(away+"-too", receipts[0]))
+	n.OK("backup", "rm", "nas", newest.Name())
 	n.OK("backup", "verify", "nas")
+	n.OK("repo", "sweep", "nas")
+	checkNewestRestores(n)
 }
 
 func TestForceKeepsTheLastGoodBackup(t *testing.T) {

@@ -47,6 +47,7 @@ const backupSnapshot = "backup-"
 type backupSource struct {
 	v       *pb.Volume
 	cluster string // the id of the volume's cluster; "" before state version 7
+	ordered bool   // its new backups get an order
 	backup.Listing
 	others []*backup.Index // incomplete backups that backupSources has taken out of Running
 }
@@ -104,7 +105,7 @@ func relevantBackups(v *pb.Volume, complete []string) []string {
 // backupSourceOf lists a volume's incomplete backups, the relevant complete ones, and the one with an ID.
 func (s BackupService) backupSourceOf(ctx context.Context, repo *backup.Repo, v *pb.Volume, id string) (o backupSource, err error) {
 	o.v = v
-	if o.cluster, err = s.clusterUUID(ctx); err != nil {
+	if o.cluster, o.ordered, err = s.writer(ctx); err != nil {
 		return o, err
 	}
 	if o.Listing, err = repo.ListSome(ctx, v.Name, func(complete []string) []string { return append(relevantBackups(v, complete), id) }); err != nil {
@@ -133,8 +134,25 @@ func (o *backupSource) addRenamed(ctx context.Context, repo *backup.Repo) error 
 	}
 	complete, running, err := repo.Renamed(ctx, o.v.Id, o.v.Name, unknown)
 	o.Complete, o.Running = append(o.Complete, complete...), append(o.Running, running...)
-	slices.SortFunc(o.Complete, func(a, b *backup.Index) int { return cmp.Compare(a.CutUnixNs, b.CutUnixNs) })
+	slices.SortFunc(o.Complete, backup.ByAge)
 	return err
+}
+
+// order places x, the backup of the snapshot l, among the volume's other backups.
+func (o backupSource) order(x *backup.Index, l *pb.Layer) {
+	var earlier, later []*backup.Index
+	for _, y := range slices.Concat(o.Complete, o.Running, o.others) {
+		switch {
+		case y.ID == x.ID:
+		case snapshotOf(o.v, y).GetId() > l.Id:
+			later = append(later, y)
+		default:
+			earlier = append(earlier, y)
+		}
+	}
+	if o.ordered {
+		x.Follow(earlier, later)
+	}
 }
 
 // newBackupID derives an ID from now, or from the first later millisecond that no backup uses.

@@ -156,6 +156,9 @@ func (r RepoRef) choose(ctx context.Context, name string) (b Backup, err error) 
 		}
 	}
 	err = r.Ask(ctx, "find", backupQuery{Name: name, Cluster: &own}, &b)
+	if err == nil && !ids.IsSnapshot(name) {
+		err = r.checkNewestExists(ctx, name, b)
+	}
 	return b, err
 }
 

@@ -15,9 +15,29 @@ import (
 
 // clusterUUID returns the cluster's random ID, or "" if it has none yet.
 func (s BackupService) clusterUUID(ctx context.Context) (string, error) {
-	// Every reply carries the ID. A cluster query would wait for unreachable nodes.
+	cluster, _, err := s.writer(ctx)
+	return cluster, err
+}
+
+// orderedState is the first state version in which no host deletes a backup without its receipt.
+const orderedState = 9
+
+// writer returns the cluster's random ID, and whether its backups get an order.
+func (s BackupService) writer(ctx context.Context) (cluster string, ordered bool, err error) {
+	// Every reply carries both. A cluster query would wait for unreachable nodes.
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	return rep.GetClusterUuid(), err
+	return rep.GetClusterUuid(), rep.GetStateVersion() >= orderedState, err
+}
+
+// orderDocument makes x the newest document of its name.
+func (s BackupService) orderDocument(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
+	_, ordered, err := s.writer(ctx)
+	if err != nil || !ordered {
+		return err
+	}
+	l, err := repo.ListSome(ctx, x.Volume, func(complete []string) []string { return slices.Clone(complete[max(0, len(complete)-1):]) })
+	x.Follow(l.Documents, nil)
+	return err
 }
 
 // Find finds the backup to restore: VOLUME@ID, or the newest of VOLUME. It refuses a

@@ -111,11 +111,11 @@ func pointOf(x *backup.Index) string {
 
 func (r RepoRef) removeHere(ctx context.Context, names []string) error {
 	left := snapshotsLeftBy(ctx, r.Repo, names)
-	freed, err := r.Repo.Remove(ctx, names)
+	swept, err := r.Repo.Remove(ctx, names)
 	if err != nil {
 		return err
 	}
-	r.Say("%s removed", units.Count(freed, "object"))
+	r.saySwept(swept, r.String())
 	for _, snapshot := range left {
 		r.Say("snapshot %s is no longer the base of a backup; if it still exists, free the space with `cairn snapshot rm %[1]s`", snapshot)
 	}
@@ -163,7 +163,7 @@ func (e expiry) check(x *backup.Index, limited bool) error {
 // For a VM, its manifest decides.
 func (e expiry) checkNotLastGood(x *backup.Index, l backup.Listing) error {
 	stays := func(y *backup.Index) bool {
-		return y.CutUnixNs > x.CutUnixNs && y.Damage == "" && !slices.Contains(e.Names, y.Name())
+		return backup.ByAge(y, x) > 0 && y.Damage == "" && !slices.Contains(e.Names, y.Name())
 	}
 	withManifest := x.VM != "" && len(x.Parts) == 0 && slices.Contains(e.Names, ids.SnapshotName(manifestName(x.VM), x.ID))
 	if !slices.Contains(e.Kept, pointOf(x)) || x.Damage != "" || withManifest || slices.ContainsFunc(slices.Concat(l.Complete, l.Documents), stays) {

@@ -143,7 +143,7 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 		x.Lineage = lineageOf(o.cluster, policy.OfVolume(o.v), o.v.Lineage, r.successor)
 	}
 	if was != nil { // its progress is kept only with the same name and base
-		x.Volume, x.Deferred, x.Lineage = was.Volume, was.Deferred, cmp.Or(was.Lineage, x.Lineage)
+		x.Volume, x.Deferred, x.Lineage, x.Order = was.Volume, was.Deferred, cmp.Or(was.Lineage, x.Lineage), cmp.Or(was.Order, x.Order)
 		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && base.Damage == "" && intactSnapshotOf(o.v, base) != nil {
 			x.Base = was.Base
 		}
@@ -183,6 +183,7 @@ func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index 
 			x.Base = older.ID
 		}
 	}
+	o.order(x, l)
 	return x
 }
 

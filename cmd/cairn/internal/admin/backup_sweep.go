@@ -14,20 +14,22 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Swept is the JSON form of the result of a sweep.
 type Swept struct {
-	Freed  int `json:"freedObjects"`
-	Locked int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
+	Freed    int `json:"freedObjects"`
+	Locked   int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
+	Doubtful int `json:"doubtfulObjects,omitempty" doc:"unreferenced objects that a missing backup may need"`
 }
 
 // SweepRepository holds the options of a sweep. It is also the stored arguments of its task.
 type SweepRepository struct {
 	BreakLock bool `json:"-"`
-	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"give up on killed sweeps, and on other clusters' restores of deleted backups; only while no other sweep or deletion is running or suspended"`
+	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"give up on backups of which only data is left, on killed sweeps, and on other clusters' restores of deleted backups; only if the repository is complete, and no other sweep or deletion is running or suspended"`
 }
 
 // Sweep deletes the objects that no backup needs: in a task if the repository is registered, and
@@ -47,20 +49,36 @@ func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err 
 				return err
 			}
 		}
-		done.Freed, err = r.Repo.Remove(ctx, nil)
+		swept, err := r.Repo.Remove(ctx, nil)
+		if err == nil {
+			done = r.saySwept(swept, r.String())
+		}
 		return err
 	})
-	if err == nil {
-		r.Say("%s removed", units.Count(done.Freed, "object"))
-	}
 	return done, err
+}
+
+// saySwept tells the user what a sweep of a repository has freed and kept, and returns its result.
+func (s *Session) saySwept(swept backup.Swept, repo string) Swept {
+	s.Say("%s removed", units.Count(swept.Freed, "object"))
+	if swept.Locked > 0 {
+		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
+	}
+	if swept.Doubtful > 0 {
+		s.Say("warning: kept %s, because some belong to backups that are missing, or that release 1.2.0 or an earlier one has deleted: if the repository is complete, "+
+			"free them with `cairn repo sweep %s --abandon`", units.Count(swept.Doubtful, "unreferenced object"), ids.ShellWord(repo))
+	}
+	for _, pinned := range swept.Pinned {
+		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, ids.ShellWord(repo))
+	}
+	return Swept{swept.Freed, swept.Locked, swept.Doubtful}
 }
 
 // abandon keeps the pins of the given cluster, which knows when its own tasks have ended.
 func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(string, ...any)) error {
 	done, err := repo.Abandon(ctx, cluster)
 	if err == nil {
-		say("%s and %s abandoned", units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
+		say("%s, %s and %s abandoned", units.Count(done.Backups, "backup"), units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
 	}
 	return err
 }
@@ -107,11 +125,8 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	if err := s.renewNewestLocks(ctx, repo, alive); err != nil {
 		return nil, s.outsideCause(err)
 	}
-	if missing, err := run.vanishedPoints(ctx, repo); err != nil {
+	if err := run.expectNewestPoints(ctx, repo); err != nil {
 		return nil, s.outsideCause(err)
-	} else if len(missing) > 0 {
-		s.Say("warning: nothing was removed, because the repository lacks the index of %s: check that it is complete; the next sweep deletes that data", units.Some(missing))
-		return Swept{}, s.outsideCause(run.survey(ctx, repo, surveyRequest{Names: missing}))
 	}
 	var since time.Time // of the current wait
 	stepsThen := -1
@@ -130,14 +145,7 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, s.outsideCause(err)
 	}
-	s.Say("%s removed", units.Count(swept.Freed, "object"))
-	if swept.Locked > 0 {
-		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
-	}
-	for _, pinned := range swept.Pinned {
-		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, name)
-	}
-	return Swept{swept.Freed, swept.Locked}, nil
+	return s.saySwept(swept, name), nil
 }
 
 // dropStalled drops the incomplete backups of this cluster's attempts that have ended. Their tasks may
@@ -221,9 +229,12 @@ func (s BackupService) sourceExists(ctx context.Context, x *backup.Index) (_ boo
 // pointLookups is the number of recovery points that are looked up at a time.
 const pointLookups = 16
 
-// vanishedPoints returns those of the policies' newest good backups that the task's repository lacks. A share that
-// is half copied or half mounted looks like that, and a sweep would take their data for unused.
-func (r *TaskRun) vanishedPoints(ctx context.Context, repo *backup.Repo) ([]string, error) {
+// expectNewestPoints gives a receipt to those of the policies' newest good backups that the task's repository
+// lacks, so that no sweep takes their data for unused. Only packs say which backup they belong to.
+func (r *TaskRun) expectNewestPoints(ctx context.Context, repo *backup.Repo) error {
+	if repo.Format() > thirdReleaseFormat {
+		return nil
+	}
 	names, err := r.newestPoints(ctx)
 	var missing sync.Map
 	g := copier.NewGroup(ctx, pointLookups)
@@ -242,7 +253,12 @@ func (r *TaskRun) vanishedPoints(ctx context.Context, repo *backup.Repo) ([]stri
 	if err = cmp.Or(err, g.Wait()); err == nil {
 		names, err = r.newestPoints(ctx) // without those that have expired meanwhile
 	}
-	return slices.DeleteFunc(names, func(name string) bool { _, is := missing.Load(name); return !is }), err
+	for _, name := range names {
+		if _, is := missing.Load(name); is && err == nil {
+			err = repo.Expect(ctx, name)
+		}
+	}
+	return err
 }
 
 // newestPoints returns none while the cluster cannot record that one is missing.

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,5 +79,21 @@ func TestBackupDoesNotReadItsWholeHistory(t *testing.T) {
 	}
 	if got := fmt.Sprint(relevantBackups(v, append(all, "50"))); got != "[50 49 48 47 10]" {
 		t.Errorf("it reads %s", got)
+	}
+}
+
+// Backups are ordered like their snapshots, whatever the clock said and whichever is made first.
+func TestBackupsAreOrderedBySnapshot(t *testing.T) {
+	o := backupSource{v: &pb.Volume{Id: 7, Name: "db"}, ordered: true}
+	for i, unixNs := range []int64{100, 9000, 300, 200} {
+		o.v.Layers = append(o.v.Layers, &pb.Layer{Id: uint32(i + 1), Name: fmt.Sprint(i + 1), CreatedUnixNs: unixNs, State: pb.LayerState_LAYER_STATE_SNAPSHOT})
+	}
+	for _, i := range []int{1, 2, 3, 0} {
+		o.Complete = append(o.Complete, o.newIndex(o.v.Layers[i].Name, o.v.Layers[i], false))
+	}
+	for i, x := range slices.SortedFunc(slices.Values(o.Complete), backup.ByAge) {
+		if x.ID != fmt.Sprint(i+1) {
+			t.Errorf("backup %s is number %d", x.ID, i+1)
+		}
 	}
 }

@@ -1,4 +1,5 @@
-// This file finds the backups that a verification should have read, but that the repository lacks.
+// This file finds the backups that the cluster knows of, but of which the repository has no trace, as after
+// its return to an earlier state.
 
 package admin
 
@@ -19,7 +20,6 @@ func selectsBackup(selected, name string) bool {
 }
 
 // vanished returns those of the policies' newest backups that selected includes and the repository has lost.
-// The user must hear of them, because a sweep spares their data only until the cluster knows.
 func (v verified) vanished(ctx context.Context, r RepoRef, selected string) (lost []BadBackup, _ error) {
 	if r.Repo != nil || !r.AsOf.IsZero() {
 		return nil, nil
@@ -41,6 +41,16 @@ func (v verified) vanished(ctx context.Context, r RepoRef, selected string) (los
 		}
 	}
 	return lost, nil
+}
+
+// checkNewestExists refuses to take the newest backup of a volume from a repository that has lost a newer one.
+func (r RepoRef) checkNewestExists(ctx context.Context, volume string, newest Backup) error {
+	lost, err := verified{Intact: map[string]bool{newest.Name(): true}}.vanished(ctx, r, volume)
+	if len(lost) > 0 {
+		err = status.Errorf(status.Corrupt, "%s lacks %s, a policy's newest backup: check that the repository is mounted and complete; to use the newest backup that it has, "+
+			"name it: %s", r.Name, lost[0].Backup, newest.Name())
+	}
+	return err
 }
 
 // hasLost reports whether the repository has neither the backup VOLUME@ID nor a newer one. With a newer

@@ -23,7 +23,7 @@ type Verification struct {
 
 // BadBackup is a damaged or missing part of a backup.
 type BadBackup struct {
-	Backup string `json:"backup"` // "" for an index that has been renamed
+	Backup string `json:"backup"` // "" for an index that has been renamed, or is lost with its name
 	Offset uint64 `json:"offset"`
 	Why    string `json:"why"`
 }
@@ -74,13 +74,14 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	v.report(ctx, r, name)
 	renamed := slices.DeleteFunc(slices.Clone(v.Bad), func(b BadBackup) bool { return b.Backup != "" })
 	if len(lost) > 0 && len(renamed) == 0 {
-		err = status.Errorf(status.Corrupt, "%s lacks %s, a policy's newest backup: check that the repository is mounted and complete, because the next sweep "+
-			"deletes the data of missing backups; if it is, make a new backup with `cairn protect run`", r.Name, lost[0].Backup)
+		err = status.Errorf(status.Corrupt, "%s lacks %s, a policy's newest backup: check that the repository is mounted and complete; "+
+			"if it is, make a new backup with `cairn protect run`", r.Name, lost[0].Backup)
 	} else if ranges, backups := v.countRanges(); ranges > 0 {
 		err = status.Errorf(status.Corrupt, "%s in %s cannot be restored; if the volume still exists, back it up again, and otherwise restore what is left with --salvage",
 			units.Count(ranges, "range"), units.Count(backups, "backup"))
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
-		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index; the others are intact. Delete a damaged backup with `cairn backup rm %s %s`",
+		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index or a missing one; the others are intact. If the repository is mounted and complete, "+
+			"delete such a backup with `cairn backup rm %s %s`",
 			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), v.Damaged[0])
 	} else if len(renamed) > 0 {
 		err = status.New(status.Corrupt, renamed[0].Why)
@@ -110,6 +111,11 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	v.Objects = objects
 	for _, b := range bad {
 		v.Bad = append(v.Bad, BadBackup{b.Backup, b.Offset, b.Why})
+	}
+	if err == nil && !ids.IsSnapshot(q.Name) {
+		if err = c.repo.CheckNoneLost(ctx, q.Name); status.Of(err) == status.Corrupt {
+			v.Bad, err = append(v.Bad, BadBackup{Why: err.Error()}), nil
+		}
 	}
 	for _, d := range l.Damaged {
 		v.Bad, v.Damaged = append(v.Bad, BadBackup{Backup: d.Name(), Why: d.Err.Error()}), append(v.Damaged, d.Name())

@@ -39,6 +39,9 @@ func (w *policyRun) backUpMetadata(r SnapshotBackup) error {
 			return GiveUp(err)
 		}
 		x.CutUnixNs = h.Time.UnixNano()
+		if err := w.Backups().orderDocument(w.ctx, w.repo, x); err != nil {
+			return err
+		}
 		bar := w.Progress("backing up the metadata", size)
 		err = w.repo.PutDocumentFrom(w.ctx, x, f, size, bar.Add)
 		bar.Finish(err)
@@ -120,7 +123,10 @@ func checkNoNewerDamage(ctx context.Context, repo *backup.Repo, x *backup.Index,
 	}
 	l, err := repo.List(ctx, x.Volume)
 	if err == nil && len(l.Damaged) > 0 {
-		err = status.Errorf(status.Corrupt, "backup %s of the metadata is damaged, and may be the latest: to use the latest intact one, specify %s", l.Damaged[0].ID, x.ID)
+		err = status.Errorf(status.Corrupt, "backup %s of the metadata is damaged or missing, and may be the latest: to use the latest intact one, specify %s", l.Damaged[0].ID, x.ID)
+	}
+	if err == nil {
+		err = repo.CheckNoneLost(ctx, x.Volume)
 	}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
@@ -124,9 +125,13 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 	}
 	var promoted []string
 	for _, w := range chosen {
+		revoked := r.Force && s.callOff(ctx, w.ID)
 		res, failure := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PromoteStandby{PromoteStandby: &pb.PromoteStandby{Id: w.ID, Force: r.Force}}})
 		if err = errors.Join(err, failure); failure == nil {
 			promoted = append(promoted, w.ID)
+			if successor := res.Standby.GetSuccessor(); successor != "" && !revoked {
+				s.Say("warning: cluster %s can still promote the final backup of %s, until it sees this cluster's next backup", successor, w.Label())
+			}
 			s.sayPromoted(w, res.Standby)
 		}
 	}
@@ -140,11 +145,46 @@ func (s StandbyService) Promote(ctx context.Context, r Promote) ([]health.Standb
 	return now, err
 }
 
+// callOffPatience is how long a forced promotion waits for a repository. The task goes on afterwards.
+const callOffPatience = 20 * time.Second
+
+// callOff revokes the final backup of a standby that this cluster has demoted, and reports whether that is done.
+func (s StandbyService) callOff(ctx context.Context, id string) (revoked bool) {
+	ctx, cancel := context.WithTimeout(ctx, callOffPatience)
+	defer cancel()
+	rep, _ := s.Policies().query(ctx, "", false) // the promotion reports errors
+	i := slices.IndexFunc(rep.GetPolicies().GetStandbys(), func(st *pb.StandbyStatus) bool { return st.Standby.Id == id && st.Standby.Successor != "" })
+	if i < 0 {
+		return false
+	}
+	row := rep.Policies.Standbys[i].Standby
+	repositories := repositoriesOf(rep, row.Subject)
+	tasks, err := s.Tasks().List(ctx)
+	for _, t := range tasks { // --repo may have named another
+		if name := t.Scope.GetRepository(); t.Kind == policy.DemoteKind && t.Standby == id && name != "" && !slices.Contains(repositories, name) {
+			repositories = append(repositories, name)
+		}
+	}
+	var started []*pb.Task
+	for _, name := range repositories {
+		t, failure := s.Tasks().Start(ctx, TaskSpec{Kind: policy.RetireKind, Summary: "revoke the final backup of " + row.Name, Scope: &pb.TaskScope{Repository: name},
+			Arguments: policy.StandbyTask{ID: id, Generation: row.Generation, Retired: backup.Resumed}})
+		if err = cmp.Or(err, failure); failure == nil {
+			started = append(started, t)
+		}
+	}
+	for _, t := range started {
+		_, failure := s.Tasks().Wait(ctx, t.Id)
+		err = cmp.Or(err, failure)
+	}
+	if err != nil {
+		s.Say("warning: the final backup of %s is not revoked yet: %s", row.Name, status.Plain(err))
+	}
+	return err == nil && len(started) > 0
+}
+
 // sayPromoted tells the user which data a standby had when it was promoted.
 func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
-	if was.GetSuccessor() != "" {
-		s.Say("warning: cluster %s can still promote the final backup of %s, until it sees this cluster's next backup", was.Successor, w.Label())
-	}
 	if w.State == policy.StandbyDeleted {
 		s.Say("warning: %s was deleted or replaced at the source", w.Label())
 	}

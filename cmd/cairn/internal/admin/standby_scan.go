@@ -33,6 +33,9 @@ func lineageOf(cluster string, s policy.Subject, stored *pb.SubjectLineage, succ
 }
 
 func sourceOf(x *backup.Index, retired string) *pb.SourceBackup {
+	if retired == backup.Resumed {
+		retired = ""
+	}
 	kind, vm := x.Document()
 	return &pb.SourceBackup{Id: x.Lineage.ID, Generation: x.Lineage.Generation, Successor: x.Lineage.Successor, Cluster: x.ClusterUUID,
 		Name: cmp.Or(vm, x.Volume), Vm: kind == backup.DocumentVM, Backup: x.ID, CutUnixNs: x.CutUnixNs, Retired: retired}
@@ -40,12 +43,13 @@ func sourceOf(x *backup.Index, retired string) *pb.SourceBackup {
 
 // sourceScan is what a policy knows of its repository and its cluster.
 type sourceScan struct {
-	policy   *pb.ProtectionPolicy
-	cluster  string
-	standbys map[string]*pb.Standby // by id
-	tenants  []*pb.Tenant
-	recent   []*backup.Index
-	retired  func(*backup.Index) string
+	policy     *pb.ProtectionPolicy
+	cluster    string
+	standbys   map[string]*pb.Standby // by id
+	tenants    []*pb.Tenant
+	recent     []*backup.Index
+	retired    func(*backup.Index) string
+	superseded map[*backup.Index]bool // final backups after which their subject may have been used
 }
 
 func runStandbyScan(ctx context.Context, run *TaskRun) (any, error) {
@@ -90,7 +94,37 @@ func (r *TaskRun) readSources(ctx context.Context) (*sourceScan, error) {
 		r.heartbeat()
 		return s.enough(x)
 	})
+	s.superseded = map[*backup.Index]bool{}
+	for _, x := range s.newest() {
+		if err == nil && x.Lineage.Successor == s.cluster && !s.standbys[x.Lineage.ID].GetActive() {
+			s.superseded[x], err = repo.Superseded(ctx, x)
+			r.heartbeat()
+		}
+	}
 	return s, err
+}
+
+// newest returns the newest good backup that another cluster has made of each subject, by id.
+func (s *sourceScan) newest() map[string]*backup.Index {
+	newest := map[string]*backup.Index{}
+	for _, x := range slices.SortedFunc(slices.Values(s.recent), backup.ByOrder) {
+		if was := newest[x.Lineage.ID]; x.ClusterUUID != s.cluster && (was == nil || backup.ByLineage(was, x) < 0) {
+			newest[x.Lineage.ID] = x
+		}
+	}
+	return newest
+}
+
+// revoke makes b, the report of x, an ordinary backup if the move that x ends was called off or may have been.
+func (s *sourceScan) revoke(b *pb.SourceBackup, x *backup.Index) {
+	row := s.standbys[b.Id]
+	if b.Successor == "" || row.GetActive() || !s.superseded[x] && s.retired(x) != backup.Resumed {
+		return
+	}
+	b.Successor = ""
+	if has := cmp.Or(row.GetApplying(), row.GetApplied()); has.GetBackup() == b.Backup && has.Successor != "" {
+		b.CutUnixNs++ // only something later ends ready, and it does so permanently
+	}
 }
 
 // enough reports whether the older backups in the series of x are of no interest.
@@ -99,19 +133,17 @@ func (s *sourceScan) enough(x *backup.Index) bool {
 	return x.ClusterUUID != s.cluster && x.ClusterUUID == cmp.Or(s.policy.FromCluster, x.ClusterUUID) && x.Lineage.Generation >= row.GetApplied().GetGeneration()
 }
 
-// sources returns the newest backup that another cluster has made of each subject, by id.
+// sources returns the reports of the newest backups, by id.
 func (s *sourceScan) sources() map[string]*pb.SourceBackup {
 	type volumeKey struct{ cluster, name string }
-	newest, volumes := map[string]*backup.Index{}, map[volumeKey]*backup.Index{}
-	for _, x := range slices.SortedFunc(slices.Values(s.recent), backup.ByCut) {
+	volumes := map[volumeKey]*backup.Index{}
+	for _, x := range slices.SortedFunc(slices.Values(s.recent), backup.ByOrder) {
 		volumes[volumeKey{x.ClusterUUID, x.Volume}] = x
-		if was := newest[x.Lineage.ID]; x.ClusterUUID != s.cluster && (was == nil || backup.ByLineage(was, x) < 0) {
-			newest[x.Lineage.ID] = x
-		}
 	}
 	found, claims := map[string]*pb.SourceBackup{}, map[string][]*pb.SourceBackup{}
-	for id, x := range newest {
+	for id, x := range s.newest() {
 		b, parts := sourceOf(x, s.retired(x)), []*backup.Index{x}
+		s.revoke(b, x)
 		if has := s.standbys[id].GetApplied(); b.Generation <= has.GetGeneration() && b.CutUnixNs < has.GetCutUnixNs() && b.Name != has.GetName() { // from before a rename
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -122,5 +123,26 @@ func TestStandbyDistrustsDefinition(t *testing.T) {
 	vm.Needs.Priority, vm.Nics[0].Trunks = 1, []string{"7"} // as this cluster's administrator chooses
 	if omitted := distrust(source, vm); len(omitted) > 0 || !proto.Equal(source, vm) {
 		t.Errorf("%v, without %v", source, omitted)
+	}
+}
+
+// A standby stops being ready for good, whether it has applied the final backup or is yet to.
+func TestScanRevokesAFinalBackup(t *testing.T) {
+	for _, why := range []string{"", "superseded", backup.Resumed} {
+		x := &backup.Index{Volume: "db", ID: "1", ClusterUUID: "a", CutUnixNs: 5, Lineage: backup.Lineage{ID: "a:1", Generation: 1, Successor: "b"}}
+		row := &pb.Standby{Id: "a:1", Generation: 1, Policy: "dr", Name: "db", Subject: &pb.PolicySubject{}, Point: &pb.RecoveryPoint{UnixNs: 5}, Exact: true, Applied: sourceOf(x, "")}
+		s := &sourceScan{policy: &pb.ProtectionPolicy{Name: "dr", Selector: &pb.PolicySelector{All: true}}, cluster: "b", standbys: map[string]*pb.Standby{}, recent: []*backup.Index{x},
+			superseded: map[*backup.Index]bool{x: why == "superseded"}, retired: func(*backup.Index) string { return strings.TrimPrefix(why, "superseded") }}
+		if first := s.sources()["a:1"]; (first.Successor == "") != (why != "") || first.CutUnixNs != 5 {
+			t.Errorf("%q: a new standby gets %v", why, first)
+		}
+		s.standbys["a:1"] = row
+		for range 2 {
+			policy.Observe(row, "dr", s.sources()["a:1"])
+			if state := policy.StandbyState(row, "b"); (state == policy.StandbyReady) != (why == "") || policy.Outdated(row) {
+				t.Errorf("%q: it is %s: %v", why, state, row)
+			}
+			s.superseded, s.retired = nil, func(*backup.Index) string { return "" } // the evidence is lost
+		}
 	}
 }

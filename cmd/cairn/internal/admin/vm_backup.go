@@ -231,7 +231,7 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 		}
 		settings := valueOr(part.Settings, backup.VolumeSettings{})
 		m.Disks = append(m.Disks, manifestDisk{Name: member.Name, Backup: part.Name(), Tenant: settings.Tenant, Key: settings.Key})
-		x.Parts, x.ClusterUUID = append(x.Parts, part.Name()), part.ClusterUUID
+		x.Parts, x.ClusterUUID, x.Order = append(x.Parts, part.Name()), part.ClusterUUID, max(x.Order, part.Order)
 	}
 	for _, member := range snap.Volumes {
 		if slices.Contains(members, member) {

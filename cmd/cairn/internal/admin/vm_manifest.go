@@ -121,7 +121,7 @@ type VMBackup struct {
 	Policy    string   `json:"policy,omitempty"`
 	ClusterID string   `json:"clusterId,omitempty"`
 
-	cutUnixNs int64
+	first *backup.Index // its manifest, or else one of its parts
 }
 
 // Name returns VM@ID.
@@ -133,7 +133,7 @@ func vmBackupsOf(l backup.Listing) []VMBackup {
 	of := func(vm string, x *backup.Index) *VMBackup {
 		key := ids.SnapshotName(vm, x.ID)
 		if groups[key] == nil {
-			groups[key] = &VMBackup{VM: vm, ID: x.ID, Created: units.Time(x.CutUnixNs), Volumes: []string{}, Policy: x.Policy, ClusterID: x.ClusterUUID, cutUnixNs: x.CutUnixNs}
+			groups[key] = &VMBackup{VM: vm, ID: x.ID, Created: units.Time(x.CutUnixNs), Volumes: []string{}, Policy: x.Policy, ClusterID: x.ClusterUUID, first: x}
 		}
 		return groups[key]
 	}
@@ -150,6 +150,7 @@ func vmBackupsOf(l backup.Listing) []VMBackup {
 	for _, x := range l.Documents {
 		if kind, vm := x.Document(); kind == backup.DocumentVM {
 			b := of(vm, x)
+			b.first = x
 			b.Missing = slices.DeleteFunc(slices.Clone(x.Parts), func(part string) bool { return complete[part] })
 			b.Damaged = cmp.Or(b.Damaged, x.Damage)
 			b.Manifest, b.Complete = true, len(b.Missing) == 0 && b.Damaged == ""
@@ -166,7 +167,7 @@ func vmBackupsOf(l backup.Listing) []VMBackup {
 		slices.Sort(groups[key].Volumes)
 		out = append(out, *groups[key])
 	}
-	slices.SortStableFunc(out, func(a, b VMBackup) int { return cmp.Compare(a.cutUnixNs, b.cutUnixNs) })
+	slices.SortStableFunc(out, func(a, b VMBackup) int { return backup.ByAge(a.first, b.first) })
 	return out
 }
 

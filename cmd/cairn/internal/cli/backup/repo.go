@@ -55,9 +55,10 @@ func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
 a task that runs alongside backups and restores. This command starts a sweep now.
 
-In format 3 a killed sweep leaves a list that every backup reads. A lost cluster keeps the data of the
-backups that it was restoring. --abandon ends both. Use it only while no other sweep and no
-"cairn backup rm" is running or suspended, on any machine.` + command.RepoHelp,
+A sweep keeps the data of backups that are missing, but not known to be deleted. A lost cluster keeps the
+data of the backups that it was restoring. In format 3 a killed sweep leaves a list that every backup
+reads. --abandon ends all three. Use it only if the repository is complete, and while no other sweep and
+no "cairn backup rm" is running or suspended, on any machine.` + command.RepoHelp,
 		Example: "  cairn repo sweep offsite",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {

@@ -1,0 +1,218 @@
+// This file finds the packs of backups that have left no other trace, as in a repository that is partly copied.
+
+package backup
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// A pack's name has the tag of the backup that wrote it. If that backup has neither an index, an entry, a receipt
+// nor a record of its deletion, the pack is an orphan. Release 1.2.0 deletes without a record, so what an orphan
+// means depends on its backup:
+//
+//   - It had an order, which the pack's name shows. Then it is lost, and a sweep deletes nothing.
+//   - It had none, and may be lost or deleted. Unless other backups use all such packs, a sweep keeps every pack of
+//     a backup without an order, because the lost one may share them.
+//
+// Abandon declares that those backups are deleted.
+
+// deletedDir has an empty file for the tag of each deleted backup, for as long as one of its packs exists.
+const deletedDir = "deleted/"
+
+// isOrdered reports whether the backup that wrote a pack had an order. Then its number has a leading zero.
+func isOrdered(pack string) bool {
+	number := pack[strings.LastIndex(pack, "-")+1:]
+	return len(number) > 1 && number[0] == '0'
+}
+
+// recordDeletion precedes the removal of a backup's last file.
+func (r *Repo) recordDeletion(ctx context.Context, f indexFile) error {
+	if r.Format() < packedFormat {
+		return nil
+	}
+	return r.putEmpty(ctx, deletedDir+r.tagOf(f))
+}
+
+func (r *Repo) tagOf(f indexFile) string { return r.backupTag(&Index{Volume: f.volume, ID: f.id}) }
+
+// deletions returns the tags that have a record.
+func (r *Repo) deletions(ctx context.Context) (tags []string, err error) {
+	err = r.listNames(ctx, deletedDir, func(path string) error {
+		if tag := path[len(deletedDir):]; packName.MatchString(tag + "-1-aaaaaaaaaaaa-0") { // other files are not cairn's
+			tags = append(tags, tag)
+		}
+		return nil
+	})
+	return tags, err
+}
+
+// orphans returns those among some packs of a volume, or of any volumes, which the caller has listed before. A
+// listing can miss a file that is being replaced, and another sweep removes a record after the packs. So it looks
+// twice, and then for the packs. It passes the tag of each backup that exists to each.
+func (r *Repo) orphans(ctx context.Context, volume string, packs []string, each func(tag string)) ([]string, error) {
+	left := map[string]packUse{}
+	for _, name := range packs {
+		left[name] = packUse{}
+	}
+	for pass := 0; pass < 2 && len(left) > 0; pass++ {
+		all, _, err := r.expectedFiles(ctx, volume)
+		if err != nil {
+			return nil, err
+		}
+		tags, err := r.deletions(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range all {
+			if tags = append(tags, r.tagOf(a.top())); a.top().state != stateDropped {
+				each(tags[len(tags)-1])
+			}
+		}
+		slices.Sort(tags)
+		maps.DeleteFunc(left, func(name string, _ packUse) bool {
+			_, known := slices.BinarySearch(tags, name[:backupTagLength])
+			return known
+		})
+	}
+	swept, err := r.missingPacks(ctx, left)
+	for _, name := range swept {
+		delete(left, name)
+	}
+	return slices.Sorted(maps.Keys(left)), err
+}
+
+// orphansOf returns the orphans among the packs of a volume, or of all volumes, that wanted accepts.
+func (r *Repo) orphansOf(ctx context.Context, volume string, wanted func(pack string) bool) ([]string, error) {
+	if r.Format() < packedFormat || !r.asOf.IsZero() { // such a view has no records
+		return nil, nil
+	}
+	prefix := dataDir
+	if volume != "" {
+		prefix += r.tagOf(indexFile{volume: volume})[:volumeTagLength+1]
+	}
+	var packs []string
+	err := r.listNames(ctx, prefix, func(path string) error {
+		if name := packAt(path); name != "" && wanted(name) {
+			packs = append(packs, name)
+		}
+		return nil
+	})
+	if err == nil {
+		packs, err = r.orphans(ctx, volume, packs, func(string) {})
+	}
+	if err == nil && len(packs) > 0 && volume != "" { // two volumes can have the same tag
+		packs, err = r.orphans(ctx, "", packs, func(string) {})
+	}
+	return packs, err
+}
+
+// CheckNoneLost fails with status.Corrupt if only the data is left of a backup of a volume, or of any volume.
+func (r *Repo) CheckNoneLost(ctx context.Context, volume string) error {
+	lost, err := r.orphansOf(ctx, volume, isOrdered)
+	if err != nil || len(lost) == 0 {
+		return err
+	}
+	if converting, err := r.raw().Has(ctx, nextName); err != nil || converting { // the packs may be those of the other repository
+		return err
+	}
+	return r.errLost(lost[0])
+}
+
+func (r *Repo) errLost(pack string) error {
+	return status.Errorf(status.Corrupt, "%s/%s belongs to a backup whose index is missing, although no deletion is recorded: check that the repository is mounted and "+
+		"complete; if it is, give that backup up with `cairn repo sweep %s --abandon`", r.b, packPath(pack), ids.ShellWord(r.b.String()))
+}
+
+// abandonOrphans records the backups of all orphans as deleted, and returns their number. Storage that is
+// too full for that loses the unused ones at once.
+func (r *Repo) abandonOrphans(ctx context.Context) (int, error) {
+	tags, err := r.orphansOf(ctx, "", func(string) bool { return true })
+	for i, name := range tags {
+		tags[i] = name[:backupTagLength]
+	}
+	tags = slices.Compact(tags)
+	record := func() (err error) {
+		for _, tag := range tags {
+			if err == nil {
+				err = r.putEmpty(ctx, deletedDir+tag)
+			}
+		}
+		return err
+	}
+	if err != nil {
+		return 0, err
+	}
+	if err = record(); isFull(err) {
+		if _, err = r.sweep(ctx, SweepOptions{deleted: tags}); err == nil {
+			err = record()
+		}
+	}
+	return len(tags), err
+}
+
+// findOrphans follows mark. A backup that mark has not seen may have returned since, and even have passed its packs
+// on before it was deleted. So mark runs again after any news of such a backup.
+func (p *packSweep) findOrphans(ctx context.Context) ([]string, error) {
+	settled := map[string]bool{} // packs of deleted backups
+	for range maxPasses {
+		var suspects []string
+		for name, needed := range p.needed {
+			if (!needed || isOrdered(name)) && !p.seen[name[:backupTagLength]] && !settled[name] {
+				suspects = append(suspects, name)
+			}
+		}
+		exists := map[string]bool{}
+		orphans, err := p.r.orphans(ctx, "", suspects, func(tag string) { exists[tag] = true })
+		if err != nil || len(orphans) == len(suspects) {
+			return orphans, err
+		}
+		for _, name := range suspects {
+			_, orphan := slices.BinarySearch(orphans, name)
+			settled[name] = !orphan && !exists[name[:backupTagLength]]
+		}
+		if err := p.mark(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return nil, status.Errorf(status.Unavailable, "indexes keep vanishing from %s and returning: check its storage", p.r.b)
+}
+
+// toDelete returns the sorted paths of the packs that no backup needs, not even one without an index.
+func (p *packSweep) toDelete(ctx context.Context) ([]string, error) {
+	orphans, err := p.findOrphans(ctx)
+	unneeded := p.unneeded()
+	if err != nil || len(orphans) == 0 {
+		return unneeded, err
+	}
+	if i := slices.IndexFunc(orphans, isOrdered); i >= 0 {
+		return nil, p.r.errLost(orphans[i])
+	}
+	all := len(unneeded)
+	unneeded = slices.DeleteFunc(unneeded, func(path string) bool { return !isOrdered(packAt(path)) })
+	p.Doubtful = all - len(unneeded)
+	return unneeded, nil
+}
+
+// removeDeletions removes those of the records whose packs are gone. They were listed before the packs.
+func (p *packSweep) removeDeletions(ctx context.Context, tags, freed []string) error {
+	inUse := map[string]bool{}
+	for name := range p.needed {
+		if _, gone := slices.BinarySearch(freed, packPath(name)); !gone || p.Locked > 0 {
+			inUse[name[:backupTagLength]] = true
+		}
+	}
+	for _, tag := range tags {
+		if p.alive(); !inUse[tag] {
+			if err := p.r.remove(ctx, deletedDir+tag); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
