@@ -3,8 +3,10 @@
 package nbd
 
 import (
+	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -17,6 +19,7 @@ type Export struct {
 	MinBlock    uint32 // 0 if the server does not report it
 	PreferBlock uint32
 	MaxBlock    uint32
+	Binding     ids.Binding // only from a server of cairn
 }
 
 // Next tells the server what to do after an option.
@@ -52,6 +55,11 @@ type Negotiation struct {
 	Structured bool   // negotiated: READ and BLOCK_STATUS get structured replies
 	Chosen     Export // set with NextTransmit
 	AllocID    uint32 // context ID of base:allocation in transmission; 0 if not selected
+
+	// These are set before Lookup is called.
+	ForContexts  bool        // it is called for metadata contexts, before a client says what follows
+	KeepsBinding bool        // the client keeps its binding itself
+	Resumed      ids.Binding // the one that it has sent
 
 	metaExport string // the export that SET_META_CONTEXT named
 	metaID     uint32
@@ -103,6 +111,8 @@ func (n *Negotiation) Option(id uint32, data, out []byte) ([]byte, Next) {
 		return AppendReply(out, id, RepAck, nil), NextOption
 	case OptListMeta, OptSetMeta:
 		return n.meta(id, data, out), NextOption
+	case OptResume:
+		return n.resume(data, out), NextOption
 	default:
 		return AppendReply(out, id, RepErrUnsup, nil), NextOption
 	}
@@ -179,6 +189,7 @@ func (n *Negotiation) info(id uint32, data, out []byte) ([]byte, Next) {
 	if err != nil {
 		return refuseErr(out, id, err), NextOption
 	}
+	n.KeepsBinding = n.KeepsBinding || slices.Contains(infos, InfoBinding)
 	x, err := n.Lookup(name)
 	if err != nil {
 		return refuseErr(out, id, err), NextOption
@@ -195,6 +206,10 @@ func (n *Negotiation) info(id uint32, data, out []byte) ([]byte, Next) {
 		case InfoDescription:
 			if v.Description != "" {
 				out = AppendReply(out, id, RepInfo, append(be.AppendUint16(nil, InfoDescription), v.Description...))
+			}
+		case InfoBinding:
+			if v.Binding.Known() {
+				out = AppendReply(out, id, RepInfo, AppendBinding(be.AppendUint16(nil, InfoBinding), v.Binding))
 			}
 		}
 	}
@@ -224,7 +239,9 @@ func (n *Negotiation) meta(id uint32, data, out []byte) []byte {
 	if !n.Structured {
 		return refuse(out, id, RepErrInvalid, "metadata contexts need structured replies: negotiate them first")
 	}
+	n.ForContexts = true
 	x, err := n.Lookup(name)
+	n.ForContexts = false
 	if err != nil {
 		return refuseErr(out, id, err)
 	}
@@ -274,7 +291,7 @@ func refuseErr(out []byte, id uint32, err error) []byte {
 
 // ReadInfo decodes one INFO reply into x. Unknown information types are skipped, as the protocol
 // requires.
-func (x *Export) ReadInfo(b []byte) error {
+func (x *Export) ReadInfo(b []byte) (err error) {
 	if len(b) < 2 {
 		return status.Errorf(status.Invalid, "an information reply of %d bytes has no type", len(b))
 	}
@@ -288,10 +305,12 @@ func (x *Export) ReadInfo(b []byte) error {
 		x.Description = string(b)
 	case kind == InfoBlockSize && len(b) == 12:
 		x.MinBlock, x.PreferBlock, x.MaxBlock = be.Uint32(b), be.Uint32(b[4:]), be.Uint32(b[8:])
+	case kind == InfoBinding:
+		x.Binding, err = parseBinding(b)
 	case kind == InfoExport || kind == InfoBlockSize:
 		return status.Errorf(status.Invalid, "information of type %d has %d bytes", kind, len(b))
 	}
-	return nil
+	return err
 }
 
 // ReadOld decodes the reply to EXPORT_NAME, without its zeroes, into x.

@@ -2,11 +2,13 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -53,9 +55,15 @@ func (g *Gateway) Arm(name string, sizeBytes uint64, read ReadThrough, take func
 func (g *Gateway) Disarm(name string) bool {
 	g.mu.Lock()
 	x := g.expected[name]
-	is := x != nil && x.armed != nil
+	g.mu.Unlock()
+	return x != nil && g.disarm(x)
+}
+
+func (g *Gateway) disarm(x *arrival) bool {
+	g.mu.Lock()
+	is := g.expected[x.name] == x && x.armed != nil
 	if is {
-		delete(g.expected, name)
+		delete(g.expected, x.name)
 	}
 	g.mu.Unlock()
 	if is {
@@ -159,7 +167,14 @@ func (x *arrival) fetch(ctx context.Context) status.Kind {
 	if x.arrived() != nil {
 		return status.OK
 	}
-	if err := x.armed.take(ctx); err != nil {
+	err := x.checkArmed(ctx)
+	if err == nil {
+		err = x.armed.take(ctx)
+	}
+	if errors.Is(err, ids.ErrOtherData) {
+		x.g.disarm(x)
+	}
+	if err != nil {
 		x.g.log.Error("cannot take over an armed volume that is being written to", "volume", x.name, "err", err)
 		return status.Of(err)
 	}

@@ -152,6 +152,7 @@ func (g *Gateway) show(ctx context.Context, name string, l *Loan, known int64) (
 	if err != nil {
 		return nil, err
 	}
+	fresh.atAttach = state.BindingOf(of, snapshot)
 	g.mu.Lock()
 	old := g.shown[name]
 	if old != nil && old.State() != volume.Ended || g.closed { // a concurrent call won, or the gateway has closed

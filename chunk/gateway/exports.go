@@ -12,10 +12,10 @@ import (
 )
 
 // Exports offers the attached volumes to an NBD server.
-func (g *Gateway) Exports() volume.Exports { return exports{g: g} }
+func (g *Gateway) Exports() volume.BoundExports { return exports{g: g} }
 
 // RetryingExports is Exports for a server that retries a failed request on a newly opened target.
-func (g *Gateway) RetryingExports() volume.Exports { return exports{g: g, reopens: true} }
+func (g *Gateway) RetryingExports() volume.BoundExports { return exports{g: g, reopens: true} }
 
 type exports struct {
 	g       *Gateway
@@ -41,17 +41,46 @@ func (x exports) List() []string {
 	return out
 }
 
-// Open returns an attached volume. After a restart it waits until this host's volumes have been
-// reattached.
+// Open is OpenBound for a new client.
 func (x exports) Open(name string) (volume.Target, error) {
-	t, err := x.open(name)
-	if err != nil {
-		x.g.survivors.noteRefusal(name)
-	}
+	t, _, err := x.OpenBound(name, ids.Binding{})
 	return t, err
 }
 
-func (x exports) open(name string) (volume.Target, error) {
+// OpenBound implements volume.BoundExports. After a restart it waits until this host's volumes have
+// been reattached.
+func (x exports) OpenBound(name string, was ids.Binding) (t volume.Target, now ids.Binding, err error) {
+	if t, err = x.find(name); err != nil {
+		return nil, now, err
+	}
+	v, here := t.(*Volume)
+	if here {
+		now = v.binding()
+	} else if now, err = t.(*arrival).identify(); err != nil {
+		return nil, now, err
+	}
+	if err := was.Check(name, now); err != nil {
+		return nil, now, err
+	}
+	switch {
+	case here && v.snapshot == "":
+		v.noteReturn(was)
+		t = x.forSurvivor(v)
+	case here && was.Known() && was.RecoveredUnixNs < now.RecoveredUnixNs: // a command or an attach has opened the view again
+		return nil, now, x.g.errRecovered(name)
+	}
+	return t, now, nil
+}
+
+// binding returns that of a client that opens v now.
+func (v *Volume) binding() ids.Binding {
+	b := v.atAttach
+	b.RecoveredUnixNs = max(b.RecoveredUnixNs, v.recoveries.latest.Load())
+	return b
+}
+
+// find returns the *Volume or *arrival that has a name.
+func (x exports) find(name string) (volume.Target, error) {
 	select {
 	case <-x.g.recovered:
 	case <-time.After(openWait):
@@ -86,9 +115,9 @@ func (x exports) open(name string) (volume.Target, error) {
 	}
 	if v.State() == volume.Ended {
 		if again := x.g.regain(v); again != nil {
-			return x.forSurvivor(again), nil
+			return again, nil
 		}
 		return nil, status.Errorf(status.Fenced, "volume %s is no longer attached on host %s: %s", name, x.g.cfg.Host, v.Info().Why)
 	}
-	return x.forSurvivor(v), nil
+	return v, nil
 }

@@ -71,6 +71,7 @@ type Config struct {
 	Renew     time.Duration                      // lease renewal interval; 0: 2 s
 	Views     string                             // file that records attached snapshots across restarts; "": none
 	Survivors string                             // file that records across restarts which volumes have clients; "": none
+	Bindings  Bindings                           // loaded from that file, and saved with it; may be nil
 	CacheDir  string                             // for the image cache
 	CacheSize uint64                             // its limit in bytes; 0: no cache
 	Alone     bool                               // the caller has proof that this host's previous gateway process is dead
@@ -164,6 +165,7 @@ func withoutHeartbeat(cfg Config) *Gateway {
 	g.members = &memberBatch{ctx: g.ctx, meta: cfg.Meta}
 	g.cache = imagecache.New(cfg.CacheDir, cfg.CacheSize, g.log)
 	g.loadViews()
+	g.survivors.bindings = cfg.Bindings
 	g.survivors.load(cfg.Survivors, g.log)
 	g.wg.Go(g.tickLoop)
 	return g

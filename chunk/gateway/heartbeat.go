@@ -65,6 +65,7 @@ func renewEvery(most, lease time.Duration) time.Duration {
 // renew renews all leases and returns their duration. Leases are counted from before the request
 // was sent, so however late the reply arrives, metadata admits no other writer before they end.
 func (g *Gateway) renew() (lease time.Duration, err error) {
+	g.survivors.retrySave()
 	req := &pb.RenewRequest{Host: g.cfg.Host, Session: g.session, LostStores: g.lostStores(), ReplaceAfterMs: g.cfg.Grace.Milliseconds()}
 	if g.cfg.Usage != nil {
 		req.Usage = g.cfg.Usage()

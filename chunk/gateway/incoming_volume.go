@@ -1,12 +1,17 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -29,7 +34,8 @@ type arrival struct {
 	read ReadThrough
 	here atomic.Pointer[Volume] // set once the volume is attached here
 
-	armed *armed // nil: the handover is triggered explicitly
+	bound atomic.Pointer[ids.Binding] // set by the first open
+	armed *armed                      // nil: the handover is triggered explicitly
 }
 
 // Expect lets clients open a volume that is attached elsewhere and will be handed over to this
@@ -86,6 +92,49 @@ func (g *Gateway) open(name string) (volume.Target, error) {
 	return asExport(g.Volume(name))
 }
 
+// identify returns the binding of x's clients. It asks the metadata only once.
+func (x *arrival) identify() (ids.Binding, error) {
+	if x.bound.Load() == nil {
+		ctx, cancel := context.WithTimeout(x.g.ctx, openWait)
+		defer cancel()
+		v, err := x.current(ctx)
+		if err != nil {
+			return ids.Binding{}, err
+		}
+		origins, err := x.g.origins(ctx, v, &granted{})
+		if err != nil {
+			return ids.Binding{}, err
+		}
+		now := state.BindingOf(v, "")
+		now.RecoveredUnixNs = max(now.RecoveredUnixNs, lastRecovery(origins))
+		x.bound.CompareAndSwap(nil, &now)
+	}
+	return *x.bound.Load(), nil
+}
+
+// current returns the volume that has x's name now.
+func (x *arrival) current(ctx context.Context) (*pb.Volume, error) {
+	v, err := x.g.lookUp(ctx, x.name)
+	if v == nil {
+		return nil, cmp.Or(err, state.NoVolume(x.name))
+	}
+	return v, nil
+}
+
+// checkArmed refuses to go on if the name of an armed volume has come to mean other data. Its clients do
+// not keep its holder from detaching it.
+func (x *arrival) checkArmed(ctx context.Context) error {
+	was := x.bound.Load()
+	if was == nil || x.armed == nil {
+		return nil
+	}
+	v, err := x.current(ctx)
+	if err != nil {
+		return err
+	}
+	return was.Check(x.name, state.BindingOf(v, ""))
+}
+
 // arrived returns the volume once it is attached here, else nil.
 func (x *arrival) arrived() *Volume {
 	if v := x.here.Load(); v != nil {
@@ -93,6 +142,9 @@ func (x *arrival) arrived() *Volume {
 	}
 	v, err := x.g.Volume(x.name)
 	if err != nil || v.State() == volume.Ended {
+		return nil
+	}
+	if was := x.bound.Load(); was != nil && was.Check(x.name, v.binding()) != nil {
 		return nil
 	}
 	x.here.Store(v)
@@ -165,9 +217,12 @@ func (x *arrival) readOne(op *volume.Op) status.Kind {
 	}
 	for end := time.Now().Add(arrivalWait); ; {
 		ctx, cancel := context.WithTimeout(x.g.ctx, arrivalWait)
-		err := x.read(ctx, op.Off, op.Data)
+		err := x.checkArmed(ctx)
+		if err == nil {
+			err = x.read(ctx, op.Off, op.Data)
+		}
 		cancel()
-		if err == nil || x.arrived() != nil {
+		if err == nil || errors.Is(err, ids.ErrOtherData) || x.arrived() != nil {
 			return status.Of(err) // after an error, the caller resubmits the read to the arrived volume
 		}
 		if x.armed != nil && status.Of(err) == status.NotFound { // its holder has detached it

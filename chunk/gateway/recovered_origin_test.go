@@ -5,6 +5,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -25,10 +26,14 @@ func (r *rig) recoverParent() {
 
 // recoverParentUnnoticed also trusts the parent, which erases Volume.Recovered.
 func (r *rig) recoverParentUnnoticed() {
+	r.forceRecovery()
+	r.meta.ok(&pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: &pb.TrustVolume{Volume: "v"}}})
+}
+
+func (r *rig) forceRecovery() {
 	v := r.volume()
 	r.meta.ok(&pb.Command{ClockNs: 1, TimeUnixNs: 1, Op: &pb.Command_RecoverVolume{RecoverVolume: &pb.RecoverVolume{VolumeId: v.Id, Epoch: v.Epoch, Revision: v.Revision, Token: "t",
 		Copies: []*pb.StoreCopy{{Store: v.Members[0].Store, Incarnation: v.Members[0].Incarnation}}}}})
-	r.meta.ok(&pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: &pb.TrustVolume{Volume: "v"}}})
 }
 
 func (r *rig) openClone(x volume.Exports) volume.Target {
@@ -65,6 +70,8 @@ func TestRecoveryEndsTheViewsOfSnapshots(t *testing.T) {
 	r := cloneRig(t)
 	view, err := r.g.Show(r.patience(), "v@s")
 	r.must(err)
+	var client ids.Binding
+	r.reconnect("v@s", &client)
 	if r.recoverParent(); view.State() != volume.Ended {
 		t.Errorf("the view is %v", view.State())
 	}
@@ -75,6 +82,9 @@ func TestRecoveryEndsTheViewsOfSnapshots(t *testing.T) {
 	r.must(err)
 	r.g.Changed(r.patience(), 0)
 	r.expect(view, 0, 1)
+	if _, _, err := r.g.Exports().OpenBound("v@s", client); status.Of(err) != status.Fenced {
+		t.Errorf("a client from before the recovery, after an attach: %v", err)
+	}
 }
 
 func TestClonesClientLearnsOfARecoveryDuringARestart(t *testing.T) {

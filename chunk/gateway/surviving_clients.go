@@ -2,9 +2,9 @@
 // acknowledged may be lost. A guest that keeps running does not replay its journal, so its next
 // flush must fail.
 //
-// NBD does not show whether a connection belongs to such a client. So every connection counts as one
-// until a flush has been answered or a new client is announced. If the writes may be lost, the
-// flushes of those connections fail for as long as they stay open.
+// Such a client may come without its binding. So every connection counts as one until a flush has been
+// answered or a new client is announced, and again once a binding shows that one has returned. If the
+// writes may be lost, the flushes of those connections fail for as long as they stay open.
 
 package gateway
 
@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -34,19 +35,15 @@ func (s *survivors) inherit(v *pb.Volume) {
 	who := localSurvivor
 	if lost, listed := s.inherited[v.Name]; lost {
 		who = affectedSurvivor
-	} else if listed || v.Client != "" {
+	} else if listed || s.unreadable || v.Client != "" {
 		who = runningSurvivor
 	}
 	s.swap(v.Name, noClient, who)
 }
 
 // NewClient announces that the next connections to a volume do not rely on writes from before its
-// attach. It has no effect while an earlier client is trying to reconnect.
-func (g *Gateway) NewClient(name string) {
-	if _, ok := g.survivors.reconnecting(name); !ok {
-		g.survivors.set(name, noSurvivor)
-	}
-}
+// attach, unless their binding says so.
+func (g *Gateway) NewClient(name string) { g.survivors.set(name, noSurvivor) }
 
 // HasClients reports whether an NBD client or a vhost-user-blk device has a volume open.
 func (g *Gateway) HasClients(name string) bool {
@@ -55,26 +52,36 @@ func (g *Gateway) HasClients(name string) bool {
 
 func (g *Gateway) hasDevice(name string) bool { return g.cfg.HasDevice != nil && g.cfg.HasDevice(name) }
 
-// noteAttach notes the clients that v takes over: those of old, its predecessor here or nil, and one that
-// keeps trying to reconnect. They are affected by a loss or an origin's recovery since their epoch, and by
-// a loss that was accepted while they were trying.
+// noteAttach notes the clients that v takes over from old, its predecessor here or nil. They are affected
+// by a loss or an origin's recovery since their epoch.
 func (g *Gateway) noteAttach(old, v *Volume) {
 	s := &g.survivors
-	since, reconnects := s.reconnecting(v.name)
-	last := s.epochOf(v)
-	if reconnects && last.Epoch > 0 {
-		s.raise(v.name, runningSurvivor)
-	} else if old != nil && old.id == v.id && (reconnects || old.epoch+1 == v.epoch) {
+	last, again := s.epochOf(v), old != nil && old.id == v.id
+	v.unflushed = last.Epoch > 0 || again
+	if again && old.epoch+1 == v.epoch {
 		s.swap(v.name, noSurvivor, runningSurvivor)
 	}
 	originChanged := last.Volume == v.id && last.Recovery < v.recoveries.latest.Load()
-	if reconnects && v.lossAt.After(since) || originChanged && s.of(v.name) > noSurvivor {
+	if originChanged && s.of(v.name) > noSurvivor {
 		s.raise(v.name, affectedSurvivor)
 	} else if last.Epoch > 0 && last.Epoch < v.lossEpoch {
 		s.swap(v.name, runningSurvivor, affectedSurvivor)
 	}
 	s.passTo(v)
 	v.recordLostWrites()
+}
+
+// noteReturn notes a client that opens v with its last binding, however long it has been away.
+func (v *Volume) noteReturn(was ids.Binding) {
+	earlier := v.unflushed && was.Epoch < v.epoch
+	switch {
+	case !was.Known():
+	case was.RecoveredUnixNs < v.binding().RecoveredUnixNs, earlier && was.Epoch < v.lossEpoch:
+		v.g.survivors.raise(v.name, affectedSurvivor)
+	case earlier:
+		v.g.survivors.raise(v.name, runningSurvivor)
+		v.recordLostWrites()
+	}
 }
 
 // checkClientInformed refuses a handover while a connected client has yet to learn of a loss, because the

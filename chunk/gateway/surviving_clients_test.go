@@ -4,7 +4,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -139,15 +138,6 @@ func (r *rig) remotePowerLoss() {
 	}})
 }
 
-func (r *rig) refuseOpens(n int) {
-	r.t.Helper()
-	for range n {
-		if _, err := r.g.Exports().Open("v"); err == nil {
-			r.t.Fatal("the volume can be opened")
-		}
-	}
-}
-
 func TestSurvivorOfRestartAndRemotePowerLoss(t *testing.T) {
 	for flushed, want := range map[bool]status.Kind{false: status.IO, true: status.OK} {
 		r := newRig(t, "", 7)
@@ -168,42 +158,46 @@ func TestSurvivorOfRestartAndRemotePowerLoss(t *testing.T) {
 
 func TestSurvivorOfEndedEpoch(t *testing.T) {
 	for name, x := range map[string]struct {
-		retries   int
-		announced bool
-		want      status.Kind
+		returns, announced bool
+		want               status.Kind
 	}{
-		"resumed VM":          {0, false, status.IO},
-		"reconnecting client": {2, true, status.IO},
-		"new client":          {1, true, status.OK},
+		"client without a binding": {false, false, status.IO},
+		"reconnecting client":      {true, true, status.IO},
+		"new client":               {false, true, status.OK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, "", 7)
 			r.g.Recover(r.patience())
 			v := r.attach()
-			r.connect(r.g.Exports())
+			var client ids.Binding
+			r.reconnect("v", &client)
 			r.write(v, 0, 1)
 			r.remotePowerLoss()
 			v.step(&volume.Fence{Why: "every replica has lost power"})
-			r.refuseOpens(x.retries)
 			if r.attach(); x.announced {
 				r.g.NewClient("v")
 			}
-			r.expectAnswer(r.connect(r.g.Exports()), flushOp, x.want)
+			if !x.returns {
+				client = ids.Binding{}
+			}
+			r.expectAnswer(r.reconnect("v", &client), flushOp, x.want)
 		})
 	}
 }
 
+// A new client may come first, and the survivor at any time after it. From state version 9 on, it is refused.
 func TestSurvivorOfRecovery(t *testing.T) {
-	for lossIn, want := range map[time.Duration]status.Kind{time.Hour: status.IO, -time.Hour: status.OK} {
-		r := newRig(t, "", 7)
-		r.g.Recover(r.patience())
-		r.refuseOpens(2)
-		v := r.attach()
-		v.lossAt = time.Now().Add(lossIn)
-		r.g.noteAttach(nil, v)
-		r.g.NewClient("v")
-		r.expectAnswer(r.connect(r.g.Exports()), flushOp, want)
-	}
+	r := newRig(t, "", 8)
+	r.g.Recover(r.patience())
+	r.write(r.attach(), 0, 1)
+	var survivor, fresh ids.Binding
+	r.reconnect("v", &survivor)
+	r.forceRecovery()
+	r.killAndRecover()
+	r.attach()
+	r.g.NewClient("v")
+	r.expectAnswer(r.reconnect("v", &fresh), flushOp, status.OK)
+	r.expectAnswer(r.reconnect("v", &survivor), flushOp, status.IO)
 }
 
 func TestRebootEndsSurvivors(t *testing.T) {
@@ -220,22 +214,25 @@ func TestRebootEndsSurvivors(t *testing.T) {
 // Another writer has gone on without the client's unflushed writes, and left the replicas intact.
 func TestSurvivorOfLossInAnotherEpoch(t *testing.T) {
 	for name, x := range map[string]struct {
-		loses             bool
-		retries, restarts int
-		want              status.Kind
+		loses, returns bool
+		restarts       int
+		want           status.Kind
 	}{
-		"loss":                {true, 2, 0, status.IO},
-		"restarts":            {true, 2, 2, status.IO},
-		"restart, no loss":    {false, 2, 1, status.OK},
-		"restart, new client": {true, 0, 1, status.OK},
-		"no loss":             {false, 2, 0, status.OK},
-		"new client":          {true, 0, 0, status.OK},
+		"loss":                {true, true, 0, status.IO},
+		"restarts":            {true, true, 2, status.IO},
+		"restart, no loss":    {false, true, 1, status.OK},
+		"restart, new client": {true, false, 1, status.OK},
+		"no loss":             {false, true, 0, status.OK},
+		"new client":          {true, false, 0, status.OK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, "", 8)
 			r.g.Recover(r.patience())
 			v := r.attach()
-			r.connect(r.g.Exports())
+			var client ids.Binding
+			if r.reconnect("v", &client); !x.returns {
+				client = ids.Binding{}
+			}
 			r.write(v, 0, 1)
 			r.g.fenced(v, superseded)
 			r.otherWriter(x.loses)
@@ -244,10 +241,9 @@ func TestSurvivorOfLossInAnotherEpoch(t *testing.T) {
 				r.killAndRecover()
 				r.g.NewClient("other") // rewrites the file
 			}
-			r.refuseOpens(x.retries)
 			r.attach()
 			r.g.NewClient("v")
-			r.expectAnswer(r.connect(r.g.Exports()), flushOp, x.want)
+			r.expectAnswer(r.reconnect("v", &client), flushOp, x.want)
 		})
 	}
 }

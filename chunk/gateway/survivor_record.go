@@ -10,31 +10,39 @@ import (
 	"maps"
 	"os"
 	"sync"
-	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
-const (
-	// reconnectGap is the longest pause between the attempts of a client that reconnects. QEMU's is 16 s.
-	reconnectGap = 20 * time.Second
-	// maxRefused limits the names whose refused opens are remembered.
-	maxRefused = 4096
-)
+// Bindings is the NBD server's record of its clients. It shares the file of the survivors, because a
+// release that does not keep it current then drops it.
+type Bindings interface {
+	json.Marshaler
+	json.Unmarshaler
+}
+
+// SaveBindings saves Config.Bindings in the background.
+func (g *Gateway) SaveBindings() {
+	g.survivors.mu.Lock()
+	defer g.survivors.mu.Unlock()
+	g.survivors.saveIf(true)
+}
 
 // survivors holds a survival by volume name, until the volume is detached.
 type survivors struct {
 	path, boot string
 	log        *slog.Logger
+	bindings   Bindings        // may be nil
 	inherited  map[string]bool // survivorFile.Lost of the previous process, if there was no reboot since
+	unreadable bool            // that file could not be read, so any volume may have a client
 
 	mu      sync.Mutex // guards the fields below
 	byName  map[string]survival
 	epochs  map[string]clientEpoch // outlasts a restart even if the volume is attached elsewhere
-	refused map[string]refusals
-	changed bool          // since the last save began
-	saving  chan struct{} // closed when the file is current; nil if it is
+	changed bool                   // since the last save began
+	failed  bool                   // the last save has failed
+	saving  chan struct{}          // closed when the file is current; nil if it is
 }
 
 // survivorFile is the content of Config.Survivors.
@@ -43,6 +51,8 @@ type survivorFile struct {
 	Lost map[string]bool `json:"lost"` // by volume that may have a client: whether that has yet to learn of a loss
 
 	Epochs map[string]clientEpoch `json:"epochs,omitempty"`
+
+	Bindings Bindings `json:"bindings,omitempty"` // read even after a reboot, which remote clients outlive
 }
 
 // clientEpoch is the last epoch of a volume on this host that may have had a client.
@@ -53,23 +63,15 @@ type clientEpoch struct {
 	Recovery int64 `json:"recovery,omitempty"` // the time of the last recovery of an origin that the epoch knew
 }
 
-// refusals is a series of refused opens of one name, less than reconnectGap apart.
-type refusals struct {
-	first, last time.Time
-	repeated    bool
-}
-
-func (r refusals) over() bool { return time.Since(r.last) >= reconnectGap }
-
 func (s *survivors) load(path string, log *slog.Logger) {
-	s.path, s.log, s.byName, s.refused = path, log, map[string]survival{}, map[string]refusals{}
-	s.epochs = map[string]clientEpoch{}
+	s.path, s.log, s.byName, s.epochs = path, log, map[string]survival{}, map[string]clientEpoch{}
 	if path == "" {
 		return
 	}
 	var err error
 	if s.inherited, err = s.read(); err != nil && !errors.Is(err, os.ErrNotExist) {
-		log.Warn("cannot load the list of volumes with clients; a client may not learn of lost writes", "err", err)
+		s.unreadable = true
+		log.Warn("cannot load the list of volumes with clients; assuming that each volume has one", "err", err)
 	}
 }
 
@@ -81,7 +83,7 @@ func (s *survivors) read() (lost map[string]bool, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var f survivorFile
+	f := survivorFile{Bindings: s.bindings}
 	if err := json.Unmarshal(b, &f); err != nil || f.Boot != s.boot {
 		return nil, err
 	}
@@ -182,10 +184,21 @@ func (s *survivors) save() {
 		if err == nil {
 			err = linux.Replace(s.path, b)
 		}
-		if err != nil {
-			s.log.Warn("cannot save the list of volumes with clients; after a restart, a client may not learn of lost writes", "err", err)
+		s.mu.Lock()
+		first := err != nil && !s.failed
+		s.failed = err != nil
+		s.mu.Unlock()
+		if first {
+			s.log.Warn("cannot save the list of volumes with clients; retrying", "err", err)
 		}
 	}
+}
+
+// retrySave begins another save if the last one has failed.
+func (s *survivors) retrySave() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.saveIf(s.failed)
 }
 
 // unsaved returns the next content of the file, or ends the saving.
@@ -198,7 +211,7 @@ func (s *survivors) unsaved() *survivorFile {
 		return nil
 	}
 	s.changed = false
-	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs)}
+	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), s.bindings}
 	for name, who := range s.byName {
 		if who != localSurvivor {
 			f.Lost[name] = who == affectedSurvivor
@@ -218,27 +231,4 @@ func (s *survivors) awaitSaved(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-}
-
-// noteRefusal notes that a client could not open a volume.
-func (s *survivors) noteRefusal(name string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	now := time.Now()
-	if r := s.refused[name]; !r.over() {
-		s.refused[name] = refusals{r.first, now, true}
-		return
-	}
-	maps.DeleteFunc(s.refused, func(_ string, r refusals) bool { return r.over() })
-	if len(s.refused) < maxRefused {
-		s.refused[name] = refusals{first: now, last: now}
-	}
-}
-
-// reconnecting reports whether a client keeps trying to open a volume, and since when.
-func (s *survivors) reconnecting(name string) (since time.Time, ok bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	r := s.refused[name]
-	return r.first, r.repeated && !r.over()
 }

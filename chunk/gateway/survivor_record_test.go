@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"maps"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestSurvivorFileOfVersion1(t *testing.T) {
@@ -25,5 +27,39 @@ func TestSurvivorFileOfVersion1(t *testing.T) {
 	}
 	if !maps.Equal(s.epochs, map[string]clientEpoch{"a": {1, 2, 0}, "c": {3, 0, 4}}) {
 		t.Error(s.epochs)
+	}
+}
+
+// A remote client outlives a reboot of the host.
+func TestBindingsOutlastAReboot(t *testing.T) {
+	saved, loaded := json.RawMessage(`["client"]`), json.RawMessage{}
+	before, after := &Gateway{survivors: survivors{bindings: &saved}}, survivors{bindings: &loaded}
+	before.survivors.load(filepath.Join(t.TempDir(), "file"), slog.Default())
+	before.survivors.boot = "an earlier one"
+	before.SaveBindings()
+	before.survivors.awaitSaved(t.Context())
+	if after.load(before.survivors.path, slog.Default()); string(loaded) != string(saved) {
+		t.Errorf("loaded %s", loaded)
+	}
+}
+
+func TestSickSurvivorFile(t *testing.T) {
+	var s survivors
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.MkdirAll(filepath.Join(path, "in the way"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	s.load(path, slog.New(slog.DiscardHandler))
+	if s.inherit(&pb.Volume{Name: "v"}); s.of("v") != runningSurvivor {
+		t.Errorf("without a readable file, the volume has the survivor %d", s.of("v"))
+	}
+	s.awaitSaved(t.Context())
+	if err := os.RemoveAll(path); err != nil {
+		t.Fatal(err)
+	}
+	s.retrySave()
+	s.awaitSaved(t.Context())
+	if lost, err := s.read(); err != nil || len(lost) != 1 {
+		t.Errorf("after a retry, the file has %v, %v", lost, err)
 	}
 }

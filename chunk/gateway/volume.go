@@ -14,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/internal/behalf"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -30,8 +31,9 @@ type Volume struct {
 	epoch ids.Epoch
 
 	chunkBytes uint64
-	clone      bool      // the volume has an origin
-	lossAt     time.Time // when a loss of its data was last accepted
+	clone      bool // the volume has an origin
+	atAttach   ids.Binding
+	unflushed  bool      // a client of an earlier epoch on this host may have left unflushed writes
 	lossEpoch  ids.Epoch // the last epoch that gave up unflushed writes with a missing replica
 	outside    outside
 	heat       placement.Meter
@@ -87,7 +89,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 	v := &Volume{g: g, name: vol.Name, id: ids.VolumeID(vol.Id), epoch: ids.Epoch(vol.Epoch), chunkBytes: vol.ChunkBytes, ended: make(chan struct{}),
 		clone: vol.Origin != nil, outside: outside{client: vol.Client, began: linux.SinceBoot(), told: vol.Unleased},
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
-	v.lossAt = time.Unix(0, max(vol.DataLoss.GetUnixNs(), vol.Recovered.GetUnixNs()))
+	v.atAttach = state.BindingOf(vol, "")
 	v.recoveries.add(cfg.Origins)
 	v.recoveries.atAttach = lastRecovery(cfg.Origins)
 	v.recoveries.epoch = vol.DataLoss.GetParentRecoveredEpoch()

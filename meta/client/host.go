@@ -143,7 +143,7 @@ func AskHost[Q any, R comparable](ctx context.Context, h *pb.Host, conn *grpc.Cl
 	return r, err
 }
 
-// Unused returns status.Held if a client reads or writes a volume, or one of its snapshots, on the
+// Unused returns status.Held if a client has a volume, or one of its snapshots, open on the
 // given host, or on any host if host is "". A host that does not respond counts as having no
 // clients, but one that refuses the question as beyond the caller's share does not.
 func (c *Client) Unused(ctx context.Context, volume, host string) error {

@@ -31,6 +31,9 @@ func (a *apply) recordLoss(v *pb.Volume) { a.markLoss(v, false) }
 
 // recordRecovery is recordLoss for a loss that changes data without a read error, so that clients must be told.
 func (a *apply) recordRecovery(v *pb.Volume) {
+	if forcedRecovery(v) != 0 {
+		a.beginHistory(v)
+	}
 	if a.markLoss(v, true); FormatOf(a.kv) >= dataLossFormat {
 		v.DataLoss.RecoveredUnixNs = a.now
 	}
@@ -61,7 +64,7 @@ func isNewLoss(v *pb.Volume, flushed uint64) bool {
 // to a recovery, and raises the same warning. The caller stores v.
 func (a *apply) recordLostFlush(v *pb.Volume) {
 	const loss = "flushed writes were lost: the volume resumed from disks that ignore flushes or were restored from an image; check their write caches"
-	v.Recovered = &pb.Recovered{UnixNs: a.now, Who: "an attach after a power cut", Token: "none", Loss: loss}
+	v.Recovered = &pb.Recovered{UnixNs: a.now, Who: "an attach after a power cut", Token: lostFlushToken, Loss: loss}
 	a.recordRecovery(v)
 	a.event("volume %s: %s", v.Name, loss)
 }

@@ -242,6 +242,7 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 	}
 	giveUpOpen(v)
 	a.keysRolledBack(v, l)
+	a.beginHistory(v)
 	v.SizeBytes = l.SizeBytes
 	v.Revision++ // within one revision the size only grows
 	put(a.kv, key(tVolume, v.Id), v)

@@ -192,6 +192,7 @@ func (a *apply) closeWritten(t *pb.Task, v *pb.Volume) error {
 		return err
 	}
 	a.keysPrepared(v)
+	a.beginHistory(v)
 	giveUpOpen(v)
 	written.MayStay = a.layersMayStay(v)
 	return nil

@@ -22,6 +22,7 @@ import (
 
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/socket"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -415,17 +416,21 @@ func (c *Client) Cut(why error) { c.fail(why) }
 // Dial connects to the export at uri and performs the handshake. TLS is required if tlsConf is not
 // nil or the scheme is nbds.
 func Dial(ctx context.Context, uri string, tlsConf *tls.Config) (*Client, error) {
+	return redial(ctx, uri, tlsConf, ids.Binding{})
+}
+
+func redial(ctx context.Context, uri string, tlsConf *tls.Config, was ids.Binding) (*Client, error) {
 	u, err := ParseURI(uri)
 	if err != nil {
 		return nil, err
 	}
-	return dial(ctx, u, tlsConf, (*handshake).open)
+	return dial(ctx, u, tlsConf, resuming(was, (*handshake).open))
 }
 
 // Handover opens an export with simple replies and returns the raw connection, with nothing read
 // beyond the handshake. It is meant for the kernel's NBD client, which handles transmission itself
-// and does not support TLS.
-func Handover(ctx context.Context, uri string) (net.Conn, nbd.Export, error) {
+// and does not support TLS. was is the binding of the device's last connection, if it had one.
+func Handover(ctx context.Context, uri string, was ids.Binding) (net.Conn, nbd.Export, error) {
 	u, err := ParseURI(uri)
 	if err != nil {
 		return nil, nbd.Export{}, err
@@ -435,13 +440,13 @@ func Handover(ctx context.Context, uri string) (net.Conn, nbd.Export, error) {
 	}
 	var nc net.Conn
 	var x nbd.Export
-	_, err = dial(ctx, u, nil, func(h *handshake) error {
+	_, err = dial(ctx, u, nil, resuming(was, func(h *handshake) error {
 		if err := h.plain(); err != nil {
 			return err
 		}
 		nc, x, h.kept = h.nc, h.c.export, true
 		return nil
-	})
+	}))
 	return nc, x, err
 }
 
@@ -461,14 +466,20 @@ func List(ctx context.Context, uri string, tlsConf *tls.Config) ([]string, error
 
 // Info describes the export at uri without opening it.
 func Info(ctx context.Context, uri string, tlsConf *tls.Config) (nbd.Export, error) {
+	return InfoAgain(ctx, uri, tlsConf, ids.Binding{})
+}
+
+// InfoAgain is Info for a client whose last binding was was. A server of cairn refuses it if the name
+// has come to mean other data.
+func InfoAgain(ctx context.Context, uri string, tlsConf *tls.Config, was ids.Binding) (nbd.Export, error) {
 	u, err := ParseURI(uri)
 	if err != nil {
 		return nbd.Export{}, err
 	}
 	var x nbd.Export
-	_, err = dial(ctx, u, tlsConf, func(h *handshake) error {
+	_, err = dial(ctx, u, tlsConf, resuming(was, func(h *handshake) error {
 		x, err = h.info()
 		return err
-	})
+	}))
 	return x, err
 }

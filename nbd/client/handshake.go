@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -199,6 +200,19 @@ func (h *handshake) tryOption(id uint32, data []byte, each func(uint32, []byte) 
 	return err == nil, err
 }
 
+// resuming returns a handshake that tells the server a client's last binding, if it has one, and goes
+// on with then.
+func resuming(was ids.Binding, then func(*handshake) error) func(*handshake) error {
+	return func(h *handshake) error {
+		if was.Known() && h.flags&nbd.FlagFixedNewstyle != 0 {
+			if _, err := h.tryOption(nbd.OptResume, nbd.AppendBinding(nil, was), nil); err != nil {
+				return err
+			}
+		}
+		return then(h)
+	}
+}
+
 // open enters transmission with all features that the server supports.
 func (h *handshake) open() (err error) {
 	c := h.c
@@ -223,7 +237,7 @@ func (h *handshake) plain() error {
 	if h.flags&nbd.FlagFixedNewstyle == 0 {
 		return h.exportName()
 	}
-	data := nbd.AppendInfoRequest(nil, h.name, nbd.InfoBlockSize)
+	data := nbd.AppendInfoRequest(nil, h.name, nbd.InfoBlockSize, nbd.InfoBinding)
 	ok, err := h.tryOption(nbd.OptGo, data, h.readInfo)
 	if err != nil {
 		return err
@@ -293,7 +307,7 @@ func (h *handshake) list() ([]string, error) {
 }
 
 func (h *handshake) info() (nbd.Export, error) {
-	err := h.sendOption(nbd.OptInfo, nbd.AppendInfoRequest(nil, h.name, nbd.InfoName, nbd.InfoDescription, nbd.InfoBlockSize), h.readInfo)
+	err := h.sendOption(nbd.OptInfo, nbd.AppendInfoRequest(nil, h.name, nbd.InfoName, nbd.InfoDescription, nbd.InfoBlockSize, nbd.InfoBinding), h.readInfo)
 	if err != nil {
 		return nbd.Export{}, err
 	}

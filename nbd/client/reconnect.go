@@ -4,26 +4,30 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Patient is a client that survives restarts of the server. When the connection is lost, it
 // reconnects and resends the unanswered requests. This is safe for callers that do not rely on the
 // order of overlapping requests in flight: NBD commands are idempotent, and a cairn server discards
-// what it had not read from the old connection.
+// what it had not read from the old connection. It never reconnects to other data that a cairn server
+// has under the same name.
 //
 // Patient has Start and all of the blocking I/O methods of Client.
 type Patient struct {
 	calls
-	dial func(context.Context) (*Client, error)
+	dial func(context.Context, ids.Binding) (*Client, error)
 	wait time.Duration
 	ctx  context.Context
 	stop context.CancelFunc
 	wg   sync.WaitGroup
+	was  ids.Binding // the last known one; owned by redial
 
 	mu      sync.Mutex // guards the fields below
 	c       *Client    // nil while disconnected
@@ -46,13 +50,26 @@ const redialEvery = 20 * time.Millisecond
 // DialPatient opens an export and keeps it open. While the server is unreachable, requests wait for
 // up to wait and then fail with status.Unavailable.
 func DialPatient(ctx context.Context, uri string, tlsConf *tls.Config, wait time.Duration) (*Patient, error) {
-	return NewPatient(ctx, func(ctx context.Context) (*Client, error) { return Dial(ctx, uri, tlsConf) }, wait)
+	return newPatient(ctx, func(ctx context.Context, was ids.Binding) (*Client, error) { return redial(ctx, uri, tlsConf, was) }, wait)
 }
 
 // NewPatient is like DialPatient for an export that may move. It calls dial for each connection,
 // one call at a time.
 func NewPatient(ctx context.Context, dial func(context.Context) (*Client, error), wait time.Duration) (*Patient, error) {
-	c, err := dial(ctx)
+	return newPatient(ctx, func(ctx context.Context, was ids.Binding) (*Client, error) {
+		c, err := dial(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if err := was.Check(c.export.Name, c.export.Binding); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+		return c, nil
+	}, wait)
+}
+
+func newPatient(ctx context.Context, dial func(context.Context, ids.Binding) (*Client, error), wait time.Duration) (*Patient, error) {
+	c, err := dial(ctx, ids.Binding{})
 	if err != nil {
 		return nil, err
 	}
@@ -144,10 +161,11 @@ func (p *Patient) redial(old *Client) {
 	err := old.Close()
 	ctx, cancel := context.WithTimeout(p.ctx, p.wait)
 	defer cancel()
+	p.was = cmp.Or(old.export.Binding, p.was)
 	var c *Client
 	for {
 		var derr error
-		if c, derr = p.dial(ctx); derr == nil {
+		if c, derr = p.dial(ctx, p.was); derr == nil {
 			break
 		}
 		err = derr

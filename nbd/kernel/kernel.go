@@ -2,8 +2,8 @@
 // and keeps them connected.
 //
 // It attaches and detaches devices with several connections each, replaces dead connections,
-// propagates size changes and lists the attached devices. All state is held by the kernel, so there
-// is no file that could disagree with it. The package moves no data: the kernel does, over the
+// propagates size changes and lists the attached devices. The kernel holds all state
+// except a device's binding (binding.go). The package moves no data: the kernel does, over the
 // sockets that it is given.
 //
 // # How a device survives a server restart
@@ -36,6 +36,7 @@ import (
 
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -46,7 +47,7 @@ type Config struct {
 	Connections int           // default 4; 1 if the server does not allow several
 	Timeout     time.Duration // until an unanswered request is resent (default 12 s)
 	DeadTimeout time.Duration // how long requests wait when no connection is left (default 10 min)
-	Log         *slog.Logger  // used by Keep; nil disables logging
+	Log         *slog.Logger  // nil disables logging
 }
 
 const (
@@ -96,7 +97,7 @@ func Attach(ctx context.Context, cfg Config) (Device, error) {
 	if err != nil {
 		return Device{}, err
 	}
-	files, x, err := dialAll(ctx, cfg)
+	files, x, err := dialAll(ctx, cfg, ids.Binding{})
 	defer closeAll(files)
 	if err != nil {
 		return Device{}, err
@@ -124,8 +125,10 @@ func Attach(ctx context.Context, cfg Config) (Device, error) {
 	if !ok {
 		return Device{}, status.Errorf(status.Internal, "the kernel attached an NBD device but did not report its index")
 	}
-	i := int(int32(native.Uint32(index)))
-	return Device{Index: i, Path: path(i), URI: cfg.URI, SizeBytes: x.Size}, nil
+	cfg.Index = int(int32(native.Uint32(index)))
+	r := recordOf(cfg.URI, cfg.Index)
+	r.bind(cfg, x.Binding)
+	return Device{Index: cfg.Index, Path: path(cfg.Index), URI: cfg.URI, SizeBytes: x.Size}, nil
 }
 
 // blockSize returns the device's logical block size: cairn's own, if it divides the size.
@@ -137,9 +140,9 @@ func blockSize(size uint64) uint64 {
 }
 
 // dialAll opens the configured number of connections, or one if the server does not allow several.
-func dialAll(ctx context.Context, cfg Config) (files []*os.File, x nbd.Export, err error) {
+func dialAll(ctx context.Context, cfg Config, was ids.Binding) (files []*os.File, x nbd.Export, err error) {
 	for n := 0; n < cfg.Connections; n++ {
-		f, got, err := dial(ctx, cfg.URI)
+		f, got, err := dial(ctx, cfg.URI, cmp.Or(x.Binding, was))
 		if err != nil {
 			return files, x, err
 		}
@@ -152,10 +155,10 @@ func dialAll(ctx context.Context, cfg Config) (files []*os.File, x nbd.Export, e
 }
 
 // dial opens the export for the kernel.
-func dial(ctx context.Context, uri string) (*os.File, nbd.Export, error) {
+func dial(ctx context.Context, uri string, was ids.Binding) (*os.File, nbd.Export, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialWait)
 	defer cancel()
-	nc, x, err := client.Handover(ctx, uri)
+	nc, x, err := client.Handover(ctx, uri, was)
 	if err != nil {
 		return nil, x, err
 	}

@@ -15,8 +15,8 @@ import (
 
 // Keep replaces a device's dead connections and tells the kernel when the volume has grown. It
 // returns nil when the device is detached or ctx is done. It may be started at any time, even after
-// an earlier Keep of the device was killed, because all of its state is in the kernel. Running two
-// at once is harmless.
+// an earlier Keep of the device was killed. Running two at once is harmless. It does not connect
+// the device to another volume that has taken the name, or to one that was rolled back.
 func Keep(ctx context.Context, cfg Config) error {
 	if err := cfg.defaults(); err != nil {
 		return err
@@ -29,7 +29,8 @@ func Keep(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	k := &keeper{cfg: cfg, f: f, suspect: true}
+	k := &keeper{cfg: cfg, f: f, suspect: true, record: recordOf(cfg.URI, cfg.Index)}
+	k.record.load(recordPath(recordDir, cfg.Index))
 	news, ended := make(chan struct{}, 1), make(chan error, 1)
 	go func() { ended <- k.listen(ev, news) }()
 	err = errors.Join(k.run(ctx, news), ev.f.Close())
@@ -43,6 +44,7 @@ type keeper struct {
 	cfg Config
 	f   *netlink.GenlFamily
 
+	record  record
 	suspect bool // some connections may be dead
 	away    bool // the server was unreachable at the last check
 }
@@ -111,10 +113,15 @@ const reconnectEvery = 100 * time.Millisecond
 // refresh replaces dead connections and updates the device's size.
 func (k *keeper) refresh(ctx context.Context) error {
 	infoCtx, cancel := context.WithTimeout(ctx, dialWait)
-	x, err := client.Info(infoCtx, k.cfg.URI, nil)
+	x, err := client.InfoAgain(infoCtx, k.cfg.URI, nil, k.record.Binding)
 	cancel()
-	if err != nil {
+	if err != nil { // the device may have been detached and attached again since the last check
+		k.record.Owner = recordOf(k.cfg.URI, k.cfg.Index).Owner
+		k.record.load(recordPath(recordDir, k.cfg.Index))
 		return err
+	}
+	if x.Binding.Known() && x.Binding != k.record.Binding {
+		k.record.bind(k.cfg, x.Binding)
 	}
 	if k.suspect {
 		if err := k.offer(ctx); err != nil {
@@ -140,7 +147,7 @@ func (k *keeper) refresh(ctx context.Context) error {
 // offer passes the kernel a full set of new connections. The kernel uses them to replace dead ones
 // and drops the rest, without reporting which.
 func (k *keeper) offer(ctx context.Context) error {
-	files, _, err := dialAll(ctx, k.cfg)
+	files, _, err := dialAll(ctx, k.cfg, k.record.Binding)
 	defer closeAll(files)
 	if err != nil {
 		return err

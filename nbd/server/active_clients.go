@@ -1,4 +1,4 @@
-// This file finds out which clients are actively using an export.
+// This file finds out which clients are using an export.
 
 package server
 
@@ -6,8 +6,10 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -22,34 +24,29 @@ const (
 	confirmPolls = 8                     // polls that a client must stay connected, to rule out a final request
 )
 
-// Using watches the clients of the exports that want selects, and returns those that are active:
-// they send a request or receive a reply before they have been idle for Config.Quiet. It does not
-// wait for a client that has already been idle for that long.
+// Using returns clients that have one of the exports open that want selects. A client may be about to
+// disconnect, so it waits up to Config.Linger, unless one keeps sending requests.
 func (s *Server) Using(ctx context.Context, want func(export string) bool) (users []string) {
 	begun := s.now()
 	looks := map[*conn]int{} // polls of each client that was active since begun
 	for {
-		waiting := false
-		for _, c := range s.pick(func(c *conn) bool { return c.open && want(c.name) }) {
+		open := s.pick(func(c *conn) bool { return c.open && !c.dropped && !c.finished.Load() && want(c.name) })
+		over := s.now()-begun >= s.cfg.Linger || ctx.Err() != nil
+		for _, c := range open {
 			c.mu.Lock()
-			at := c.active
+			if c.active > begun {
+				looks[c]++
+			}
 			c.mu.Unlock()
-			switch {
-			case at > begun:
-				if looks[c]++; looks[c] >= confirmPolls {
-					users = append(users, c.client())
-				}
-				waiting = true
-			case at > 0 && s.now()-at < s.cfg.Quiet:
-				waiting = true
+			if over || looks[c] >= confirmPolls {
+				users = append(users, c.client())
 			}
 		}
-		if len(users) > 0 || !waiting {
-			return users
+		if len(users) > 0 || len(open) == 0 {
+			slices.Sort(users)
+			return slices.Compact(users)
 		}
-		if linux.Sleep(ctx, pollInterval) != nil {
-			return nil
-		}
+		_ = linux.Sleep(ctx, pollInterval) // the end of ctx is handled above
 	}
 }
 
@@ -58,8 +55,8 @@ func (c *conn) client() string {
 	c.s.mu.Lock()
 	nc := underTLS(c.nc)
 	c.s.mu.Unlock()
-	if u, ok := nc.(syscall.Conn); ok && !c.tcp {
-		return process(u)
+	if _, ok := nc.(syscall.Conn); ok && !c.tcp {
+		return process(credentials(nc))
 	}
 	if len(c.who.Names) > 0 {
 		return fmt.Sprintf("%s (certificate name %s)", c.addr, c.who.Names[0])
@@ -67,17 +64,25 @@ func (c *conn) client() string {
 	return c.addr
 }
 
-// process describes the process at the other end of a unix socket.
-func process(u syscall.Conn) string {
-	var cred *unix.Ucred
-	rc, err := u.SyscallConn()
-	if err == nil {
-		cerr := rc.Control(func(fd uintptr) { cred, err = unix.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, unix.SO_PEERCRED) })
-		if cerr != nil {
-			err = cerr
-		}
+// credentials returns those of the process at the other end of a unix socket. The PID is 0 if it is unknown.
+func credentials(nc net.Conn) (cred unix.Ucred) {
+	u, ok := nc.(syscall.Conn)
+	if !ok {
+		return cred
 	}
-	if err != nil || cred.Pid == 0 {
+	if rc, err := u.SyscallConn(); err == nil {
+		_ = rc.Control(func(fd uintptr) { // fails if the connection is closed
+			if got, err := unix.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+				cred = *got
+			}
+		})
+	}
+	return cred
+}
+
+// process describes a local process.
+func process(cred unix.Ucred) string {
+	if cred.Pid == 0 {
 		return "a local process"
 	}
 	name := "a program"

@@ -11,18 +11,16 @@ import (
 	"github.com/cairnstore/cairn/nbd/server"
 )
 
-// Using reports clients that keep reading or writing, but not those that have finished,
-// disconnected or never sent a request.
-func TestUsingReportsActiveClients(t *testing.T) {
+// Using reports the clients that have an export open, and a busy one without waiting.
+func TestUsingReportsConnectedClients(t *testing.T) {
 	using := func(s *running) string {
 		return strings.Join(s.Using(t.Context(), func(name string) bool { return name == "v" }), ", ")
 	}
-	long := serve(t, server.Config{Exports: exports{"v": newMemory(1 << 20), "w": newMemory(1 << 20)}, Quiet: time.Hour})
-	dial(t, long.uri("v"), nil) // it sends no request
+	long := serve(t, server.Config{Exports: exports{"v": newMemory(1 << 20), "w": newMemory(1 << 20)}, Linger: time.Hour})
 	_, err := dial(t, long.uri("w"), nil).WriteAt(make([]byte, 9), 0)
 	must(t, err)
 	if by := using(long); by != "" {
-		t.Errorf("an export that nobody reads or writes is used by %s", by)
+		t.Errorf("an export that nobody has open is used by %s", by)
 	}
 	gone := dial(t, long.uri("v"), nil)
 	_, err = gone.WriteAt(make([]byte, 9), 0)
@@ -61,11 +59,9 @@ func TestUsingReportsActiveClients(t *testing.T) {
 			t.Errorf("%s is used by %q, not %q", uri, by, want)
 		}
 	}
-	short := serve(t, server.Config{Exports: exports{"v": newMemory(1 << 20)}, Quiet: time.Millisecond})
-	_, err = dial(t, short.uri("v"), nil).WriteAt(make([]byte, 9), 0)
-	must(t, err)
-	if by := using(short); by != "" {
-		t.Errorf("a client that has done its last request uses it: %s", by)
+	short := serve(t, server.Config{Exports: exports{"v": newMemory(1 << 20)}, Linger: time.Millisecond})
+	if dial(t, short.uri("v"), nil); using(short) == "" {
+		t.Error("an idle client does not count")
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -18,12 +19,14 @@ import (
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/socket"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // conn is one client's connection. Fields with no other stated owner belong to the reader.
 type conn struct {
 	abandoned atomic.Bool
+	finished  atomic.Bool // no more requests are read
 
 	s    *Server
 	nc   net.Conn // the TLS connection, after STARTTLS
@@ -37,6 +40,8 @@ type conn struct {
 	tcp       bool                       // connected over TCP
 	only      func(export string) Access // what its listener allows; if nil, Config.Allow decides
 	who       Identity
+	bindings  *Bindings // nil if the server keeps none for this connection
+	bound     *bound    // its entry there, in transmission
 	name      string
 	vol       volume.Target
 	access    Access // the client's access to vol; writes also need a writable volume
@@ -87,12 +92,21 @@ func (c *conn) run() {
 		c.s.log.Debug("nbd: client connected", "peer", c.addr, "export", c.name)
 		err = c.serve()
 	}
+	if c.bound != nil {
+		c.bindings.close(c.bound, c.closedByClient(err))
+	}
 	switch {
 	case err == nil || errors.Is(err, errBye) || errors.Is(err, errLeaving) || isPeerGone(err):
 		c.s.log.Debug("nbd: client gone", "peer", c.addr, "export", c.name, "why", err)
 	default:
 		c.s.log.Warn("nbd: connection closed", "peer", c.addr, "export", c.name, "why", err)
 	}
+}
+
+// closedByClient reports whether a connection that has ended with err was given up by a client that was
+// being served. Any other client may reconnect.
+func (c *conn) closedByClient(err error) bool {
+	return (errors.Is(err, errBye) || errors.Is(err, io.EOF)) && !c.left() && !c.s.frozeSince(c.freezes, c.s.now())
 }
 
 // handshake negotiates until an export is chosen. It never reads beyond the current option, so data
@@ -107,7 +121,8 @@ func (c *conn) handshake() error {
 		return errLeaving
 	}
 	c.who = identify(c.nc)
-	n := &nbd.Negotiation{TLS: c.tlsRule(), List: c.list, Lookup: c.reportedLookup}
+	n := &nbd.Negotiation{TLS: c.tlsRule(), List: c.list}
+	n.Lookup = func(name string) (nbd.Export, error) { return c.reportedLookup(n, name) }
 	if _, err := c.nc.Write(nbd.AppendGreeting(nil, nbd.FlagFixedNewstyle|nbd.FlagNoZeroes)); err != nil {
 		return err
 	}
@@ -162,6 +177,9 @@ func (c *conn) option(n *nbd.Negotiation, head []byte) (nbd.Next, error) {
 		c.report(c.name, c.readOnly(), nil)
 		if !c.s.opened(c) {
 			return 0, errLeaving
+		}
+		if c.bindings != nil && !n.KeepsBinding && n.Chosen.Binding.Known() {
+			c.bound = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding)
 		}
 	}
 	if len(reply) > 0 {
@@ -235,8 +253,8 @@ func (c *conn) report(export string, readOnly bool, err error) {
 }
 
 // reportedLookup is lookup, and reports a refusal.
-func (c *conn) reportedLookup(name string) (nbd.Export, error) {
-	e, err := c.lookup(name)
+func (c *conn) reportedLookup(n *nbd.Negotiation, name string) (nbd.Export, error) {
+	e, err := c.lookup(n, name)
 	if err != nil {
 		c.report(name, false, err)
 	}
@@ -244,13 +262,13 @@ func (c *conn) reportedLookup(name string) (nbd.Export, error) {
 }
 
 // lookup opens an export during negotiation. The last one opened is served.
-func (c *conn) lookup(name string) (nbd.Export, error) {
+func (c *conn) lookup(n *nbd.Negotiation, name string) (nbd.Export, error) {
 	name = cmp.Or(name, c.s.cfg.Default)
 	access := c.allowed(name)
 	if access == AccessNone {
 		return nbd.Export{}, status.Errorf(status.Permission, "this client may not open export %q: %s", name, c.refusal())
 	}
-	v, err := c.s.cfg.Exports.Open(name)
+	v, binding, err := c.openBound(n, name)
 	if err != nil {
 		return nbd.Export{}, err
 	}
@@ -261,7 +279,19 @@ func (c *conn) lookup(name string) (nbd.Export, error) {
 	} else {
 		flags |= nbd.SendTrim | nbd.SendWriteZeroes | nbd.SendFastZero
 	}
-	return nbd.Export{Name: name, Size: v.Size(), Flags: flags}, nil
+	return nbd.Export{Name: name, Size: v.Size(), Flags: flags, Binding: binding}, nil
+}
+
+// openBound opens an export with the client's last binding.
+func (c *conn) openBound(n *nbd.Negotiation, name string) (volume.Target, ids.Binding, error) {
+	if c.bindings == nil || n.KeepsBinding || n.ForContexts {
+		return volume.OpenBound(c.s.cfg.Exports, name, n.Resumed)
+	}
+	v, now, err := volume.OpenBound(c.s.cfg.Exports, name, c.bindings.of(clientExport{c.peer(), name}))
+	if errors.Is(err, ids.ErrOtherData) {
+		err = fmt.Errorf("%w%s", err, c.bindings.Hint)
+	}
+	return v, now, err
 }
 
 func (c *conn) refusal() string {
@@ -300,6 +330,7 @@ func (c *conn) begin(n *nbd.Negotiation) error {
 func (c *conn) serve() error {
 	err := c.transmit()
 	c.abandoned.Store(!errors.Is(err, errBye))
+	c.finished.Store(true)
 	c.mu.Lock()
 	for len(c.inFlight) > 0 {
 		c.changed.Wait()

@@ -50,6 +50,10 @@ type Config struct {
 	MaxConns int                            // concurrent connections (default 1024)
 	Log      *slog.Logger                   // nil disables logging
 
+	// Bindings, if set, keeps clients from reconnecting to other data under the same name. It needs
+	// volume.BoundExports, and leaves out the clients of ServeConn.
+	Bindings *Bindings
+
 	// Opened, if set, is called before a client learns that it may use an export, or
 	// why not. nc is its connection, and names are those in its certificate. Only that client waits.
 	Opened func(nc net.Conn, names []string, export string, readOnly bool, err error)
@@ -65,7 +69,7 @@ type Config struct {
 	// newer data. The default is 4 s, a third of the 12 s after which a device of nbd/kernel
 	// resends a request on another connection. Other clients wait longer.
 	Unread time.Duration
-	Quiet  time.Duration // idle time after which a client counts as inactive (default 6 s; guest file systems commit every 5 s)
+	Linger time.Duration // how long Using waits for an idle client to disconnect (default 3 s)
 }
 
 // Server serves NBD on any number of listeners.
@@ -101,7 +105,7 @@ func New(cfg Config) *Server {
 	setDefault(&cfg.MaxAllBytes, 2<<30)
 	setDefault(&cfg.Handshake, 10*time.Second)
 	setDefault(&cfg.Unread, 4*time.Second)
-	setDefault(&cfg.Quiet, 6*time.Second)
+	setDefault(&cfg.Linger, 3*time.Second)
 	cfg.MaxBytes = max(cfg.MaxBytes, nbd.MaxPayload)
 	if cfg.TLS != nil && cfg.TLS.MinVersion < tls.VersionTLS12 {
 		cfg.TLS = cfg.TLS.Clone()
@@ -142,7 +146,7 @@ func (s *Server) ServeConn(nc net.Conn, only func(export string) bool) {
 
 // ServeConnWith is like ServeConn, but can also restrict the client to reading.
 func (s *Server) ServeConnWith(nc net.Conn, access func(export string) Access) {
-	s.accept(nc, false, access)
+	s.accept(nc, false, access, nil)
 }
 
 // fullWhere grants full access to the exports that only accepts. It returns nil for nil.
@@ -165,7 +169,7 @@ func (s *Server) serve(l net.Listener, only func(export string) Access) error {
 	defer s.forget(l)
 	err := linux.Accept(l, s.stop, func(err error, again time.Duration) {
 		s.log.Warn("nbd: cannot accept now", "err", err, "again_in", again)
-	}, func(nc net.Conn) { s.accept(nc, beyondLoopback(l.Addr()), only) })
+	}, func(nc net.Conn) { s.accept(nc, beyondLoopback(l.Addr()), only, s.cfg.Bindings) })
 	if err != nil {
 		return status.Errorf(status.Unavailable, "the NBD listener on %s failed: %w", l.Addr(), err)
 	}
@@ -208,12 +212,12 @@ const unixSendBytes = 512 << 10
 
 // accept starts serving a connection. At the connection limit it evicts the oldest one that is
 // still in its handshake, so that half-open connections cannot lock clients out.
-func (s *Server) accept(nc net.Conn, far bool, only func(export string) Access) {
+func (s *Server) accept(nc net.Conn, far bool, only func(export string) Access, bindings *Bindings) {
 	if u, ok := nc.(*net.UnixConn); ok {
 		_ = u.SetWriteBuffer(unixSendBytes) // affects only performance
 	}
 	nc = loop.Wrap(nc)
-	c := &conn{s: s, nc: nc, tcp: nc.RemoteAddr().Network() == "tcp", far: far, only: only, addr: nc.RemoteAddr().String(), freezes: s.freezes.Load()}
+	c := &conn{s: s, nc: nc, tcp: nc.RemoteAddr().Network() == "tcp", far: far, only: only, bindings: bindings, addr: nc.RemoteAddr().String(), freezes: s.freezes.Load()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || (len(s.conns) >= s.cfg.MaxConns && !s.evict()) || c.tcp && s.remote() >= s.cfg.MaxConns-s.cfg.MaxConns/localShare {

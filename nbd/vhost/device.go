@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -74,11 +75,11 @@ type Device struct {
 	session   *session   // nil while not connected
 	status    Status     // without Stalled and Trouble
 	stats     nbd.Stats
-	active    time.Duration // when the last request was answered
-	announced uint64        // the size that the front end has last read; 0: unknown
-	stalled   int           // requests that have failed more than once and are not answered yet
-	failure   status.Kind   // of the last of them
-	trouble   error         // why there is no connection, or why the virtqueues are stopped
+	binding   ids.Binding // of the target
+	announced uint64      // the size that the front end has last read; 0: unknown
+	stalled   int         // requests that have failed more than once and are not answered yet
+	failure   status.Kind // of the last of them
+	trouble   error       // why there is no connection, or why the virtqueues are stopped
 	warned    time.Time
 }
 
@@ -152,11 +153,18 @@ func isPeerGone(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
-// open looks the export up again. Its target changes when the volume is reattached.
+// open looks the export up again. Its target changes when the volume is reattached, but never
+// to other data.
 func (d *Device) open() error {
-	t, err := d.srv.cfg.Exports.Open(d.cfg.Export)
+	d.mu.Lock()
+	was := d.binding
+	d.mu.Unlock()
+	t, now, err := volume.OpenBound(d.srv.cfg.Exports, d.cfg.Export, was)
 	if err == nil {
+		d.mu.Lock()
+		d.binding = now
 		d.target.Store(&t)
+		d.mu.Unlock()
 	}
 	return err
 }

@@ -337,7 +337,7 @@ func (q *queue) answer(r *request, result byte) {
 	q.ring.answer(r.head, r.written+1)
 	q.answered = append(q.answered, r.head)
 	q.d.mu.Lock()
-	if q.d.active = q.now; r.command != nbd.CmdDisc || result != resultOK {
+	if r.command != nbd.CmdDisc || result != resultOK {
 		q.d.stats.Note(r.command, uint32(r.size), q.now-r.at, result != resultOK)
 	}
 	q.d.mu.Unlock()

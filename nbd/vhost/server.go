@@ -18,11 +18,9 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // The limits of a device.
@@ -116,17 +114,13 @@ func (s *Server) Has(export string) bool {
 // the Errors of all exports.
 func (s *Server) Failed() uint64 { return s.failed.Load() }
 
-// activeFor is how long a device counts as active after a request. Guest file systems commit every
-// 5 s.
-const activeFor = 6 * time.Second
-
-// Using returns the clients that are reading or writing an export.
+// Using returns the clients that are connected to an export.
 func (s *Server) Using(export string) (clients []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.devices[export] {
 		d.mu.Lock()
-		if d.requests.Load() > 0 || d.active > 0 && linux.SinceBoot()-d.active < activeFor {
+		if d.requests.Load() > 0 || d.status.Connection != 0 {
 			clients = append(clients, d.cfg.Client)
 		}
 		d.mu.Unlock()

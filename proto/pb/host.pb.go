@@ -1141,6 +1141,7 @@ type AttachVolumeRequest struct {
 	AfterEpoch    uint32                 `protobuf:"varint,301,opt,name=after_epoch,json=afterEpoch,proto3" json:"after_epoch,omitempty"`
 	Ticket        string                 `protobuf:"bytes,1600,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	FirstEpoch    uint32                 `protobuf:"varint,2000,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
+	ForgetClients bool                   `protobuf:"varint,2970,opt,name=forget_clients,json=forgetClients,proto3" json:"forget_clients,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1230,13 @@ func (x *AttachVolumeRequest) GetFirstEpoch() uint32 {
 		return x.FirstEpoch
 	}
 	return 0
+}
+
+func (x *AttachVolumeRequest) GetForgetClients() bool {
+	if x != nil {
+		return x.ForgetClients
+	}
+	return false
 }
 
 type AttachVolumeReply struct {
@@ -6143,7 +6151,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03uri\x18\x03 \x01(\tR\x03uri\x12\x17\n" +
 	"\x06ticket\x18\xc0\f \x01(\tR\x06ticket\x12\x1c\n" +
-	"\tsocket_id\x18\xc1\f \x01(\fR\bsocketId\"\xed\x01\n" +
+	"\tsocket_id\x18\xc1\f \x01(\fR\bsocketId\"\x95\x02\n" +
 	"\x13AttachVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\btakeover\x18\x02 \x01(\bR\btakeover\x12\x15\n" +
@@ -6154,7 +6162,8 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"afterEpoch\x12\x17\n" +
 	"\x06ticket\x18\xc0\f \x01(\tR\x06ticket\x12 \n" +
 	"\vfirst_epoch\x18\xd0\x0f \x01(\rR\n" +
-	"firstEpoch\"\x98\x01\n" +
+	"firstEpoch\x12&\n" +
+	"\x0eforget_clients\x18\x9a\x17 \x01(\bR\rforgetClients\"\x98\x01\n" +
 	"\x11AttachVolumeReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x10\n" +

@@ -1133,6 +1133,7 @@ type Volume struct {
 	UnflushedLostEpoch uint32                 `protobuf:"varint,2200,opt,name=unflushed_lost_epoch,json=unflushedLostEpoch,proto3" json:"unflushed_lost_epoch,omitempty"` // the last epoch whose attach found a chunk without a replica that had kept its unflushed writes
 	Comparison         *Comparison            `protobuf:"bytes,2400,opt,name=comparison,proto3" json:"comparison,omitempty"`                                              // from state version 8 on
 	Lineage            *SubjectLineage        `protobuf:"bytes,2700,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                    // not set unless it has been a standby
+	History            uint32                 `protobuf:"varint,2970,opt,name=history,proto3" json:"history,omitempty"`                                                   // grows with each rollback, restore in place and recovery, from state version 9 on
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1613,6 +1614,13 @@ func (x *Volume) GetLineage() *SubjectLineage {
 		return x.Lineage
 	}
 	return nil
+}
+
+func (x *Volume) GetHistory() uint32 {
+	if x != nil {
+		return x.History
+	}
+	return 0
 }
 
 // VolumeHealth is a volume's state as the metadata leader assesses it (package meta/leader).
@@ -14393,7 +14401,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\xec\x11\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\x87\x12\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -14476,7 +14484,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"comparison\x18\xe0\x12 \x01(\v2\x14.cairn.v1.ComparisonR\n" +
 	"comparison\x123\n" +
-	"\alineage\x18\x8c\x15 \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\x1a7\n" +
+	"\alineage\x18\x8c\x15 \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\x12\x19\n" +
+	"\ahistory\x18\x9a\x17 \x01(\rR\ahistory\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x05\n" +

@@ -22,7 +22,7 @@ func startBusyReader(t *testing.T, uri string) *busyReader {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.ReadAt(make([]byte, 4096), 0); err != nil { // until its first request, a client counts as idle
+	if _, err := c.ReadAt(make([]byte, 4096), 0); err != nil {
 		t.Fatal(err)
 	}
 	b := &busyReader{c: c, stop: make(chan struct{}), end: make(chan error, 1)}
@@ -51,8 +51,7 @@ func (b *busyReader) done() error {
 	return err
 }
 
-// Commands that would take a volume from an active client refuse and name that client. An idle
-// client is disconnected.
+// Commands that would take a volume from a client refuse and name that client, even if it is idle.
 func TestVolumeInUseIsProtected(t *testing.T) {
 	t.Parallel()
 	n := testkit.Shared(t)
@@ -97,6 +96,7 @@ func TestVolumeInUseIsProtected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	n.Refuses(me, "volume", "attach", "v", "--host", "host-1", "--hand-over")
+	n.Must(idle.Close())
 	n.OK("volume", "attach", "v", "--host", "host-1", "--hand-over")
-	_ = idle.Close() // its export is gone
 }

@@ -28,9 +28,12 @@ func AttachDevice(ctx context.Context, kc kernel.Config) (path string, err error
 		}
 	}
 	if d.Path == "" {
-		if d, err = kernel.Attach(ctx, kc); err != nil {
-			return "", err
-		}
+		d, err = kernel.Attach(ctx, kc)
+	} else {
+		err = kernel.CheckBound(ctx, d)
+	}
+	if err != nil {
+		return "", err
 	}
 	kc.Index = d.Index
 	if err := startSupervisor(kc); err != nil {

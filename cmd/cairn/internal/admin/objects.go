@@ -64,7 +64,7 @@ func withoutFields(m proto.Message, names string) proto.Message {
 
 // The fields of a volume that are not settings.
 const (
-	volumeContent = "revision members chunk_count empty_runs charge_sequence metered health comparison layers top last_layer key_check "
+	volumeContent = "revision members chunk_count empty_runs charge_sequence metered health comparison layers top last_layer history key_check "
 	volumeHolder  = "epoch holder_host holder_session attached_unix_ns attached_clock_ns maintenance borrowed moved writer_host writer_epoch " +
 		"client unleased stand_in unflushed_lost_epoch"
 )

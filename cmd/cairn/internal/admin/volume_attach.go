@@ -121,9 +121,11 @@ type AttachVolume struct {
 	Host       string `json:"host,omitempty" flag:"host" doc:"host to attach on (default: the current host, else this machine, else a host with a replica)"`
 	HandOver   bool   `json:"handOver,omitempty" flag:"hand-over" doc:"make the current host flush and release the volume, without waiting for its lease to expire"`
 	Takeover   bool   `json:"takeover,omitempty" flag:"takeover" doc:"take the volume from its current host and fence that host"`
-	Force      bool   `json:"force,omitempty" flag:"force" doc:"with --hand-over or --takeover, proceed even if a client is reading or writing"`
+	Force      bool   `json:"force,omitempty" flag:"force" doc:"with --hand-over or --takeover, proceed even if a client has the volume open"`
 	Armed      bool   `json:"armed,omitempty" flag:"armed" doc:"prepare --host for a live migration; its first write moves the volume"`
 	HostDevice bool   `json:"hostDevice,omitempty" flag:"host-device" doc:"create a block device on the host's machine and return its path"`
+
+	ForgetClients bool `json:"forgetClients,omitempty" flag:"forget-clients" doc:"admit clients that have lost their connection to an earlier volume of this name, or to this one before a rollback"`
 }
 
 // Attach attaches a volume and returns its host and NBD URI.
@@ -143,6 +145,12 @@ func (s VolumeService) Attach(ctx context.Context, r AttachVolume) (*Attached, e
 	uri, on, err := attach(ctx, r.Name, r.Host, r.Takeover, r.Force)
 	if err != nil {
 		return nil, err
+	}
+	if r.ForgetClients { // only now, so that a refused attach leaves them bound
+		again := &pb.AttachVolumeRequest{Volume: r.Name, Armed: r.Armed, ForgetClients: true}
+		if _, err := metaclient.OnHost(ctx, s.Meta, on, pb.HostControlClient.AttachVolume, again); err != nil {
+			return nil, err
+		}
 	}
 	w := &Attached{Volume: r.Name, Host: on, URI: uri}
 	if r.HostDevice {

@@ -42,7 +42,7 @@ type ResizeVolume struct {
 	SizeBytes     uint64       `json:"sizeBytes" flag:"size,size,required" doc:"new size, such as 200G, or amount to add, such as +10G"`
 	GrowOnly      bool         `json:"growOnly,omitempty" flag:"grow-only" doc:"refuse to shrink the volume"`
 	DiscardTail   bool         `json:"discardTail,omitempty" flag:"discard-tail" doc:"shrink even if there is data beyond the new end, which must then be a chunk boundary"`
-	Force         bool         `json:"force,omitempty" flag:"force" doc:"shrink even if a client is reading or writing the volume, or into a partition or file system"`
+	Force         bool         `json:"force,omitempty" flag:"force" doc:"shrink even if a client has the volume open, or into a partition or file system"`
 	Keep          request.Span `json:"keep,omitempty" flag:"keep" default:"24h" doc:"period during which the shrink can be undone, such as 12h or 7d"`
 	DropSnapshots bool         `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the larger snapshots that backups and policies own; the next backup then reads the whole volume"`
 }

@@ -22,9 +22,8 @@ A volume that is already attached stays where it is. Otherwise it is attached on
 this machine is a host. The URI works only on the host's own machine; if that is another machine, the
 command says so on standard error.
 
---hand-over and --takeover move the volume from another host. If a client is reading or writing it
-there, the command names the client and requires --force. A client that has been idle for 6 seconds
-is disconnected.
+--hand-over and --takeover move the volume from another host. If a client has it open there,
+the command names the client and requires --force.
 
 --armed prepares a live migration by an external VM manager. The volume stays on its current host but
 can already be opened on --host, and the first write there moves it. If the current host is down, the
@@ -92,8 +91,7 @@ func volumeDetach(c *command.Cluster) *cobra.Command {
 		Long: `Flush and detach a volume.
 
 The volume stays attached if it cannot be flushed within 10 seconds, because its stores are full or
-offline, or if a client keeps reading or writing it. The error gives the reason or names the client.
-The command waits for a client to be idle for 6 seconds, and then disconnects it.
+offline, or if a client has it open. The error gives the reason or names the client.
 
 --force detaches the volume regardless. Writes that were not yet acknowledged may be lost. All
 acknowledged writes are on every in-sync replica, and the next attach makes them durable.

@@ -38,7 +38,7 @@ scripts that may repeat the command.
 
 To shrink a volume, its gateway lowers the size, waits for requests in flight, and checks for data
 beyond the new end. If it finds any, the shrink is refused and the error lists the ranges;
---discard-tail discards that data instead. Shrinking a volume that a client is reading or writing
+--discard-tail discards that data instead. Shrinking a volume that a client has open
 requires --force. So does shrinking it below the size that its partition table, LVM physical
 volume or file system declares.
 

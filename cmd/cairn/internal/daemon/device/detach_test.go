@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -92,18 +93,25 @@ func TestContinuedAttachmentKnowsItsEpoch(t *testing.T) {
 	}
 }
 
-// The kernel would mix the blocks that it has cached with those from after the recovery.
-func TestSnapshotDoesNotReconnectAfterRecovery(t *testing.T) {
+// The kernel would mix the blocks that it has cached with those from after a recovery, or of another volume.
+func TestSnapshotDoesNotReconnectToOtherData(t *testing.T) {
 	r := newRig(t, 1)
 	login, err := admin.OpenLogin(r.login("laptop"))
 	must(t, err)
 	meta := connect(login)
 	defer meta.Close()
 	must(t, r.CreateVolume(t.Context(), "v", 16<<20, 1))
-	g, host := &gateways{meta: meta, volume: "v@s", recovered: -1}, "host-1" // it knows less than the metadata
-	g.at.Store(&host)
-	if _, err := g.snapshot(t.Context()); !isFinal(err) || status.Of(err) != status.Fenced {
-		t.Errorf("the reconnect returned %v", err)
+	v, err := meta.Volume(t.Context(), "v")
+	must(t, err)
+	for _, was := range []ids.Binding{{Volume: ids.VolumeID(v.Id), RecoveredUnixNs: -1}, {Volume: ids.VolumeID(v.Id + 1)}} {
+		g := &gateways{meta: meta, volume: "v@s"}
+		g.bound.Store(&was)
+		if _, err := g.snapshot(t.Context()); !isFinal(err) || status.Of(err) != status.Fenced {
+			t.Errorf("the reconnect with %+v returned %v", was, err)
+		}
+	}
+	if v.Recovered = (&pb.Recovered{UnixNs: 3}); (&gateways{volume: "v@s"}).bind(v) != nil {
+		t.Error("the snapshot of a recovered volume cannot be attached")
 	}
 	loss := &pb.DataLoss{UnixNs: 2, RecoveredUnixNs: 1}
 	if own, inherited := lastRecovery(&pb.Volume{DataLoss: loss}), lastRecovery(&pb.Volume{DataLoss: loss, Origin: &pb.Origin{}}); own != 1 || inherited != 2 {

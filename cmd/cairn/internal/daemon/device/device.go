@@ -112,7 +112,8 @@ func New(cfg Config) (*Service, error) {
 		return nil, err
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Opened: s.audit.OpenedExport, Listed: s.audit.ListedExports, Log: cfg.Log})
+	saved.Clients.Changed = s.saveClients
+	s.nbd = nbdserver.New(nbdserver.Config{Exports: exports{s}, Bindings: saved.Clients, Opened: s.audit.OpenedExport, Listed: s.audit.ListedExports, Log: cfg.Log})
 	l, err := nbdserver.Inherited("nbd")
 	if l == nil && err == nil {
 		l, err = nbdserver.ListenUnix(nbdserver.Socket{Path: NBDSocket(cfg.Dir), Mode: cfg.Mode, GID: cfg.GID})
@@ -147,6 +148,11 @@ func (s *Service) restore(name string) {
 		delete(s.restoring, name)
 	}()
 	g := s.gatewaysOf(name) // it remembers since when a gateway is unreachable
+	s.mu.Lock()
+	if was, ok := s.saved.Bindings[name]; ok {
+		g.bound.Store(&was)
+	}
+	s.mu.Unlock()
 	for said := ""; ; {
 		err := s.reattach(g)
 		if err == nil || s.ctx.Err() != nil {
@@ -300,6 +306,7 @@ func (s *Service) connect(ctx context.Context, a *attachment, again, force bool)
 	defer s.mu.Unlock()
 	s.open[name] = a
 	s.saved.Devices[name], s.saved.IDs[name] = a.path, a.id
+	s.saved.Bindings[name] = g.binding()
 	return a, s.save()
 }
 
@@ -349,6 +356,7 @@ func (s *Service) drop(a *attachment) error {
 	delete(s.open, a.g.volume)
 	delete(s.saved.Devices, a.g.volume)
 	delete(s.saved.IDs, a.g.volume)
+	delete(s.saved.Bindings, a.g.volume)
 	return s.save()
 }
 
@@ -374,7 +382,7 @@ func (s *Service) detach(ctx context.Context, name string, force bool) error {
 	if err := s.removeBlock(ctx, a); err != nil {
 		return err
 	}
-	back := a.pause() // otherwise the gateway would wait until this client has been idle for a while
+	back := a.pause() // otherwise the gateway would refuse
 	if err := a.g.leave(ctx, force); err != nil && !force {
 		back()
 		return err
@@ -385,7 +393,7 @@ func (s *Service) detach(ctx context.Context, name string, force bool) error {
 	return s.drop(a)
 }
 
-// unused returns an error while a local client is reading or writing a volume.
+// unused returns an error while a local client has a volume open.
 func (s *Service) unused(ctx context.Context, a *attachment) error {
 	s.mu.Lock()
 	path := a.path
@@ -487,6 +495,8 @@ const closeWait = 5 * time.Second
 // exports offers the attached volumes to the NBD server.
 type exports struct{ s *Service }
 
+var _ volume.BoundExports = exports{}
+
 // List implements volume.Exports.
 func (x exports) List() []string {
 	x.s.mu.Lock()
@@ -499,6 +509,22 @@ const openWait = 8 * time.Second
 
 // Open implements volume.Exports.
 func (x exports) Open(name string) (volume.Target, error) {
+	t, _, err := x.OpenBound(name, ids.Binding{})
+	return t, err
+}
+
+// OpenBound implements volume.BoundExports.
+func (x exports) OpenBound(name string, was ids.Binding) (volume.Target, ids.Binding, error) {
+	a, err := x.await(name)
+	if err != nil {
+		return nil, ids.Binding{}, err
+	}
+	now := a.g.binding()
+	return a.link, cmp.Or(now, was), was.Check(name, now)
+}
+
+// await returns an attachment, once it is no longer being reattached.
+func (x exports) await(name string) (*attachment, error) {
 	for end := time.Now().Add(openWait); ; {
 		x.s.mu.Lock()
 		a := x.s.open[name]
@@ -506,7 +532,7 @@ func (x exports) Open(name string) (volume.Target, error) {
 		x.s.mu.Unlock()
 		switch {
 		case a != nil:
-			return a.link, nil
+			return a, nil
 		case !comes || time.Now().After(end):
 			return nil, status.Errorf(status.NotFound, "volume %s is not attached on this machine: attach it with `cairn device attach %s`", name, name)
 		}

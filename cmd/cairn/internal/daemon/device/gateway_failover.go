@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -67,12 +68,40 @@ type gateways struct {
 	since uint32                 // the epoch of the first attach that succeeded, or that this process continued
 	slow  int                    // consecutive attaches that timed out; at most attachBackoffs
 
-	recovered int64 // for a snapshot: lastRecovery when it was first opened
+	bound atomic.Pointer[ids.Binding] // of the first attach, or nil
+}
+
+func (g *gateways) binding() ids.Binding {
+	if b := g.bound.Load(); b != nil {
+		return *b
+	}
+	return ids.Binding{}
+}
+
+// bind refuses v, which has the attachment's name now, unless it has the data that was first attached.
+func (g *gateways) bind(v *pb.Volume) error {
+	_, snapshot := ids.ParseName(g.volume)
+	was, now := g.binding(), state.BindingOf(v, snapshot)
+	if snapshot != "" { // which may be gone
+		now.Volume, now.RecoveredUnixNs = ids.VolumeID(v.Id), lastRecovery(v)
+	}
+	switch {
+	case !was.Known():
+		g.bound.Store(&now)
+	case was.Check(g.volume, now) != nil:
+		return final{status.Errorf(status.Fenced, "%s was removed, replaced or rolled back: detach the device, and attach it again", g.volume)}
+	case snapshot != "" && now.RecoveredUnixNs > was.RecoveredUnixNs:
+		return final{status.Errorf(status.Fenced, "a recovery may have changed the data of snapshot %s: detach the device, and attach it again", g.volume)}
+	}
+	return nil
 }
 
 // first makes the initial attach for this client.
 func (g *gateways) first(ctx context.Context, force bool) (*client.Client, error) {
 	v, err := g.meta.Volume(ctx, g.volume)
+	if err == nil {
+		err = g.bind(v)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -150,6 +179,9 @@ func (g *gateways) next(ctx context.Context) (*client.Client, error) {
 	}
 	if v.HolderHost == "" || v.Client != g.client {
 		return nil, final{status.Errorf(status.Fenced, "volume %s was taken over: it is attached for another client, or detached", v.Name)}
+	}
+	if err := g.bind(v); err != nil {
+		return nil, err
 	}
 	if m := g.move.Swap(nil); m != nil {
 		c, err := g.failOver(ctx, m.to, v)
@@ -326,13 +358,11 @@ func (g *gateways) assignedHost(ctx context.Context, v *pb.Volume) (*pb.Host, er
 func (g *gateways) snapshot(ctx context.Context) (*client.Client, error) {
 	base, _ := ids.ParseName(g.volume)
 	v, err := g.meta.Volume(ctx, base)
+	if err == nil {
+		err = g.bind(v)
+	}
 	if err != nil {
 		return nil, err
-	}
-	if at := lastRecovery(v); g.at.Load() == nil {
-		g.recovered = at
-	} else if at > g.recovered {
-		return nil, final{status.Errorf(status.Fenced, "a recovery may have changed the data of snapshot %s: detach the device, and attach it again", g.volume)}
 	}
 	v.HolderHost = ""
 	c, err := g.anyHost(ctx, v, &pb.AttachVolumeRequest{Volume: g.volume})

@@ -3,6 +3,7 @@
 package device
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,6 +15,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/meta/access"
+	nbdserver "github.com/cairnstore/cairn/nbd/server"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -26,6 +29,9 @@ type savedState struct {
 	IDs     map[string]uint64 `json:"ids,omitempty"`  // of the attached volumes, unless an older version attached them
 	Node    string            `json:"node,omitempty"` // Config.Node of the last service
 	Zone    string            `json:"zone,omitempty"` // the zone that Kubernetes gives this machine
+
+	Bindings map[string]ids.Binding `json:"bindings,omitempty"` // of the attached volumes, unless an older version attached them
+	Clients  *nbdserver.Bindings    `json:"clients,omitempty"`  // of the programs that have opened them
 }
 
 func stateFile(dir string) string { return filepath.Join(dir, "devices.json") }
@@ -50,6 +56,10 @@ func loadState(dir string) (savedState, error) {
 	if saved.IDs == nil {
 		saved.IDs = map[string]uint64{}
 	}
+	if saved.Bindings == nil {
+		saved.Bindings = map[string]ids.Binding{}
+	}
+	saved.Clients = cmp.Or(saved.Clients, &nbdserver.Bindings{})
 	return saved, err
 }
 
@@ -105,6 +115,15 @@ func (s *Service) save() error {
 		return fmt.Errorf("cannot record the attached volumes: %w", err)
 	}
 	return nil
+}
+
+// saveClients persists a change of savedState.Clients.
+func (s *Service) saveClients() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.save(); err != nil && s.ctx.Err() == nil {
+		s.cfg.Log.Warn("after a restart, a program may reconnect to another volume of the same name", "err", err)
+	}
 }
 
 func makeDir(dir string) error {

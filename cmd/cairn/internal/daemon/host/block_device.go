@@ -76,6 +76,8 @@ func (h *Host) device(ctx context.Context, volume string, end bool) (string, err
 			return "", err
 		}
 		d = &made
+	} else if err := kernel.CheckBound(ctx, *d); err != nil {
+		return "", err
 	}
 	h.keepDevice(volume, d.Index)
 	return link, errors.Join(linkTo(link, d.Path), os.MkdirAll(filepath.Dir(note), 0o755), os.WriteFile(note, nil, 0o644))

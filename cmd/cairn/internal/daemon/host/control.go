@@ -42,6 +42,12 @@ func reply(err error) *pb.HostReply {
 // AttachVolume implements pb.HostControlServer. It returns once the volume is being served, or with
 // an error that says what it is waiting for.
 func (c *control) AttachVolume(ctx context.Context, r *pb.AttachVolumeRequest) (*pb.AttachVolumeReply, error) {
+	if r.ForgetClients { // they may be another tenant's
+		if access.RoleOf(keyring.Caller(ctx))&(access.Operator|access.Admin) == 0 {
+			return &pb.AttachVolumeReply{Status: uint32(status.Permission), Detail: "only cluster operators can use --forget-clients: restart the client instead"}, nil
+		}
+		c.h.bindings.Forget(r.Volume)
+	}
 	if ids.IsSnapshot(r.Volume) {
 		return c.showSnapshot(ctx, r.Volume), nil
 	}
@@ -464,6 +470,7 @@ func (d vmVolumes) Attach(ctx context.Context, name string) (string, error) {
 func (d vmVolumes) Detach(ctx context.Context, name string) error {
 	expected := d.h.gw.Expects(name) // then it may have been handed over, and the gateway would attach it later
 	d.h.gw.Unexpect(name)
+	d.h.bindings.ForgetGuests(name)                                                // QEMU cannot say so if it has not reconnected since a restart
 	used := d.h.nbd.Using(ctx, func(export string) bool { return export == name }) // by other clients, since the VM has exited
 	err := d.h.gw.Release(ctx, name, len(used) > 0)
 	if status.Of(err) == status.NotFound && !expected {

@@ -18,7 +18,7 @@ import (
 
 // serveNBD starts the host's NBD server on its sockets, and its vhost-user-blk server.
 func (h *Host) serveNBD() error {
-	sc := nbdserver.Config{Exports: h.gw.Exports(), Default: h.cfg.NBDDefault, Log: h.log, Refused: func(from net.Addr, why error) { h.audit.Refused(from, keyring.Peer{}, why) }}
+	sc := nbdserver.Config{Exports: h.gw.Exports(), Bindings: &h.bindings, Default: h.cfg.NBDDefault, Log: h.log, Refused: func(from net.Addr, why error) { h.audit.Refused(from, keyring.Peer{}, why) }}
 	sc.MaxAllBytes, sc.Opened, sc.Listed = int(h.requestBytes()), h.openedExport, h.audit.ListedExports
 	tcp := h.cfg.NBDTCP
 	if tcp != nil {

@@ -12,9 +12,8 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A volume is not taken from a client that is reading or writing it. An operation that would do so
-// fails with the names of the clients, and requires --force. The NBD server knows the active
-// clients (Server.Using).
+// A volume is not taken from a client that has it open. An operation that would do so fails with the
+// names of the clients, and requires --force.
 
 const workWait = 6 * time.Second // how long to wait for a command that has borrowed the volume
 
@@ -27,7 +26,7 @@ func inUse(volume, host string, by []string, out string) error {
 	return status.Errorf(status.Held, "volume %s is in use on host %s by %s: stop that first, or %s", volume, host, strings.Join(by, ", "), out)
 }
 
-// idle returns an error if a client is reading or writing a volume on this host, or a command has
+// idle returns an error if a client has a volume open on this host, or a command has
 // borrowed it.
 func (h *Host) idle(ctx context.Context, volume, out string) error {
 	if err := h.noClients(ctx, volume, out); err != nil {
@@ -64,7 +63,7 @@ func (c *control) UnusedVolume(ctx context.Context, r *pb.VolumeRef) (*pb.HostRe
 	return reply(nil), nil
 }
 
-// noClients returns an error if a client is reading or writing a volume on this host. Unlike idle
+// noClients returns an error if a client has a volume open on this host. Unlike idle
 // it ignores borrowers, because the calling command is one.
 func (h *Host) noClients(ctx context.Context, volume, out string) error {
 	by := h.nbd.Using(ctx, func(name string) bool { return name == volume })

@@ -1,0 +1,202 @@
+// This file remembers what each client has opened, so that it cannot reconnect to other data under
+// the same name. cairn's own clients keep their binding themselves (package nbd).
+
+package server
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net"
+	"sync"
+
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
+)
+
+// maxBindings limits Bindings. Beyond it, the client that has been away for longest is forgotten.
+const maxBindings = 8192
+
+// Bindings holds the bindings of clients that are connected, or that have lost their connection and
+// may come back. A client that closes its connection gives its binding up. The JSON form is meant for
+// the server's next process. The zero value is empty.
+type Bindings struct {
+	Changed func() // if set, it is called when the JSON form has changed
+	Hint    string // ends the refusal of a client
+
+	mu   sync.Mutex // guards the fields below
+	all  map[clientExport]*bound
+	uses uint64
+}
+
+// peer identifies a client: a process, or else all processes that share an address or a user.
+type peer struct {
+	Boot    string `json:"boot,omitempty"` // of a local client
+	PID     int    `json:"pid,omitempty"`
+	Started uint64 `json:"started,omitempty"` // tells the processes of one PID apart
+	Name    string `json:"name,omitempty"`    // if PID is 0
+	Guest   bool   `json:"guest,omitempty"`   // it uses a listener of ServeWhere
+}
+
+type clientExport struct {
+	Client peer   `json:"client"`
+	Export string `json:"export"`
+}
+
+type bound struct {
+	clientExport
+	Binding ids.Binding `json:"binding"`
+
+	conns int    // that are open
+	lost  bool   // since the last open, a connection has ended that the client did not close
+	used  uint64 // Bindings.uses at the last open
+}
+
+var thisBoot = sync.OnceValue(func() string {
+	id, _ := linux.BootID() // without it, PID and start time remain
+	return id
+})
+
+// gone reports whether a client can never come back.
+func (p peer) gone() bool {
+	if p.Boot != "" && p.Boot != thisBoot() {
+		return true
+	}
+	if p.PID == 0 {
+		return false
+	}
+	now, err := linux.ReadProcess(p.PID)
+	return err != nil || now.Started != p.Started
+}
+
+// peer identifies the connection's client. A certificate stays with a machine whose address changes.
+func (c *conn) peer() peer {
+	nc := underTLS(c.nc)
+	if c.tcp {
+		if len(c.who.Names) > 0 {
+			return peer{Name: "certificate " + c.who.Names[0]}
+		}
+		host, _, _ := net.SplitHostPort(c.addr)
+		return peer{Name: "address " + host}
+	}
+	p, cred := peer{Boot: thisBoot(), Guest: c.only != nil}, credentials(nc)
+	if process, err := linux.ReadProcess(int(cred.Pid)); err == nil {
+		p.PID, p.Started = int(cred.Pid), process.Started
+	} else { // it is in another PID namespace
+		p.Name = fmt.Sprint("user ", cred.Uid)
+	}
+	return p
+}
+
+func (b *Bindings) of(who clientExport) ids.Binding {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if e := b.all[who]; e != nil {
+		return e.Binding
+	}
+	return ids.Binding{}
+}
+
+// update calls change with the lock held, and then Changed if it returns true.
+func (b *Bindings) update(change func() bool) {
+	b.mu.Lock()
+	if b.all == nil {
+		b.all = map[clientExport]*bound{}
+	}
+	changed := change()
+	b.mu.Unlock()
+	if changed && b.Changed != nil {
+		b.Changed()
+	}
+}
+
+// open records a connection, which must be passed to close.
+func (b *Bindings) open(who clientExport, now ids.Binding) (e *bound) {
+	b.update(func() bool {
+		if e = b.all[who]; e == nil {
+			b.makeRoom()
+			e = &bound{clientExport: who}
+			b.all[who] = e
+		}
+		was := e.Binding
+		b.uses++
+		e.Binding, e.conns, e.lost, e.used = now, e.conns+1, false, b.uses
+		return was != now
+	})
+	return e
+}
+
+func (b *Bindings) close(e *bound, byClient bool) {
+	b.update(func() bool {
+		e.conns--
+		e.lost = e.lost || !byClient
+		released := e.conns == 0 && !e.lost
+		if released {
+			delete(b.all, e.clientExport)
+		}
+		return released
+	})
+}
+
+func (b *Bindings) makeRoom() {
+	if len(b.all) < maxBindings {
+		return
+	}
+	var oldest *bound
+	for who, e := range b.all {
+		switch {
+		case e.conns > 0:
+		case who.Client.gone():
+			delete(b.all, who)
+		case oldest == nil || e.used < oldest.used:
+			oldest = e
+		}
+	}
+	if len(b.all) >= maxBindings && oldest != nil {
+		delete(b.all, oldest.clientExport)
+	}
+}
+
+// Forget lets the clients that have lost their connection to an export open it as new ones.
+func (b *Bindings) Forget(export string) { b.forget(export, false) }
+
+// ForgetGuests is Forget for the clients of ServeWhere only.
+func (b *Bindings) ForgetGuests(export string) { b.forget(export, true) }
+
+func (b *Bindings) forget(export string, guests bool) {
+	b.update(func() bool {
+		before := len(b.all)
+		maps.DeleteFunc(b.all, func(who clientExport, e *bound) bool {
+			return who.Export == export && e.conns == 0 && (who.Client.Guest || !guests)
+		})
+		return len(b.all) < before
+	})
+}
+
+// MarshalJSON implements json.Marshaler.
+func (b *Bindings) MarshalJSON() ([]byte, error) {
+	b.mu.Lock()
+	list := make([]bound, 0, len(b.all))
+	for _, e := range b.all {
+		list = append(list, *e)
+	}
+	b.mu.Unlock()
+	return json.Marshal(list)
+}
+
+// UnmarshalJSON implements json.Unmarshaler. It leaves out the processes that have ended.
+func (b *Bindings) UnmarshalJSON(text []byte) error {
+	var list []bound
+	if err := json.Unmarshal(text, &list); err != nil {
+		return err
+	}
+	b.update(func() bool {
+		for _, e := range list {
+			if !e.Client.gone() {
+				b.all[e.clientExport] = &e
+			}
+		}
+		return false
+	})
+	return nil
+}

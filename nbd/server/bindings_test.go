@@ -1,0 +1,138 @@
+package server_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/nbd/server"
+	"github.com/cairnstore/cairn/proto/ids"
+)
+
+// reused are exports whose names can be given to other volumes.
+type reused struct {
+	exports
+	volume atomic.Uint64
+}
+
+func newReused() *reused { return &reused{exports: exports{"v": newMemory(1 << 20)}} }
+
+func (x *reused) OpenBound(name string, was ids.Binding) (volume.Target, ids.Binding, error) {
+	now := ids.Binding{Volume: ids.VolumeID(1 + x.volume.Load()), CreatedUnixNs: 2, History: 3, Epoch: 4, RecoveredUnixNs: 5}
+	t, err := x.Open(name)
+	return t, now, errors.Join(err, was.Check(name, now))
+}
+
+func (r *running) addr(network string) string {
+	return map[string]string{"unix": r.sock, "tcp": r.tcp}[network]
+}
+
+// wantOpen opens "v" as a client that knows nothing of bindings.
+func (r *running) wantOpen(t *testing.T, network string, want uint32) net.Conn {
+	t.Helper()
+	nc := greeted(t, raw(t, network, r.addr(network)))
+	wantReply(t, nc, nbd.OptGo, nbd.AppendInfoRequest(nil, "v"), want)
+	return nc
+}
+
+func (r *running) awaitNoClients(t *testing.T) {
+	waitFor(t, "the connections to end", func() bool { return r.Conns("v") == 0 })
+}
+
+func TestDroppedClientDoesNotGetAnotherVolume(t *testing.T) {
+	for _, network := range []string{"unix", "tcp"} {
+		x, bindings := newReused(), &server.Bindings{}
+		s := serve(t, server.Config{Exports: x, Bindings: bindings})
+		for range 2 { // it gets the same one again
+			s.wantOpen(t, network, nbd.RepAck)
+			s.Drop("v")
+			s.awaitNoClients(t)
+		}
+		x.volume.Add(1)
+		s.wantOpen(t, network, nbd.RepErrPolicy)
+		bindings.ForgetGuests("v")
+		s.wantOpen(t, network, nbd.RepErrPolicy)
+		bindings.Forget("v")
+		s.wantOpen(t, network, nbd.RepAck)
+	}
+}
+
+func TestClientThatHasClosedMayOpenAnotherVolume(t *testing.T) {
+	for _, network := range []string{"unix", "tcp"} {
+		x := newReused()
+		s := serve(t, server.Config{Exports: x, Bindings: &server.Bindings{}})
+		for range 2 {
+			must(t, s.wantOpen(t, network, nbd.RepAck).Close())
+			s.awaitNoClients(t)
+			x.volume.Add(1)
+		}
+	}
+}
+
+func TestBindingsOutlastTheServer(t *testing.T) {
+	x, before, after := newReused(), &server.Bindings{}, &server.Bindings{}
+	var saved atomic.Value
+	before.Changed = func() {
+		b, _ := json.Marshal(before)
+		saved.Store(b)
+	}
+	s := serve(t, server.Config{Exports: x, Bindings: before})
+	s.wantOpen(t, "unix", nbd.RepAck)
+	must(t, s.Close(t.Context()))
+	must(t, json.Unmarshal(saved.Load().([]byte), after))
+	x.volume.Add(1)
+	s = serve(t, server.Config{Exports: x, Bindings: after})
+	s.wantOpen(t, "unix", nbd.RepErrPolicy)
+	s.wantOpen(t, "tcp", nbd.RepAck)
+	dial(t, s.uri("v"), nil) // it says that it is new
+}
+
+// Of the local clients in a stored list, only those that still run are kept.
+func TestStoredBindings(t *testing.T) {
+	const remote = `{"client":{"name":"certificate a"},"export":"v","binding":{"volume":1,"created":2,"history":3,"epoch":4,"recovered":5}}`
+	var b server.Bindings
+	must(t, json.Unmarshal(fmt.Appendf(nil, `[%s, {"client":{"boot":"earlier","name":"user 0"},"export":"v","binding":{"volume":1}},
+		{"client":{"pid":%d,"started":1,"guest":true},"export":"v","binding":{"volume":1}}]`, remote, os.Getpid()), &b))
+	if got, err := json.Marshal(&b); err != nil || string(got) != "["+remote+"]" {
+		t.Errorf("%s, %v", got, err)
+	}
+}
+
+func TestPatientDoesNotGetAnotherVolume(t *testing.T) {
+	for name, open := range map[string]func(uri string) (*client.Patient, error){
+		"by URI": func(uri string) (*client.Patient, error) {
+			return client.DialPatient(t.Context(), uri, nil, time.Second)
+		},
+		"by function": func(uri string) (*client.Patient, error) {
+			return client.NewPatient(t.Context(), func(ctx context.Context) (*client.Client, error) { return client.Dial(ctx, uri, nil) }, time.Second)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newReused()
+			s := serve(t, server.Config{Exports: x, Bindings: &server.Bindings{}})
+			p, err := open(s.uri("v"))
+			must(t, err)
+			defer p.Close()
+			for _, same := range []bool{true, false} {
+				s.Drop("v")
+				if s.awaitNoClients(t); !same {
+					x.volume.Add(1)
+				}
+				if _, err := p.WriteAt([]byte{1}, 0); (err == nil) != same {
+					t.Errorf("a write, with the same volume %v: %v", same, err)
+				}
+			}
+			dial(t, s.uri("v"), nil) // a new client in the same process
+		})
+	}
+}
