@@ -26,6 +26,7 @@ const (
 	refusal    rule = "refusal"    // a command that the manual promises is carried out
 	truth      rule = "status"     // status is never better than the truth
 	identity   rule = "identity"   // nothing foreign is taken, and nothing is made where something was
+	binding    rule = "binding"    // a client gets the volume that it asked for
 	progress   rule = "progress"   // commands end, daemons stay up, replicas return to sync
 	space      rule = "space"      // what is removed frees its space
 	healing    rule = "healing"    // what has failed permanently is replaced without a command

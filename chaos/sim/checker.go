@@ -21,6 +21,7 @@ type checker struct {
 	w         *world
 	order     []*register    // by key
 	place     map[uint64]int // index in order, by register key
+	binding   ids.Binding    // of a client of the last attach
 	snaps     []*snapshot
 	wanted    []*snapshot       // frozen but not yet named
 	undone    []pair            // unacknowledged writes that are not fenced yet
@@ -459,6 +460,7 @@ func (c *checker) committed(cmd *pb.Command, res *pb.Result) {
 	}
 	if !ok && res.Status == 0 {
 		c.layersChanged(cmd)
+		c.checkBinding(cmd, res.Volume)
 		c.chargesChanged(cmd.GetChargeChunks())
 	}
 	c.results[k] = b
