@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 
 	"google.golang.org/grpc"
 
@@ -168,61 +167,3 @@ func (t *vmStream) Write(p []byte) (int, error) {
 
 // Close implements io.Closer.
 func (t *vmStream) Close() error { return t.end() }
-
-// ShowDisplay listens for VNC viewers and connects each to a VM's display, until ctx ends.
-func (s VMService) ShowDisplay(ctx context.Context, name, listen string) error {
-	vm, err := s.Get(ctx, name)
-	if err != nil {
-		return err
-	}
-	if vm.Display == "" {
-		return status.Errorf(status.Conflict, "VM %s has no display: add one with `cairn vm set %s --display vnc` (effective at its next start), "+
-			"or use the serial console with `cairn vm console %s`", name, name, name)
-	}
-	conn, err := s.Connect(ctx, name, "display") // fail early if no viewer could connect
-	if err != nil {
-		return err
-	}
-	if err := conn.Close(); err != nil {
-		return err
-	}
-	l, err := net.Listen("tcp", listen)
-	if err != nil {
-		return status.Errorf(status.Unavailable, "cannot listen for VNC viewers: %w", err)
-	}
-	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
-	s.Say("open vnc://%s in a VNC viewer; press Ctrl-C to stop", l.Addr())
-	for {
-		viewer, err := l.Accept()
-		if err != nil {
-			if ctx.Err() != nil {
-				return nil
-			}
-			return status.Errorf(status.Unavailable, "cannot accept further VNC viewers: %w", err)
-		}
-		go func() {
-			if err := s.proxyDisplay(ctx, name, viewer); err != nil && ctx.Err() == nil {
-				s.Say("display of VM %s: %v", name, err)
-			}
-		}()
-	}
-}
-
-// proxyDisplay copies data between a viewer and a VM's display until either disconnects.
-func (s VMService) proxyDisplay(ctx context.Context, name string, viewer net.Conn) error {
-	vm, err := s.Connect(ctx, name, "display")
-	if err != nil {
-		return errors.Join(err, viewer.Close())
-	}
-	done := make(chan struct{}, 2)
-	for _, d := range [][2]io.ReadWriter{{vm, viewer}, {viewer, vm}} {
-		go func() {
-			_, _ = io.Copy(d[0], d[1]) // either side may disconnect at any time
-			done <- struct{}{}
-		}()
-	}
-	<-done
-	err = errors.Join(viewer.Close(), vm.Close())
-	<-done
-	return err
-}

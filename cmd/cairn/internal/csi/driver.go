@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -75,9 +75,9 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left over from a previous process
 		return err
 	}
-	l, err := net.Listen("unix", path)
+	l, err := nbdserver.ListenUnix(nbdserver.Socket{Path: path, Mode: 0o600}) // a caller acts with the driver's credential
 	if err != nil {
-		return status.Errorf(status.IO, "cannot listen on %s: %w", path, err)
+		return err
 	}
 	d := newDriver(cfg)
 	srv := grpc.NewServer(grpc.UnaryInterceptor(d.unary), grpc.StreamInterceptor(d.stream))

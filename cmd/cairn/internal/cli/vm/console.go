@@ -86,15 +86,17 @@ func copyUntilEscape(w io.Writer, r io.Reader) error {
 }
 
 func display(c *command.Cluster) *cobra.Command {
-	var listen string
+	var r admin.ShowDisplay
 	cmd := &cobra.Command{
 		Use: "display NAME", Short: "Forward a VM's display to a local VNC port, until Ctrl-C", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm display web\n  cairn vm display web --listen 127.0.0.1:5901",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return s.VMs().ShowDisplay(ctx, args[0], listen) })
+			r.VM = args[0]
+			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return s.VMs().ShowDisplay(ctx, r) })
 		},
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0", "address for the VNC viewer; it has no password, so keep it on the loopback interface")
+	cmd.Flags().StringVar(&r.Listen, "listen", "127.0.0.1:0", "loopback address for the VNC viewer, which must run as your user")
+	cmd.Flags().BoolVar(&r.AllowAnyone, "allow-anyone", false, "admit every user and machine that can reach --listen, without a password")
 	return cmd
 }
 
