@@ -28,6 +28,9 @@ func (s UserService) checkAdminRemains(ctx context.Context, listed string, force
 	if len(admins) == 0 || slices.ContainsFunc(admins, func(c *pb.Credential) bool { return c.Identity.Name != listed || !ends(c.Identity) }) {
 		return err
 	}
+	if _, err := s.loginTokens(ctx); status.Of(err) == status.Permission { // a narrowed credential, which cannot end a stronger one
+		return nil
+	}
 	return status.Errorf(status.Held, "%s is the last administrator, and afterwards only root on a metadata node could manage users: "+
 		"let another administrator log in first, or add --force", state.UserName(listed))
 }

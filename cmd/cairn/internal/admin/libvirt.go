@@ -15,11 +15,17 @@ import (
 	"github.com/cairnstore/cairn/vmhook/libvirt"
 )
 
-// DomainXML selects the libvirt XML of a VM.
+// DomainXML names an object, and the libvirt that its XML is for.
 type DomainXML struct {
 	Name    string `json:"-" path:"name" doc:"name"`
 	Host    string `json:"-" query:"host" flag:"host" doc:"host on which the domain runs (default: where the first volume is or would be attached)"`
 	Libvirt string `json:"-" query:"libvirt" flag:"libvirt" sample:"9.0.0" doc:"libvirt version to generate XML for, such as 9.0.0 (default: that of the local libvirtd; in the API, XML that suits every version)"`
+}
+
+// MachineXML selects the libvirt XML of a VM.
+type MachineXML struct {
+	DomainXML
+	WithoutFirewall bool `json:"-" query:"withoutFirewall" flag:"without-firewall" doc:"leave out the firewall rules of the NICs, which the domain cannot have"`
 }
 
 // DiskXML selects the libvirt XML of a volume.
@@ -42,10 +48,15 @@ func (s VolumeService) LibvirtXML(ctx context.Context, r DiskXML) (string, error
 }
 
 // LibvirtXML returns the libvirt domain XML for a VM.
-func (s VMService) LibvirtXML(ctx context.Context, r DomainXML) (string, error) {
+func (s VMService) LibvirtXML(ctx context.Context, r MachineXML) (string, error) {
 	vm, err := s.Get(ctx, r.Name)
 	if err != nil {
 		return "", err
+	}
+	for _, n := range vm.Nics {
+		if len(n.Allow) > 0 && !r.WithoutFirewall {
+			return "", status.Errorf(status.Invalid, "%s of VM %s has firewall rules, and would be open to all inbound traffic in libvirt: add --without-firewall, and give the domain an nwfilter", n.Name, vm.Name)
+		}
 	}
 	v, err := s.Meta.Volume(ctx, vm.Volume)
 	if err != nil {

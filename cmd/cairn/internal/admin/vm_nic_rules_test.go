@@ -41,3 +41,10 @@ func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
 		}
 	}
 }
+
+func TestLibvirtXMLDropsNoRulesUnasked(t *testing.T) {
+	s, m := withTwoVMs(t)
+	m.change(func() { m.web.Nics[0].Allow = []string{"tcp:22"} })
+	_, err := s.LibvirtXML(t.Context(), MachineXML{DomainXML: DomainXML{Name: "web", Host: "host-1"}})
+	wantRefusal(t, err, status.Invalid, "--without-firewall")
+}

@@ -57,6 +57,7 @@ type UpdateVolume struct {
 	SetTags    map[string]string `json:"tags,omitempty" flag:"tag" typical:"true" doc:"tag as name=value, with the value taken literally"`
 	RemoveTags []string          `json:"removeTags,omitempty" flag:"untag" doc:"name of a tag to remove"`
 	QoSChange
+	AcrossTenants bool `json:"acrossTenants,omitempty" flag:"across-tenants" doc:"allow --tenant for a disk of another tenant's VM"`
 	// IfTags are the values that tags must have, "" if absent; otherwise the tags, tenant and QoS stay as
 	// they are, and the error is status.Conflict. It is ignored before state version 7.
 	IfTags map[string]string `json:"-"`
@@ -68,6 +69,11 @@ type UpdateVolume struct {
 func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 	if err := s.checkUserTags(ctx, r.Name, r.SetTags); err != nil {
 		return err
+	}
+	if to := valueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.run == nil { // a task changes only its own volumes
+		if err := s.VMs().checkNewOwner(ctx, r.Name, to); err != nil {
+			return err
+		}
 	}
 	if r.Replicas != 0 {
 		if err := s.SetReplicas(ctx, r.Name, r.Replicas); err != nil {

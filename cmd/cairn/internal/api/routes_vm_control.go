@@ -60,8 +60,8 @@ var vmControlOps = []op{
 			return slices.Concat(request.Words("vm exec {VM}", &in), []string{"--"}, in.Argv)
 		}, execInVM),
 	get("/vms/{name}/xml", "vmXML", "Show a VM as libvirt domain XML that uses the same volumes", seeVMs,
-		withFlags[admin.DomainXML]("vm xml {Name}"),
-		func(ctx context.Context, s *admin.Session, in admin.DomainXML) (Text, error) {
+		withFlags[admin.MachineXML]("vm xml {Name}"),
+		func(ctx context.Context, s *admin.Session, in admin.MachineXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
 			text, err := s.VMs().LibvirtXML(ctx, in)
 			return Text{text}, err

@@ -34,7 +34,7 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 
 // DomainXML returns `cairn vm xml`.
 func DomainXML(c *command.Cluster) *cobra.Command {
-	var r admin.DomainXML
+	var r admin.MachineXML
 	cmd := &cobra.Command{
 		Use: "xml NAME", Short: "Print a VM as libvirt domain XML that uses the same volumes", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",

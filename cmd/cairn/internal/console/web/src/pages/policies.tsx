@@ -26,6 +26,7 @@ function interval(name: string, label: string, usual: number[], now: number, mor
 function useFields(p?: Policy): Field[] {
   const repositories = useRepositories(false);
   const ofTenant = !!useNamePrefix();
+  const usual = useKnown<Repository[]>("/repositories").data?.find((r) => !r.readOnly && (ofTenant || !r.tenant))?.name ?? "";
   const sources = useRepositories(true).map((r): Choice => [r, `Keep standbys from ${r}`]);
   const own = (v: Values): boolean => !v.from;
   const some = (v: Values): boolean => !v.all;
@@ -39,7 +40,7 @@ function useFields(p?: Policy): Field[] {
     interval("every", "Take snapshots every", [900, hour, 6 * hour, day], p?.everySeconds ?? hour, { when: own }),
     interval("updateEvery", "Update the standbys every", [60, 300, 900, hour, day], p?.everySeconds ?? 60, { when: (v) => !own(v) }),
     countsField("keep", "Snapshots to keep", tiers, p ? p.keep : { hourly: 24 }, { optional: true }),
-    choice("repository", "Back up to", [...choicesOf(repositories), ["", "No repository: snapshots only"]], { when: own, ...(p && { value: p.repository ?? "" }) }),
+    choice("repository", "Back up to", [...choicesOf(repositories), ["", "No repository: snapshots only"]], { when: own, value: p ? (p.repository ?? "") : usual }),
     { name: "metadata", label: "Also back up the cluster's metadata", kind: "check", value: p?.metadata ? "yes" : "", hint: "You need it if all metadata nodes are lost. The repository must be encrypted.", when: (v) => backs(v) && !ofTenant },
     interval("backupEvery", "Back up every", [hour, 6 * hour, day, 7 * day], p?.repository ? (p.backupEverySeconds ?? p.everySeconds) : day, { when: backs }),
     interval("drill", "Test a restore every", [0, day, 7 * day, 30 * day], p ? (p.drillEverySeconds ?? 0) : 7 * day, { when: backs }),
