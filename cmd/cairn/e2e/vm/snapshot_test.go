@@ -69,7 +69,11 @@ func TestVMAsOneObject(t *testing.T) {
 	mark(n, "web", 2)
 	n.OK("volume", "create", "data", "--size", "1M")
 	n.OK("vm", "disk", "add", "web", "data")
-	n.OK("vm", "set", "web", "--cpus", "2", "--firmware", "bios", "--tpm=false", "--cdrom", "")
+	n.Refuses("vm disk rm web web-tpm", "vm", "set", "web", "--tpm=false")
+	n.OK("vm", "disk", "rm", "web", "web-tpm")
+	wantMark(n, 1, "web-tpm")
+	n.OK("vm", "disk", "add", "web", "web-tpm", "--as", "tpm")
+	n.OK("vm", "set", "web", "--cpus", "2", "--firmware", "bios", "--cdrom", "")
 	if vm := vmJSON(n, "vm", "rollback", "web@a"); fmt.Sprint(vm.Disks) != fmt.Sprint(web.Disks) || vm.CPUs != 1 {
 		t.Errorf("rolled back: %+v", vm)
 	}
@@ -85,7 +89,8 @@ func TestVMAsOneObject(t *testing.T) {
 		t.Errorf("snapshots: %+v", list)
 	}
 
-	n.OK("vm", "rm", "web") // its clone must not hold up its auxiliary volumes
+	n.Refuses("--delete-tpm", "vm", "rm", "web")
+	n.OK("vm", "rm", "web", "--delete-tpm") // its clone must not hold up its auxiliary volumes
 	if is := n.Volumes(); strings.Contains(is, "web-") || !strings.Contains(n.OK("vm", "ls", "--deleted"), "web") {
 		t.Errorf("without the VM there are %s", is)
 	}
@@ -103,8 +108,12 @@ func TestVMAsOneObject(t *testing.T) {
 	}
 	n.Refuses("VM web already exists", "vm", "restore", "offsite", "web")
 	wantSeed(n, vmJSON(n, "vm", "restore", "offsite", "web", "copy"), "copy")
+	n.OK("volume", "rekey", "copy")
+	if v := testkit.Decode[health.Volume](t, n.OK("volume", "show", "copy-tpm", "-o", "json")); v.Key == "" {
+		t.Error("the TPM state of an encrypted VM is unencrypted")
+	}
 	wantMark(n, 3, "copy-tpm")
-	n.OK("vm", "rm", "web", "--now")
+	n.OK("vm", "rm", "web", "--now", "--delete-tpm")
 	n.Refuses("volume web already exists", "vm", "restore", repo, first)
 	n.OK("volume", "rename", "web", "old")
 	back := vmJSON(n, "vm", "restore", repo, first)

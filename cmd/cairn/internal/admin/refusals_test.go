@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -231,4 +232,14 @@ func TestLastCopyOfAKeyIsNotForgottenUnasked(t *testing.T) {
 	c.accepted(s.Hosts().Remove(t.Context(), RemoveHost{Name: "d"}))
 	c.refused("--forget-key", s.Repositories().Remove(t.Context(), RemoveRepository{Name: "nas"}))
 	c.accepted(s.Repositories().Remove(t.Context(), RemoveRepository{Name: "nas", ForgetKey: true}))
+}
+
+func TestUpgradeNamesVMsThatNeedBootDirs(t *testing.T) {
+	s, _ := withFixedCluster(t, &pb.QueryReply{Vms: []*pb.VM{{Name: "a", Kernel: "/boot/k"}, {Name: "b", Kernel: "/boot/k", PublicBoot: true},
+		{Name: "c", Kernel: "/var/lib/cairn/boot/k", PublicBoot: true}}})
+	said := ""
+	s.Say = func(format string, args ...any) { said += fmt.Sprintf(format, args...) }
+	if err := (&upgrader{Session: s}).warnOfBootFiles(t.Context()); err != nil || !strings.Contains(said, "administrator: b;") {
+		t.Errorf("said %q: %v", said, err)
+	}
 }
