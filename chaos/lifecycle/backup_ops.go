@@ -48,7 +48,7 @@ func planBackup(r *round, a []string) *command {
 	if _, exists := r.model.backups[a[1]]; v == nil || exists {
 		return nil
 	}
-	c := &command{args: []string{"volume", "backup", "create", v.name, r.repository()}, volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
+	c := &command{args: r.decrypting("volume", "backup", "create", v.name, r.repository()), volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
 	if r.hasProtection && len(r.hosts) != 4 { // the other rounds have the backup create it
 		c.setup = r.createOldRepository
 	}
@@ -92,7 +92,7 @@ func (r *round) readBackup(ctx context.Context, b *backup) error {
 	if b.registered {
 		args = []string{"backup", "export", r.registeredDir(), b.name, file, "--passphrase-file", r.secretFile()}
 	}
-	if _, err := r.must(ctx, args...); err != nil {
+	if _, err := r.must(ctx, r.decrypting(args...)...); err != nil {
 		return err
 	}
 	b.image = b.copy() // reading narrows down the possible values
@@ -145,26 +145,6 @@ func planBackupRemoval(r *round, a []string) *command {
 	gone := func(m *model) { delete(m.backups, a[0]) }
 	return r.inRepositoryOf(b, &command{args: []string{"volume", "backup", "rm", r.repository(), b.name}, volumes: []string{}, effect: gone, aborted: []effect{gone},
 		then: func(ctx context.Context, _ string) error { return r.verifyBackups(ctx) }})
-}
-
-func planExport(r *round, a []string) *command {
-	v, file := r.usable(a[0]), filepath.Join(r.dir, "export.raw")
-	if v == nil {
-		return nil
-	}
-	return &command{args: []string{"volume", "export", v.name, file}, volumes: a[:1], always: true, scratch: file,
-		then: func(context.Context, string) error {
-			return readFile(file, r.model.volumes[a[0]].image, "the export of "+v.name)
-		}}
-}
-
-// verifyExport reads a volume without leaving it attached.
-func (r *round) verifyExport(ctx context.Context, name string, want image) error {
-	file := filepath.Join(r.dir, "verify.raw")
-	if _, err := r.insist(ctx, "volume", "export", name, file); err != nil {
-		return err
-	}
-	return errors.Join(readFile(file, want, name), os.Remove(file))
 }
 
 func planImport(r *round, a []string) *command {

@@ -73,6 +73,7 @@ type cluster struct {
 	hasCaches bool // the program has read_cache and index_cache
 
 	forcesMaintenance bool // its `host maintenance` has --force
+	hasSafeCopies     bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
 
 	rebuildsSoon bool     // the hosts have a short replace_after
 	rebooted     []string // not nil: the command prefix that gives daemons another boot ID

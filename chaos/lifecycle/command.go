@@ -47,6 +47,10 @@ type command struct {
 	until func(context.Context) bool // the command is killed as soon as this holds
 	ended func(outcome)              // is told the outcome of each attempt
 
+	// instant checks a copy of the first volume after status 0. It gets the standard output, the volume's
+	// earlier contents, and the guest's writes in their order. That guest does not pause.
+	instant func(out string, before image, writes []write) error
+
 	// then is a further check after status 0. It gets the command's standard output.
 	then func(ctx context.Context, out string) error
 }
@@ -175,8 +179,12 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	}
 	r.sick.commandRuns(true)
 	stopGuest := func() ([]write, error) { return nil, nil }
+	var before image
+	if c.instant != nil {
+		before = r.model.volumes[c.volumes[0]].copy()
+	}
 	if c.busy && r.holder(c.volumes[0]) != "" && !r.full {
-		stopGuest = r.busyGuest(ctx, c.volumes[0])
+		stopGuest = r.busyGuest(ctx, c.volumes[0], c.instant != nil)
 	}
 	var cut bool
 	switch {
@@ -217,6 +225,9 @@ func (r *round) attempt(ctx context.Context, c *command, plan *Interrupt) (res r
 	}
 	if err == nil {
 		err = r.conclude(ctx, c, res.String(), possible)
+	}
+	if err == nil && res.status == 0 && c.instant != nil {
+		err = c.instant(res.out, before, writes)
 	}
 	if err == nil && res.status == 0 && c.then != nil {
 		err = c.then(ctx, res.out)

@@ -188,21 +188,30 @@ func flush(disk *openExport, export, host string) error {
 
 // Limits on a guest's I/O while one command runs.
 const (
-	busyWrites = 24
-	busyPause  = 3 * time.Millisecond
+	busyWrites  = 24
+	busyPause   = 3 * time.Millisecond
+	hastyWrites = 2000
 )
 
 // busyGuest writes to a volume and reads back until stop is called, which returns the writes.
-func (r *round) busyGuest(ctx context.Context, id string) (stop func() ([]write, error)) {
+// A hasty one does not pause, and writes single blocks, which no copy can have in part.
+func (r *round) busyGuest(ctx context.Context, id string, hasty bool) (stop func() ([]write, error)) {
 	name, size, host := r.model.volumes[id].name, r.model.volumes[id].size, r.holder(id)
 	rng := rand.New(rand.NewPCG(uint64(r.stamps), 1))
 	busy, cancel := context.WithCancel(ctx)
+	most, pause := busyWrites, busyPause
+	if hasty {
+		most, pause = hastyWrites, 0
+	}
 	var writes []write
 	done := make(chan error, 1)
 	go func() {
 		done <- r.asGuest(ctx, host, name, func(disk *openExport) error {
-			for len(writes) < busyWrites && linux.Sleep(busy, busyPause*time.Duration(1+len(writes)/4)) == nil {
+			for len(writes) < most && linux.Sleep(busy, pause*time.Duration(1+len(writes)/4)) == nil {
 				w := r.drawWrite(rng, size)
+				if hasty {
+					w.blocks = 1
+				}
 				got := make([]byte, w.blocks*blockBytes)
 				err := w.send(disk)
 				if writes = append(writes, w); err == nil {

@@ -61,7 +61,7 @@ func (r *round) restoreInto(p inPlace) *command {
 	if !r.canRunTasks(p.volumes...) {
 		return nil
 	}
-	c := &command{args: []string{p.noun, "restore", registered, p.backup, "--into", p.name}, volumes: p.volumes, promised: true}
+	c := &command{args: r.decrypting(p.noun, "restore", registered, p.backup, "--into", p.name), volumes: p.volumes, promised: true}
 	for _, id := range p.volumes[len(p.from):] {
 		c.args = append(c.args, "--without", r.usable(id).name)
 	}

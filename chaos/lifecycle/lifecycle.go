@@ -90,6 +90,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	run.hasCaches = strings.Contains(string(sample), "read_cache")
 	help, _ = exec.CommandContext(ctx, cfg.Program, "host", "maintenance", "--help").Output() // likewise
 	run.forcesMaintenance = strings.Contains(string(help), "--force")
+	help, _ = exec.CommandContext(ctx, cfg.Program, "volume", "export", "--help").Output() // likewise
+	run.hasSafeCopies = strings.Contains(string(help), "--no-encrypt")
 	if cfg.SickDisks && !run.hasProtection {
 		return nil, status.Errorf(status.Invalid, "--sick-disks needs a program that has `cairn protect`")
 	}
@@ -124,6 +126,7 @@ type run struct {
 	hasProtection     bool
 	hasCaches         bool
 	forcesMaintenance bool
+	hasSafeCopies     bool
 	hasQEMU           bool
 	nextRelease       func() (program string, err error)
 	looksFor          rule // of the failure that is being shrunk
@@ -177,6 +180,7 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
 	r.meanwhile, r.hasCaches, r.forcesMaintenance = r.tendMeanwhile, run.hasCaches, run.forcesMaintenance
+	r.hasSafeCopies = run.hasSafeCopies
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
 	if run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick }) {
 		r.rules = &sick.Rules{File: filepath.Join(r.dir, "disk-rules")}

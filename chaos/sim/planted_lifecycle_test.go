@@ -1,10 +1,11 @@
-// This file checks that the lifecycle test's rounds with sick disks find planted bugs from a seed alone.
+// This file checks that the lifecycle test finds planted bugs.
 
 package sim
 
 import (
 	"encoding/json"
 	"maps"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -13,8 +14,9 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
-// lifecycleRounds has the round that finds each bug, and what its failure says.
+// lifecycleRounds has the round with sick disks or the script that finds each bug, and what its failure says.
 var lifecycleRounds = map[string]struct{ round, says string }{
+	"750-export-reads-live-volume":   {"cluster 1 1 1 1G\ncreate v1 128M 1 unencrypted\nattach v1 host-1\n" + strings.Repeat("export v1\n", 8), "is not of one instant"},
 	"414-compaction-gives-up":        {"3", "does not answer a guest"},
 	"430-backup-builds-on-lost-data": {"1", "after `volume recover`: backup "},
 }
@@ -36,10 +38,10 @@ func TestLongPlantedInLifecycle(t *testing.T) {
 	for name, c := range lifecycleRounds {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if why := playSickRound(t, good, c.round); why != "" {
+			if why := playRound(t, good, c.round); why != "" {
 				t.Fatalf("without the bug: %s", why)
 			}
-			why := playSickRound(t, bad, c.round)
+			why := playRound(t, bad, c.round)
 			if !strings.Contains(why, c.says) {
 				t.Fatalf("the bug was not found; the round says %q", why)
 			}
@@ -48,10 +50,17 @@ func TestLongPlantedInLifecycle(t *testing.T) {
 	}
 }
 
-// playSickRound returns why a round has failed, or "".
-func playSickRound(t *testing.T, bin, round string) string {
+// playRound returns why a round has failed, or "".
+func playRound(t *testing.T, bin, round string) string {
 	t.Helper()
-	run := exec.Command(bin, "chaos", "run", "lifecycle", "--sick-disks", "--seed", "1", "--round", round, "--shrink", "0", "--report", "", "-o", "json")
+	which := []string{"--sick-disks", "--round", round}
+	if strings.HasPrefix(round, "cluster ") {
+		which = []string{"--script", filepath.Join(t.TempDir(), "script.txt")}
+		if err := os.WriteFile(which[1], []byte(round), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	run := exec.Command(bin, append([]string{"chaos", "run", "lifecycle", "--seed", "1", "--shrink", "0", "--report", "", "-o", "json"}, which...)...)
 	run.Stderr = t.Output()
 	out, failed := run.Output()
 	var report struct{ Failures []struct{ Why string } }

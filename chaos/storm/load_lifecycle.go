@@ -93,7 +93,7 @@ func (l *life) shrink(has content) {
 // two branches depend on it, so its layer remains.
 func (l *life) backUp(has content) {
 	repo, again := filepath.Join(l.r.run(), l.name), l.name+"-restored"
-	l.volume("backup", l.name, repo)
+	l.volume("backup", l.name, repo, "--no-encrypt")
 	l.write(has, content{check.BlockBytes: "second", 2 * check.BlockBytes: "", lifeTail: "third tail"})
 	l.volume("snapshot", "create", l.name, "--name", "between")
 	l.volume("snapshot", "create", l.name, "--name", "aside")
@@ -103,7 +103,7 @@ func (l *life) backUp(has content) {
 	l.write(has, content{3 * check.BlockBytes: "third"})
 	l.volume("detach", l.name, "--force")
 	l.volume("snapshot", "rm", between)
-	l.volume("backup", l.name, repo)
+	l.volume("backup", l.name, repo, "--no-encrypt")
 	l.volume("snapshot", "rm", ids.SnapshotName(l.name, "aside"))
 	l.volume("restore", repo, l.name, again)
 	l.expect("after a restore", again, has)

@@ -258,6 +258,6 @@ func (c *cluster) removeHost() {
 func (c *cluster) verifyData() {
 	c.verify()
 	for _, volume := range c.idle {
-		c.admin.run("cairn volume export " + volume + " - | cmp - data")
+		c.admin.run("cairn volume export " + volume + " - --no-encrypt | cmp - data")
 	}
 }

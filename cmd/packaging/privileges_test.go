@@ -51,10 +51,10 @@ func TestMetadataNodeIsUnprivileged(t *testing.T) {
 		mv /var/lib/cairn/meta /var/lib/cairn/meta.old; cairn meta restore saved --config /etc/cairn/meta.toml
 		systemctl start cairn-meta cairn-host`)
 	m.await("cairn volume trust --all")
-	m.await("cairn volume export v - | cmp - data")
+	m.await("cairn volume export v - --no-encrypt | cmp - data")
 	m.wantNode("cairn cairn-meta 0")
 	m.run("cairn host set-address 10.0.0.1; cairn --meta 127.0.0.1:7100 meta ls")
-	m.await("cairn volume export v - | cmp - data")
+	m.await("cairn volume export v - --no-encrypt | cmp - data")
 	m.wantNode("cairn cairn-meta 0")
 	reboot(m)
 	m.run("journalctl -u cairn-meta | grep 'the machine is shutting down'")

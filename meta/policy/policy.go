@@ -82,6 +82,9 @@ func Check(p *pb.ProtectionPolicy) error {
 	return nil
 }
 
+// Encrypted reports whether a volume has encrypted data, its own or inherited.
+func Encrypted(v *pb.Volume) bool { return v.WrappedBy != "" || len(v.OriginKeys) > 0 }
+
 // CheckEncryption refuses to put a subject into an unencrypted repository if that would reveal what
 // the cluster keeps encrypted or secret.
 func CheckEncryption(s Subject, repository string, encrypted bool) error {
@@ -93,7 +96,7 @@ func CheckEncryption(s Subject, repository string, encrypted bool) error {
 		return status.Errorf(status.Permission, "repository %s is not encrypted, and the metadata describes every tenant's volumes, VMs and users: %s", repository, advice)
 	}
 	for _, v := range s.Volumes {
-		if v.WrappedBy != "" || len(v.OriginKeys) > 0 {
+		if Encrypted(v) {
 			return status.Errorf(status.Permission, "repository %s is not encrypted, and volume %s is: %s", repository, v.Name, advice)
 		}
 	}

@@ -33,7 +33,7 @@ func TestBackupsDoWhatTheySay(t *testing.T) {
 func backupImage(n *testkit.Cluster, repo, name string) []byte {
 	n.T.Helper()
 	file := filepath.Join(n.T.TempDir(), "image")
-	n.OK("backup", "export", repo, name, file)
+	n.OK("backup", "export", repo, name, file, "--no-encrypt")
 	b, err := os.ReadFile(file)
 	if err != nil {
 		n.T.Fatal(err)
@@ -145,7 +145,7 @@ func checkRestoredSettings(n *testkit.Cluster, repo string) {
 	n.OK("tenant", "create", "acme")
 	n.OK("volume", "create", "pay", "--size", "16M", "--tenant", "acme", "--encrypt", "--replicas", "2", "--thick", "--iops", "500", "--tag", "app=pay", "--tag", "csi-name=claim")
 	n.WriteTo("pay", 7)
-	name := n.OK("backup", "create", "pay", repo)
+	name := n.OK("backup", "create", "pay", repo, "--no-encrypt")
 	n.OK("backup", "restore", repo, "pay", "same")
 	want := settingsOf(n, "pay")
 	if got := settingsOf(n, "same"); len(want) != 7 || !reflect.DeepEqual(got, want) {

@@ -202,7 +202,7 @@ func TestLongImmutableRepositoryAfterDisaster(t *testing.T) {
 	if r.Status != testkit.ExitOK || !strings.Contains(r.Err, "holds only") || settingsOf(n, "db")["encryptedWith"] != "default" {
 		t.Fatalf("the restore into a smaller cluster: %+v", r)
 	}
-	n.OK("volume", "export", "db", n.Beside("db"))
+	n.OK("volume", "export", "db", n.Beside("db"), "--no-encrypt")
 	image, err := os.Open(n.Beside("db"))
 	n.Must(err)
 	got := make([]byte, 64<<10)

@@ -27,7 +27,7 @@ func secretFile(n *testkit.Cluster, text string) string {
 // backUp backs one volume up, and returns the backup.
 func backUp(n *testkit.Cluster, volume, repo string) admin.Backup {
 	n.T.Helper()
-	return testkit.Decode[[]admin.Backup](n.T, n.OK("backup", "create", volume, repo, "-o", "json"))[0]
+	return testkit.Decode[[]admin.Backup](n.T, n.OK("backup", "create", volume, repo, "--no-encrypt", "-o", "json"))[0]
 }
 
 func snapshotsOf(n *testkit.Cluster, volume string) []string {
@@ -149,7 +149,7 @@ func checkSecretsStayWithListedHosts(n *testkit.Cluster) {
 func checkRepositoriesOfTenants(n *testkit.Cluster) {
 	n.OK("tenant", "create", "acme")
 	n.OK("repo", "add", "own", n.Beside("own"), "--hosts", "all", "--tenant", "acme", "--no-encrypt")
-	n.Fails("belongs to tenant acme", "backup", "create", "db", "own")
+	n.Fails("belongs to tenant acme", "backup", "create", "db", "own", "--no-encrypt")
 	asBob := func(args ...string) testkit.Result {
 		return testkit.Run(n.T, "env", append([]string{"HOME=" + n.Beside(""), "XDG_CONFIG_HOME=", testkit.Binary(n.T)}, args...)...)
 	}

@@ -181,7 +181,8 @@ func TestLongRestoreVMInPlace(t *testing.T) {
 		contents[name] = changeVolume(n, name, fmt.Sprintf("write %dM 64k", i))
 	}
 	bob.Want("", "vm", "create", "acme.web", "--volume", "acme.root", "--disk", "acme.old", "--cpus", "1")
-	bob.Want("", "vm", "backup", "create", "acme.web", "nas")
+	bob.Want("--no-encrypt", "vm", "backup", "create", "acme.web", "nas")
+	bob.Want("", "vm", "backup", "create", "acme.web", "nas", "--no-encrypt")
 	bob.Want("", "vm", "disk", "rm", "acme.web", "acme.old")
 	bob.Want("", "vm", "disk", "add", "acme.web", "acme.new")
 	bob.Want("", "vm", "set", "acme.web", "--cpus", "2")

@@ -22,11 +22,27 @@ func TestImportAndRestoreEncrypt(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.OK("volume", "import", "--encrypt", "v", filepath.Join(base, "img"))
-	n.OK("volume", "backup", "v", repo)
+	n.Fails("--no-encrypt", "volume", "backup", "v", repo)
+	if _, err := os.Stat(repo); err == nil {
+		t.Error("a refused backup has created a repository")
+	}
+	n.Fails("there is no repository ofsite", "volume", "backup", "v", "ofsite", "--no-encrypt")
+	n.OK("volume", "backup", "v", repo, "--no-encrypt")
 	n.OK("volume", "restore", repo, "v", "r", "--encrypt=default")
 	n.OK("volume", "restore", repo, "v", "same")
 	n.OK("volume", "restore", repo, "v", "plain", "--no-encrypt")
 	n.Fails("no host has an encryption key \"other\"", "volume", "restore", repo, "v", "x", "--encrypt=other")
+	n.OK("repo", "add", "nas", repo, "--hosts", "all", "--no-encrypt")
+	n.OK("snapshot", "create", "v@s")
+	n.OK("vm", "create", "web", "--volume", "same")
+	for _, args := range [][]string{
+		{"backup", "create", "v", repo}, {"backup", "create", "v", "nas"}, {"vm", "backup", "create", "web", repo}, {"vm", "backup", "create", "web", "nas"},
+		{"volume", "export", "v", "-"}, {"volume", "export", "v@s", n.Beside("v.raw")}, {"backup", "export", "nas", "v", n.Beside("v.raw")},
+		{"backup", "restore", "nas", "v", "--into", "plain"},
+	} {
+		n.Fails("allow an unencrypted copy with --no-encrypt", args...)
+	}
+	n.OK("backup", "restore", "nas", "v", "--into", "plain", "--no-encrypt")
 	n.OK("volume", "trust", "r", "--header")
 	n.Refuses("is not encrypted", "volume", "trust", "plain", "--header")
 	for name, key := range map[string]string{"v": "default", "r": "default", "same": "default", "plain": ""} {

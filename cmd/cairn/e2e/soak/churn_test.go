@@ -67,7 +67,7 @@ func (s *soak) churnVM(here, there string) {
 
 func (s *soak) churnBackup(volume, host string) {
 	restored := s.fresh("restored")
-	backup := s.retry("backup", "create", volume, "scratch")
+	backup := s.retry("backup", "create", volume, "scratch", "--no-encrypt")
 	s.retry("backup", "restore", "scratch", volume, restored, "--if-not-exists")
 	s.io(restored, host, "read")
 	s.remove(restored)

@@ -57,8 +57,8 @@ func TestLongVMOfATenantComesBack(t *testing.T) {
 		vm clone acme.web@a acme.twin --new-tpm
 		vm rm acme.web
 		vm undelete acme.web
-		vm backup acme.web offsite
-		vm backup acme.web ` + filepath.Join(base, "own") + `
+		vm backup acme.web offsite --no-encrypt
+		vm backup --no-encrypt acme.web ` + filepath.Join(base, "own") + `
 		vm rm acme.web --now
 		volume rename acme.web acme.old
 		vm restore offsite acme.web`) {
@@ -68,7 +68,7 @@ func TestLongVMOfATenantComesBack(t *testing.T) {
 	wantSeed(n, web, "acme-web")
 	wantSeed(n, vmJSON(n, "vm", "show", "acme.twin"), "acme-twin")
 
-	throughCrash(n, []string{"acme.web@backup-", "vm", "snapshot", "ls", "acme.web"}, "vm", "backup", "acme.web", "offsite")
+	throughCrash(n, []string{"acme.web@backup-", "vm", "snapshot", "ls", "acme.web"}, "vm", "backup", "acme.web", "offsite", "--no-encrypt")
 	throughCrash(n, []string{"acme.copy-seed", "volume", "ls"}, "vm", "restore", "offsite", "acme.web", "acme.copy")
 	wantSeed(n, vmJSON(n, "vm", "show", "acme.copy"), "acme-copy")
 	if backups := n.OK("vm", "backup", "ls", "offsite"); !bytes.Equal(n.Image("acme.copy"), data) || strings.Count(backups, "complete") != 2 || strings.Count(backups, "@") != 2 {

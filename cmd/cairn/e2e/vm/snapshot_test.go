@@ -169,7 +169,7 @@ func TestLongVMWithUEFIAndTPMComesBack(t *testing.T) {
 	g.Store("bbbb") // this would wait if the guest were still frozen
 	repo := n.Beside("repo")
 	n.OK("repo", "add", "offsite", repo, "--hosts", "all", "--no-encrypt")
-	name := strings.TrimSpace(n.OK("vm", "backup", "m", "offsite"))
+	name := strings.TrimSpace(n.OK("vm", "backup", "m", "offsite", "--no-encrypt"))
 	variables = n.Image(strings.Replace(name, "@", "-uefi@backup-", 1))
 
 	n.OK("vm", "pause", "m")

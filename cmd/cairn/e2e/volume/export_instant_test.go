@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -16,7 +17,9 @@ func exportAround(n *testkit.Cluster, volume string, meanwhile func()) (image []
 	n.Must(err)
 	done := make(chan error, 1)
 	s := n.Session()
-	go func() { done <- errors.Join(s.Volumes().ExportStream(n.T.Context(), volume, w), w.Close()) }()
+	go func() {
+		done <- errors.Join(s.Volumes().ExportStream(n.T.Context(), volume, w, admin.DecryptOption{}), w.Close())
+	}()
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(r, first); err != nil {
 		n.T.Fatal(<-done)

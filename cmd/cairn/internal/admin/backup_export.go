@@ -10,11 +10,14 @@ import (
 
 // Export writes the backup VOLUME@ID, or the newest backup of VOLUME, to a new raw image file. The
 // file gets its final name only when it is complete. With salvage, it may lack the ranges that the error is about.
-func (r RepoRef) Export(ctx context.Context, name string, to ImageFile, salvage bool) error {
+func (r RepoRef) Export(ctx context.Context, name string, to ExportImage, salvage bool) error {
 	if to.Path == "-" { // standard output, to `volume export`
 		return status.Errorf(status.Invalid, "a backup cannot be exported to standard output: specify a new file")
 	}
 	b, err := r.choose(ctx, name)
+	if err == nil && b.Settings != nil && b.Settings.Key != "" {
+		err = to.refuse("the volume of backup "+b.Name(), "an exported image", "")
+	}
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -23,10 +24,10 @@ type CreateBackup struct {
 	BackupOptions
 
 	// The rest is only for a repository that is not registered.
-	BeginOnly bool                         `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
-	BreakLock bool                         `json:"-"` // proceed even if another process holds the repository lock
-	Open      func() (*backup.Repo, error) `json:"-"` // opens or creates the repository; called only if all volumes exist
-	Done      func(*backup.Index)          `json:"-"` // called for each volume's backup
+	BeginOnly bool                `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
+	BreakLock bool                `json:"-"` // proceed even if another process holds the repository lock
+	Open      OpenFunc            `json:"-"` // called only if all volumes exist
+	Done      func(*backup.Index) `json:"-"` // called for each volume's backup
 }
 
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
@@ -37,16 +38,15 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 		return err
 	}
 	names := r.Volumes
+	var volumes []*pb.Volume
 	for _, name := range names {
 		v, err := s.Meta.Volume(ctx, name)
-		if err == nil && r.Location != "" {
-			err = s.CheckNotUnmounted(ctx, r.Location, v)
-		}
 		if err != nil {
 			return err
 		}
+		volumes = append(volumes, v)
 	}
-	repo, err := r.Open()
+	repo, err := s.OpenForBackup(ctx, r.Location, r.Open, r.DecryptOption, volumes)
 	if err != nil {
 		return err
 	}

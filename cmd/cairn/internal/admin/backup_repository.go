@@ -160,30 +160,14 @@ func ViewBackup(x *backup.Index, complete bool) Backup {
 	return b
 }
 
-// CheckRepoArgument refuses a volume's name in the place of a repository that does not exist yet:
-// the user has most likely forgotten the repository. It warns of a name that may be a mistyped
-// registered one.
-func (s BackupService) CheckRepoArgument(ctx context.Context, repo string) error {
-	if _, err := os.Lstat(repo); err == nil || state.CheckName("volume", repo) != nil {
-		return nil
-	}
-	if _, err := s.Meta.Volume(ctx, repo); err != nil {
-		if registered, _ := s.Repositories().List(ctx); len(registered) > 0 {
-			s.Say("warning: %s is not a registered repository (see `cairn repo ls`), so the backup goes to the new directory ./%[1]s", repo)
-		}
-		return nil // the backup reports it if the cluster is unreachable
-	}
-	return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
-}
-
-// CheckNotMistyped refuses a new directory whose name could be meant for a registered repository.
-func (s RepositoryService) CheckNotMistyped(ctx context.Context, repo string) error {
-	if _, err := os.Lstat(repo); err == nil || state.CheckName("repository", repo) != nil {
-		return nil
-	}
-	registered, err := s.List(ctx)
-	if err != nil || len(registered) == 0 {
+// checkLocation refuses to create a repository where the user most likely meant none: in a directory
+// that is not mounted, or under a bare word, which may be a mistyped name.
+func (s BackupService) checkLocation(ctx context.Context, repo string, volumes []*pb.Volume) error {
+	if err := s.CheckNotUnmounted(ctx, repo, volumes...); err != nil || strings.Contains(repo, "/") || repo == "." || repo == ".." || holdsRepository(repo) {
 		return err
+	}
+	if _, err := s.Meta.Volume(ctx, repo); err == nil {
+		return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
 	}
 	return status.Errorf(status.NotFound, "there is no repository %s: `cairn repo ls` lists them; to create one in a directory of that name, write ./%[1]s", repo)
 }

@@ -38,6 +38,7 @@ func (l CopyLimit) checkRate() error {
 // BackupOptions apply to backups of volumes and of VMs. They are part of stored task arguments.
 type BackupOptions struct {
 	Full bool `json:"full,omitempty" flag:"full" doc:"read the whole volumes, not only the changes"`
+	DecryptOption
 	CopyLimit
 }
 
@@ -86,5 +87,6 @@ func (r RestoreNewVM) vmArguments() (RestoreVM, error) {
 type RestoreIntoVolume struct {
 	Backup string `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
 	Into   string `json:"into" doc:"detached volume to overwrite"`
+	DecryptOption
 	CopyLimit
 }

@@ -43,9 +43,10 @@ func (s BackupService) CreateIn(ctx context.Context, r CreateBackup) (made []Bac
 		if slices.Contains(args.Volumes, v.Id) {
 			return nil, status.Errorf(status.Invalid, "a volume is specified twice")
 		}
-		if args.Volumes = append(args.Volumes, v.Id); v.WrappedBy != "" && !row.Encrypted {
-			s.Say("warning: volume %s is encrypted, and repository %s is not", v.Name, row.Name)
+		if err := r.checkRegistered(row, v); err != nil {
+			return nil, err
 		}
+		args.Volumes = append(args.Volumes, v.Id)
 	}
 	err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: "backup", Arguments: args, Summary: fmt.Sprintf("back up %s to %s", units.Some(names), repository),
 		Scope: &pb.TaskScope{ReadVolumes: args.Volumes, Locks: []string{fmt.Sprintf("backup %d to %s", args.Volumes[0], repository)}}}, &made)

@@ -23,9 +23,6 @@ func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *back
 			return fmt.Errorf("cannot grow volume %s to the size of backup %s: %w", v.Name, x.Name(), err)
 		}
 	}
-	if x.Settings != nil && x.Settings.Key != "" && v.WrappedBy == "" {
-		s.Say("warning: backup %s is of an encrypted volume, and volume %s is not encrypted", x.Name(), v.Name)
-	}
 	known, err := s.knownBackup(ctx, repo, x, v)
 	if err != nil {
 		return err

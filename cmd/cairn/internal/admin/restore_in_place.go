@@ -25,6 +25,7 @@ type RestoreInPlace struct {
 	Backup  string   `json:"backup" doc:"VM@ID, or VM for its latest backup"`
 	Into    string   `json:"into" doc:"stopped VM to overwrite"`
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave as they are"`
+	DecryptOption
 	CopyLimit
 }
 
@@ -99,6 +100,9 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		return done, err
 	}
 	b, err := r.choose(ctx, req.Backup)
+	if err == nil && b.Settings != nil {
+		err = req.checkInto(b.Name(), b.Settings.Key, v)
+	}
 	if err != nil {
 		return done, err
 	}

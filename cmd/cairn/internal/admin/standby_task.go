@@ -166,8 +166,7 @@ func (u *standbyUpdate) checkNewVolumes(ctx context.Context, p inPlacePlan) erro
 	return err
 }
 
-// checkEncrypted refuses to store unencrypted what the source has encrypted since the first copy. A subject
-// that was active here without encryption may return, with a warning.
+// checkEncrypted refuses to store unencrypted what the source has encrypted since the first copy.
 func (u *standbyUpdate) checkEncrypted(ctx context.Context, p *inPlacePlan) error {
 	for _, part := range p.parts {
 		v := part.target()
@@ -180,8 +179,6 @@ func (u *standbyUpdate) checkEncrypted(ctx context.Context, p *inPlacePlan) erro
 		case x.Settings.Key == "":
 		case part.into == nil:
 			return status.Errorf(status.Conflict, "volume %s was encrypted at the source during its first copy: the next run starts again", part.create.Name)
-		case u.standby.OwnGeneration > 0:
-			p.omitted = append(p.omitted, "the encryption of volume "+v.Name)
 		default:
 			return status.Errorf(status.Conflict, "volume %s is now encrypted at the source, but not here: delete the standby with `cairn standby rm %s`, and the policy creates an encrypted one", v.Name, u.standby.Name)
 		}

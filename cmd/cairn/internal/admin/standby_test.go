@@ -80,8 +80,8 @@ func TestStandbyIsNotDecrypted(t *testing.T) {
 	}
 	u.standby.OwnGeneration = 1
 	returning := &inPlacePlan{parts: []inPlacePart{{backup: "db@1", into: &pb.Volume{}}}}
-	if err := u.checkEncrypted(t.Context(), returning); err != nil || len(returning.omitted) != 1 {
-		t.Errorf("a return: %v, without %v", err, returning.omitted)
+	if err := u.checkEncrypted(t.Context(), returning); status.Of(err) != status.Conflict {
+		t.Errorf("a return: %v", err)
 	}
 	if err := u.checkEncrypted(t.Context(), &inPlacePlan{parts: []inPlacePart{{backup: "db@1", begun: &pb.Volume{}}}}); status.Of(err) != status.Conflict {
 		t.Errorf("a resumed first copy: %v", err)

@@ -31,7 +31,7 @@ type BackUpVM struct {
 
 // BackUp backs up a VM's definition and volumes as they are now: in a task if r.Repository is the name
 // of a registered one, and otherwise in this process, to the repository that open returns. open is
-// called with the VM's volumes.
+// called with the volumes to back up.
 func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
 	repository := r.Repository
 	vm, err := s.Get(ctx, r.VM)
@@ -52,9 +52,18 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volum
 		if err != nil {
 			return made, err
 		}
-		volumes, scope.ReadVolumes = append(volumes, v), append(scope.ReadVolumes, v.Id)
+		if scope.ReadVolumes = append(scope.ReadVolumes, v.Id); !slices.Contains(r.Without, name) {
+			volumes = append(volumes, v)
+		}
 	}
 	if repository != "" {
+		row, err := s.Repositories().get(ctx, repository)
+		if err == nil {
+			err = r.checkRegistered(row, volumes...)
+		}
+		if err != nil {
+			return made, err
+		}
 		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: kind, Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
 		return made, err
 	}
@@ -156,9 +165,6 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 		if err := s.Backups().KeepAsBase(ctx, repo, x); err != nil && status.Of(err) != status.NotFound { // a volume that is gone needs no base
 			return made, err
 		}
-	}
-	if !repo.Encrypted() && slices.ContainsFunc(l.Complete, func(x *backup.Index) bool { return x.Settings.Key != "" }) {
-		s.Say("warning: VM %s has encrypted volumes, and %s is not encrypted", r.VM, repo)
 	}
 	return vmBackupsOf(l)[0], nil
 }

@@ -44,6 +44,9 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 		scope.WriteVolumes = append(scope.WriteVolumes, volumes[name].Id)
 	}
 	for i, part := range p.parts {
+		if err := req.checkInto(part.backup, from.disks[i].Key, part.into); err != nil {
+			return done, err
+		}
 		if d := from.disks[i]; part.into == nil {
 			v, err := s.Backups().restoredVolume(ctx, part.create, backup.VolumeSettings{Tenant: d.Tenant, Key: d.Key})
 			if err != nil {

@@ -20,8 +20,27 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// ExportImage describes the export of a volume or a backup.
+type ExportImage struct {
+	ImageFile
+	DecryptOption
+}
+
+// checkExport refuses to decrypt a volume or one of its snapshots unasked.
+func (s VolumeService) checkExport(ctx context.Context, name string, o DecryptOption) error {
+	volume, _ := ids.ParseName(name)
+	v, err := s.Meta.Volume(ctx, volume)
+	if err != nil {
+		return err
+	}
+	return o.checkVolumes("an exported image", "", v)
+}
+
 // Export writes a volume as it was at one instant, or a snapshot, to a new file.
-func (s VolumeService) Export(ctx context.Context, name string, to ImageFile) error {
+func (s VolumeService) Export(ctx context.Context, name string, to ExportImage) error {
+	if err := s.checkExport(ctx, name, to.DecryptOption); err != nil {
+		return err
+	}
 	return to.write(func(f *os.File) error {
 		return s.atOneInstant(ctx, name, true, func(dev Reader) error {
 			if err := f.Truncate(0); err != nil { // it may be starting again
@@ -88,9 +107,12 @@ func skipHoles(dev Reader, bar Progress) func(int64) int64 {
 }
 
 // ExportStream writes a volume as it was at one instant, or a snapshot, sequentially to out.
-func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File) error {
+func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File, o DecryptOption) error {
 	if term.IsTerminal(int(out.Fd())) {
 		return status.Errorf(status.Invalid, "standard output is a terminal: specify a file, or pipe the output to a program")
+	}
+	if err := s.checkExport(ctx, name, o); err != nil {
+		return err
 	}
 	signal.Ignore(syscall.SIGPIPE) // a closed pipe must be an ordinary error, so that the volume is returned
 	return s.atOneInstant(ctx, name, false, func(dev Reader) error {

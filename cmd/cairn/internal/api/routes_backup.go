@@ -117,11 +117,11 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
 	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
-		Open: func() (*backup.Repo, error) {
-			if in.Passphrase == "" {
+		Open: func(create bool) (*backup.Repo, error) {
+			if create && in.Passphrase == "" {
 				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{})
 			}
-			return in.open(ctx, true)
+			return in.open(ctx, in.Passphrase != "")
 		},
 		Done: func(x *backup.Index) { made = admin.ViewBackup(x, true) }})
 	return made, err

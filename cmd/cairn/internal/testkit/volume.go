@@ -22,7 +22,7 @@ func (c *Cluster) WriteTo(volume string, val byte) (uri string) {
 func (c *Cluster) Image(name string) []byte {
 	c.T.Helper()
 	f := c.Beside("image")
-	c.OK("volume", "export", name, f)
+	c.OK("volume", "export", name, f, "--no-encrypt")
 	b, err := os.ReadFile(f)
 	if err != nil {
 		c.T.Fatal(err)

@@ -64,7 +64,9 @@ cancels it.
 With a directory or s3://, the command does the work itself. If it was interrupted, even by kill -9,
 the next one completes that backup and then backs up what has changed since. With --begin, it only
 takes the snapshot; run it again without --begin to copy the data of that instant. A new repository
-is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.` + command.RepoHelp,
+is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
+
+An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.RepoHelp,
 		Example: "  cairn backup create db offsite\n  cairn backup create db-data db-log /mnt/backup\n  cairn backup create db s3://disks/cluster-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
@@ -105,10 +107,7 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 		}
 		return err
 	}
-	if err := s.Backups().CheckRepoArgument(ctx, r.Location); err != nil {
-		return err
-	}
-	r.Open = func() (*backup.Repo, error) { return pass.OpenOrCreate(ctx, s, r.Location) }
+	r.Open = pass.ForBackup(ctx, s, r.Location)
 	r.Done = func(x *backup.Index) { done(admin.ViewBackup(x, true)) }
 	return s.Backups().Create(ctx, r)
 }
@@ -141,7 +140,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 				return err
 			}
 			if into != "" {
-				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, CopyLimit: r.CopyLimit})
+				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
 				return err
 			}
 			r.Backup, r.Name = args[1], args[2]
@@ -149,7 +148,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 		}),
 		ValidArgsFunction: noCompletion,
 	}
-	command.IntoFlag(command.Bind(cmd, &r), &into, "volume", "bwlimit")
+	command.IntoFlag(command.Bind(cmd, &r), &into, "volume", "bwlimit", "no-encrypt")
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), func(args []string) string { return into + strings.Join(args[2:], "") }))
 }
@@ -277,7 +276,7 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 
 func backupExport(arg *command.RepoArg) *cobra.Command {
 	var o admin.SalvageOption
-	var to admin.ImageFile
+	var to admin.ExportImage
 	cmd := command.Bind(command.WithFile(arg.AsOfFlag(&cobra.Command{
 		Use: "export REPO VOLUME[@BACKUP] FILE", Short: "Export a backup to a raw image file", Args: cobra.ExactArgs(3),
 		Long: `Export a backup to a new, sparse raw image file. Without @BACKUP, the latest backup is exported. With a

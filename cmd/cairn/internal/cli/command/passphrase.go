@@ -46,11 +46,16 @@ func (p *Passphrase) Open(ctx context.Context, repo string, asOf time.Time) (*ba
 	})
 }
 
-// OpenOrCreate opens the repository for a backup, and creates it if it does not exist.
-func (p *Passphrase) OpenOrCreate(ctx context.Context, s *admin.Session, repo string) (*backup.Repo, error) {
-	return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
-		return s.Backups().OpenOrCreate(ctx, repo, given)
-	})
+// ForBackup returns the function that opens the repository for a backup.
+func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo string) admin.OpenFunc {
+	return func(create bool) (*backup.Repo, error) {
+		if !create {
+			return p.Open(ctx, repo, time.Time{})
+		}
+		return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
+			return s.Backups().OpenOrCreate(ctx, repo, given)
+		})
+	}
 }
 
 func (p *Passphrase) open(with func(*backup.Passphrase) (*backup.Repo, error)) (*backup.Repo, error) {

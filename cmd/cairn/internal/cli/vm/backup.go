@@ -3,7 +3,6 @@
 package vm
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -53,10 +52,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 				}
 				r.Repository = registered
 				made, err := s.VMs().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
-					if err := cmp.Or(s.Repositories().CheckNotMistyped(ctx, args[1]), s.Backups().CheckNotUnmounted(ctx, args[1], volumes...)); err != nil {
-						return nil, err
-					}
-					return arg.Passphrase.OpenOrCreate(ctx, s, args[1])
+					return s.Backups().OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, volumes)
 				})
 				if err != nil {
 					return err
@@ -147,7 +143,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 					return err
 				}
 				if into != "" {
-					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, CopyLimit: r.CopyLimit}); err != nil {
+					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
 					return showResult(ctx, s, &out, into)
@@ -161,7 +157,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 		},
 	})
 	command.Bind(cmd, &r).MarkFlagsMutuallyExclusive("nic", "no-nics")
-	command.IntoFlag(cmd, &into, "VM", "bwlimit", "without", "output")
+	command.IntoFlag(cmd, &into, "VM", "bwlimit", "no-encrypt", "without", "output")
 	arg.Passphrase.Register(cmd.Flags())
 	return c.AsTask(arg.AsOfFlag(cmd))
 }

@@ -17,17 +17,18 @@ var _ admin.Reader = (*admin.LentReader)(nil)
 
 // Export returns `cairn volume export`.
 func Export(c *command.Cluster) *cobra.Command {
-	var to admin.ImageFile
+	var to admin.ExportImage
 	cmd := &cobra.Command{
 		Use: "export NAME FILE", Short: "Export a volume or snapshot to a sparse raw image file", Args: cobra.ExactArgs(2),
 		Long: `Export a volume or snapshot to a new, sparse raw image file. The file appears when it is complete.
 If FILE is -, the image is written to standard output, with zeros for holes.
 
-The image shows the volume at one instant. A volume in use is read from a temporary snapshot.`,
+The image shows the volume at one instant. A volume in use is read from a temporary snapshot. The image
+is not encrypted, so an encrypted volume needs --no-encrypt.`,
 		Example: "  cairn volume export root root.raw\n  cairn volume export root@monday root.raw\n  cairn volume export root@monday - | zstd > root.raw.zst",
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if to.Path = args[1]; to.Path == "-" {
-				return s.Volumes().ExportStream(ctx, args[0], os.Stdout)
+				return s.Volumes().ExportStream(ctx, args[0], os.Stdout, to.DecryptOption)
 			}
 			return s.Volumes().Export(ctx, args[0], to)
 		}),

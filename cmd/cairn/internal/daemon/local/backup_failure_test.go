@@ -43,7 +43,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 		}
 		for last, backUp := range map[string]func(*backup.Repo) error{
 			"b": func(repo *backup.Repo) error {
-				return s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func() (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
+				return s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
 			},
 			"disk": func(repo *backup.Repo) error {
 				_, err := s.VMs().BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })

@@ -36,7 +36,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 		}
 		create(ctx, t, s, "v", "")
 		var own *backup.Index
-		if err := s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"v"}, Open: func() (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
+		if err := s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"v"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
 			t.Fatal(err)
 		}
 		addForeign := func(name string, cutUnixNs int64) {

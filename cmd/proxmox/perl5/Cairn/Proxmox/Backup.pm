@@ -418,7 +418,7 @@ sub restore_vm_volume_init {
     my $file = image($self, $volname, $device);
     my $backup = archive($self, $volname)->{disks}->{$device}->{backup};
     unlink($file, "$file.part");
-    Cairn::Proxmox::Command::execute(repo($self, 'export', repository($self), $backup, $file));
+    Cairn::Proxmox::Command::execute(repo($self, 'export', repository($self), $backup, $file, '--no-encrypt'));
     return { 'qemu-img-path' => $file };
 }
 

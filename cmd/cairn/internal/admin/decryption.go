@@ -1,0 +1,76 @@
+// This file has the check that keeps the data of encrypted volumes off unencrypted storage.
+
+package admin
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// DecryptOption is part of every request that can copy an encrypted volume to other storage.
+type DecryptOption struct {
+	Unencrypted bool `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"allow an unencrypted copy of an encrypted volume"`
+}
+
+// refuse returns the error for an encrypted source whose target is not, unless the caller allows that.
+// remedy says how to encrypt the target, or is "".
+func (o DecryptOption) refuse(source, target, remedy string) error {
+	if o.Unencrypted {
+		return nil
+	}
+	if remedy != "" {
+		remedy += ", or "
+	}
+	return status.Errorf(status.Conflict, "%s is encrypted, and %s is not: %sallow an unencrypted copy with --no-encrypt", source, target, remedy)
+}
+
+// checkVolumes is refuse for the first of the volumes that is encrypted.
+func (o DecryptOption) checkVolumes(target, remedy string, volumes ...*pb.Volume) error {
+	for _, v := range volumes {
+		if policy.Encrypted(v) {
+			return o.refuse("volume "+v.Name, target, remedy)
+		}
+	}
+	return nil
+}
+
+// checkRegistered checks a backup to a registered repository.
+func (o DecryptOption) checkRegistered(row *pb.Repository, volumes ...*pb.Volume) error {
+	if row.Encrypted {
+		return nil
+	}
+	return o.checkVolumes("repository "+row.Name, "choose an encrypted repository", volumes...)
+}
+
+// checkInto checks a restore into a volume, which is nil if it is new. key is that of the backup's volume.
+func (o DecryptOption) checkInto(backup, key string, v *pb.Volume) error {
+	if key == "" || v == nil || v.WrappedBy != "" {
+		return nil
+	}
+	return o.refuse("the volume of backup "+backup, "volume "+v.Name, fmt.Sprintf("encrypt it first with `cairn volume rekey %s`", v.Name))
+}
+
+// OpenFunc opens a repository that is not registered. It creates an unencrypted one only if create is set.
+type OpenFunc func(create bool) (*backup.Repo, error)
+
+// OpenForBackup opens or creates the repository at location for a backup of the volumes. location is as
+// the user wrote it, and may be empty.
+func (s BackupService) OpenForBackup(ctx context.Context, location string, open OpenFunc, o DecryptOption, volumes []*pb.Volume) (*backup.Repo, error) {
+	if location != "" {
+		if err := s.checkLocation(ctx, location, volumes); err != nil {
+			return nil, err
+		}
+	}
+	refusal := o.checkVolumes("the repository "+location, fmt.Sprintf("run `cairn repo encrypt %s` first", ids.ShellWord(location)), volumes...)
+	repo, err := open(refusal == nil)
+	if refusal != nil && (status.Of(err) == status.NotFound || err == nil && !repo.Encrypted()) {
+		return nil, refusal
+	}
+	return repo, err
+}
