@@ -15,6 +15,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -171,17 +172,24 @@ func TestNBDOverTLS(t *testing.T) {
 	}
 	wantAudited(t, in("host-1/audit.log"), "nbd/db-host|127.*|NBD open|export=db|done", "nbd/auditor|127.*|NBD open read-only|export=db|done",
 		"nbd/db-host|127.*|NBD open|export=mail|this client may not")
-	wantCAToDecideAlone(t, m, func() (*client.Client, error) { return open("mail", a.clientConfig("stranger")) })
+	wantNobodyAdmitted(t, m, func() (*client.Client, error) { return open("mail", a.clientConfig("stranger")) })
 }
 
-// wantCAToDecideAlone starts the stopped host without its list of clients.
-func wantCAToDecideAlone(t *testing.T, m *testkit.Cluster, openUnlisted func() (*client.Client, error)) {
+// wantNobodyAdmitted starts the stopped host without its list of clients, and then with the client "*".
+func wantNobodyAdmitted(t *testing.T, m *testkit.Cluster, openUnlisted func() (*client.Client, error)) {
 	m.Must(machines.EditConfig(filepath.Join(m.Dir, "host-1.toml"), func(cfg machines.Config) { delete(cfg["nbd_tcp"].(map[string]any), "client") }))
 	m.Start("host-1")
-	c, err := openUnlisted()
-	if err != nil {
-		t.Fatalf("without a list of clients, a certificate of the CA is refused: %v", err)
+	m.AwaitFinding("nbd-clients", `name = "*"`)
+	if _, err := openUnlisted(); err == nil || !strings.Contains(err.Error(), "may not open") {
+		t.Fatalf("without a list of clients, a certificate of the CA gets %v", err)
 	}
+	m.Stop("host-1", syscall.SIGTERM)
+	m.Must(machines.EditConfig(filepath.Join(m.Dir, "host-1.toml"), func(cfg machines.Config) {
+		cfg["nbd_tcp"].(map[string]any)["client"] = []map[string]any{{"name": "*", "volumes": []string{"*"}}}
+	}))
+	m.Start("host-1")
+	m.AwaitRecovery("nbd-certificate-expiring", "guard-unreachable")
+	c, err := openUnlisted()
+	m.Must(err)
 	m.Must(c.Close())
-	wantLines(t, m.Log("host-1"), "every certificate of this CA can read and write")
 }

@@ -151,6 +151,9 @@ func (u *upgrader) next(done []string) (health.Machine, bool) {
 
 // checkPlan refuses, before anything changes, what no waiting can repair.
 func (u *upgrader) checkPlan(ctx context.Context) error {
+	if err := u.checkNBDClientsKnown(); err != nil {
+		return fmt.Errorf("%w; nothing was changed", err)
+	}
 	switch used := u.cluster.StateVersion(); {
 	case u.Single && len(u.cluster.Machines()) > 1:
 		return status.Errorf(status.Invalid, "the cluster has several machines, so each command must contain {machine}, as in 'ssh {machine} dpkg -i cairn.deb'")
@@ -252,6 +255,9 @@ func (u *upgrader) reportEnd(done *Upgraded) {
 		u.Say("no machine runs %s", build.Version())
 	case u.cluster.StateVersion() < state.Format:
 		u.Say("all machines run %s\nrun `cairn upgrade finish` to enable the new features; until then, `cairn upgrade rollback` is possible", build.Version())
+		if err := u.checkNBDClientsListed(); err != nil {
+			u.Say("before you finish: %s", status.Plain(err))
+		}
 	case len(done.Machines) == 0:
 		u.Say("all machines already run %s; to install a newer release, run that release's `cairn upgrade`", build.Version())
 	default:

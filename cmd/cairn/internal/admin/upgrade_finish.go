@@ -114,6 +114,9 @@ func (u *upgrader) checkMayFinish(version string, force bool) error {
 				h.Name, cmp.Or(h.Version, "an earlier release"))
 		}
 	}
+	if err := u.checkNBDClientsListed(); err != nil {
+		return fmt.Errorf("%w, or add --force to lock those clients out; nothing was changed", err)
+	}
 	if m := u.machine(u.begun); len(m.Daemons()) > 0 {
 		return status.Errorf(status.Conflict, "an upgrade or a rollback has begun on %s, and has not verified it: run `cairn upgrade` again, or add --force; nothing was changed", m)
 	}

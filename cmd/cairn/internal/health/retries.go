@@ -7,6 +7,16 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
+// The kinds of trouble with a host's list of NBD clients.
+const (
+	NBDNobody   = "nbd-no-clients"       // it is empty
+	NBDUnlisted = "nbd-unlisted-clients" // it is empty, and admits everybody until the upgrade is finished
+	NBDAnybody  = "nbd-any-client"       // it has a name that the previous release does not know
+)
+
+// ListNBDClients is the remedy for an empty list.
+const ListNBDClients = `add a [[nbd_tcp.client]] for each client, or one with name = "*" and volumes = ["*"] for all that can connect`
+
 // retryHealth reports work that a host is still retrying. A volume that has not been
 // reattached is skipped, because its own health reports that.
 func retryHealth(w *Cluster) (out []Finding) {
@@ -32,6 +42,16 @@ func retryHealth(w *Cluster) (out []Finding) {
 			case r.Kind == "certificate":
 				f.Code, f.Since, f.What, f.Means = "nbd-certificate-expiring", "", "keep serving NBD over TLS", "clients refuse an expired certificate"
 				f.Next = "replace the files that nbd_tcp.cert and nbd_tcp.key name with a matching pair; the host needs no restart"
+			case r.Kind == NBDNobody:
+				f.Code, f.Since, f.What, f.Means = "nbd-clients", "", "serve NBD over TCP", "it admits nobody"
+				f.Next = ListNBDClients + ", or remove [nbd_tcp]; then restart the host"
+			case r.Kind == NBDUnlisted:
+				f.Code, f.Since, f.What = "nbd-clients", "", "restrict NBD over TCP"
+				f.Means = "whoever can connect has every attached volume until the upgrade is finished, and nobody afterwards"
+				f.Next = ListNBDClients + "; then restart the host"
+			case r.Kind == NBDAnybody:
+				f.Code, f.Severity, f.Since, f.What, f.Means = "nbd-clients", Notice, "", "be rolled back", "`cairn upgrade rollback` refuses"
+				f.Next = "run `cairn upgrade finish`, or remove that [[nbd_tcp.client]] and restart the host"
 			case r.Kind == "socket":
 				f.Severity, f.What, f.Means = Notice, "open its local control socket", "commands on that machine need a login"
 			case r.Kind == "image-cache":

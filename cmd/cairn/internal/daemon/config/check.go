@@ -43,6 +43,9 @@ var fileKinds = []fileKind{
 		here = append(here, exposed(c.JoinTokenFile, "join_token")...)
 		if t := c.NBDTCP; t != nil {
 			here = append(here, exposed(t.Key, "a private key")...)
+			if len(t.Clients) == 0 {
+				here = append(here, NoNBDClients+`, so it admits nobody: list the clients, or add a [[nbd_tcp.client]] with name = "*" and volumes = ["*"]`)
+			}
 		}
 		return here, nil
 	}},

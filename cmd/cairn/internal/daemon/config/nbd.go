@@ -28,7 +28,7 @@ import (
 //	ca   = "/etc/cairn/clients.pem"
 //
 //	[[nbd_tcp.client]]              # grants access over TCP; other clients have none
-//	name      = "vmhost-7.example"  # from the certificate: CN, DNS, URI or mail name
+//	name      = "vmhost-7.example"  # from the certificate: CN, DNS, URI or mail name; or "*"
 //	volumes   = ["db", "tenant-a.*"]
 //	read_only = false
 type NBDServer struct {
@@ -51,6 +51,17 @@ type NBDClient struct {
 	Name     string   `toml:"name"`
 	Volumes  []string `toml:"volumes"`
 	ReadOnly bool     `toml:"read_only,omitempty"`
+}
+
+// AnyNBDClient is the name of every client that can connect.
+const AnyNBDClient = "*"
+
+// NoNBDClients describes an empty list of clients.
+const NoNBDClients = "[nbd_tcp] lists no client"
+
+// ListsAnyNBDClient reports whether AnyNBDClient is listed.
+func (c *NBDServer) ListsAnyNBDClient() bool {
+	return c.NBDTCP != nil && slices.ContainsFunc(c.NBDTCP.Clients, func(cl NBDClient) bool { return cl.Name == AnyNBDClient })
 }
 
 func (c *NBDServer) check() error {
@@ -77,7 +88,7 @@ func (c *NBDServer) check() error {
 		return fmt.Errorf("nbd_tcp needs cert, key and ca together")
 	case given == 0 && !loopback:
 		return fmt.Errorf("nbd_tcp listens on %s, beyond loopback: it needs cert, key and ca, or anyone on the network could read the volumes", t.Listen)
-	case given == 0 && len(t.Clients) > 0:
+	case given == 0 && slices.ContainsFunc(t.Clients, func(cl NBDClient) bool { return cl.Name != AnyNBDClient }):
 		return fmt.Errorf("nbd_tcp identifies clients by their certificates: it needs cert, key and ca")
 	}
 	for i, cl := range t.Clients {
@@ -141,15 +152,15 @@ func number(s string, lookup func(string) (string, error)) (int, error) {
 }
 
 // Allow is the NBD server's access rule. Clients of the Unix socket have full access, since its
-// mode and owner control who connects. If no clients are listed, so does everyone who can connect
-// over TCP: on loopback, or with any certificate of the CA. Released configurations rely on that.
+// mode and owner control who connects. Over TCP, only listed clients have any.
 func (c *NBDServer) Allow(who nbdserver.Identity, export string) nbdserver.Access {
-	if who.Local || len(c.NBDTCP.Clients) == 0 {
+	if who.Local {
 		return nbdserver.AccessFull
 	}
 	access := nbdserver.AccessNone
 	for _, cl := range c.NBDTCP.Clients {
-		if !slices.Contains(who.Names, cl.Name) || !slices.ContainsFunc(cl.Volumes, func(p string) bool { return matches(p, export) }) {
+		named := cl.Name == AnyNBDClient || slices.Contains(who.Names, cl.Name)
+		if !named || !slices.ContainsFunc(cl.Volumes, func(p string) bool { return matches(p, export) }) {
 			continue
 		}
 		if !cl.ReadOnly {

@@ -72,6 +72,31 @@ func TestNBDConfig(t *testing.T) {
 	}
 }
 
+func TestEmptyListAdmitsNoNBDClient(t *testing.T) {
+	head, _, _ := strings.Cut(hostToml, "[nbd_tcp]")
+	for list, want := range map[string]nbdserver.Access{
+		"": nbdserver.AccessNone,
+		"[[nbd_tcp.client]]\nname = \"*\"\nvolumes = [\"db\"]": nbdserver.AccessFull,
+	} {
+		path := filepath.Join(t.TempDir(), "h.toml")
+		if err := os.WriteFile(path, []byte(head+"[nbd_tcp]\nlisten = \"127.0.0.1:10809\"\n"+list), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c, err := LoadHost(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, who := range []nbdserver.Identity{{}, {Names: []string{"web"}}} {
+			if db, other := c.Allow(who, "db"), c.Allow(who, "other"); db != want || other != nbdserver.AccessNone {
+				t.Errorf("with %q, %+v has the access %d and %d", list, who, db, other)
+			}
+		}
+		if problems, err := fileKinds[0].Load(path); err != nil || strings.Contains(strings.Join(problems, ""), `name = "*"`) != (list == "") {
+			t.Errorf("the check of %q: %q, %v", list, problems, err)
+		}
+	}
+}
+
 // The configured mode also applies to an NBD socket that was inherited from systemd.
 func TestGivenSocketGetsItsMode(t *testing.T) {
 	if path := os.Getenv("CAIRN_TEST_SOCKET"); path != "" { // the child

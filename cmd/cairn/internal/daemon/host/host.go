@@ -89,6 +89,7 @@ type Host struct {
 	paths               *link.Paths
 	guard               *guard.Page // nil without a fencing agent
 	nbd                 *nbdserver.Server
+	listedClients       bool // see listedFile
 	bindings            nbdserver.Bindings
 	nbdTLS              nbdTLS
 	vhost               *vhost.Server

@@ -22,7 +22,8 @@ func (h *Host) serveNBD() error {
 	sc.MaxAllBytes, sc.Opened, sc.Listed = int(h.requestBytes()), h.openedExport, h.audit.ListedExports
 	tcp := h.cfg.NBDTCP
 	if tcp != nil {
-		sc.Allow = h.cfg.NBDServer.Allow
+		h.noteNBDClients()
+		sc.Allow = h.allowNBD
 		if tcp.Cert != "" {
 			conf, err := nbdserver.LoadTLS(nbdserver.Files{Cert: tcp.Cert, Key: tcp.Key, CA: tcp.CA})
 			if err != nil {
@@ -30,9 +31,6 @@ func (h *Host) serveNBD() error {
 			}
 			sc.TLS = conf
 			h.nbdTLS.Store(conf)
-			if len(tcp.Clients) == 0 {
-				h.log.Warn("no [[nbd_tcp.client]] is listed, so every certificate of this CA can read and write every attached volume: list the clients, or remove [nbd_tcp]", "ca", tcp.CA)
-			}
 		}
 	}
 	h.nbd = nbdserver.New(sc)

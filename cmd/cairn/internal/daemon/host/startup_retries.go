@@ -20,7 +20,7 @@ const (
 
 // failedWork lists what the host is retrying, or is about to be unable to do.
 func (h *Host) failedWork() (out []*pb.Retry) {
-	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate())
+	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate(), h.nbdClientTroubles())
 	for _, f := range h.retries.Failures() {
 		out = append(out, &pb.Retry{Kind: f.Kind, Name: f.Name, Why: f.Err.Error(), SinceUnixNs: f.Since.UnixNano()})
 	}
