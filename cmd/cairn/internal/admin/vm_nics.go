@@ -358,11 +358,21 @@ func (s NetworkService) Set(ctx context.Context, r SetVMNetwork) (VMNetwork, err
 	if at := slices.IndexFunc(all, func(n *pb.Network) bool { return n.Name == r.Name }); at >= 0 {
 		return s.change(ctx, all[at], r)
 	}
-	return s.Replace(ctx, r)
+	return s.change(ctx, &pb.Network{Name: r.Name}, r)
 }
 
-// Replace is Set, but resets the settings that r leaves out.
+// Replace is Set, but resets the settings that r leaves out. It does not take a VLAN or a bandwidth limit away like that.
 func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork, error) {
+	all, err := s.List(ctx)
+	if err != nil {
+		return VMNetwork{}, err
+	}
+	for _, n := range all {
+		if n.Name == r.Name && !s.ifNotExists() && (n.Vlan != 0 && r.VLAN == nil || n.BandwidthBytes != 0 && r.Bandwidth == nil) {
+			return VMNetwork{}, status.Errorf(status.Invalid, "network %s has a VLAN or a bandwidth limit that the request leaves out: repeat vlan (%d) and bandwidthBytes (%d), or give 0 to remove them",
+				n.Name, n.Vlan, n.BandwidthBytes)
+		}
+	}
 	return s.change(ctx, &pb.Network{Name: r.Name}, r)
 }
 

@@ -2,10 +2,12 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // twoTenants has every volume that is asked for. One named TENANT.NAME belongs to that tenant.
@@ -20,8 +22,16 @@ func (m twoTenants) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryRep
 	if strings.HasSuffix(v.Name, "iso") {
 		v.Tags = map[string]string{imageTag: "x.iso"}
 	}
-	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}})
+	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}}, &pb.Network{Name: "tagged", Bridge: "br2", Vlan: 5})
 	return rep, err
+}
+
+// Do names new NICs, as the metadata service does.
+func (m twoTenants) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+	for i, n := range cmd.GetPutVm().GetVm().GetNics() {
+		n.Name = fmt.Sprint("nic", i)
+	}
+	return m.twoVMs.Do(ctx, cmd)
 }
 
 func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
@@ -66,5 +76,15 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
+	}
+}
+
+func TestNetworkKeepsAnOmittedVLAN(t *testing.T) {
+	s, m := withTwoVMs(t)
+	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
+	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "tagged", Bridge: new("br2")})
+	wantRefusal(t, err, status.Invalid, "vlan (5)")
+	if n, err := networks.Replace(t.Context(), SetVMNetwork{Name: "tagged", Bridge: new("br2"), VLAN: new(uint32)}); err != nil || n.VLAN != 0 {
+		t.Errorf("got %+v, %v", n, err)
 	}
 }
