@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 
 	"github.com/cairnstore/cairn/proto/pb"
@@ -52,8 +51,8 @@ func backUpMetadata(ctx context.Context, r *round, _ []string) error {
 	return err
 }
 
-// restoreMetadata loses all metadata directories, and follows the manual. Volumes get back the
-// names and settings of the backup, and keep the contents that were flushed last.
+// restoreMetadata loses all metadata directories, and follows the manual. Volumes keep the contents
+// that were flushed last, and the settings that their stores record. They get the others back from the backup.
 func restoreMetadata(ctx context.Context, r *round, _ []string) error {
 	if r.saved == nil {
 		return errSkipped
@@ -120,8 +119,11 @@ func (r *round) restoreSaved(ctx context.Context, disaster func(context.Context)
 	if err := inOrder(ctx, r.returnToService, r.undeleteAll); err != nil {
 		return err
 	}
+	if err := r.trustAll(ctx); err != nil {
+		return err
+	}
 	for _, id := range sortedKeys(r.model.volumes) {
-		if err := r.trust(ctx, id, latest.volumes[id]); err != nil {
+		if err := r.catchUp(ctx, id, latest.volumes[id], saved.volumes[r.model.volumes[id].name]); err != nil {
 			return err
 		}
 	}
@@ -131,8 +133,7 @@ func (r *round) restoreSaved(ctx context.Context, disaster func(context.Context)
 	return r.resume(ctx)
 }
 
-// tellStores attaches each volume once. Stores learn of a rollback only at the next attach, and a
-// metadata restore undoes a rollback that has not reached them.
+// tellStores attaches each volume once. The stores of early releases learn of a rollback only then.
 func (r *round) tellStores(ctx context.Context) error {
 	for _, id := range sortedKeys(r.model.volumes) {
 		if err := r.verifyOn(ctx, id, cmp.Or(r.holder(id), r.hosts[0].name)); err != nil {
@@ -158,20 +159,49 @@ func (r *round) predictable() map[string]bool {
 	return out
 }
 
-// trust opens a volume after a restore, and brings its model up to date.
-func (r *round) trust(ctx context.Context, id string, latest *volume) error {
-	v := r.model.volumes[id]
-	if r.seen(id).GetRestoredUnixNs() > 0 { // a clone may have opened it already
-		if _, err := r.insist(ctx, "volume", "trust", v.name); err != nil {
-			return err
+// trustAll opens the model's volumes after a restore. They get their latest names from the stores, and
+// are then given those of the backup again.
+func (r *round) trustAll(ctx context.Context) error {
+	names := map[uint64]string{}
+	for id, v := range r.model.volumes {
+		names[r.seen(id).GetId()] = v.name
+	}
+	for _, command := range []func(v *pb.Volume) []string{
+		func(v *pb.Volume) []string { return when(v.RestoredUnixNs > 0, all("volume", "trust", v.Name)) }, // a clone may have opened it already
+		func(v *pb.Volume) []string {
+			return when(v.Name != names[v.Id], all("volume", "rename", v.Name, fmt.Sprint("renamed-", v.Id)))
+		},
+		func(v *pb.Volume) []string {
+			return when(v.Name != names[v.Id], all("volume", "rename", v.Name, names[v.Id]))
+		},
+	} {
+		for _, id := range slices.Sorted(maps.Keys(names)) {
+			reply, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprint("id:", id)}})
+			if err != nil {
+				return err
+			}
+			if args := command(reply.Volumes[0]); args != nil {
+				if _, err := r.insist(ctx, args...); err != nil {
+					return err
+				}
+			}
 		}
 	}
-	if err := r.observe(ctx); err != nil {
-		return err
-	}
+	return r.observe(ctx)
+}
+
+// catchUp brings the model of a trusted volume up to date. backup is its row in the backup.
+func (r *round) catchUp(ctx context.Context, id string, latest *volume, backup *pb.Volume) error {
+	v := r.model.volumes[id]
 	seen := r.seen(id)
 	v.size, v.contents = max(v.size, int64(seen.SizeBytes)), latest.contents
 	v.keys = union(v.keys, latest.keys)
+	if int(seen.Replicas) == latest.replicas { // a volume without data has no record
+		v.replicas = latest.replicas
+	}
+	if seen.Tenant == latest.tenant {
+		v.tenant = latest.tenant
+	}
 	for offset, values := range v.contents {
 		if offset >= v.size && !slices.Contains(values, 0) {
 			return violated(data, "after the metadata was restored, %s ends at byte %d, before its data at byte %d", v.name, v.size, offset)
@@ -182,8 +212,8 @@ func (r *round) trust(ctx context.Context, id string, latest *volume) error {
 		_, kept := latest.snapshots[name]
 		return !kept && snapshotsOf(seen)[name] == nil
 	})
-	for _, name := range userSnapshots(seen) {
-		if strings.HasPrefix(name, "recovered-") { // taken since, so the backup has no name for it
+	for _, name := range sortedKeys(snapshotsOf(seen)) {
+		if snapshotsOf(backup)[name] == nil { // taken since
 			if err := r.removeSnapshot(ctx, "volume", v.name+"@"+name, v.name); err != nil {
 				return err
 			}

@@ -46,7 +46,8 @@ import (
 //     conditions for Amnesia apply. A store that was killed and is restored to a state after its
 //     last mark is not detected, and the simulator does not expect it to be.
 //   - The metadata is not restored (MetaRestore) in runs with corruption, VMs or resizes, because
-//     the backup has its own VMs and its own volume size.
+//     the backup has its own VMs and its own volume size. Nor are the system disks reverted (SystemRevert)
+//     in runs with corruption or VMs.
 //   - Runs with tasks lack the faults in notWithTasks.
 //   - In runs with sick disks, a block is corrupted permanently only on one disk, and only while it has
 //     another replica in sync, which is not given up for being offline. All other faults of such
@@ -104,6 +105,7 @@ const (
 	GroupSnapshot Kind = "group-snapshot" // the volume and a clone are snapshotted atomically
 	Rotate        Kind = "rotate"         // a snapshot is taken, and the oldest are deleted
 	MetaRestore   Kind = "meta-restore"   // the metadata is backed up, and restored after the workload ends
+	SystemRevert  Kind = "system-revert"  // the same with a snapshot of the system disks, and nobody says so
 )
 
 type weight struct {
@@ -133,7 +135,7 @@ func Kinds() []Kind {
 	for _, x := range slices.Concat(weights, operations, upkeep) {
 		ks = append(ks, x.kind)
 	}
-	return append(ks, GroupSnapshot, Rotate, MetaRestore)
+	return append(ks, GroupSnapshot, Rotate, MetaRestore, SystemRevert)
 }
 
 // Fault is one planned fault. The meaning of its numbers depends on Kind.
@@ -280,7 +282,9 @@ func drawFaults(r *rand.Rand, s shape, steps int) []Fault {
 	}
 	if !s.rot && !s.vms && r.IntN(3) == 0 {
 		plan = slices.DeleteFunc(plan, func(f Fault) bool { return f.Kind == Resize })
-		plan = append(plan, Fault{At: r.IntN(steps), Kind: MetaRestore}, Fault{At: r.IntN(steps), Kind: MetaRestore})
+		first, second := r.IntN(steps), r.IntN(steps)
+		kind := []Kind{MetaRestore, SystemRevert}[first%2]
+		plan = append(plan, Fault{At: first, Kind: kind}, Fault{At: second, Kind: kind})
 	}
 	if s.cuts > 0 {
 		plan = append(plan, drawRotations(r, s, steps)...)
@@ -311,7 +315,7 @@ func (s shape) takesOut(k Kind) bool {
 	switch k {
 	case KillGate, PauseGate:
 		return s.local
-	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Rotate, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore, startScrub:
+	case Reset, SlowNet, LeaderFalls, CutMeta, Echo, Takeover, Handover, FullDisk, Drain, Copies, HandOver, Snapshot, Rotate, Look, Remove, RollBack, Clone, Use, Drop, Hint, Undelete, Backup, Resize, GroupSnapshot, MetaRestore, SystemRevert, startScrub:
 		return false
 	}
 	return !isRot(k)

@@ -170,6 +170,8 @@ func (in *injector) fair(f Fault) bool {
 	case f.Kind == Clone:
 		s := in.chosen(f)
 		return s != nil && s.seen == len(s.shows) && !in.w.shape.rot && len(in.w.livingClones()) < maxClones
+	case f.Kind == SystemRevert:
+		return !in.w.shape.rot && in.w.vms == nil
 	case f.Kind == MetaRestore:
 		return !in.w.shape.rot && in.w.vms == nil && !slices.ContainsFunc(in.plan, func(f Fault) bool { return f.Kind == Resize })
 	case f.Kind == Use || f.Kind == Drop || f.Kind == Undelete || f.Kind == GroupSnapshot:
@@ -267,7 +269,7 @@ func (in *injector) operate(f Fault, n *node) bool {
 		w.operator.rotate(f)
 	case GroupSnapshot:
 		w.operator.group(in.clone(f))
-	case MetaRestore:
+	case MetaRestore, SystemRevert:
 		w.meta.backUp()
 	case Look:
 		w.operator.show(in.chosen(f))

@@ -46,12 +46,12 @@ func (m *meta) restore(backup *state.Mem) {
 		m.kv.Set(pair[0], pair[1])
 	}
 	m.base, m.log = m.kv.Clone(), nil
-	m.apply(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Restored: m.w.rng.Uint64() | 1}}})
+	m.apply(&pb.Command{LeaderRun: uint64(m.terms + 1), Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Restored: m.w.rng.Uint64() | 1}}})
 	m.elect()
 }
 
-// restoreMetadata loses the metadata after the workload, restores a backup taken during it, and
-// trusts the volumes. All flushed data must be readable again, including snapshots.
+// restoreMetadata loses the metadata after the workload, restores a backup taken during it or reverts
+// to a snapshot, and trusts the volumes. All flushed data must be readable again, including snapshots.
 func (w *world) restoreMetadata() {
 	backup := w.meta.usableBackup()
 	if backup == nil || w.failed != nil {
@@ -69,10 +69,17 @@ func (w *world) restoreMetadata() {
 	}
 	w.expect("the last commands are committed", w.meta.idle)
 	for _, n := range w.nodes {
+		if n.up() {
+			n.keepRecords(false) // commands wait for that
+		}
 		n.powerLoss(w.rng.IntN(101))
 		clear(n.forgot)
 	}
-	w.meta.restore(backup)
+	if w.reverts() {
+		w.meta.revert(backup)
+	} else {
+		w.meta.restore(backup)
+	}
 	for _, n := range w.nodes {
 		n.start()
 		w.operator.drain(n, false)
@@ -81,7 +88,11 @@ func (w *world) restoreMetadata() {
 	w.expect("the stores are back", func() bool {
 		return w.now > collected && w.meta.idle() && !slices.ContainsFunc(w.nodes, func(n *node) bool { return !n.up() })
 	})
-	if w.trustAll(); w.awaitsRecovery() {
+	if state.EverRestored(w.meta.kv) { // a revert that has lost no change need not be noticed
+		w.adoptRecords()
+		w.trustAll()
+	}
+	if w.check.asItLastWas(); w.awaitsRecovery() {
 		return
 	}
 	w.operator.rolling = false
@@ -187,7 +198,7 @@ func (w *world) forget(c *clone) {
 // trust does what `cairn volume trust` does. It returns false if the volume was removed after the
 // backup.
 func (w *world) trust(v *pb.Volume) bool {
-	in := survey.Input{Volume: v, Chunks: state.Chunks(w.meta.kv, v.Id), BackupEpoch: state.BackupEpoch(v), Blocks: blockLister{w, ids.VolumeID(v.Id)}}
+	in := w.surveyInput(v)
 	if o := v.Origin; o != nil {
 		parent := state.VolumeByID(w.meta.kv, o.VolumeId)
 		removed := parent.RestoredUnixNs > 0 && !w.trust(parent)

@@ -25,8 +25,8 @@ type meta struct {
 	kv      *state.Mem
 	log     []*pb.Command // committed entries, which checker.followers replays at the end
 	base    *state.Mem    // the state before the log
-	backups []*state.Mem  // earlier states, for MetaRestore
-	lost    *state.Mem    // the state that a restore has replaced
+	backups []*state.Mem  // earlier states, for MetaRestore and SystemRevert
+	lost    *state.Mem    // the state that a restore or a revert has replaced
 	placer  leader.Placer
 	leader  *term // nil if there is no leader
 	terms   int
@@ -139,7 +139,7 @@ var errUnknown = status.Errorf(status.Unknown, "leadership lost")
 // propose appends a command to the log. It is committed after a delay if the leader survives.
 func (m *meta) propose(l *term, cmd *pb.Command, prepared leader.Prepared, reply func(*pb.Result)) {
 	unknown := &pb.Result{Status: uint32(status.Unknown), Detail: errUnknown.Error()}
-	cmd.TimeUnixNs, cmd.ClockNs = int64(l.now()), int64(m.w.now)
+	cmd.TimeUnixNs, cmd.ClockNs, cmd.LeaderRun = int64(l.now()), int64(m.w.now), uint64(m.terms)
 	p := &proposal{cmd: cmd}
 	p.done = func(res *pb.Result) {
 		switch {

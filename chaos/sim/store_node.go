@@ -55,6 +55,7 @@ type node struct {
 	markedAt    time.Duration // when the metadata last recorded the store's mark
 	formats     int           // number of incarnations issued
 
+	records    storeRecords
 	indexPlan  indexPlan
 	indexState indexState
 	growAt     int        // the client operation at which the store grows
@@ -81,7 +82,7 @@ func newNode(w *world, i int) *node {
 // format gives the node an empty disk with the next incarnation.
 func (n *node) format() {
 	n.formats++
-	n.forgot, n.indexState = map[copyKey]bool{}, indexState{}
+	n.forgot, n.indexState, n.records = map[copyKey]bool{}, indexState{}, storeRecords{}
 	switch {
 	case n.disk.mem != nil:
 	case n.w.shape.healing != nil:
@@ -195,7 +196,7 @@ func (n *node) register(life int) {
 	s := n.opened
 	r := s.Runs()
 	st := &pb.Store{Id: n.id[:], Incarnation: uint64(s.Incarnation()), Host: n.host, CapacityBytes: 1 << 30, Life: uint64(s.Position().Opening)}
-	op := &pb.RegisterStore{Store: st, Runs: &pb.StoreRuns{Last: r.Last, End: r.End, Next: r.Next}}
+	op := &pb.RegisterStore{Store: st, Runs: &pb.StoreRuns{Last: r.Last, End: r.End, Next: r.Next}, Knows: n.knowledge()}
 	n.w.meta.agent(n.host).do(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: op}}, func(_ *pb.Result, err error) {
 		switch {
 		case n.life != life:
@@ -214,7 +215,7 @@ func (n *node) register(life int) {
 // justified.
 func (n *node) older(why error) bool {
 	n.w.note(n.name, "older", why.Error)
-	if !n.restored && !n.w.faults.rotten(n) {
+	if !n.restored && !n.w.faults.rotten(n) && !n.unknownSinceRevert() {
 		n.w.violate("P5", "%s lost no data, but was rejected as outdated: %v", n.name, why)
 	}
 	return n.w.failed == nil
@@ -224,6 +225,8 @@ func (n *node) older(why error) bool {
 func (n *node) serve(life int) {
 	n.now(n.opened.Confirm)
 	n.store, n.opened, n.restored = n.opened, nil, false
+	n.w.check.noFalseAlarm(n)
+	n.keepRecords(true)
 	n.w.faults.makeRoom(n)
 	n.steps(life)
 	n.keepCollecting(life)
@@ -252,6 +255,7 @@ func (n *node) steps(life int) {
 			}
 			n.grow()
 			n.reportMarks()
+			n.keepRecords(false)
 		}
 		n.steps(life)
 	})

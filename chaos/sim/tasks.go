@@ -24,7 +24,7 @@ const (
 
 // notWithTasks are the faults that are unfair to tasks. Nothing in the simulator repairs their
 // detached volumes, makes room for them, or resumes them after a restore of the metadata.
-var notWithTasks = []Kind{Amnesia, Survivor, OldCopy, FullDisk, Copies, MetaRestore}
+var notWithTasks = []Kind{Amnesia, Survivor, OldCopy, FullDisk, Copies, MetaRestore, SystemRevert}
 
 // tasks holds a run's tasks. Each creates a volume and fills it, like an import.
 type tasks struct {

@@ -70,7 +70,7 @@ func (g *Gateway) snapshotState(ctx context.Context, name, snapshot string, may 
 	}
 	v := rep.Volumes[0]
 	if v.RestoredUnixNs > 0 { // its snapshots may be gone, and its replicas elsewhere
-		return nil, nil, status.Errorf(status.Held, "volume %s was restored from a metadata backup and is closed; open it and its snapshots with `cairn volume trust %s`", v.Name, v.Name)
+		return nil, nil, status.Errorf(status.Held, "volume %s is closed, because its metadata was restored or went back in time; open it and its snapshots with `cairn volume trust %s`", v.Name, v.Name)
 	}
 	for _, l := range v.Layers {
 		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == snapshot {

@@ -154,3 +154,15 @@ func (s *Store) layersOf(id ids.VolumeID, c ids.ChunkID) (layers []ids.LayerID) 
 	}
 	return layers
 }
+
+// LastChunk returns the highest chunk ID that the store holds of a volume, or 0.
+func (s *Store) LastChunk(id ids.VolumeID) ids.ChunkID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if v := s.vols[id]; v != nil {
+		if chunks := v.unlabelled(); len(chunks) > 0 {
+			return chunks[len(chunks)-1].id
+		}
+	}
+	return 0
+}

@@ -15,8 +15,8 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// RecoveredPrefix, followed by the layer ID, names a snapshot that was taken after the backup.
-const RecoveredPrefix = "recovered-"
+// RecoveredName names a snapshot that neither the backup nor a record has.
+func RecoveredName(layer uint32) string { return fmt.Sprint("recovered-", layer) }
 
 // layer is a layer that still exists.
 type layer struct {
@@ -225,7 +225,7 @@ func (s *survey) nameLayers() {
 }
 
 func (s *survey) freeName(id uint32) string {
-	name := fmt.Sprint(RecoveredPrefix, id)
+	name := RecoveredName(id)
 	for slices.ContainsFunc(s.Volume.Layers, func(l *pb.Layer) bool { return l.Name == name }) {
 		name += "a"
 	}

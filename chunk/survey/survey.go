@@ -1,9 +1,9 @@
 // Package survey reconstructs a volume's state from its stores after the metadata has been restored
-// from a backup.
+// from a backup, or has gone back in time.
 //
 // [Reconcile] determines the volume's layers and their parents, the location of its chunks, and
 // which replicas are in sync. The stores take precedence over the backup, which contributes only
-// names and settings. If the evidence is ambiguous, Reconcile fails instead of guessing. The
+// settings. If the evidence is ambiguous, Reconcile fails instead of guessing. The
 // package contacts no store and commits nothing: `cairn volume trust` and the simulator do that.
 package survey
 
@@ -38,6 +38,10 @@ type Input struct {
 	OriginGone  bool        // this clone's parent snapshot no longer exists
 	Blocks      BlockLister // without it, a replica that was being copied may pass for complete
 
+	Records         []*Record // of the stores that have one
+	BackupRevision  uint64    // the volume's revision at the time of the backup
+	KnownUnfinished bool      // it is already marked as the unfinished work of a task
+
 	Parents map[uint32]uint32 // layer → parent, as given by the administrator
 	Force   bool              // accept the loss of data that cannot be reached or placed
 }
@@ -65,7 +69,15 @@ type survey struct {
 // removed after the backup.
 func Reconcile(in Input) (*Result, error) {
 	v := in.Volume
-	s := &survey{Input: in, Result: Result{Found: &pb.FoundVolume{Revision: v.Revision, LastLayer: v.LastLayer, SizeBytes: v.SizeBytes}}}
+	s := &survey{Input: in}
+	if err := s.checkRecords(); err != nil {
+		return nil, err
+	}
+	record := in.Newer()
+	if record != nil {
+		s.startFrom(record)
+	}
+	s.Found = &pb.FoundVolume{Revision: v.Revision, LastLayer: s.Volume.LastLayer, SizeBytes: s.Volume.SizeBytes}
 	if err := s.checkReached(); err != nil {
 		return nil, err
 	}
@@ -83,12 +95,15 @@ func Reconcile(in Input) (*Result, error) {
 	}
 	s.recordChunks(chunks)
 	s.nameLayers()
+	if record != nil {
+		s.finishFrom(record, &in)
+	}
 	for _, st := range s.Stores {
-		if st.Removed && s.member(st) != nil {
+		if st.Removed && memberOf(v, st) != nil {
 			s.note("store %s of host %s was removed after the backup: when all volumes are trusted, run `cairn store drain %[1]s` and `cairn store rm %[1]s`", st.ID.Short(), st.Host)
 		}
 	}
-	if in.OriginGone {
+	if s.OriginGone {
 		s.Found.Flattened = true
 		s.note("it was flattened after the backup, and no longer reads from its parent")
 	}
@@ -108,8 +123,10 @@ func (s *survey) refuse(format string, args ...any) error {
 	return status.Errorf(status.Held, "volume %s stays closed: %s", s.Volume.Name, fmt.Sprintf(format, args...))
 }
 
-func (s *survey) member(st *Store) *pb.Member {
-	for _, m := range s.Volume.Members {
+func (s *survey) member(st *Store) *pb.Member { return memberOf(s.Volume, st) }
+
+func memberOf(v *pb.Volume, st *Store) *pb.Member {
+	for _, m := range v.Members {
 		if string(m.Store) == string(st.ID[:]) {
 			return m
 		}

@@ -119,7 +119,7 @@ func (a *Assessor) Health(kv state.KV, v *pb.Volume) *pb.VolumeHealth {
 	case own.damagedOn != "" && own.Left == 1:
 		return is(state.Unavailable, pb.VolumeHealth_DAMAGE, "the only replica, on "+own.damagedOn+", has unreadable blocks")
 	case v.RestoredUnixNs > 0:
-		return is(state.Unavailable, pb.VolumeHealth_CLOSED, "restored from a metadata backup, and closed until `cairn volume trust`")
+		return is(state.Unavailable, pb.VolumeHealth_CLOSED, "its metadata was restored or went back in time, so it is closed until `cairn volume trust`")
 	}
 	// The volume is at worst degraded. Unexpected causes are reported before expected ones.
 	var found []*pb.VolumeHealth

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -23,6 +24,7 @@ type clock struct {
 	at     time.Duration // at this moment
 	offset int64         // wall-clock time minus cluster time, as applied
 	most   *dayTime      // nil if no majority agrees
+	run    uint64        // random; 0 until the first stamp
 }
 
 // dayTime is the range [lo, hi] of the wall-clock times of a majority of the nodes at one moment.
@@ -104,9 +106,15 @@ func (c *clock) timeOfDay(own time.Time, now time.Duration) int64 {
 	return own.UnixNano()
 }
 
-// stamp sets a command's timestamps.
+// stamp sets a command's timestamps, and names the process that has measured them.
 func (c *clock) stamp(cmd *pb.Command, own time.Time, now time.Duration) {
 	cmd.TimeUnixNs, cmd.ClockNs = c.timeOfDay(own, now), c.measured(now)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.run == 0 {
+		c.run = rand.Uint64() | 1
+	}
+	cmd.LeaderRun = c.run
 }
 
 // adjustment returns the entry that sets the cluster's wall-clock time to the majority's, or nil.

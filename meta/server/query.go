@@ -308,6 +308,17 @@ func (t *term) answer(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) (ro
 	default:
 		return nil, status.Errorf(status.Unsupported, "unknown or missing query: is the client newer than this service?")
 	}
-	rep.ClusterId, rep.ClusterUuid, rep.StateVersion = state.ClusterID(kv), state.ClusterUUID(kv), state.FormatOf(kv)
+	identify(kv, req, rep)
 	return rows, err
+}
+
+// identify says which cluster a reply comes from, and from which of its states.
+func identify(kv state.KV, req *pb.QueryRequest, rep *pb.QueryReply) {
+	rep.ClusterId, rep.ClusterUuid, rep.StateVersion = state.ClusterID(kv), state.ClusterUUID(kv), state.FormatOf(kv)
+	if req.GetVolume() != "" {
+		rep.Moment = state.Now(kv)
+	}
+	if req.WithEras {
+		rep.Eras = state.ErasOf(kv)
+	}
 }

@@ -52,7 +52,7 @@ var commands = []command{
 	row[*pb.LoseWitnesses]{since: 6, handler: (*apply).loseWitnesses},
 
 	// Stores.
-	row[*pb.RegisterStore]{since: 1, flags: anyHost | quiet, handler: (*apply).registerStore},
+	row[*pb.RegisterStore]{since: 1, flags: anyHost | quiet, handler: (*apply).registerStoreThatKnows},
 	row[*pb.MarkStores]{since: 6, flags: quiet,
 		handler: func(a *apply, op *pb.MarkStores) (*pb.Result, error) { return a.markStores(op.GetMarks()) },
 		host:    hostScope.markStores},

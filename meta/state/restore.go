@@ -67,17 +67,25 @@ func (r *Restorer) Pair(k, v []byte) (key, val []byte) {
 	case tVolume:
 		vol := &pb.Volume{}
 		decode(v, vol)
-		vol.Epoch = min(vol.Epoch+epochGap, ids.MaxEpoch)
-		vol.HolderHost, vol.HolderSession, vol.AttachedUnixNs, vol.Moved = "", "", 0, false
-		vol.RestoredUnixNs = r.MadeUnixNs
-		vol.Revision += idGap
-		dropKeyChecks(vol)
+		closeVolume(vol, r.MadeUnixNs)
 		m := NewMem()
 		put(m, k, vol)
 		return k, m.Get(k)
 	}
 	return k, v
 }
+
+// closeVolume fences a volume's writers, and closes it. knownUnixNs is the time up to which its row is current.
+func closeVolume(v *pb.Volume, knownUnixNs int64) {
+	v.Epoch = min(v.Epoch+epochGap, ids.MaxEpoch)
+	v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved = "", "", 0, false
+	v.RestoredUnixNs, v.NameSettled = knownUnixNs, false
+	v.Revision += idGap
+	dropKeyChecks(v)
+}
+
+// BackupRevision returns the revision that a closed volume had when the backup was made, or a later one.
+func BackupRevision(v *pb.Volume) uint64 { return v.Revision - min(v.Revision, idGap) }
 
 // BackupEpoch returns the epoch that a closed volume had when the backup was made.
 func BackupEpoch(v *pb.Volume) ids.Epoch { return ids.Epoch(v.Epoch - min(v.Epoch, epochGap)) }
@@ -108,6 +116,7 @@ func (a *apply) beginRestored(random uint64) {
 			a.kv.Set(key(tMeta, "restored", from), put64(from+by))
 		}
 	}
+	a.settleEras()
 	a.pauseTasks(random)
 	a.voidLoginTokens()
 	a.event("metadata restored from a backup: volumes are closed until you trust them")
@@ -142,8 +151,34 @@ func (l lost) has(id uint64) bool {
 	return slices.ContainsFunc(l, func(r [2]uint64) bool { return id > r[0] && id <= r[1] })
 }
 
+func (a *apply) markLost(from, to uint64) {
+	if k := key(tMeta, "restored", from); to > max(from, u64(a.kv.Get(k))) {
+		a.kv.Set(k, put64(to))
+	}
+}
+
+// markFound takes an id out of the lost ranges, so that the stores delete the volume's data once it is purged.
+func (a *apply) markFound(id uint64) {
+	var rest lost
+	for _, r := range lostIDs(a.kv) {
+		if (lost{r}).has(id) {
+			a.kv.Delete(key(tMeta, "restored", r[0]))
+			rest = append(rest, [2]uint64{r[0], id - 1}, [2]uint64{id, r[1]})
+		}
+	}
+	for _, r := range rest {
+		a.markLost(r[0], r[1])
+	}
+}
+
 func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
+	if op.Adopt != nil {
+		return a.adopt(op.Adopt)
+	}
 	v, err := a.findEvenStandby(op.Volume, "")
+	if parent := VolumeByName(a.kv, op.Volume); parent.GetDeletedUnixNs() > 0 && op.Found != nil && FormatOf(a.kv) >= RevertFormat {
+		v, err = parent, nil // its clones still read from it
+	}
 	restoring := owningTask(a.kv, v.GetOwner())
 	if err != nil && (!inPlace(restoring) || restoring.State != taskPaused) {
 		return nil, err
@@ -166,12 +201,19 @@ func (a *apply) trustVolume(op *pb.TrustVolume) (*pb.Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		a.recordSurveyedLoss(v, op.AcceptLoss)
+		if op.Found.GetMore() {
+			put(a.kv, key(tVolume, v.Id), v)
+			return &pb.Result{Volume: v}, nil
+		}
+		if FormatOf(a.kv) >= RevertFormat {
+			a.markFound(v.Id)
+		}
+		a.recordSurveyedLoss(v, op.AcceptLoss || v.Recovered == nil && op.Found.GetRecord().GetRecovered() != nil)
 		a.skipLayers(v)
 		a.doubtKeys(v)
 		a.event("volume %s: trusted after a restore of the metadata", v.Name)
 	}
-	v.RestoredUnixNs, v.Recovered = 0, nil
+	v.RestoredUnixNs, v.Recovered, v.NameSettled = 0, nil, false
 	put(a.kv, key(tVolume, v.Id), v)
 	a.settleInPlace(restoring)
 	return &pb.Result{Volume: v}, nil
@@ -182,6 +224,6 @@ func checkTrusted(v *pb.Volume) error {
 	if v.RestoredUnixNs == 0 {
 		return nil
 	}
-	return status.Errorf(status.Held, "volume %s was restored from a metadata backup of %s and is closed: `cairn volume trust %s` finds "+
-		"later changes on its stores and opens it", v.Name, stamp(v.RestoredUnixNs), v.Name)
+	return status.Errorf(status.Held, "volume %s is closed, because its metadata was restored from a backup or went back in time: `cairn volume trust %[1]s` finds "+
+		"later changes on its stores and opens it", v.Name)
 }

@@ -60,6 +60,13 @@ func (a *apply) takeFound(v *pb.Volume, f *pb.FoundVolume) error {
 	if err := a.checkFound(v, f); err != nil {
 		return err
 	}
+	if f.More {
+		a.takeChunks(v, f)
+		return nil
+	}
+	if f.Record != nil {
+		a.takeRecord(v, f.Record)
+	}
 	if f.SizeBytes > v.SizeBytes { // it has grown since, so any shrink is final
 		v.SizeBytes, v.ShrunkFrom, v.UndoUnixNs = max(f.SizeBytes, v.ShrunkFrom), 0, 0
 	}
@@ -83,6 +90,9 @@ func (a *apply) checkFound(v *pb.Volume, f *pb.FoundVolume) error {
 	if len(f.Layers) > LayerLimit(a.kv) || f.SizeBytes > MaxVolumeSize || f.WrappedBy != "" && !validName(f.WrappedBy) {
 		return bad("too many layers, an invalid size or an invalid key name")
 	}
+	if r := f.Record; r != nil && (checkSize(r.SizeBytes) != nil || r.ShrunkFrom > MaxVolumeSize || r.Replicas == 0 || CheckReplicas(r.Replicas) != nil) {
+		return bad("a record with an invalid size or replica count")
+	}
 	for i, l := range f.Layers {
 		below := f.Layers[:i]
 		switch {
@@ -97,7 +107,7 @@ func (a *apply) checkFound(v *pb.Volume, f *pb.FoundVolume) error {
 		}
 	}
 	for _, c := range f.Chunks {
-		if c.Id == 0 || len(c.Stores) > int(max(v.Replicas, uint32(len(ChunkAt(a.kv, v.Id, c.Index).GetStores())))) {
+		if c.Id == 0 || len(c.Stores) > int(max(v.Replicas, f.Record.GetReplicas(), uint32(len(ChunkAt(a.kv, v.Id, c.Index).GetStores())))) {
 			return bad("a chunk without an id or with too many replicas")
 		}
 		if slices.ContainsFunc(c.Stores, func(s []byte) bool { return len(s) != len(ids.StoreID{}) || StoreByID(a.kv, s) == nil }) {

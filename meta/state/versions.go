@@ -92,6 +92,7 @@ var migrations = [Format + 1][]func(*apply){
 	// The next release. Each release has its own version, even without new features: a lower version
 	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
 	//   - Exports have leased snapshots, which no quota counts. Images cannot be changed.
+	//   - The log has eras, by which stores prove a revert. Closed volumes adopt the stores' records.
 	9: nil,
 }
 

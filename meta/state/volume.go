@@ -216,6 +216,7 @@ func (a *apply) renameVolume(op *pb.RenameVolume) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tName, old))
 	v.Name, v.Unfinished = op.Name, false
+	a.settleName(v)
 	a.kv.Set(key(tName, v.Name), put64(v.Id))
 	put(a.kv, key(tVolume, v.Id), v)
 	a.event("volume %s renamed to %s", old, v.Name)

@@ -98,6 +98,7 @@ func (a *apply) deleteVolume(op *pb.DeleteVolume) (*pb.Result, error) {
 	a.kv.Delete(key(tName, v.Name))
 	v.DeletedUnixNs, v.PurgeUnixNs = max(a.now, 1), a.volumePurgeTime(v, keep, op.Discard)
 	v.Prolonged = v.PurgeUnixNs > max(a.now+keep, 1)
+	a.settleName(v)
 	put(a.kv, key(tVolume, v.Id), v)
 	if v.Prolonged {
 		a.leaveCloneBase(v.Origin)
@@ -161,6 +162,7 @@ func (a *apply) undeleteVolume(op *pb.UndeleteVolume) (*pb.Result, error) {
 	}
 	a.kv.Delete(key(tDue, uint64(v.PurgeUnixNs), v.Id))
 	v.Name, v.DeletedUnixNs, v.PurgeUnixNs, v.Prolonged = name, 0, 0, false
+	a.settleName(v)
 	if FormatOf(a.kv) >= 7 {
 		delete(v.Tags, AbandonedTag)
 	}
@@ -216,6 +218,7 @@ func (a *apply) purgeSome(v *pb.Volume) {
 	}
 	a.forgetOrigin(v)
 	dropVolume(a.kv, v)
+	notePurge(a.kv, v.Id)
 }
 
 // dropVolume removes a volume's record and its accounting.

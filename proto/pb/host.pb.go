@@ -3887,6 +3887,8 @@ type SurveyRequest struct {
 	AfterChunk    uint64                 `protobuf:"varint,3,opt,name=after_chunk,json=afterChunk,proto3" json:"after_chunk,omitempty"`
 	BlocksOfChunk uint64                 `protobuf:"varint,2500,opt,name=blocks_of_chunk,json=blocksOfChunk,proto3" json:"blocks_of_chunk,omitempty"` // if set, only the blocks in one layer of this chunk are requested
 	BlocksOfLayer uint32                 `protobuf:"varint,2501,opt,name=blocks_of_layer,json=blocksOfLayer,proto3" json:"blocks_of_layer,omitempty"`
+	WithRecord    bool                   `protobuf:"varint,4700,opt,name=with_record,json=withRecord,proto3" json:"with_record,omitempty"`
+	ListVolumes   bool                   `protobuf:"varint,4701,opt,name=list_volumes,json=listVolumes,proto3" json:"list_volumes,omitempty"` // instead of a survey
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3956,6 +3958,20 @@ func (x *SurveyRequest) GetBlocksOfLayer() uint32 {
 	return 0
 }
 
+func (x *SurveyRequest) GetWithRecord() bool {
+	if x != nil {
+		return x.WithRecord
+	}
+	return false
+}
+
+func (x *SurveyRequest) GetListVolumes() bool {
+	if x != nil {
+		return x.ListVolumes
+	}
+	return false
+}
+
 type SurveyReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -3963,6 +3979,8 @@ type SurveyReply struct {
 	Survey        *StoreSurvey           `protobuf:"bytes,3,opt,name=survey,proto3" json:"survey,omitempty"`       // not set if the store does not know the volume
 	Removed       bool                   `protobuf:"varint,2100,opt,name=removed,proto3" json:"removed,omitempty"` // the store was emptied and taken out of its host
 	Blocks        *BlockVersions         `protobuf:"bytes,2500,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	Record        []byte                 `protobuf:"bytes,4700,opt,name=record,proto3" json:"record,omitempty"`                                                                               // the volume record, as stored
+	Volumes       map[uint64]uint64      `protobuf:"bytes,4701,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // list_volumes: the bytes of data, by volume ID
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4028,6 +4046,20 @@ func (x *SurveyReply) GetRemoved() bool {
 func (x *SurveyReply) GetBlocks() *BlockVersions {
 	if x != nil {
 		return x.Blocks
+	}
+	return nil
+}
+
+func (x *SurveyReply) GetRecord() []byte {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+func (x *SurveyReply) GetVolumes() map[uint64]uint64 {
+	if x != nil {
+		return x.Volumes
 	}
 	return nil
 }
@@ -6430,20 +6462,28 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"writeBytes\x12\x19\n" +
 	"\bwrite_us\x18\a \x01(\x04R\awriteUs\x12:\n" +
 	"\fread_latency\x18\b \x03(\v2\x17.cairn.v1.LatencyBucketR\vreadLatency\x12<\n" +
-	"\rwrite_latency\x18\t \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\"\xb5\x01\n" +
+	"\rwrite_latency\x18\t \x03(\v2\x17.cairn.v1.LatencyBucketR\fwriteLatency\"\xfb\x01\n" +
 	"\rSurveyRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\fR\x05store\x12\x1f\n" +
 	"\vafter_chunk\x18\x03 \x01(\x04R\n" +
 	"afterChunk\x12'\n" +
 	"\x0fblocks_of_chunk\x18\xc4\x13 \x01(\x04R\rblocksOfChunk\x12'\n" +
-	"\x0fblocks_of_layer\x18\xc5\x13 \x01(\rR\rblocksOfLayer\"\xb9\x01\n" +
+	"\x0fblocks_of_layer\x18\xc5\x13 \x01(\rR\rblocksOfLayer\x12 \n" +
+	"\vwith_record\x18\xdc$ \x01(\bR\n" +
+	"withRecord\x12\"\n" +
+	"\flist_volumes\x18\xdd$ \x01(\bR\vlistVolumes\"\xcd\x02\n" +
 	"\vSurveyReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +
 	"\x06survey\x18\x03 \x01(\v2\x15.cairn.v1.StoreSurveyR\x06survey\x12\x19\n" +
 	"\aremoved\x18\xb4\x10 \x01(\bR\aremoved\x120\n" +
-	"\x06blocks\x18\xc4\x13 \x01(\v2\x17.cairn.v1.BlockVersionsR\x06blocks\"+\n" +
+	"\x06blocks\x18\xc4\x13 \x01(\v2\x17.cairn.v1.BlockVersionsR\x06blocks\x12\x17\n" +
+	"\x06record\x18\xdc$ \x01(\fR\x06record\x12=\n" +
+	"\avolumes\x18\xdd$ \x03(\v2\".cairn.v1.SurveyReply.VolumesEntryR\avolumes\x1a:\n" +
+	"\fVolumesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"+\n" +
 	"\rBlockVersions\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\x06R\bversions\"\x9a\x01\n" +
 	"\vStoreSurvey\x12\x18\n" +
@@ -6700,7 +6740,7 @@ func file_proto_pb_host_proto_rawDescGZIP() []byte {
 }
 
 var file_proto_pb_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_proto_pb_host_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_proto_pb_host_proto_goTypes = []any{
 	(AttachmentStatus_Phase)(0),     // 0: cairn.v1.AttachmentStatus.Phase
 	(*FormatStoreRequest)(nil),      // 1: cairn.v1.FormatStoreRequest
@@ -6779,66 +6819,67 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*InterfaceCounters)(nil),       // 74: cairn.v1.InterfaceCounters
 	nil,                             // 75: cairn.v1.VMReply.TransportsEntry
 	nil,                             // 76: cairn.v1.InspectVMReply.SaysEntry
-	(*Disk)(nil),                    // 77: cairn.v1.Disk
-	(*StoreUsage)(nil),              // 78: cairn.v1.StoreUsage
-	(*Reason)(nil),                  // 79: cairn.v1.Reason
-	(*NICState)(nil),                // 80: cairn.v1.NICState
-	(*VM)(nil),                      // 81: cairn.v1.VM
-	(*RunningVM)(nil),               // 82: cairn.v1.RunningVM
-	(*MachineReports)(nil),          // 83: cairn.v1.MachineReports
-	(*AuditTrouble)(nil),            // 84: cairn.v1.AuditTrouble
-	(*VolumeLayers)(nil),            // 85: cairn.v1.VolumeLayers
-	(*Header)(nil),                  // 86: cairn.v1.Header
-	(*ReplicaMark)(nil),             // 87: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),              // 88: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),        // 89: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),        // 90: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),               // 91: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),         // 92: cairn.v1.AddStoreRequest
-	(*ListBlockDevicesRequest)(nil), // 93: cairn.v1.ListBlockDevicesRequest
-	(*GrowStoreRequest)(nil),        // 94: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),          // 95: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),          // 96: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),          // 97: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),           // 98: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),           // 99: cairn.v1.AddStoreReply
-	(*ListBlockDevicesReply)(nil),   // 100: cairn.v1.ListBlockDevicesReply
-	(*GrowStoreReply)(nil),          // 101: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),         // 102: cairn.v1.RepositoryReply
+	nil,                             // 77: cairn.v1.SurveyReply.VolumesEntry
+	(*Disk)(nil),                    // 78: cairn.v1.Disk
+	(*StoreUsage)(nil),              // 79: cairn.v1.StoreUsage
+	(*Reason)(nil),                  // 80: cairn.v1.Reason
+	(*NICState)(nil),                // 81: cairn.v1.NICState
+	(*VM)(nil),                      // 82: cairn.v1.VM
+	(*RunningVM)(nil),               // 83: cairn.v1.RunningVM
+	(*MachineReports)(nil),          // 84: cairn.v1.MachineReports
+	(*AuditTrouble)(nil),            // 85: cairn.v1.AuditTrouble
+	(*VolumeLayers)(nil),            // 86: cairn.v1.VolumeLayers
+	(*Header)(nil),                  // 87: cairn.v1.Header
+	(*ReplicaMark)(nil),             // 88: cairn.v1.ReplicaMark
+	(*NICRequest)(nil),              // 89: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),        // 90: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),        // 91: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),               // 92: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),         // 93: cairn.v1.AddStoreRequest
+	(*ListBlockDevicesRequest)(nil), // 94: cairn.v1.ListBlockDevicesRequest
+	(*GrowStoreRequest)(nil),        // 95: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),          // 96: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),          // 97: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),          // 98: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),           // 99: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),           // 100: cairn.v1.AddStoreReply
+	(*ListBlockDevicesReply)(nil),   // 101: cairn.v1.ListBlockDevicesReply
+	(*GrowStoreReply)(nil),          // 102: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),         // 103: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
-	77,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
-	78,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
+	78,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
+	79,  // 1: cairn.v1.StoreReply.usage:type_name -> cairn.v1.StoreUsage
 	6,   // 2: cairn.v1.StoreReply.scrub:type_name -> cairn.v1.ScrubState
 	7,   // 3: cairn.v1.StoreReply.bad:type_name -> cairn.v1.BadBlock
 	42,  // 4: cairn.v1.StoreReply.volumes:type_name -> cairn.v1.VolumeUsage
-	79,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
+	80,  // 5: cairn.v1.HostReply.reason:type_name -> cairn.v1.Reason
 	21,  // 6: cairn.v1.RecoverVolumeReply.report:type_name -> cairn.v1.RecoveryReport
 	22,  // 7: cairn.v1.RecoveryReport.copies:type_name -> cairn.v1.RecoveryCopy
 	59,  // 8: cairn.v1.RecoveryReport.lost:type_name -> cairn.v1.Range
 	59,  // 9: cairn.v1.RecoveryReport.unlike:type_name -> cairn.v1.Range
 	31,  // 10: cairn.v1.VMReply.migration:type_name -> cairn.v1.VMMigration
-	80,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
+	81,  // 11: cairn.v1.VMReply.nics:type_name -> cairn.v1.NICState
 	75,  // 12: cairn.v1.VMReply.transports:type_name -> cairn.v1.VMReply.TransportsEntry
 	76,  // 13: cairn.v1.InspectVMReply.says:type_name -> cairn.v1.InspectVMReply.SaysEntry
-	79,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
-	81,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
-	82,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
-	81,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
+	80,  // 14: cairn.v1.ChangeVMReply.reason:type_name -> cairn.v1.Reason
+	82,  // 15: cairn.v1.ReceiveVMRequest.vm:type_name -> cairn.v1.VM
+	83,  // 16: cairn.v1.ReceiveVMRequest.running:type_name -> cairn.v1.RunningVM
+	82,  // 17: cairn.v1.LandVMRequest.vm:type_name -> cairn.v1.VM
 	31,  // 18: cairn.v1.LandVMRequest.so_far:type_name -> cairn.v1.VMMigration
 	40,  // 19: cairn.v1.AttachmentStatus.replicas:type_name -> cairn.v1.ReplicaStatus
 	60,  // 20: cairn.v1.AttachmentStatus.read_latency:type_name -> cairn.v1.LatencyBucket
 	60,  // 21: cairn.v1.AttachmentStatus.write_latency:type_name -> cairn.v1.LatencyBucket
 	0,   // 22: cairn.v1.AttachmentStatus.phase:type_name -> cairn.v1.AttachmentStatus.Phase
 	41,  // 23: cairn.v1.HostStatusReply.attachments:type_name -> cairn.v1.AttachmentStatus
-	78,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
+	79,  // 24: cairn.v1.HostStatusReply.stores:type_name -> cairn.v1.StoreUsage
 	42,  // 25: cairn.v1.HostStatusReply.volumes:type_name -> cairn.v1.VolumeUsage
 	2,   // 26: cairn.v1.HostStatusReply.disk_problems:type_name -> cairn.v1.DiskProblem
 	54,  // 27: cairn.v1.HostStatusReply.bad:type_name -> cairn.v1.BadCount
 	53,  // 28: cairn.v1.HostStatusReply.keys:type_name -> cairn.v1.KeyTrouble
 	52,  // 29: cairn.v1.HostStatusReply.retries:type_name -> cairn.v1.Retry
-	83,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
-	84,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	84,  // 30: cairn.v1.HostStatusReply.machine_reports:type_name -> cairn.v1.MachineReports
+	85,  // 31: cairn.v1.HostStatusReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
 	44,  // 32: cairn.v1.HostStatusReply.devices:type_name -> cairn.v1.DeviceCounters
 	72,  // 33: cairn.v1.HostStatusReply.guest_failures:type_name -> cairn.v1.GuestFailure
 	73,  // 34: cairn.v1.HostStatusReply.loads:type_name -> cairn.v1.LoadCounters
@@ -6846,147 +6887,148 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	60,  // 36: cairn.v1.DeviceCounters.write_latency:type_name -> cairn.v1.LatencyBucket
 	48,  // 37: cairn.v1.SurveyReply.survey:type_name -> cairn.v1.StoreSurvey
 	47,  // 38: cairn.v1.SurveyReply.blocks:type_name -> cairn.v1.BlockVersions
-	85,  // 39: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
-	49,  // 40: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
-	50,  // 41: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
-	86,  // 42: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
-	87,  // 43: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
-	79,  // 44: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
-	59,  // 45: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
-	60,  // 46: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
-	61,  // 47: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
-	63,  // 48: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
-	64,  // 49: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
-	74,  // 50: cairn.v1.LoadCounters.interfaces:type_name -> cairn.v1.InterfaceCounters
-	15,  // 51: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	9,   // 52: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	17,  // 53: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
-	13,  // 54: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
-	8,   // 55: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	8,   // 56: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	11,  // 57: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	10,  // 58: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	10,  // 59: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	10,  // 60: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	10,  // 61: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	10,  // 62: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	10,  // 63: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	88,  // 64: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	88,  // 65: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	89,  // 66: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	10,  // 67: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	10,  // 68: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	26,  // 69: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	27,  // 70: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	29,  // 71: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	70,  // 72: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	32,  // 73: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	10,  // 74: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	35,  // 75: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	10,  // 76: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	10,  // 77: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	34,  // 78: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	10,  // 79: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	36,  // 80: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	38,  // 81: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	39,  // 82: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	66,  // 83: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	66,  // 84: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	68,  // 85: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	68,  // 86: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	55,  // 87: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	55,  // 88: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	55,  // 89: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	19,  // 90: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	8,   // 91: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	69,  // 92: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	69,  // 93: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	90,  // 94: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	91,  // 95: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	8,   // 96: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	45,  // 97: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	8,   // 98: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	57,  // 99: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	8,   // 100: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	8,   // 101: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	3,   // 102: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	4,   // 103: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	1,   // 104: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	92,  // 105: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	93,  // 106: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
-	94,  // 107: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	3,   // 108: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	95,  // 109: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	95,  // 110: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	95,  // 111: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	95,  // 112: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
-	16,  // 113: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	12,  // 114: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	18,  // 115: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	14,  // 116: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	12,  // 117: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	12,  // 118: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	12,  // 119: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	12,  // 120: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	12,  // 121: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	12,  // 122: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	12,  // 123: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	12,  // 124: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	23,  // 125: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	12,  // 126: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	12,  // 127: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	96,  // 128: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	24,  // 129: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	25,  // 130: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	12,  // 131: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	28,  // 132: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	30,  // 133: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	71,  // 134: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	33,  // 135: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	12,  // 136: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	12,  // 137: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	12,  // 138: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	12,  // 139: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	12,  // 140: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	12,  // 141: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	37,  // 142: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	12,  // 143: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	43,  // 144: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	67,  // 145: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	67,  // 146: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	12,  // 147: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	12,  // 148: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	56,  // 149: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	56,  // 150: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	56,  // 151: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	20,  // 152: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	12,  // 153: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	12,  // 154: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	12,  // 155: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	97,  // 156: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	98,  // 157: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	51,  // 158: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	46,  // 159: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	12,  // 160: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	58,  // 161: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	62,  // 162: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	65,  // 163: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	5,   // 164: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	12,  // 165: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	5,   // 166: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	99,  // 167: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	100, // 168: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
-	101, // 169: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	12,  // 170: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	102, // 171: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	102, // 172: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	102, // 173: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	102, // 174: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
-	113, // [113:175] is the sub-list for method output_type
-	51,  // [51:113] is the sub-list for method input_type
-	51,  // [51:51] is the sub-list for extension type_name
-	51,  // [51:51] is the sub-list for extension extendee
-	0,   // [0:51] is the sub-list for field type_name
+	77,  // 39: cairn.v1.SurveyReply.volumes:type_name -> cairn.v1.SurveyReply.VolumesEntry
+	86,  // 40: cairn.v1.StoreSurvey.layers:type_name -> cairn.v1.VolumeLayers
+	49,  // 41: cairn.v1.StoreSurvey.chunks:type_name -> cairn.v1.ChunkSurvey
+	50,  // 42: cairn.v1.ChunkSurvey.layers:type_name -> cairn.v1.LayerSurvey
+	87,  // 43: cairn.v1.FindHeaderReply.header:type_name -> cairn.v1.Header
+	88,  // 44: cairn.v1.CutReply.marks:type_name -> cairn.v1.ReplicaMark
+	80,  // 45: cairn.v1.CutReply.reason:type_name -> cairn.v1.Reason
+	59,  // 46: cairn.v1.DiffReply.ranges:type_name -> cairn.v1.Range
+	60,  // 47: cairn.v1.OpStats.buckets:type_name -> cairn.v1.LatencyBucket
+	61,  // 48: cairn.v1.VolumeStatsReply.ops:type_name -> cairn.v1.OpStats
+	63,  // 49: cairn.v1.SlowRequest.legs:type_name -> cairn.v1.SlowLeg
+	64,  // 50: cairn.v1.SlowRequestsReply.requests:type_name -> cairn.v1.SlowRequest
+	74,  // 51: cairn.v1.LoadCounters.interfaces:type_name -> cairn.v1.InterfaceCounters
+	15,  // 52: cairn.v1.HostControl.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	9,   // 53: cairn.v1.HostControl.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17,  // 54: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
+	13,  // 55: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
+	8,   // 56: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
+	8,   // 57: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	11,  // 58: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	10,  // 59: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	10,  // 60: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	10,  // 61: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	10,  // 62: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	10,  // 63: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	10,  // 64: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	89,  // 65: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	89,  // 66: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	90,  // 67: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	10,  // 68: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	10,  // 69: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	26,  // 70: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	27,  // 71: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	29,  // 72: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	70,  // 73: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	32,  // 74: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	10,  // 75: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	35,  // 76: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	10,  // 77: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	10,  // 78: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	34,  // 79: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	10,  // 80: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	36,  // 81: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	38,  // 82: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	39,  // 83: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	66,  // 84: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	66,  // 85: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	68,  // 86: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	68,  // 87: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	55,  // 88: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	55,  // 89: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	55,  // 90: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	19,  // 91: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	8,   // 92: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	69,  // 93: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	69,  // 94: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	91,  // 95: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	92,  // 96: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	8,   // 97: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	45,  // 98: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	8,   // 99: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	57,  // 100: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	8,   // 101: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	8,   // 102: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	3,   // 103: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	4,   // 104: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	1,   // 105: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	93,  // 106: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	94,  // 107: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
+	95,  // 108: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	3,   // 109: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	96,  // 110: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	96,  // 111: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	96,  // 112: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	96,  // 113: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
+	16,  // 114: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 115: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 116: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 117: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 118: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 119: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 120: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 122: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 123: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 124: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 125: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 126: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 127: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 128: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	97,  // 129: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 130: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 131: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 132: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 133: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 134: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	71,  // 135: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 136: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 137: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 138: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 139: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 140: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 141: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 142: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 143: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 144: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 145: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	67,  // 146: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	67,  // 147: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 148: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 149: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	56,  // 150: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	56,  // 151: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	56,  // 152: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 153: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 154: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 155: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 156: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	98,  // 157: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	99,  // 158: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	51,  // 159: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 160: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 161: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	58,  // 162: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	62,  // 163: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	65,  // 164: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	5,   // 165: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 166: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 167: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	100, // 168: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	101, // 169: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
+	102, // 170: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 171: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	103, // 172: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	103, // 173: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	103, // 174: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	103, // 175: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
+	114, // [114:176] is the sub-list for method output_type
+	52,  // [52:114] is the sub-list for method input_type
+	52,  // [52:52] is the sub-list for extension type_name
+	52,  // [52:52] is the sub-list for extension extendee
+	0,   // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_host_proto_init() }
@@ -7010,7 +7052,7 @@ func file_proto_pb_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_host_proto_rawDesc), len(file_proto_pb_host_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   76,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1134,6 +1134,7 @@ type Volume struct {
 	Comparison         *Comparison            `protobuf:"bytes,2400,opt,name=comparison,proto3" json:"comparison,omitempty"`                                              // from state version 8 on
 	Lineage            *SubjectLineage        `protobuf:"bytes,2700,opt,name=lineage,proto3" json:"lineage,omitempty"`                                                    // not set unless it has been a standby
 	History            uint32                 `protobuf:"varint,2970,opt,name=history,proto3" json:"history,omitempty"`                                                   // grows with each rollback, restore in place and recovery, from state version 9 on
+	NameSettled        bool                   `protobuf:"varint,4700,opt,name=name_settled,json=nameSettled,proto3" json:"name_settled,omitempty"`                        // it is closed, and no record may rename, delete or undelete it any more
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1621,6 +1622,13 @@ func (x *Volume) GetHistory() uint32 {
 		return x.History
 	}
 	return 0
+}
+
+func (x *Volume) GetNameSettled() bool {
+	if x != nil {
+		return x.NameSettled
+	}
+	return false
 }
 
 // VolumeHealth is a volume's state as the metadata leader assesses it (package meta/leader).
@@ -3566,6 +3574,7 @@ type Command struct {
 	NotAdmin     bool                   `protobuf:"varint,1621,opt,name=not_admin,json=notAdmin,proto3" json:"not_admin,omitempty"`           // set by the leader: the minimum undelete period applies to the caller
 	ByTenant     bool                   `protobuf:"varint,1622,opt,name=by_tenant,json=byTenant,proto3" json:"by_tenant,omitempty"`           // set by the leader: the caller is a tenant's user or task
 	ForUser      string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"`               // set by the leader: the user for whom a host acts; only for the event log
+	LeaderRun    uint64                 `protobuf:"fixed64,4700,opt,name=leader_run,json=leaderRun,proto3" json:"leader_run,omitempty"`       // set by the leader: random, and the same until its process ends
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -3779,6 +3788,13 @@ func (x *Command) GetForUser() string {
 		return x.ForUser
 	}
 	return ""
+}
+
+func (x *Command) GetLeaderRun() uint64 {
+	if x != nil {
+		return x.LeaderRun
+	}
+	return 0
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -7225,6 +7241,7 @@ type TrustVolume struct {
 	Found         *FoundVolume           `protobuf:"bytes,720,opt,name=found,proto3" json:"found,omitempty"`
 	AcceptHeader  bool                   `protobuf:"varint,1700,opt,name=accept_header,json=acceptHeader,proto3" json:"accept_header,omitempty"` // do only this: believe its encryption headers as they are on the stores
 	AcceptLoss    bool                   `protobuf:"varint,2000,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`       // the survey has given up data
+	Adopt         *Volume                `protobuf:"bytes,4700,opt,name=adopt,proto3" json:"adopt,omitempty"`                                    // do only this: take the name and tenant from this record, or recreate its volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7294,6 +7311,13 @@ func (x *TrustVolume) GetAcceptLoss() bool {
 	return false
 }
 
+func (x *TrustVolume) GetAdopt() *Volume {
+	if x != nil {
+		return x.Adopt
+	}
+	return nil
+}
+
 // FoundVolume is a restored volume as found on its stores (chunk/survey); from state version 7 on.
 type FoundVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7305,6 +7329,8 @@ type FoundVolume struct {
 	Flattened     bool                   `protobuf:"varint,6,opt,name=flattened,proto3" json:"flattened,omitempty"`                  // the clone no longer reads from its origin
 	SizeBytes     uint64                 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	WrappedBy     string                 `protobuf:"bytes,8,opt,name=wrapped_by,json=wrappedBy,proto3" json:"wrapped_by,omitempty"` // according to its header; "" for no change
+	Record        *Volume                `protobuf:"bytes,4700,opt,name=record,proto3" json:"record,omitempty"`                     // its size, shrink and replica count, if a store has recorded later ones
+	More          bool                   `protobuf:"varint,4701,opt,name=more,proto3" json:"more,omitempty"`                        // this is only a part of the chunks, and the volume stays closed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7393,6 +7419,20 @@ func (x *FoundVolume) GetWrappedBy() string {
 		return x.WrappedBy
 	}
 	return ""
+}
+
+func (x *FoundVolume) GetRecord() *Volume {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+func (x *FoundVolume) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
 }
 
 // Header locates the keys of an encrypted volume that was unencrypted when the metadata backup was
@@ -7662,6 +7702,7 @@ type RegisterStore struct {
 	Store         *Store                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
 	Runs          *StoreRuns             `protobuf:"bytes,120,opt,name=runs,proto3" json:"runs,omitempty"`    // not set if the host's version does not track runs
 	Older         bool                   `protobuf:"varint,121,opt,name=older,proto3" json:"older,omitempty"` // it has a new incarnation because it may be an older image
+	Knows         *StoreKnowledge        `protobuf:"bytes,4700,opt,name=knows,proto3" json:"knows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7715,6 +7756,13 @@ func (x *RegisterStore) GetOlder() bool {
 		return x.Older
 	}
 	return false
+}
+
+func (x *RegisterStore) GetKnows() *StoreKnowledge {
+	if x != nil {
+		return x.Knows
+	}
+	return nil
 }
 
 // StoreRuns is what a store's disk records about its runs; see Runs in chunk/store.
@@ -10421,6 +10469,7 @@ type QueryRequest struct {
 	Grants        []*Grant         `protobuf:"bytes,231,rep,name=grants,proto3" json:"grants,omitempty"`                                // with_origins: the host's earlier grants, to be signed again
 	WithLayouts   bool             `protobuf:"varint,2100,opt,name=with_layouts,json=withLayouts,proto3" json:"with_layouts,omitempty"` // with_health: also VolumeHealth.layouts
 	WithHealth    bool             `protobuf:"varint,760,opt,name=with_health,json=withHealth,proto3" json:"with_health,omitempty"`     // volume, volumes: the leader adds Volume.health; an older one does not
+	WithEras      bool             `protobuf:"varint,4700,opt,name=with_eras,json=withEras,proto3" json:"with_eras,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10783,6 +10832,13 @@ func (x *QueryRequest) GetWithLayouts() bool {
 func (x *QueryRequest) GetWithHealth() bool {
 	if x != nil {
 		return x.WithHealth
+	}
+	return false
+}
+
+func (x *QueryRequest) GetWithEras() bool {
+	if x != nil {
+		return x.WithEras
 	}
 	return false
 }
@@ -11213,6 +11269,8 @@ type QueryReply struct {
 	KeyFingerprints         map[string]string      `protobuf:"bytes,740,rep,name=key_fingerprints,json=keyFingerprints,proto3" json:"key_fingerprints,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // hosts: of the cluster's encryption keys, by name; "": hosts disagree, and none was adopted
 	StateVersion            uint32                 `protobuf:"varint,2600,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`                                                                                  // in use; 0 from an older leader
 	NotifyTargets           []*NotifyTarget        `protobuf:"bytes,3300,rep,name=notify_targets,json=notifyTargets,proto3" json:"notify_targets,omitempty"`
+	Moment                  *Moment                `protobuf:"bytes,4700,opt,name=moment,proto3" json:"moment,omitempty"` // volume: of the state; not set before state version 9
+	Eras                    *Eras                  `protobuf:"bytes,4701,opt,name=eras,proto3" json:"eras,omitempty"`     // with_eras
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
 }
@@ -11544,6 +11602,20 @@ func (x *QueryReply) GetStateVersion() uint32 {
 func (x *QueryReply) GetNotifyTargets() []*NotifyTarget {
 	if x != nil {
 		return x.NotifyTargets
+	}
+	return nil
+}
+
+func (x *QueryReply) GetMoment() *Moment {
+	if x != nil {
+		return x.Moment
+	}
+	return nil
+}
+
+func (x *QueryReply) GetEras() *Eras {
+	if x != nil {
+		return x.Eras
 	}
 	return nil
 }
@@ -14323,7 +14395,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x12proto/pb/era.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14401,7 +14473,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aFilling\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\x12\x12\n" +
-	"\x04wish\x18P \x01(\bR\x04wish\"\x87\x12\n" +
+	"\x04wish\x18P \x01(\bR\x04wish\"\xab\x12\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -14485,7 +14557,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"comparison\x18\xe0\x12 \x01(\v2\x14.cairn.v1.ComparisonR\n" +
 	"comparison\x123\n" +
 	"\alineage\x18\x8c\x15 \x01(\v2\x18.cairn.v1.SubjectLineageR\alineage\x12\x19\n" +
-	"\ahistory\x18\x9a\x17 \x01(\rR\ahistory\x1a7\n" +
+	"\ahistory\x18\x9a\x17 \x01(\rR\ahistory\x12\"\n" +
+	"\fname_settled\x18\xdc$ \x01(\bR\vnameSettled\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x05\n" +
@@ -14709,7 +14782,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\x8e0\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb40\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14723,7 +14796,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bin_place\x18\xa8\x14 \x01(\v2\x17.cairn.v1.InPlaceResultB\x04\xe8\xf0\x1b\bR\ainPlace\x12\"\n" +
 	"\tnot_admin\x18\xd5\f \x01(\bB\x04\xf0\xf0\x1b\aR\bnotAdmin\x12\"\n" +
 	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12 \n" +
-	"\bfor_user\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\aforUser\x12:\n" +
+	"\bfor_user\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\aforUser\x12$\n" +
+	"\n" +
+	"leader_run\x18\xdc$ \x01(\x06B\x04\xf0\xf0\x1b\tR\tleaderRun\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
@@ -15029,14 +15104,15 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x0f_snapshot_quotaB\v\n" +
 	"\t_vm_quotaB\v\n" +
 	"\t_iops_maxB\x17\n" +
-	"\x15_bytes_per_second_max\"\xdd\x01\n" +
+	"\x15_bytes_per_second_max\"\x8c\x02\n" +
 	"\vTrustVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12.\n" +
 	"\x06header\x18\x02 \x01(\v2\x10.cairn.v1.HeaderB\x04\xe8\xf0\x1b\x06R\x06header\x122\n" +
 	"\x05found\x18\xd0\x05 \x01(\v2\x15.cairn.v1.FoundVolumeB\x04\xe8\xf0\x1b\aR\x05found\x12*\n" +
 	"\raccept_header\x18\xa4\r \x01(\bB\x04\xe8\xf0\x1b\aR\facceptHeader\x12&\n" +
 	"\vaccept_loss\x18\xd0\x0f \x01(\bB\x04\xf0\xf0\x1b\bR\n" +
-	"acceptLoss\"\x8f\x02\n" +
+	"acceptLoss\x12-\n" +
+	"\x05adopt\x18\xdc$ \x01(\v2\x10.cairn.v1.VolumeB\x04\xe8\xf0\x1b\tR\x05adopt\"\xdb\x02\n" +
 	"\vFoundVolume\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x06layers\x18\x02 \x03(\v2\x0f.cairn.v1.LayerR\x06layers\x12\x1d\n" +
@@ -15048,7 +15124,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1d\n" +
 	"\n" +
-	"wrapped_by\x18\b \x01(\tR\twrappedBy\"t\n" +
+	"wrapped_by\x18\b \x01(\tR\twrappedBy\x12/\n" +
+	"\x06record\x18\xdc$ \x01(\v2\x10.cairn.v1.VolumeB\x04\xe8\xf0\x1b\tR\x06record\x12\x19\n" +
+	"\x04more\x18\xdd$ \x01(\bB\x04\xe8\xf0\x1b\tR\x04more\"t\n" +
 	"\x06Header\x12\x19\n" +
 	"\bchunk_id\x18\x01 \x01(\x04R\achunkId\x12\x16\n" +
 	"\x06stores\x18\x02 \x03(\fR\x06stores\x12\x1d\n" +
@@ -15065,11 +15143,12 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"join_token\x18( \x01(\tR\tjoinToken\"2\n" +
 	"\bAdoptKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\x81\x01\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\xb8\x01\n" +
 	"\rRegisterStore\x12%\n" +
 	"\x05store\x18\x01 \x01(\v2\x0f.cairn.v1.StoreR\x05store\x12-\n" +
 	"\x04runs\x18x \x01(\v2\x13.cairn.v1.StoreRunsB\x04\xf0\xf0\x1b\x06R\x04runs\x12\x1a\n" +
-	"\x05older\x18y \x01(\bB\x04\xf0\xf0\x1b\x06R\x05older\"E\n" +
+	"\x05older\x18y \x01(\bB\x04\xf0\xf0\x1b\x06R\x05older\x125\n" +
+	"\x05knows\x18\xdc$ \x01(\v2\x18.cairn.v1.StoreKnowledgeB\x04\xf0\xf0\x1b\tR\x05knows\"E\n" +
 	"\tStoreRuns\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x12\n" +
@@ -15310,7 +15389,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xbe\v\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xdc\v\n" +
 	"\fQueryRequest\x12\x18\n" +
 	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
 	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
@@ -15356,7 +15435,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x06grants\x18\xe7\x01 \x03(\v2\x0f.cairn.v1.GrantR\x06grants\x12\"\n" +
 	"\fwith_layouts\x18\xb4\x10 \x01(\bR\vwithLayouts\x12 \n" +
 	"\vwith_health\x18\xf8\x05 \x01(\bR\n" +
-	"withHealthB\x03\n" +
+	"withHealth\x12\x1c\n" +
+	"\twith_eras\x18\xdc$ \x01(\bR\bwithErasB\x03\n" +
 	"\x01q\"8\n" +
 	"\n" +
 	"GiveVolume\x12\x16\n" +
@@ -15372,7 +15452,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\aPlaceVM\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12!\n" +
 	"\fexcept_hosts\x18\x02 \x03(\tR\vexceptHosts\x12\x13\n" +
-	"\x04live\x18\xcc\b \x01(\bR\x04live\"\x81\x0f\n" +
+	"\x04live\x18\xcc\b \x01(\bR\x04live\"\xd1\x0f\n" +
 	"\n" +
 	"QueryReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
@@ -15421,7 +15501,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\arebuild\x18\xe0\x12 \x01(\v2\x0e.cairn.v1.WorkR\arebuild\x12U\n" +
 	"\x10key_fingerprints\x18\xe4\x05 \x03(\v2).cairn.v1.QueryReply.KeyFingerprintsEntryR\x0fkeyFingerprints\x12$\n" +
 	"\rstate_version\x18\xa8\x14 \x01(\rR\fstateVersion\x12>\n" +
-	"\x0enotify_targets\x18\xe4\x19 \x03(\v2\x16.cairn.v1.NotifyTargetR\rnotifyTargets\x1aB\n" +
+	"\x0enotify_targets\x18\xe4\x19 \x03(\v2\x16.cairn.v1.NotifyTargetR\rnotifyTargets\x12)\n" +
+	"\x06moment\x18\xdc$ \x01(\v2\x10.cairn.v1.MomentR\x06moment\x12#\n" +
+	"\x04eras\x18\xdd$ \x01(\v2\x0e.cairn.v1.ErasR\x04eras\x1aB\n" +
 	"\x14KeyFingerprintsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
@@ -15954,41 +16036,44 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*Join)(nil),                 // 206: cairn.v1.Join
 	(*KeyChange)(nil),            // 207: cairn.v1.KeyChange
 	(*Trust)(nil),                // 208: cairn.v1.Trust
-	(*Cut)(nil),                  // 209: cairn.v1.Cut
-	(*Grant)(nil),                // 210: cairn.v1.Grant
-	(*Task)(nil),                 // 211: cairn.v1.Task
-	(*Protection)(nil),           // 212: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 213: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 214: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 215: cairn.v1.Standby
-	(*Reason)(nil),               // 216: cairn.v1.Reason
-	(*RequestRecord)(nil),        // 217: cairn.v1.RequestRecord
-	(*LayersOf)(nil),             // 218: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 219: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 220: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 221: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 222: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 223: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 224: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 225: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 226: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 227: cairn.v1.Network
-	(*Repository)(nil),           // 228: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 229: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 230: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 231: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 232: cairn.v1.NotifyTarget
-	(*DiskHealth)(nil),           // 233: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 234: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 235: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 236: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 237: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 238: cairn.v1.Paces
-	(*Delivery)(nil),             // 239: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 240: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 241: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 242: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 243: cairn.v1.ChangeKeyReply
+	(*StoreKnowledge)(nil),       // 209: cairn.v1.StoreKnowledge
+	(*Cut)(nil),                  // 210: cairn.v1.Cut
+	(*Grant)(nil),                // 211: cairn.v1.Grant
+	(*Task)(nil),                 // 212: cairn.v1.Task
+	(*Protection)(nil),           // 213: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 214: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 215: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 216: cairn.v1.Standby
+	(*Reason)(nil),               // 217: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 218: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 219: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 220: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 221: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 222: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 223: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 224: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 225: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 226: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 227: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 228: cairn.v1.Network
+	(*Repository)(nil),           // 229: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 230: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 231: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 232: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 233: cairn.v1.NotifyTarget
+	(*Moment)(nil),               // 234: cairn.v1.Moment
+	(*Eras)(nil),                 // 235: cairn.v1.Eras
+	(*DiskHealth)(nil),           // 236: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 237: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 238: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 239: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 240: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 241: cairn.v1.Paces
+	(*Delivery)(nil),             // 242: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 243: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 244: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 245: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 246: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -16145,173 +16230,178 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	61,  // 151: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
 	66,  // 152: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
 	65,  // 153: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	156, // 154: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 155: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	8,   // 156: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 157: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 158: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	73,  // 159: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	148, // 160: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 161: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	75,  // 162: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	149, // 163: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	165, // 164: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	82,  // 165: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 166: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	155, // 167: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 168: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	175, // 169: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 170: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	87,  // 171: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	85,  // 172: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	155, // 173: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	155, // 174: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 175: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 176: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 177: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 178: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	155, // 179: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	94,  // 180: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 181: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	168, // 182: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 183: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 184: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	209, // 185: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	170, // 186: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	75,  // 187: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 188: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	96,  // 189: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 190: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 191: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	106, // 192: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 193: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 194: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	210, // 195: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	211, // 196: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 197: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 198: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	212, // 199: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	213, // 200: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	214, // 201: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	215, // 202: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	216, // 203: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	217, // 204: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
-	109, // 205: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	110, // 206: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	111, // 207: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	218, // 208: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	219, // 209: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	108, // 210: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	104, // 211: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	220, // 212: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	221, // 213: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	222, // 214: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	223, // 215: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	165, // 216: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	210, // 217: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 218: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 219: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	119, // 220: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 221: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 222: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	127, // 223: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 224: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 225: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 226: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	224, // 227: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 228: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	225, // 229: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	116, // 230: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	226, // 231: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	115, // 232: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	113, // 233: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	208, // 234: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	210, // 235: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	227, // 236: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 237: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 238: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	211, // 239: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	228, // 240: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	229, // 241: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	230, // 242: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	231, // 243: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	128, // 244: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	151, // 245: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	232, // 246: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	10,  // 247: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 248: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 249: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	152, // 250: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	233, // 251: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 252: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 253: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	117, // 254: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 255: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	118, // 256: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	120, // 257: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	120, // 258: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	117, // 259: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	234, // 260: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	121, // 261: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	165, // 262: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	123, // 263: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	235, // 264: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	86,  // 265: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	236, // 266: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	124, // 267: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	120, // 268: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 269: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 270: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	237, // 271: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	208, // 272: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	210, // 273: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	120, // 274: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	165, // 275: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 276: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	238, // 277: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 278: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	127, // 279: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	127, // 280: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 281: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	128, // 282: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	132, // 283: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	239, // 284: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	130, // 285: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 286: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	165, // 287: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 288: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 289: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 290: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 291: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 292: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	129, // 293: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	133, // 294: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	134, // 295: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 296: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	136, // 297: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	240, // 298: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	241, // 299: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	138, // 300: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 301: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 302: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 303: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 304: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 305: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 306: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	131, // 307: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	137, // 308: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	137, // 309: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 310: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	137, // 311: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	242, // 312: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	243, // 313: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	139, // 314: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 315: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	302, // [302:316] is the sub-list for method output_type
-	288, // [288:302] is the sub-list for method input_type
-	288, // [288:288] is the sub-list for extension type_name
-	288, // [288:288] is the sub-list for extension extendee
-	0,   // [0:288] is the sub-list for field type_name
+	12,  // 154: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
+	156, // 155: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 156: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	12,  // 157: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
+	8,   // 158: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 159: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 160: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	209, // 161: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
+	73,  // 162: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	148, // 163: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 164: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	75,  // 165: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	149, // 166: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	165, // 167: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	82,  // 168: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 169: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	155, // 170: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 171: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	175, // 172: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 173: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	87,  // 174: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	85,  // 175: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	155, // 176: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	155, // 177: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 178: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 179: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 180: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 181: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	155, // 182: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	94,  // 183: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 184: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	168, // 185: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 186: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 187: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	210, // 188: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	170, // 189: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	75,  // 190: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 191: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	96,  // 192: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 193: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 194: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	106, // 195: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 196: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 197: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	211, // 198: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	212, // 199: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 200: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 201: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	213, // 202: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	214, // 203: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	215, // 204: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	216, // 205: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	217, // 206: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	218, // 207: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	109, // 208: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	110, // 209: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	111, // 210: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	219, // 211: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	220, // 212: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	108, // 213: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	104, // 214: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	221, // 215: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	222, // 216: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	223, // 217: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	224, // 218: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	165, // 219: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	211, // 220: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 221: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 222: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	119, // 223: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 224: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 225: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	127, // 226: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 227: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 228: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 229: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	225, // 230: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 231: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	226, // 232: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	116, // 233: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	227, // 234: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	115, // 235: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	113, // 236: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	208, // 237: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	211, // 238: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	228, // 239: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 240: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 241: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	212, // 242: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	229, // 243: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	230, // 244: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	231, // 245: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	232, // 246: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 247: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	151, // 248: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	233, // 249: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	234, // 250: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
+	235, // 251: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
+	10,  // 252: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 253: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 254: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	152, // 255: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	236, // 256: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 257: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 258: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	117, // 259: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 260: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	118, // 261: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	120, // 262: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	120, // 263: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	117, // 264: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	237, // 265: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	121, // 266: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	165, // 267: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	123, // 268: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	238, // 269: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	86,  // 270: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	239, // 271: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	124, // 272: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	120, // 273: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 274: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 275: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	240, // 276: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	208, // 277: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	211, // 278: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	120, // 279: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	165, // 280: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 281: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	241, // 282: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 283: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	127, // 284: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	127, // 285: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 286: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	128, // 287: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	132, // 288: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	242, // 289: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	130, // 290: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 291: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	165, // 292: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 293: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 294: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 295: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 296: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 297: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	129, // 298: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	133, // 299: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	134, // 300: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 301: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	136, // 302: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	243, // 303: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	244, // 304: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	138, // 305: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 306: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 307: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 308: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 309: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 310: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 311: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	131, // 312: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	137, // 313: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	137, // 314: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 315: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	137, // 316: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	245, // 317: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	246, // 318: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	139, // 319: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 320: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	307, // [307:321] is the sub-list for method output_type
+	293, // [293:307] is the sub-list for method input_type
+	293, // [293:293] is the sub-list for extension type_name
+	293, // [293:293] is the sub-list for extension extendee
+	0,   // [0:293] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16328,6 +16418,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_nic_proto_init()
 	file_proto_pb_migration_proto_init()
 	file_proto_pb_disk_proto_init()
+	file_proto_pb_era_proto_init()
 	file_proto_pb_guard_proto_init()
 	file_proto_pb_task_proto_init()
 	file_proto_pb_repository_proto_init()

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/chunk/survey"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -26,6 +28,8 @@ const (
 	daemonStartTimeout = 10 * time.Second
 	// surveyTimeout is the timeout of one call to a host that has started.
 	surveyTimeout = time.Minute
+	// chunksAtOnce keeps a survey within the size limit of a metadata command.
+	chunksAtOnce = 4096
 )
 
 // Truster opens volumes after a metadata restore, or accepts the data loss of a recovery. It waits
@@ -52,7 +56,7 @@ func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
 		}
 		return t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
 	}
-	return t.open(ctx, v.Id, t.Parents)
+	return t.open(ctx, v.Id, t.Parents, false)
 }
 
 // TrustHeader makes hosts believe the encryption header that a volume's stores have. An older
@@ -77,10 +81,26 @@ func (t *Truster) commit(ctx context.Context, op *pb.TrustVolume) error {
 	return t.Session.Do(ctx, &pb.Command{Op: &pb.Command_TrustVolume{TrustVolume: op}})
 }
 
-func (t *Truster) read(ctx context.Context, id uint64, chunks bool) (*pb.Volume, []*pb.Chunk, error) {
+// commitFound sends a survey, with a large chunk map in parts. The volume opens with the last.
+func (t *Truster) commitFound(ctx context.Context, v *pb.Volume, f *pb.FoundVolume, forced bool) error {
+	f = proto.CloneOf(f)
+	for ; len(f.Chunks) > 2*chunksAtOnce; f.Chunks = f.Chunks[chunksAtOnce:] {
+		part := &pb.FoundVolume{Revision: f.Revision, Chunks: f.Chunks[:chunksAtOnce], InSync: f.InSync, Record: f.Record, More: true}
+		if err := t.commit(ctx, &pb.TrustVolume{Volume: byID(v.Id), Found: part}); err != nil {
+			return err
+		}
+	}
+	return t.commit(ctx, &pb.TrustVolume{Volume: byID(v.Id), Found: f, AcceptLoss: forced})
+}
+
+func (t *Truster) query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	rep, err := t.Session.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprintf("id:%d", id)}, WithChunks: chunks})
+	return t.Session.Meta.Query(ctx, q)
+}
+
+func (t *Truster) read(ctx context.Context, id uint64, chunks bool) (*pb.Volume, []*pb.Chunk, error) {
+	rep, err := t.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: fmt.Sprintf("id:%d", id)}, WithChunks: chunks})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -91,21 +111,38 @@ func (t *Truster) read(ctx context.Context, id uint64, chunks bool) (*pb.Volume,
 }
 
 // open surveys a closed volume and commits the result. It retries if a store has registered in the
-// meantime, or the state version has not been raised yet.
-func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32) error {
+// meantime, or the state version has not been raised yet. A deleted volume stays closed, unless it is opened
+// as a clone's parent.
+func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32, asParent bool) error {
 	for began := linux.SinceBoot(); ; {
 		v, chunks, err := t.read(ctx, id, true)
-		if err != nil || v.RestoredUnixNs == 0 {
+		if err != nil || v.RestoredUnixNs == 0 || v.DeletedUnixNs > 0 && !asParent {
 			return err
 		}
-		res, forced, err := t.survey(ctx, survey.Input{Volume: v, Chunks: chunks, BackupEpoch: state.BackupEpoch(v), Parents: parents})
+		in := surveyInput(v, chunks)
+		in.Parents = parents
+		hosts, err := t.askStores(ctx, &in)
+		if err != nil {
+			return err
+		}
+		if adopted, err := t.adopt(ctx, v, in.Records); err != nil {
+			return err
+		} else if adopted != nil {
+			if id, err = t.idAfterAdoption(ctx, v, adopted); err != nil {
+				return err
+			}
+			continue
+		}
+		res, forced, err := t.survey(ctx, in, hosts)
 		if err != nil {
 			return err
 		}
 		if err = t.checkUpgraded(ctx, v); err == nil {
-			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name, Found: res.Found, AcceptLoss: forced})
+			if err = t.commitFound(ctx, v, res.Found, forced); status.Of(err) == status.Unsupported {
+				err = errNeedsVersion(v, state.RevertFormat)
+			}
 		}
-		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 { // the backup matches the stores
+		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 && res.Found.Record == nil { // the backup matches the stores
 			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
 		}
 		if k := status.Of(err); k == status.Conflict || k == status.Unsupported && linux.SinceBoot()-began < daemonStartTimeout {
@@ -114,13 +151,34 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 			}
 		}
 		if err == nil {
-			t.report(v, res)
+			t.report(v, res, len(in.Records) > 0)
 		}
 		if err == nil && forced {
 			t.reportLoss(ctx, v)
 		}
 		return err
 	}
+}
+
+func surveyInput(v *pb.Volume, chunks []*pb.Chunk) survey.Input {
+	return survey.Input{Volume: v, Chunks: chunks, BackupEpoch: state.BackupEpoch(v), BackupRevision: state.BackupRevision(v),
+		KnownUnfinished: v.Owner != "" || v.Tags[state.UnfinishedTag] != ""}
+}
+
+// idAfterAdoption returns the ID of v, which changes if it had taken that of an earlier volume.
+func (t *Truster) idAfterAdoption(ctx context.Context, v, adopted *pb.Volume) (uint64, error) {
+	if state.SameVolume(v, adopted) {
+		return v.Id, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	moved, err := t.Session.Meta.Volume(ctx, v.Name)
+	return moved.GetId(), err
+}
+
+func errNeedsVersion(v *pb.Volume, version int) error {
+	return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: "+
+		"upgrade and start every metadata node, then run `cairn upgrade finish`", v.Name, version)
 }
 
 // checkUpgraded returns status.Unsupported until the metadata service accepts surveys. An older
@@ -137,18 +195,18 @@ func (t *Truster) checkUpgraded(ctx context.Context, v *pb.Volume) error {
 		return err
 	}
 	if t.upgraded = slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.FoundFormat }); !t.upgraded {
-		return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: upgrade and start every metadata node, then run `cairn upgrade finish`", v.Name, state.FoundFormat)
+		return errNeedsVersion(v, state.FoundFormat)
 	}
 	return nil
 }
 
-// report prints how a volume that was opened differs from the backup. The stores do not show
-// whether a shrink was undone, so a pending one is pointed out.
-func (t *Truster) report(v *pb.Volume, res *survey.Result) {
+// report prints how a volume that was opened differs from the backup. Only a record shows
+// whether a shrink was undone, so without one a pending shrink is pointed out.
+func (t *Truster) report(v *pb.Volume, res *survey.Result, recorded bool) {
 	for _, note := range res.Notes {
 		t.Session.Say("volume %s: %s", v.Name, note)
 	}
-	if v.ShrunkFrom > 0 && res.Found.SizeBytes <= v.SizeBytes {
+	if !recorded && v.ShrunkFrom > 0 && res.Found.SizeBytes <= v.SizeBytes {
 		t.Session.Say("warning: volume %s has a pending shrink from %s, which will delete the data beyond %s: if it was undone after the backup, run `cairn volume undo-shrink %s` now",
 			v.Name, ids.FormatSize(v.ShrunkFrom), ids.FormatSize(v.SizeBytes), v.Name)
 	}
@@ -166,41 +224,43 @@ func (t *Truster) reportLoss(ctx context.Context, v *pb.Volume) {
 	}
 }
 
-// survey completes the input with the state of the volume's parent and of all stores, and
+// askStores adds what all stores have of a volume to the input of its survey.
+func (t *Truster) askStores(ctx context.Context, in *survey.Input) ([]*pb.HostState, error) {
+	hosts, err := t.hosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	place := map[ids.StoreID]int{}
+	for _, h := range hosts {
+		for _, s := range h.Stores {
+			if id, err := ids.StoreIDFromBytes(s.Store.Id); err == nil {
+				place[id] = len(in.Stores)
+				in.Stores = append(in.Stores, &survey.Store{ID: id, Host: h.Host.Name, Domain: state.Label(h.Host, in.Volume.Domain), Incarnation: s.Store.Incarnation})
+			}
+		}
+	}
+	records := make([][]byte, len(in.Stores))
+	err = eachStore(hosts, func(h *pb.Host, id ids.StoreID) (err error) {
+		records[place[id]], err = t.surveyStore(ctx, h, in.Stores[place[id]], in.Volume.Id)
+		return err
+	})
+	if err == nil {
+		in.Records, err = t.decodeRecords(ctx, in.Volume.Id, records)
+	}
+	return hosts, err
+}
+
+// survey completes the input with the volume's parent and its encryption header, and
 // reconciles it. forced reports that this succeeded only by giving up data.
-func (t *Truster) survey(ctx context.Context, in survey.Input) (res *survey.Result, forced bool, err error) {
+func (t *Truster) survey(ctx context.Context, in survey.Input, hosts []*pb.HostState) (res *survey.Result, forced bool, err error) {
 	v := in.Volume
 	if in.OriginGone, err = t.originGone(ctx, v); err != nil {
 		return nil, false, err
 	}
-	hosts, err := t.hosts(ctx)
-	if err != nil {
-		return nil, false, err
-	}
-	var wg sync.WaitGroup
-	var mu sync.Mutex // guards err
-	for _, h := range hosts {
-		for _, s := range h.Stores {
-			id, serr := ids.StoreIDFromBytes(s.Store.Id)
-			if serr != nil {
-				continue // the state has no such store
-			}
-			st := &survey.Store{ID: id, Host: h.Host.Name, Domain: state.Label(h.Host, v.Domain), Incarnation: s.Store.Incarnation}
-			in.Stores = append(in.Stores, st)
-			wg.Go(func() {
-				if serr := t.surveyStore(ctx, h.Host, st, v.Id); serr != nil {
-					mu.Lock()
-					defer mu.Unlock()
-					err = serr
-				}
-			})
+	if v.DeletedUnixNs == 0 { // hosts search by name
+		if in.Header, err = t.Session.Volumes().findHeader(ctx, v, hosts, in.Stores); err != nil {
+			return nil, false, err
 		}
-	}
-	if wg.Wait(); err != nil {
-		return nil, false, err
-	}
-	if in.Header, err = t.Session.Volumes().findHeader(ctx, v, hosts, in.Stores); err != nil {
-		return nil, false, err
 	}
 	in.Blocks = &blockLister{ctx: ctx, session: t.Session, hosts: hosts, volume: v.Id, failed: map[ids.StoreID]error{}}
 	if res, err = survey.Reconcile(in); err != nil && t.Force {
@@ -246,7 +306,7 @@ func (t *Truster) originGone(ctx context.Context, v *pb.Volume) (bool, error) {
 	if v.Origin == nil {
 		return false, nil
 	}
-	switch err := t.open(ctx, v.Origin.VolumeId, nil); status.Of(err) {
+	switch err := t.open(ctx, v.Origin.VolumeId, nil, true); status.Of(err) {
 	case status.OK:
 	case status.NotFound:
 		return true, nil
@@ -262,40 +322,50 @@ func (t *Truster) originGone(ctx context.Context, v *pb.Volume) (bool, error) {
 	return true, err
 }
 
-// surveyStore records in st what the store holds of a volume, or that the store is unreachable.
-func (t *Truster) surveyStore(ctx context.Context, h *pb.Host, st *survey.Store, volume uint64) error {
-	if _, st.Silent = t.silent.Load(st.ID); st.Silent {
-		return nil
-	}
-	q := &pb.SurveyRequest{VolumeId: volume, Store: st.ID[:]}
+// surveyStore notes in st what the store holds of a volume, or that the store is unreachable. It returns
+// the store's record of the volume.
+func (t *Truster) surveyStore(ctx context.Context, h *pb.Host, st *survey.Store, volume uint64) (record []byte, err error) {
+	q := &pb.SurveyRequest{VolumeId: volume, Store: st.ID[:], WithRecord: true}
 	for {
-		rep, err := callWhileStarting(ctx, t.Session, h, pb.HostControlClient.SurveyVolume, q)
-		switch k := status.Of(err); {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case k == status.Permission:
-			return err
-		case err != nil:
-			if k == status.Unsupported {
-				err = fmt.Errorf("host %s runs an earlier release: install this version there, restart the host, and run this command again", h.Name)
-			}
-			t.Session.Say("cannot query store %s: %v", st.ID.Short(), err)
-			t.silent.Store(st.ID, true)
-			st.Silent, st.Has = true, nil
-			return nil
+		rep, err := t.ask(ctx, h, q)
+		if st.Silent = rep == nil; st.Silent {
+			st.Has = nil
+			return nil, err
 		}
 		page := rep.Survey
 		st.Removed = rep.Removed
 		if st.Has == nil {
-			st.Has = page
+			st.Has, record = page, rep.Record
 		} else {
 			st.Has.Chunks = append(st.Has.Chunks, page.GetChunks()...)
 		}
 		if !page.GetMore() {
-			return nil
+			return record, nil
 		}
-		q.AfterChunk = page.Chunks[len(page.Chunks)-1].Id
+		q.AfterChunk, q.WithRecord = page.Chunks[len(page.Chunks)-1].Id, false
 	}
+}
+
+// ask queries one store. It returns neither a reply nor an error if the store is unreachable.
+func (t *Truster) ask(ctx context.Context, h *pb.Host, q *pb.SurveyRequest) (*pb.SurveyReply, error) {
+	id := ids.StoreID(q.Store)
+	if _, silent := t.silent.Load(id); silent {
+		return nil, nil
+	}
+	rep, err := callWhileStarting(ctx, t.Session, h, pb.HostControlClient.SurveyVolume, q)
+	switch k := status.Of(err); {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case err == nil:
+		return rep, nil
+	case k == status.Permission:
+		return nil, err
+	case k == status.Unsupported:
+		err = fmt.Errorf("host %s runs an earlier release: install this version there, restart the host, and run this command again", h.Name)
+	}
+	t.Session.Say("cannot query store %s: %v", id.Short(), err)
+	t.silent.Store(id, true)
+	return nil, nil
 }
 
 // callWhileStarting calls a host, and retries while the host may still be starting.

@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -24,8 +25,8 @@ type TrustVolumes struct {
 	Header  bool              `json:"header,omitempty" flag:"header" doc:"accept an encryption header that does not match the metadata's record"`
 }
 
-// TrustNamed trusts the named volumes or, if there are no names, all closed volumes. With r.Header, it
-// trusts only their encryption headers.
+// TrustNamed trusts the named volumes or, if there are no names, all closed volumes and those that only the
+// stores have. With r.Header, it trusts only their encryption headers.
 func (s VolumeService) TrustNamed(ctx context.Context, names []string, r TrustVolumes) error {
 	if r.Header && (r.Force || len(r.Parents) > 0) {
 		return status.Errorf(status.Invalid, "--header cannot be combined with --force or --parent")
@@ -34,16 +35,23 @@ func (s VolumeService) TrustNamed(ctx context.Context, names []string, r TrustVo
 		return status.Errorf(status.Invalid, "--parent names layers of one volume: name exactly one")
 	}
 	t := &Truster{Session: s.Session, Force: r.Force, Parents: r.Parents}
+	var missing []error
+	if len(names) == 0 && !r.Header {
+		var err error
+		if missing, err = t.adoptAll(ctx); err != nil {
+			return err
+		}
+	}
 	volumes, err := toTrust(ctx, t.Session, names)
 	switch {
 	case err != nil:
 		return err
 	case r.Header:
 		return trustHeaders(ctx, t, volumes)
-	case len(volumes) == 1:
+	case len(volumes) == 1 && len(missing) == 0:
 		return trustOne(ctx, t, volumes[0])
 	}
-	return trustEach(ctx, t, volumes)
+	return trustEach(ctx, t, volumes, missing)
 }
 
 func trustHeaders(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
@@ -79,10 +87,15 @@ func toTrust(ctx context.Context, s *Session, names []string) (out []*pb.Volume,
 	return out, err
 }
 
-// trustEach continues after a failure, and returns an error of the same kind as the first failure.
-func trustEach(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
+// trustEach continues after a failure, and returns an error of the same kind as the first failure. missing
+// has the errors of volumes that could not be taken from the stores.
+func trustEach(ctx context.Context, t *Truster, volumes []*pb.Volume, missing []error) error {
 	var failed []string
 	var kind status.Kind
+	for _, err := range missing {
+		kind = cmp.Or(kind, status.Of(err))
+		t.Session.Say("%v", err)
+	}
 	for _, v := range volumes {
 		err := trustOne(ctx, t, v)
 		if ctx.Err() != nil {
@@ -91,13 +104,13 @@ func trustEach(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
 		if err == nil {
 			continue
 		}
-		if len(failed) == 0 {
-			kind = status.Of(err)
-		}
-		failed = append(failed, v.Name)
+		kind, failed = cmp.Or(kind, status.Of(err)), append(failed, v.Name)
 		t.Session.Say("%v", err)
 	}
-	done := fmt.Sprintf("%d of %d volumes are trusted", len(volumes)-len(failed), len(volumes))
+	done := fmt.Sprintf("%d of %d volumes are trusted", len(volumes)-len(failed), len(volumes)+len(missing))
+	if len(missing) > 0 {
+		failed = append(failed, "those that only the stores have")
+	}
 	if len(failed) > 0 {
 		return status.Errorf(kind, "%s; see above for %s", done, strings.Join(failed, ", "))
 	}

@@ -567,8 +567,8 @@ func (a offlineStore) serves() bool { return a.full || a.slow }
 // hopeless is true, no other finding about the volume is relevant.
 func closedHealth(v Volume) (out []Finding, hopeless bool) {
 	if v.Closed {
-		out = append(out, Finding{Code: "volume-closed", Severity: Warning, What: fmt.Sprintf("volume %s was restored from a metadata backup and is closed", v.Name), Means: "it cannot be attached",
-			Next: "when all hosts are up, run `cairn volume trust " + v.Name + "`, or use --all"})
+		out = append(out, Finding{Code: "volume-closed", Severity: Warning, What: fmt.Sprintf("volume %s is closed, because its metadata was restored from a backup or went back in time", v.Name), Means: "it cannot be attached",
+			Next: "when all hosts are up, run `cairn volume trust " + v.Name + "`; --all also finds the volumes that only the stores have"})
 	}
 	more, hopeless := LeftHealth(v)
 	return append(out, more...), hopeless

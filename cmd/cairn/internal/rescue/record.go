@@ -36,6 +36,7 @@ type Record struct {
 	Cluster string // its random ID
 	Volume  *pb.Volume
 	Runs    []*pb.ChunkRun // the chunk map; left out if it is too large
+	Moment  *pb.Moment     // at which the metadata said so; nil before state version 9
 
 	// What the host knew before it asked.
 	Time    time.Time
@@ -47,7 +48,8 @@ type Record struct {
 func Essentials(v *pb.Volume) *pb.Volume {
 	out := &pb.Volume{Id: v.Id, Name: v.Name, Tenant: v.Tenant, SizeBytes: v.SizeBytes, ChunkBytes: v.ChunkBytes, ChunkCount: v.ChunkCount,
 		Replicas: v.Replicas, Epoch: v.Epoch, Revision: v.Revision, DeletedUnixNs: v.DeletedUnixNs, ShrunkFrom: v.ShrunkFrom, CutUpto: v.CutUpto,
-		Top: v.Top, LastLayer: v.LastLayer, Origin: v.Origin, WrappedBy: v.WrappedBy, Owner: v.Owner, Unfinished: v.Unfinished}
+		Top: v.Top, LastLayer: v.LastLayer, Origin: v.Origin, WrappedBy: v.WrappedBy, Owner: v.Owner, Unfinished: v.Unfinished,
+		CreatedUnixNs: v.CreatedUnixNs, Domain: v.Domain, Thick: v.Thick, Tags: v.Tags, WasPlain: v.WasPlain, Parting: v.Parting, UndoUnixNs: v.UndoUnixNs, History: v.History}
 	if v.Recovered != nil {
 		out.Recovered = &pb.Recovered{}
 	}
@@ -55,7 +57,8 @@ func Essentials(v *pb.Volume) *pb.Volume {
 		out.Members = append(out.Members, &pb.Member{Store: m.Store, Host: m.Host, Incarnation: m.Incarnation, InSync: m.InSync, Floor: m.Floor, Older: m.Older, Mark: m.Mark})
 	}
 	for _, l := range v.Layers {
-		out.Layers = append(out.Layers, &pb.Layer{Id: l.Id, HasParent: l.HasParent, Parent: l.Parent, State: l.State, Name: l.Name, SizeBytes: l.SizeBytes})
+		out.Layers = append(out.Layers, &pb.Layer{Id: l.Id, HasParent: l.HasParent, Parent: l.Parent, State: l.State, Name: l.Name, SizeBytes: l.SizeBytes,
+			CreatedUnixNs: l.CreatedUnixNs, OverCut: l.OverCut})
 	}
 	return out
 }
@@ -67,7 +70,7 @@ var packers = sync.Pool{New: func() any { return gzip.NewWriter(nil) }}
 func (r Record) Encode() ([]byte, error) {
 	body := binary.LittleEndian.AppendUint64(nil, uint64(r.Time.Unix()))
 	body = binary.LittleEndian.AppendUint64(body, uint64(r.Highest))
-	body, err := proto.MarshalOptions{}.MarshalAppend(body, &pb.QueryReply{ClusterUuid: r.Cluster, Volumes: []*pb.Volume{r.Volume}, Runs: relative(r.Runs), Revision: r.Watched})
+	body, err := proto.MarshalOptions{}.MarshalAppend(body, &pb.QueryReply{ClusterUuid: r.Cluster, Volumes: []*pb.Volume{r.Volume}, Runs: relative(r.Runs), Revision: r.Watched, Moment: r.Moment})
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +114,7 @@ func Decode(b []byte) (*Record, error) {
 	if err != nil || len(body) < recordFixed || len(body) > maxUnpacked || proto.Unmarshal(body[recordFixed:], rep) != nil || len(rep.Volumes) != 1 {
 		return nil, errDamagedRecord
 	}
-	r := &Record{Cluster: rep.ClusterUuid, Volume: rep.Volumes[0], Runs: rep.Runs, Watched: rep.Revision,
+	r := &Record{Cluster: rep.ClusterUuid, Volume: rep.Volumes[0], Runs: rep.Runs, Watched: rep.Revision, Moment: rep.Moment,
 		Time: time.Unix(int64(binary.LittleEndian.Uint64(body)), 0).UTC(), Highest: ids.Version(binary.LittleEndian.Uint64(body[8:]))}
 	if !r.valid() {
 		return nil, errDamagedRecord
@@ -144,7 +147,8 @@ func (r *Record) compare(o *Record) int {
 		cmp.Compare(a.ChunkCount, b.ChunkCount), cmp.Compare(r.Watched, o.Watched))
 }
 
-func (r *Record) chunks() (all []*pb.Chunk) {
+// Chunks returns the chunk map.
+func (r *Record) Chunks() (all []*pb.Chunk) {
 	for _, run := range r.Runs {
 		for i := range run.Count {
 			all = append(all, &pb.Chunk{Index: run.First.Index + i, Id: run.First.Id + uint64(i), Stores: run.First.Stores})

@@ -32,7 +32,7 @@ func TestRecordFixture(t *testing.T) {
 	stores, err := Open([]Disk{{d, "fixture"}})
 	s.must(err)
 	r := stores.volumes[1]
-	if !proto.Equal(r.Volume, s.v) || len(r.chunks()) != 2 || r.Cluster != "one" || r.Watched != 4 || r.Time.Unix() != 1e9-4 || r.Highest.String() != "1.2" {
+	if !proto.Equal(r.Volume, s.v) || len(r.Chunks()) != 2 || r.Cluster != "one" || r.Watched != 4 || r.Time.Unix() != 1e9-4 || r.Highest.String() != "1.2" {
 		t.Errorf("%+v", r.Record)
 	}
 }
@@ -69,7 +69,7 @@ func FuzzRecord(f *testing.F) {
 			if b, err = r.Encode(); err != nil {
 				t.Fatal(err)
 			}
-			if again, err := Decode(b); err != nil || !proto.Equal(again.Volume, r.Volume) || again.compare(r) != 0 || len(r.chunks()) > maxChunks {
+			if again, err := Decode(b); err != nil || !proto.Equal(again.Volume, r.Volume) || again.compare(r) != 0 || len(r.Chunks()) > maxChunks {
 				t.Fatalf("%+v becomes %+v: %v", r, again, err)
 			}
 		}

@@ -64,7 +64,7 @@ func (s *Stores) survey(ctx context.Context, r *recorded) (*level, error) {
 		v.CutUpto = 0
 		l.doubt("its chunk map is too large for its record, so data that a shrink has discarded may reappear")
 	}
-	in := survey.Input{Volume: v, Chunks: r.chunks(), BackupEpoch: ids.Epoch(v.Epoch), Blocks: l}
+	in := survey.Input{Volume: v, Chunks: r.Chunks(), BackupEpoch: ids.Epoch(v.Epoch), Blocks: l}
 	if err := l.addStores(ctx, &in); err != nil {
 		return nil, err
 	}

@@ -22,12 +22,12 @@ func volumeTrust(c *command.Cluster) *cobra.Command {
 			}
 			return cobra.MinimumNArgs(1)(cmd, args)
 		},
-		Long: `Open volumes that are closed after a metadata restore. Start all hosts first.
+		Long: `Open volumes that are closed because the metadata was restored, or went back in time. Start all
+hosts first.
 
-The command recovers each volume's layers, chunks and encryption keys from the stores, so that the
-volume returns the data that was last flushed. Snapshots that were taken after the backup are kept as
-recovered-N. The parents of a clone are opened with it. A volume whose state cannot be determined
-stays closed and unchanged.
+The command takes each volume's name, size, snapshots, chunks and encryption keys from the stores, so
+that the volume is as it last was. With --all, it also recreates the volumes that only the stores have.
+The parents of a clone are opened with it. A volume whose state cannot be determined stays closed.
 
 For an open volume, the command clears the data loss warning of "cairn volume recover".
 

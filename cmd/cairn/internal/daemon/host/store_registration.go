@@ -14,7 +14,8 @@ import (
 //
 //  1. mount.Open compares it with the record in the host's directory.
 //  2. registerStores has the metadata compare it with the store's mark (its last known log
-//     position), which a restored image of the whole host cannot roll back.
+//     position), which a restored image of the whole host cannot roll back. The metadata also checks the
+//     reverse: that the store knows no later state than its own (store_knowledge.go).
 //  3. If either check suspects an older image, the store takes a new incarnation and registers
 //     again. It is then out of sync for all volumes, and must resync before it is read.
 //  4. markStores records that the store's run has begun. From then on, the registration of another
@@ -46,8 +47,9 @@ func registerStores(ctx context.Context, meta registry, host string, stores []*h
 }
 
 func (s *hostStore) register(ctx context.Context, meta registry, host string, log *slog.Logger) error {
+	knows := s.knowledge(log)
 	if s.Older() == "" {
-		err := s.sendRegistration(ctx, meta, host)
+		err := s.sendRegistration(ctx, meta, host, knows)
 		if status.Of(err) != status.Conflict {
 			return err
 		}
@@ -66,17 +68,18 @@ func (s *hostStore) register(ctx context.Context, meta registry, host string, lo
 		log.Warn("a store may have been restored from an older image; it must resync before it is read", "store", s.ID().Short(), "path", s.Path(),
 			"why", s.Older(), "incarnation", uint64(s.Incarnation()))
 	}
-	if err := s.sendRegistration(ctx, meta, host); err != nil {
+	if err := s.sendRegistration(ctx, meta, host, knows); err != nil {
 		return err
 	}
 	return s.Trust()
 }
 
 // sendRegistration registers the store in its current state, and begins its next run.
-func (s *hostStore) sendRegistration(ctx context.Context, meta registry, host string) error {
+func (s *hostStore) sendRegistration(ctx context.Context, meta registry, host string, knows *pb.StoreKnowledge) error {
 	id, r := s.ID(), s.Runs()
 	st := &pb.Store{Id: id[:], Incarnation: uint64(s.Incarnation()), Host: host, CapacityBytes: s.Usage().CapacityBytes, Life: uint64(s.Position().Opening), Class: s.class}
-	_, err := meta.Do(ctx, &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: st, Older: s.Older() != "", Runs: &pb.StoreRuns{Last: r.Last, End: r.End, Next: r.Next}}}})
+	op := &pb.RegisterStore{Store: st, Older: s.Older() != "", Runs: &pb.StoreRuns{Last: r.Last, End: r.End, Next: r.Next}, Knows: knows}
+	_, err := meta.Do(ctx, &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: op}})
 	if err != nil {
 		return err
 	}

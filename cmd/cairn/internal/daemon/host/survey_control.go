@@ -27,13 +27,24 @@ func (h *Host) survey(ctx context.Context, r *pb.SurveyRequest) (*pb.SurveyReply
 		return nil, err
 	}
 	for _, s := range h.stores {
+		if s.is(r.Store) && r.ListVolumes {
+			rep := &pb.SurveyReply{Volumes: map[uint64]uint64{}}
+			for id, bytes := range s.Volumes() {
+				rep.Volumes[uint64(id)] = bytes
+			}
+			return rep, nil
+		}
 		if s.is(r.Store) && r.BlocksOfChunk != 0 {
 			versions, err := s.SurveyBlocks(ids.VolumeID(r.VolumeId), ids.ChunkID(r.BlocksOfChunk), ids.LayerID(r.BlocksOfLayer))
 			return &pb.SurveyReply{Blocks: &pb.BlockVersions{Versions: versions}}, err
 		}
 		if s.is(r.Store) {
 			found, err := s.Survey(ids.VolumeID(r.VolumeId), ids.ChunkID(r.AfterChunk))
-			return &pb.SurveyReply{Survey: found}, err
+			rep := &pb.SurveyReply{Survey: found}
+			if err == nil && found != nil && r.WithRecord {
+				rep.Record, err = s.VolumeRecord(ids.VolumeID(r.VolumeId))
+			}
+			return rep, err
 		}
 	}
 	return &pb.SurveyReply{Removed: true}, h.disks.with(ctx, func() error {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -28,6 +29,10 @@ const (
 	recordWait  = time.Second            // for a store, and for the last pass of a stopping host
 	recordWarn  = 6                      // failures in a row that are logged
 
+	// A store's last volume gets a new record when any volume changes, at most this often. Every store can then
+	// prove a revert of the metadata, and the first one to return keeps it from reusing the IDs on the others.
+	witnessEvery = 10 * time.Second
+
 	// If only its chunk map changes, a volume's record rests this long for each chunk times its members. That
 	// bounds what the rebuild of a large volume costs the stores and the metadata leader.
 	restPerChunk = 50 * time.Microsecond
@@ -39,6 +44,10 @@ type storeRecords struct {
 	grown   atomic.Bool           // the store may have volumes that are not in known
 	known   map[ids.VolumeID]bool // belongs to keep
 	calling atomic.Bool
+
+	// These belong to keep.
+	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
+	witnessed time.Time
 }
 
 // volumeRecords tracks the volumes whose records may be outdated.
@@ -148,6 +157,12 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 				}
 			}
 		}
+		if len(changed) > 0 && len(s.records.known) > 0 && time.Since(s.records.witnessed) >= witnessEvery && r.h.stateVersion.Load() >= state.RevertFormat {
+			s.records.witness, s.records.witnessed = slices.Max(slices.Collect(maps.Keys(s.records.known))), time.Now()
+			if _, due := r.due[s.records.witness]; !due {
+				r.due[s.records.witness] = 0
+			}
+		}
 		for id := range changed {
 			if _, due := r.due[id]; !due && s.records.known[id] {
 				r.due[id] = 0
@@ -206,8 +221,10 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 			continue
 		}
 		rec.Highest, stored[s] = max(rec.Highest, s.HighestVersion(id)), nil
-		if old, err := rescue.Decode(b); err == nil {
+		if old, err := rescue.Decode(b); err == nil && s.records.witness != id {
 			stored[s] = old.Volume
+		} else if s.records.witness == id {
+			s.records.witness = 0
 		}
 	}
 	meta := sameCluster{r.h.meta, r.h.clusterUUID}
@@ -275,7 +292,7 @@ func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChun
 		return false, err
 	}
 	v := rescue.Essentials(rep.Volumes[0])
-	rec.Cluster, rec.Volume, rec.Runs = rep.ClusterUuid, v, rep.Runs
+	rec.Cluster, rec.Volume, rec.Runs, rec.Moment = rep.ClusterUuid, v, rep.Runs, rep.Moment
 	for v.Origin != nil { // skip parents without chunks, which have no record
 		if rep, err = ask(v.Origin.VolumeId, false); err != nil {
 			return false, err

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/survey"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
@@ -71,7 +70,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 			must(s.Volumes().Trust(ctx, v, false))
 		}
 		for name, text := range map[string][]byte{"merged": third, "rolled": first, "flat": first, "rolled@old": first,
-			"merged@" + survey.RecoveredPrefix + "1": second, "rolled@" + survey.RecoveredPrefix + "1": second} {
+			"merged@new": second, "rolled@new": second} {
 			use(ctx, t, s, name, "host-2", reads(text))
 		}
 		if _, _, err := s.Volumes().AttachOn(ctx, "merged@old", "host-1", false, false); err == nil || !strings.Contains(err.Error(), "no snapshot") {

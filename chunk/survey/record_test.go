@@ -1,0 +1,48 @@
+package survey
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairnstore/cairn/proto/pb"
+)
+
+// recorded adds a record from the lost history, which starts as a copy of the backup.
+func (in *Input) recorded(change func(*Record)) *Input {
+	r := &Record{Volume: proto.CloneOf(in.Volume), Chunks: []*pb.Chunk{proto.CloneOf(in.Chunks[0])}, Moment: &pb.Moment{Era: 1, ClockNs: int64(len(in.Records))}, Lost: true}
+	r.Volume.Epoch, r.Volume.ChunkCount = backupEpoch, 1
+	change(r)
+	in.Records = append(in.Records, r)
+	return in
+}
+
+func TestNewestRecordOverrulesTheBackup(t *testing.T) {
+	plain := func() *Input { return restored("s").both(written(0, 1, 1), written(1, 2, 2)) }
+	sized := func(n uint64) func(*Record) { return func(r *Record) { r.Volume.SizeBytes = n } }
+	const chain = "0:s 1<0:top "
+	for name, c := range map[string]struct {
+		in   *Input
+		want string
+	}{
+		"grown twice":                       {plain().recorded(sized(4 << 20)).recorded(sized(8 << 20)), chain + "sync:01 8 MiB"},
+		"a record of release 1.2.0":         {plain().recorded(func(r *Record) { r.Volume.SizeBytes, r.Moment, r.Lost = 4<<20, nil, false }), chain + "sync:01 4 MiB"},
+		"an outdated record":                {plain().recorded(func(r *Record) { r.Volume.SizeBytes, r.Lost = 1<<20, false }), "sync:01"},
+		"a rollback without a write":        {plain().recorded(func(r *Record) { r.Volume.Top, r.Volume.LastLayer, r.Volume.Layers[1].Id = 2, 2, 2 }), "0:s 2<0:top sync:01"},
+		"a chunk that a shrink has cut off": {plain().recorded(func(r *Record) { r.Chunks, r.Volume.ChunkCount, r.Volume.CutUpto = nil, 0, 1 }), chain + "0=1@ sync:01"},
+		"a member that fell behind":         {plain().recorded(func(r *Record) { r.Volume.Members[1].InSync = false }), chain + "sync:0"},
+		"a member with a new incarnation":   {plain().recorded(func(*Record) {}).with(func(in *Input) { in.Stores[0].Incarnation = 9 }), chain + "sync:1"},
+		"a member on a host that has not started": {plain().recorded(func(r *Record) {
+			r.Volume.Members = append(r.Volume.Members, &pb.Member{Store: make([]byte, 16), Host: "new"})
+			r.Volume.Members[2].Store[0] = 9
+		}), "on host new"},
+		"used in both histories":   {plain().recorded(func(*Record) {}).recorded(func(r *Record) { r.Moment.Era, r.Lost = 2, false }), "while a store with other changes was away"},
+		"written by a task":        {plain().recorded(func(r *Record) { r.Volume.Owner = "task:7" }), "may be incomplete"},
+		"a clone without a parent": {plain().recorded(func(r *Record) { r.Volume.Origin = &pb.Origin{} }).with(func(in *Input) { in.OriginGone = true }), "cannot be found"},
+	} {
+		if got := outcome(c.in); got != c.want && !(strings.Contains(got, "stays closed") && strings.Contains(got, c.want)) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
