@@ -93,6 +93,7 @@ var migrations = [Format + 1][]func(*apply){
 	// in use is what marks an upgrade as unfinished, and allows `cairn upgrade rollback`.
 	//   - Exports have leased snapshots, which no quota counts. Images cannot be changed.
 	//   - The log has eras, by which stores prove a revert. Closed volumes adopt the stores' records.
+	//   - A volume counts its rollbacks, restores and recoveries, which its clients cannot outlive.
 	9: nil,
 }
 
