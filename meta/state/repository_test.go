@@ -147,15 +147,17 @@ func TestExtendedLockMustFitThePolicies(t *testing.T) {
 }
 
 func TestSweepStaysDueWhileTheTaskQueueIsFull(t *testing.T) {
-	c := newTaskCluster(t)
-	c.ok(putRepositoryOf(func(r *pb.Repository) { r.Url, r.LockSeconds = "s3://disks", 3600 }))
-	for range MaxTasks {
-		(&apply{kv: c.kv}).countTask(&pb.Task{}, 1)
-	}
-	sweep := commandOf(&pb.SweepRepository{Name: "nas"})
-	sweep.ClockNs = Clock(c.kv) + int64(30*time.Minute)
-	wantKind(t, c.do(sweep), status.TooBig, "unfinished tasks")
-	if due := SweepsDue(c.kv, sweep.ClockNs); len(due) != 1 {
-		t.Errorf("sweeps due after the refusal: %v", due)
+	for _, version := range []uint32{TaskFormat, Format} {
+		c := newTaskClusterAt(t, version)
+		c.ok(putRepositoryOf(func(r *pb.Repository) { r.Url, r.LockSeconds = "s3://disks", 3600 }))
+		for range MaxTasks {
+			(&apply{kv: c.kv}).countTask(&pb.Task{}, 1)
+		}
+		sweep := commandOf(&pb.SweepRepository{Name: "nas"})
+		sweep.ClockNs = Clock(c.kv) + int64(30*time.Minute)
+		wantKind(t, c.do(sweep), status.TooBig, "unfinished tasks")
+		if due := SweepsDue(c.kv, sweep.ClockNs); len(due) != 1 {
+			t.Errorf("sweeps due after the refusal: %v", due)
+		}
 	}
 }

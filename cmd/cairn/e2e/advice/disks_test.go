@@ -202,7 +202,7 @@ func TestLongIndexMoveLacksSpace(t *testing.T) {
 		room := c.StoresOfHost("host-1")[0].Room
 		return room != nil && *room == 0
 	})
-	c.OK("upgrade", "finish")
+	c.OK("upgrade", "finish", "--decline", "authentication")
 	says := func(text string) bool { return strings.Contains(c.Cairn("status").Out, text) }
 	moved := func() bool {
 		pages, err := filepath.Glob(filepath.Join(c.Dir, "*", "pages-1"))

@@ -87,7 +87,7 @@ func TestLongKeysDifferAfterUpgrade(t *testing.T) {
 	c.Stop("meta-1", syscall.SIGTERM)
 	c.Start("meta-1")
 	a := c.AwaitFinding("keys-differ", replaceKey)
-	a.Run("upgrade finish")
+	c.OK(append(a.Command("upgrade finish"), "--decline", "authentication,undelete-period")...)
 	a.Run("key adopt", "host-1")
 	c.Must(os.Rename(wrong, wrong+".old"))
 	giveKey(c, "host-2", right, wrong+".old")

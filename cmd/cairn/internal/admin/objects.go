@@ -5,8 +5,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -14,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -31,16 +30,13 @@ func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	text, err := json.Marshal(settings)
-	sum := sha256.Sum256(text)
-	return hex.EncodeToString(sum[:16]), err
+	return etag.Hash(settings)
 }
 
 // IsObjectKind reports whether Fingerprint supports a kind.
 func IsObjectKind(kind string) bool { return objectReaders[kind] != nil }
 
-// objectReaders return whole records, less the fields that change in normal operation. A new field
-// therefore counts as a setting, and can at worst cause a needless report of a change.
+// objectReaders return whole records, less the fields that change in normal operation.
 var objectReaders = map[string]func(*Session, context.Context, string) (any, error){
 	"volume": (*Session).readVolume, "image": (*Session).readImage, "attachment": (*Session).readAttachment,
 	"deleted volume": (*Session).readDeletedVolume, "snapshot": (*Session).readSnapshot, "retention": (*Session).readRetention,
@@ -62,13 +58,6 @@ func withoutFields(m proto.Message, names string) proto.Message {
 	return m
 }
 
-// The fields of a volume that are not settings.
-const (
-	volumeContent = "revision members chunk_count empty_runs charge_sequence metered health comparison layers top last_layer history key_check "
-	volumeHolder  = "epoch holder_host holder_session attached_unix_ns attached_clock_ns maintenance borrowed moved writer_host writer_epoch " +
-		"client unleased stand_in unflushed_lost_epoch"
-)
-
 // liveVolume returns a volume that is not deleted, which id:N also finds.
 func (s *Session) liveVolume(ctx context.Context, name string) (*pb.Volume, error) {
 	v, err := lookedUp(s.Meta.Volume(ctx, name))
@@ -83,12 +72,12 @@ func (s *Session) readVolume(ctx context.Context, name string) (any, error) {
 		return nil, status.Errorf(status.Invalid, "%s names a snapshot, not a volume: see `cairn snapshot --help`", name)
 	}
 	v, err := s.liveVolume(ctx, name)
-	return withoutFields(v, volumeContent+volumeHolder), err
+	return etag.Settings(v), err
 }
 
 func (s *Session) readImage(ctx context.Context, name string) (any, error) {
 	v, err := lookedUp(s.Images().find(ctx, name))
-	return withoutFields(v, volumeContent+volumeHolder), err
+	return etag.Settings(v), err
 }
 
 func (s *Session) readAttachment(ctx context.Context, name string) (any, error) {
@@ -96,7 +85,7 @@ func (s *Session) readAttachment(ctx context.Context, name string) (any, error) 
 		return nil, status.Errorf(status.Unsupported, "the metadata does not record where snapshot %s is attached", name)
 	}
 	v, err := s.liveVolume(ctx, name)
-	return withoutFields(v, volumeContent), err
+	return withoutFields(v, etag.VolumeContent), err
 }
 
 func (s *Session) readDeletedVolume(ctx context.Context, name string) (any, error) {
@@ -123,7 +112,8 @@ func (s *Session) readSnapshot(ctx context.Context, name string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.snapshotLayer(ctx, volume, snapshot)
+	l, err := s.snapshotLayer(ctx, volume, snapshot)
+	return etag.Settings(l), err
 }
 
 func (s *Session) readRetention(ctx context.Context, _ string) (any, error) {
@@ -132,7 +122,7 @@ func (s *Session) readRetention(ctx context.Context, _ string) (any, error) {
 
 func (s *Session) readVM(ctx context.Context, name string) (any, error) {
 	vm, err := lookedUp(s.VMs().Get(ctx, name))
-	return withoutFields(vm, "revision id host queue host_epoch next_epoch overhead_bytes start_pending stop_pending"), err
+	return etag.Settings(vm), err
 }
 
 // readGuest returns a VM's definition together with what runs on its host, because a command may only
@@ -204,12 +194,12 @@ func (s *Session) readPlacement(ctx context.Context, _ string) (any, error) {
 func (s *Session) readPolicy(ctx context.Context, name string) (any, error) {
 	rep, err := lookedUp(s.Policies().one(ctx, name, false))
 	p, err := firstThat(rep.GetPolicies().GetPolicies(), err, func(p *pb.ProtectionPolicy) bool { return p.Name == name })
-	return withoutFields(p, "revision changed_clock_ns"), err
+	return etag.Settings(p), err
 }
 
 func (s *Session) readRepository(ctx context.Context, name string) (any, error) {
 	row, err := lookedUp(s.Repositories().get(ctx, name))
-	return withoutFields(row, "revision swept_unix_ns swept_clock_ns sharing_tasks"), err
+	return etag.Settings(row), err
 }
 
 func (s *Session) readStandby(ctx context.Context, name string) (any, error) {
@@ -227,7 +217,7 @@ func (s *Session) tenant(ctx context.Context, name string) (*pb.Tenant, error) {
 
 func (s *Session) readTenant(ctx context.Context, name string) (any, error) {
 	t, err := s.tenant(ctx, name)
-	return withoutFields(t, "logical_bytes physical_bytes volumes deleted_bytes snapshots vms stored_bytes"), err
+	return etag.Settings(t), err
 }
 
 // credentialsThat returns the matching credentials and unused login tokens, or errAbsent.

@@ -14,7 +14,7 @@ import (
 )
 
 // VolumeContent lists the fields of a volume that its writes change.
-const VolumeContent = "revision members chunk_count empty_runs charge_sequence metered health comparison layers top last_layer key_check "
+const VolumeContent = "revision members chunk_count empty_runs charge_sequence metered health comparison layers top last_layer history key_check "
 
 // volatile lists, for each message, the fields that change in normal operation. A new field therefore
 // counts as a setting, and can at worst cause a needless report of a change.
