@@ -71,8 +71,10 @@ type Config struct {
 	// Epoch, if not nil, returns the epoch in which this host has a volume attached, or 0 if it has
 	// not.
 	Epoch func(volume string) uint32
-	Accel machine.Accel // zero: probe /dev/kvm
-	QEMU  string        // QEMU binary; "": search for it
+	// RelayTPM, if not nil, returns machine.Spec.RelayTPM for a VM that starts or arrives.
+	RelayTPM func() bool
+	Accel    machine.Accel // zero: probe /dev/kvm
+	QEMU     string        // QEMU binary; "": search for it
 
 	Network    Network    // initial network configuration for the machines' NICs
 	Isolation  *Isolation // nil: machines run with this process's privileges
@@ -286,7 +288,7 @@ func (a *Agent) spec(v *pb.VM) machine.Spec {
 		Kernel: v.GetKernel(), Initrd: v.GetInitrd(), Append: v.GetAppend(), PublicBoot: v.GetPublicBoot(),
 		Boot: v.GetBoot(), Firmware: v.GetFirmware(), Display: v.GetDisplay(), Guest: guestOf(v),
 		Dir: a.cfg.Dir, QEMU: a.cfg.QEMU, Paused: v.GetDesired() == "paused", Accel: a.accel.get(),
-		BootDirs: a.cfg.BootDirs, Unfiltered: a.cfg.Unfiltered,
+		BootDirs: a.cfg.BootDirs, Unfiltered: a.cfg.Unfiltered, RelayTPM: a.cfg.RelayTPM != nil && a.cfg.RelayTPM(),
 	}
 }
 

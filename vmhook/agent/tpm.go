@@ -13,6 +13,7 @@ import (
 
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
@@ -114,6 +115,11 @@ func loadTPM(ctx context.Context, uri string) (state []byte, err error) {
 // keepTPM saves each change of a machine's TPM state, and returns when the machine exits or the
 // agent is closed.
 func (a *Agent) keepTPM(e *vm) error {
+	if e.m.RelaysTPM() {
+		ctx, cancel := context.WithCancel(a.ctx)
+		defer cancel()
+		a.wg.Go(func() { e.serveTPM(ctx) })
+	}
 	var failed error
 	for last := e.tpmDisk().URI == ""; !last; {
 		select {
@@ -132,6 +138,18 @@ func (a *Agent) keepTPM(e *vm) error {
 	return failed
 }
 
+// serveTPM saves each change for which the guest waits. keepTPM reports failures.
+func (e *vm) serveTPM(ctx context.Context) {
+	for ; ctx.Err() == nil; _ = linux.Sleep(ctx, tpmEvery) {
+		if e.ownsTPM() {
+			_ = e.m.ServeTPM(ctx, func() error { return e.saveTPM(ctx) })
+		}
+	}
+}
+
+// ownsTPM reports whether a machine has been given its disks. It then stays true.
+func (e *vm) ownsTPM() bool { return e.served.Load() && !e.m.Arriving() }
+
 // tpmDisk returns the volume of a machine's TPM, or the zero Disk.
 func (e *vm) tpmDisk() machine.Disk {
 	for _, d := range e.m.Spec().Disks {
@@ -147,7 +165,7 @@ func (e *vm) tpmDisk() machine.Disk {
 func (e *vm) saveTPM(ctx context.Context) error {
 	e.savingTPM.Lock()
 	defer e.savingTPM.Unlock()
-	if !e.served.Load() || e.m.Arriving() {
+	if !e.ownsTPM() {
 		return nil
 	}
 	state, err := e.m.TPMState()
@@ -160,8 +178,8 @@ func (e *vm) saveTPM(ctx context.Context) error {
 	return err
 }
 
-// SaveTPM brings a volume up to date if it holds the TPM state of a running machine. Without this, a
-// snapshot could lack the changes of the last tpmEvery, or all since the volume last accepted a write.
+// SaveTPM brings a volume up to date if it holds the TPM state of a running machine. If that has no relay,
+// a snapshot could otherwise lack the changes of the last tpmEvery, or all since the volume last accepted a write.
 func (a *Agent) SaveTPM(ctx context.Context, volume string) error {
 	for _, e := range a.running() {
 		if e.volumes.has(volume) && e.tpmDisk().Name == volume {

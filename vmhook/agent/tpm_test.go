@@ -75,6 +75,7 @@ func TestTPMStatePersistsInVolume(t *testing.T) {
 		return state
 	}
 	first := newFixture(t, x)
+	first.cfg.RelayTPM = func() bool { return true }
 	if err := first.Start(ctx, vm); err != nil {
 		t.Fatal(err)
 	}

@@ -15,11 +15,8 @@ import (
 // confine moves the QEMU with the given pid, and the machine's TPM, out of the cgroup that they are
 // in: that of the host process, or one that an earlier release created. It is idempotent.
 func (r *record) confine(qemu int) error {
-	pids := []int{qemu}
-	tpm, err := r.alive(r.TPMPID, r.TPMStart)
-	if tpm != 0 {
-		pids = append(pids, tpm)
-	}
+	tpm, err := r.tpmPIDs()
+	pids := append([]int{qemu}, tpm...)
 	for _, pid := range pids {
 		// Guests must not inherit the host process's protection from the OOM killer. A failure here
 		// affects only the order in which processes are killed.

@@ -15,6 +15,7 @@
 //   - qemu.log: QEMU's output
 //   - HASH.vhost: the socket of each vhost-user-blk disk
 //   - tpm: the TPM's state while the machine runs
+//   - tpm.sock: on which the TPM's relay asks for that state to be saved
 package machine
 
 import (

@@ -57,6 +57,9 @@ type record struct {
 
 	TPMPID   int    `json:"tpm_pid,omitempty"` // the swtpm process
 	TPMStart uint64 `json:"tpm_start_ticks,omitempty"`
+
+	RelayPID   int    `json:"relay_pid,omitempty"` // the process between QEMU and swtpm, if any
+	RelayStart uint64 `json:"relay_start_ticks,omitempty"`
 }
 
 func (r *record) save(f files) error {

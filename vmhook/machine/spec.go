@@ -92,6 +92,9 @@ type Spec struct {
 	Incoming bool `json:"-"`
 	// TPMState is the initial state of the machine's TPM, if it has one. It is empty for a new TPM.
 	TPMState []byte `json:"-"`
+	// RelayTPM makes the guest wait until a change of its TPM is saved. The machine's owner must then call
+	// Machine.ServeTPM, which release 1.2 does not.
+	RelayTPM bool `json:"-"`
 }
 
 // The values of Spec.Firmware and Spec.Display.

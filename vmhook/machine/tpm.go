@@ -22,8 +22,8 @@ import (
 // A machine with a disk of kind TPM has a TPM 2.0, provided by an swtpm process in its own sandbox.
 // Like QEMU, swtpm outlives the host process. It keeps its state in one file, which it replaces as
 // a whole. Since swtpm cannot use NBD, the file is initialised from Spec.TPMState, and the
-// machine's owner saves what Machine.TPMState returns. In a live migration QEMU transfers the
-// state.
+// machine's owner saves what Machine.TPMState returns, for which the guest waits (tpm_relay.go). In a
+// live migration QEMU transfers the state.
 
 const (
 	tpmFile = "tpm2-00.permall" // the name that swtpm uses
@@ -60,11 +60,10 @@ func startTPM(rec *record, f files, log *os.File) (qemu *os.File, err error) {
 	if err := s.createTPMDir(f); err != nil {
 		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err)
 	}
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	qemu, own, err := socketPair()
 	if err != nil {
 		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err)
 	}
-	qemu, own := os.NewFile(uintptr(fds[0]), "to the TPM"), os.NewFile(uintptr(fds[1]), "to QEMU")
 	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = []*os.File{own}, log, log
 	if err = cmd.Start(); err == nil {
 		rec.TPMPID = cmd.Process.Pid
@@ -74,6 +73,11 @@ func startTPM(rec *record, f files, log *os.File) (qemu *os.File, err error) {
 	}
 	if err = errors.Join(err, own.Close()); err != nil {
 		return nil, errors.Join(status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err), qemu.Close())
+	}
+	if s.RelayTPM {
+		if qemu, err = startRelay(rec, f, qemu, log); err != nil {
+			return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", s.Name, err)
+		}
 	}
 	return qemu, nil
 }
@@ -113,31 +117,29 @@ func (s *Spec) createTPMDir(f files) error {
 // endTPM stops the TPM of a machine that has exited. swtpm exits on its own unless QEMU never
 // connected to it.
 func (r *record) endTPM(f files) error {
-	pid, err := r.alive(r.TPMPID, r.TPMStart)
-	if err != nil || pid == 0 {
-		return errors.Join(err, os.RemoveAll(f.tpm))
-	}
-	if p, err := adopt(pid); err == nil { // otherwise it has exited in the meantime
-		if err := p.kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-			return status.Errorf(status.IO, "stop the TPM of VM %s: %w", r.Spec.Name, err)
+	pids, err := r.tpmPIDs()
+	for _, pid := range pids {
+		if p, err := adopt(pid); err == nil { // otherwise it has exited in the meantime
+			if err := p.kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+				return status.Errorf(status.IO, "stop the TPM of VM %s: %w", r.Spec.Name, err)
+			}
+			<-p.done
 		}
-		<-p.done
 	}
-	return os.RemoveAll(f.tpm)
+	return errors.Join(err, os.RemoveAll(f.tpm), os.RemoveAll(f.tpmSocket()))
+}
+
+// tpmPIDs returns swtpm and its relay, if they are running.
+func (r *record) tpmPIDs() ([]int, error) {
+	tpm, err := r.alive(r.TPMPID, r.TPMStart)
+	relay, rerr := r.alive(r.RelayPID, r.RelayStart)
+	return slices.DeleteFunc([]int{tpm, relay}, func(pid int) bool { return pid == 0 }), errors.Join(err, rerr)
 }
 
 // TPMState returns the current state of the machine's TPM, or nil if there is none yet. It works
-// until Forget. The directory belongs to swtpm and is untrusted, so the read neither follows
-// symlinks nor blocks.
-func (m *Machine) TPMState() (state []byte, err error) {
-	file, err := os.OpenFile(filepath.Join(m.files.tpm, tpmFile), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	if err == nil {
-		state, err = io.ReadAll(io.NewSectionReader(file, 0, TPMStateMax+1))
-		err = errors.Join(err, file.Close())
-	}
+// until Forget.
+func (m *Machine) TPMState() ([]byte, error) {
+	state, err := readTPMFile(filepath.Join(m.files.tpm, tpmFile))
 	if err != nil {
 		return nil, status.Errorf(status.IO, "the TPM of VM %s: %w", m.spec.Name, err)
 	}
@@ -145,4 +147,18 @@ func (m *Machine) TPMState() (state []byte, err error) {
 		return nil, status.Errorf(status.TooBig, "the TPM state of VM %s is larger than %d bytes", m.spec.Name, TPMStateMax)
 	}
 	return state, nil
+}
+
+// readTPMFile returns nil if there is no file. Its directory belongs to swtpm and is untrusted, so the read
+// neither follows symlinks nor blocks.
+func readTPMFile(path string) ([]byte, error) {
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	state, err := io.ReadAll(io.NewSectionReader(file, 0, TPMStateMax+1))
+	return state, errors.Join(err, file.Close())
 }

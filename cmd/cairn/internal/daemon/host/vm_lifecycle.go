@@ -158,6 +158,11 @@ func (h *Host) heard(rep *pb.RenewReply) {
 	h.vmDirs.disposals.Store(rep.VmDisposals)
 }
 
+// relayVersion is the first state version whose releases all serve the relay of a TPM.
+const relayVersion = 9
+
+func (h *Host) relaysTPM() bool { return h.stateVersion.Load() >= relayVersion }
+
 // serveVM serves a VM's disks on its own socket.
 func (h *Host) serveVM(l net.Listener, has func(volume string) bool) {
 	go h.served("NBD server of a VM", func() error { return h.nbd.ServeWhere(l, has) })
