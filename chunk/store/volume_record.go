@@ -108,6 +108,23 @@ func (s *Store) SetVolumeRecord(id ids.VolumeID, record []byte) error {
 	return nil
 }
 
+// Synced returns a channel that is closed once all volume records are durable. It stays open if the store stops.
+func (s *Store) Synced() <-chan struct{} {
+	var out outbox
+	done := make(chan struct{})
+	s.mu.Lock()
+	switch {
+	case s.stopped():
+	case s.durable >= s.lsn:
+		close(done)
+	default:
+		s.whenDurable(func(*outbox) { close(done) })
+		s.pump(&out)
+	}
+	s.unlock(&out)
+	return done
+}
+
 func wordRun(first ids.Block, n, word uint32) run {
 	return run{kind: kindZero, block: first, n: n, version: ids.Version(word) + 1}
 }

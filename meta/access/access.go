@@ -208,6 +208,7 @@ var rights = map[string]Role{
 	"HostControl/NetEvents":    see,
 
 	"HostControl/UnusedVolume":    Host | own,
+	"HostControl/RecordVolume":    Host | own,
 	"HostControl/HandOverVolume":  Host | work,
 	"HostControl/AttachVolume":    own | Attach,
 	"HostControl/DetachVolume":    own | Attach,

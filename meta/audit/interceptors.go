@@ -23,7 +23,7 @@ import (
 
 // quiet lists frequent read-only calls. When a machine makes them, they are logged only if they are
 // refused.
-var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts": true, "Watch": true, "HostStatus": true, "LookNow": true, "NetReport": true, "NetEvents": true, "VolumeStats": true, "Beat": true, "Heard": true, "Exchange": true}
+var quiet = map[string]bool{"Renew": true, "Node": true, "Query": true, "Parts": true, "Watch": true, "HostStatus": true, "LookNow": true, "RecordVolume": true, "NetReport": true, "NetEvents": true, "VolumeStats": true, "Beat": true, "Heard": true, "Exchange": true}
 
 // reads lists the other calls that change nothing and return none of a guest's data. Any call that
 // is not listed counts as a change.

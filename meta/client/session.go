@@ -30,7 +30,8 @@ type session struct {
 
 // Do commits one command and returns its result. The outcome is known unless the error's kind is
 // Unknown. Do retries until ctx ends, and does not modify cmd. A command that is too new for the
-// leader, or for the cluster's state version, fails with Unsupported.
+// leader, or for the cluster's state version, fails with Unsupported. If the command changes what
+// stores record of a volume, Do also waits for one of them.
 func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	cmd = proto.Clone(cmd).(*pb.Command)
 	if cmd.Who == "" {
@@ -43,6 +44,11 @@ func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	res, err := c.commit(ctx, cmd)
 	if state.GuestWaitsFor(cmd) && (status.Of(err) == status.IO || reason.MetadataDiskFull(err)) { // the latter from a leader of an earlier release
 		return nil, status.New(status.Unavailable, err.Error())
+	}
+	if err == nil {
+		if err := c.awaitRecords(ctx, cmd, res); err != nil {
+			return nil, err
+		}
 	}
 	if err != nil || !wanted || !res.MapApart {
 		return res, err

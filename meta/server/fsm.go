@@ -239,6 +239,14 @@ func (f *fsm) audit() (index, hash uint64) {
 
 func (f *fsm) auditIndex() uint64 { i, _ := f.audit(); return i }
 
+// appliedIn returns the applied index of a view.
+func appliedIn(kv state.KV) uint64 {
+	if m := kv.Get(keyMark); len(m) >= 8 {
+		return binary.BigEndian.Uint64(m)
+	}
+	return 0
+}
+
 func mark(applied, hash uint64, dirty byte) []byte {
 	b := binary.BigEndian.AppendUint64(nil, applied)
 	return append(binary.BigEndian.AppendUint64(b, hash), dirty)

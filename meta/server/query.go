@@ -93,6 +93,9 @@ func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	var fits bool
 	err = s.fsm.read(func(kv state.KV) {
 		var rows []*state.Rows
+		if req.WithRuns && tenant == "" { // it orders the volume's records
+			rep.Revision = appliedIn(kv)
+		}
 		if req.GetHosts() {
 			rep.LateMs = state.Late(kv, s.fsm.clock.today(s.cfg.boot())).Milliseconds()
 		}

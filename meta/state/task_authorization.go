@@ -195,6 +195,7 @@ func ActsAsTenant(t *pb.Task, cmd *pb.Command) string {
 var taskCalls = map[string]right{
 	"BorrowVolume":    mayRead,
 	"UnusedVolume":    mayRead,
+	"RecordVolume":    mayRead,
 	"DiffVolume":      mayRead,
 	"PrepareCut":      mayRead, // also freezes the guest's file systems
 	"HoldCut":         mayRead,

@@ -363,6 +363,51 @@ func (x *AddStoreRequest) GetVolatile() bool {
 	return false
 }
 
+// RecordVolumeRequest names a volume by its id, because it may be deleted.
+type RecordVolumeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      uint64                 `protobuf:"varint,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordVolumeRequest) Reset() {
+	*x = RecordVolumeRequest{}
+	mi := &file_proto_pb_disk_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordVolumeRequest) ProtoMessage() {}
+
+func (x *RecordVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_proto_pb_disk_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordVolumeRequest.ProtoReflect.Descriptor instead.
+func (*RecordVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RecordVolumeRequest) GetVolumeId() uint64 {
+	if x != nil {
+		return x.VolumeId
+	}
+	return 0
+}
+
 type AddStoreReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -376,7 +421,7 @@ type AddStoreReply struct {
 
 func (x *AddStoreReply) Reset() {
 	*x = AddStoreReply{}
-	mi := &file_proto_pb_disk_proto_msgTypes[4]
+	mi := &file_proto_pb_disk_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -388,7 +433,7 @@ func (x *AddStoreReply) String() string {
 func (*AddStoreReply) ProtoMessage() {}
 
 func (x *AddStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[4]
+	mi := &file_proto_pb_disk_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -401,7 +446,7 @@ func (x *AddStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddStoreReply.ProtoReflect.Descriptor instead.
 func (*AddStoreReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{4}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AddStoreReply) GetStatus() uint32 {
@@ -449,7 +494,7 @@ type GrowStoreRequest struct {
 
 func (x *GrowStoreRequest) Reset() {
 	*x = GrowStoreRequest{}
-	mi := &file_proto_pb_disk_proto_msgTypes[5]
+	mi := &file_proto_pb_disk_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +506,7 @@ func (x *GrowStoreRequest) String() string {
 func (*GrowStoreRequest) ProtoMessage() {}
 
 func (x *GrowStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[5]
+	mi := &file_proto_pb_disk_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,7 +519,7 @@ func (x *GrowStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowStoreRequest.ProtoReflect.Descriptor instead.
 func (*GrowStoreRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{5}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GrowStoreRequest) GetStore() []byte {
@@ -504,7 +549,7 @@ type GrowStoreReply struct {
 
 func (x *GrowStoreReply) Reset() {
 	*x = GrowStoreReply{}
-	mi := &file_proto_pb_disk_proto_msgTypes[6]
+	mi := &file_proto_pb_disk_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +561,7 @@ func (x *GrowStoreReply) String() string {
 func (*GrowStoreReply) ProtoMessage() {}
 
 func (x *GrowStoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[6]
+	mi := &file_proto_pb_disk_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +574,7 @@ func (x *GrowStoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowStoreReply.ProtoReflect.Descriptor instead.
 func (*GrowStoreReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{6}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GrowStoreReply) GetStatus() uint32 {
@@ -575,7 +620,7 @@ type ListBlockDevicesRequest struct {
 
 func (x *ListBlockDevicesRequest) Reset() {
 	*x = ListBlockDevicesRequest{}
-	mi := &file_proto_pb_disk_proto_msgTypes[7]
+	mi := &file_proto_pb_disk_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +632,7 @@ func (x *ListBlockDevicesRequest) String() string {
 func (*ListBlockDevicesRequest) ProtoMessage() {}
 
 func (x *ListBlockDevicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[7]
+	mi := &file_proto_pb_disk_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +645,7 @@ func (x *ListBlockDevicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBlockDevicesRequest.ProtoReflect.Descriptor instead.
 func (*ListBlockDevicesRequest) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{7}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{8}
 }
 
 type ListBlockDevicesReply struct {
@@ -615,7 +660,7 @@ type ListBlockDevicesReply struct {
 
 func (x *ListBlockDevicesReply) Reset() {
 	*x = ListBlockDevicesReply{}
-	mi := &file_proto_pb_disk_proto_msgTypes[8]
+	mi := &file_proto_pb_disk_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +672,7 @@ func (x *ListBlockDevicesReply) String() string {
 func (*ListBlockDevicesReply) ProtoMessage() {}
 
 func (x *ListBlockDevicesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[8]
+	mi := &file_proto_pb_disk_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -640,7 +685,7 @@ func (x *ListBlockDevicesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBlockDevicesReply.ProtoReflect.Descriptor instead.
 func (*ListBlockDevicesReply) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{8}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListBlockDevicesReply) GetStatus() uint32 {
@@ -686,7 +731,7 @@ type BlockDevice struct {
 
 func (x *BlockDevice) Reset() {
 	*x = BlockDevice{}
-	mi := &file_proto_pb_disk_proto_msgTypes[9]
+	mi := &file_proto_pb_disk_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +743,7 @@ func (x *BlockDevice) String() string {
 func (*BlockDevice) ProtoMessage() {}
 
 func (x *BlockDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_proto_pb_disk_proto_msgTypes[9]
+	mi := &file_proto_pb_disk_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +756,7 @@ func (x *BlockDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDevice.ProtoReflect.Descriptor instead.
 func (*BlockDevice) Descriptor() ([]byte, []int) {
-	return file_proto_pb_disk_proto_rawDescGZIP(), []int{9}
+	return file_proto_pb_disk_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BlockDevice) GetDisk() *Disk {
@@ -795,7 +840,9 @@ const file_proto_pb_disk_proto_rawDesc = "" +
 	"\vleast_bytes\x18\a \x01(\x04R\n" +
 	"leastBytes\x12\x14\n" +
 	"\x05check\x18\b \x01(\bR\x05check\x12\x1a\n" +
-	"\bvolatile\x18\t \x01(\bR\bvolatile\"\x93\x01\n" +
+	"\bvolatile\x18\t \x01(\bR\bvolatile\"2\n" +
+	"\x13RecordVolumeRequest\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\"\x93\x01\n" +
 	"\rAddStoreReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
@@ -840,29 +887,30 @@ func file_proto_pb_disk_proto_rawDescGZIP() []byte {
 	return file_proto_pb_disk_proto_rawDescData
 }
 
-var file_proto_pb_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_proto_pb_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_proto_pb_disk_proto_goTypes = []any{
 	(*Disk)(nil),                    // 0: cairn.v1.Disk
 	(*DiskHealth)(nil),              // 1: cairn.v1.DiskHealth
 	(*DescribeStore)(nil),           // 2: cairn.v1.DescribeStore
 	(*AddStoreRequest)(nil),         // 3: cairn.v1.AddStoreRequest
-	(*AddStoreReply)(nil),           // 4: cairn.v1.AddStoreReply
-	(*GrowStoreRequest)(nil),        // 5: cairn.v1.GrowStoreRequest
-	(*GrowStoreReply)(nil),          // 6: cairn.v1.GrowStoreReply
-	(*ListBlockDevicesRequest)(nil), // 7: cairn.v1.ListBlockDevicesRequest
-	(*ListBlockDevicesReply)(nil),   // 8: cairn.v1.ListBlockDevicesReply
-	(*BlockDevice)(nil),             // 9: cairn.v1.BlockDevice
+	(*RecordVolumeRequest)(nil),     // 4: cairn.v1.RecordVolumeRequest
+	(*AddStoreReply)(nil),           // 5: cairn.v1.AddStoreReply
+	(*GrowStoreRequest)(nil),        // 6: cairn.v1.GrowStoreRequest
+	(*GrowStoreReply)(nil),          // 7: cairn.v1.GrowStoreReply
+	(*ListBlockDevicesRequest)(nil), // 8: cairn.v1.ListBlockDevicesRequest
+	(*ListBlockDevicesReply)(nil),   // 9: cairn.v1.ListBlockDevicesReply
+	(*BlockDevice)(nil),             // 10: cairn.v1.BlockDevice
 }
 var file_proto_pb_disk_proto_depIdxs = []int32{
-	0, // 0: cairn.v1.DescribeStore.disk:type_name -> cairn.v1.Disk
-	0, // 1: cairn.v1.AddStoreReply.disk:type_name -> cairn.v1.Disk
-	9, // 2: cairn.v1.ListBlockDevicesReply.devices:type_name -> cairn.v1.BlockDevice
-	0, // 3: cairn.v1.BlockDevice.disk:type_name -> cairn.v1.Disk
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	0,  // 0: cairn.v1.DescribeStore.disk:type_name -> cairn.v1.Disk
+	0,  // 1: cairn.v1.AddStoreReply.disk:type_name -> cairn.v1.Disk
+	10, // 2: cairn.v1.ListBlockDevicesReply.devices:type_name -> cairn.v1.BlockDevice
+	0,  // 3: cairn.v1.BlockDevice.disk:type_name -> cairn.v1.Disk
+	4,  // [4:4] is the sub-list for method output_type
+	4,  // [4:4] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_disk_proto_init() }
@@ -877,7 +925,7 @@ func file_proto_pb_disk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_proto_pb_disk_proto_rawDesc), len(file_proto_pb_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -6655,13 +6655,14 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ereceived_bytes\x18\x02 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xf4\x1d\n" +
+	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xb8\x1e\n" +
 	"\vHostControl\x12J\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
 	"\fVolumeDevice\x12\x1d.cairn.v1.VolumeDeviceRequest\x1a\x1b.cairn.v1.VolumeDeviceReply\x12B\n" +
 	"\fBorrowVolume\x12\x17.cairn.v1.BorrowRequest\x1a\x15.cairn.v1.BorrowReply(\x010\x01\x128\n" +
-	"\fUnusedVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x129\n" +
+	"\fUnusedVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12B\n" +
+	"\fRecordVolume\x12\x1d.cairn.v1.RecordVolumeRequest\x1a\x13.cairn.v1.HostReply\x129\n" +
 	"\rRefreshVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12B\n" +
 	"\fShrinkVolume\x12\x1d.cairn.v1.ShrinkVolumeRequest\x1a\x13.cairn.v1.HostReply\x12/\n" +
 	"\aStartVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12.\n" +
@@ -6831,21 +6832,22 @@ var file_proto_pb_host_proto_goTypes = []any{
 	(*VolumeLayers)(nil),            // 86: cairn.v1.VolumeLayers
 	(*Header)(nil),                  // 87: cairn.v1.Header
 	(*ReplicaMark)(nil),             // 88: cairn.v1.ReplicaMark
-	(*NICRequest)(nil),              // 89: cairn.v1.NICRequest
-	(*RenewSeedRequest)(nil),        // 90: cairn.v1.RenewSeedRequest
-	(*PermitKeyRequest)(nil),        // 91: cairn.v1.PermitKeyRequest
-	(*KeyPermit)(nil),               // 92: cairn.v1.KeyPermit
-	(*AddStoreRequest)(nil),         // 93: cairn.v1.AddStoreRequest
-	(*ListBlockDevicesRequest)(nil), // 94: cairn.v1.ListBlockDevicesRequest
-	(*GrowStoreRequest)(nil),        // 95: cairn.v1.GrowStoreRequest
-	(*RepositoryCall)(nil),          // 96: cairn.v1.RepositoryCall
-	(*RenewSeedReply)(nil),          // 97: cairn.v1.RenewSeedReply
-	(*PermitKeyReply)(nil),          // 98: cairn.v1.PermitKeyReply
-	(*FetchKeyReply)(nil),           // 99: cairn.v1.FetchKeyReply
-	(*AddStoreReply)(nil),           // 100: cairn.v1.AddStoreReply
-	(*ListBlockDevicesReply)(nil),   // 101: cairn.v1.ListBlockDevicesReply
-	(*GrowStoreReply)(nil),          // 102: cairn.v1.GrowStoreReply
-	(*RepositoryReply)(nil),         // 103: cairn.v1.RepositoryReply
+	(*RecordVolumeRequest)(nil),     // 89: cairn.v1.RecordVolumeRequest
+	(*NICRequest)(nil),              // 90: cairn.v1.NICRequest
+	(*RenewSeedRequest)(nil),        // 91: cairn.v1.RenewSeedRequest
+	(*PermitKeyRequest)(nil),        // 92: cairn.v1.PermitKeyRequest
+	(*KeyPermit)(nil),               // 93: cairn.v1.KeyPermit
+	(*AddStoreRequest)(nil),         // 94: cairn.v1.AddStoreRequest
+	(*ListBlockDevicesRequest)(nil), // 95: cairn.v1.ListBlockDevicesRequest
+	(*GrowStoreRequest)(nil),        // 96: cairn.v1.GrowStoreRequest
+	(*RepositoryCall)(nil),          // 97: cairn.v1.RepositoryCall
+	(*RenewSeedReply)(nil),          // 98: cairn.v1.RenewSeedReply
+	(*PermitKeyReply)(nil),          // 99: cairn.v1.PermitKeyReply
+	(*FetchKeyReply)(nil),           // 100: cairn.v1.FetchKeyReply
+	(*AddStoreReply)(nil),           // 101: cairn.v1.AddStoreReply
+	(*ListBlockDevicesReply)(nil),   // 102: cairn.v1.ListBlockDevicesReply
+	(*GrowStoreReply)(nil),          // 103: cairn.v1.GrowStoreReply
+	(*RepositoryReply)(nil),         // 104: cairn.v1.RepositoryReply
 }
 var file_proto_pb_host_proto_depIdxs = []int32{
 	78,  // 0: cairn.v1.DiskProblem.disk:type_name -> cairn.v1.Disk
@@ -6905,127 +6907,129 @@ var file_proto_pb_host_proto_depIdxs = []int32{
 	17,  // 54: cairn.v1.HostControl.VolumeDevice:input_type -> cairn.v1.VolumeDeviceRequest
 	13,  // 55: cairn.v1.HostControl.BorrowVolume:input_type -> cairn.v1.BorrowRequest
 	8,   // 56: cairn.v1.HostControl.UnusedVolume:input_type -> cairn.v1.VolumeRef
-	8,   // 57: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
-	11,  // 58: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
-	10,  // 59: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
-	10,  // 60: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
-	10,  // 61: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
-	10,  // 62: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
-	10,  // 63: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
-	10,  // 64: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
-	89,  // 65: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
-	89,  // 66: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
-	90,  // 67: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
-	10,  // 68: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
-	10,  // 69: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
-	26,  // 70: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
-	27,  // 71: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
-	29,  // 72: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
-	70,  // 73: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
-	32,  // 74: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
-	10,  // 75: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
-	35,  // 76: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
-	10,  // 77: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
-	10,  // 78: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
-	34,  // 79: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
-	10,  // 80: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
-	36,  // 81: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
-	38,  // 82: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
-	39,  // 83: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
-	66,  // 84: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
-	66,  // 85: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
-	68,  // 86: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
-	68,  // 87: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
-	55,  // 88: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
-	55,  // 89: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
-	55,  // 90: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
-	19,  // 91: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
-	8,   // 92: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
-	69,  // 93: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
-	69,  // 94: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
-	91,  // 95: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
-	92,  // 96: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
-	8,   // 97: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
-	45,  // 98: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
-	8,   // 99: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
-	57,  // 100: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
-	8,   // 101: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
-	8,   // 102: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
-	3,   // 103: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
-	4,   // 104: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
-	1,   // 105: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
-	93,  // 106: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
-	94,  // 107: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
-	95,  // 108: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
-	3,   // 109: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
-	96,  // 110: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
-	96,  // 111: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
-	96,  // 112: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
-	96,  // 113: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
-	16,  // 114: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
-	12,  // 115: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
-	18,  // 116: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
-	14,  // 117: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
-	12,  // 118: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
-	12,  // 119: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
-	12,  // 120: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
-	12,  // 121: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
-	12,  // 122: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
-	12,  // 123: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
-	12,  // 124: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
-	12,  // 125: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
-	23,  // 126: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
-	12,  // 127: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
-	12,  // 128: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
-	97,  // 129: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
-	24,  // 130: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
-	25,  // 131: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
-	12,  // 132: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
-	28,  // 133: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
-	30,  // 134: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
-	71,  // 135: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
-	33,  // 136: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
-	12,  // 137: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
-	12,  // 138: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
-	12,  // 139: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
-	12,  // 140: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
-	12,  // 141: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
-	12,  // 142: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
-	37,  // 143: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
-	12,  // 144: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
-	43,  // 145: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
-	67,  // 146: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
-	67,  // 147: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
-	12,  // 148: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
-	12,  // 149: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
-	56,  // 150: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
-	56,  // 151: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
-	56,  // 152: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
-	20,  // 153: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
-	12,  // 154: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
-	12,  // 155: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
-	12,  // 156: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
-	98,  // 157: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
-	99,  // 158: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
-	51,  // 159: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
-	46,  // 160: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
-	12,  // 161: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
-	58,  // 162: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
-	62,  // 163: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
-	65,  // 164: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
-	5,   // 165: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
-	12,  // 166: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
-	5,   // 167: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
-	100, // 168: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
-	101, // 169: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
-	102, // 170: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
-	12,  // 171: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
-	103, // 172: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
-	103, // 173: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
-	103, // 174: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
-	103, // 175: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
-	114, // [114:176] is the sub-list for method output_type
-	52,  // [52:114] is the sub-list for method input_type
+	89,  // 57: cairn.v1.HostControl.RecordVolume:input_type -> cairn.v1.RecordVolumeRequest
+	8,   // 58: cairn.v1.HostControl.RefreshVolume:input_type -> cairn.v1.VolumeRef
+	11,  // 59: cairn.v1.HostControl.ShrinkVolume:input_type -> cairn.v1.ShrinkVolumeRequest
+	10,  // 60: cairn.v1.HostControl.StartVM:input_type -> cairn.v1.VMRef
+	10,  // 61: cairn.v1.HostControl.StopVM:input_type -> cairn.v1.VMRef
+	10,  // 62: cairn.v1.HostControl.PauseVM:input_type -> cairn.v1.VMRef
+	10,  // 63: cairn.v1.HostControl.ResumeVM:input_type -> cairn.v1.VMRef
+	10,  // 64: cairn.v1.HostControl.RebootVM:input_type -> cairn.v1.VMRef
+	10,  // 65: cairn.v1.HostControl.ShowVM:input_type -> cairn.v1.VMRef
+	90,  // 66: cairn.v1.HostControl.PlugNIC:input_type -> cairn.v1.NICRequest
+	90,  // 67: cairn.v1.HostControl.UnplugNIC:input_type -> cairn.v1.NICRequest
+	91,  // 68: cairn.v1.HostControl.RenewSeed:input_type -> cairn.v1.RenewSeedRequest
+	10,  // 69: cairn.v1.HostControl.InspectVM:input_type -> cairn.v1.VMRef
+	10,  // 70: cairn.v1.HostControl.ChangeVM:input_type -> cairn.v1.VMRef
+	26,  // 71: cairn.v1.HostControl.UnplugVM:input_type -> cairn.v1.UnplugVMRequest
+	27,  // 72: cairn.v1.HostControl.VMLog:input_type -> cairn.v1.VMLogRequest
+	29,  // 73: cairn.v1.HostControl.ReachVM:input_type -> cairn.v1.ReachVMRequest
+	70,  // 74: cairn.v1.HostControl.ExecVM:input_type -> cairn.v1.ExecVMRequest
+	32,  // 75: cairn.v1.HostControl.ReceiveVM:input_type -> cairn.v1.ReceiveVMRequest
+	10,  // 76: cairn.v1.HostControl.ArriveVM:input_type -> cairn.v1.VMRef
+	35,  // 77: cairn.v1.HostControl.LandVM:input_type -> cairn.v1.LandVMRequest
+	10,  // 78: cairn.v1.HostControl.AbandonVM:input_type -> cairn.v1.VMRef
+	10,  // 79: cairn.v1.HostControl.ExplainArrival:input_type -> cairn.v1.VMRef
+	34,  // 80: cairn.v1.HostControl.CancelMigration:input_type -> cairn.v1.CancelMigrationRequest
+	10,  // 81: cairn.v1.HostControl.LookNow:input_type -> cairn.v1.VMRef
+	36,  // 82: cairn.v1.HostControl.ReadVolume:input_type -> cairn.v1.ReadVolumeRequest
+	38,  // 83: cairn.v1.HostControl.HandOverVolume:input_type -> cairn.v1.HandOverVolumeRequest
+	39,  // 84: cairn.v1.HostControl.HostStatus:input_type -> cairn.v1.HostStatusRequest
+	66,  // 85: cairn.v1.HostControl.NetReport:input_type -> cairn.v1.NetRequest
+	66,  // 86: cairn.v1.HostControl.NetEvents:input_type -> cairn.v1.NetRequest
+	68,  // 87: cairn.v1.HostControl.AddRoute:input_type -> cairn.v1.RouteRequest
+	68,  // 88: cairn.v1.HostControl.RemoveRoute:input_type -> cairn.v1.RouteRequest
+	55,  // 89: cairn.v1.HostControl.PrepareCut:input_type -> cairn.v1.CutRequest
+	55,  // 90: cairn.v1.HostControl.HoldCut:input_type -> cairn.v1.CutRequest
+	55,  // 91: cairn.v1.HostControl.ReleaseCut:input_type -> cairn.v1.CutRequest
+	19,  // 92: cairn.v1.HostControl.RecoverVolume:input_type -> cairn.v1.RecoverVolumeRequest
+	8,   // 93: cairn.v1.HostControl.FlattenVolume:input_type -> cairn.v1.VolumeRef
+	69,  // 94: cairn.v1.HostControl.RekeyVolume:input_type -> cairn.v1.RekeyRequest
+	69,  // 95: cairn.v1.HostControl.RotateVolumeKey:input_type -> cairn.v1.RekeyRequest
+	92,  // 96: cairn.v1.HostControl.PermitKey:input_type -> cairn.v1.PermitKeyRequest
+	93,  // 97: cairn.v1.HostControl.FetchKey:input_type -> cairn.v1.KeyPermit
+	8,   // 98: cairn.v1.HostControl.FindHeader:input_type -> cairn.v1.VolumeRef
+	45,  // 99: cairn.v1.HostControl.SurveyVolume:input_type -> cairn.v1.SurveyRequest
+	8,   // 100: cairn.v1.HostControl.ReclaimVolume:input_type -> cairn.v1.VolumeRef
+	57,  // 101: cairn.v1.HostControl.DiffVolume:input_type -> cairn.v1.DiffRequest
+	8,   // 102: cairn.v1.HostControl.VolumeStats:input_type -> cairn.v1.VolumeRef
+	8,   // 103: cairn.v1.HostControl.SlowRequests:input_type -> cairn.v1.VolumeRef
+	3,   // 104: cairn.v1.HostControl.ShowStore:input_type -> cairn.v1.StoreRef
+	4,   // 105: cairn.v1.HostControl.ScrubStore:input_type -> cairn.v1.ScrubStoreRequest
+	1,   // 106: cairn.v1.HostControl.FormatStore:input_type -> cairn.v1.FormatStoreRequest
+	94,  // 107: cairn.v1.HostControl.AddStore:input_type -> cairn.v1.AddStoreRequest
+	95,  // 108: cairn.v1.HostControl.ListBlockDevices:input_type -> cairn.v1.ListBlockDevicesRequest
+	96,  // 109: cairn.v1.HostControl.GrowStore:input_type -> cairn.v1.GrowStoreRequest
+	3,   // 110: cairn.v1.HostControl.ReleaseStore:input_type -> cairn.v1.StoreRef
+	97,  // 111: cairn.v1.HostControl.ListRepository:input_type -> cairn.v1.RepositoryCall
+	97,  // 112: cairn.v1.HostControl.UseRepository:input_type -> cairn.v1.RepositoryCall
+	97,  // 113: cairn.v1.HostControl.SetUpRepository:input_type -> cairn.v1.RepositoryCall
+	97,  // 114: cairn.v1.HostControl.AttachBackup:input_type -> cairn.v1.RepositoryCall
+	16,  // 115: cairn.v1.HostControl.AttachVolume:output_type -> cairn.v1.AttachVolumeReply
+	12,  // 116: cairn.v1.HostControl.DetachVolume:output_type -> cairn.v1.HostReply
+	18,  // 117: cairn.v1.HostControl.VolumeDevice:output_type -> cairn.v1.VolumeDeviceReply
+	14,  // 118: cairn.v1.HostControl.BorrowVolume:output_type -> cairn.v1.BorrowReply
+	12,  // 119: cairn.v1.HostControl.UnusedVolume:output_type -> cairn.v1.HostReply
+	12,  // 120: cairn.v1.HostControl.RecordVolume:output_type -> cairn.v1.HostReply
+	12,  // 121: cairn.v1.HostControl.RefreshVolume:output_type -> cairn.v1.HostReply
+	12,  // 122: cairn.v1.HostControl.ShrinkVolume:output_type -> cairn.v1.HostReply
+	12,  // 123: cairn.v1.HostControl.StartVM:output_type -> cairn.v1.HostReply
+	12,  // 124: cairn.v1.HostControl.StopVM:output_type -> cairn.v1.HostReply
+	12,  // 125: cairn.v1.HostControl.PauseVM:output_type -> cairn.v1.HostReply
+	12,  // 126: cairn.v1.HostControl.ResumeVM:output_type -> cairn.v1.HostReply
+	12,  // 127: cairn.v1.HostControl.RebootVM:output_type -> cairn.v1.HostReply
+	23,  // 128: cairn.v1.HostControl.ShowVM:output_type -> cairn.v1.VMReply
+	12,  // 129: cairn.v1.HostControl.PlugNIC:output_type -> cairn.v1.HostReply
+	12,  // 130: cairn.v1.HostControl.UnplugNIC:output_type -> cairn.v1.HostReply
+	98,  // 131: cairn.v1.HostControl.RenewSeed:output_type -> cairn.v1.RenewSeedReply
+	24,  // 132: cairn.v1.HostControl.InspectVM:output_type -> cairn.v1.InspectVMReply
+	25,  // 133: cairn.v1.HostControl.ChangeVM:output_type -> cairn.v1.ChangeVMReply
+	12,  // 134: cairn.v1.HostControl.UnplugVM:output_type -> cairn.v1.HostReply
+	28,  // 135: cairn.v1.HostControl.VMLog:output_type -> cairn.v1.VMLogReply
+	30,  // 136: cairn.v1.HostControl.ReachVM:output_type -> cairn.v1.ReachVMReply
+	71,  // 137: cairn.v1.HostControl.ExecVM:output_type -> cairn.v1.ExecVMReply
+	33,  // 138: cairn.v1.HostControl.ReceiveVM:output_type -> cairn.v1.ReceiveVMReply
+	12,  // 139: cairn.v1.HostControl.ArriveVM:output_type -> cairn.v1.HostReply
+	12,  // 140: cairn.v1.HostControl.LandVM:output_type -> cairn.v1.HostReply
+	12,  // 141: cairn.v1.HostControl.AbandonVM:output_type -> cairn.v1.HostReply
+	12,  // 142: cairn.v1.HostControl.ExplainArrival:output_type -> cairn.v1.HostReply
+	12,  // 143: cairn.v1.HostControl.CancelMigration:output_type -> cairn.v1.HostReply
+	12,  // 144: cairn.v1.HostControl.LookNow:output_type -> cairn.v1.HostReply
+	37,  // 145: cairn.v1.HostControl.ReadVolume:output_type -> cairn.v1.ReadVolumeReply
+	12,  // 146: cairn.v1.HostControl.HandOverVolume:output_type -> cairn.v1.HostReply
+	43,  // 147: cairn.v1.HostControl.HostStatus:output_type -> cairn.v1.HostStatusReply
+	67,  // 148: cairn.v1.HostControl.NetReport:output_type -> cairn.v1.NetReply
+	67,  // 149: cairn.v1.HostControl.NetEvents:output_type -> cairn.v1.NetReply
+	12,  // 150: cairn.v1.HostControl.AddRoute:output_type -> cairn.v1.HostReply
+	12,  // 151: cairn.v1.HostControl.RemoveRoute:output_type -> cairn.v1.HostReply
+	56,  // 152: cairn.v1.HostControl.PrepareCut:output_type -> cairn.v1.CutReply
+	56,  // 153: cairn.v1.HostControl.HoldCut:output_type -> cairn.v1.CutReply
+	56,  // 154: cairn.v1.HostControl.ReleaseCut:output_type -> cairn.v1.CutReply
+	20,  // 155: cairn.v1.HostControl.RecoverVolume:output_type -> cairn.v1.RecoverVolumeReply
+	12,  // 156: cairn.v1.HostControl.FlattenVolume:output_type -> cairn.v1.HostReply
+	12,  // 157: cairn.v1.HostControl.RekeyVolume:output_type -> cairn.v1.HostReply
+	12,  // 158: cairn.v1.HostControl.RotateVolumeKey:output_type -> cairn.v1.HostReply
+	99,  // 159: cairn.v1.HostControl.PermitKey:output_type -> cairn.v1.PermitKeyReply
+	100, // 160: cairn.v1.HostControl.FetchKey:output_type -> cairn.v1.FetchKeyReply
+	51,  // 161: cairn.v1.HostControl.FindHeader:output_type -> cairn.v1.FindHeaderReply
+	46,  // 162: cairn.v1.HostControl.SurveyVolume:output_type -> cairn.v1.SurveyReply
+	12,  // 163: cairn.v1.HostControl.ReclaimVolume:output_type -> cairn.v1.HostReply
+	58,  // 164: cairn.v1.HostControl.DiffVolume:output_type -> cairn.v1.DiffReply
+	62,  // 165: cairn.v1.HostControl.VolumeStats:output_type -> cairn.v1.VolumeStatsReply
+	65,  // 166: cairn.v1.HostControl.SlowRequests:output_type -> cairn.v1.SlowRequestsReply
+	5,   // 167: cairn.v1.HostControl.ShowStore:output_type -> cairn.v1.StoreReply
+	12,  // 168: cairn.v1.HostControl.ScrubStore:output_type -> cairn.v1.HostReply
+	5,   // 169: cairn.v1.HostControl.FormatStore:output_type -> cairn.v1.StoreReply
+	101, // 170: cairn.v1.HostControl.AddStore:output_type -> cairn.v1.AddStoreReply
+	102, // 171: cairn.v1.HostControl.ListBlockDevices:output_type -> cairn.v1.ListBlockDevicesReply
+	103, // 172: cairn.v1.HostControl.GrowStore:output_type -> cairn.v1.GrowStoreReply
+	12,  // 173: cairn.v1.HostControl.ReleaseStore:output_type -> cairn.v1.HostReply
+	104, // 174: cairn.v1.HostControl.ListRepository:output_type -> cairn.v1.RepositoryReply
+	104, // 175: cairn.v1.HostControl.UseRepository:output_type -> cairn.v1.RepositoryReply
+	104, // 176: cairn.v1.HostControl.SetUpRepository:output_type -> cairn.v1.RepositoryReply
+	104, // 177: cairn.v1.HostControl.AttachBackup:output_type -> cairn.v1.RepositoryReply
+	115, // [115:178] is the sub-list for method output_type
+	52,  // [52:115] is the sub-list for method input_type
 	52,  // [52:52] is the sub-list for extension type_name
 	52,  // [52:52] is the sub-list for extension extendee
 	0,   // [0:52] is the sub-list for field type_name

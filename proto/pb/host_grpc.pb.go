@@ -26,6 +26,7 @@ const (
 	HostControl_VolumeDevice_FullMethodName     = "/cairn.v1.HostControl/VolumeDevice"
 	HostControl_BorrowVolume_FullMethodName     = "/cairn.v1.HostControl/BorrowVolume"
 	HostControl_UnusedVolume_FullMethodName     = "/cairn.v1.HostControl/UnusedVolume"
+	HostControl_RecordVolume_FullMethodName     = "/cairn.v1.HostControl/RecordVolume"
 	HostControl_RefreshVolume_FullMethodName    = "/cairn.v1.HostControl/RefreshVolume"
 	HostControl_ShrinkVolume_FullMethodName     = "/cairn.v1.HostControl/ShrinkVolume"
 	HostControl_StartVM_FullMethodName          = "/cairn.v1.HostControl/StartVM"
@@ -99,6 +100,9 @@ type HostControlClient interface {
 	BorrowVolume(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BorrowRequest, BorrowReply], error)
 	// UnusedVolume fails if a client is reading or writing a volume attached here.
 	UnusedVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
+	// RecordVolume returns once a volume's current record is durable on a store of this host. It returns NOT_FOUND if no
+	// running store has the volume.
+	RecordVolume(ctx context.Context, in *RecordVolumeRequest, opts ...grpc.CallOption) (*HostReply, error)
 	// RefreshVolume makes the gateway, and a running VM, pick up a new size now.
 	RefreshVolume(ctx context.Context, in *VolumeRef, opts ...grpc.CallOption) (*HostReply, error)
 	// ShrinkVolume shrinks a volume that is attached here, or reports what prevents it.
@@ -262,6 +266,16 @@ func (c *hostControlClient) UnusedVolume(ctx context.Context, in *VolumeRef, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HostReply)
 	err := c.cc.Invoke(ctx, HostControl_UnusedVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlClient) RecordVolume(ctx context.Context, in *RecordVolumeRequest, opts ...grpc.CallOption) (*HostReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HostReply)
+	err := c.cc.Invoke(ctx, HostControl_RecordVolume_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -903,6 +917,9 @@ type HostControlServer interface {
 	BorrowVolume(grpc.BidiStreamingServer[BorrowRequest, BorrowReply]) error
 	// UnusedVolume fails if a client is reading or writing a volume attached here.
 	UnusedVolume(context.Context, *VolumeRef) (*HostReply, error)
+	// RecordVolume returns once a volume's current record is durable on a store of this host. It returns NOT_FOUND if no
+	// running store has the volume.
+	RecordVolume(context.Context, *RecordVolumeRequest) (*HostReply, error)
 	// RefreshVolume makes the gateway, and a running VM, pick up a new size now.
 	RefreshVolume(context.Context, *VolumeRef) (*HostReply, error)
 	// ShrinkVolume shrinks a volume that is attached here, or reports what prevents it.
@@ -1033,6 +1050,9 @@ func (UnimplementedHostControlServer) BorrowVolume(grpc.BidiStreamingServer[Borr
 }
 func (UnimplementedHostControlServer) UnusedVolume(context.Context, *VolumeRef) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method UnusedVolume not implemented")
+}
+func (UnimplementedHostControlServer) RecordVolume(context.Context, *RecordVolumeRequest) (*HostReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordVolume not implemented")
 }
 func (UnimplementedHostControlServer) RefreshVolume(context.Context, *VolumeRef) (*HostReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RefreshVolume not implemented")
@@ -1301,6 +1321,24 @@ func _HostControl_UnusedVolume_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(HostControlServer).UnusedVolume(ctx, req.(*VolumeRef))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControl_RecordVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServer).RecordVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControl_RecordVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServer).RecordVolume(ctx, req.(*RecordVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2296,6 +2334,10 @@ var HostControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UnusedVolume",
 			Handler:    _HostControl_UnusedVolume_Handler,
+		},
+		{
+			MethodName: "RecordVolume",
+			Handler:    _HostControl_RecordVolume_Handler,
 		},
 		{
 			MethodName: "RefreshVolume",

@@ -40,7 +40,7 @@ type Record struct {
 
 	// What the host knew before it asked.
 	Time    time.Time
-	Watched uint64      // revision of the metadata
+	Watched uint64      // revision of the metadata; Volume is at least as new
 	Highest ids.Version // in its stores, so later writes have higher versions
 }
 

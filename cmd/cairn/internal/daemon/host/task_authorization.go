@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"path"
 	"strings"
@@ -33,6 +34,8 @@ func taskQuestion(ctx context.Context, at *pb.TaskAttempt, method string, req an
 	switch r := req.(type) {
 	case interface{ GetVolume() string }:
 		call.Volume = r.GetVolume()
+	case *pb.RecordVolumeRequest:
+		call.Volume = fmt.Sprint("id:", r.VolumeId)
 	case interface{ GetVm() string }:
 		call.Vm = r.GetVm()
 	case interface{ GetStore() []byte }:

@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"path"
 	"slices"
@@ -33,6 +34,8 @@ func (h *Host) checkTenant(ctx context.Context, tenant string, req any) error {
 	case interface{ GetVolume() string }:
 		name, _ := ids.ParseName(r.GetVolume())
 		q.Q = &pb.QueryRequest_Volume{Volume: name}
+	case *pb.RecordVolumeRequest:
+		q.Q = &pb.QueryRequest_Volume{Volume: fmt.Sprint("id:", r.VolumeId)}
 	case *pb.RepositoryCall:
 		q.Q = &pb.QueryRequest_Repositories{Repositories: &pb.RepositoryQuery{Name: r.Repository}}
 	case interface{ GetVm() string }:

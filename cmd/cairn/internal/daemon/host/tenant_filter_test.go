@@ -30,9 +30,10 @@ func TestTenantRPCsNameVolumeOrVM(t *testing.T) {
 		}
 		may++
 		_, volume := req.(interface{ GetVolume() string })
+		_, byID := req.(*pb.RecordVolumeRequest)
 		_, vm := req.(interface{ GetVm() string })
 		_, repository := req.(*pb.RepositoryCall)
-		if _, all := req.(*pb.HostStatusRequest); !volume && !vm && !repository && !all {
+		if _, all := req.(*pb.HostStatusRequest); !volume && !byID && !vm && !repository && !all {
 			t.Errorf("%s names no volume, VM or repository", m.Name())
 		}
 		rep, err := refused(string(m.FullName().Parent())+"/"+string(m.Name()), status.NotFound)

@@ -1,5 +1,5 @@
-// This file keeps the volume records in this host's stores up to date, for `cairn store rescue`. Nothing
-// waits for them.
+// This file keeps the volume records in this host's stores up to date, for `cairn store rescue`. A command
+// that changes one asks for it at once, and waits.
 
 package host
 
@@ -18,7 +18,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -52,8 +51,10 @@ type storeRecords struct {
 
 // volumeRecords tracks the volumes whose records may be outdated.
 type volumeRecords struct {
-	h    *Host
-	wake chan struct{}
+	h     *Host
+	wake  chan struct{}
+	asked chan recordRequest
+	ended chan struct{} // closed when keep takes no more requests
 
 	mu      sync.Mutex // guards these three
 	changed map[ids.VolumeID]bool
@@ -85,7 +86,8 @@ func (r recordRest) covers(v *pb.Volume) bool {
 }
 
 func newVolumeRecords(h *Host) *volumeRecords {
-	return &volumeRecords{h: h, wake: make(chan struct{}, 1), changed: map[ids.VolumeID]bool{}, due: map[ids.VolumeID]int{}, resting: map[ids.VolumeID]recordRest{}}
+	return &volumeRecords{h: h, wake: make(chan struct{}, 1), asked: make(chan recordRequest), ended: make(chan struct{}),
+		changed: map[ids.VolumeID]bool{}, due: map[ids.VolumeID]int{}, resting: map[ids.VolumeID]recordRest{}}
 }
 
 func (r *volumeRecords) signal() {
@@ -126,13 +128,9 @@ func (r *volumeRecords) keep(ctx context.Context) {
 			announced = true
 			r.h.log.Info("volume records are up to date")
 		}
-		if linux.Sleep(ctx, recordPause); len(r.due) == 0 {
-			select {
-			case <-r.wake:
-			case <-ctx.Done():
-			}
-		}
+		r.pause(ctx)
 	}
+	close(r.ended)
 	last, cancel := context.WithTimeout(context.Background(), recordWait)
 	defer cancel()
 	clear(r.resting)
@@ -140,6 +138,26 @@ func (r *volumeRecords) keep(ctx context.Context) {
 		s.records.grown.Store(r.h.allowsOwnIndex())
 	}
 	r.pass(last)
+}
+
+// pause serves requests until the next pass is due.
+func (r *volumeRecords) pause(ctx context.Context) {
+	rested := time.After(recordPause)
+	var wake chan struct{}
+	for {
+		select {
+		case q := <-r.asked:
+			q.done <- r.serve(ctx, q)
+		case <-rested:
+			if wake = r.wake; len(r.due) > 0 {
+				return
+			}
+		case <-wake:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // collect adds to r.due, and returns the volumes that have just changed and the revision of the metadata.
@@ -177,10 +195,10 @@ func (r *volumeRecords) pass(ctx context.Context) {
 	changed, watched := r.collect()
 	maps.DeleteFunc(r.resting, func(_ ids.VolumeID, rest recordRest) bool { return time.Now().After(rest.until) })
 	for id := range r.due {
-		if ctx.Err() != nil || r.rests(ctx, id, changed[id]) {
+		if r.serveWaiting(ctx); ctx.Err() != nil || r.rests(ctx, id, changed[id]) {
 			continue
 		}
-		err := r.update(ctx, id, watched)
+		err := r.update(ctx, id, watched, nil)
 		if err == nil {
 			delete(r.due, id)
 			continue
@@ -207,12 +225,12 @@ func (r *volumeRecords) rests(ctx context.Context, id ids.VolumeID, changed bool
 	return false
 }
 
-// update writes a volume's record to the stores whose record differs from the metadata.
-func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uint64) (failed error) {
+// update writes a volume's record to the stores whose record differs from the metadata, or only to one of them.
+func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uint64, only *hostStore) (failed error) {
 	rec := &rescue.Record{Time: time.Now(), Watched: watched}
 	stored := map[*hostStore]*pb.Volume{}
 	for _, s := range r.h.stores {
-		if !s.records.known[id] || stopped(s) != "" {
+		if s != only && (only != nil || !s.records.known[id]) || stopped(s) != "" {
 			continue
 		}
 		var b []byte
@@ -237,8 +255,9 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 		}
 		maps.DeleteFunc(stored, func(_ *hostStore, v *pb.Volume) bool { return proto.Equal(v, rec.Volume) })
 	}
-	v := rec.Volume
-	r.resting[id] = recordRest{time.Now().Add(time.Duration(int(v.ChunkCount)*len(v.Members)) * restPerChunk), v}
+	if v := rec.Volume; only == nil {
+		r.resting[id] = recordRest{time.Now().Add(time.Duration(int(v.ChunkCount)*len(v.Members)) * restPerChunk), v}
+	}
 	return cmp.Or(writeRecord(rec, slices.Collect(maps.Keys(stored))), failed)
 }
 
@@ -293,6 +312,8 @@ func describeVolume(ctx context.Context, meta querier, id ids.VolumeID, withChun
 	}
 	v := rescue.Essentials(rep.Volumes[0])
 	rec.Cluster, rec.Volume, rec.Runs, rec.Moment = rep.ClusterUuid, v, rep.Runs, rep.Moment
+	rec.Watched = max(rec.Watched, rep.Revision) // the watch may not have delivered the last change yet
+
 	for v.Origin != nil { // skip parents without chunks, which have no record
 		if rep, err = ask(v.Origin.VolumeId, false); err != nil {
 			return false, err

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
+	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -52,4 +53,39 @@ func TestOnlyChangesOfTheChunkMapWait(t *testing.T) {
 			t.Errorf("%v waits: %v", v, waits)
 		}
 	}
+}
+
+// A power cut may follow at once. Several commands make it unlikely that the background's pass has come first.
+func TestCommandReturnsOnceAStoreHasItsRecord(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	h := s.host(s.config("host-1", 1, s.path("disk")))
+	s.write("host-1")
+	s.must(client.TellHost(t.Context(), s.admin, "host-1", pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: "v", Force: true}))
+	eventually(t, "the host keeps records", h.allowsOwnIndex)
+	store, watched := h.inUse.all()[0], uint64(0)
+	for i, cmd := range []*pb.Command{
+		{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: "v", SizeBytes: 128 << 20}}},
+		{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "v", Name: "w"}}},
+		{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "w", KeepSeconds: 3600}}},
+		{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: "w", Name: "x"}}},
+	} {
+		before := store.Position().Written
+		res, err := s.admin.Do(t.Context(), cmd)
+		s.must(err)
+		b, err := store.VolumeRecord(ids.VolumeID(res.Volume.Id))
+		s.must(err)
+		rec, err := rescue.Decode(b)
+		s.must(err)
+		if v := rec.Volume; v.Name != res.Volume.Name || v.SizeBytes != res.Volume.SizeBytes || v.DeletedUnixNs != res.Volume.DeletedUnixNs {
+			t.Errorf("command %d: the record is %v", i, v)
+		}
+		if rec.Watched <= watched || store.Position().Durable <= before {
+			t.Errorf("command %d: revision %d after %d, and the log is at %+v after %d", i, rec.Watched, watched, store.Position(), before)
+		}
+		watched = rec.Watched
+	}
+	s.must(h.Close()) // a host that is down holds up no command
+	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "x", Name: "y"}}})
+	s.must(err)
 }
