@@ -68,6 +68,9 @@ func (s *survey) checkRecords() error {
 		return s.refuse("it was used after the metadata went back in time, while a store with other changes was away; " +
 			"copy each side from its own stores with `cairn store rescue`, or use --force to go on with the later one")
 	case s.Newer() == nil:
+	case strings.HasPrefix(r.Volume.Owner, "standby:") && s.Volume.Owner == "":
+		return s.refuse("it had become a standby, so another cluster may be using it; remove it, or use --force to make it active here, " +
+			"and then `cairn standby demote --force` before anything starts it")
 	case strings.HasPrefix(r.Volume.Owner, "task:") && !s.KnownUnfinished:
 		return s.refuse("a task was still writing it, so it may be incomplete; remove it, or use --force to open it as it is")
 	case r.Chunks == nil && r.Volume.ChunkCount > 0 && r.Volume.CutUpto != s.Volume.CutUpto:

@@ -37,9 +37,11 @@ func TestNewestRecordOverrulesTheBackup(t *testing.T) {
 			r.Volume.Members = append(r.Volume.Members, &pb.Member{Store: make([]byte, 16), Host: "new"})
 			r.Volume.Members[2].Store[0] = 9
 		}), "on host new"},
-		"used in both histories":   {plain().recorded(func(*Record) {}).recorded(func(r *Record) { r.Moment.Era, r.Lost = 2, false }), "while a store with other changes was away"},
-		"written by a task":        {plain().recorded(func(r *Record) { r.Volume.Owner = "task:7" }), "may be incomplete"},
-		"a clone without a parent": {plain().recorded(func(r *Record) { r.Volume.Origin = &pb.Origin{} }).with(func(in *Input) { in.OriginGone = true }), "cannot be found"},
+		"used in both histories":      {plain().recorded(func(*Record) {}).recorded(func(r *Record) { r.Moment.Era, r.Lost = 2, false }), "while a store with other changes was away"},
+		"demoted":                     {plain().recorded(func(r *Record) { r.Volume.Owner = "standby:x" }), "another cluster may be using it"},
+		"a standby in the backup too": {plain().with(func(in *Input) { in.Volume.Owner = "standby:x" }).recorded(func(*Record) {}), chain + "sync:01"},
+		"written by a task":           {plain().recorded(func(r *Record) { r.Volume.Owner = "task:7" }), "may be incomplete"},
+		"a clone without a parent":    {plain().recorded(func(r *Record) { r.Volume.Origin = &pb.Origin{} }).with(func(in *Input) { in.OriginGone = true }), "cannot be found"},
 	} {
 		if got := outcome(c.in); got != c.want && !(strings.Contains(got, "stays closed") && strings.Contains(got, c.want)) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)

@@ -50,6 +50,9 @@ type BackupHeader struct {
 
 	RestoredUnixNs int64 `json:"restoredUnixNs,omitempty"` // when the cluster started after its last restore, if it had one
 
+	Era        uint64 `json:"era,omitempty"` // these two are the pb.Moment of the state, from state version 9 on
+	EraClockNs int64  `json:"eraClockNs,omitempty"`
+
 	// Includes has the hashes of earlier backups whose states this one continues. An index and a term do not
 	// show that, because nodes whose directories were reverted reach them again with other commands.
 	Includes []string `json:"includes,omitempty"`
@@ -141,7 +144,8 @@ func (s *snapshot) writeBackup(out io.Writer, at time.Time, term uint64, members
 }
 
 func (s *snapshot) header(at time.Time, term uint64, members []Peer, l *lineage) BackupHeader {
-	return BackupHeader{Time: at.UTC(), Index: s.applied, Term: term, Hash: fmt.Sprintf("%016x", s.hash), Format: int(state.FormatOf(s.kv)),
+	now := state.Now(s.kv)
+	return BackupHeader{Era: now.GetEra(), EraClockNs: now.GetClockNs(), Time: at.UTC(), Index: s.applied, Term: term, Hash: fmt.Sprintf("%016x", s.hash), Format: int(state.FormatOf(s.kv)),
 		Cluster: state.ClusterID(s.kv), ClusterUUID: state.ClusterUUID(s.kv), Members: members, RestoredUnixNs: l.proto().GetStartedUnixNs()}
 }
 

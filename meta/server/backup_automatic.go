@@ -4,6 +4,7 @@
 package server
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -30,6 +31,7 @@ const (
 
 	backupName       = "20060102-150405.meta" // in UTC
 	unfinishedBackup = "unfinished"
+	lostBackup       = ".lost-history" // follows the name of a backup that is never deleted
 )
 
 // backupReport is what a node's status says about its automatic backups.
@@ -56,7 +58,10 @@ func (s *Server) renewBackups(now time.Time) (r backupReport) {
 	made := false
 	have, err := listBackups(s.cfg.BackupDir, now)
 	if err == nil && (len(have) == 0 || now.Sub(have[0]).Abs() >= backupEvery) && s.worthBackingUp() {
-		if err = s.saveBackup(now); err == nil {
+		if have, err = s.setAsideLostHistory(have); err == nil {
+			err = s.saveBackup(now)
+		}
+		if err == nil {
 			have, made = slices.Insert(have, 0, now.UTC()), true
 		}
 	}
@@ -78,6 +83,35 @@ func (s *Server) renewBackups(now time.Time) (r backupReport) {
 		r.problem = err.Error()
 	}
 	return r
+}
+
+// setAsideLostHistory renames the newest backup if it is from before a restore or a revert, and returns the others.
+// It may be the only copy of the VMs and settings that the state has lost.
+func (s *Server) setAsideLostHistory(have []time.Time) ([]time.Time, error) {
+	if len(have) == 0 {
+		return have, nil
+	}
+	file := filepath.Join(s.cfg.BackupDir, have[0].Format(backupName))
+	start, err := linux.ReadStart(file, 1<<17)
+	if err != nil {
+		return have, nil // a sick file must not prevent new backups
+	}
+	h, err := readHeader(bytes.NewReader(start))
+	if err != nil {
+		return have, nil // nor can it be restored
+	}
+	lost := h.RestoredUnixNs != s.lineage.Load().proto().GetStartedUnixNs()
+	err = s.fsm.read(func(kv state.KV) {
+		lost = lost || state.MomentLost(state.ErasOf(kv), &pb.Moment{Era: h.Era, ClockNs: h.EraClockNs})
+	})
+	if err != nil || !lost {
+		return have, err
+	}
+	if err := linux.Rename(file, file+lostBackup); err != nil {
+		return have, err
+	}
+	s.log.Warn("keeping the last automatic backup from before the metadata went back in time: delete it when you no longer need it", "file", file+lostBackup)
+	return have[1:], nil
 }
 
 // worthBackingUp reports whether the state is current and has an open volume. During a disaster, and

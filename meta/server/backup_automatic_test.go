@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -63,6 +64,27 @@ func TestAutomaticBackupsAreBoundedAndRestorable(t *testing.T) {
 	f, err2 := os.Stat(file)
 	if err := errors.Join(err1, err2); err != nil || (d.Mode()|f.Mode())&0o077 != 0 {
 		t.Fatalf("others have access: %v, %v, %v", d, f, err)
+	}
+	full.Store(false)
+	intact, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, lose := range []func(*BackupHeader){func(h *BackupHeader) { h.RestoredUnixNs = 1 }, func(h *BackupHeader) { h.Era = 1 << 63 }} {
+		h, err := CheckBackup(bytes.NewReader(intact))
+		lose(&h)
+		var head bytes.Buffer
+		hour := 200 + 10*i
+		lost := filepath.Join(dir, time.Date(2030, 1, 1, hour, 0, 0, 0, time.UTC).Format(backupName))
+		if err := errors.Join(err, writeHeader(&head, h), os.WriteFile(lost, head.Bytes(), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		for h := hour + 1; h < hour+5; h++ {
+			await("a backup", func() bool { return renew(float64(h)).newestUnixNs/int64(time.Hour) == 525960+int64(h) })
+		}
+		if kept, err := filepath.Glob(dir + "/*" + lostBackup); err != nil || len(kept) != i+1 || kept[i] != lost+lostBackup {
+			t.Errorf("case %d: kept %v, %v", i, kept, err)
+		}
 	}
 	st.set = set
 	st.restore(file, 0)
