@@ -87,8 +87,9 @@ func (r *round) backUpChanges(ctx context.Context, id, name string) error {
 }
 
 // recoverOlderReplica follows "The limit of two replicas" in the manual. A volume is written and backed
-// up while one of its hosts is down, loses the other, and is recovered from the older replica. The next
-// backup must hold what the volume holds, and not what it has lost.
+// up while one of its hosts is down, loses the other, and is recovered from the older replica. The newer
+// one returns, and must be kept until a decision. Every other time, that brings all its writes back. The
+// next backup must hold what the volume holds, and not what it has lost.
 func recoverOlderReplica(ctx context.Context, r *round, a []string) error {
 	id := a[0]
 	members, err := r.prepareLoss(ctx, id, 2)
@@ -129,12 +130,32 @@ func recoverOlderReplica(ctx context.Context, r *round, a []string) error {
 	if err := r.recoverVolume(ctx, name, without...); err != nil {
 		return err
 	}
-	now := r.model.volumes[id].contents
-	for offset := range now.upTo(r.model.volumes[id].size) { // a chunk that is on a third host has lost nothing
-		now.allow(offset, kept.at(offset)...)
+	if err := r.start(newer); err != nil {
+		return err
 	}
-	now[0] = kept.at(0)
-	if err := r.startHost(ctx); err != nil { // its replica is overwritten
+	if err := r.awaitHost(ctx, newer); err != nil {
+		return err
+	}
+	if _, err := r.insist(ctx, "volume", "attach", name, "--host", older.name); err != nil { // its writer examines the replica
+		return err
+	}
+	if err := r.awaitFinding(ctx, "replica-diverged", newer.name+" has a flushed write that "+name+" lacks"); err != nil {
+		return err
+	}
+	if r.stamps%2 == 0 {
+		err = r.recoverVolume(ctx, name)
+	} else {
+		now := r.model.volumes[id].contents
+		for offset := range now.upTo(r.model.volumes[id].size) { // a chunk that is on a third host has lost nothing
+			now.allow(offset, kept.at(offset)...)
+		}
+		now[0] = kept.at(0)
+		_, err = r.must(ctx, "volume", "recover", name, "--discard-diverged")
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.startHost(ctx); err != nil {
 		return err
 	}
 	if err := r.verify(ctx, id, ""); err != nil {

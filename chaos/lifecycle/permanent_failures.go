@@ -13,6 +13,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -80,7 +81,7 @@ func (r *round) lose(ctx context.Context, id string, failures []string, duringRe
 			return err
 		}
 	}
-	if err := inOrder(ctx, r.observe, r.awaitExports, r.survivorsWrite, r.awaitRedundancy, r.awaitHealthy, r.failOver, r.resume); err != nil {
+	if err := inOrder(ctx, r.observe, r.awaitExports, r.survivorsWrite, r.awaitRedundancy, r.awaitHealthy, r.drainAwaited, r.failOver, r.resume); err != nil {
 		return err
 	}
 	return r.verifyAll(ctx, r.hosts[0].name)
@@ -267,12 +268,50 @@ func (r *round) survivorsWrite(ctx context.Context) error {
 func (r *round) awaitRedundancy(ctx context.Context) error {
 	return r.eventually(ctx, func() error {
 		return r.eachChunk(ctx, func(v *pb.Volume, c *pb.Chunk) error {
-			if n := currentReplicas(v, c, r.lostStores); n != int(v.Replicas) || n != len(c.Stores) {
+			awaited := slices.DeleteFunc(r.awaited(v), func(m *pb.Member) bool { return !hasReplica(c, m) })
+			if n := currentReplicas(v, c, r.lostStores); n != int(v.Replicas) || n+len(awaited) != len(c.Stores) {
 				return violated(healing, "chunk %d of %s stays at %d current replicas on %d stores, and should have %d", c.Index, v.Name, n, len(c.Stores), v.Replicas)
 			}
 			return nil
 		})
 	})
+}
+
+// awaited returns the lost members that stay after their rebuild, because a single disk has gone on without them.
+func (r *round) awaited(v *pb.Volume) []*pb.Member {
+	return slices.DeleteFunc(slices.Clone(v.Members), func(m *pb.Member) bool { return !r.isLost(m.Store) || !state.Awaited(m) })
+}
+
+// drainAwaited gives those members up, as `cairn status` advises.
+func (r *round) drainAwaited(ctx context.Context) error {
+	stores := map[string]bool{}
+	for _, v := range r.byAge() {
+		for _, m := range r.awaited(v) {
+			stores[fmt.Sprintf("%x", m.Store)] = true
+		}
+	}
+	each := func(verb string) error {
+		for _, id := range sortedKeys(stores) {
+			if _, err := r.insist(ctx, "store", verb, id); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if err := each("drain"); err != nil {
+		return err
+	}
+	if err := r.eventually(ctx, func() error {
+		return r.eachChunk(ctx, func(v *pb.Volume, c *pb.Chunk) error {
+			if slices.ContainsFunc(c.Stores, r.isLost) {
+				return violated(healing, "chunk %d of %s stays on a lost store that is drained", c.Index, v.Name)
+			}
+			return nil
+		})
+	}); err != nil {
+		return err
+	}
+	return each("resume") // later steps expect no retired store
 }
 
 // awaitHealthy requires that only the volumes attached on a lost host are still shown with a problem.

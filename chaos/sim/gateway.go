@@ -346,6 +346,8 @@ func (a *attachment) callMeta(c *volume.MetaCall) {
 		cmd.Op = &pb.Command_MoveChunks{MoveChunks: c.Move}
 	case c.Charge != nil:
 		cmd.Op = &pb.Command_ChargeChunks{ChargeChunks: c.Charge}
+	case c.Recover != nil:
+		cmd.Op = &pb.Command_RecoverVolume{RecoverVolume: c.Recover}
 	case c.Allocate != nil:
 		cmd.Op = &pb.Command_Allocate{Allocate: c.Allocate}
 	default:

@@ -30,7 +30,7 @@ const servedWithin = 3 * time.Second
 type standing struct {
 	*pb.Volume
 	least   int  // hosts with a current replica of its worst chunk
-	whole   bool // it has all its replicas, and no member that has failed or is out of sync
+	whole   bool // it has all its replicas, and no member that has failed or is out of sync, unless that is awaited
 	lost    bool // one of its chunks, or of its origin's, has no current replica
 	cramped bool // too few hosts have room for its replicas
 }
@@ -61,9 +61,14 @@ func (h *healingRun) survey() (all []standing) {
 	}))
 	for _, v := range state.VolumesAfter(w.meta.kv, 0, 1+len(w.clones)) {
 		s := standing{Volume: v, least: int(v.Replicas), cramped: roomy < int(v.Replicas)}
-		s.whole = !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return !m.InSync || h.node(m.Store).ruined })
+		s.whole = !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return !h.awaited(m) && (!m.InSync || h.node(m.Store).ruined) })
 		for _, c := range state.Chunks(w.meta.kv, v.Id) {
 			hosts := countHosts(h.current(v, c))
+			for _, m := range v.Members {
+				if h.awaited(m) {
+					c.Stores = slices.DeleteFunc(c.Stores, func(id []byte) bool { return string(id) == string(m.Store) })
+				}
+			}
 			s.least, s.whole = min(s.least, hosts), s.whole && hosts == int(v.Replicas) && len(c.Stores) == hosts && len(c.Filling) == 0
 		}
 		s.lost = s.least == 0 || v.Origin != nil && all[0].lost
@@ -83,6 +88,29 @@ func (h *healingRun) awaitHealing() {
 	h.require(h.noticedAt+w.shape.grace+rebuildWithin, h.unhealed)
 	h.require(max(w.now, h.noticedAt)+serveWithin, h.misjudged)
 	h.require(w.now+serveWithin, h.unserved)
+	h.drainAwaited()
+}
+
+// awaited reports whether a failed member stays after its rebuild, because a single disk has gone on without it.
+func (h *healingRun) awaited(m *pb.Member) bool {
+	return h.node(m.Store).ruined && state.Awaited(m) && !state.StoreByID(h.w.meta.kv, m.Store).Retired
+}
+
+// drainAwaited gives those members up, as `cairn status` advises.
+func (h *healingRun) drainAwaited() {
+	w, drained := h.w, false
+	for _, v := range h.survey() {
+		for _, m := range v.Members {
+			if h.awaited(m) {
+				drained = true
+				w.reached["awaited replica"]++
+				w.operator.do(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: m.Store, Retired: true}}}, func() {})
+			}
+		}
+	}
+	if drained && w.expect("the stores are drained", w.meta.idle) {
+		h.require(w.now+rebuildWithin, h.unhealed)
+	}
 }
 
 // count records what the failures have done to a volume.

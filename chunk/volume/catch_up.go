@@ -20,8 +20,12 @@ type catchUp struct {
 	done         func()                     // called when a chunk is identical
 	waits        func(source *replica) bool // see transfer
 	readFailures *int                       // counts the failures that failed disk reads have caused; may be nil
-	durable      ids.Version                // of a joiner, when it returned
 	copying      *chunk                     // set while any source of this chunk would do (see lateCopy)
+
+	// Only a join has these (late_replica.go).
+	examines bool                                          // it only compares
+	lost     func(target, source []wire.Entry) ids.Version // returns a flushed write that the source lacks, or 0
+	diverged func(ids.Version)                             // ends the catch-up, because all sources lack one
 }
 
 // failed ends the catch-up after a transfer has failed.
@@ -109,12 +113,23 @@ func (e *Engine) copyRanges(k *catchUp, c *chunk, sources []*replica, ranges []i
 // copyDifference gives the target the state that the source has listed, and continues with the remaining ranges.
 func (e *Engine) copyDifference(k *catchUp, c *chunk, sources []*replica, mine, theirs *wire.Reply, remaining []int) {
 	add, remove := splitRemovals(difference(k.from, mine.Entries, theirs.Entries), mine.Entries)
-	lost := e.lostFlush(k.durable, mine.Entries, theirs.Entries)
 	e.unlessCut(k, c, func() {
-		e.reportLostFlush(lost)
-		e.copyEntries(k, c, sources, add, twins(add, mine.Entries), func() {
-			e.copyEntries(k, c, sources, remove, nil, func() { e.copyRanges(k, c, sources, remaining) })
-		})
+		var lost ids.Version
+		if k.lost != nil {
+			lost = k.lost(mine.Entries, theirs.Entries)
+		}
+		switch {
+		case lost > 0 && len(sources) > 1: // only this one may have dropped the write
+			e.compareChunk(k, c, sources[1:])
+		case lost > 0:
+			k.diverged(lost)
+		case k.examines:
+			e.copyRanges(k, c, sources, remaining)
+		default:
+			e.copyEntries(k, c, sources, add, twins(add, mine.Entries), func() {
+				e.copyEntries(k, c, sources, remove, nil, func() { e.copyRanges(k, c, sources, remaining) })
+			})
+		}
 	})
 }
 

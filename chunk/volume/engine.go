@@ -25,13 +25,13 @@
 //	replicas      connections, seals, resends, stalls       replica.go
 //	membership    exclusion before acknowledgement          membership.go
 //	attach        seal, reconcile, settle, serve            attach.go
-//	join          an excluded member resyncs                join.go, catch_up.go
+//	join          an excluded member resyncs                join.go, catch_up.go, late_replica.go
 //	backfill      chunks move to other stores               backfill.go, relocation.go
 //	transfer      block copying for all of these            transfer.go, copy_pacing.go
 //	handover      another host's gateway takes over         handover.go
 //	snapshots     layers, freeze, merging                   layer.go, snapshot_freeze.go, layer_merge.go
 //	quotas        trimmed chunks are not charged            empty_chunks.go, charges.go
-//	recovery      no replica is in sync                     recovery.go
+//	recovery      no replica is in sync                     recovery.go, recovery_late.go
 package volume
 
 import (

@@ -63,7 +63,7 @@ type Info struct {
 type ReplicaInfo struct {
 	Store       ids.StoreID
 	Host, Addr  string
-	State       string // in-sync, lost, joining, out, gone, or origin (holds data of a clone's origin)
+	State       string // in-sync, lost, joining, diverged, out, gone, or origin (holds data of a clone's origin)
 	JoinedBytes uint64 // bytes sent by the current or last join
 
 	LeftChunks, AllChunks int           // current join: chunks not compared yet, and the initial number

@@ -11,7 +11,8 @@ import (
 
 // join is the state of an excluded member's resync:
 //
-//	seal → (new writes now go to the joiner too) → layers announced → per chunk:
+//	seal → examined if it is late (late_replica.go) →
+//	(new writes now go to the joiner too) → layers announced → per chunk:
 //	compare digests and copy from a member that has accepted all older writes →
 //	required → layers announced again → flush and settle → added by a commit → in sync
 //
@@ -30,6 +31,10 @@ type join struct {
 	asked    bool        // its addition was requested, and may take effect until the outcome is known
 	dead     bool        // it has failed since that request
 
+	flushed   ids.Version // the joiner's writes up to here count as flushed; ≥ durable
+	lost      ids.Version // a flushed write that only the joiner has
+	redundant bool        // a diverged member has those writes too
+
 	selecting int // outstanding answers that may shorten the queue (join_changes.go)
 
 	chunks int           // initial length of queue
@@ -40,6 +45,8 @@ type joinPhase uint8
 
 const (
 	joinSeal joinPhase = iota
+	joinExamine
+	joinDiverged
 	joinCopy
 	joinSettle
 	joinSettling
@@ -62,7 +69,7 @@ func (e *Engine) stepJoins() {
 		if r.inSync || r.gone {
 			continue
 		}
-		if r.join == nil && r.up && e.now >= r.joinAfter && !e.unclear(r) {
+		if r.join == nil && r.up && e.now >= r.joinAfter && !e.unclear(r) && !r.diverged() {
 			e.beginJoin(r)
 		}
 		if r.join != nil {
@@ -93,19 +100,32 @@ func (e *Engine) beginJoin(r *replica) {
 			e.abortJoin(r, noRoom)
 			return
 		}
-		r.incarnation, jn.durable = rep.Incarnation, rep.Durable
+		r.incarnation, jn.durable, jn.flushed = rep.Incarnation, rep.Durable, r.late.flushedUpTo(rep)
 		r.resetMark(rep)
-		r.sealed = true
-		jn.from = ids.MakeVersion(e.epoch, e.counter+1)
-		for c := range e.chunks.all() { // chunks allocated later have nothing below from
-			if c.heldBy(r) {
-				jn.queue = append(jn.queue, c)
-			}
+		if jn.flushed > 0 && jn.flushed.Epoch() < r.late.epoch && !jn.redundant {
+			e.beginExamination(r, jn)
+		} else {
+			e.beginResync(r, jn)
 		}
-		jn.chunks, jn.began = len(jn.queue), e.now
-		e.beginCopy(r, jn)
-		e.selectJoinChunks(r, jn)
 	})
+}
+
+// beginResync sends a sealed joiner the new writes, and starts to copy the old ones.
+func (e *Engine) beginResync(r *replica, jn *join) {
+	r.sealed = true
+	jn.phase, jn.from = joinSeal, ids.MakeVersion(e.epoch, e.counter+1)
+	e.queueChunks(r, jn)
+	e.beginCopy(r, jn)
+	e.selectJoinChunks(r, jn)
+}
+
+func (e *Engine) queueChunks(r *replica, jn *join) {
+	for c := range e.chunks.all() { // chunks allocated later have nothing below from
+		if c.heldBy(r) {
+			jn.queue = append(jn.queue, c)
+		}
+	}
+	jn.chunks, jn.began = len(jn.queue), e.now
 }
 
 // beginCopy tells the joiner which layers are deleted before it changes any. A reader that last
@@ -128,8 +148,8 @@ func (e *Engine) beginCopy(r *replica, jn *join) {
 }
 
 func (e *Engine) stepJoin(r *replica, jn *join) {
-	switch jn.phase {
-	case joinCopy:
+	switch phase := jn.phase; phase {
+	case joinExamine, joinCopy:
 		if jn.selecting > 0 {
 			return
 		}
@@ -147,7 +167,12 @@ func (e *Engine) stepJoin(r *replica, jn *join) {
 			jn.active++
 			e.compareChunk(e.joinCatchUp(r, jn), c, e.slowSourcesLast(sources))
 		}
-		if r.join == jn && jn.active == 0 && len(jn.queue) == 0 {
+		switch {
+		case r.join != jn || jn.active > 0 || len(jn.queue) > 0:
+		case phase == joinExamine:
+			e.beginResync(r, jn)
+			e.stepJoin(r, jn)
+		default:
 			e.require(r, jn)
 		}
 	case joinSettle:
@@ -234,7 +259,7 @@ func (e *Engine) settleJoin(r *replica, jn *join) {
 func (e *Engine) added(r *replica) {
 	dead := r.join != nil && r.join.dead
 	r.inSync, r.intact, r.join, r.joinTries, r.mergeFrom = true, true, nil, 0, 0
-	r.readFailures, r.history = 0, memberHistory{repaired: r.history.repaired}
+	r.readFailures, r.history, r.late = 0, memberHistory{repaired: r.history.repaired}, late{}
 	r.outages.end(e.now, r.outSince, e.cfg.Grace)
 	e.stats.Joined++
 	e.retryRepairs()
@@ -264,11 +289,19 @@ func (e *Engine) abortJoin(r *replica, why string) {
 
 // joinCatchUp returns the catchUp that copies chunks for a join.
 func (e *Engine) joinCatchUp(r *replica, jn *join) *catchUp {
-	return &catchUp{r: r, placed: true, from: jn.from, durable: jn.durable, readFailures: &r.readFailures,
-		waits:  func(*replica) bool { return r.readFailures < rereads },
-		live:   func() bool { return r.join == jn && jn.phase == joinCopy },
-		fail:   func(why string) { e.abortJoin(r, why) },
-		copied: func(n uint64) { r.joinedBytes += n },
+	phase := jn.phase
+	return &catchUp{r: r, placed: true, from: jn.from, readFailures: &r.readFailures, examines: phase == joinExamine,
+		lost: func(joiner, source []wire.Entry) ids.Version {
+			if jn.redundant {
+				return 0
+			}
+			return e.lostFlush(r.late, jn.flushed, joiner, source)
+		},
+		diverged: func(v ids.Version) { jn.phase, jn.lost, r.sealed = joinDiverged, v, false }, // startChange commits it
+		waits:    func(*replica) bool { return r.readFailures < rereads },
+		live:     func() bool { return r.join == jn && jn.phase == phase },
+		fail:     func(why string) { e.abortJoin(r, why) },
+		copied:   func(n uint64) { r.joinedBytes += n },
 		done: func() {
 			jn.active--
 			if r.joinTries == 0 { // a retry compares the same chunks again

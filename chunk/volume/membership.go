@@ -20,8 +20,6 @@ type memberState struct {
 	adding     *replica
 	relocating []*backfill
 	marksDue   bool          // metadata needs the marks of a repair (log_marks.go), or news of a loss (power_cut.go)
-	lostFlush  ids.Version   // a flushed write that only a joiner had, until metadata knows; 0: none
-	lossFound  bool          // lostFlush has been set in this epoch
 	after      time.Duration // earliest time of the next call
 	refused    *replica      // its addition met a conflict; the next update decides
 	update     *pb.Volume    // metadata update, applied once no call is in flight
@@ -96,16 +94,19 @@ func (e *Engine) startChange() {
 		e.commitExclusion(out)
 		return
 	}
+	if e.reportDiverged() {
+		return
+	}
 	for _, r := range e.replicas {
 		if r.join != nil && r.join.phase == joinAdd {
 			e.member.adding, r.join.asked = r, true
-			e.change(&pb.MemberChange{Add: r.store[:], AddIncarnation: uint64(r.incarnation), Floor: uint64(e.member.lostFlush)})
+			e.change(&pb.MemberChange{Add: r.store[:], AddIncarnation: uint64(r.incarnation)})
 			return
 		}
 	}
 	if e.member.marksDue && e.state == Serving {
 		e.member.marksDue = false
-		e.change(&pb.MemberChange{LosesUnflushed: e.noneIntact, Floor: uint64(e.member.lostFlush)})
+		e.change(&pb.MemberChange{LosesUnflushed: e.noneIntact})
 	}
 }
 
@@ -186,6 +187,9 @@ func (e *Engine) commitExclusion(out []*replica) {
 	for _, r := range out {
 		m.Exclude = append(m.Exclude, r.store[:])
 	}
+	if m.LosesUnflushed {
+		m.ResumedFrom = uint64(resumesFrom(slices.DeleteFunc(slices.Clone(e.replicas), func(r *replica) bool { return !r.inSync || slices.Contains(out, r) })))
+	}
 	must(slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.inSync && !slices.Contains(out, r) }), "excluding every in-sync member")
 	e.member.excluding = out
 	e.change(m)
@@ -245,9 +249,7 @@ func (e *Engine) changed(ev *MetaDone) {
 	}
 	switch k := status.Of(err); k {
 	case status.OK:
-		if len(out) == 0 && ev.Call.Change.Changes[0].Floor > 0 {
-			e.member.lostFlush = 0
-		}
+		e.lateCommitted(ev.Call.Change.Changes[0], out)
 		for _, r := range out {
 			e.excluded(r)
 		}
@@ -346,5 +348,6 @@ func (e *Engine) adoptMembers(v *pb.Volume) {
 			e.abortJoin(r, r.why)
 		}
 		r.mergeFrom = ids.LayerID(m.MergeFrom)
+		e.noteLate(r, m)
 	}
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // powerCutWait is how long a missing replica is awaited for its unflushed writes. A process restarts in
@@ -84,34 +83,6 @@ func (e *Engine) losesUnflushed(out []*replica) bool {
 // cannot see. Stores without marks belong to a state version that could not record it.
 func (e *Engine) reportLostWrites() {
 	e.member.marksDue = e.member.marksDue || e.noneIntact && len(e.marks()) > 0
-}
-
-// lostFlush returns the version of a flushed write that a joiner lists and its source lacks, or 0. Every
-// in-sync replica has confirmed the writes up to the joiner's durable version. Merges move blocks between
-// layers but keep the newest, so the source must have that version or a later one in some layer.
-func (e *Engine) lostFlush(durable ids.Version, joiner, source []wire.Entry) ids.Version {
-	if durable == 0 || durable.Epoch() == e.epoch { // no attach has gone on without it
-		return 0
-	}
-	newest := map[ids.Block]ids.Version{}
-	for _, en := range source {
-		newest[en.Block] = max(newest[en.Block], en.Version)
-	}
-	for _, en := range joiner {
-		if en.Kind == wire.EntryData && newest[en.Block] < en.Version && en.Version <= durable &&
-			(en.Layer == e.layers.top || slices.Contains(e.layers.chain, en.Layer)) {
-			return en.Version
-		}
-	}
-	return 0
-}
-
-// reportLostFlush tells metadata of a result of lostFlush, as the floor of a change that excludes nobody.
-// The join still replaces the block, because clients may have read and built on the older state.
-func (e *Engine) reportLostFlush(v ids.Version) {
-	if v > 0 && !e.member.lossFound {
-		e.member.lostFlush, e.member.lossFound, e.member.marksDue = v, true, true
-	}
 }
 
 // backInDoubt reports whether r has returned to a serving engine without its unflushed writes.

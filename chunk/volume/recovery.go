@@ -64,6 +64,7 @@ type recovery struct {
 	homes   []*pb.Chunk
 	call    *MetaCall
 	report  *pb.RecoveryReport
+	reverts bool  // only diverged replicas take part (recovery_late.go)
 	over    bool  // the recovery has finished
 	err     error // why it failed
 
@@ -147,8 +148,13 @@ func (e *Engine) stepRecovery() {
 		return
 	}
 	for _, r := range rc.copies {
-		rc.note(r.store[:], uint64(r.incarnation), uint64(r.durable))
+		if r.inSync && slices.ContainsFunc(rc.copies, (*replica).diverged) { // each maintenance session raises its durable version
+			rc.note(r.store[:], uint64(r.incarnation), uint64(r.highest))
+		} else {
+			rc.note(r.store[:], uint64(r.incarnation), uint64(r.durable))
+		}
 	}
+	e.chooseRevert()
 	for _, s := range rc.Without {
 		rc.note(s[:])
 	}
@@ -202,7 +208,10 @@ func (e *Engine) recoverable() error {
 	if len(rc.copies) == 0 {
 		return status.Errorf(status.Unavailable, "no store with a replica of the volume is reachable; start their hosts")
 	}
-	well := true
+	if err := e.divergedReached(); err != nil {
+		return err
+	}
+	well := !slices.ContainsFunc(rc.copies, (*replica).diverged)
 	for _, c := range e.layoutsInUse() {
 		if c.trusted() {
 			continue
@@ -302,6 +311,11 @@ func (e *Engine) recoverRanges() {
 		for i, rep := range reps {
 			lists[i] = byPlace(slices.DeleteFunc(rep.Entries, func(en wire.Entry) bool { return !e.layers.has(en.Layer) }))
 		}
+		if s.c.index == ids.HeaderChunk && !rc.reverts && headerDiverged(who, lists) {
+			e.failRecovery(status.Conflict, "the diverged replicas hold only a part of the volume, and have other encryption keys than the rest, so the two cannot be combined; "+
+				"copy their data with `cairn store rescue`, then pass --discard-diverged")
+			return
+		}
 		e.recoverShare(s.c, who, e.transferGroups(s.c, who, lists))
 	})
 }
@@ -310,7 +324,7 @@ func (e *Engine) recoverRanges() {
 // durable version the replica was identical to all others. Above that it has what its last writer
 // sent, which was rolled back if a later epoch served without this replica.
 func (rc *recovery) proven(r *replica, en wire.Entry) bool {
-	return en.Version <= r.durable || !rc.behind(r)
+	return en.Version <= max(r.durable, r.late.diverged) || !rc.behind(r) || r.ahead()
 }
 
 // behind reports whether an epoch has served without r.
@@ -331,8 +345,12 @@ func (e *Engine) transferGroups(c *chunk, who []*replica, lists []map[place]wire
 	best, newest := map[place]wire.Entry{}, map[place]ids.Version{}
 	for i, l := range lists {
 		for p, en := range l {
+			if lostChunk(en) && foundAgain(who, lists, p) {
+				newest[p] = max(newest[p], 0) // it is replaced, and no write is lost with it
+				continue
+			}
 			newest[p] = max(newest[p], en.Version)
-			if trusted && !who[i].inSync || !rc.proven(who[i], en) {
+			if trusted && !who[i].inSync && !who[i].undecided() || !rc.proven(who[i], en) {
 				continue
 			}
 			if b, ok := best[p]; !ok || better(en, b) {
@@ -518,6 +536,7 @@ func (e *Engine) recoverSettle() {
 		e.recoverAsk(rc.copies, wire.Request{Kind: wire.Flush}, func([]*wire.Reply) {
 			e.recoverAsk(rc.copies, wire.Request{Kind: wire.Settle, Durable: ids.MakeVersion(e.epoch, 0)}, func([]*wire.Reply) {
 				op := &pb.RecoverVolume{VolumeId: uint64(e.volume), Epoch: uint32(e.epoch), Revision: e.revision, Token: rc.Accept, Who: rc.Who, Loss: rc.report.Loss, Homes: rc.homes, Marks: e.marks()}
+				op.ResumedFrom, op.Reverts = uint64(resumesFrom(rc.copies)), rc.reverts
 				for _, r := range rc.copies {
 					op.Copies = append(op.Copies, &pb.StoreCopy{Store: r.store[:], Incarnation: uint64(r.incarnation)})
 				}
@@ -576,6 +595,9 @@ func (e *Engine) describeLoss() {
 		}
 	}
 	var loss []string
+	if sides := rc.divergedLoss(e.replicas); sides != "" {
+		loss = append(loss, sides)
+	}
 	if rep.LostBytes > 0 {
 		loss = append(loss, fmt.Sprintf("%s cannot be read from any replica and will return I/O errors until overwritten", ids.FormatSize(rep.LostBytes)))
 	}

@@ -51,6 +51,7 @@ func (e *Engine) noteVolume(v *pb.Volume) {
 			}
 			if v.Revision == e.revision { // the reply to an exclusion does not carry it
 				r.mergeFrom = ids.LayerID(m.MergeFrom)
+				e.noteLate(r, m)
 			}
 			if r.lossAccepted != m.LossAccepted {
 				r.lossAccepted = m.LossAccepted
@@ -267,14 +268,15 @@ func (c *chunk) writing() bool {
 
 // spare chooses the replica to remove from a chunk that has too many. It prefers one that shares its
 // host with another, then one that is out of sync or leaving, and then a remote one. It returns nil rather than leave too few in sync.
+// Preserved replicas do not count.
 func (e *Engine) spare(c *chunk) *replica {
 	var best *replica
-	well := 0
+	well, all := 0, 0
 	for _, r := range c.replicas {
-		if r.index < 0 {
+		if r.index < 0 || r.late.preserved {
 			continue
 		}
-		if r.readable() {
+		if all++; r.readable() {
 			well++
 		}
 		if best == nil || c.worth(r) <= c.worth(best) {
@@ -284,7 +286,7 @@ func (e *Engine) spare(c *chunk) *replica {
 	if best != nil && best.readable() {
 		well--
 	}
-	if well < MinInSync(e.copies) {
+	if well < MinInSync(e.copies) || all <= e.copies {
 		return nil
 	}
 	return best
@@ -421,7 +423,7 @@ func (e *Engine) dropMembers(ms []*pb.Member) {
 func (e *Engine) readmit(r *replica, m *pb.Member) {
 	r.gone, r.inSync, r.leaving, r.kept, r.host, r.addr = false, m.InSync, m.Leaving, m.Kept, m.Host, m.DataAddr
 	r.incarnation, r.outSince, r.joinAfter, r.joinTries = ids.Incarnation(m.Incarnation), e.now, 0, 0
-	r.mergeFrom, r.lossAccepted = ids.LayerID(m.MergeFrom), m.LossAccepted
+	r.mergeFrom, r.lossAccepted, r.late = ids.LayerID(m.MergeFrom), m.LossAccepted, lateOf(m)
 	e.out.Links = append(e.out.Links, LinkAction{r.index, true})
 }
 

@@ -34,6 +34,7 @@ type replica struct {
 	intact          bool                    // from the seal reply
 	met             bool                    // this engine has sealed it before
 	durable         ids.Version
+	highest         ids.Version // from the seal reply
 	settled         ids.Version // durable version that it has logged since this epoch began to serve
 	mark            mark        // log position that it has reported durable (log_marks.go)
 	lastDrop        uint64      // highest log position at which it has reported a dropped chunk
@@ -51,6 +52,7 @@ type replica struct {
 	joinTries       int           // failed joins since the last success
 	joinedBytes     uint64
 	history         memberHistory
+	late            late
 
 	merging     int           // outstanding merge requests
 	mergeFrom   ids.LayerID   // out of sync: the first layer created since; 0 if unknown
@@ -129,6 +131,8 @@ func (r *replica) stateName() string {
 		return "in-sync"
 	case r.inSync:
 		return "lost"
+	case r.diverged():
+		return "diverged"
 	case r.join != nil:
 		return "joining"
 	}
@@ -151,7 +155,7 @@ func (e *Engine) addMembers(ms []*pb.Member) {
 		}
 		r := &replica{index: len(e.replicas), store: id, host: m.Host, addr: m.DataAddr, local: m.Host == e.cfg.Host,
 			incarnation: ids.Incarnation(m.Incarnation), inSync: m.InSync, leaving: m.Leaving, outSince: e.now, mark: markOf(m),
-			mergeFrom: ids.LayerID(m.MergeFrom), lossAccepted: m.LossAccepted, down: m.Down}
+			mergeFrom: ids.LayerID(m.MergeFrom), lossAccepted: m.LossAccepted, down: m.Down, late: lateOf(m)}
 		e.replicas = append(e.replicas, r)
 		e.byStore[id] = r
 		e.out.Links = append(e.out.Links, LinkAction{r.index, true})

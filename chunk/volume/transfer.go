@@ -81,7 +81,7 @@ func unreadable(rep *wire.Reply) bool {
 func (r *replica) noteSeal(rep *wire.Reply) {
 	if rep.Kind == wire.Seal && rep.Status == status.OK {
 		r.tellsUnreadable, r.ranges = rep.Flags&wire.FlagUnreadable != 0, rep.Flags&wire.FlagRanges != 0
-		r.syncsWrites, r.announced.version = rep.Flags&wire.FlagDurable != 0, rep.Durable
+		r.syncsWrites, r.announced.version, r.highest = rep.Flags&wire.FlagDurable != 0, rep.Durable, rep.Version
 		r.history.diverged = r.history.diverged || !r.logContinues(rep)
 	}
 }

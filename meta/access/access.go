@@ -138,6 +138,8 @@ var rights = map[string]Role{
 	"Meta/Do/maintain_host":   work,
 	"Meta/Do/retire_store":    work,
 
+	"Meta/Do/discard_diverged": work,
+
 	"Meta/Do/snapshot_vm":        own,
 	"Meta/Do/delete_vm_snapshot": own,
 	"Meta/Do/rollback_vm":        own,

@@ -220,14 +220,18 @@ func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) 
 		}
 		return r
 	}
+	r.Risk, r.layouts = riskOf(kv, a.view, v, unreachable)
 	for _, m := range v.Members {
+		if state.Awaited(m) && r.Left >= r.wanted { // its chunks have been rebuilt
+			continue
+		}
 		if why := a.absent(m, unreachable); why != "" {
 			r.miss(why, a.hosts[m.Host].maintenance)
 		} else if _, is := slices.BinarySearch(a.stores[string(m.Store)].damaged, v.Id); is {
 			r.damagedOn = m.Host
 		}
 	}
-	if r.Risk, r.layouts = riskOf(kv, a.view, v, unreachable); r.Short {
+	if r.Short {
 		r.miss("the others are being created", false)
 	}
 	for _, set := range r.layouts.GetSets() {
@@ -240,6 +244,11 @@ func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) 
 // Placement never chooses those, but a disk can move to another host, and a host's labels can change.
 func (a *Assessor) sharedDomain(v *pb.Volume, stores [][]byte) string {
 	domain := func(store []byte) string { return state.Label(a.stores[string(store)].host, v.Domain) }
+	for _, m := range v.Members {
+		if state.Awaited(m) || state.Diverged(m) { // it may stay beside its successor
+			stores = slices.DeleteFunc(slices.Clone(stores), func(id []byte) bool { return string(id) == string(m.Store) })
+		}
+	}
 	for i, one := range stores {
 		for _, other := range stores[:i] {
 			if domain(one) == domain(other) {
@@ -259,6 +268,8 @@ func (a *Assessor) absent(m *pb.Member, unreachable [][]byte) string {
 		return m.Host + " is down"
 	case !a.stores[string(m.Store)].up:
 		return "a store on " + m.Host + " is down"
+	case state.Diverged(m):
+		return m.Host + " has diverged"
 	case !m.InSync:
 		return m.Host + " is out of sync"
 	case slices.ContainsFunc(unreachable, func(id []byte) bool { return string(id) == string(m.Store) }):

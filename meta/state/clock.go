@@ -53,7 +53,7 @@ func clocks(kv KV, cmd *pb.Command) (clock, now int64) {
 // markOutOfSync records when a member went out of sync.
 func (a *apply) markOutOfSync(v *pb.Volume, m *pb.Member) {
 	a.noteAbsence(v, m)
-	m.OutUnixNs = a.now
+	m.OutUnixNs, m.Late = a.now, nil
 	if Measures(a.kv) {
 		m.OutClockNs = a.clock
 	}

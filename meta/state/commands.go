@@ -92,6 +92,7 @@ var commands = []command{
 		task:   func(r taskRights, op *pb.DeleteVolume) error { return r.volume(op.Volume, mayAll) }},
 	row[*pb.UndeleteVolume]{since: 1, handler: (*apply).undeleteVolume, tenant: scope.undelete},
 	row[*pb.PurgeVolume]{since: 1, handler: (*apply).purgeVolume},
+	row[*pb.DiscardDiverged]{since: 9, flags: unlimited, handler: (*apply).discardDiverged},
 	row[*pb.TrustVolume]{since: 1, flags: unlimited, handler: (*apply).trustVolume},
 	row[*pb.ForceDetach]{since: 7, flags: quiet, handler: (*apply).forceDetach,
 		tenant: func(s scope, op *pb.ForceDetach) error { return s.volume(idName(op.VolumeId)) },

@@ -171,7 +171,7 @@ func (m *relocator) done(c *pb.Chunk, mv *pb.ChunkMove) {
 	m.touch(c)
 	m.moved++
 	switch at := storeAt(c.Stores, f.Replaces); {
-	case at >= 0 && mv.Step == pb.ChunkMove_ADD:
+	case at >= 0 && (mv.Step == pb.ChunkMove_ADD || preserved(m.kv, member(m.v, f.Replaces))):
 		c.Stores = append(c.Stores, mv.To)
 	case at >= 0:
 		m.leave(c, c.Stores[at])
@@ -189,6 +189,9 @@ func (m *relocator) mayAdd(c *pb.Chunk, to []byte) bool {
 	i := fillingAt(c, to)
 	if i < 0 {
 		return false
+	}
+	if preserved(m.kv, member(m.v, c.Filling[i].Replaces)) { // it stays in any case
+		return true
 	}
 	old, next := HostByName(m.kv, StoreByID(m.kv, c.Filling[i].Replaces).GetHost()), HostByName(m.kv, StoreByID(m.kv, to).GetHost())
 	return old.GetName() == next.GetName() || Label(old, m.v.Domain) != Label(next, m.v.Domain)
@@ -208,7 +211,7 @@ func (m *relocator) leave(c *pb.Chunk, store []byte) {
 // giveUp removes a replica if enough remain and one of them is in sync.
 func (m *relocator) giveUp(c *pb.Chunk, from []byte) {
 	at := storeAt(c.Stores, from)
-	if at < 0 || len(c.Stores) <= int(m.v.Replicas) {
+	if at < 0 || len(c.Stores) <= int(m.v.Replicas) || preserved(m.kv, member(m.v, from)) {
 		return
 	}
 	rest := slices.Delete(slices.Clone(c.Stores), at, at+1)
@@ -314,6 +317,7 @@ func MemberMarker(kv KV) func(*pb.Volume) {
 				k.lossAccepted = s.GetRetired() && s.GetLossAccepted() && FormatOf(kv) >= dataLossFormat
 				byStore[string(m.Store)] = k
 			}
+			m.Preserved = preserved(kv, m)
 			if m.Leaving, m.Kept, m.LossAccepted, m.Down = k.leaving, k.kept, k.lossAccepted, k.down; k.down {
 				down = append(down, m)
 			}

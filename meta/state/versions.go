@@ -94,6 +94,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - Exports have leased snapshots, which no quota counts. Images cannot be changed.
 	//   - The log has eras, by which stores prove a revert. Closed volumes adopt the stores' records.
 	//   - A volume counts its rollbacks, restores and recoveries, which its clients cannot outlive.
+	//   - Replicas that return late, with flushed writes that their volume lacks, are kept.
 	9: nil,
 }
 

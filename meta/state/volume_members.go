@@ -82,6 +82,12 @@ func (a *apply) changeOne(ch *pb.MemberChange) (*pb.Volume, error) {
 			a.markOutOfSync(n, m)
 		}
 	}
+	a.noteLate(n, ch)
+	if len(ch.Diverged) > 0 {
+		if err := a.keepDiverged(n, ch); err != nil {
+			return nil, err
+		}
+	}
 	if len(ch.Add) > 0 {
 		if err := a.addMember(n, ch); err != nil {
 			return nil, err
@@ -119,6 +125,7 @@ func (a *apply) addMember(v *pb.Volume, ch *pb.MemberChange) error {
 		return status.Errorf(status.Conflict, "store %x is at incarnation %d, not %d: resync it again", ch.Add, s.Incarnation, ch.AddIncarnation)
 	}
 	m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark, m.MergeFrom = true, s.Incarnation, 0, 0, 0, false, nil, 0
+	m.Late = nil
 	return nil
 }
 

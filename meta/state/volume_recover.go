@@ -56,6 +56,7 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 		m.InSync, m.Incarnation, m.Floor, m.OutUnixNs, m.OutClockNs, m.Older, m.Mark, m.MergeFrom = true, c.Incarnation, 0, 0, 0, false, nil, 0
 	}
 	a.markMembers(v, op.Marks)
+	noteRecovery(v, op)
 	m := &relocator{apply: a, v: v, chunks: map[uint32]*pb.Chunk{}}
 	gone := map[uint32][][]byte{}
 	for _, h := range op.Homes {
@@ -67,7 +68,8 @@ func (a *apply) recoverVolume(op *pb.RecoverVolume) (*pb.Result, error) {
 			gone[c.Index] = append(gone[c.Index], f.Store)
 		}
 		gone[c.Index] = append(gone[c.Index], c.Stores...)
-		c.Stores, c.Filling = h.Stores, nil
+		kept := slices.DeleteFunc(slices.Clone(c.Stores), func(s []byte) bool { return !preserved(a.kv, member(v, s)) })
+		c.Stores, c.Filling = slices.Concat(h.Stores, kept), nil
 		m.touch(c)
 	}
 	counts := func(stores [][]byte) bool {

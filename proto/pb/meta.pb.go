@@ -791,6 +791,8 @@ type Member struct {
 	MergeFrom     uint32                 `protobuf:"varint,820,opt,name=merge_from,json=mergeFrom,proto3" json:"merge_from,omitempty"`           // out of sync: the first layer created since, from which on merges do not wait for it; 0 if unknown
 	LossAccepted  bool                   `protobuf:"varint,2000,opt,name=loss_accepted,json=lossAccepted,proto3" json:"loss_accepted,omitempty"` // only in replies: that of its store
 	Down          bool                   `protobuf:"varint,2200,opt,name=down,proto3" json:"down,omitempty"`                                     // only in replies: its store has a StoreOutage
+	Late          *LateReplica           `protobuf:"bytes,3720,opt,name=late,proto3" json:"late,omitempty"`                                      // out of sync: it may have flushed writes that the others lack
+	Preserved     bool                   `protobuf:"varint,3721,opt,name=preserved,proto3" json:"preserved,omitempty"`                           // only in replies: its replicas stay when they are rebuilt elsewhere
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -926,6 +928,20 @@ func (x *Member) GetLossAccepted() bool {
 func (x *Member) GetDown() bool {
 	if x != nil {
 		return x.Down
+	}
+	return false
+}
+
+func (x *Member) GetLate() *LateReplica {
+	if x != nil {
+		return x.Late
+	}
+	return nil
+}
+
+func (x *Member) GetPreserved() bool {
+	if x != nil {
+		return x.Preserved
 	}
 	return false
 }
@@ -3627,6 +3643,7 @@ type Command struct {
 	//	*Command_DescribeStore
 	//	*Command_CreateVolumes
 	//	*Command_RecoverVolume
+	//	*Command_DiscardDiverged
 	//	*Command_LendVolume
 	//	*Command_ForceDetach
 	//	*Command_MaintainHost
@@ -4254,6 +4271,15 @@ func (x *Command) GetRecoverVolume() *RecoverVolume {
 	return nil
 }
 
+func (x *Command) GetDiscardDiverged() *DiscardDiverged {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DiscardDiverged); ok {
+			return x.DiscardDiverged
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetLendVolume() *LendVolume {
 	if x != nil {
 		if x, ok := x.Op.(*Command_LendVolume); ok {
@@ -4854,6 +4880,10 @@ type Command_RecoverVolume struct {
 	RecoverVolume *RecoverVolume `protobuf:"bytes,150,opt,name=recover_volume,json=recoverVolume,proto3,oneof"`
 }
 
+type Command_DiscardDiverged struct {
+	DiscardDiverged *DiscardDiverged `protobuf:"bytes,3720,opt,name=discard_diverged,json=discardDiverged,proto3,oneof"`
+}
+
 type Command_LendVolume struct {
 	LendVolume *LendVolume `protobuf:"bytes,190,opt,name=lend_volume,json=lendVolume,proto3,oneof"`
 }
@@ -5129,6 +5159,8 @@ func (*Command_DescribeStore) isCommand_Op() {}
 func (*Command_CreateVolumes) isCommand_Op() {}
 
 func (*Command_RecoverVolume) isCommand_Op() {}
+
+func (*Command_DiscardDiverged) isCommand_Op() {}
 
 func (*Command_LendVolume) isCommand_Op() {}
 
@@ -8559,6 +8591,8 @@ type RecoverVolume struct {
 	Loss          string                 `protobuf:"bytes,7,opt,name=loss,proto3" json:"loss,omitempty"`
 	Homes         []*Chunk               `protobuf:"bytes,8,rep,name=homes,proto3" json:"homes,omitempty"` // the new locations of chunks that had no replica left
 	Marks         []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
+	ResumedFrom   uint64                 `protobuf:"varint,3720,opt,name=resumed_from,json=resumedFrom,proto3" json:"resumed_from,omitempty"` // the highest version that the copies had
+	Reverts       bool                   `protobuf:"varint,3721,opt,name=reverts,proto3" json:"reverts,omitempty"`                            // the copies are diverged replicas, and the others' writes are given up
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8654,6 +8688,20 @@ func (x *RecoverVolume) GetMarks() []*ReplicaMark {
 		return x.Marks
 	}
 	return nil
+}
+
+func (x *RecoverVolume) GetResumedFrom() uint64 {
+	if x != nil {
+		return x.ResumedFrom
+	}
+	return 0
+}
+
+func (x *RecoverVolume) GetReverts() bool {
+	if x != nil {
+		return x.Reverts
+	}
+	return false
 }
 
 // HandOver ends the holder's epoch and starts a new one, held by (host, session), in one log
@@ -9411,6 +9459,9 @@ type MemberChange struct {
 	AddIncarnation uint64                 `protobuf:"varint,7,opt,name=add_incarnation,json=addIncarnation,proto3" json:"add_incarnation,omitempty"`
 	LosesUnflushed bool                   `protobuf:"varint,2200,opt,name=loses_unflushed,json=losesUnflushed,proto3" json:"loses_unflushed,omitempty"` // all remaining replicas of some chunk have lost power
 	Marks          []*ReplicaMark         `protobuf:"bytes,720,rep,name=marks,proto3" json:"marks,omitempty"`
+	ResumedFrom    uint64                 `protobuf:"varint,3720,opt,name=resumed_from,json=resumedFrom,proto3" json:"resumed_from,omitempty"` // with loses_unflushed: the highest version that the remaining replicas have
+	Diverged       []byte                 `protobuf:"bytes,3721,opt,name=diverged,proto3" json:"diverged,omitempty"`                           // a store that has flushed writes which the in-sync replicas lack
+	DivergedAt     uint64                 `protobuf:"varint,3722,opt,name=diverged_at,json=divergedAt,proto3" json:"diverged_at,omitempty"`    // the version up to which its writes are flushed
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -9506,6 +9557,27 @@ func (x *MemberChange) GetMarks() []*ReplicaMark {
 		return x.Marks
 	}
 	return nil
+}
+
+func (x *MemberChange) GetResumedFrom() uint64 {
+	if x != nil {
+		return x.ResumedFrom
+	}
+	return 0
+}
+
+func (x *MemberChange) GetDiverged() []byte {
+	if x != nil {
+		return x.Diverged
+	}
+	return nil
+}
+
+func (x *MemberChange) GetDivergedAt() uint64 {
+	if x != nil {
+		return x.DivergedAt
+	}
+	return 0
 }
 
 // ChangeMembers excludes or adds stores for many volumes at once. Each change succeeds or fails
@@ -14395,7 +14467,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x12proto/pb/era.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x12proto/pb/era.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x1bproto/pb/late_replica.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14445,7 +14517,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"WrapsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaf\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfa\x03\n" +
 	"\x06Member\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14463,7 +14535,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"merge_from\x18\xb4\x06 \x01(\rR\tmergeFrom\x12$\n" +
 	"\rloss_accepted\x18\xd0\x0f \x01(\bR\flossAccepted\x12\x13\n" +
-	"\x04down\x18\x98\x11 \x01(\bR\x04down\"\x9e\x01\n" +
+	"\x04down\x18\x98\x11 \x01(\bR\x04down\x12*\n" +
+	"\x04late\x18\x88\x1d \x01(\v2\x15.cairn.v1.LateReplicaR\x04late\x12\x1d\n" +
+	"\tpreserved\x18\x89\x1d \x01(\bR\tpreserved\"\x9e\x01\n" +
 	"\x05Chunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12*\n" +
@@ -14782,7 +14856,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xb40\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xfd0\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14858,7 +14932,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"markStores\x12A\n" +
 	"\x0edescribe_store\x18\xd6\b \x01(\v2\x17.cairn.v1.DescribeStoreH\x00R\rdescribeStore\x12@\n" +
 	"\x0ecreate_volumes\x18\\ \x01(\v2\x17.cairn.v1.CreateVolumesH\x00R\rcreateVolumes\x12A\n" +
-	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeH\x00R\rrecoverVolume\x128\n" +
+	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeH\x00R\rrecoverVolume\x12G\n" +
+	"\x10discard_diverged\x18\x88\x1d \x01(\v2\x19.cairn.v1.DiscardDivergedH\x00R\x0fdiscardDiverged\x128\n" +
 	"\vlend_volume\x18\xbe\x01 \x01(\v2\x14.cairn.v1.LendVolumeH\x00R\n" +
 	"lendVolume\x12;\n" +
 	"\fforce_detach\x18\xbc\x05 \x01(\v2\x15.cairn.v1.ForceDetachH\x00R\vforceDetach\x12>\n" +
@@ -15219,7 +15294,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05again\x18\xb5\x10 \x01(\bB\x04\xf0\xf0\x1b\bR\x05again\"C\n" +
 	"\tStoreCopy\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\fR\x05store\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xa2\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xed\x02\n" +
 	"\rRecoverVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -15229,7 +15304,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03who\x18\x06 \x01(\tR\x03who\x12\x12\n" +
 	"\x04loss\x18\a \x01(\tR\x04loss\x12%\n" +
 	"\x05homes\x18\b \x03(\v2\x0f.cairn.v1.ChunkR\x05homes\x122\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"\xdd\x01\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\x12(\n" +
+	"\fresumed_from\x18\x88\x1d \x01(\x04B\x04\xf0\xf0\x1b\tR\vresumedFrom\x12\x1f\n" +
+	"\areverts\x18\x89\x1d \x01(\bB\x04\xf0\xf0\x1b\tR\areverts\"\xdd\x01\n" +
 	"\bHandOver\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x12\n" +
@@ -15295,7 +15372,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\bsequence\x18\x03 \x01(\x04R\bsequence\x12%\n" +
 	"\x05empty\x18\x04 \x03(\v2\x0f.cairn.v1.ChunkR\x05empty\x12'\n" +
 	"\x06wanted\x18\x05 \x03(\v2\x0f.cairn.v1.ChunkR\x06wanted\x12'\n" +
-	"\x06filled\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06filled\"\xac\x02\n" +
+	"\x06filled\x18\x06 \x03(\v2\x0f.cairn.v1.ChunkR\x06filled\"\xa1\x03\n" +
 	"\fMemberChange\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\rR\x05epoch\x12\x1a\n" +
@@ -15305,7 +15382,11 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x03add\x18\x06 \x01(\fR\x03add\x12'\n" +
 	"\x0fadd_incarnation\x18\a \x01(\x04R\x0eaddIncarnation\x12.\n" +
 	"\x0floses_unflushed\x18\x98\x11 \x01(\bB\x04\xf0\xf0\x1b\bR\x0elosesUnflushed\x122\n" +
-	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\"A\n" +
+	"\x05marks\x18\xd0\x05 \x03(\v2\x15.cairn.v1.ReplicaMarkB\x04\xf0\xf0\x1b\aR\x05marks\x12(\n" +
+	"\fresumed_from\x18\x88\x1d \x01(\x04B\x04\xf0\xf0\x1b\tR\vresumedFrom\x12!\n" +
+	"\bdiverged\x18\x89\x1d \x01(\fB\x04\xf0\xf0\x1b\tR\bdiverged\x12&\n" +
+	"\vdiverged_at\x18\x8a\x1d \x01(\x04B\x04\xf0\xf0\x1b\tR\n" +
+	"divergedAt\"A\n" +
 	"\rChangeMembers\x120\n" +
 	"\achanges\x18\x01 \x03(\v2\x16.cairn.v1.MemberChangeR\achanges\"`\n" +
 	"\x05PutVM\x12\x1c\n" +
@@ -15983,97 +16064,99 @@ var file_proto_pb_meta_proto_goTypes = []any{
 	(*HostPromise)(nil),          // 153: cairn.v1.HostPromise
 	(*HostPlatform)(nil),         // 154: cairn.v1.HostPlatform
 	(*ReplicaMark)(nil),          // 155: cairn.v1.ReplicaMark
-	(*Layer)(nil),                // 156: cairn.v1.Layer
-	(*Origin)(nil),               // 157: cairn.v1.Origin
-	(*Comparison)(nil),           // 158: cairn.v1.Comparison
-	(*SubjectLineage)(nil),       // 159: cairn.v1.SubjectLineage
-	(*VMNeeds)(nil),              // 160: cairn.v1.VMNeeds
-	(*VMQueue)(nil),              // 161: cairn.v1.VMQueue
-	(*NIC)(nil),                  // 162: cairn.v1.NIC
-	(*VMHardware)(nil),           // 163: cairn.v1.VMHardware
-	(*StopOrder)(nil),            // 164: cairn.v1.StopOrder
-	(*TaskAttempt)(nil),          // 165: cairn.v1.TaskAttempt
-	(*TaskProgress)(nil),         // 166: cairn.v1.TaskProgress
-	(*PrepareSnapshot)(nil),      // 167: cairn.v1.PrepareSnapshot
-	(*NameSnapshots)(nil),        // 168: cairn.v1.NameSnapshots
-	(*DeleteSnapshot)(nil),       // 169: cairn.v1.DeleteSnapshot
-	(*CloneVolume)(nil),          // 170: cairn.v1.CloneVolume
-	(*RollbackVolume)(nil),       // 171: cairn.v1.RollbackVolume
-	(*FlattenVolume)(nil),        // 172: cairn.v1.FlattenVolume
-	(*PruneLayer)(nil),           // 173: cairn.v1.PruneLayer
-	(*KeepLayer)(nil),            // 174: cairn.v1.KeepLayer
-	(*BindVM)(nil),               // 175: cairn.v1.BindVM
-	(*SetPlacement)(nil),         // 176: cairn.v1.SetPlacement
-	(*DescribeStore)(nil),        // 177: cairn.v1.DescribeStore
-	(*ChangeTrust)(nil),          // 178: cairn.v1.ChangeTrust
-	(*SetRole)(nil),              // 179: cairn.v1.SetRole
-	(*RevokeKey)(nil),            // 180: cairn.v1.RevokeKey
-	(*RecordKeyUse)(nil),         // 181: cairn.v1.RecordKeyUse
-	(*PutNetwork)(nil),           // 182: cairn.v1.PutNetwork
-	(*DeleteNetwork)(nil),        // 183: cairn.v1.DeleteNetwork
-	(*UpdateSnapshot)(nil),       // 184: cairn.v1.UpdateSnapshot
-	(*CreateTask)(nil),           // 185: cairn.v1.CreateTask
-	(*UpdateTask)(nil),           // 186: cairn.v1.UpdateTask
-	(*CancelTask)(nil),           // 187: cairn.v1.CancelTask
-	(*ResumeTasks)(nil),          // 188: cairn.v1.ResumeTasks
-	(*AssignTasks)(nil),          // 189: cairn.v1.AssignTasks
-	(*PutRepository)(nil),        // 190: cairn.v1.PutRepository
-	(*DeleteRepository)(nil),     // 191: cairn.v1.DeleteRepository
-	(*SweepRepository)(nil),      // 192: cairn.v1.SweepRepository
-	(*PutPolicy)(nil),            // 193: cairn.v1.PutPolicy
-	(*DeletePolicy)(nil),         // 194: cairn.v1.DeletePolicy
-	(*RequestRun)(nil),           // 195: cairn.v1.RequestRun
-	(*ReportRun)(nil),            // 196: cairn.v1.ReportRun
-	(*SchedulePolicy)(nil),       // 197: cairn.v1.SchedulePolicy
-	(*DemoteSubject)(nil),        // 198: cairn.v1.DemoteSubject
-	(*PromoteStandby)(nil),       // 199: cairn.v1.PromoteStandby
-	(*DeleteStandby)(nil),        // 200: cairn.v1.DeleteStandby
-	(*PutNotifyTarget)(nil),      // 201: cairn.v1.PutNotifyTarget
-	(*DeleteNotifyTarget)(nil),   // 202: cairn.v1.DeleteNotifyTarget
-	(*SignOn)(nil),               // 203: cairn.v1.SignOn
-	(*RecordRequest)(nil),        // 204: cairn.v1.RecordRequest
-	(*LockObject)(nil),           // 205: cairn.v1.LockObject
-	(*Join)(nil),                 // 206: cairn.v1.Join
-	(*KeyChange)(nil),            // 207: cairn.v1.KeyChange
-	(*Trust)(nil),                // 208: cairn.v1.Trust
-	(*StoreKnowledge)(nil),       // 209: cairn.v1.StoreKnowledge
-	(*Cut)(nil),                  // 210: cairn.v1.Cut
-	(*Grant)(nil),                // 211: cairn.v1.Grant
-	(*Task)(nil),                 // 212: cairn.v1.Task
-	(*Protection)(nil),           // 213: cairn.v1.Protection
-	(*ProtectionPolicy)(nil),     // 214: cairn.v1.ProtectionPolicy
-	(*RepositoryCondition)(nil),  // 215: cairn.v1.RepositoryCondition
-	(*Standby)(nil),              // 216: cairn.v1.Standby
-	(*Reason)(nil),               // 217: cairn.v1.Reason
-	(*RequestRecord)(nil),        // 218: cairn.v1.RequestRecord
-	(*LayersOf)(nil),             // 219: cairn.v1.LayersOf
-	(*PlaceQuestion)(nil),        // 220: cairn.v1.PlaceQuestion
-	(*TaskQuery)(nil),            // 221: cairn.v1.TaskQuery
-	(*TaskCall)(nil),             // 222: cairn.v1.TaskCall
-	(*RepositoryQuery)(nil),      // 223: cairn.v1.RepositoryQuery
-	(*PolicyQuery)(nil),          // 224: cairn.v1.PolicyQuery
-	(*Credential)(nil),           // 225: cairn.v1.Credential
-	(*VolumeLayers)(nil),         // 226: cairn.v1.VolumeLayers
-	(*PlaceAnswer)(nil),          // 227: cairn.v1.PlaceAnswer
-	(*Network)(nil),              // 228: cairn.v1.Network
-	(*Repository)(nil),           // 229: cairn.v1.Repository
-	(*PolicyReport)(nil),         // 230: cairn.v1.PolicyReport
-	(*ProtectionStatus)(nil),     // 231: cairn.v1.ProtectionStatus
-	(*Witnesses)(nil),            // 232: cairn.v1.Witnesses
-	(*NotifyTarget)(nil),         // 233: cairn.v1.NotifyTarget
-	(*Moment)(nil),               // 234: cairn.v1.Moment
-	(*Eras)(nil),                 // 235: cairn.v1.Eras
-	(*DiskHealth)(nil),           // 236: cairn.v1.DiskHealth
-	(*VolumeHeat)(nil),           // 237: cairn.v1.VolumeHeat
-	(*RunningVM)(nil),            // 238: cairn.v1.RunningVM
-	(*PaceReport)(nil),           // 239: cairn.v1.PaceReport
-	(*VolumeWishes)(nil),         // 240: cairn.v1.VolumeWishes
-	(*Paces)(nil),                // 241: cairn.v1.Paces
-	(*Delivery)(nil),             // 242: cairn.v1.Delivery
-	(*JoinRequest)(nil),          // 243: cairn.v1.JoinRequest
-	(*ChangeKeyRequest)(nil),     // 244: cairn.v1.ChangeKeyRequest
-	(*JoinReply)(nil),            // 245: cairn.v1.JoinReply
-	(*ChangeKeyReply)(nil),       // 246: cairn.v1.ChangeKeyReply
+	(*LateReplica)(nil),          // 156: cairn.v1.LateReplica
+	(*Layer)(nil),                // 157: cairn.v1.Layer
+	(*Origin)(nil),               // 158: cairn.v1.Origin
+	(*Comparison)(nil),           // 159: cairn.v1.Comparison
+	(*SubjectLineage)(nil),       // 160: cairn.v1.SubjectLineage
+	(*VMNeeds)(nil),              // 161: cairn.v1.VMNeeds
+	(*VMQueue)(nil),              // 162: cairn.v1.VMQueue
+	(*NIC)(nil),                  // 163: cairn.v1.NIC
+	(*VMHardware)(nil),           // 164: cairn.v1.VMHardware
+	(*StopOrder)(nil),            // 165: cairn.v1.StopOrder
+	(*TaskAttempt)(nil),          // 166: cairn.v1.TaskAttempt
+	(*TaskProgress)(nil),         // 167: cairn.v1.TaskProgress
+	(*PrepareSnapshot)(nil),      // 168: cairn.v1.PrepareSnapshot
+	(*NameSnapshots)(nil),        // 169: cairn.v1.NameSnapshots
+	(*DeleteSnapshot)(nil),       // 170: cairn.v1.DeleteSnapshot
+	(*CloneVolume)(nil),          // 171: cairn.v1.CloneVolume
+	(*RollbackVolume)(nil),       // 172: cairn.v1.RollbackVolume
+	(*FlattenVolume)(nil),        // 173: cairn.v1.FlattenVolume
+	(*PruneLayer)(nil),           // 174: cairn.v1.PruneLayer
+	(*KeepLayer)(nil),            // 175: cairn.v1.KeepLayer
+	(*BindVM)(nil),               // 176: cairn.v1.BindVM
+	(*SetPlacement)(nil),         // 177: cairn.v1.SetPlacement
+	(*DescribeStore)(nil),        // 178: cairn.v1.DescribeStore
+	(*DiscardDiverged)(nil),      // 179: cairn.v1.DiscardDiverged
+	(*ChangeTrust)(nil),          // 180: cairn.v1.ChangeTrust
+	(*SetRole)(nil),              // 181: cairn.v1.SetRole
+	(*RevokeKey)(nil),            // 182: cairn.v1.RevokeKey
+	(*RecordKeyUse)(nil),         // 183: cairn.v1.RecordKeyUse
+	(*PutNetwork)(nil),           // 184: cairn.v1.PutNetwork
+	(*DeleteNetwork)(nil),        // 185: cairn.v1.DeleteNetwork
+	(*UpdateSnapshot)(nil),       // 186: cairn.v1.UpdateSnapshot
+	(*CreateTask)(nil),           // 187: cairn.v1.CreateTask
+	(*UpdateTask)(nil),           // 188: cairn.v1.UpdateTask
+	(*CancelTask)(nil),           // 189: cairn.v1.CancelTask
+	(*ResumeTasks)(nil),          // 190: cairn.v1.ResumeTasks
+	(*AssignTasks)(nil),          // 191: cairn.v1.AssignTasks
+	(*PutRepository)(nil),        // 192: cairn.v1.PutRepository
+	(*DeleteRepository)(nil),     // 193: cairn.v1.DeleteRepository
+	(*SweepRepository)(nil),      // 194: cairn.v1.SweepRepository
+	(*PutPolicy)(nil),            // 195: cairn.v1.PutPolicy
+	(*DeletePolicy)(nil),         // 196: cairn.v1.DeletePolicy
+	(*RequestRun)(nil),           // 197: cairn.v1.RequestRun
+	(*ReportRun)(nil),            // 198: cairn.v1.ReportRun
+	(*SchedulePolicy)(nil),       // 199: cairn.v1.SchedulePolicy
+	(*DemoteSubject)(nil),        // 200: cairn.v1.DemoteSubject
+	(*PromoteStandby)(nil),       // 201: cairn.v1.PromoteStandby
+	(*DeleteStandby)(nil),        // 202: cairn.v1.DeleteStandby
+	(*PutNotifyTarget)(nil),      // 203: cairn.v1.PutNotifyTarget
+	(*DeleteNotifyTarget)(nil),   // 204: cairn.v1.DeleteNotifyTarget
+	(*SignOn)(nil),               // 205: cairn.v1.SignOn
+	(*RecordRequest)(nil),        // 206: cairn.v1.RecordRequest
+	(*LockObject)(nil),           // 207: cairn.v1.LockObject
+	(*Join)(nil),                 // 208: cairn.v1.Join
+	(*KeyChange)(nil),            // 209: cairn.v1.KeyChange
+	(*Trust)(nil),                // 210: cairn.v1.Trust
+	(*StoreKnowledge)(nil),       // 211: cairn.v1.StoreKnowledge
+	(*Cut)(nil),                  // 212: cairn.v1.Cut
+	(*Grant)(nil),                // 213: cairn.v1.Grant
+	(*Task)(nil),                 // 214: cairn.v1.Task
+	(*Protection)(nil),           // 215: cairn.v1.Protection
+	(*ProtectionPolicy)(nil),     // 216: cairn.v1.ProtectionPolicy
+	(*RepositoryCondition)(nil),  // 217: cairn.v1.RepositoryCondition
+	(*Standby)(nil),              // 218: cairn.v1.Standby
+	(*Reason)(nil),               // 219: cairn.v1.Reason
+	(*RequestRecord)(nil),        // 220: cairn.v1.RequestRecord
+	(*LayersOf)(nil),             // 221: cairn.v1.LayersOf
+	(*PlaceQuestion)(nil),        // 222: cairn.v1.PlaceQuestion
+	(*TaskQuery)(nil),            // 223: cairn.v1.TaskQuery
+	(*TaskCall)(nil),             // 224: cairn.v1.TaskCall
+	(*RepositoryQuery)(nil),      // 225: cairn.v1.RepositoryQuery
+	(*PolicyQuery)(nil),          // 226: cairn.v1.PolicyQuery
+	(*Credential)(nil),           // 227: cairn.v1.Credential
+	(*VolumeLayers)(nil),         // 228: cairn.v1.VolumeLayers
+	(*PlaceAnswer)(nil),          // 229: cairn.v1.PlaceAnswer
+	(*Network)(nil),              // 230: cairn.v1.Network
+	(*Repository)(nil),           // 231: cairn.v1.Repository
+	(*PolicyReport)(nil),         // 232: cairn.v1.PolicyReport
+	(*ProtectionStatus)(nil),     // 233: cairn.v1.ProtectionStatus
+	(*Witnesses)(nil),            // 234: cairn.v1.Witnesses
+	(*NotifyTarget)(nil),         // 235: cairn.v1.NotifyTarget
+	(*Moment)(nil),               // 236: cairn.v1.Moment
+	(*Eras)(nil),                 // 237: cairn.v1.Eras
+	(*DiskHealth)(nil),           // 238: cairn.v1.DiskHealth
+	(*VolumeHeat)(nil),           // 239: cairn.v1.VolumeHeat
+	(*RunningVM)(nil),            // 240: cairn.v1.RunningVM
+	(*PaceReport)(nil),           // 241: cairn.v1.PaceReport
+	(*VolumeWishes)(nil),         // 242: cairn.v1.VolumeWishes
+	(*Paces)(nil),                // 243: cairn.v1.Paces
+	(*Delivery)(nil),             // 244: cairn.v1.Delivery
+	(*JoinRequest)(nil),          // 245: cairn.v1.JoinRequest
+	(*ChangeKeyRequest)(nil),     // 246: cairn.v1.ChangeKeyRequest
+	(*JoinReply)(nil),            // 247: cairn.v1.JoinReply
+	(*ChangeKeyReply)(nil),       // 248: cairn.v1.ChangeKeyReply
 }
 var file_proto_pb_meta_proto_depIdxs = []int32{
 	152, // 0: cairn.v1.Store.disk:type_name -> cairn.v1.Disk
@@ -16082,326 +16165,328 @@ var file_proto_pb_meta_proto_depIdxs = []int32{
 	141, // 3: cairn.v1.Host.wraps:type_name -> cairn.v1.Host.WrapsEntry
 	154, // 4: cairn.v1.Host.platform:type_name -> cairn.v1.HostPlatform
 	155, // 5: cairn.v1.Member.mark:type_name -> cairn.v1.ReplicaMark
-	0,   // 6: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
-	11,  // 7: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
-	9,   // 8: cairn.v1.Volume.members:type_name -> cairn.v1.Member
-	142, // 9: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
-	16,  // 10: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
-	156, // 11: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
-	157, // 12: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
-	14,  // 13: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
-	13,  // 14: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
-	16,  // 15: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
-	40,  // 16: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
-	15,  // 17: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
-	158, // 18: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
-	159, // 19: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
-	2,   // 20: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
-	1,   // 21: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
-	41,  // 22: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
-	160, // 23: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
-	161, // 24: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
-	162, // 25: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
-	143, // 26: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
-	22,  // 27: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
-	144, // 28: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
-	163, // 29: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
-	21,  // 30: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
-	164, // 31: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
-	20,  // 32: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
-	24,  // 33: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
-	159, // 34: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
-	20,  // 35: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
-	24,  // 36: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
-	27,  // 37: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
-	31,  // 38: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
-	32,  // 39: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
-	32,  // 40: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
-	165, // 41: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
-	166, // 42: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
-	101, // 43: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
-	68,  // 44: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
-	69,  // 45: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
-	71,  // 46: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
-	75,  // 47: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
-	77,  // 48: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
-	78,  // 49: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
-	79,  // 50: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
-	81,  // 51: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
-	90,  // 52: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
-	92,  // 53: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
-	95,  // 54: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
-	96,  // 55: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
-	97,  // 56: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
-	67,  // 57: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
-	44,  // 58: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
-	45,  // 59: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
-	46,  // 60: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
-	47,  // 61: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
-	48,  // 62: cairn.v1.Command.note:type_name -> cairn.v1.Note
-	49,  // 63: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
-	51,  // 64: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
-	52,  // 65: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
-	53,  // 66: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
-	54,  // 67: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
-	57,  // 68: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
-	58,  // 69: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
-	63,  // 70: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
-	80,  // 71: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
-	64,  // 72: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
-	56,  // 73: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
-	88,  // 74: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
-	89,  // 75: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
-	84,  // 76: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
-	167, // 77: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
-	168, // 78: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
-	169, // 79: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
-	170, // 80: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
-	171, // 81: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
-	172, // 82: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
-	173, // 83: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
-	174, // 84: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
-	93,  // 85: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
-	175, // 86: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
-	176, // 87: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
-	42,  // 88: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
-	43,  // 89: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
-	74,  // 90: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
-	177, // 91: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
-	76,  // 92: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
-	83,  // 93: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
-	38,  // 94: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
-	91,  // 95: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
-	39,  // 96: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
-	62,  // 97: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
-	178, // 98: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
-	179, // 99: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
-	180, // 100: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
-	181, // 101: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
-	182, // 102: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
-	183, // 103: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
-	36,  // 104: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
-	37,  // 105: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
-	35,  // 106: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
-	34,  // 107: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
-	59,  // 108: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
-	60,  // 109: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
-	70,  // 110: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
-	184, // 111: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
-	185, // 112: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
-	186, // 113: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
-	187, // 114: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
-	188, // 115: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
-	189, // 116: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
-	99,  // 117: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
-	100, // 118: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
-	102, // 119: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
-	103, // 120: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
-	98,  // 121: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
-	190, // 122: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
-	191, // 123: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
-	192, // 124: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
-	193, // 125: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
-	194, // 126: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
-	195, // 127: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
-	196, // 128: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
-	197, // 129: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
-	198, // 130: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
-	199, // 131: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
-	200, // 132: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
-	201, // 133: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
-	202, // 134: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
-	203, // 135: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
-	204, // 136: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
-	205, // 137: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
-	145, // 138: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
-	27,  // 139: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
-	73,  // 140: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
-	50,  // 141: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
-	7,   // 142: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
-	158, // 143: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
-	206, // 144: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
-	207, // 145: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
-	208, // 146: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
-	55,  // 147: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
-	146, // 148: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
-	16,  // 149: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
-	147, // 150: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
-	61,  // 151: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
-	66,  // 152: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
-	65,  // 153: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
-	12,  // 154: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
-	156, // 155: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
-	10,  // 156: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
-	12,  // 157: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
-	8,   // 158: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
-	5,   // 159: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
-	72,  // 160: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
-	209, // 161: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
-	73,  // 162: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
-	148, // 163: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
-	16,  // 164: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
-	75,  // 165: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
-	149, // 166: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
-	165, // 167: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
-	82,  // 168: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
-	10,  // 169: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
-	155, // 170: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
-	84,  // 171: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
-	175, // 172: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
-	3,   // 173: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
-	87,  // 174: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
-	85,  // 175: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
-	155, // 176: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
-	155, // 177: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
-	10,  // 178: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
-	10,  // 179: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
-	10,  // 180: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
-	10,  // 181: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
-	155, // 182: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
-	94,  // 183: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
-	20,  // 184: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
-	168, // 185: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
-	150, // 186: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
-	20,  // 187: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
-	210, // 188: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
-	170, // 189: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
-	75,  // 190: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
-	57,  // 191: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
-	96,  // 192: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
-	12,  // 193: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
-	10,  // 194: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
-	106, // 195: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
-	20,  // 196: cairn.v1.Result.vm:type_name -> cairn.v1.VM
-	12,  // 197: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
-	211, // 198: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
-	212, // 199: cairn.v1.Result.task:type_name -> cairn.v1.Task
-	23,  // 200: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
-	25,  // 201: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
-	213, // 202: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
-	214, // 203: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
-	215, // 204: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
-	216, // 205: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
-	217, // 206: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
-	218, // 207: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
-	109, // 208: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
-	110, // 209: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
-	111, // 210: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
-	219, // 211: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
-	220, // 212: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
-	108, // 213: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
-	104, // 214: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
-	221, // 215: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
-	222, // 216: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
-	223, // 217: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
-	224, // 218: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
-	165, // 219: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
-	211, // 220: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
-	12,  // 221: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
-	10,  // 222: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
-	119, // 223: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
-	20,  // 224: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
-	26,  // 225: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
-	127, // 226: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
-	17,  // 227: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
-	18,  // 228: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
-	19,  // 229: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
-	225, // 230: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
-	55,  // 231: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
-	226, // 232: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
-	116, // 233: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
-	227, // 234: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
-	115, // 235: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
-	113, // 236: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
-	208, // 237: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
-	211, // 238: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
-	228, // 239: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
-	23,  // 240: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
-	25,  // 241: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
-	212, // 242: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
-	229, // 243: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
-	230, // 244: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
-	231, // 245: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
-	232, // 246: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
-	128, // 247: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
-	151, // 248: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
-	233, // 249: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
-	234, // 250: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
-	235, // 251: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
-	10,  // 252: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
-	12,  // 253: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
-	10,  // 254: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
-	152, // 255: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
-	236, // 256: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
-	4,   // 257: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
-	5,   // 258: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
-	117, // 259: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
-	8,   // 260: cairn.v1.HostState.host:type_name -> cairn.v1.Host
-	118, // 261: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
-	120, // 262: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
-	120, // 263: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
-	117, // 264: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
-	237, // 265: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
-	121, // 266: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
-	165, // 267: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
-	123, // 268: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
-	238, // 269: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
-	86,  // 270: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
-	239, // 271: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
-	124, // 272: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
-	120, // 273: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
-	12,  // 274: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
-	20,  // 275: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
-	240, // 276: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
-	208, // 277: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
-	211, // 278: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
-	120, // 279: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
-	165, // 280: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
-	9,   // 281: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
-	241, // 282: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
-	20,  // 283: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
-	127, // 284: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
-	127, // 285: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
-	28,  // 286: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
-	128, // 287: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
-	132, // 288: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
-	242, // 289: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
-	130, // 290: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
-	127, // 291: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
-	165, // 292: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
-	33,  // 293: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
-	107, // 294: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
-	107, // 295: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
-	122, // 296: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
-	126, // 297: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
-	129, // 298: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
-	133, // 299: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
-	134, // 300: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	135, // 301: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
-	136, // 302: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
-	243, // 303: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
-	244, // 304: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
-	138, // 305: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
-	29,  // 306: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
-	105, // 307: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
-	112, // 308: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
-	114, // 309: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
-	125, // 310: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
-	127, // 311: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
-	131, // 312: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
-	137, // 313: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
-	137, // 314: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
-	137, // 315: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
-	137, // 316: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
-	245, // 317: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
-	246, // 318: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
-	139, // 319: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
-	30,  // 320: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
-	307, // [307:321] is the sub-list for method output_type
-	293, // [293:307] is the sub-list for method input_type
-	293, // [293:293] is the sub-list for extension type_name
-	293, // [293:293] is the sub-list for extension extendee
-	0,   // [0:293] is the sub-list for field type_name
+	156, // 6: cairn.v1.Member.late:type_name -> cairn.v1.LateReplica
+	0,   // 7: cairn.v1.Chunk.state:type_name -> cairn.v1.ChunkState
+	11,  // 8: cairn.v1.Chunk.filling:type_name -> cairn.v1.Filling
+	9,   // 9: cairn.v1.Volume.members:type_name -> cairn.v1.Member
+	142, // 10: cairn.v1.Volume.tags:type_name -> cairn.v1.Volume.TagsEntry
+	16,  // 11: cairn.v1.Volume.qos:type_name -> cairn.v1.Qos
+	157, // 12: cairn.v1.Volume.layers:type_name -> cairn.v1.Layer
+	158, // 13: cairn.v1.Volume.origin:type_name -> cairn.v1.Origin
+	14,  // 14: cairn.v1.Volume.recovered:type_name -> cairn.v1.Recovered
+	13,  // 15: cairn.v1.Volume.health:type_name -> cairn.v1.VolumeHealth
+	16,  // 16: cairn.v1.Volume.own_qos:type_name -> cairn.v1.Qos
+	40,  // 17: cairn.v1.Volume.stand_in:type_name -> cairn.v1.StandIn
+	15,  // 18: cairn.v1.Volume.data_loss:type_name -> cairn.v1.DataLoss
+	159, // 19: cairn.v1.Volume.comparison:type_name -> cairn.v1.Comparison
+	160, // 20: cairn.v1.Volume.lineage:type_name -> cairn.v1.SubjectLineage
+	2,   // 21: cairn.v1.VolumeHealth.cause:type_name -> cairn.v1.VolumeHealth.Cause
+	1,   // 22: cairn.v1.VolumeHealth.repair:type_name -> cairn.v1.VolumeHealth.Repair
+	41,  // 23: cairn.v1.VolumeHealth.layouts:type_name -> cairn.v1.Layouts
+	161, // 24: cairn.v1.VM.needs:type_name -> cairn.v1.VMNeeds
+	162, // 25: cairn.v1.VM.queue:type_name -> cairn.v1.VMQueue
+	163, // 26: cairn.v1.VM.nics:type_name -> cairn.v1.NIC
+	143, // 27: cairn.v1.VM.roles:type_name -> cairn.v1.VM.RolesEntry
+	22,  // 28: cairn.v1.VM.stale_seed:type_name -> cairn.v1.SeedChange
+	144, // 29: cairn.v1.VM.transports:type_name -> cairn.v1.VM.TransportsEntry
+	164, // 30: cairn.v1.VM.hardware:type_name -> cairn.v1.VMHardware
+	21,  // 31: cairn.v1.VM.sata:type_name -> cairn.v1.SATADevice
+	165, // 32: cairn.v1.VM.stop_pending:type_name -> cairn.v1.StopOrder
+	20,  // 33: cairn.v1.VMSnapshot.vm:type_name -> cairn.v1.VM
+	24,  // 34: cairn.v1.VMSnapshot.volumes:type_name -> cairn.v1.VMVolume
+	160, // 35: cairn.v1.VMSnapshot.lineage:type_name -> cairn.v1.SubjectLineage
+	20,  // 36: cairn.v1.DeletedVM.vm:type_name -> cairn.v1.VM
+	24,  // 37: cairn.v1.DeletedVM.volumes:type_name -> cairn.v1.VMVolume
+	27,  // 38: cairn.v1.Event.noticed:type_name -> cairn.v1.Noticed
+	31,  // 39: cairn.v1.Noticed.audit_ends:type_name -> cairn.v1.AuditEnds
+	32,  // 40: cairn.v1.AuditEnds.nodes:type_name -> cairn.v1.AuditEnd
+	32,  // 41: cairn.v1.AuditEnds.hosts:type_name -> cairn.v1.AuditEnd
+	166, // 42: cairn.v1.Command.task:type_name -> cairn.v1.TaskAttempt
+	167, // 43: cairn.v1.Command.task_progress:type_name -> cairn.v1.TaskProgress
+	101, // 44: cairn.v1.Command.in_place:type_name -> cairn.v1.InPlaceResult
+	68,  // 45: cairn.v1.Command.open_session:type_name -> cairn.v1.OpenSession
+	69,  // 46: cairn.v1.Command.register_host:type_name -> cairn.v1.RegisterHost
+	71,  // 47: cairn.v1.Command.register_store:type_name -> cairn.v1.RegisterStore
+	75,  // 48: cairn.v1.Command.create_volume:type_name -> cairn.v1.CreateVolume
+	77,  // 49: cairn.v1.Command.rename_volume:type_name -> cairn.v1.RenameVolume
+	78,  // 50: cairn.v1.Command.resize_volume:type_name -> cairn.v1.ResizeVolume
+	79,  // 51: cairn.v1.Command.delete_volume:type_name -> cairn.v1.DeleteVolume
+	81,  // 52: cairn.v1.Command.attach:type_name -> cairn.v1.Attach
+	90,  // 53: cairn.v1.Command.detach:type_name -> cairn.v1.Detach
+	92,  // 54: cairn.v1.Command.allocate:type_name -> cairn.v1.Allocate
+	95,  // 55: cairn.v1.Command.change_members:type_name -> cairn.v1.ChangeMembers
+	96,  // 56: cairn.v1.Command.put_vm:type_name -> cairn.v1.PutVM
+	97,  // 57: cairn.v1.Command.delete_vm:type_name -> cairn.v1.DeleteVM
+	67,  // 58: cairn.v1.Command.init_cluster:type_name -> cairn.v1.InitCluster
+	44,  // 59: cairn.v1.Command.set_host:type_name -> cairn.v1.SetHost
+	45,  // 60: cairn.v1.Command.remove_host:type_name -> cairn.v1.RemoveHost
+	46,  // 61: cairn.v1.Command.make_token:type_name -> cairn.v1.MakeToken
+	47,  // 62: cairn.v1.Command.revoke_token:type_name -> cairn.v1.RevokeToken
+	48,  // 63: cairn.v1.Command.note:type_name -> cairn.v1.Note
+	49,  // 64: cairn.v1.Command.housekeeping:type_name -> cairn.v1.Housekeeping
+	51,  // 65: cairn.v1.Command.undelete_volume:type_name -> cairn.v1.UndeleteVolume
+	52,  // 66: cairn.v1.Command.purge_volume:type_name -> cairn.v1.PurgeVolume
+	53,  // 67: cairn.v1.Command.shrink_volume:type_name -> cairn.v1.ShrinkVolume
+	54,  // 68: cairn.v1.Command.undo_shrink:type_name -> cairn.v1.UndoShrink
+	57,  // 69: cairn.v1.Command.update_volume:type_name -> cairn.v1.UpdateVolume
+	58,  // 70: cairn.v1.Command.share_image:type_name -> cairn.v1.ShareImage
+	63,  // 71: cairn.v1.Command.set_tenant:type_name -> cairn.v1.SetTenant
+	80,  // 72: cairn.v1.Command.set_retention:type_name -> cairn.v1.SetRetention
+	64,  // 73: cairn.v1.Command.trust_volume:type_name -> cairn.v1.TrustVolume
+	56,  // 74: cairn.v1.Command.dropped_copies:type_name -> cairn.v1.DroppedCopies
+	88,  // 75: cairn.v1.Command.move_chunks:type_name -> cairn.v1.MoveChunks
+	89,  // 76: cairn.v1.Command.set_replicas:type_name -> cairn.v1.SetReplicas
+	84,  // 77: cairn.v1.Command.hand_over:type_name -> cairn.v1.HandOver
+	168, // 78: cairn.v1.Command.prepare_snapshot:type_name -> cairn.v1.PrepareSnapshot
+	169, // 79: cairn.v1.Command.name_snapshots:type_name -> cairn.v1.NameSnapshots
+	170, // 80: cairn.v1.Command.delete_snapshot:type_name -> cairn.v1.DeleteSnapshot
+	171, // 81: cairn.v1.Command.clone_volume:type_name -> cairn.v1.CloneVolume
+	172, // 82: cairn.v1.Command.rollback_volume:type_name -> cairn.v1.RollbackVolume
+	173, // 83: cairn.v1.Command.flatten_volume:type_name -> cairn.v1.FlattenVolume
+	174, // 84: cairn.v1.Command.prune_layer:type_name -> cairn.v1.PruneLayer
+	175, // 85: cairn.v1.Command.keep_layer:type_name -> cairn.v1.KeepLayer
+	93,  // 86: cairn.v1.Command.charge_chunks:type_name -> cairn.v1.ChargeChunks
+	176, // 87: cairn.v1.Command.bind_vm:type_name -> cairn.v1.BindVM
+	177, // 88: cairn.v1.Command.set_placement:type_name -> cairn.v1.SetPlacement
+	42,  // 89: cairn.v1.Command.retire_store:type_name -> cairn.v1.RetireStore
+	43,  // 90: cairn.v1.Command.remove_store:type_name -> cairn.v1.RemoveStore
+	74,  // 91: cairn.v1.Command.mark_stores:type_name -> cairn.v1.MarkStores
+	178, // 92: cairn.v1.Command.describe_store:type_name -> cairn.v1.DescribeStore
+	76,  // 93: cairn.v1.Command.create_volumes:type_name -> cairn.v1.CreateVolumes
+	83,  // 94: cairn.v1.Command.recover_volume:type_name -> cairn.v1.RecoverVolume
+	179, // 95: cairn.v1.Command.discard_diverged:type_name -> cairn.v1.DiscardDiverged
+	38,  // 96: cairn.v1.Command.lend_volume:type_name -> cairn.v1.LendVolume
+	91,  // 97: cairn.v1.Command.force_detach:type_name -> cairn.v1.ForceDetach
+	39,  // 98: cairn.v1.Command.maintain_host:type_name -> cairn.v1.MaintainHost
+	62,  // 99: cairn.v1.Command.remove_tenant:type_name -> cairn.v1.RemoveTenant
+	180, // 100: cairn.v1.Command.change_trust:type_name -> cairn.v1.ChangeTrust
+	181, // 101: cairn.v1.Command.set_role:type_name -> cairn.v1.SetRole
+	182, // 102: cairn.v1.Command.revoke_key:type_name -> cairn.v1.RevokeKey
+	183, // 103: cairn.v1.Command.record_key_use:type_name -> cairn.v1.RecordKeyUse
+	184, // 104: cairn.v1.Command.put_network:type_name -> cairn.v1.PutNetwork
+	185, // 105: cairn.v1.Command.delete_network:type_name -> cairn.v1.DeleteNetwork
+	36,  // 106: cairn.v1.Command.begin_epoch:type_name -> cairn.v1.BeginEpoch
+	37,  // 107: cairn.v1.Command.lose_host:type_name -> cairn.v1.LoseHost
+	35,  // 108: cairn.v1.Command.name_witnesses:type_name -> cairn.v1.NameWitnesses
+	34,  // 109: cairn.v1.Command.lose_witnesses:type_name -> cairn.v1.LoseWitnesses
+	59,  // 110: cairn.v1.Command.begin_rekey:type_name -> cairn.v1.BeginRekey
+	60,  // 111: cairn.v1.Command.record_keys:type_name -> cairn.v1.RecordKeys
+	70,  // 112: cairn.v1.Command.adopt_key:type_name -> cairn.v1.AdoptKey
+	186, // 113: cairn.v1.Command.update_snapshot:type_name -> cairn.v1.UpdateSnapshot
+	187, // 114: cairn.v1.Command.create_task:type_name -> cairn.v1.CreateTask
+	188, // 115: cairn.v1.Command.update_task:type_name -> cairn.v1.UpdateTask
+	189, // 116: cairn.v1.Command.cancel_task:type_name -> cairn.v1.CancelTask
+	190, // 117: cairn.v1.Command.resume_tasks:type_name -> cairn.v1.ResumeTasks
+	191, // 118: cairn.v1.Command.assign_tasks:type_name -> cairn.v1.AssignTasks
+	99,  // 119: cairn.v1.Command.snapshot_vm:type_name -> cairn.v1.SnapshotVM
+	100, // 120: cairn.v1.Command.delete_vm_snapshot:type_name -> cairn.v1.DeleteVMSnapshot
+	102, // 121: cairn.v1.Command.rollback_vm:type_name -> cairn.v1.RollbackVM
+	103, // 122: cairn.v1.Command.assemble_vm:type_name -> cairn.v1.AssembleVM
+	98,  // 123: cairn.v1.Command.undelete_vm:type_name -> cairn.v1.UndeleteVM
+	192, // 124: cairn.v1.Command.put_repository:type_name -> cairn.v1.PutRepository
+	193, // 125: cairn.v1.Command.delete_repository:type_name -> cairn.v1.DeleteRepository
+	194, // 126: cairn.v1.Command.sweep_repository:type_name -> cairn.v1.SweepRepository
+	195, // 127: cairn.v1.Command.put_policy:type_name -> cairn.v1.PutPolicy
+	196, // 128: cairn.v1.Command.delete_policy:type_name -> cairn.v1.DeletePolicy
+	197, // 129: cairn.v1.Command.request_run:type_name -> cairn.v1.RequestRun
+	198, // 130: cairn.v1.Command.report_run:type_name -> cairn.v1.ReportRun
+	199, // 131: cairn.v1.Command.schedule_policy:type_name -> cairn.v1.SchedulePolicy
+	200, // 132: cairn.v1.Command.demote_subject:type_name -> cairn.v1.DemoteSubject
+	201, // 133: cairn.v1.Command.promote_standby:type_name -> cairn.v1.PromoteStandby
+	202, // 134: cairn.v1.Command.delete_standby:type_name -> cairn.v1.DeleteStandby
+	203, // 135: cairn.v1.Command.put_notify_target:type_name -> cairn.v1.PutNotifyTarget
+	204, // 136: cairn.v1.Command.delete_notify_target:type_name -> cairn.v1.DeleteNotifyTarget
+	205, // 137: cairn.v1.Command.sign_on:type_name -> cairn.v1.SignOn
+	206, // 138: cairn.v1.Command.record_request:type_name -> cairn.v1.RecordRequest
+	207, // 139: cairn.v1.Command.lock_object:type_name -> cairn.v1.LockObject
+	145, // 140: cairn.v1.Layouts.sets:type_name -> cairn.v1.Layouts.Set
+	27,  // 141: cairn.v1.Note.noticed:type_name -> cairn.v1.Noticed
+	73,  // 142: cairn.v1.Housekeeping.marks:type_name -> cairn.v1.StoreMark
+	50,  // 143: cairn.v1.Housekeeping.more_copies:type_name -> cairn.v1.MoreCopies
+	7,   // 144: cairn.v1.Housekeeping.outages:type_name -> cairn.v1.OutageChange
+	159, // 145: cairn.v1.Housekeeping.comparisons:type_name -> cairn.v1.Comparison
+	208, // 146: cairn.v1.Housekeeping.join:type_name -> cairn.v1.Join
+	209, // 147: cairn.v1.Housekeeping.change_key:type_name -> cairn.v1.KeyChange
+	210, // 148: cairn.v1.Housekeeping.adopt:type_name -> cairn.v1.Trust
+	55,  // 149: cairn.v1.DroppedCopies.copies:type_name -> cairn.v1.ChunkCopy
+	146, // 150: cairn.v1.UpdateVolume.set_tags:type_name -> cairn.v1.UpdateVolume.SetTagsEntry
+	16,  // 151: cairn.v1.UpdateVolume.qos:type_name -> cairn.v1.Qos
+	147, // 152: cairn.v1.UpdateVolume.if_tags:type_name -> cairn.v1.UpdateVolume.IfTagsEntry
+	61,  // 153: cairn.v1.RecordKeys.snapshots:type_name -> cairn.v1.LayerKeys
+	66,  // 154: cairn.v1.TrustVolume.header:type_name -> cairn.v1.Header
+	65,  // 155: cairn.v1.TrustVolume.found:type_name -> cairn.v1.FoundVolume
+	12,  // 156: cairn.v1.TrustVolume.adopt:type_name -> cairn.v1.Volume
+	157, // 157: cairn.v1.FoundVolume.layers:type_name -> cairn.v1.Layer
+	10,  // 158: cairn.v1.FoundVolume.chunks:type_name -> cairn.v1.Chunk
+	12,  // 159: cairn.v1.FoundVolume.record:type_name -> cairn.v1.Volume
+	8,   // 160: cairn.v1.RegisterHost.host:type_name -> cairn.v1.Host
+	5,   // 161: cairn.v1.RegisterStore.store:type_name -> cairn.v1.Store
+	72,  // 162: cairn.v1.RegisterStore.runs:type_name -> cairn.v1.StoreRuns
+	211, // 163: cairn.v1.RegisterStore.knows:type_name -> cairn.v1.StoreKnowledge
+	73,  // 164: cairn.v1.MarkStores.marks:type_name -> cairn.v1.StoreMark
+	148, // 165: cairn.v1.CreateVolume.tags:type_name -> cairn.v1.CreateVolume.TagsEntry
+	16,  // 166: cairn.v1.CreateVolume.qos:type_name -> cairn.v1.Qos
+	75,  // 167: cairn.v1.CreateVolumes.like:type_name -> cairn.v1.CreateVolume
+	149, // 168: cairn.v1.DeleteVolume.if_tags:type_name -> cairn.v1.DeleteVolume.IfTagsEntry
+	166, // 169: cairn.v1.Attach.task:type_name -> cairn.v1.TaskAttempt
+	82,  // 170: cairn.v1.RecoverVolume.copies:type_name -> cairn.v1.StoreCopy
+	10,  // 171: cairn.v1.RecoverVolume.homes:type_name -> cairn.v1.Chunk
+	155, // 172: cairn.v1.RecoverVolume.marks:type_name -> cairn.v1.ReplicaMark
+	84,  // 173: cairn.v1.HandOver.also:type_name -> cairn.v1.HandOver
+	176, // 174: cairn.v1.HandOver.bind:type_name -> cairn.v1.BindVM
+	3,   // 175: cairn.v1.ChunkMove.step:type_name -> cairn.v1.ChunkMove.Step
+	87,  // 176: cairn.v1.StoreContents.sample:type_name -> cairn.v1.StoredChunk
+	85,  // 177: cairn.v1.MoveChunks.moves:type_name -> cairn.v1.ChunkMove
+	155, // 178: cairn.v1.MoveChunks.marks:type_name -> cairn.v1.ReplicaMark
+	155, // 179: cairn.v1.Detach.marks:type_name -> cairn.v1.ReplicaMark
+	10,  // 180: cairn.v1.Allocate.chunks:type_name -> cairn.v1.Chunk
+	10,  // 181: cairn.v1.ChargeChunks.empty:type_name -> cairn.v1.Chunk
+	10,  // 182: cairn.v1.ChargeChunks.wanted:type_name -> cairn.v1.Chunk
+	10,  // 183: cairn.v1.ChargeChunks.filled:type_name -> cairn.v1.Chunk
+	155, // 184: cairn.v1.MemberChange.marks:type_name -> cairn.v1.ReplicaMark
+	94,  // 185: cairn.v1.ChangeMembers.changes:type_name -> cairn.v1.MemberChange
+	20,  // 186: cairn.v1.PutVM.vm:type_name -> cairn.v1.VM
+	169, // 187: cairn.v1.SnapshotVM.snapshots:type_name -> cairn.v1.NameSnapshots
+	150, // 188: cairn.v1.InPlaceResult.backups:type_name -> cairn.v1.InPlaceResult.BackupsEntry
+	20,  // 189: cairn.v1.InPlaceResult.vm:type_name -> cairn.v1.VM
+	212, // 190: cairn.v1.AssembleVM.sources:type_name -> cairn.v1.Cut
+	171, // 191: cairn.v1.AssembleVM.clones:type_name -> cairn.v1.CloneVolume
+	75,  // 192: cairn.v1.AssembleVM.creates:type_name -> cairn.v1.CreateVolume
+	57,  // 193: cairn.v1.AssembleVM.updates:type_name -> cairn.v1.UpdateVolume
+	96,  // 194: cairn.v1.AssembleVM.put:type_name -> cairn.v1.PutVM
+	12,  // 195: cairn.v1.Result.volume:type_name -> cairn.v1.Volume
+	10,  // 196: cairn.v1.Result.chunks:type_name -> cairn.v1.Chunk
+	106, // 197: cairn.v1.Result.members:type_name -> cairn.v1.MemberResult
+	20,  // 198: cairn.v1.Result.vm:type_name -> cairn.v1.VM
+	12,  // 199: cairn.v1.Result.volumes:type_name -> cairn.v1.Volume
+	213, // 200: cairn.v1.Result.grant:type_name -> cairn.v1.Grant
+	214, // 201: cairn.v1.Result.task:type_name -> cairn.v1.Task
+	23,  // 202: cairn.v1.Result.vm_snapshot:type_name -> cairn.v1.VMSnapshot
+	25,  // 203: cairn.v1.Result.deleted_vm:type_name -> cairn.v1.DeletedVM
+	215, // 204: cairn.v1.Result.protection:type_name -> cairn.v1.Protection
+	216, // 205: cairn.v1.Result.policy:type_name -> cairn.v1.ProtectionPolicy
+	217, // 206: cairn.v1.Result.condition:type_name -> cairn.v1.RepositoryCondition
+	218, // 207: cairn.v1.Result.standby:type_name -> cairn.v1.Standby
+	219, // 208: cairn.v1.Result.reason:type_name -> cairn.v1.Reason
+	220, // 209: cairn.v1.Result.request:type_name -> cairn.v1.RequestRecord
+	109, // 210: cairn.v1.QueryRequest.gone:type_name -> cairn.v1.GoneVolumes
+	110, // 211: cairn.v1.QueryRequest.events:type_name -> cairn.v1.Events
+	111, // 212: cairn.v1.QueryRequest.place_vm:type_name -> cairn.v1.PlaceVM
+	221, // 213: cairn.v1.QueryRequest.layers_of:type_name -> cairn.v1.LayersOf
+	222, // 214: cairn.v1.QueryRequest.place:type_name -> cairn.v1.PlaceQuestion
+	108, // 215: cairn.v1.QueryRequest.give:type_name -> cairn.v1.GiveVolume
+	104, // 216: cairn.v1.QueryRequest.vm_snapshots:type_name -> cairn.v1.VMSnapshotQuery
+	223, // 217: cairn.v1.QueryRequest.tasks:type_name -> cairn.v1.TaskQuery
+	224, // 218: cairn.v1.QueryRequest.task_call:type_name -> cairn.v1.TaskCall
+	225, // 219: cairn.v1.QueryRequest.repositories:type_name -> cairn.v1.RepositoryQuery
+	226, // 220: cairn.v1.QueryRequest.policies:type_name -> cairn.v1.PolicyQuery
+	166, // 221: cairn.v1.QueryRequest.task:type_name -> cairn.v1.TaskAttempt
+	213, // 222: cairn.v1.QueryRequest.grants:type_name -> cairn.v1.Grant
+	12,  // 223: cairn.v1.QueryReply.volumes:type_name -> cairn.v1.Volume
+	10,  // 224: cairn.v1.QueryReply.chunks:type_name -> cairn.v1.Chunk
+	119, // 225: cairn.v1.QueryReply.hosts:type_name -> cairn.v1.HostState
+	20,  // 226: cairn.v1.QueryReply.vms:type_name -> cairn.v1.VM
+	26,  // 227: cairn.v1.QueryReply.events:type_name -> cairn.v1.Event
+	127, // 228: cairn.v1.QueryReply.nodes:type_name -> cairn.v1.NodeReply
+	17,  // 229: cairn.v1.QueryReply.tenants:type_name -> cairn.v1.Tenant
+	18,  // 230: cairn.v1.QueryReply.pool:type_name -> cairn.v1.Pool
+	19,  // 231: cairn.v1.QueryReply.tokens:type_name -> cairn.v1.JoinToken
+	227, // 232: cairn.v1.QueryReply.credentials:type_name -> cairn.v1.Credential
+	55,  // 233: cairn.v1.QueryReply.waste:type_name -> cairn.v1.ChunkCopy
+	228, // 234: cairn.v1.QueryReply.layers:type_name -> cairn.v1.VolumeLayers
+	116, // 235: cairn.v1.QueryReply.origins:type_name -> cairn.v1.OriginState
+	229, // 236: cairn.v1.QueryReply.place:type_name -> cairn.v1.PlaceAnswer
+	115, // 237: cairn.v1.QueryReply.pool_mark:type_name -> cairn.v1.PoolMark
+	113, // 238: cairn.v1.QueryReply.runs:type_name -> cairn.v1.ChunkRun
+	210, // 239: cairn.v1.QueryReply.trust:type_name -> cairn.v1.Trust
+	213, // 240: cairn.v1.QueryReply.grants:type_name -> cairn.v1.Grant
+	230, // 241: cairn.v1.QueryReply.networks:type_name -> cairn.v1.Network
+	23,  // 242: cairn.v1.QueryReply.vm_snapshots:type_name -> cairn.v1.VMSnapshot
+	25,  // 243: cairn.v1.QueryReply.deleted_vms:type_name -> cairn.v1.DeletedVM
+	214, // 244: cairn.v1.QueryReply.tasks:type_name -> cairn.v1.Task
+	231, // 245: cairn.v1.QueryReply.repositories:type_name -> cairn.v1.Repository
+	232, // 246: cairn.v1.QueryReply.policies:type_name -> cairn.v1.PolicyReport
+	233, // 247: cairn.v1.QueryReply.protections:type_name -> cairn.v1.ProtectionStatus
+	234, // 248: cairn.v1.QueryReply.witnesses:type_name -> cairn.v1.Witnesses
+	128, // 249: cairn.v1.QueryReply.rebuild:type_name -> cairn.v1.Work
+	151, // 250: cairn.v1.QueryReply.key_fingerprints:type_name -> cairn.v1.QueryReply.KeyFingerprintsEntry
+	235, // 251: cairn.v1.QueryReply.notify_targets:type_name -> cairn.v1.NotifyTarget
+	236, // 252: cairn.v1.QueryReply.moment:type_name -> cairn.v1.Moment
+	237, // 253: cairn.v1.QueryReply.eras:type_name -> cairn.v1.Eras
+	10,  // 254: cairn.v1.ChunkRun.first:type_name -> cairn.v1.Chunk
+	12,  // 255: cairn.v1.OriginState.volume:type_name -> cairn.v1.Volume
+	10,  // 256: cairn.v1.OriginState.chunks:type_name -> cairn.v1.Chunk
+	152, // 257: cairn.v1.StoreUsage.disk:type_name -> cairn.v1.Disk
+	238, // 258: cairn.v1.StoreUsage.health:type_name -> cairn.v1.DiskHealth
+	4,   // 259: cairn.v1.StoreUsage.condition:type_name -> cairn.v1.StoreUsage.Condition
+	5,   // 260: cairn.v1.StoreState.store:type_name -> cairn.v1.Store
+	117, // 261: cairn.v1.StoreState.usage:type_name -> cairn.v1.StoreUsage
+	8,   // 262: cairn.v1.HostState.host:type_name -> cairn.v1.Host
+	118, // 263: cairn.v1.HostState.stores:type_name -> cairn.v1.StoreState
+	120, // 264: cairn.v1.RenewRequest.leases:type_name -> cairn.v1.Lease
+	120, // 265: cairn.v1.RenewRequest.release:type_name -> cairn.v1.Lease
+	117, // 266: cairn.v1.RenewRequest.usage:type_name -> cairn.v1.StoreUsage
+	239, // 267: cairn.v1.RenewRequest.heat:type_name -> cairn.v1.VolumeHeat
+	121, // 268: cairn.v1.RenewRequest.troubles:type_name -> cairn.v1.VolumeTrouble
+	166, // 269: cairn.v1.RenewRequest.tasks:type_name -> cairn.v1.TaskAttempt
+	123, // 270: cairn.v1.RenewRequest.machine_reports:type_name -> cairn.v1.MachineReports
+	240, // 271: cairn.v1.RenewRequest.running:type_name -> cairn.v1.RunningVM
+	86,  // 272: cairn.v1.RenewRequest.contents:type_name -> cairn.v1.StoreContents
+	241, // 273: cairn.v1.RenewRequest.pace:type_name -> cairn.v1.PaceReport
+	124, // 274: cairn.v1.MachineReports.machines:type_name -> cairn.v1.MachineReport
+	120, // 275: cairn.v1.RenewReply.refused:type_name -> cairn.v1.Lease
+	12,  // 276: cairn.v1.RenewReply.volumes:type_name -> cairn.v1.Volume
+	20,  // 277: cairn.v1.RenewReply.vms:type_name -> cairn.v1.VM
+	242, // 278: cairn.v1.RenewReply.wishes:type_name -> cairn.v1.VolumeWishes
+	210, // 279: cairn.v1.RenewReply.trust:type_name -> cairn.v1.Trust
+	213, // 280: cairn.v1.RenewReply.grants:type_name -> cairn.v1.Grant
+	120, // 281: cairn.v1.RenewReply.unclaimed:type_name -> cairn.v1.Lease
+	166, // 282: cairn.v1.RenewReply.tasks:type_name -> cairn.v1.TaskAttempt
+	9,   // 283: cairn.v1.RenewReply.located:type_name -> cairn.v1.Member
+	243, // 284: cairn.v1.RenewReply.paces:type_name -> cairn.v1.Paces
+	20,  // 285: cairn.v1.RenewReply.pending_vms:type_name -> cairn.v1.VM
+	127, // 286: cairn.v1.NodeRequest.from:type_name -> cairn.v1.NodeReply
+	127, // 287: cairn.v1.NodeReply.members:type_name -> cairn.v1.NodeReply
+	28,  // 288: cairn.v1.NodeReply.audit_troubles:type_name -> cairn.v1.AuditTrouble
+	128, // 289: cairn.v1.NodeReply.work:type_name -> cairn.v1.Work
+	132, // 290: cairn.v1.NodeReply.lineage:type_name -> cairn.v1.Lineage
+	244, // 291: cairn.v1.NodeReply.deliveries:type_name -> cairn.v1.Delivery
+	130, // 292: cairn.v1.WatchReply.changes:type_name -> cairn.v1.Change
+	127, // 293: cairn.v1.NodesReply.nodes:type_name -> cairn.v1.NodeReply
+	166, // 294: cairn.v1.BackupRequest.task:type_name -> cairn.v1.TaskAttempt
+	33,  // 295: cairn.v1.Meta.Do:input_type -> cairn.v1.Command
+	107, // 296: cairn.v1.Meta.Query:input_type -> cairn.v1.QueryRequest
+	107, // 297: cairn.v1.Meta.Parts:input_type -> cairn.v1.QueryRequest
+	122, // 298: cairn.v1.Meta.Renew:input_type -> cairn.v1.RenewRequest
+	126, // 299: cairn.v1.Meta.Node:input_type -> cairn.v1.NodeRequest
+	129, // 300: cairn.v1.Meta.Watch:input_type -> cairn.v1.WatchRequest
+	133, // 301: cairn.v1.Meta.AddNode:input_type -> cairn.v1.AddNodeRequest
+	134, // 302: cairn.v1.Meta.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	135, // 303: cairn.v1.Meta.FinishUpgrade:input_type -> cairn.v1.FinishUpgradeRequest
+	136, // 304: cairn.v1.Meta.Elect:input_type -> cairn.v1.ElectRequest
+	245, // 305: cairn.v1.Meta.Join:input_type -> cairn.v1.JoinRequest
+	246, // 306: cairn.v1.Meta.ChangeKey:input_type -> cairn.v1.ChangeKeyRequest
+	138, // 307: cairn.v1.Meta.Backup:input_type -> cairn.v1.BackupRequest
+	29,  // 308: cairn.v1.Meta.SearchAudit:input_type -> cairn.v1.AuditSearch
+	105, // 309: cairn.v1.Meta.Do:output_type -> cairn.v1.Result
+	112, // 310: cairn.v1.Meta.Query:output_type -> cairn.v1.QueryReply
+	114, // 311: cairn.v1.Meta.Parts:output_type -> cairn.v1.ReplyPart
+	125, // 312: cairn.v1.Meta.Renew:output_type -> cairn.v1.RenewReply
+	127, // 313: cairn.v1.Meta.Node:output_type -> cairn.v1.NodeReply
+	131, // 314: cairn.v1.Meta.Watch:output_type -> cairn.v1.WatchReply
+	137, // 315: cairn.v1.Meta.AddNode:output_type -> cairn.v1.NodesReply
+	137, // 316: cairn.v1.Meta.RemoveNode:output_type -> cairn.v1.NodesReply
+	137, // 317: cairn.v1.Meta.FinishUpgrade:output_type -> cairn.v1.NodesReply
+	137, // 318: cairn.v1.Meta.Elect:output_type -> cairn.v1.NodesReply
+	247, // 319: cairn.v1.Meta.Join:output_type -> cairn.v1.JoinReply
+	248, // 320: cairn.v1.Meta.ChangeKey:output_type -> cairn.v1.ChangeKeyReply
+	139, // 321: cairn.v1.Meta.Backup:output_type -> cairn.v1.BackupPiece
+	30,  // 322: cairn.v1.Meta.SearchAudit:output_type -> cairn.v1.AuditLines
+	309, // [309:323] is the sub-list for method output_type
+	295, // [295:309] is the sub-list for method input_type
+	295, // [295:295] is the sub-list for extension type_name
+	295, // [295:295] is the sub-list for extension extendee
+	0,   // [0:295] is the sub-list for field type_name
 }
 
 func init() { file_proto_pb_meta_proto_init() }
@@ -16425,6 +16510,7 @@ func file_proto_pb_meta_proto_init() {
 	file_proto_pb_policy_proto_init()
 	file_proto_pb_notify_proto_init()
 	file_proto_pb_hardware_proto_init()
+	file_proto_pb_late_replica_proto_init()
 	file_proto_pb_version_proto_init()
 	file_proto_pb_meta_proto_msgTypes[12].OneofWrappers = []any{}
 	file_proto_pb_meta_proto_msgTypes[22].OneofWrappers = []any{
@@ -16484,6 +16570,7 @@ func file_proto_pb_meta_proto_init() {
 		(*Command_DescribeStore)(nil),
 		(*Command_CreateVolumes)(nil),
 		(*Command_RecoverVolume)(nil),
+		(*Command_DiscardDiverged)(nil),
 		(*Command_LendVolume)(nil),
 		(*Command_ForceDetach)(nil),
 		(*Command_MaintainHost)(nil),

@@ -184,6 +184,8 @@ func TestLongTiebreakerNeverServesAnOutdatedReplica(t *testing.T) {
 	tr.ok(1, "volume trust recovered")
 
 	tr.boot(2)
+	tr.await(1, "status", regexp.MustCompile("cairn volume recover recovered --discard-diverged").MatchString)
+	tr.ok(1, "volume recover recovered --discard-diverged")
 	tr.awaitHealthy()
 	tr.attach(1, "waits", "--hand-over --force")
 	io(1, "waits", "read -P 2 0 64k")

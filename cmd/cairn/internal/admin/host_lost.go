@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/internal/risk"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -88,6 +89,9 @@ func (s VolumeService) continueWithout(ctx context.Context, host string, l *Lost
 	}
 	if err != nil || l.Action != lossRecover {
 		return err
+	}
+	if slices.ContainsFunc(l.v.Members, func(m *pb.Member) bool { return state.Diverged(m) && !stores.gone[string(m.Store)] }) {
+		return status.Errorf(status.Conflict, "it has a diverged replica, which a recovery would use: decide with `cairn volume recover %s`", l.Volume)
 	}
 	r := &pb.RecoverVolumeRequest{Volume: l.Volume, Who: s.Who}
 	for _, m := range l.v.Members {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // RecoverVolume describes the recovery of a volume that has no in-sync replica.
@@ -15,11 +16,16 @@ type RecoverVolume struct {
 	Name    string   `json:"-" path:"name" doc:"name"`
 	Accept  string   `json:"accept,omitempty" flag:"accept" doc:"token of the report whose data loss you accept; without it nothing changes"`
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"in-sync store that is unreachable and permanently lost"`
+
+	DiscardDiverged bool `json:"discardDiverged,omitempty" flag:"discard-diverged" doc:"keep the volume as it is, and give up the flushed writes that only its diverged replicas have"`
 }
 
 // RecoverWithout compares a volume's replicas, other than those on the named stores. With the token of
 // an earlier report, it accepts that report's loss and brings the replicas into sync.
 func (s VolumeService) RecoverWithout(ctx context.Context, r RecoverVolume) (*Recovery, error) {
+	if r.DiscardDiverged {
+		return s.discardDiverged(ctx, r)
+	}
 	req := &pb.RecoverVolumeRequest{Volume: r.Name, Accept: r.Accept, Who: s.Who}
 	for _, store := range r.Without {
 		st, err := s.Stores().Find(ctx, store)
@@ -38,6 +44,23 @@ func (s VolumeService) RecoverWithout(ctx context.Context, r RecoverVolume) (*Re
 	}
 	w := viewRecovery(r.Name, rep)
 	w.Snapshots, w.Clones = snapshots, clones
+	return &w, nil
+}
+
+// discardDiverged lets a volume's diverged replicas resync. The volume may be in use.
+func (s VolumeService) discardDiverged(ctx context.Context, r RecoverVolume) (*Recovery, error) {
+	if r.Accept != "" || len(r.Without) > 0 {
+		return nil, status.Errorf(status.Invalid, "--discard-diverged recovers nothing, so it cannot be combined with --accept or --without")
+	}
+	v, err := s.Meta.Volume(ctx, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_DiscardDiverged{DiscardDiverged: &pb.DiscardDiverged{VolumeId: v.Id}}}); err != nil {
+		return nil, err
+	}
+	w := viewRecovery(r.Name, &pb.RecoveryReport{Loss: "the flushed writes that only the diverged replicas had"})
+	w.Snapshots, w.Clones = []string{}, []string{}
 	return &w, nil
 }
 

@@ -571,7 +571,7 @@ func closedHealth(v Volume) (out []Finding, hopeless bool) {
 			Next: "when all hosts are up, run `cairn volume trust " + v.Name + "`; --all also finds the volumes that only the stores have"})
 	}
 	more, hopeless := LeftHealth(v)
-	return append(out, more...), hopeless
+	return slices.Concat(out, lateHealth(v), more), hopeless
 }
 
 // volumeHealth reports a volume's stores that are out of sync or unreachable. A store stands for
@@ -585,7 +585,7 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 	oldest, expected := int64(0), true
 	for _, m := range v.Members {
 		a, gone := away[m.Store]
-		if gone = gone && !a.serves(); m.InSync && !gone {
+		if gone = gone && !a.serves(); m.InSync && !gone || v.keptLate(m) {
 			continue
 		}
 		name := fmt.Sprintf("%s on %s", m.Store[:min(8, len(m.Store))], m.Host)

@@ -99,6 +99,8 @@ type Volume struct {
 	counts state.SnapshotCounts
 	layers int
 
+	awaited []string // stores whose replicas have been rebuilt, and stay until they have been examined
+
 	comparedUnixNs int64 // when the last pass of the comparison ended, or the first began; 0 if none is expected
 
 	tailNotRekeyed bool // a rekey skipped the part that a shrink cut off
@@ -123,6 +125,7 @@ func (w *Volume) Admin(v *pb.Volume) {
 	w.Tenant, w.Tags, w.Thick, w.Shrunk, w.Closed = v.Tenant, v.Tags, v.Thick, v.ShrunkFrom, v.RestoredUnixNs > 0
 	w.noteKeys(v)
 	w.noteComparison(v)
+	w.noteLate(v)
 	w.Client, w.Unleased = v.Client, v.Unleased
 	w.Health, w.HealthReason, w.assessed = v.Health.GetState(), v.Health.GetReason(), v.Health
 	if q := v.Qos; q != nil {

@@ -51,7 +51,7 @@ func recoveryRows(w *admin.Recovery) (rows [][]string) {
 		}
 		rows = append(rows, []string{"replica on " + c.Host, fmt.Sprintf("store %s, %s", c.Store[:8], state)})
 	}
-	found := fmt.Sprintf("%s: all replicas are identical", units.Count(int(w.Chunks), "chunk"))
+	found := fmt.Sprintf("%s: the replicas that are used are identical", units.Count(int(w.Chunks), "chunk"))
 	if w.Unlike > 0 {
 		found = fmt.Sprintf("%s: replicas differ in %s; the newest version of each block is used", units.Count(int(w.Chunks), "chunk"), units.Count(int(w.Unlike), "block"))
 	}
@@ -79,7 +79,7 @@ func volumeRecover(c *command.Cluster) *cobra.Command {
 	var r admin.RecoverVolume
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
-		Use: "recover NAME", Short: "Recover a volume that has no in-sync replica", Args: cobra.ExactArgs(1),
+		Use: "recover NAME", Short: "Recover a volume that has no in-sync replica, or a diverged one", Args: cobra.ExactArgs(1),
 		Long: `Recover a volume that has chunks without an in-sync replica, because all their stores were damaged or
 lost.
 
@@ -88,20 +88,29 @@ and prints a token.
 
 With --accept TOKEN, the newest version of each block is copied to all reachable replicas, which are
 then in sync again. Start as many hosts as you can first: data that only an unreachable replica has
-is not used, and is overwritten when that replica returns.
+is not used.
+
+A replica that returns with flushed writes that the volume lacks has diverged, and is not overwritten.
+This command then recovers those writes in the same two steps; the report says what becomes of the
+writes made since. --discard-diverged gives them up instead, also while the volume is in use.
 
 The event log records who accepted which loss. "cairn volume show" reports the loss until you run
 "cairn volume trust". The volume's snapshots and clones may have lost data too. They stay marked,
 and their next backups read all data.`,
 		Example: "  cairn volume recover db\n" +
 			"  cairn volume recover db --accept 1f0c9a53d2e47b86\n" +
-			"  cairn volume recover db --without 3fa9c01b   # that disk is permanently lost",
+			"  cairn volume recover db --without 3fa9c01b   # that disk is permanently lost\n" +
+			"  cairn volume recover db --discard-diverged",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), recoverWait, func(ctx context.Context, s *admin.Session) error {
 				r.Name = args[0]
 				w, err := s.Volumes().RecoverWithout(ctx, r)
 				if err != nil {
 					return err
+				}
+				if r.DiscardDiverged {
+					command.Say("the diverged replicas of volume %s will resync", args[0])
+					return out.Show(w, nil, [][]string{{"loss", w.Loss}})
 				}
 				if err := out.Show(w, nil, recoveryRows(w)); err != nil {
 					return err
