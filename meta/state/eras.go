@@ -84,7 +84,7 @@ func beginEra(kv KV, cmd *pb.Command, above uint64) {
 
 // settleEras is part of closing the volumes. What stores know of earlier eras is then expected, and left to the survey.
 func (a *apply) settleEras() {
-	if e := ErasOf(a.kv); e != nil {
+	if e := ErasOf(a.kv); e != nil && FormatOf(a.kv) >= RevertFormat {
 		e.Settled = Now(a.kv).Era
 		put(a.kv, erasKey, e)
 	}

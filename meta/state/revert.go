@@ -102,7 +102,7 @@ func (a *apply) lastCommonEra(lostEras []uint64) *pb.Era {
 
 // notePurge remembers the era in which a volume was removed, until another volume takes its slot.
 func notePurge(kv KV, id uint64) {
-	if now := Now(kv); now != nil {
+	if now := Now(kv); now != nil && FormatOf(kv) >= RevertFormat {
 		kv.Set(key(tMeta, "purged", id%keptPurges), append(put64(now.Era), put64(id)...))
 	}
 }
