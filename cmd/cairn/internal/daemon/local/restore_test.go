@@ -19,10 +19,11 @@ import (
 )
 
 // After a metadata backup, snapshots are taken and merged, a volume is rolled back, and a clone
-// is flattened and its snapshot removed. After the restore all read what was written last.
+// is flattened and its snapshot removed. Another volume is created, and takes a name over. After the restore all read what was written last.
 func TestLayersChangedAfterTheBackup(t *testing.T) {
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "backup")
 	first, second, third := say("before the backup. "), say("after the backup.. "), say("last of all........")
+	const grown = 700 << 20
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -34,7 +35,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 			_, err := s.Snapshots().Create(ctx, admin.CreateSnapshot{Name: name, Volumes: volumes})
 			must(err)
 		}
-		for name, key := range map[string]string{"merged": vault.Default, "rolled": ""} {
+		for name, key := range map[string]string{"merged": vault.Default, "rolled": "", "db": ""} {
 			create(ctx, t, s, name, key)
 			use(ctx, t, s, name, "host-1", writes(first))
 		}
@@ -52,6 +53,11 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 		must(s.Volumes().Detach(ctx, admin.DetachVolume{Name: "rolled", Force: true}))
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: "rolled", Snapshot: "old"}}}))
 		use(ctx, t, s, "rolled", "host-2", reads(first))
+		must(s.Volumes().Detach(ctx, admin.DetachVolume{Name: "db", Force: true}))
+		must(s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "db", Name: "db.old"}}}))
+		create(ctx, t, s, "db", vault.Default)
+		use(ctx, t, s, "db", "host-2", writes(third))
+		must(s.Do(ctx, &pb.Command{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: "db", SizeBytes: grown}}}))
 	})
 	l, err := Open(dir)
 	must(err)
@@ -69,7 +75,11 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 			must(err)
 			must(s.Volumes().Trust(ctx, v, false))
 		}
-		for name, text := range map[string][]byte{"merged": third, "rolled": first, "flat": first, "rolled@old": first,
+		must(s.Volumes().TrustNamed(ctx, nil, admin.TrustVolumes{}))
+		if v, err := s.Meta.Volume(ctx, "db"); err != nil || v.SizeBytes != grown {
+			t.Errorf("the volume that was created and grown after the backup is %v: %v", v, err)
+		}
+		for name, text := range map[string][]byte{"db": third, "db.old": first, "merged": third, "rolled": first, "flat": first, "rolled@old": first,
 			"merged@new": second, "rolled@new": second} {
 			use(ctx, t, s, name, "host-2", reads(text))
 		}
