@@ -26,7 +26,7 @@ func (t *Term) Protection(kv state.KV, tenant string, q *pb.PolicyQuery, now tim
 		}
 	}
 	report := &pb.PolicyReport{Paused: state.TasksPaused(kv), Damaged: state.DamagedRepositories(kv, tenant), Surveys: state.FormatOf(kv) >= state.SurveyFormat}
-	if len(policies) == 0 && len(state.Standbys(kv)) == 0 { // a cluster without policies is spared the scan of its volumes
+	if q.GetOnlyConditions() || len(policies) == 0 && len(state.Standbys(kv)) == 0 { // a cluster without policies is spared the scan of its volumes
 		return report, nil, nil
 	}
 	w := t.viewPolicies(kv, policies, now)

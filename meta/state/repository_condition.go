@@ -1,5 +1,5 @@
-// This file records what tasks find in a repository: damaged backups, and a lack of space. The
-// repository has the true state of each backup, and the cluster keeps a copy for retention and status.
+// This file records what tasks find in a repository: damaged backups, a lack of space, and that it cannot be
+// opened. The repository has the true state of each backup, and the cluster keeps a copy for retention and status.
 
 package state
 
@@ -33,37 +33,55 @@ func conditionOf(kv KV, repository string) *pb.RepositoryCondition {
 	return cmp.Or(one[pb.RepositoryCondition](kv, conditionKey(repository)), &pb.RepositoryCondition{Repository: repository})
 }
 
-// DamagedRepositories returns the repositories that have damaged backups. If tenant is not "", only
-// that tenant's repositories and backups exist.
+// DamagedRepositories returns the repositories that have damaged backups or a problem. If tenant is not "",
+// only that tenant's repositories and backups exist.
 func DamagedRepositories(kv KV, tenant string) []*pb.RepositoryCondition {
 	return slices.DeleteFunc(all[pb.RepositoryCondition](kv, conditionKey(""), nil, 0), func(c *pb.RepositoryCondition) bool {
 		c.Damage = slices.DeleteFunc(c.Damage, func(d *pb.BackupDamage) bool { return tenant != "" && d.Tenant != tenant })
-		return len(c.Damage) == 0 || MayUseRepository(kv, c.Repository, tenant) != nil
+		return len(c.Damage) == 0 && c.Problem == "" || MayUseRepository(kv, c.Repository, tenant) != nil
 	})
 }
 
 // reportOfTask handles ReportRun.
 func (a *apply) reportOfTask(op *pb.ReportRun) (*pb.Result, error) {
 	name := a.task.GetScope().GetRepository()
+	ofRepository := op.Survey != nil || op.RepositoryFull || op.RepositoryProblem != ""
 	switch s := a.standbyOfTask(a.task); {
 	case len(op.Found) > 0:
 		return a.reportFound(op.Found)
-	case s != nil && op.Survey == nil && !op.RepositoryFull:
+	case s != nil && !ofRepository:
 		return a.reportStandby(s, op)
-	case op.Survey == nil && !op.RepositoryFull:
+	case !ofRepository:
 		return a.reportRun(a.task.GetId(), op)
 	case name == "":
 		return nil, status.Errorf(status.Permission, "only a task that uses a repository may report on it")
+	case op.RepositoryProblem != "":
+		a.setProblem(name, shortened(op.RepositoryProblem))
+		return &pb.Result{}, nil
 	case op.RepositoryFull:
 		return &pb.Result{}, a.sweepFull(name)
 	case op.Survey.Number != 0:
 		return &pb.Result{}, a.applySurvey(name, op.Survey)
 	}
+	a.setProblem(name, "")
 	begun := &pb.RepositoryCondition{Survey: next(a.kv, backupSurveys)}
 	for _, d := range conditionOf(a.kv, name).Damage { // the result is stored with the session, so it has only names
 		begun.Damage = append(begun.Damage, &pb.BackupDamage{Name: d.Name})
 	}
 	return &pb.Result{Condition: begun}, nil
+}
+
+// setProblem records why a repository cannot be opened, or with "" that it can.
+func (a *apply) setProblem(repository, problem string) {
+	c := conditionOf(a.kv, repository)
+	if c.Problem == problem {
+		return
+	}
+	if c.Problem == "" {
+		a.event("repository %s is unreachable", repository)
+	}
+	c.Problem = problem
+	put(a.kv, conditionKey(repository), c)
 }
 
 func lastSurvey(kv KV) uint64 { return u64(kv.Get(key(tMeta, backupSurveys))) }
@@ -146,6 +164,7 @@ func worseDamage(a, b *pb.BackupDamage) int {
 func (a *apply) backupsReported(r *pb.Protection, op *pb.ReportRun) {
 	if op.BackedUp {
 		policy.Find(r.Backups, r.Sequence).Survey = lastSurvey(a.kv)
+		a.setProblem(r.Repository, "")
 	}
 	if len(op.GoneBackups) > 0 {
 		a.backupsDeleted(r.Repository)

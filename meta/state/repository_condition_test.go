@@ -27,6 +27,30 @@ func TestSurveyIsRefused(t *testing.T) {
 	c.rejected(surveyBy(at, &pb.BackupSurvey{Number: number, Subjects: []*pb.SurveyedBackups{{}}}), status.Invalid)
 }
 
+func TestProblemOfARepositoryLastsUntilItIsOpened(t *testing.T) {
+	report := func(at *pb.TaskAttempt) *pb.Command {
+		return sentBy(at, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: &pb.ReportRun{RepositoryProblem: "not mounted"}}})
+	}
+	c := newTaskCluster(t)
+	c.rejected(report(c.runTask(nil)), status.Permission)
+	at := c.taskInRepository()
+	put := func(url string) *pb.Command {
+		r := RepositoryByName(c.kv, "r")
+		r.Url = url
+		return &pb.Command{Op: &pb.Command_PutRepository{PutRepository: &pb.PutRepository{Repository: r}}}
+	}
+	for _, opened := range []func() *pb.Command{func() *pb.Command { return surveyBy(at, &pb.BackupSurvey{}) }, func() *pb.Command { return put("/moved") }} {
+		c.ok(report(at))
+		c.ok(put("/r"))
+		if all := DamagedRepositories(c.kv, ""); len(all) != 1 || all[0].Problem != "not mounted" || len(DamagedRepositories(c.kv, "acme")) > 0 {
+			t.Errorf("the conditions are %v", all)
+		}
+		if c.ok(opened()); len(DamagedRepositories(c.kv, "")) > 0 {
+			t.Error("the problem stays")
+		}
+	}
+}
+
 func TestSurveysKeepTheWorstDamageUntilTheRepositoryIsRemoved(t *testing.T) {
 	c := newTaskCluster(t)
 	at := c.taskInRepository()

@@ -1458,11 +1458,12 @@ func (x *ProtectedVolume) GetBackup() *PointAge {
 
 // PolicyQuery selects one policy, or all of them if name is "".
 type PolicyQuery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	WithPoints    bool                   `protobuf:"varint,2,opt,name=with_points,json=withPoints,proto3" json:"with_points,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	WithPoints     bool                   `protobuf:"varint,2,opt,name=with_points,json=withPoints,proto3" json:"with_points,omitempty"`
+	OnlyConditions bool                   `protobuf:"varint,3,opt,name=only_conditions,json=onlyConditions,proto3" json:"only_conditions,omitempty"` // of repositories; an older leader answers in full
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PolicyQuery) Reset() {
@@ -1505,6 +1506,13 @@ func (x *PolicyQuery) GetName() string {
 func (x *PolicyQuery) GetWithPoints() bool {
 	if x != nil {
 		return x.WithPoints
+	}
+	return false
+}
+
+func (x *PolicyQuery) GetOnlyConditions() bool {
+	if x != nil {
+		return x.OnlyConditions
 	}
 	return false
 }
@@ -1823,19 +1831,20 @@ func (x *RequestRun) GetDrill() bool {
 }
 
 // ReportRun is a report of the run or drill that Command.task names. Each part may be repeated.
-// Any task that uses a repository may send survey or repository_full instead.
+// Any task that uses a repository may send survey, repository_full or repository_problem instead.
 type ReportRun struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	SnapshotOf      []uint64               `protobuf:"varint,1,rep,packed,name=snapshot_of,json=snapshotOf,proto3" json:"snapshot_of,omitempty"`                // the snapshot exists on these volumes
-	BackedUp        bool                   `protobuf:"varint,2,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                             // the backup is complete
-	GoneBackups     []uint64               `protobuf:"varint,3,rep,packed,name=gone_backups,json=goneBackups,proto3" json:"gone_backups,omitempty"`             // by sequence: expired, or missing from the repository
-	ExpireSnapshots []uint64               `protobuf:"varint,4,rep,packed,name=expire_snapshots,json=expireSnapshots,proto3" json:"expire_snapshots,omitempty"` // by sequence: delete them unless the retention keeps them
-	DamagedBackups  []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; sent by the drills of release 42b81ef5
-	Survey          *BackupSurvey          `protobuf:"bytes,6,opt,name=survey,proto3" json:"survey,omitempty"`
-	RepositoryFull  bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"` // starts a sweep
-	Found           []*SourceBackup        `protobuf:"bytes,8,rep,name=found,proto3" json:"found,omitempty"`                                          // instead: the newest backups of other clusters
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	SnapshotOf        []uint64               `protobuf:"varint,1,rep,packed,name=snapshot_of,json=snapshotOf,proto3" json:"snapshot_of,omitempty"`                // the snapshot exists on these volumes
+	BackedUp          bool                   `protobuf:"varint,2,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                             // the backup is complete
+	GoneBackups       []uint64               `protobuf:"varint,3,rep,packed,name=gone_backups,json=goneBackups,proto3" json:"gone_backups,omitempty"`             // by sequence: expired, or missing from the repository
+	ExpireSnapshots   []uint64               `protobuf:"varint,4,rep,packed,name=expire_snapshots,json=expireSnapshots,proto3" json:"expire_snapshots,omitempty"` // by sequence: delete them unless the retention keeps them
+	DamagedBackups    []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; sent by the drills of release 42b81ef5
+	Survey            *BackupSurvey          `protobuf:"bytes,6,opt,name=survey,proto3" json:"survey,omitempty"`
+	RepositoryFull    bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"`         // starts a sweep
+	Found             []*SourceBackup        `protobuf:"bytes,8,rep,name=found,proto3" json:"found,omitempty"`                                                  // instead: the newest backups of other clusters
+	RepositoryProblem string                 `protobuf:"bytes,9,opt,name=repository_problem,json=repositoryProblem,proto3" json:"repository_problem,omitempty"` // why the task cannot open it
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ReportRun) Reset() {
@@ -1922,6 +1931,13 @@ func (x *ReportRun) GetFound() []*SourceBackup {
 		return x.Found
 	}
 	return nil
+}
+
+func (x *ReportRun) GetRepositoryProblem() string {
+	if x != nil {
+		return x.RepositoryProblem
+	}
+	return ""
 }
 
 // BackupSurvey tells the cluster which backups a repository lists as good. A task first sends an empty
@@ -2164,6 +2180,7 @@ type RepositoryCondition struct {
 	Damage        []*BackupDamage        `protobuf:"bytes,2,rep,name=damage,proto3" json:"damage,omitempty"`
 	Survey        uint64                 `protobuf:"varint,3,opt,name=survey,proto3" json:"survey,omitempty"`                                   // only in Result: the number of the survey that has begun
 	SweptClockNs  int64                  `protobuf:"varint,4,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"` // when it was last swept because it was full; 0 if backups have expired since
+	Problem       string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`                                  // why a task could not open it, until one has used it again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2224,6 +2241,13 @@ func (x *RepositoryCondition) GetSweptClockNs() int64 {
 		return x.SweptClockNs
 	}
 	return 0
+}
+
+func (x *RepositoryCondition) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
 }
 
 // SchedulePolicy is a decision of the leader; compare-and-set on the revisions.
@@ -3118,11 +3142,12 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12.\n" +
 	"\bsnapshot\x18\x03 \x01(\v2\x12.cairn.v1.PointAgeR\bsnapshot\x12*\n" +
-	"\x06backup\x18\x04 \x01(\v2\x12.cairn.v1.PointAgeR\x06backup\"B\n" +
+	"\x06backup\x18\x04 \x01(\v2\x12.cairn.v1.PointAgeR\x06backup\"k\n" +
 	"\vPolicyQuery\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vwith_points\x18\x02 \x01(\bR\n" +
-	"withPoints\"\xe6\x02\n" +
+	"withPoints\x12'\n" +
+	"\x0fonly_conditions\x18\x03 \x01(\bR\x0eonlyConditions\"\xe6\x02\n" +
 	"\fPolicyReport\x126\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1a.cairn.v1.ProtectionPolicyR\bpolicies\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\x12 \n" +
@@ -3144,7 +3169,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"RequestRun\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x123\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x17.cairn.v1.PolicySubjectR\bsubjects\x12\x14\n" +
-	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xd9\x02\n" +
+	"\x05drill\x18\x03 \x01(\bR\x05drill\"\x8e\x03\n" +
 	"\tReportRun\x12\x1f\n" +
 	"\vsnapshot_of\x18\x01 \x03(\x04R\n" +
 	"snapshotOf\x12\x1b\n" +
@@ -3154,7 +3179,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x0fdamaged_backups\x18\x05 \x03(\x04R\x0edamagedBackups\x124\n" +
 	"\x06survey\x18\x06 \x01(\v2\x16.cairn.v1.BackupSurveyB\x04\xe8\xf0\x1b\bR\x06survey\x12-\n" +
 	"\x0frepository_full\x18\a \x01(\bB\x04\xe8\xf0\x1b\bR\x0erepositoryFull\x122\n" +
-	"\x05found\x18\b \x03(\v2\x16.cairn.v1.SourceBackupB\x04\xe8\xf0\x1b\bR\x05found\"w\n" +
+	"\x05found\x18\b \x03(\v2\x16.cairn.v1.SourceBackupB\x04\xe8\xf0\x1b\bR\x05found\x123\n" +
+	"\x12repository_problem\x18\t \x01(\tB\x04\xe8\xf0\x1b\tR\x11repositoryProblem\"w\n" +
 	"\fBackupSurvey\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x125\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x19.cairn.v1.SurveyedBackupsR\bsubjects\x12\x18\n" +
@@ -3172,14 +3198,15 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x02id\x18\x06 \x01(\tR\x02id\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
 	"\breplaced\x18\b \x01(\bR\breplaced\x12\x16\n" +
-	"\x06survey\x18\t \x01(\x04R\x06survey\"\xa3\x01\n" +
+	"\x06survey\x18\t \x01(\x04R\x06survey\"\xbd\x01\n" +
 	"\x13RepositoryCondition\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12.\n" +
 	"\x06damage\x18\x02 \x03(\v2\x16.cairn.v1.BackupDamageR\x06damage\x12\x16\n" +
 	"\x06survey\x18\x03 \x01(\x04R\x06survey\x12$\n" +
-	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\"\xe0\x03\n" +
+	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xe0\x03\n" +
 	"\x0eSchedulePolicy\x127\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1f.cairn.v1.SchedulePolicy.ActionR\x06action\x12\x16\n" +
 	"\x06policy\x18\x02 \x01(\tR\x06policy\x12'\n" +

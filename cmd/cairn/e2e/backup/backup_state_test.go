@@ -75,8 +75,8 @@ func agreedStates(n *testkit.Cluster, list ...string) (states string) {
 			states += letter[point.State == "bad"]
 		}
 	}
-	for _, b := range testkit.Decode[[]struct{ Damaged string }](n.T, n.OK(append(list, "ls", "nas", "-o", "json")...)) {
-		listed += letter[b.Damaged != ""]
+	for _, b := range testkit.Decode[[]struct{ State string }](n.T, n.OK(append(list, "ls", "nas", "-o", "json")...)) {
+		listed += letter[b.State == "damaged"]
 	}
 	if listed != states || states == "" {
 		n.T.Fatalf("the repository has the backups %q, and the policy %q", listed, states)
@@ -233,6 +233,20 @@ func TestLongFullRepositoryRecovers(t *testing.T) {
 	if tasks := n.OK("task", "ls", "--all"); strings.Count(tasks, "sweep repository") < 2 {
 		t.Errorf("the repository was not full twice:\n%s", tasks)
 	}
+}
+
+func TestVerificationReportsAnUnreachableRepository(t *testing.T) {
+	n := withNAS(t)
+	n.OK("backup", "create", "db", "nas")
+	n.Must(os.Rename(n.Beside("repo"), n.Beside("away")))
+	n.Fails("is mounted", "backup", "verify", "nas")
+	advice := n.AwaitFinding("repository-unreachable")
+	if listed := n.OK("repo", "ls"); !strings.Contains(listed, "unreachable") {
+		t.Error(listed)
+	}
+	n.Must(os.Rename(n.Beside("away"), n.Beside("repo")))
+	advice.Run("backup verify")
+	n.AwaitRecovery()
 }
 
 func TestSweepSparesARepositoryThatLacksItsIndexes(t *testing.T) {

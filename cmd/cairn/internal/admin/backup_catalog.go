@@ -121,6 +121,9 @@ func (c *repoCall) find(ctx context.Context, q backupQuery) (*backup.Index, erro
 // come first, oldest first, followed by incomplete and damaged ones.
 func (r RepoRef) Backups(ctx context.Context, volume string) (all []Backup, err error) {
 	err = r.Ask(ctx, "list", backupQuery{Name: volume}, &all)
+	for i := range all {
+		all[i].setState()
+	}
 	return all, err
 }
 
@@ -143,6 +146,7 @@ func listBackups(ctx context.Context, c *repoCall) (any, error) {
 // Show returns the backup VOLUME@ID, or the newest backup of VOLUME.
 func (r RepoRef) Show(ctx context.Context, name string) (b Backup, err error) {
 	err = r.Ask(ctx, "find", backupQuery{Name: name}, &b)
+	b.setState()
 	return b, err
 }
 

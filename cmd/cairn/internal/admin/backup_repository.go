@@ -128,7 +128,8 @@ func AtHome(path string) string {
 type Backup struct {
 	Volume    string `json:"volume"`
 	ID        string `json:"id"`
-	Complete  bool   `json:"complete"`
+	Complete  bool   `json:"complete"` // also if it has been damaged since
+	State     string `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
 	Created   string `json:"created"` // time of the snapshot
 	SizeBytes uint64 `json:"sizeBytes"`
 	Chunks    int    `json:"chunks"`       // chunks of 64 MiB that are not all zeros
@@ -150,11 +151,24 @@ type Backup struct {
 // Name returns VOLUME@ID.
 func (b Backup) Name() string { return ids.SnapshotName(b.Volume, b.ID) }
 
+// setState is also for the answers of hosts, which lack the state in release 1.2.0.
+func (b *Backup) setState() { b.State = backupState(b.Complete, b.Damaged) }
+
+func backupState(complete bool, damage string) string {
+	switch {
+	case damage != "":
+		return "damaged"
+	case complete:
+		return "complete"
+	}
+	return "incomplete"
+}
+
 // ViewBackup converts a backup to its JSON form.
 func ViewBackup(x *backup.Index, complete bool) Backup {
 	b := Backup{Volume: x.Volume, ID: x.ID, Complete: complete, Created: x.Created().Format(time.RFC3339), SizeBytes: x.SizeBytes, Chunks: len(x.Chunks), Read: x.Read,
 		Written: x.Written, Base: x.Base, Snapshot: x.Snapshot, ClusterID: x.ClusterUUID, Settings: x.Settings, Policy: x.Policy, Tiers: x.Tiers, Damaged: x.Damage}
-	if x.LockedUntilUnix != 0 {
+	if b.setState(); x.LockedUntilUnix != 0 {
 		b.LockedUntil = time.Unix(x.LockedUntilUnix, 0).UTC().Format(time.RFC3339)
 	}
 	return b

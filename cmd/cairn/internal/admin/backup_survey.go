@@ -38,6 +38,8 @@ type surveyRequest struct {
 	Names   []string `json:"names,omitempty"`   // volumes and documents
 	Deleted bool     `json:"deleted,omitempty"` // a user has deleted some of their backups
 	Damaged bool     `json:"damaged,omitempty"` // also all that the repository or the cluster knows to have damage
+
+	unreachable bool // the command has failed for that reason, so the survey should too
 }
 
 func runSurvey(ctx context.Context, run *TaskRun) (any, error) {
@@ -61,7 +63,12 @@ func runSurvey(ctx context.Context, run *TaskRun) (any, error) {
 func (r *TaskRun) reportRepository(ctx context.Context, outcome error) {
 	var err error
 	switch kind := r.task.Kind; {
-	case r.opened == nil || ctx.Err() != nil:
+	case ctx.Err() != nil:
+	case r.opened == nil && backup.Outside(outcome) != "" && r.task.Scope.GetRepository() != "":
+		if _, recorded, _ := r.Backups().writer(ctx); recorded { // by the same state version
+			_, err = r.reportRun(ctx, &pb.ReportRun{RepositoryProblem: strings.ToValidUTF8(status.Plain(outcome), "")})
+		}
+	case r.opened == nil:
 	case backup.Outside(outcome) == backup.Full:
 		_, err = r.reportRun(ctx, &pb.ReportRun{RepositoryFull: true})
 	case backup.Outside(outcome) != "", kind == policy.RunKind, kind == policy.VerifyKind, kind == surveyKind: // these have made their own
@@ -247,7 +254,7 @@ func (r RepoRef) updateCluster(ctx context.Context, s surveyRequest, outdated fu
 	if err == nil && rep.Policies.GetSurveys() {
 		err = r.awaitSurveys(ctx, s)
 	}
-	if err != nil {
+	if err != nil && !s.unreachable {
 		r.Say("warning: `cairn status` and `cairn protect show` may not show this before the next sweep or backup: %v", err)
 	}
 }

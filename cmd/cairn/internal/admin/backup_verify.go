@@ -60,6 +60,18 @@ func (v verified) report(ctx context.Context, r RepoRef, selected string) {
 	})
 }
 
+// noteUnreachable has a task try to open the repository, and record why it cannot.
+func (r RepoRef) noteUnreachable(ctx context.Context) {
+	if r.Repo != nil {
+		return
+	}
+	if row, err := r.Repositories().get(ctx, r.Name); err == nil {
+		if _, err := r.Repositories().hostsUp(ctx, row); err == nil { // or else the task would wait
+			r.updateCluster(ctx, surveyRequest{Damaged: true, unreachable: true}, nil)
+		}
+	}
+}
+
 // Verify reads the backup VOLUME@ID, the backups of VOLUME, or all backups if name is empty, and
 // checks every checksum. If it finds damage, it returns both the result and an error.
 func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error) {
@@ -67,6 +79,8 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	if err := r.Ask(ctx, "verify", backupQuery{Name: name}, &v); err != nil {
 		if k := status.Of(err); name != "" && (k == status.NotFound || k == status.Corrupt) { // its index is missing or damaged
 			v.report(ctx, r, name)
+		} else if k == status.Unavailable || k == status.Permission {
+			r.noteUnreachable(ctx)
 		}
 		return nil, err
 	}

@@ -100,7 +100,7 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 // or if the metadata leader is too old to have any.
 func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
 	w, err := s.List(ctx)
-	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Standbys) == 0 { // a tenant sees only its own policies
+	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Unreachable)+len(w.Standbys) == 0 { // a tenant sees only its own policies
 		return nil, nil
 	}
 	return w, err

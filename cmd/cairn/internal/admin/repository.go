@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -39,6 +40,7 @@ type Repository struct {
 	Key         string   `json:"credentialsKey,omitempty"` // the hosts' key that protects its credentials
 	Rate        uint64   `json:"bytesPerSecond,omitempty"` // limit of all its tasks together
 	ReadOnly    bool     `json:"readOnly,omitempty"`
+	Problem     string   `json:"problem,omitempty" doc:"why a task could not open it, unless one has used it since"`
 	Created     string   `json:"created"`
 	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
 
@@ -68,7 +70,20 @@ func (s RepositoryService) List(ctx context.Context) ([]Repository, error) {
 	for _, r := range rep.GetRepositories() {
 		out = append(out, viewRepository(r))
 	}
-	return out, nil
+	return out, s.addProblems(ctx, out)
+}
+
+func (s RepositoryService) addProblems(ctx context.Context, views []Repository) error {
+	if len(views) == 0 {
+		return nil
+	}
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{OnlyConditions: true}}})
+	for _, c := range rep.GetPolicies().GetDamaged() {
+		if i := slices.IndexFunc(views, func(r Repository) bool { return r.Name == c.Repository }); i >= 0 {
+			views[i].Problem = c.Problem
+		}
+	}
+	return err
 }
 
 // Show returns one repository.
@@ -77,7 +92,9 @@ func (s RepositoryService) Show(ctx context.Context, name string) (Repository, e
 	if err != nil {
 		return Repository{}, err
 	}
-	return viewRepository(row), nil
+	views := []Repository{viewRepository(row)}
+	err = s.addProblems(ctx, views)
+	return views[0], err
 }
 
 // get returns a repository's row, without its secrets.

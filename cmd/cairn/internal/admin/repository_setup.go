@@ -117,7 +117,10 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 		return nil, err
 	}
 	view, err := s.Show(ctx, r.Name)
-	return &AddedRepository{view, !found.Exists, setup.NewPhrase}, err
+	if err != nil { // the phrase must reach the user all the same
+		view = viewRepository(row)
+	}
+	return &AddedRepository{view, !found.Exists, setup.NewPhrase}, nil
 }
 
 // checkAdministrator refuses other callers before the steps that come first mislead them: a tenant's

@@ -79,11 +79,15 @@ func (r *TaskRun) readSources(ctx context.Context) (*sourceScan, error) {
 	for _, st := range rep.Policies.Standbys {
 		s.standbys[st.Standby.Id] = st.Standby
 	}
+	wasUnreachable := slices.ContainsFunc(rep.Policies.Damaged, func(c *pb.RepositoryCondition) bool { return c.Repository == s.policy.From && c.Problem != "" })
 	if rep, err = r.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}}); err != nil {
 		return nil, err
 	}
 	s.tenants = rep.Tenants
 	repo, err := r.Repositories().Open(ctx, r.task.Scope.Repository)
+	if err == nil && wasUnreachable {
+		err = r.survey(ctx, repo, surveyRequest{})
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -112,6 +112,7 @@ type VMBackup struct {
 	ID        string   `json:"id"`
 	Created   string   `json:"created,omitempty"` // time of the snapshot
 	Complete  bool     `json:"complete"`          // it has its manifest and all its volumes' backups, and no damage
+	State     string   `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
 	Manifest  bool     `json:"manifest"`          // false while the backup is running, or if it was cut short
 	Damaged   string   `json:"damaged,omitempty"` // why it cannot be restored
 	Volumes   []string `json:"volumes"`           // their backups, as VOLUME@ID
@@ -165,6 +166,7 @@ func vmBackupsOf(l backup.Listing) []VMBackup {
 	out := []VMBackup{}
 	for _, key := range slices.Sorted(maps.Keys(groups)) {
 		slices.Sort(groups[key].Volumes)
+		groups[key].State = backupState(groups[key].Complete, groups[key].Damaged)
 		out = append(out, *groups[key])
 	}
 	slices.SortStableFunc(out, func(a, b VMBackup) int { return backup.ByAge(a.first, b.first) })
@@ -219,6 +221,9 @@ func (r RepoRef) VMBackups(ctx context.Context, name string) (all []VMBackup, er
 		return nil, err
 	}
 	err = r.Ask(ctx, "vm-list", backupQuery{Name: name}, &all)
+	for i, b := range all { // a host of release 1.2.0 sends none
+		all[i].State = backupState(b.Complete, b.Damaged)
+	}
 	return all, err
 }
 

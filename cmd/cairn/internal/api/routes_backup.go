@@ -106,8 +106,12 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 		return nil, err
 	}
 	repo, err := in.open(ctx, false)
-	if status.Of(err) == status.NotFound { // the first backup creates it
-		return []admin.Backup{}, nil
+	if status.Of(err) == status.NotFound { // the first backup creates it, unless there has been one
+		rep, err := s.Meta.Query(ctx, admin.AllVolumes())
+		if err == nil {
+			err = s.Backups().CheckNotUnmounted(ctx, in.Where, rep.Volumes...)
+		}
+		return []admin.Backup{}, err
 	}
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -70,7 +71,7 @@ func (w *Protection) Findings() (out []Finding) {
 	if w == nil {
 		return nil
 	}
-	if out = append(w.damageFindings(), w.standbyFindings()...); len(w.Policies) == 0 {
+	if out = slices.Concat(w.unreachableFindings(), w.damageFindings(), w.standbyFindings()); len(w.Policies) == 0 {
 		return out
 	}
 	if w.Paused {

@@ -162,6 +162,9 @@ func lockPeriod(r admin.Repository) string {
 }
 
 func accessMode(r admin.Repository) string {
+	if r.Problem != "" {
+		return "unreachable"
+	}
 	if r.ReadOnly {
 		return "read-only"
 	}
@@ -202,6 +205,9 @@ func repoShow(c *command.Cluster) *cobra.Command {
 			rows := [][]string{{"name", r.Name}, {"location", r.URL}}
 			if r.Endpoint != "" {
 				rows = append(rows, []string{"endpoint", r.Endpoint}, []string{"region", units.Dash(r.Region)})
+			}
+			if r.Problem != "" {
+				rows = append(rows, []string{"problem", r.Problem})
 			}
 			return out.Show(r, nil, append(rows, [][]string{{"id", r.ID}, {"hosts", units.Dash(strings.Join(r.Hosts, ", "))}, {"tenant", units.Dash(r.Tenant)},
 				{"encrypted", yesNo(r.Encrypted)}, {"lock", lockPeriod(r)}, {"access", accessMode(r)}, {"bandwidth limit", bandwidth(r)},

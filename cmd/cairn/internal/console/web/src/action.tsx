@@ -3,7 +3,7 @@
 import type { LucideIcon } from "lucide-preact";
 import { Fragment, type ComponentChildren } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
-import { act, commandFor, refresh } from "./api";
+import { act, commandFor, outcomeOf, refresh } from "./api";
 import { notify } from "./notices";
 import { Seen } from "./seen";
 import type { Done } from "./types";
@@ -60,6 +60,7 @@ export interface ActionOf {
   first?: (v: Values) => Request | false; // must succeed before the request
   each?: (v: Values) => Request[]; // instead of path: independent requests
   result?: (out: unknown) => ComponentChildren; // if there is any, the dialog shows it
+  once?: boolean; // the result cannot be had again, so the dialog stays open until it has come
   done?: (out: unknown, v: Values) => void; // not of what goes on as a task
   disabled?: string; // why it cannot be done now
 }
@@ -186,6 +187,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
     if (r.method === "PUT") return { out: await upload(r.path, file.current!, setShare, closed.signal) };
     const done = await act(r.method ?? "POST", r.path, r.body ?? {}, requests.length > 1, seen.tagFor(r.path));
     seen.changed(r.path);
+    if (a.once && done.goesOn) done.out = await outcomeOf(done.goesOn);
     succeeded.current.add(JSON.stringify(r));
     return done;
   };
@@ -231,8 +233,9 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
     file.current = f.kind === "file" ? chosen : file.current;
     setMore({ [f.name]: text });
   };
+  const held = busy && a.once;
   return (
-    <dialog ref={box} onClose={close} aria-labelledby="action-title">
+    <dialog ref={box} onClose={() => (held ? box.current?.showModal() : close())} aria-labelledby="action-title">
       <h2 id="action-title">{a.title}</h2>
       {result ? (
         <>
@@ -276,7 +279,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
             <Trouble text={text} />
           ))}
           <footer>
-            <button type="button" onClick={close}>
+            <button type="button" onClick={close} disabled={held}>
               Cancel
             </button>
             <button type="submit" class={a.danger ? "danger" : "main"} disabled={busy || a.ready?.(v) === false || (a.confirm !== undefined && typed !== a.confirm)}>

@@ -61,6 +61,16 @@ export async function act<T>(method: string, path: string, body: unknown = {}, q
   return res.status === 202 ? { goesOn: out } : { out };
 }
 
+/** Waits for a request that goes on as a task, and returns its answer. A node that is silent for a while is asked again. */
+export async function outcomeOf<T>(task: Task): Promise<T> {
+  while (task.state === "running") {
+    await new Promise((rested) => setTimeout(rested, 1000));
+    task = await get<Task>(`/tasks/${task.id}`).catch((err: Refused) => (err.code === 0 || err.code > 500 ? task : Promise.reject(err)));
+  }
+  if (task.state !== "done") throw new Refused(500, task.error ?? "The task has failed.");
+  return task.result as T;
+}
+
 /** The command that does the same as a request. */
 export async function commandFor(method: string, path: string, body: unknown): Promise<string> {
   const only = path + (path.includes("?") ? "&" : "?") + "only=command";

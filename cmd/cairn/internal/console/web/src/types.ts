@@ -6,11 +6,13 @@ export interface AddedRepository {
   credentialsKey?: string;
   encrypted: boolean;
   endpoint?: string;
+  etag?: string;
   hosts: string[];
   id: string;
   lockSeconds: number;
   name: string;
   new: boolean;
+  problem?: string;
   readOnly?: boolean;
   recoveryPhrase?: string;
   region?: string;
@@ -93,6 +95,7 @@ export interface Backup {
   settings?: VolumeSettings;
   sizeBytes: number;
   snapshot: string;
+  state: string;
   tiers?: string[];
   volume: string;
   writtenBytes: number;
@@ -276,6 +279,7 @@ export interface Finding {
 export interface Golden {
   clones: string[];
   created: string;
+  etag?: string;
   from: string;
   name: string;
   sharedWith?: string[];
@@ -613,6 +617,7 @@ export interface NetworkEvent {
 
 export interface NotifyTarget {
   error?: string;
+  etag?: string;
   from?: string;
   hasCredential: boolean;
   kind: string;
@@ -741,6 +746,7 @@ export interface Policy {
   backupEverySeconds?: number;
   boot: boolean;
   drillEverySeconds?: number;
+  etag?: string;
   everySeconds: number;
   formerKeep?: Record<string, number>;
   formerKeepBackups?: Record<string, number>;
@@ -844,6 +850,7 @@ export interface Protection {
   standbys?: Standby[];
   unprotected: string[];
   unprotectedCount: number;
+  unreachableRepositories?: Record<string, string>;
   volumes: ProtectedVolume[];
 }
 
@@ -973,10 +980,12 @@ export interface Repository {
   credentialsKey?: string;
   encrypted: boolean;
   endpoint?: string;
+  etag?: string;
   hosts: string[];
   id: string;
   lockSeconds: number;
   name: string;
+  problem?: string;
   readOnly?: boolean;
   region?: string;
   swept?: string;
@@ -1058,6 +1067,7 @@ export interface Snapshot {
   created: string;
   dataLoss?: string;
   description?: string;
+  etag?: string;
   holds?: string[];
   layer: number;
   name: string;
@@ -1183,6 +1193,7 @@ export interface Summary {
 }
 
 export interface Swept {
+  doubtfulObjects?: number;
   freedObjects: number;
   lockedObjects: number;
 }
@@ -1236,6 +1247,7 @@ export interface Tenant {
   cpuQuota: number;
   deletedBytes: number;
   encryptedWith?: string;
+  etag?: string;
   iopsMax: number;
   logicalBytes: number;
   logicalQuotaBytes: number;
@@ -1297,6 +1309,7 @@ export interface VM {
   desired: string;
   disks: string[];
   display?: string;
+  etag?: string;
   generationId?: string;
   hardware?: VMHardware;
   host?: string;
@@ -1336,6 +1349,7 @@ export interface VMBackup {
   missing?: string[];
   policy?: string;
   sizeBytes: number;
+  state: string;
   vm: string;
   volumes: string[];
   writtenBytes: number;
@@ -1354,6 +1368,7 @@ export interface VMNetwork {
   bandwidthBytes?: number;
   bridge: string;
   dns?: string[];
+  etag?: string;
   gateways?: string[];
   mtu?: number;
   name: string;
@@ -1367,6 +1382,7 @@ export interface VMSnapshot {
   cpus: number;
   created: string;
   disks: string[];
+  etag?: string;
   frozen: boolean;
   memoryBytes: number;
   missing?: string[];

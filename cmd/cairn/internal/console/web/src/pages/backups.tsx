@@ -3,6 +3,7 @@ import { DatabaseBackup } from "lucide-preact";
 import { useContext } from "preact/hooks";
 import { Action } from "../action";
 import { useKnown, type Known } from "../api";
+import { newestFirst } from "../backup-list";
 import { bytes, count, moment } from "../format";
 import { Empty, Heading, timeOf } from "../page";
 import { go, to } from "../route";
@@ -25,7 +26,7 @@ export function Restore({ b, encrypted, repository }: { b: Backup; encrypted?: b
         { name: "name", label: "Name of the new volume", value: `${b.volume}-restored` },
         { name: "encrypted", label: "Encrypt the volume", kind: "check", value: key || encrypted ? "yes" : "" },
       ]}
-      disabled={b.complete ? undefined : `This backup is ${b.damaged ? "damaged" : "incomplete"}`}
+      disabled={b.state === "complete" ? undefined : `This backup is ${b.state}`}
       path={() => (repository ? to("repositories", repository, "restore") : "/backups/restore")}
       body={(x) => ({ backup: `${b.volume}@${b.id}`, name: x.name, ...(x.encrypted ? { encryptedWith: key ?? "default" } : key && { unencrypted: true }) })}
       done={(_, x) => go(to("volumes", x.name))}
@@ -36,7 +37,6 @@ export function Restore({ b, encrypted, repository }: { b: Backup; encrypted?: b
 type Any = Backup | VMBackup;
 
 const nameOf = (b: Any) => ("vm" in b ? b.vm : b.volume);
-const stateOf = (b: Any) => (b.complete ? "complete" : b.damaged ? "damaged" : "incomplete");
 
 function Delete({ rows, repository }: { rows: Any[]; repository: string }) {
   const what = count(rows.length, "backup");
@@ -47,8 +47,8 @@ function Delete({ rows, repository }: { rows: Any[]; repository: string }) {
 function List({ title, noun, known, repository }: { title: string; noun: string; known: Known<Any[]>; repository?: string }) {
   const columns: Column<Any>[] = [
     { title: noun, value: nameOf },
-    { title: "Created", value: (b) => timeOf(b.created), cell: (b) => (b.created && !b.damaged ? moment(b.created) : b.id) },
-    { title: "State", style: "minor", value: stateOf, cell: (b) => <State is={stateOf(b)} /> },
+    { title: "Created", value: (b) => timeOf(b.created), cell: (b) => (b.created ? moment(b.created) : b.id) },
+    { title: "State", style: "minor", value: (b) => b.state, cell: (b) => <State is={b.state} /> },
     { title: "Policy", style: "minor", value: (b) => b.policy ?? "" },
     { title: "Size", style: "number minor", value: (b) => b.sizeBytes, cell: (b) => bytes(b.sizeBytes) },
     { title: "Written", style: "number minor", value: (b) => b.writtenBytes, cell: (b) => bytes(b.writtenBytes) },
@@ -59,7 +59,7 @@ function List({ title, noun, known, repository }: { title: string; noun: string;
       <DataTable
         label={title}
         unsorted
-        known={partOf(known, (all) => [...all].sort((a, b) => b.id.localeCompare(a.id)))}
+        known={partOf(known, (all) => newestFirst(all, nameOf).map(({ b }) => b))}
         columns={columns}
         id={(b) => `${nameOf(b)} ${b.id} ${b.complete}`}
         bulk={repository ? (rows) => <Delete rows={rows} repository={repository} /> : undefined}

@@ -10,18 +10,24 @@ import { Empty, Heading } from "../page";
 import { to } from "../route";
 import { DataTable, type Column } from "../table";
 import type { AddedRepository, Repository, Verification } from "../types";
-import { Command, Link } from "../ui";
+import { Command, Link, Sentence, State } from "../ui";
 
 const hostsField = (now: string[]): Field => listField("hosts", "Hosts that can reach it", now, { optional: false });
 const onS3 = (v: Values): boolean => v.url.startsWith("s3://");
 
-const fields: Field[] = [
-  { name: "name", label: "Name" },
-  { name: "url", label: "Location", hint: "A directory that is mounted on the hosts, or s3://BUCKET/PREFIX." },
+const connection: Field[] = [
   { name: "endpoint", label: "Endpoint", optional: true, half: true, when: onS3 },
   { name: "region", label: "Region", optional: true, half: true, when: onS3 },
   { name: "accessKey", label: "Access key", optional: true, half: true, when: onS3 },
   { name: "secretKey", label: "Secret key", kind: "password", optional: true, half: true, when: onS3 },
+];
+
+const connectionOf = (v: Values): Body => ({ endpoint: v.endpoint, region: v.region, accessKey: v.accessKey, secretKey: v.secretKey });
+
+const fields: Field[] = [
+  { name: "name", label: "Name" },
+  { name: "url", label: "Location", hint: "A directory that is mounted on the hosts, or s3://BUCKET/PREFIX." },
+  ...connection,
   { name: "lock", label: "Make backups undeletable for (days)", kind: "number", optional: true, hint: "The bucket needs S3 Object Lock.", when: onS3 },
   hostsField(["all"]),
   { name: "tenant", label: "Tenant", optional: true, hint: "Its users may then back up to the repository." },
@@ -37,7 +43,7 @@ const requestFor = (v: Values): Body => ({
   tenant: v.tenant,
   ...(v.readOnly && { readOnly: true }),
   ...(v.encrypted ? { passphrase: v.passphrase } : { unencrypted: true }),
-  ...(onS3(v) && { endpoint: v.endpoint, region: v.region, accessKey: v.accessKey, secretKey: v.secretKey, lockSeconds: Number(v.lock) * 86_400 }),
+  ...(onS3(v) && { ...connectionOf(v), lockSeconds: Number(v.lock) * 86_400 }),
 });
 
 function recoveryPhrase(out: unknown): ComponentChildren {
@@ -56,20 +62,36 @@ function Buttons({ r }: { r: Repository }): JSX.Element {
         button="Edit"
         title={`Edit ${r.name}`}
         fields={[
+          { name: "url", label: "Location", value: r.url, hint: "Change it after you have moved the repository's files." },
+          ...connection.map((f) => ({ ...f, value: { endpoint: r.endpoint, region: r.region }[f.name], when: (v: Values) => v.url !== r.url && onS3(v) })),
+          { name: "passphrase", label: "Passphrase or recovery phrase", kind: "password", when: (v) => v.url !== r.url && r.encrypted },
           hostsField(r.hosts),
           { name: "tenant", label: "Tenant", optional: true, value: r.tenant },
         ]}
         path={() => at()}
-        body={(v) => ({ hosts: listOf(v.hosts), tenant: v.tenant })}
+        body={(v) => ({ hosts: listOf(v.hosts), tenant: v.tenant, ...(v.url !== r.url && { url: v.url, passphrase: v.passphrase, ...(onS3(v) && connectionOf(v)) }) })}
       />
       <Action may="removeRepository" button="Remove" danger title={`Remove ${r.name}`} text="Only the registration is removed. The backups stay." fields={r.encrypted ? [{ name: "forget", label: "I have its recovery phrase or passphrase", kind: "check", hint: "The cluster's copy of the key is deleted." }] : []} confirm={r.name} method="DELETE" path={(v) => at() + (v.forget ? "?forgetKey=true" : "")} />
     </>
   );
 }
 
+const locationOf = (r: Repository): string => r.url + (r.readOnly ? " (read-only)" : "");
+
+const Location = ({ r }: { r: Repository }): JSX.Element => (
+  <>
+    {locationOf(r)}
+    {r.problem && (
+      <p class="bad">
+        <State is="unreachable" /> <Sentence text={r.problem} />
+      </p>
+    )}
+  </>
+);
+
 const columns: Column<Repository>[] = [
   { title: "Name", value: (r) => r.name, cell: (r) => <Link to={to("backups", r.name)}>{r.name}</Link> },
-  { title: "Location", style: "wide", value: (r) => r.url + (r.readOnly ? " (read-only)" : "") },
+  { title: "Location", style: "wide", value: locationOf, cell: (r) => <Location r={r} /> },
   { title: "Hosts", style: "minor", value: (r) => (r.hosts.length > 3 ? count(r.hosts.length, "host") : r.hosts.join(", ")) },
   { title: "Encrypted", style: "minor", value: (r) => (r.encrypted ? "yes" : "no") },
   { title: "Locked for", style: "minor", value: (r) => (r.lockSeconds ? period(r.lockSeconds) : "") },
@@ -81,7 +103,7 @@ export function Repositories(): JSX.Element {
   return (
     <>
       <Heading title="Repositories" text="Backups are kept in directories or S3 buckets outside the cluster.">
-        <Action may="addRepository" primary icon={Plus} button="Add a repository" title="Add a repository" text="An empty location becomes a new repository. An existing one keeps its backups." fields={fields} path={() => "/repositories"} body={requestFor} result={recoveryPhrase} />
+        <Action may="addRepository" primary icon={Plus} button="Add a repository" title="Add a repository" text="An empty location becomes a new repository. An existing one keeps its backups." fields={fields} path={() => "/repositories"} body={requestFor} result={recoveryPhrase} once />
       </Heading>
       <section>
         <DataTable

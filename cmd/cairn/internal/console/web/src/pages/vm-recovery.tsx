@@ -23,7 +23,7 @@ export function RestoreVM({ b, repository }: { b: VMBackup; repository: string }
         { name: "name", label: "Name of the new VM", value: `${b.vm}-restored` },
         { name: "fresh", label: "Give it new MAC and IP addresses", kind: "check", value: "yes", hint: "The original's addresses are free only once the original is removed." },
       ]}
-      disabled={b.complete ? undefined : `This backup is ${b.damaged ? "damaged" : "incomplete"}`}
+      disabled={b.state === "complete" ? undefined : `This backup is ${b.state}`}
       path={() => to("repositories", repository, "vm-restore")}
       body={(v) => ({ backup: `${b.vm}@${b.id}`, name: v.name, newAddresses: !!v.fresh })}
       done={(_, v) => go(to("vms", v.name))}
@@ -100,12 +100,12 @@ function BackupsIn({ vm, repository }: { vm: string; repository: string }): JSX.
   const k = useKnown<VMBackup[]>(`${to("repositories", repository, "vm-backups")}?vm=${encodeURIComponent(vm)}`);
   const columns: Column<VMBackup>[] = [
     { title: `In ${repository}`, value: (b) => b.id, cell: (b) => (b.created ? moment(b.created) : b.id) },
-    { title: "State", value: (b) => String(b.complete), cell: (b) => <State is={b.complete ? "complete" : b.damaged ? "damaged" : "incomplete"} /> },
+    { title: "State", value: (b) => b.state, cell: (b) => <State is={b.state} /> },
     { title: "Policy", style: "minor", value: (b) => b.policy ?? "" },
     { title: "Written", style: "number minor", value: (b) => b.writtenBytes, cell: (b) => bytes(b.writtenBytes) },
     { title: "", cell: (b) => <RestoreVM b={b} repository={repository} /> },
   ];
-  return <DataTable label={`Backups in ${repository}`} plain unsorted known={partOf(k, (all) => [...all].sort((a, b) => b.id.localeCompare(a.id)))} columns={columns} id={(b) => b.id} empty={<p class="quiet">No backups in {repository} yet.</p>} />;
+  return <DataTable label={`Backups in ${repository}`} plain unsorted known={partOf(k, (all) => [...all].reverse())} columns={columns} id={(b) => b.id} empty={<p class="quiet">No backups in {repository} yet.</p>} />;
 }
 
 export function Recovery({ vm }: { vm: VM }): JSX.Element {

@@ -3,6 +3,7 @@ import { Camera, DatabaseBackup, Expand, Settings2, Trash2 } from "lucide-preact
 import { useContext, useState } from "preact/hooks";
 import { Action, sizeOf, type Field, type Values } from "../action";
 import { useKnown } from "../api";
+import { newestFirst } from "../backup-list";
 import { History } from "../chart";
 import { Chunks } from "../chunks";
 import { changed, choicesOf, limit, sizeLimit } from "../fields";
@@ -178,7 +179,7 @@ function SnapshotItem({ v, s, base }: { v: Volume; s: Snapshot; base: boolean })
 const BackupItem = ({ v, b, repository }: { v: Volume; b: Backup; repository?: string }) => (
   <li>
     <div>
-      <time>{b.damaged ? b.id : moment(b.created)}</time> <span class={`tag ${b.complete ? "good" : "warning"}`}>backup</span> <small>{b.complete ? `${bytes(b.writtenBytes)} written` : b.damaged ? "damaged" : "interrupted or in progress"}</small>
+      <time>{b.created ? moment(b.created) : b.id}</time> <span class={`tag ${b.state === "complete" ? "good" : "warning"}`}>backup</span> <small>{b.state === "complete" ? `${bytes(b.writtenBytes)} written` : b.damaged ? "damaged" : "interrupted or in progress"}</small>
     </div>
     <div class="actions">
       <Restore b={b} encrypted={!!v.encryptedWith} repository={repository} />
@@ -197,10 +198,10 @@ function Past({ v }: { v: Volume }) {
   const repository = picked ?? places[0]?.[0];
   const backups = useKnown<Backup[]>(repository ? to("repositories", repository, "backups") + of : places.length ? `/backups${of}` : null);
   const all = [
-    ...(snapshots.data ?? []).map((s) => ({ at: s.created, item: <SnapshotItem key={s.layer} v={v} s={s} base={!!backups.data?.some((b) => b.snapshot === s.name)} /> })),
-    ...(backups.data ?? []).map((b) => ({ at: b.created, item: <BackupItem key={`${b.id} ${b.complete}`} v={v} b={b} repository={repository || undefined} /> })),
+    ...(snapshots.data ?? []).map((s) => ({ at: Date.parse(s.created), item: <SnapshotItem key={s.layer} v={v} s={s} base={!!backups.data?.some((b) => b.snapshot === s.name)} /> })),
+    ...newestFirst(backups.data ?? [], () => v.name).reverse().map(({ b, at }) => ({ at, item: <BackupItem key={`${b.id} ${b.complete}`} v={v} b={b} repository={repository || undefined} /> })),
   ];
-  const [shown, more] = usePaged(all.reverse().sort((a, b) => Date.parse(b.at) - Date.parse(a.at)), 10);
+  const [shown, more] = usePaged(all.reverse().sort((a, b) => b.at - a.at), 10);
   return (
     <Section
       title="Snapshots and backups"
