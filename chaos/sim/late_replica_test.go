@@ -120,11 +120,15 @@ func (d *divergence) overwrite() {
 	d.expect("the blocks are overwritten", func() bool { return done })
 }
 
+func (d *divergence) diverged() bool {
+	return slices.ContainsFunc(d.meta.volume().Members, state.Diverged)
+}
+
 // lateReturn brings the late machines back, and gives resyncs, rebuilds and garbage collection their time.
 func (d *divergence) lateReturn() {
 	d.powerOn(d.late...)
 	d.recordOutage(0, d.late...)
-	d.expect("a replica is kept", func() bool { return slices.ContainsFunc(d.meta.volume().Members, state.Diverged) })
+	d.expect("a replica is kept", d.diverged)
 	d.pass(20 * time.Second)
 }
 
@@ -185,6 +189,10 @@ func TestLateReplicaIsKeptAndRevertedTo(t *testing.T) {
 	divergences(t, three, func(d *divergence) {
 		d.loseLastSecond(d.holders[1:]...)
 		d.overwrite()
+		d.powerOn(d.late...)
+		for end := d.now + 10*time.Second; d.failed == nil && d.now < end && !d.diverged(); { // none of these may reach it
+			d.overwrite()
+		}
 		d.lateReturn()
 		if v := d.meta.volume(); v.Recovered == nil || d.meta.member(d.late[0]).InSync == d.meta.member(d.late[1]).InSync {
 			d.violate("P2", "the loss is not reported, or the volume has not got its second replica: %s", d.picture())
@@ -210,8 +218,13 @@ func TestLateReplicaIsDiscarded(t *testing.T) {
 func TestLateReplicaOutlastsItsRebuild(t *testing.T) {
 	divergences(t, shape{hosts: 5, replicas: 3, local: true, flushes: 2, zeros: 10}, func(d *divergence) {
 		d.loseLastSecond(d.holders[1:]...)
+		overdue := &pb.Housekeeping{}
+		for _, n := range d.late {
+			overdue.Outages = append(overdue.Outages, &pb.OutageChange{Store: n.id[:], DownNs: int64(time.Hour), Overdue: true})
+		}
+		d.meta.apply(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: overdue}})
 		d.expect("the chunk is rebuilt", func() bool {
-			return len(slices.DeleteFunc(d.others(d.late...), func(n *node) bool { return !holds(d.meta.chunks()[0], n) })) > 1
+			return len(slices.DeleteFunc(d.others(d.late...), func(n *node) bool { return !holds(d.meta.chunks()[0], n) })) == 3
 		})
 		d.pass(10 * time.Second)
 		d.lateReturn()
