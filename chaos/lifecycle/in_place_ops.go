@@ -62,6 +62,9 @@ func (r *round) restoreInto(p inPlace) *command {
 		return nil
 	}
 	c := &command{args: r.decrypting(p.noun, "restore", registered, p.backup, "--into", p.name), volumes: p.volumes, promised: true}
+	if r.hasSafeCopies {
+		c.args = append(c.args, "--across-tenants")
+	}
 	for _, id := range p.volumes[len(p.from):] {
 		c.args = append(c.args, "--without", r.usable(id).name)
 	}

@@ -163,7 +163,12 @@ func planCancel(r *round, a []string) *command {
 	c := &command{args: []string{"task", "cancel", ""}, volumes: a[:1], busy: true}
 	c.setup = func(ctx context.Context) (err error) {
 		if err = r.register(ctx); err == nil {
-			c.args[2], err = r.insist(ctx, "backup", "create", r.usable(a[0]).name, registered, "--detach")
+			err = r.eventually(ctx, func() (err error) {
+				if c.args[2], err = r.must(ctx, "backup", "create", r.usable(a[0]).name, registered, "--detach"); c.args[2] != "" {
+					return nil // the task exists, even if it has no snapshot
+				}
+				return err
+			})
 		}
 		return err
 	}

@@ -53,6 +53,8 @@ type Source struct {
 	Web    bool                             // Path may be an HTTP or HTTPS URL
 	SHA256 []byte                           // expected checksum of the file as published; optional
 	Busy   func(n int64)                    // called as bytes are downloaded, unpacked or converted; optional
+	// TrustEnd accepts a piped image that is shorter than its contents declare; see CheckEnd.
+	TrustEnd bool
 	// KeepFree is the space in bytes that temporary files must leave on their file system; optional.
 	KeepFree uint64
 }
@@ -106,6 +108,11 @@ func (o *opener) image(ctx context.Context) (*Image, error) {
 	if img.Size == 0 {
 		return nil, errors.Join(status.Errorf(status.Invalid, "%s is empty: there is nothing to import", o.name), img.Close())
 	}
+	if o.piped {
+		if err := o.CheckEnd(img, img.Size); err != nil {
+			return nil, errors.Join(err, img.Close())
+		}
+	}
 	return img, nil
 }
 
@@ -134,6 +141,7 @@ type opener struct {
 	cut   int64      // end of the disk, if before the end of the file
 	sum   []byte     // SHA-256 of a download
 	begun *response  // the download, if OpenStream has begun it
+	piped bool       // the source is a pipe or a socket
 	stop  context.CancelCauseFunc
 
 	named, required declaration // for the file at hand, by its name and by Format
@@ -229,6 +237,7 @@ func (o *opener) openSource(ctx context.Context) (*os.File, error) {
 	case begun == 0 && (mode.IsRegular() || mode&os.ModeDevice != 0 && mode&os.ModeCharDevice == 0):
 		return f, nil
 	case begun > 0, mode&(os.ModeNamedPipe|os.ModeSocket) != 0:
+		o.piped = begun == 0
 		next, err := o.spoolPipe(ctx, f)
 		return next, errors.Join(err, f.Close())
 	case mode.IsDir():

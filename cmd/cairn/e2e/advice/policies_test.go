@@ -57,7 +57,7 @@ func TestLongTaskWaitsForItsRepository(t *testing.T) {
 	long(t)
 	c := startWithPolicy(t)
 	back := moveAway(c, c.Beside("repo"))
-	task := c.OK("volume", "backup", "v", "nas", "--detach")
+	task := fmt.Sprint(testkit.Decode[uint64](t, c.Cairn("volume", "backup", "v", "nas", "--detach").Out)) // fails for want of a snapshot
 	c.AwaitFinding("task-waiting", "remove the cause")
 	back()
 	c.AwaitRecovery()

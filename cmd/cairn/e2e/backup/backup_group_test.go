@@ -33,7 +33,7 @@ func TestLongBackupGroupIsCrashConsistent(t *testing.T) {
 		n.OK("volume", "backup", "log", "data", repo, "--begin")
 		then := n.Image("data@" + lastSnapshot(t, n, "data"))
 		k.AwaitProgress()
-		names := strings.Fields(n.OK("volume", "backup", "log", "data", repo))
+		names := strings.Fields(n.OK("volume", "backup", "log", "data", repo, "--finish"))
 		if len(names) != 2 || strings.TrimPrefix(names[0], "data@") != strings.TrimPrefix(names[1], "log@") {
 			t.Fatalf("two volumes have the backups %v", names)
 		}

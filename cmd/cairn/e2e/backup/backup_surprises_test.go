@@ -81,7 +81,7 @@ func checkBackupAfterFailure(n *testkit.Cluster, repo string) {
 	n.OK("backup", "create", "db", repo, "--begin")
 	then := n.Image("db")
 	n.WriteTo("db", 6)
-	name := n.OK("backup", "create", "db", repo)
+	name := n.OK("backup", "create", "db", repo, "--finish")
 	if !bytes.Equal(backupImage(n, repo, name), then) {
 		n.T.Errorf("backup %s does not hold the data of the last --begin", name)
 	}
@@ -89,11 +89,11 @@ func checkBackupAfterFailure(n *testkit.Cluster, repo string) {
 
 	n.OK("volume", "create", "log", "--size", "16M")
 	n.OK("backup", "create", "db", "log", repo, "--begin")
-	name = n.OK("backup", "create", "db", repo, "--full") // as if the copy of the group were killed after db
+	name = n.OK("backup", "create", "db", repo, "--finish", "--full") // as if the copy of the group were killed after db
 	if w := testkit.Decode[admin.Backup](n.T, n.OK("backup", "show", repo, name, "-o", "json")); w.Base != "" {
 		n.T.Errorf("--full after --begin made an incremental backup: %+v", w)
 	}
-	if out := n.OK("backup", "create", "db", "log", repo); out != name+"\n"+strings.Replace(name, "db@", "log@", 1) {
+	if out := n.OK("backup", "create", "db", "log", repo, "--finish"); out != name+"\n"+strings.Replace(name, "db@", "log@", 1) {
 		n.T.Errorf("the rest of a group printed %q, want both volumes", out)
 	}
 

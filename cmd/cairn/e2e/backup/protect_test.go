@@ -91,12 +91,12 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 	}
 }
 
-func TestProtectRunWarnsOfMissingNames(t *testing.T) {
+func TestProtectRunFailsForMissingNames(t *testing.T) {
 	t.Parallel()
 	n := testkit.Shared(t)
 	n.OK("volume", "create", "db", "--size", "16M")
 	n.OK("protect", "set", "prod", "--volume", "db", "--volume", "logs", "--every", "300d", "--keep", "last=2")
-	if r := n.Cairn("protect", "run", "prod"); r.Status != testkit.ExitOK || !strings.Contains(r.Err, "does not exist: volume logs") {
+	if r := n.Cairn("protect", "run", "prod"); r.Status == testkit.ExitOK || !strings.Contains(r.Err, "does not exist: volume logs") || len(snapshotsOf(n, "db")) == 0 {
 		t.Errorf("%+v", r)
 	}
 	n.Refuses("names volume logs, which does not exist", "protect", "run", "prod", "logs")

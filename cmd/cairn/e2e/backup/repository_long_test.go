@@ -172,7 +172,7 @@ func TestLongImmutableRepositoryAfterDisaster(t *testing.T) {
 	for code, says := range map[string]string{"QuotaExceeded": "is full", "ExpiredToken": "repo set offsite --credentials"} {
 		n.WriteTo("db", 7)
 		g.refusal.Store(&code)
-		id := detached(n, "backup", "create", "db", "offsite")
+		id := testkit.Decode[uint64](t, n.Cairn("backup", "create", "db", "offsite", "--detach").Out) // fails if the refusal precedes the snapshot
 		awaitReason(n, id, says)
 		g.refusal.Store(nil)
 		n.OK("repo", "set", "offsite", "--credentials")

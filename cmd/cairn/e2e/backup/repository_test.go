@@ -113,7 +113,11 @@ func checkUnmountedShares(n *testkit.Cluster, registered, path string) {
 	n.OK("volume", "rm", "never-saved", "--now")
 	n.Must(os.RemoveAll(path))
 	n.Must(os.Mkdir(path, 0o700))
-	id := detached(n, "backup", "create", "db", "nas")
+	r := n.Cairn("backup", "create", "db", "nas", "--detach")
+	if r.Status == testkit.ExitOK || !strings.Contains(r.Err, "has not taken its snapshot") {
+		n.T.Errorf("a detached backup that cannot begin: %+v", r)
+	}
+	id := testkit.Decode[uint64](n.T, r.Out)
 	awaitReason(n, id, "mount")
 	for _, dir := range []string{registered, path} {
 		n.Must(os.Remove(dir)) // fails unless it is still empty

@@ -37,8 +37,7 @@ func repoOperations() map[string]repoOperation {
 // backupQuery selects backups.
 type backupQuery struct {
 	Name string `json:"name"` // VOLUME@ID, VOLUME or ""
-	// If Cluster is not nil, a VOLUME that several clusters have backed up is ambiguous, unless its
-	// newest backup is of the cluster with this id.
+	// If Cluster is not nil, a VOLUME must be unambiguous for the cluster with this id.
 	Cluster *string `json:"cluster,omitempty"`
 }
 
@@ -114,7 +113,7 @@ func (c *repoCall) find(ctx context.Context, q backupQuery) (*backup.Index, erro
 	case err != nil || q.Cluster == nil:
 		return x, err
 	}
-	return x, checkUnambiguous(ctx, c.repo, q.Name, x, *q.Cluster)
+	return x, checkUnambiguous(ctx, c.repo, q.Name, x, *q.Cluster, c.row.GetTenant())
 }
 
 // Backups lists the backups of a volume, or of all volumes if volume is empty. Complete backups
@@ -150,8 +149,7 @@ func (r RepoRef) Show(ctx context.Context, name string) (b Backup, err error) {
 	return b, err
 }
 
-// choose is Show for a caller that wants the backup's data. It refuses a VOLUME that several
-// clusters have backed up, unless the newest backup is of the session's cluster.
+// choose is Show for a caller that wants the backup's data. It refuses a VOLUME as checkUnambiguous does.
 func (r RepoRef) choose(ctx context.Context, name string) (b Backup, err error) {
 	own := ""
 	if r.Meta != nil {

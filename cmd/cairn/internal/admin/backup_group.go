@@ -24,14 +24,15 @@ type CreateBackup struct {
 	BackupOptions
 
 	// The rest is only for a repository that is not registered.
-	BeginOnly bool                `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
-	BreakLock bool                `json:"-"` // proceed even if another process holds the repository lock
-	Open      OpenFunc            `json:"-"` // called only if all volumes exist
-	Done      func(*backup.Index) `json:"-"` // called for each volume's backup
+	BeginOnly  bool                `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
+	FinishOnly bool                `json:"-" flag:"finish" doc:"only copy the snapshot that --begin has taken"`
+	BreakLock  bool                `json:"-"` // proceed even if another process holds the repository lock
+	Open       OpenFunc            `json:"-"` // called only if all volumes exist
+	Done       func(*backup.Index) `json:"-"` // called for each volume's backup
 }
 
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
-// one ID. They hold the data as of this call, or as of the call with BeginOnly that precedes it.
+// one ID. They hold the data as of this call, or with FinishOnly as of the call with BeginOnly that precedes it.
 func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	steps, err := s.Tasks().Here(notRegistered)
 	if err := cmp.Or(r.checkRate(), err); err != nil {
@@ -68,7 +69,8 @@ func (s BackupService) locked(ctx context.Context, repo *backup.Repo, names []st
 }
 
 // runHere first completes an interrupted backup, so that its work is not repeated. That backup lacks
-// everything written since, so a new one follows it, unless the user took its snapshot in advance.
+// everything written since, so a new one follows it. So it does after a backup that was only begun,
+// whose program may have died long ago.
 func (g *groupBackup) runHere(ctx context.Context, r CreateBackup) error {
 	of, err := g.backupSources(ctx, g.repo, r.Volumes)
 	if err != nil {
@@ -84,15 +86,20 @@ func (g *groupBackup) runHere(ctx context.Context, r CreateBackup) error {
 			}
 		}()
 	}
-	if xs := resumable(of); len(xs) > 0 && !r.BeginOnly {
+	xs := resumable(of)
+	if r.FinishOnly && (len(xs) == 0 || !xs[0].Deferred) {
+		return status.Errorf(status.NotFound, "%s has no begun backup of %s, or its snapshot is gone: run the command with --begin first", g.repo, units.Some(r.Volumes))
+	}
+	if len(xs) > 0 && !r.BeginOnly {
 		for _, x := range xs {
 			g.Say("resuming backup %s, which holds the data as of %s (%s done)", x.Name(), x.Created().Format(time.RFC3339), units.Count(len(x.Done), "chunk"))
 		}
 		if g.at.ID = xs[0].ID; xs[0].Deferred { // a failure keeps that snapshot
-			_, err := g.copy(ctx, r.Done)
-			return err
-		}
-		if _, err := g.copy(ctx, func(x *backup.Index) { g.Say("%s is complete; a backup of the current data follows", x.Name()) }); err != nil {
+			if _, err := g.copy(ctx, r.Done); err != nil || r.FinishOnly {
+				return err
+			}
+			g.Say("the begun backup is complete; a backup of the current data follows, which --finish would omit")
+		} else if _, err := g.copy(ctx, func(x *backup.Index) { g.Say("%s is complete; a backup of the current data follows", x.Name()) }); err != nil {
 			return g.abandon(ctx, of, err)
 		}
 		if of, err = g.backupSources(ctx, g.repo, r.Volumes); err != nil {

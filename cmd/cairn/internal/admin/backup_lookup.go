@@ -1,4 +1,5 @@
-// This file resolves backup names in a repository that several clusters may share.
+// This file resolves backup names in a repository that several clusters may share, and in which
+// several volumes may have had one name.
 
 package admin
 
@@ -41,7 +42,7 @@ func (s BackupService) orderDocument(ctx context.Context, repo *backup.Repo, x *
 }
 
 // Find finds the backup to restore: VOLUME@ID, or the newest of VOLUME. It refuses a
-// bare name that several clusters have backed up, unless the newest backup is this cluster's.
+// bare name as checkUnambiguous does.
 func (s BackupService) Find(ctx context.Context, repo *backup.Repo, name string) (*backup.Index, error) {
 	x, err := repo.Find(ctx, name)
 	if err != nil {
@@ -49,7 +50,7 @@ func (s BackupService) Find(ctx context.Context, repo *backup.Repo, name string)
 	}
 	own, err := s.clusterUUID(ctx)
 	if err == nil {
-		err = checkUnambiguous(ctx, repo, name, x, own)
+		err = checkUnambiguous(ctx, repo, name, x, own, "")
 	}
 	if err != nil {
 		return nil, err
@@ -60,12 +61,13 @@ func (s BackupService) Find(ctx context.Context, repo *backup.Repo, name string)
 // backupClockSkew is how far in the future a backup may be dated and still count as the newest.
 const backupClockSkew = 5 * time.Minute
 
-// checkUnambiguous refuses x as the meaning of name for the cluster with the id own. It also refuses a backup
-// that may be the newest only because of a wrong clock.
-func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *backup.Index, own string) error {
+// checkUnambiguous refuses x, the newest backup, as the meaning of a bare name for the cluster with the id own:
+// if several clusters have backed up that name and x is another cluster's, if the name has passed from one volume
+// or VM to another, or if x may be the newest only because of a wrong clock. tenant is as for ofTenant.
+func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *backup.Index, own, tenant string) error {
 	present := time.Now().Add(backupClockSkew)
 	foreign, future := x.ClusterUUID != "" && x.ClusterUUID != own, x.Created().After(present)
-	if ids.IsSnapshot(name) || !foreign && !future {
+	if ids.IsSnapshot(name) {
 		return nil
 	}
 	what, subject := "volume", x.Volume
@@ -82,8 +84,23 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 			return status.Errorf(status.Conflict, "several clusters have backed up a %s named %s to %s: specify the backup, for example %s of %s or %s of %s",
 				what, subject, repo, ids.SnapshotName(subject, x.ID), whichCluster(x, own), ids.SnapshotName(subject, o.ID), whichCluster(o, own))
 		}
+		if ofTenant(tenant, o) && areNamesakes(x, o) {
+			return status.Errorf(status.Conflict, "more than one %s has been backed up to %s under the name %s: specify the backup, for example %s of the latest one or %s of an earlier one",
+				what, repo, subject, ids.SnapshotName(subject, x.ID), ids.SnapshotName(subject, o.ID))
+		}
 	}
 	return err
+}
+
+// areNamesakes reports whether two backups with one name are of different volumes or VMs of one cluster.
+func areNamesakes(a, b *backup.Index) bool {
+	if a.ClusterUUID != b.ClusterUUID {
+		return false
+	}
+	if a.Lineage.ID != "" && b.Lineage.ID != "" { // it outlasts a move to another site and back
+		return a.Lineage.ID != b.Lineage.ID
+	}
+	return a.VolumeID != b.VolumeID
 }
 
 func whichCluster(x *backup.Index, own string) string {

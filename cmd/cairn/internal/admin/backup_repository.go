@@ -127,6 +127,7 @@ func AtHome(path string) string {
 // Backup is the JSON form of a backup.
 type Backup struct {
 	Volume    string `json:"volume"`
+	VolumeID  uint64 `json:"volumeId,omitempty"`
 	ID        string `json:"id"`
 	Complete  bool   `json:"complete"` // also if it has been damaged since
 	State     string `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
@@ -166,7 +167,7 @@ func backupState(complete bool, damage string) string {
 
 // ViewBackup converts a backup to its JSON form.
 func ViewBackup(x *backup.Index, complete bool) Backup {
-	b := Backup{Volume: x.Volume, ID: x.ID, Complete: complete, Created: x.Created().Format(time.RFC3339), SizeBytes: x.SizeBytes, Chunks: len(x.Chunks), Read: x.Read,
+	b := Backup{Volume: x.Volume, VolumeID: x.VolumeID, ID: x.ID, Complete: complete, Created: x.Created().Format(time.RFC3339), SizeBytes: x.SizeBytes, Chunks: len(x.Chunks), Read: x.Read,
 		Written: x.Written, Base: x.Base, Snapshot: x.Snapshot, ClusterID: x.ClusterUUID, Settings: x.Settings, Policy: x.Policy, Tiers: x.Tiers, Damaged: x.Damage}
 	if b.setState(); x.LockedUntilUnix != 0 {
 		b.LockedUntil = time.Unix(x.LockedUntilUnix, 0).UTC().Format(time.RFC3339)

@@ -87,6 +87,7 @@ func (r RestoreNewVM) vmArguments() (RestoreVM, error) {
 type RestoreIntoVolume struct {
 	Backup string `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
 	Into   string `json:"into" doc:"detached volume to overwrite"`
+	OverwriteOption
 	DecryptOption
 	CopyLimit
 }

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -50,7 +51,32 @@ func (s BackupService) CreateIn(ctx context.Context, r CreateBackup) (made []Bac
 	}
 	err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: "backup", Arguments: args, Summary: fmt.Sprintf("back up %s to %s", units.Some(names), repository),
 		Scope: &pb.TaskScope{ReadVolumes: args.Volumes, Locks: []string{fmt.Sprintf("backup %d to %s", args.Volumes[0], repository)}}}, &made)
-	return made, err
+	return made, s.awaitInstant(ctx, err)
+}
+
+// awaitInstant returns the error of an operation that has started a backup task. If that is a *Detached, it first
+// waits for the task's snapshot, so that the caller's next writes are not in the backup. It does not wait
+// for a task that has been postponed, which may be for days.
+func (s BackupService) awaitInstant(ctx context.Context, err error) error {
+	var d *Detached
+	if !errors.As(err, &d) {
+		return err
+	}
+	taken := func(t *pb.Task) bool {
+		return t.State == pb.TaskState_TASK_STATE_DONE || slices.Contains([]string{"copy", "bases"}, t.GetProgress().GetStep())
+	}
+	w := &taskWatch{s: &Session{Meta: s.Meta, Say: s.Say}} // without a progress bar
+	w.enough = func(t *pb.Task) bool { return taken(t) || t.State == pb.TaskState_TASK_STATE_WAITING }
+	t, err := w.untilEnd(ctx, d.Task.Id)
+	switch {
+	case err != nil:
+		return &Detached{d.Task, err}
+	case TaskEnded(t):
+		err = resultOf(t, nil)
+	case !taken(t):
+		err = status.Errorf(status.Unavailable, "task %d has not taken its snapshot, so later writes may be in the backup: %s; it keeps trying, and `cairn task wait %[1]d` follows it", t.Id, t.Reason)
+	}
+	return &Detached{t, err}
 }
 
 func runBackup(ctx context.Context, run *TaskRun) (any, error) {

@@ -46,6 +46,7 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 
 func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs) error {
 	src := image.Source{Path: "-", InName: args.from, Format: r.Format, Say: s.Say, KeepFree: image.DaemonKeepsFree}
+	src.TrustEnd = true // an upload declares its length
 	declared := src
 	raw, content, err := declared.StartsRaw(r.Content, r.SizeBytes)
 	if err != nil {

@@ -26,11 +26,13 @@ type ImportVolume struct {
 	Replicas  uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`
 	WrappedBy string `json:"encryptedWith,omitempty" flag:"encrypt,joined" doc:"encrypt the volume; the optional value names the [[key]] that wraps its key"`
 	Format    string `json:"format,omitempty" flag:"format" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`
+
+	AllowTruncated bool `json:"-" flag:"allow-truncated" doc:"accept a piped image that is shorter than its partition table or file system"`
 }
 
 // Import creates a volume and fills it from a disk image.
 func (s VolumeService) Import(ctx context.Context, r ImportVolume, src image.Source) error {
-	src.Format = r.Format
+	src.Format, src.TrustEnd = r.Format, r.AllowTruncated
 	return s.startImport(ctx, importArgs{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Key: r.WrappedBy}, src)
 }
 
@@ -190,7 +192,7 @@ func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.S
 // image. If it needs a temporary file, a later attempt downloads it again, and then continues the copy.
 func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src image.Source) (err error) {
 	if canStream(op, src) {
-		return run.Volumes().importStream(ctx, op, src.In)
+		return run.Volumes().importStream(ctx, op, src)
 	}
 	var at importCursor
 	if err := run.Cursor(&at); err != nil {

@@ -117,14 +117,15 @@ func (s PolicyService) await(ctx context.Context, rep *pb.QueryReply, r RequestR
 	return out, nil
 }
 
-// choose returns the subjects that a request is for, and the labels of those that cannot be drilled.
+// choose returns the subjects that a request is for, and the labels of those that do not exist or cannot be drilled.
 func (s PolicyService) choose(rep *pb.QueryReply, r RequestRuns) (chosen []*pb.ProtectionStatus, skipped []string, err error) {
 	if r.Drill && rep.Policies.Policies[0].Repository == "" {
 		return nil, nil, status.Errorf(status.Invalid, "policy %s makes no backups, so there is nothing to drill: give it a repository with `cairn protect set %[1]s --to`", r.Policy)
 	}
 	missing := health.ViewProtection(rep).Policies[0].Missing // the labels of rep.Policies.Missing
 	if len(missing) > 0 && len(r.Names) == 0 {
-		s.Say("warning: policy %s names what does not exist: %s", r.Policy, units.Some(missing))
+		s.Say("policy %s names what does not exist: %s; correct it with `cairn protect set %[1]s`", r.Policy, units.Some(missing))
+		skipped = missing
 	}
 	for _, name := range r.Names {
 		if !slices.ContainsFunc(rep.Protections, func(st *pb.ProtectionStatus) bool { return st.Selected && st.Name == name }) {

@@ -25,6 +25,7 @@ type RestoreInPlace struct {
 	Backup  string   `json:"backup" doc:"VM@ID, or VM for its latest backup"`
 	Into    string   `json:"into" doc:"stopped VM to overwrite"`
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave as they are"`
+	OverwriteOption
 	DecryptOption
 	CopyLimit
 }
@@ -100,8 +101,11 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		return done, err
 	}
 	b, err := r.choose(ctx, req.Backup)
+	if err == nil {
+		err = r.checkSameVolume(ctx, req.Backup, b, v)
+	}
 	if err == nil && b.Settings != nil {
-		err = req.checkInto(b.Name(), b.Settings.Key, v)
+		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.checkInto(b.Name(), b.Settings.Key, v))
 	}
 	if err != nil {
 		return done, err

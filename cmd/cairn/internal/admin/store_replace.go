@@ -119,7 +119,7 @@ func (s StoreService) replacedAlready(ctx context.Context, old string, d Replace
 		}
 		s.Say("task %d has already done this: %s", t.Id, s.removedText(ctx, r.Old))
 		if s.TaskOptions.Detach {
-			return nil, &Detached{t}
+			return nil, &Detached{Task: t}
 		}
 		return &r, nil
 	}

@@ -33,7 +33,10 @@ type TaskOptions struct {
 }
 
 // Detached is the error of an operation that has started its task and was told not to wait.
-type Detached struct{ Task *pb.Task }
+type Detached struct {
+	Task *pb.Task
+	Err  error // why the caller cannot rely on the task yet; usually nil
+}
 
 func (d *Detached) Error() string { return fmt.Sprintf("task %d runs in the cluster", d.Task.Id) }
 
@@ -154,7 +157,7 @@ func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
 		s.TaskOptions.Started(t)
 	}
 	if s.TaskOptions.Detach {
-		return &Detached{t}
+		return &Detached{Task: t}
 	}
 	w := &taskWatch{s: s.Session, told: t.LogLines}
 	defer w.endBar()
@@ -215,14 +218,15 @@ func TaskEnded(t *pb.Task) bool { return t != nil && state.TaskEnded(t) }
 // taskWatch shows a task's row to the user of a session.
 type taskWatch struct {
 	s      *Session
-	told   uint64 // lines of the log that were shown
-	reason string // the last reason that was shown
+	told   uint64              // lines of the log that were shown
+	reason string              // the last reason that was shown
+	enough func(*pb.Task) bool // ends the watch early; may be nil
 
 	bar   Progress
 	shown *pb.TaskProgress // by bar
 }
 
-// untilEnd polls a task until it has ended. It outlasts any outage of the metadata service.
+// untilEnd polls a task until it has ended, or w.enough accepts it. It outlasts any outage of the metadata service.
 func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
@@ -232,7 +236,7 @@ func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
 		switch k := status.Of(err); {
 		case err == nil:
 			away = false
-			if w.relay(t); TaskEnded(t) {
+			if w.relay(t); TaskEnded(t) || w.enough != nil && w.enough(t) {
 				return t, nil
 			}
 		case ctx.Err() != nil:

@@ -65,7 +65,7 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volum
 			return made, err
 		}
 		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: kind, Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
-		return made, err
+		return made, s.Backups().awaitInstant(ctx, err)
 	}
 	run, err := s.Tasks().Here(notRegistered)
 	if err != nil {

@@ -31,6 +31,9 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	if err != nil {
 		return done, err
 	}
+	if err := checkSameVM(req.Backup, m, original, vm, volumes[vm.Volume]); err != nil {
+		return done, err
+	}
 	from, err := planRestore(chosen, m, original)
 	if err != nil {
 		return done, err
@@ -44,7 +47,9 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 		scope.WriteVolumes = append(scope.WriteVolumes, volumes[name].Id)
 	}
 	for i, part := range p.parts {
-		if err := req.checkInto(part.backup, from.disks[i].Key, part.into); err != nil {
+		tenant := cmp.Or(cmp.Or(part.into, volumes[vm.Volume]).GetTenant(), vm.GetNeeds().GetTenant())
+		if err := cmp.Or(req.checkTenant(part.backup, cmp.Or(from.disks[i].Tenant, original.GetNeeds().GetTenant()), "VM "+vm.Name, tenant),
+			req.checkInto(part.backup, from.disks[i].Key, part.into)); err != nil {
 			return done, err
 		}
 		if d := from.disks[i]; part.into == nil {
@@ -57,7 +62,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 			}
 		}
 	}
-	req.Backup = chosen.Backup
+	req.Backup, req.OverwriteOption = chosen.Backup, OverwriteOption{} // the task does not check again
 	return r.startInPlace(ctx, req, "VM", scope, func() error { return s.checkReturningDisks(ctx, from, p) })
 }
 

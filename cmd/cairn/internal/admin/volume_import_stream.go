@@ -27,18 +27,26 @@ func canStream(op *pb.CreateVolume, src image.Source) bool {
 }
 
 // importStream fills a new volume from a stream.
-func (s VolumeService) importStream(ctx context.Context, op *pb.CreateVolume, in *os.File) error {
+func (s VolumeService) importStream(ctx context.Context, op *pb.CreateVolume, src image.Source) error {
 	name, size := op.Name, int64(op.SizeBytes)
 	return s.fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		bar := s.Progress("importing "+name, size)
-		err := streamIn(ctx, failFastWriter{dev}, in, size, bar.Add)
+		err := streamIn(ctx, failFastWriter{dev}, src.In, size, bar.Add, src.CheckEnd)
 		bar.Finish(err)
 		return err
 	})
 }
 
-// streamIn copies in to the start of a disk of size bytes.
-func streamIn(ctx context.Context, to io.WriterAt, in io.Reader, size int64, step func(int64)) error {
+// diskHead is the start of a disk, where its headers are. The rest reads as zeros.
+type diskHead []byte
+
+func (h diskHead) ReadAt(p []byte, off int64) (int, error) {
+	clear(p[copy(p, h[min(off, int64(len(h))):]):])
+	return len(p), nil
+}
+
+// streamIn copies in to the start of a disk of size bytes. At the end, it passes check what has arrived.
+func streamIn(ctx context.Context, to io.WriterAt, in io.Reader, size int64, step func(int64), check func(io.ReaderAt, int64) error) error {
 	type piece struct {
 		data []byte
 		err  error // io.EOF on the last piece
@@ -59,6 +67,7 @@ func streamIn(ctx context.Context, to io.WriterAt, in io.Reader, size int64, ste
 			}
 		}
 	}()
+	var head diskHead
 	for off := int64(0); ; {
 		select {
 		case p := <-pieces:
@@ -68,13 +77,16 @@ func streamIn(ctx context.Context, to io.WriterAt, in io.Reader, size int64, ste
 			if err := writePiece(to, p.data, off); err != nil {
 				return err
 			}
+			if off == 0 {
+				head = p.data
+			}
 			off += int64(len(p.data))
 			step(int64(len(p.data)))
 			switch {
 			case errors.Is(p.err, io.EOF) && off == 0:
 				return status.Errorf(status.Invalid, "standard input is empty: there is nothing to import")
 			case errors.Is(p.err, io.EOF):
-				return nil
+				return check(head, off)
 			case p.err != nil:
 				return fmt.Errorf("cannot read the image at byte %d: %w", off, p.err)
 			}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -15,10 +16,12 @@ type memDisk []byte
 
 func (w memDisk) WriteAt(p []byte, off int64) (int, error) { return copy(w[off:], p), nil }
 
+var checkEnd = image.Source{}.CheckEnd
+
 func TestStreamIn(t *testing.T) {
 	image := append(append(bytes.Repeat([]byte{1}, imagePiece), make([]byte, 2*imagePiece)...), "the end"...)
 	disk := make(memDisk, 4*imagePiece)
-	if err := streamIn(t.Context(), disk, iotest.HalfReader(bytes.NewReader(image)), int64(len(disk)), func(int64) {}); err != nil || !bytes.Equal(disk[:len(image)], image) {
+	if err := streamIn(t.Context(), disk, iotest.HalfReader(bytes.NewReader(image)), int64(len(disk)), func(int64) {}, checkEnd); err != nil || !bytes.Equal(disk[:len(image)], image) {
 		t.Errorf("what was written is not what came: %v", err)
 	}
 	lost := errors.New("lost")
@@ -30,7 +33,7 @@ func TestStreamIn(t *testing.T) {
 		{bytes.NewReader(nil), func(err error) bool { return status.Of(err) == status.Invalid }},
 		{io.MultiReader(bytes.NewReader(image), iotest.ErrReader(lost)), func(err error) bool { return errors.Is(err, lost) }},
 	} {
-		if err := streamIn(t.Context(), disk, c.in, int64(len(disk)), func(int64) {}); !c.want(err) {
+		if err := streamIn(t.Context(), disk, c.in, int64(len(disk)), func(int64) {}, checkEnd); !c.want(err) {
 			t.Errorf("%v", err)
 		}
 	}

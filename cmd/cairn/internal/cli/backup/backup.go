@@ -59,12 +59,12 @@ backup. Several volumes are snapshotted at the same instant, and their backups g
 
 With a registered repository, the cluster runs the backup as a task (see "cairn task"), which continues
 if the terminal or a host is lost, and waits while the repository is full or unreachable. Ctrl-C
-cancels it.
+cancels it. --detach returns when the snapshot has been taken.
 
 With a directory or s3://, the command does the work itself. If it was interrupted, even by kill -9,
 the next one completes that backup and then backs up what has changed since. With --begin, it only
-takes the snapshot; run it again without --begin to copy the data of that instant. A new repository
-is unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
+takes the snapshot, and with --finish, it only copies that snapshot. A new repository is
+unencrypted. To create an encrypted one, run "cairn repo encrypt REPO" first.
 
 An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.RepoHelp,
 		Example: "  cairn backup create db offsite\n  cairn backup create db-data db-log /mnt/backup\n  cairn backup create db s3://disks/cluster-1",
@@ -86,7 +86,8 @@ An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.R
 			return errors.Join(err, out.Result(made, ""))
 		},
 	})
-	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "begin")
+	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "begin", "finish")
+	cmd.MarkFlagsMutuallyExclusive("begin", "finish")
 	command.BreakLockFlag(cmd, &r.BreakLock)
 	return c.AsTask(cmd)
 }
@@ -97,8 +98,8 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	switch {
 	case err != nil:
 		return err
-	case name != "" && r.BeginOnly:
-		return command.Usagef("--begin needs a directory or s3://: a backup to a registered repository freezes a VM's file systems through its guest agent")
+	case name != "" && (r.BeginOnly || r.FinishOnly):
+		return command.Usagef("--begin needs a directory or s3://, as does --finish: a backup to a registered repository freezes a VM's file systems through its guest agent")
 	case name != "":
 		r.Location = name
 		made, err := s.Backups().CreateIn(ctx, r)
@@ -118,9 +119,11 @@ func Restore(c *command.Cluster) *cobra.Command {
 	arg := command.RepoArg{Cluster: c, Passphrase: &pass}
 	var r admin.RestoreNewVolume
 	var into string
+	var overwrite admin.OverwriteOption
 	cmd := &cobra.Command{
 		Use: "restore REPO VOLUME[@BACKUP] [NEW]", Short: "Restore a backup to a new volume, or into an existing one", Args: cobra.ExactArgs(3),
-		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored.
+		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored, unless several
+volumes have been backed up under that name.
 
 With --into instead of NEW, an existing, detached volume gets the backup's data. Only the differences are
 downloaded, and a snapshot keeps the previous data. This needs a registered repository.
@@ -140,7 +143,8 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 				return err
 			}
 			if into != "" {
-				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
+				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, OverwriteOption: overwrite,
+					DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
 				return err
 			}
 			r.Backup, r.Name = args[1], args[2]
@@ -149,6 +153,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 		ValidArgsFunction: noCompletion,
 	}
 	command.IntoFlag(command.Bind(cmd, &r), &into, "volume", "bwlimit", "no-encrypt")
+	command.Bind(cmd, &overwrite)
 	pass.Register(cmd.Flags())
 	return c.AsTask(c.WithVolume(arg.AsOfFlag(cmd), func(args []string) string { return into + strings.Join(args[2:], "") }))
 }

@@ -37,7 +37,7 @@ func (c *Cluster) AsTask(cmd *cobra.Command) *cobra.Command {
 		if !errors.As(err, &d) {
 			return err
 		}
-		return output.Of(cmd).Result(admin.ViewTask(d.Task), fmt.Sprint(d.Task.Id))
+		return errors.Join(output.Of(cmd).Result(admin.ViewTask(d.Task), fmt.Sprint(d.Task.Id)), d.Err)
 	}
 	return cmd
 }

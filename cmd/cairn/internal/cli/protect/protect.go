@@ -59,7 +59,8 @@ func run(c *command.Cluster) *cobra.Command {
 	return request(c, false, &cobra.Command{
 		Use: "run POLICY [NAME...]", Short: "Run a policy now",
 		Long: `Run a policy now, for all its volumes and VMs or for the named ones. Each gets a snapshot and, if
-the policy has a repository, a backup. The command waits for the runs, and fails if one of them does.
+the policy has a repository, a backup. The command waits for the runs, and fails if one of them does,
+or if the policy names a volume or VM that does not exist.
 
 The runs belong to the policy, so Ctrl-C does not cancel them. They do not move its schedule.`,
 		Example: "  cairn protect run prod\n  cairn protect run prod db metadata",

@@ -143,7 +143,8 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 					return err
 				}
 				if into != "" {
-					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
+					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, OverwriteOption: admin.OverwriteOption(r.Crossing),
+						DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
 					return showResult(ctx, s, &out, into)
@@ -157,7 +158,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 		},
 	})
 	command.Bind(cmd, &r).MarkFlagsMutuallyExclusive("nic", "no-nics")
-	command.IntoFlag(cmd, &into, "VM", "bwlimit", "no-encrypt", "without", "output")
+	command.IntoFlag(cmd, &into, "VM", "across-tenants", "bwlimit", "no-encrypt", "without", "output")
 	arg.Passphrase.Register(cmd.Flags())
 	return c.AsTask(arg.AsOfFlag(cmd))
 }

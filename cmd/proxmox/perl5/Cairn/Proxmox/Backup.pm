@@ -367,7 +367,7 @@ sub backup_vm {
     # Held until the archive names the backups.
     my $lock = take_lock($self, LOCK_SH);
     my @limit = $info->{'bandwidth-limit'} ? ('--bwlimit', max(int($info->{'bandwidth-limit'}), LOWEST_RATE)) : ();
-    my $copy = repo($self, 'create', sort(values %$disks), repository($self), @limit);
+    my $copy = repo($self, 'create', sort(values %$disks), repository($self), '--finish', @limit);
     my @done = %$disks ? split(/\n/, Cairn::Proxmox::Command::cairn($storage, $copy, timeout => undef)) : ();
 
     my $archive = { config => $config, firewall => $info->{'firewall-config'}, disks => {} };
