@@ -95,6 +95,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - The log has eras, by which stores prove a revert. Closed volumes adopt the stores' records.
 	//   - A volume counts its rollbacks, restores and recoveries, which its clients cannot outlive.
 	//   - Replicas that return late, with flushed writes that their volume lacks, are kept.
+	//   - A rollback keeps a NIC's firewall rules. A key of single sign-on records its account.
 	9: nil,
 }
 

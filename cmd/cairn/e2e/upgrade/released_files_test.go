@@ -179,6 +179,7 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.refusesFinish("has not verified it")
 			f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
 			f.refusesFinish("cairn volume retention --minimum")
+			f.refusesFinish("require_vm_isolation = true")
 			f.finishUpgrade()
 		} else {
 			f.Start("host-1")

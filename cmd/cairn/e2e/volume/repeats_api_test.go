@@ -148,6 +148,13 @@ func TestLongConditionalRequests(t *testing.T) {
 			t.Errorf("%s has no ETag, or a different one on each node", path)
 		}
 	}
+	for list, path := range map[string]string{"/vms": "/vms/acme.m", "/policies": "/policies/p", "/volumes": "/volumes/acme.v"} {
+		if tag := a.want(200, "GET "+path).Get("ETag"); !strings.Contains(a.want(200, "GET "+list).body, tag) {
+			t.Errorf("%s lacks the ETag %s", list, tag)
+		}
+	}
+	a.want(412, "DELETE /images/base", "Cairn-Seen", "0123")
+	a.want(412, `POST /policies/removed {"volumes":["acme.v"],"everySeconds":86400,"keep":{"last":2}}`, "Cairn-Seen", "0123")
 	twice("DELETE /policies/p?ifExists=true", "DELETE /vms/acme.m?ifExists=true", "DELETE /images/base?ifExists=true")
 
 	a.want(409, "DELETE /vms/acme.m?ifExists=true&now=true")

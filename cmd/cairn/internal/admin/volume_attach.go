@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -42,7 +43,7 @@ func (s VolumeService) HandOver(ctx context.Context, name, host string, force bo
 // ViewVolume converts a volume's metadata to its JSON form.
 func ViewVolume(v *pb.Volume) health.Volume {
 	w := health.Volume{ID: v.Id, Name: v.Name, SizeBytes: v.SizeBytes, Allocated: min(state.AllocatedBytes(v), v.SizeBytes), Trimmed: len(v.EmptyRuns) > 0, Replicas: v.Replicas, Wanted: v.ReplicasWanted, Domain: v.Domain,
-		Epoch: v.Epoch, Revision: v.Revision, Holder: v.HolderHost, State: "free", Created: units.Time(v.CreatedUnixNs), Members: []health.Member{}}
+		Epoch: v.Epoch, Revision: v.Revision, Holder: v.HolderHost, State: "free", Created: units.Time(v.CreatedUnixNs), Members: []health.Member{}, ETag: etag.Of(v)}
 	w.Layers(v)
 	if w.Borrowed = v.Borrowed || v.Maintenance; v.HolderHost != "" {
 		w.State = "attached"

@@ -117,6 +117,8 @@ type Volume struct {
 	full        uint64               `json:"-"`                // writes that are waiting for free space
 	fullOn      []string             `json:"-"`                // the hosts whose stores are full
 	Closed      bool                 `json:"closed,omitempty"` // restored from a metadata backup, and waiting for `cairn volume trust`
+
+	ETag string `json:"etag,omitempty"`
 }
 
 // Admin fills in the volume's administrative settings and health from its metadata record.

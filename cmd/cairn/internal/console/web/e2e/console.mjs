@@ -60,6 +60,16 @@ async function main(browser, link) {
     await submit("Grow");
     await page.locator("dd").getByText("1.3 GiB").waitFor();
 
+    log("a dialog does not act on a volume that has changed since it was opened");
+    refusals.push(/ 412 /);
+    await button("Remove").click();
+    await dialog.getByLabel(/Type db/).fill("db");
+    cairn("volume", "resize", "db", "--size", "1400M");
+    await page.locator("dd").getByText("1.4 GiB").first().waitFor();
+    await dialog.getByRole("button", { name: "Remove" }).click();
+    await dialog.getByRole("alert").getByText("Nothing was done").waitFor();
+    await dialog.getByRole("button", { name: "Cancel" }).click();
+
     log("attach it and write to it");
     await button("Attach").click();
     await dialog.getByLabel("Host").selectOption("host-1");

@@ -1408,6 +1408,7 @@ export interface Volume {
   deleted?: string;
   encryptedWith?: string;
   epoch: number;
+  etag?: string;
   failureDomain: string;
   headerAuthenticated?: boolean;
   health?: string;
