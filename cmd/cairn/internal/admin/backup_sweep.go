@@ -230,11 +230,8 @@ func (s BackupService) sourceExists(ctx context.Context, x *backup.Index) (_ boo
 const pointLookups = 16
 
 // expectNewestPoints gives a receipt to those of the policies' newest good backups that the task's repository
-// lacks, so that no sweep takes their data for unused. Only packs say which backup they belong to.
+// lacks, so that no sweep takes their data for unused.
 func (r *TaskRun) expectNewestPoints(ctx context.Context, repo *backup.Repo) error {
-	if repo.Format() > thirdReleaseFormat {
-		return nil
-	}
 	names, err := r.newestPoints(ctx)
 	var missing sync.Map
 	g := copier.NewGroup(ctx, pointLookups)
