@@ -367,8 +367,9 @@ func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork,
 	if err != nil {
 		return VMNetwork{}, err
 	}
+	compares := s.Repeat != nil && s.Repeat.IfNotExists // then change replaces nothing
 	for _, n := range all {
-		if n.Name == r.Name && !s.ifNotExists() && (n.Vlan != 0 && r.VLAN == nil || n.BandwidthBytes != 0 && r.Bandwidth == nil) {
+		if n.Name == r.Name && !compares && (n.Vlan != 0 && r.VLAN == nil || n.BandwidthBytes != 0 && r.Bandwidth == nil) {
 			return VMNetwork{}, status.Errorf(status.Invalid, "network %s has a VLAN or a bandwidth limit that the request leaves out: repeat vlan (%d) and bandwidthBytes (%d), or give 0 to remove them",
 				n.Name, n.Vlan, n.BandwidthBytes)
 		}
