@@ -98,6 +98,7 @@ export interface Backup {
   state: string;
   tiers?: string[];
   volume: string;
+  volumeId?: number;
   writtenBytes: number;
 }
 
