@@ -11,7 +11,9 @@ import (
 func TestChangesNameWhatTheySaw(t *testing.T) {
 	t.Parallel()
 	c := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
-	run := func(line string, more ...string) testkit.Result { return c.Cairn(append(strings.Fields(line), more...)...) }
+	run := func(line string, more ...string) testkit.Result {
+		return c.Cairn(append(strings.Fields(line), more...)...)
+	}
 	ok := func(line string, more ...string) string { return c.OK(append(strings.Fields(line), more...)...) }
 	tagOf := func(list string) string {
 		all := testkit.Decode[[]struct{ ETag string }](t, ok(list, "-o", "json"))
