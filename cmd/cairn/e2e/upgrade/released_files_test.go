@@ -177,7 +177,10 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.Start("host-1")
 			f.ok("volume", "create", "cairn-upgrade-check", "--size", "1M", "--tag", "upgrading="+strings.Split(fixtureMeta, ":")[0])
 			f.refusesFinish("has not verified it")
-			f.ok("upgrade", "--exec", "false", "--backup-dir", f.Dir) // only the verification is left
+			r := testkit.Run(t, testkit.Binary(t), "upgrade", "--exec", "false", "--backup-dir", f.Dir, "--meta", fixtureMeta) // only the verification is left
+			if r.Status != testkit.ExitOK || !strings.Contains(r.Err, "will ask for the safe default undelete-period") {
+				t.Fatalf("%+v", r)
+			}
 			f.refusesFinish("cairn volume retention --minimum")
 			f.refusesFinish("require_vm_isolation = true")
 			f.finishUpgrade()

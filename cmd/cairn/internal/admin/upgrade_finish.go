@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -59,11 +60,10 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	if err := u.checkMayFinish(newest.Version, r.Force); err != nil {
 		return 0, err
 	}
-	retention, err := s.Volumes().Retention(ctx)
+	missing, err := u.missingDefaults(ctx)
 	if err != nil {
 		return 0, err
 	}
-	missing := u.cluster.MissingDefaults(retention.MinimumSeconds)
 	if err := checkDeclined(missing, r.Decline, u.cluster.StateVersion()); err != nil {
 		return 0, err
 	}
@@ -80,6 +80,26 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 		s.Say("declined %s: %s; to change that, %s", d.Name, d.What, d.Remedy)
 	}
 	return newest.Knows, nil
+}
+
+func (u *upgrader) missingDefaults(ctx context.Context) ([]health.MissingDefault, error) {
+	retention, err := u.Volumes().Retention(ctx)
+	return u.cluster.MissingDefaults(retention.MinimumSeconds), err
+}
+
+// announceDefaults says, before an upgrade begins, what its last step will ask for.
+func (u *upgrader) announceDefaults(ctx context.Context) error {
+	if u.Rollback || u.cluster.StateVersion() == state.Format {
+		return nil
+	}
+	missing, err := u.missingDefaults(ctx)
+	if err != nil {
+		return err
+	}
+	for _, d := range missing {
+		u.Say("`cairn upgrade finish` will ask for the safe default %s, because %s: %s", d.Name, d.What, d.Remedy)
+	}
+	return nil
 }
 
 // checkDeclined fails unless each missing default is declined. version is the state version in use.
