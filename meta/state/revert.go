@@ -5,7 +5,6 @@
 package state
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
@@ -63,7 +62,9 @@ func (a *apply) closeAfterRevert(lostEras []uint64) {
 	for _, id := range volumes {
 		v := VolumeByID(a.kv, id)
 		leased := v.Moved || v.HolderSession != ""
-		closeVolume(v, cmp.Or(v.RestoredUnixNs, max(a.now, 1)))
+		if v.NameSettled = false; v.RestoredUnixNs == 0 { // a second jump would falsify BackupEpoch and BackupRevision
+			closeVolume(v, max(a.now, 1))
+		}
 		clearHolder(v)
 		v.Moved = leased
 		put(a.kv, key(tVolume, id), v)

@@ -117,6 +117,18 @@ func TestStoreProvesARevert(t *testing.T) {
 }
 
 // What the stores know is expected after a restore, but the restored cluster can be reverted in its turn.
+// A second store can prove more of the same revert. A survey must still find the epoch from before it.
+func TestVolumeIsClosedOnlyOnce(t *testing.T) {
+	c := withEras(t)
+	v := c.filled("v", 1)
+	for range 2 {
+		c.ok(storeKnows(&pb.StoreKnowledge{LastVolume: u64(c.kv.Get(key(tMeta, "volume"))) + 1}))
+	}
+	if closed := c.volume("v"); c.eventsSaying("gone back in time") != 2 || uint32(BackupEpoch(closed)) != v.Epoch || BackupRevision(closed) > v.Revision+2 {
+		t.Errorf("%v was closed as %v", v, closed)
+	}
+}
+
 func TestRevertAfterARestore(t *testing.T) {
 	c := withEras(t)
 	c.filled("v", 0)
