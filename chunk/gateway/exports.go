@@ -64,8 +64,10 @@ func (x exports) OpenBound(name string, was ids.Binding) (t volume.Target, now i
 	}
 	switch {
 	case here && v.snapshot == "":
-		v.noteReturn(was)
-		t = x.forSurvivor(v)
+		lost := v.noteReturn(was)
+		if t = x.forSurvivor(v, lost); lost && !x.reopens {
+			now.RecoveredUnixNs = outlivedLoss
+		}
 	case here && was.Known() && was.RecoveredUnixNs < now.RecoveredUnixNs: // a command or an attach has opened the view again
 		return nil, now, x.g.errRecovered(name)
 	}
@@ -75,7 +77,7 @@ func (x exports) OpenBound(name string, was ids.Binding) (t volume.Target, now i
 // binding returns that of a client that opens v now.
 func (v *Volume) binding() ids.Binding {
 	b := v.atAttach
-	b.RecoveredUnixNs = max(b.RecoveredUnixNs, v.recoveries.latest.Load())
+	b.RecoveredUnixNs = max(v.recoveredAt, v.recoveries.latest.Load())
 	return b
 }
 

@@ -106,7 +106,7 @@ func (x *arrival) identify() (ids.Binding, error) {
 			return ids.Binding{}, err
 		}
 		now := state.BindingOf(v, "")
-		now.RecoveredUnixNs = max(now.RecoveredUnixNs, lastRecovery(origins))
+		now.RecoveredUnixNs = max(recoveredAt(v), lastRecovery(origins))
 		x.bound.CompareAndSwap(nil, &now)
 	}
 	return *x.bound.Load(), nil

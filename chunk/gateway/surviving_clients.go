@@ -3,8 +3,8 @@
 // flush must fail.
 //
 // Such a client may come without its binding. So every connection counts as one until a flush has been
-// answered or a new client is announced, and again once a binding shows that one has returned. If the
-// writes may be lost, the flushes of those connections fail for as long as they stay open.
+// answered or a new client is announced. If the writes may be lost, the flushes of those connections
+// fail for as long as they stay open. A loss that a binding shows concerns only its client, until that restarts.
 
 package gateway
 
@@ -43,7 +43,12 @@ func (s *survivors) inherit(v *pb.Volume) {
 
 // NewClient announces that the next connections to a volume do not rely on writes from before its
 // attach, unless their binding says so.
-func (g *Gateway) NewClient(name string) { g.survivors.set(name, noSurvivor) }
+func (g *Gateway) NewClient(name string) {
+	g.survivors.set(name, noSurvivor)
+	if v, err := g.Volume(name); err == nil {
+		v.untold.Store(false)
+	}
+}
 
 // HasClients reports whether an NBD client or a vhost-user-blk device has a volume open.
 func (g *Gateway) HasClients(name string) bool {
@@ -71,23 +76,34 @@ func (g *Gateway) noteAttach(old, v *Volume) {
 	v.recordLostWrites()
 }
 
-// noteReturn notes a client that opens v with its last binding, however long it has been away.
-func (v *Volume) noteReturn(was ids.Binding) {
-	earlier := v.unflushed && was.Epoch < v.epoch
+// outlivedLoss, as a binding's RecoveredUnixNs, precedes every recovery. So the verdict stays with that client.
+const outlivedLoss = -1
+
+// historyFormat is the first state version at which a forced recovery makes ids.Binding.Check refuse a client.
+const historyFormat = 9
+
+// noteReturn notes a client that opens v with its last binding, however long it has been away. It reports
+// whether that client is known to have outlived a loss.
+func (v *Volume) noteReturn(was ids.Binding) (lost bool) {
+	earlier, recovered := v.unflushed && was.Epoch < v.epoch, v.atAttach.RecoveredUnixNs
+	if v.trusted && v.g.stateVersion.Load() < historyFormat { // nothing says whether it was forced
+		recovered = v.recoveredAt
+	}
 	switch {
 	case !was.Known():
-	case was.RecoveredUnixNs < v.binding().RecoveredUnixNs, earlier && was.Epoch < v.lossEpoch:
-		v.g.survivors.raise(v.name, affectedSurvivor)
-	case earlier:
+	case was.RecoveredUnixNs < max(recovered, v.recoveries.latest.Load()), earlier && (was.Epoch < v.lossEpoch || v.noneIntact.Load()):
+		return true
+	case earlier: // the attach may yet find a loss
 		v.g.survivors.raise(v.name, runningSurvivor)
 		v.recordLostWrites()
 	}
+	return false
 }
 
 // checkClientInformed refuses a handover while a connected client has yet to learn of a loss, because the
 // next host would not tell it.
 func (v *Volume) checkClientInformed() error {
-	if !v.lostWritesOf(v.g.survivors.of(v.name)) || !v.g.HasClients(v.name) {
+	if !v.untold.Load() && !v.lostWritesOf(v.g.survivors.of(v.name)) || !v.g.HasClients(v.name) {
 		return nil
 	}
 	return status.Errorf(status.Held, "volume %s cannot move, because its client may rely on writes that were lost in a crash: restart the client or its VM first", v.name)
@@ -107,12 +123,20 @@ func (v *Volume) lostWritesOf(who survival) bool {
 		v.noneIntact.Load() && (who == runningSurvivor || who == localSurvivor && stageLost != nil && stageLost())
 }
 
-// forSurvivor returns the target for a client that opens v.
-func (x exports) forSurvivor(v *Volume) volume.Target {
+// forSurvivor returns the target for a client that opens v. lost is the result of noteReturn.
+func (x exports) forSurvivor(v *Volume, lost bool) volume.Target {
+	if lost && x.reopens { // a device is the guest itself, and keeps its binding for the next one
+		x.g.survivors.raise(v.name, affectedSurvivor)
+	} else if !x.g.HasClients(v.name) { // beside other clients, it may be a mere reader
+		v.untold.Store(lost)
+	}
 	x.g.survivors.raise(v.name, noSurvivor)
 	x.g.survivors.passTo(v)
-	recoveries := v.recoveries.count.Load()
-	if who := x.g.survivors.of(v.name); who > noSurvivor || v.clone {
+	recoveries, who := v.recoveries.count.Load(), x.g.survivors.of(v.name)
+	if lost {
+		who = affectedSurvivor
+	}
+	if who > noSurvivor || v.clone {
 		return &survivorTarget{Volume: v, who: who, recoveries: recoveries, reopens: x.reopens}
 	}
 	return v
@@ -126,12 +150,16 @@ type survivorTarget struct {
 	recoveries int32 // of the origins, when it connected
 	reopens    bool  // see exports
 	first      sync.Once
+	wrote      sync.Once
 }
 
 // Submit implements volume.Target. Only the answer to a flush can be judged, because the volume may
 // still be attaching.
 func (t *survivorTarget) Submit(ops []*volume.Op) {
 	for _, op := range ops {
+		if t.who == affectedSurvivor && op.Kind != volume.OpRead {
+			t.wrote.Do(func() { t.untold.Store(true) })
+		}
 		if client, ok := op.User.(volume.Completer); ok && (op.Kind == volume.OpFlush || op.FUA && op.Kind != volume.OpRead) {
 			op.User = &survivorFlush{t, client}
 		}
@@ -143,6 +171,9 @@ func (t *survivorTarget) Submit(ops []*volume.Op) {
 func (t *survivorTarget) lostWrites() bool {
 	g, lost := t.g, t.lostWritesOf(t.who)
 	retried := func() bool { return t.reopens || g.hasDevice(t.name) } // on a new target, which must fail too
+	if t.who == affectedSurvivor {
+		t.untold.Store(false)
+	}
 	if t.recoveries != t.Volume.recoveries.count.Load() {
 		if !retried() {
 			g.survivors.swap(t.name, affectedSurvivor, noSurvivor)

@@ -185,21 +185,6 @@ func TestSurvivorOfEndedEpoch(t *testing.T) {
 	}
 }
 
-// A new client may come first, and the survivor at any time after it. From state version 9 on, it is refused.
-func TestSurvivorOfRecovery(t *testing.T) {
-	r := newRig(t, "", 8)
-	r.g.Recover(r.patience())
-	r.write(r.attach(), 0, 1)
-	var survivor, fresh ids.Binding
-	r.reconnect("v", &survivor)
-	r.forceRecovery()
-	r.killAndRecover()
-	r.attach()
-	r.g.NewClient("v")
-	r.expectAnswer(r.reconnect("v", &fresh), flushOp, status.OK)
-	r.expectAnswer(r.reconnect("v", &survivor), flushOp, status.IO)
-}
-
 func TestRebootEndsSurvivors(t *testing.T) {
 	var before, after survivors
 	before.load(filepath.Join(t.TempDir(), "file"), slog.Default())

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"math"
 	"os"
 	"sync"
 
@@ -84,11 +85,19 @@ func (s *survivors) read() (lost map[string]bool, err error) {
 		return nil, err
 	}
 	f := survivorFile{Bindings: s.bindings}
-	if err := json.Unmarshal(b, &f); err != nil || f.Boot != s.boot {
+	if err := json.Unmarshal(b, &f); err != nil {
 		return nil, err
 	}
-	maps.Copy(s.epochs, f.Epochs)
-	return f.Lost, nil
+	if f.Boot == s.boot {
+		maps.Copy(s.epochs, f.Epochs)
+		return f.Lost, nil
+	}
+	for name, c := range f.Epochs { // for remote clients, whose bindings say which recoveries they know
+		if c.Epoch > 0 {
+			s.epochs[name] = clientEpoch{c.Volume, c.Epoch, math.MaxInt64}
+		}
+	}
+	return nil, nil
 }
 
 func (s *survivors) of(name string) survival {

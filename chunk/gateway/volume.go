@@ -60,6 +60,10 @@ type Volume struct {
 	leased   atomic.Int64  // end of the metadata lease, on CLOCK_BOOTTIME
 	extended atomic.Int64  // the lease end last given to the engine
 
+	recoveredAt int64       // its own last recovery before the attach, forced or not
+	trusted     bool        // Volume.Recovered was clear at the attach
+	untold      atomic.Bool // a client that has returned after a loss has yet to get its error
+
 	recoveries originRecoveries
 	noneIntact atomic.Bool   // the engine's MayHaveLostWrites
 	copyOffset atomic.Uint64 // see CopyOffset
@@ -90,6 +94,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 		clone: vol.Origin != nil, outside: outside{client: vol.Client, began: linux.SinceBoot(), told: vol.Unleased},
 		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
 	v.atAttach = state.BindingOf(vol, "")
+	v.recoveredAt, v.trusted = recoveredAt(vol), vol.Recovered == nil
 	v.recoveries.add(cfg.Origins)
 	v.recoveries.atAttach = lastRecovery(cfg.Origins)
 	v.recoveries.epoch = vol.DataLoss.GetParentRecoveredEpoch()
