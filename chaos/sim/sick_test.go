@@ -91,7 +91,8 @@ func TestSickSystemDisks(t *testing.T) {
 	}
 }
 
-func TestSickCrowdedDisk(t *testing.T) { testSickCrowdedDisk(t, 12) }
+// An overwrite waits in about one seed of eight.
+func TestSickCrowdedDisk(t *testing.T) { testSickCrowdedDisk(t, 40) }
 
 func TestLongSickCrowdedDisk(t *testing.T) {
 	testenv.Long(t)

@@ -34,6 +34,9 @@ func (r *registryOf) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 	if r.away {
 		return nil, status.Errorf(status.Unavailable, "there is no metadata")
 	}
+	if op := cmd.GetRegisterStore(); op != nil {
+		op.Knows = nil // the stores here hold a volume that this state never created, which would prove a revert
+	}
 	r.seq++
 	cmd.Session, cmd.Seq = "s", r.seq
 	res := state.Apply(r.kv, cmd)

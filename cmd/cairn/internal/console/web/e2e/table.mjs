@@ -36,6 +36,10 @@ export async function useTable({ page, dialog, button, fillRows, press, place, s
   await button("Settings").click();
   cairn("volume", "set", "x-10", "--tag", "added=meanwhile");
   await page.getByRole("main").getByText("added=meanwhile").first().waitFor();
+  await dialog.getByRole("button", { name: "Settings" }).click();
+  await dialog.getByRole("alert").getByText("Nothing was done").waitFor();
+  await dialog.getByRole("button", { name: "Cancel" }).click();
+  await button("Settings").click();
   await dialog.getByLabel(/IOPS/).first().fill("500");
   await submit("Settings");
   assert.match(cairn("volume", "show", "x-10"), /added=meanwhile/);
