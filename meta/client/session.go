@@ -31,7 +31,7 @@ type session struct {
 // Do commits one command and returns its result. The outcome is known unless the error's kind is
 // Unknown. Do retries until ctx ends, and does not modify cmd. A command that is too new for the
 // leader, or for the cluster's state version, fails with Unsupported. If the command changes what
-// stores record of a volume, Do also waits for one of them.
+// stores record of a volume, Do also waits for one of them, and may return the result with ErrUnrecorded.
 func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	cmd = proto.Clone(cmd).(*pb.Command)
 	if cmd.Who == "" {
@@ -47,7 +47,7 @@ func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	if err == nil {
 		if err := c.awaitRecords(ctx, cmd, res); err != nil {
-			return nil, err
+			return res, err
 		}
 	}
 	if err != nil || !wanted || !res.MapApart {

@@ -22,6 +22,9 @@ const (
 	recordsAtOnce = 4                // volumes
 )
 
+// ErrUnrecorded comes with the result of a command that is committed. The caller finishes its steps, and then reports it.
+var ErrUnrecorded = errors.New("the change is in effect, but no store has recorded it yet")
+
 // recordsChanged returns the volumes whose records a command has changed, by their rows or their names.
 //
 // needed means that an outdated record would pass other data off as the volume's. Any other command succeeds even if
@@ -64,7 +67,7 @@ func (c *Client) awaitRecords(ctx context.Context, cmd *pb.Command, res *pb.Resu
 	if err == nil || !needed {
 		return nil
 	}
-	return status.Errorf(status.Unknown, "the change is in effect, but no store has recorded it yet (%v), so it would be lost with the metadata: see `cairn status`", err)
+	return status.Errorf(status.Unknown, "%w (%v), so it would be lost with the metadata: see `cairn status`", ErrUnrecorded, err)
 }
 
 func (c *Client) volumesOf(ctx context.Context, s *pb.PolicySubject) ([]string, error) {

@@ -33,7 +33,7 @@ func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f fun
 		if ret(); err != nil {
 			return fullPool(name, op.Tenant, err)
 		}
-		err = s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: byID(v.Id), Name: name}}})
+		err = s.nameFilled(ctx, v.Id, name)
 		if status.Of(err) == status.Held { // its host could not detach it, and the end of the attempt does
 			err = Postpone(err)
 		}

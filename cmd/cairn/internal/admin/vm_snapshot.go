@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -234,12 +235,12 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		defer func() { err = errors.Join(err, s.startAfterRollback(ctx, r, res.GetVm() != nil)) }()
 		res, err = rollBack()
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, metaclient.ErrUnrecorded) {
 		return err
 	}
 	s.reportRollback(old, res)
 	s.reportKeptRules(snap.Vm, res.Vm)
-	return s.renewSeed(ctx, res.Vm)
+	return errors.Join(s.renewSeed(ctx, res.Vm), err)
 }
 
 // checkRestartQuota refuses a definition with which a VM of tenant could not start after a stop.

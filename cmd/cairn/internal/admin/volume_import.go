@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/copier"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/nbd/kernel"
@@ -236,12 +237,22 @@ func (s VolumeService) finishFilling(ctx context.Context, id uint64, part, name 
 		err = s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: byID(id), RemoveTags: []string{partOf}}}})
 	}
 	if err == nil {
-		err = s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: byID(id), Name: name}}})
+		err = s.nameFilled(ctx, id, name)
 	}
 	if err != nil {
 		return fmt.Errorf("volume %s is complete, but could not be renamed to %s: %w", part, name, err)
 	}
 	return nil
+}
+
+// nameFilled gives a complete volume its final name. Its data is safe even if its stores still record the temporary one.
+func (s VolumeService) nameFilled(ctx context.Context, id uint64, name string) error {
+	err := s.Rename(ctx, byID(id), name)
+	if errors.Is(err, metaclient.ErrUnrecorded) {
+		s.Say("warning: volume %s is complete and has its name: %v", name, err)
+		return nil
+	}
+	return err
 }
 
 // discardVolume removes a volume that could not be filled or is no longer needed. It uses its own

@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -157,10 +158,10 @@ type UndoShrink struct {
 // UndoShrink restores the size and the data that a volume had before it was shrunk.
 func (s VolumeService) UndoShrink(ctx context.Context, r UndoShrink) error {
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{Volume: r.Name, Forget: r.Forget}}})
-	if err != nil {
+	if err != nil && !errors.Is(err, metaclient.ErrUnrecorded) {
 		return err
 	}
-	return s.awaitNewSize(ctx, res.Volume)
+	return errors.Join(s.awaitNewSize(ctx, res.Volume), err)
 }
 
 // isDetached reports whether no host holds a volume, other than to repair it.
