@@ -243,6 +243,7 @@ func New(now time.Duration, cfg Config, out *Out) (*Engine, error) {
 	e.layers.begin(v)
 	e.addMembers(v.Members)
 	e.countAway(v)
+	e.noteAcceptedLoss(v)
 	if cfg.Map == nil {
 		cfg.Map = MapOf(cfg.Chunks)
 	}

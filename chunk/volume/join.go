@@ -262,6 +262,7 @@ func (e *Engine) added(r *replica) {
 	r.readFailures, r.history, r.late = 0, memberHistory{repaired: r.history.repaired}, late{}
 	r.outages.end(e.now, r.outSince, e.cfg.Grace)
 	e.stats.Joined++
+	r.foundDiverged, r.givenUpFrom = false, 0
 	e.retryRepairs()
 	if dead || !r.up || !r.sealed {
 		e.exclude(r, r.why)
@@ -292,7 +293,7 @@ func (e *Engine) joinCatchUp(r *replica, jn *join) *catchUp {
 	phase := jn.phase
 	return &catchUp{r: r, placed: true, from: jn.from, readFailures: &r.readFailures, examines: phase == joinExamine,
 		lost: func(joiner, source []wire.Entry) ids.Version {
-			if jn.redundant {
+			if jn.redundant || r.givenUpFrom > 0 && jn.flushed.Epoch() >= r.givenUpFrom {
 				return 0
 			}
 			return e.lostFlush(r.late, jn.flushed, joiner, source)

@@ -42,6 +42,18 @@ func lateOf(m *pb.Member) late {
 	return late{}
 }
 
+// noteAcceptedLoss finds the members that a recovery has gone on without before state version 9. Metadata cannot keep
+// them until a second decision, so they resync. A loss that was found after a power cut is recorded like
+// a recovery, but nobody has accepted it, so writes from before a power cut do not count.
+func (e *Engine) noteAcceptedLoss(v *pb.Volume) {
+	for _, m := range v.Members {
+		id, err := ids.StoreIDFromBytes(m.Store)
+		if err == nil && m.Late == nil && m.OutUnixNs > 0 && m.OutUnixNs <= v.DataLoss.GetRecoveredUnixNs() {
+			e.byStore[id].givenUpFrom = ids.Epoch(max(v.UnflushedLostEpoch, 1))
+		}
+	}
+}
+
 // noteLate applies a member's record of the current revision.
 func (e *Engine) noteLate(r *replica, m *pb.Member) {
 	l := lateOf(m)
@@ -49,7 +61,7 @@ func (e *Engine) noteLate(r *replica, m *pb.Member) {
 		e.abortJoin(r, divergedWhy)
 	}
 	if l.discarded && !r.late.discarded {
-		r.joinAfter = 0
+		r.joinAfter, r.foundDiverged = 0, false
 	}
 	if l.preserved != r.late.preserved {
 		e.relocations.rescan = true
@@ -153,5 +165,6 @@ func (e *Engine) lateCommitted(ch *pb.MemberChange, excluded []*replica) {
 		r := e.byStore[id]
 		e.abortJoin(r, divergedWhy)
 		r.late.diverged, r.late.preserved, r.joinAfter = ids.Version(ch.DivergedAt), true, e.now+divergedPause
+		r.foundDiverged = true
 	}
 }

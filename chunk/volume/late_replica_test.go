@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -83,6 +84,51 @@ func TestHeaderDiverged(t *testing.T) {
 		}
 		if headerDiverged(who, lists) != want {
 			t.Errorf("headers of epochs %v: diverged: %v", epochs, !want)
+		}
+	}
+}
+
+// divergedJoiner returns a world whose third store is down, and has a flushed write that the others have dropped.
+func divergedJoiner(t *testing.T) *world {
+	w := filled(t, 1, 4)
+	w.flush()
+	w.until("announced", func() bool { return w.stores[2].durableVersion.Counter() >= 4 })
+	w.fall(2)
+	w.until("out", func() bool { return !w.vol.Members[2].InSync })
+	for _, s := range w.stores[:2] {
+		delete(s.blocks, w.key(3))
+	}
+	return w
+}
+
+// The world's metadata keeps no record of a divergence, like state version 8.
+func TestDivergenceIsShownWithoutItsRecord(t *testing.T) {
+	w := divergedJoiner(t)
+	w.fall(2)
+	w.until("diverged", func() bool { return w.e.Info().Replicas[2].State == "diverged" })
+	if w.step(&Refresh{Volume: w.known()}); w.e.Info().Replicas[2].State != "diverged" {
+		t.Errorf("after a refresh it is %s", w.e.Info().Replicas[2].State)
+	}
+}
+
+func TestAcceptedLossResyncsWithoutItsRecord(t *testing.T) {
+	for name, x := range map[string]struct {
+		outUnixNs int64
+		powerCut  uint32
+		want      string
+	}{
+		"recovered without it":            {5, 0, "in-sync"},
+		"left after the recovery":         {6, 0, "diverged"},
+		"the loss that a power cut shows": {4, 99, "diverged"},
+	} {
+		w := divergedJoiner(t)
+		w.vol.Members[2].OutUnixNs, w.vol.DataLoss, w.vol.UnflushedLostEpoch = x.outUnixNs, &pb.DataLoss{RecoveredUnixNs: 5}, x.powerCut
+		w.serving()
+		w.fall(2)
+		var got string
+		w.until("decided", func() bool { got = w.e.Info().Replicas[2].State; return got == "in-sync" || got == "diverged" })
+		if got != x.want {
+			t.Errorf("%s: it is %s", name, got)
 		}
 	}
 }

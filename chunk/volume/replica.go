@@ -95,6 +95,10 @@ type replica struct {
 	alive     uint64 // it has replied to a request sent after this many suspicions; ≤ e.suspicions
 	pinging   bool   // a ping is outstanding
 	suspected uint64 // the suspicion since which it is excluding or its join is dead; ≤ e.suspicions
+
+	// These stand in for late, which metadata does not keep before state version 9.
+	foundDiverged bool      // by an earlier join
+	givenUpFrom   ids.Epoch // a recovery has given up its writes, if the last is from this epoch or a later one; 0: no
 }
 
 // slot is one outstanding request. Exactly one of job, read and on is set.
@@ -131,7 +135,7 @@ func (r *replica) stateName() string {
 		return "in-sync"
 	case r.inSync:
 		return "lost"
-	case r.diverged():
+	case r.diverged() || r.foundDiverged:
 		return "diverged"
 	case r.join != nil:
 		return "joining"

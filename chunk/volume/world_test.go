@@ -155,14 +155,14 @@ func (w *world) known() *pb.Volume {
 	v := &pb.Volume{Id: w.vol.Id, Name: "v", Origin: w.vol.Origin, SizeBytes: w.vol.SizeBytes, ChunkBytes: testChunk, WrappedBy: w.vol.WrappedBy, Epoch: w.vol.Epoch, Revision: w.vol.Revision,
 		Qos: w.vol.Qos, ShrunkFrom: w.vol.ShrunkFrom, Cuts: w.vol.Cuts, CutUpto: w.vol.CutUpto,
 		Top: w.vol.Top, LastLayer: w.vol.LastLayer, Replicas: w.copies, Thick: w.vol.Thick}
-	v.Comparison = w.vol.Comparison
+	v.Comparison, v.DataLoss, v.UnflushedLostEpoch = w.vol.Comparison, w.vol.DataLoss, w.vol.UnflushedLostEpoch
 	for _, l := range w.vol.Layers {
 		v.Layers = append(v.Layers, proto.Clone(l).(*pb.Layer))
 	}
 	for i, m := range w.vol.Members {
 		if !w.left[i] {
 			v.Members = append(v.Members, &pb.Member{Store: m.Store, Incarnation: m.Incarnation, Host: m.Host, InSync: m.InSync, Leaving: w.leaving[i], Kept: w.waited[i],
-				LossAccepted: w.givenUp[i]})
+				LossAccepted: w.givenUp[i], OutUnixNs: m.OutUnixNs})
 		}
 	}
 	return v

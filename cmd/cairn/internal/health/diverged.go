@@ -60,3 +60,26 @@ func divergedHealth(v Volume) []Finding {
 		Next: fmt.Sprintf("to get the writes back, stop the volume's clients, detach it, and run `cairn volume recover %s`, which first reports what that would lose; "+
 			"to give them up, run `cairn volume recover %[1]s --discard-diverged`", v.Name)}}
 }
+
+// divergedVersion is the first state version that records a diverged replica.
+const divergedVersion = 9
+
+// adviseFinish adds the step that comes first to a volume's findings, if the metadata cannot record a divergence yet.
+// Only the host of an attached volume then reports one.
+func adviseFinish(findings []Finding, v Volume, away map[string]offlineStore, version uint32) {
+	if version == 0 || version >= divergedVersion {
+		return
+	}
+	suspect := slices.ContainsFunc(v.Members, func(m Member) bool {
+		_, gone := away[m.Store]
+		return m.State == "out" && !gone
+	})
+	for i, f := range findings {
+		switch {
+		case f.Code == "replica-diverged":
+			findings[i].Next = "first run `cairn upgrade finish`, and wait a minute; then, " + f.Next
+		case suspect && (f.Code == "replicas-missing" || f.Code == "last-replica"):
+			findings[i].Next += "; a replica that never resyncs may have flushed writes that the volume lacks: after `cairn upgrade finish`, `cairn status` shows your choices"
+		}
+	}
+}

@@ -1,8 +1,10 @@
 package health
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -26,6 +28,21 @@ func TestAwaitedReplicaIsNotMissing(t *testing.T) {
 			Members: []*pb.Member{{InSync: true}, {Late: &pb.LateReplica{Awaited: true}}, {InSync: true}}})
 		if got := volumeHealth(v, nil, domainCount{}); len(got) != 1 || got[0].Code != code {
 			t.Errorf("%d left: %+v", left, got)
+		}
+	}
+}
+
+// Only the host of an attached volume reports a divergence that the metadata has not recorded.
+func TestDivergedReplicaNeedsAFinishedUpgrade(t *testing.T) {
+	for _, shown := range []string{StateDiverged, "out", "joining"} {
+		for _, version := range []uint32{8, 9} {
+			w := &Cluster{Meta: []MetaNode{{Uses: version}}, Volumes: []Volume{{Name: "db", Replicas: 2,
+				Members: []Member{{Store: "aaaaaaaa", InSync: true}, {Store: "bbbbbbbb", State: shown}}}}}
+			got := volumeFindings(w, time.Now())
+			named := slices.ContainsFunc(got, func(f Finding) bool { return strings.Contains(f.Next, "`cairn upgrade finish`") })
+			if named != (version == 8 && shown != "joining") {
+				t.Errorf("%s at version %d: %+v", shown, version, got)
+			}
 		}
 	}
 }

@@ -74,6 +74,7 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 	names, causes := map[group][]string{}, w.causes(now)
 	for _, v := range w.Volumes {
 		own := slices.Concat(serviceHealth(v, w.domainsFor(v), now), damageHealth(w, v, causes.away), volumeHealth(v, causes.away, w.domainsFor(v)))
+		adviseFinish(own, v, causes.away, w.StateVersion())
 		cause := causes.of(&v)
 		for _, f := range own {
 			f.Object, f.Cause = "volumes/"+v.Name, cmp.Or(f.Cause, cause)
