@@ -141,6 +141,9 @@ type vm struct {
 	savingTPM sync.Mutex // guards savedTPM, and serialises the writes of the TPM's volume
 	savedTPM  []byte     // the TPM state that its volume is known to have
 
+	handedOver atomic.Bool                        // another host has its volumes, and gets the TPM's state with the memory
+	endTPMSave atomic.Pointer[context.CancelFunc] // interrupts the latest write of the TPM's volume
+
 	attaching sync.Mutex // guards detached, and serialises Attach and Detach
 	detached  bool       // it has exited, so nothing more may be attached for it
 }

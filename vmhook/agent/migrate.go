@@ -295,13 +295,14 @@ func unlessClosed(err error) error {
 	return err
 }
 
-// Finish sends the final state. On success the guest does not run here again unless GoBack is
-// called.
+// Finish sends the final state, after the volumes have been handed over. On success the guest does not
+// run here again unless GoBack is called.
 func (a *Agent) Finish(ctx context.Context, name string) error {
 	e, err := a.find(ctx, name)
 	if err != nil {
 		return err
 	}
+	e.handOverTPM()
 	err = e.m.Finish(ctx)
 	e.sent.Store(err == nil)
 	return err
@@ -355,6 +356,9 @@ func (a *Agent) GoBack(ctx context.Context, name string) error {
 		}
 	}
 	e.sent.Store(false)
+	if e.handedOver.Swap(false) {
+		a.saveMovedTPM(ctx, e)
+	}
 	return e.m.GoBack(ctx)
 }
 
@@ -396,6 +400,12 @@ func (a *Agent) Land(ctx context.Context, name string) error {
 	}
 	if err := a.join(e, e.m.Cards()); err != nil {
 		a.cfg.Log.Error("a migrated VM runs without its network", "vm", name, "err", err)
+	}
+	if e.m.RelaysTPM() && e.m.Arriving() {
+		if err := e.m.Arrived(ctx); err != nil { // its TPM would replace the VM's keys
+			return err
+		}
+		a.saveMovedTPM(ctx, e)
 	}
 	if err := e.m.Land(ctx); err != nil {
 		return err

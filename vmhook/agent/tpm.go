@@ -143,6 +143,34 @@ func (e *vm) serveTPM(ctx context.Context) {
 	for ; ctx.Err() == nil; _ = linux.Sleep(ctx, tpmEvery) {
 		if e.ownsTPM() {
 			_ = e.m.ServeTPM(ctx, func() error { return e.saveTPM(ctx) })
+		} else if e.tpmLeaves() { // it was adopted after the handover
+			_ = e.m.ServeTPM(ctx, func() error {
+				if !e.tpmLeaves() {
+					return status.Unavailable
+				}
+				return nil
+			})
+		}
+	}
+}
+
+// handOverTPM releases the TPM's responses without saving. QEMU sends its final state only once it has them, and
+// the guest does not see them before saveMovedTPM.
+func (e *vm) handOverTPM() {
+	e.handedOver.Store(true)
+	if end := e.endTPMSave.Load(); end != nil {
+		(*end)()
+	}
+}
+
+// tpmLeaves reports whether handOverTPM applies. An outdated heartbeat reply may repeat Finish after GoBack.
+func (e *vm) tpmLeaves() bool { return e.handedOver.Load() && e.m.Status().State != "running" }
+
+// saveMovedTPM precedes the resumption of a guest after a handover. After a failure, keepTPM continues.
+func (a *Agent) saveMovedTPM(ctx context.Context, e *vm) {
+	if e.m.RelaysTPM() && e.served.Load() {
+		if err := e.storeTPM(ctx); err != nil {
+			a.cfg.Log.Warn("cannot save a migrated VM's TPM state yet", "vm", e.name, "err", err)
 		}
 	}
 }
@@ -163,9 +191,19 @@ func (e *vm) tpmDisk() machine.Disk {
 // saveTPM writes a machine's TPM state to its volume if it has changed. It writes nothing for a
 // machine that has not been given its disks.
 func (e *vm) saveTPM(ctx context.Context) error {
+	if !e.ownsTPM() {
+		return nil
+	}
+	return e.storeTPM(ctx)
+}
+
+// storeTPM is saveTPM for a machine whose TPM is known to have the VM's state.
+func (e *vm) storeTPM(ctx context.Context) error {
 	e.savingTPM.Lock()
 	defer e.savingTPM.Unlock()
-	if !e.ownsTPM() {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if e.endTPMSave.Store(&cancel); e.tpmLeaves() {
 		return nil
 	}
 	state, err := e.m.TPMState()
