@@ -28,7 +28,7 @@ const (
 	recordWait  = time.Second            // for a store, and for the last pass of a stopping host
 	recordWarn  = 6                      // failures in a row that are logged
 
-	// A store's last volume gets a new record when any volume changes, at most this often. Every store can then
+	// A store's last open volume gets a new record when any volume changes, at most this often. Every store can then
 	// prove a revert of the metadata, and the first one to return keeps it from reusing the IDs on the others.
 	witnessEvery = 10 * time.Second
 
@@ -47,6 +47,17 @@ type storeRecords struct {
 	// These belong to keep.
 	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
 	witnessed time.Time
+	closed    map[ids.VolumeID]bool // known volumes that get no record until they change
+}
+
+// lastOpen returns the highest ID of a volume that can get a record, or 0.
+func (s *storeRecords) lastOpen() (last ids.VolumeID) {
+	for id := range s.known {
+		if !s.closed[id] {
+			last = max(last, id)
+		}
+	}
+	return last
 }
 
 // volumeRecords tracks the volumes whose records may be outdated.
@@ -175,9 +186,11 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 				}
 			}
 		}
-		if len(changed) > 0 && len(s.records.known) > 0 && time.Since(s.records.witnessed) >= witnessEvery && r.h.stateVersion.Load() >= state.RevertFormat {
-			s.records.witness, s.records.witnessed = slices.Max(slices.Collect(maps.Keys(s.records.known))), time.Now()
-			if _, due := r.due[s.records.witness]; !due {
+		maps.DeleteFunc(s.records.closed, func(id ids.VolumeID, _ bool) bool { return changed[id] || !s.records.known[id] })
+		if s.records.closed[s.records.witness] ||
+			len(changed) > 0 && len(s.records.known) > 0 && time.Since(s.records.witnessed) >= witnessEvery && r.h.stateVersion.Load() >= state.RevertFormat {
+			s.records.witness, s.records.witnessed = s.records.lastOpen(), time.Now()
+			if _, due := r.due[s.records.witness]; !due && s.records.witness != 0 {
 				r.due[s.records.witness] = 0
 			}
 		}
@@ -241,8 +254,6 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 		rec.Highest, stored[s] = max(rec.Highest, s.HighestVersion(id)), nil
 		if old, err := rescue.Decode(b); err == nil && s.records.witness != id {
 			stored[s] = old.Volume
-		} else if s.records.witness == id {
-			s.records.witness = 0
 		}
 	}
 	meta := sameCluster{r.h.meta, r.h.clusterUUID}
@@ -251,6 +262,9 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 			return failed
 		}
 		if ok, err := describeVolume(ctx, meta, id, withChunks, rec); !ok {
+			if err == nil {
+				r.noteClosed(id)
+			}
 			return err
 		}
 		maps.DeleteFunc(stored, func(_ *hostStore, v *pb.Volume) bool { return proto.Equal(v, rec.Volume) })
@@ -259,6 +273,18 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 		r.resting[id] = recordRest{time.Now().Add(time.Duration(int(v.ChunkCount)*len(v.Members)) * restPerChunk), v}
 	}
 	return cmp.Or(writeRecord(rec, slices.Collect(maps.Keys(stored))), failed)
+}
+
+// noteClosed has the next pass choose another witness in place of a volume that gets no record.
+func (r *volumeRecords) noteClosed(id ids.VolumeID) {
+	for _, s := range r.h.stores {
+		if s.records.closed == nil {
+			s.records.closed = map[ids.VolumeID]bool{}
+		}
+		if s.records.closed[id] = true; s.records.witness == id {
+			r.signal()
+		}
+	}
 }
 
 func writeRecord(rec *rescue.Record, to []*hostStore) (failed error) {
@@ -271,6 +297,9 @@ func writeRecord(rec *rescue.Record, to []*hostStore) (failed error) {
 			defer s.SyncSoon()
 			return s.SetVolumeRecord(ids.VolumeID(rec.Volume.Id), b)
 		})
+		if err == nil && s.records.witness == ids.VolumeID(rec.Volume.Id) {
+			s.records.witness = 0
+		}
 		if status.Of(err) != status.NotFound {
 			failed = cmp.Or(failed, err)
 		}

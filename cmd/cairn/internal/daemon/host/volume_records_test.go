@@ -3,11 +3,13 @@ package host
 import (
 	"context"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -88,4 +90,45 @@ func TestCommandReturnsOnceAStoreHasItsRecord(t *testing.T) {
 	s.must(h.Close()) // a host that is down holds up no command
 	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "x", Name: "y"}}})
 	s.must(err)
+}
+
+// The store's last volume is one that gets no record, and the first attempt at the one before it fails.
+func TestWitnessIsWrittenDespiteClosedVolumeAndFailure(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	h := s.host(s.config("host-1", 1, s.path("disk")))
+	s.write("host-1")
+	eventually(t, "the host keeps records", func() bool { return h.stateVersion.Load() >= state.RevertFormat })
+	v, err := s.admin.Volume(t.Context(), "v")
+	s.must(err)
+	id, used := ids.VolumeID(v.Id), h.inUse.all()[0]
+	s.must(h.records.await(t.Context(), id))
+	eventually(t, "the host's own records pause", func() bool { return !used.records.calling.Swap(true) })
+
+	store := &hostStore{Store: used.Store}
+	r := newVolumeRecords(&Host{cfg: h.cfg, log: h.log, meta: h.meta})
+	r.h.inUse.add(store)
+	r.h.stateVersion.Store(state.RevertFormat)
+	store.records.known = map[ids.VolumeID]bool{id: true, id + 1: true}
+	witnesses := func(revision uint64, first func()) {
+		t.Helper()
+		store.records.witnessed, r.changed[id+2], r.watched = time.Time{}, true, revision
+		first()
+		clear(r.resting)
+		r.pass(t.Context())
+		b, err := store.VolumeRecord(id)
+		s.must(err)
+		if rec, err := rescue.Decode(b); err != nil || rec.Watched != revision {
+			t.Errorf("the record is not that of revision %d: %v", revision, err)
+		}
+	}
+	witnesses(1<<40, func() { r.pass(t.Context()) })
+	delete(store.records.known, id+1)
+	witnesses(1<<41, func() {
+		r.collect()
+		cancelled, cancel := context.WithCancel(t.Context())
+		if cancel(); r.update(cancelled, id, 0, nil) == nil {
+			t.Error("the first attempt has not failed")
+		}
+	})
 }
