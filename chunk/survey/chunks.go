@@ -220,6 +220,11 @@ func (s *survey) place(c *chunk) error {
 		}
 	}
 	s.placeDivergent(c, best)
+	for _, r := range c.replicas {
+		if c.mapped(r.store) && s.stillLate(r.store) && !slices.Contains(c.stores, r.store) { // it stays beside its successor
+			c.stores = append(c.stores, r.store)
+		}
+	}
 	return nil
 }
 

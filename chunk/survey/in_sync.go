@@ -95,7 +95,14 @@ func (s *survey) mayBeInSync(st *Store) bool {
 	if m == nil || m.InSync {
 		return true
 	}
-	return m.Incarnation == st.Incarnation && !m.Older && (ids.Version(durable).Epoch() > s.BackupEpoch || m.Floor > 0 && durable > m.Floor)
+	return m.Incarnation == st.Incarnation && !m.Older && !s.stillLate(st) && (ids.Version(durable).Epoch() > s.BackupEpoch || m.Floor > 0 && durable > m.Floor)
+}
+
+// stillLate reports whether the volume has gone on without a member that may have flushed writes which it lacks, and that
+// has not resynced since.
+func (s *survey) stillLate(st *Store) bool {
+	l, durable := s.member(st).GetLate(), st.Has.GetDurable()
+	return l != nil && !l.Discarded && !s.member(st).InSync && (ids.Version(durable).Epoch() < ids.Epoch(l.Epoch) || durable <= l.Diverged)
 }
 
 // currentStores returns those stores of a chunk that have all its flushed writes.

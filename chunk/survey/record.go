@@ -132,7 +132,8 @@ func (s *survey) finishFrom(r *Record, backup *Input) {
 	same := rec.SizeBytes == old.SizeBytes && rec.ShrunkFrom == old.ShrunkFrom
 	if r.Moment != nil || !grown && !same || s.Volume.CutUpto != old.CutUpto || rec.Replicas != old.Replicas { // otherwise state version 8 will do
 		f.Record = &pb.Volume{SizeBytes: rec.SizeBytes, ShrunkFrom: rec.ShrunkFrom, UndoUnixNs: rec.UndoUnixNs, CutUpto: s.Volume.CutUpto, Origin: rec.Origin,
-			Replicas: rec.Replicas, Revision: rec.Revision, Epoch: rec.Epoch, Recovered: rec.Recovered, History: rec.History}
+			Replicas: rec.Replicas, Revision: rec.Revision, Epoch: rec.Epoch, Recovered: rec.Recovered, History: rec.History,
+			Members: slices.DeleteFunc(slices.Clone(rec.Members), func(m *pb.Member) bool { return m.Late == nil })}
 	}
 	s.noteRecord(old, s.Volume)
 }

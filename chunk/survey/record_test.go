@@ -1,6 +1,7 @@
 package survey
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -45,6 +46,34 @@ func TestNewestRecordOverrulesTheBackup(t *testing.T) {
 	} {
 		if got := outcome(c.in); got != c.want && !(strings.Contains(got, "stays closed") && strings.Contains(got, c.want)) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// The second member has the later flush, which the volume went on without.
+func TestDivergedReplicaStaysAsItIs(t *testing.T) {
+	late := &pb.LateReplica{Epoch: backupEpoch, Diverged: version(backupEpoch-1) + 9}
+	for name, moved := range map[string]bool{"in place": false, "rebuilt since": true} {
+		in := restored()
+		in.holds(0, 1, written(0, 1, 1))
+		in.holds(1, 1, written(0, 1, backupEpoch-1))
+		if in.Stores[1].Has.Durable = late.Diverged; moved {
+			in.holds(2, 1, written(0, 1, 1))
+		}
+		res, err := Reconcile(*in.recorded(func(r *Record) {
+			m := r.Volume.Members[1]
+			m.InSync, m.Floor, m.Late = false, version(1), late
+		}))
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		second := func(id []byte) bool { return id[0] == 1 }
+		f := res.Found
+		if len(f.InSync) == 0 || slices.ContainsFunc(f.InSync, second) || !slices.ContainsFunc(append(f.Chunks, in.Chunks...)[0].Stores, second) {
+			t.Errorf("%s: %v", name, f)
+		}
+		if ms := f.Record.GetMembers(); len(ms) != 1 || !proto.Equal(ms[0].Late, late) {
+			t.Errorf("%s: the late members are %v", name, ms)
 		}
 	}
 }

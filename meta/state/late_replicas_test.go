@@ -102,3 +102,16 @@ func TestAwaitedReplicaOutlastsItsRebuild(t *testing.T) {
 		}
 	}
 }
+
+// The replica has diverged, and has been rebuilt beside itself, after the backup.
+func TestDivergedReplicaOutlastsARestore(t *testing.T) {
+	c := fourHosts(t)
+	c.raise(Format)
+	c = c.restored(7)
+	stores, record := [][]byte{storeID(0), storeID(1), storeID(3), storeID(2)}, c.volume("v")
+	record.Members = []*pb.Member{{Store: storeID(2), Late: &pb.LateReplica{Diverged: 7}}}
+	c.ok(c.trust("v", &pb.FoundVolume{Record: record, InSync: stores[:3], Chunks: []*pb.Chunk{{Id: c.chunk().Id, Stores: stores}}}))
+	if !Diverged(c.volume("v").Members[2]) || !c.preserved()[2] {
+		t.Errorf("members: %v", c.volume("v").Members)
+	}
+}

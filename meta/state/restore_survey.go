@@ -72,6 +72,11 @@ func (a *apply) takeFound(v *pb.Volume, f *pb.FoundVolume) error {
 	}
 	a.takeLayers(v, f)
 	a.takeChunks(v, f)
+	for _, m := range v.Members {
+		if f.Record != nil && !m.InSync {
+			m.Late = member(f.Record, m.Store).GetLate()
+		}
+	}
 	if f.Flattened {
 		a.forgetOrigin(v)
 	}
@@ -107,7 +112,10 @@ func (a *apply) checkFound(v *pb.Volume, f *pb.FoundVolume) error {
 		}
 	}
 	for _, c := range f.Chunks {
-		if c.Id == 0 || len(c.Stores) > int(max(v.Replicas, f.Record.GetReplicas(), uint32(len(ChunkAt(a.kv, v.Id, c.Index).GetStores())))) {
+		regular := slices.DeleteFunc(slices.Clone(c.Stores), func(s []byte) bool { // a late replica stays beside its successor
+			return member(v, s).GetLate() != nil || member(f.Record, s).GetLate() != nil
+		})
+		if c.Id == 0 || len(regular) > int(max(v.Replicas, f.Record.GetReplicas(), uint32(len(ChunkAt(a.kv, v.Id, c.Index).GetStores())))) {
 			return bad("a chunk without an id or with too many replicas")
 		}
 		if slices.ContainsFunc(c.Stores, func(s []byte) bool { return len(s) != len(ids.StoreID{}) || StoreByID(a.kv, s) == nil }) {

@@ -54,7 +54,7 @@ func Essentials(v *pb.Volume) *pb.Volume {
 		out.Recovered = &pb.Recovered{}
 	}
 	for _, m := range v.Members {
-		out.Members = append(out.Members, &pb.Member{Store: m.Store, Host: m.Host, Incarnation: m.Incarnation, InSync: m.InSync, Floor: m.Floor, Older: m.Older, Mark: m.Mark})
+		out.Members = append(out.Members, &pb.Member{Store: m.Store, Host: m.Host, Incarnation: m.Incarnation, InSync: m.InSync, Floor: m.Floor, Older: m.Older, Mark: m.Mark, Late: m.Late})
 	}
 	for _, l := range v.Layers {
 		out.Layers = append(out.Layers, &pb.Layer{Id: l.Id, HasParent: l.HasParent, Parent: l.Parent, State: l.State, Name: l.Name, SizeBytes: l.SizeBytes,

@@ -75,3 +75,10 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestRecordSaysThatAMemberIsLate(t *testing.T) {
+	v := &pb.Volume{Members: []*pb.Member{{Late: &pb.LateReplica{Diverged: 7}}}}
+	if got := Essentials(v); !proto.Equal(got, v) {
+		t.Errorf("the record is %v", got)
+	}
+}
