@@ -125,7 +125,7 @@ func TestEncryptedRepoHidesContentAndNames(t *testing.T) {
 		}
 		showsAll(t, r, shows)
 		if freed, err := r.Remove(ctx, []string{xs[0].Name(), markVolume + "@3"}); err != nil || freed.Freed != 0 { // the second backup needs the pack of the first
-			t.Fatalf("%d objects removed, %v", freed, err)
+			t.Fatalf("%d objects removed, %v", freed.Freed, err)
 		}
 		showsAll(t, r, shows[1:])
 		if _, err := r.Remove(ctx, []string{xs[1].Name()}); err != nil || b.countData() > 0 {

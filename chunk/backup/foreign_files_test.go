@@ -298,7 +298,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 		}
 		freed, err := full.Remove(ctx, []string{"db@1", "db@2", "db@3"})
 		if err := errors.Join(err, l.Unlock()); err != nil || freed.Freed != 3*r.filesFor(1) {
-			t.Errorf("freed %d objects: %v", freed, err)
+			t.Errorf("freed %d objects: %v", freed.Freed, err)
 		}
 	})
 }
