@@ -87,6 +87,7 @@ func TestTPMStatePersistsInVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	second := newFixture(t, x)
+	second.cfg.RelayTPM = first.cfg.RelayTPM
 	if _, err := second.Adopt(ctx); err != nil {
 		t.Fatal(err)
 	}

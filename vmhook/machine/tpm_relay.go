@@ -147,6 +147,10 @@ func runRelay(user string) error {
 		return err
 	}
 	r := &relay{ended: make(chan error, 4)}
+	// The first state comes from the volume. QEMU probes the TPM while it starts, before the owner serves the relay.
+	if r.saved, err = readTPMFile(tpmFile); err != nil {
+		return err
+	}
 	if r.owners, err = net.FileListener(os.NewFile(relayOwnerFD, "tpm.sock")); err != nil {
 		return err
 	}
