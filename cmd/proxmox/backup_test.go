@@ -91,7 +91,7 @@ func (v *vzdump) interruptedJobs() string {
 		_, err := v.c.Cairn(v.t.Context(), "snapshot", "rm", "vm-100-disk-0@"+taken[0])
 		v.must(err)
 	}})
-	if !strings.Contains(why, "deleted or replaced") {
+	if !strings.Contains(why, "its snapshot is gone") {
 		v.t.Errorf("a job whose snapshot was deleted ended with %q", why)
 	}
 	v.tryJob(job{killed: true})
@@ -155,8 +155,8 @@ func (v *vzdump) cleanup(pruned, kept string) {
 		}
 	}
 	v.tryJob(job{killed: true})
-	after("a job may be running", 0, 4)
-	after("a killed job and a failed one are two days old", 3, 2)
+	after("a job may be running", 0, 3)
+	after("a killed job is two days old", 3, 2)
 	if s := v.snapshots(); len(s) != 1 {
 		v.t.Errorf("a killed job left the snapshots %v", s)
 	}
