@@ -52,7 +52,7 @@ func TestChangesNameWhatTheySaw(t *testing.T) {
 	ok("volume rename swapped old")
 	ok("volume create swapped --size 1M")
 	c.Fails("has changed", "volume", "rm", "swapped", "--if-match", seen)
-	c.Fails("exactly one volume", "volume", "rm", "swapped", "old", "--if-match", seen)
-	c.Fails("is empty", "volume", "rm", "swapped", "--if-match", "")
+	c.Refuses("exactly one volume", "volume", "rm", "swapped", "old", "--if-match", seen)
+	c.Refuses("is empty", "volume", "rm", "swapped", "--if-match", "")
 	ok("volume show swapped")
 }
