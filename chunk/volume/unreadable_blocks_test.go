@@ -6,7 +6,7 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// spoilers make a stored block unreadable for good.
+// spoilers make a stored block permanently unreadable.
 var spoilers = map[string]func(s *memStore, k blockKey){
 	"wrong checksum": func(s *memStore, k blockKey) { s.bad[k] = true },
 	"poison":         func(s *memStore, k blockKey) { s.blocks[k] = memBlock{en: poisonFor(s.blocks[k].en)} },

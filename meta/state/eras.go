@@ -1,7 +1,7 @@
 // This file divides the log into eras, so that any later state can tell whether it descends from a given one.
 //
 // An era ends when another process leads. Metadata that returns to a snapshot of its disks is restarted,
-// so the era of the snapshot ends at the snapshot, for good. A store that has seen more of that era, or an
+// so the era of the snapshot permanently ends at the snapshot. A store that has seen more of that era, or an
 // era that the list lacks, therefore proves the revert however late it returns. Indexes of the log, epochs and
 // revisions cannot do that, because the reverted metadata catches up with them. PostgreSQL's timelines work
 // alike.

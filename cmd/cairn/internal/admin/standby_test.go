@@ -126,7 +126,7 @@ func TestStandbyDistrustsDefinition(t *testing.T) {
 	}
 }
 
-// A standby stops being ready for good, whether it has applied the final backup or is yet to.
+// A standby permanently stops being ready, whether it has applied the final backup or is yet to.
 func TestScanRevokesAFinalBackup(t *testing.T) {
 	for _, why := range []string{"", "superseded", backup.Resumed} {
 		x := &backup.Index{Volume: "db", ID: "1", ClusterUUID: "a", CutUnixNs: 5, Lineage: backup.Lineage{ID: "a:1", Generation: 1, Successor: "b"}}

@@ -47,7 +47,7 @@ func retryHealth(w *Cluster) (out []Finding) {
 				f.Next = ListNBDClients + ", or remove [nbd_tcp]; then restart the host"
 			case r.Kind == NBDUnlisted:
 				f.Code, f.Since, f.What = "nbd-clients", "", "restrict NBD over TCP"
-				f.Means = "whoever can connect has every attached volume until the upgrade is finished, and nobody afterwards"
+				f.Means = "every client can open all attached volumes until the upgrade is finished, and none can afterwards"
 				f.Next = ListNBDClients + "; then restart the host"
 			case r.Kind == NBDAnybody:
 				f.Code, f.Severity, f.Since, f.What, f.Means = "nbd-clients", Notice, "", "be rolled back", "`cairn upgrade rollback` refuses"

@@ -94,7 +94,7 @@ func AnyFlag(r any) bool {
 
 // Decode calls decode to fill in *r, and applies the defaults.
 //
-// A lifetime of 0 seconds is refused: neither the default nor "for ever" is what its sender has asked for.
+// A lifetime of 0 seconds is refused: neither the default nor an unlimited one is what its sender has asked for.
 func Decode(r any, decode func() error) error {
 	for o := range Options(r) {
 		if o.Type == spanType || o.Has("seconds") {
