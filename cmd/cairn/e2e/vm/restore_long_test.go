@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -69,7 +70,8 @@ func TestLongVMOfATenantComesBack(t *testing.T) {
 	wantSeed(n, vmJSON(n, "vm", "show", "acme.twin"), "acme-twin")
 
 	throughCrash(n, []string{"acme.web@backup-", "vm", "snapshot", "ls", "acme.web"}, "vm", "backup", "acme.web", "offsite", "--no-encrypt")
-	throughCrash(n, []string{"acme.copy-seed", "volume", "ls"}, "vm", "restore", "offsite", "acme.web", "acme.copy")
+	latest := slices.Max(regexp.MustCompile(`acme\.web@\S+`).FindAllString(n.OK("vm", "backup", "ls", "offsite"), -1)) // two VMs have had that name
+	throughCrash(n, []string{"acme.copy-seed", "volume", "ls"}, "vm", "restore", "offsite", latest, "acme.copy")
 	wantSeed(n, vmJSON(n, "vm", "show", "acme.copy"), "acme-copy")
 	if backups := n.OK("vm", "backup", "ls", "offsite"); !bytes.Equal(n.Image("acme.copy"), data) || strings.Count(backups, "complete") != 2 || strings.Count(backups, "@") != 2 {
 		t.Errorf("the copy differs, or the backups are:\n%s", backups)
@@ -77,7 +79,7 @@ func TestLongVMOfATenantComesBack(t *testing.T) {
 	n.Kill()
 
 	n = testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1")
-	restore := []string{"vm", "restore", repo, "acme.web"}
+	restore := []string{"vm", "restore", repo, latest}
 	n.Refuses("cairn tenant create acme", restore...)
 	n.OK("tenant", "create", "acme", "--logical", "9M") // the disc does not fit
 	advice := regexp.MustCompile("`cairn (vm network create .*)`").FindStringSubmatch(n.Cairn(restore...).Err)

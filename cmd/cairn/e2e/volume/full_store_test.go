@@ -100,7 +100,7 @@ func TestLongDetachedSnapshotLeavesFullStores(t *testing.T) {
 	p := touchedPool(t)
 	p.mustFill("v")
 	p.OK("volume", "snapshot", "create", "v", "--name", "base")
-	p.OK("volume", "detach", "v")
+	p.OK("volume", "detach", "v", "--force")
 	p.OK("volume", "clone", "v@base", "clone")
 	p.attach("clone")
 	p.verify("clone")
