@@ -13,8 +13,7 @@ import (
 // No request fails, none waits longer than maxPause unless all machines are off, and no file of cairn
 // is edited by hand.
 //
-// Only a cluster that the last release created can roll back to it, but that release cannot grow.
-// So the first machine starts with the old package, is upgraded, and grows while that upgrade is
+// The first machine starts with the last release, is upgraded, and grows while that upgrade is
 // unfinished. Returning to the old release then also shows that no procedure wrote a new format.
 func TestLongHowToPages(t *testing.T) {
 	c := newCluster(t, 4)
@@ -129,9 +128,6 @@ func (c *cluster) install(release string) {
 	p := follow(c.t, "install.md", "One machine")
 	p.next(c.admin, "apt-get install")
 	p.next(c.admin, "systemctl enable")
-	if release == "old" { // its units do not wait until the host is ready
-		c.admin.await("cairn store ls | grep -w ok")
-	}
 	p.rest(c.admin)
 	c.members = []*machine{c.admin}
 	c.addIdleVolume("--encrypt")

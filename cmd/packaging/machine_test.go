@@ -124,7 +124,7 @@ WantedBy=multi-user.target
 `
 
 // machine boots a machine without cairn. The package of this commit is in /root/new, and that of the
-// second release in /root/old.
+// last release in /root/old.
 func (n *network) machine(name, address string) *machine {
 	t := n.t
 	m := &machine{t: t, network: n, name: name, mac: fmt.Sprintf("02:00:00:00:00:%02x", len(n.machines)+1), dir: t.TempDir()}
@@ -141,7 +141,7 @@ func (n *network) machine(name, address string) *machine {
 	m.configureAddress(address)
 	m.run(fmt.Sprintf("systemctl is-system-running --wait; echo %[1]s >/etc/hostname; hostname %[1]s; : >/etc/resolv.conf; systemctl enable --now address", name))
 	m.upload(packageFile(t, "CAIRN_PACKAGES", "cairn_*.deb"), "/root/new")
-	m.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "package-"+release.Second.Commit+"/cairn_*.deb"), "/root/old")
+	m.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "package-"+release.Latest.Commit+"/cairn_*.deb"), "/root/old")
 	return m
 }
 

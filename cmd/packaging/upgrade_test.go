@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/cairnstore/cairn/internal/release"
 )
 
 const (
@@ -34,21 +32,6 @@ func TestUpgradeUndoesAReleaseThatDoesNotStart(t *testing.T) {
 	}
 	m.run("new/usr/bin/cairn upgrade --exec" + toNew + "; sed -i '1i fill_percent = 75' /etc/cairn/host.toml")
 	undone("rollback --exec" + toOld + " --undo" + toNew)
-}
-
-// The other tests start from the second release, whose units and users differ more.
-func TestLongUpgradeFromTheLastRelease(t *testing.T) {
-	c, last := newCluster(t, 1), release.Latest
-	c.admin.run("rm -r old")
-	c.admin.upload(packageFile(t, "CAIRN_PACKAGES_RELEASED", "package-"+last.Commit+"/cairn_*.deb"), "/root/old")
-	c.admin.run("ln -f old/*.deb cairn-old.deb")
-	c.install("old")
-	c.step("upgrade", c.upgrade)
-	c.step("roll back", c.rollBack)
-	c.step("upgrade again", c.upgrade)
-	follow(t, "upgrade.md", "Finish the upgrade").rest(c.admin)
-	c.awaitHealthy()
-	c.verifyData()
 }
 
 // Without authentication, a host serves only its own machine, so I/O is tested through the local one.

@@ -82,12 +82,9 @@ func TestVMsRunInScopes(t *testing.T) {
 	m.await("cairn store ls | grep -w ok")
 	m.startGuest("old", "host-1", 1, "")
 	old := m.qemuOf("old")
-	// That release does this itself only where the container has the memory controller.
-	m.run(fmt.Sprintf("g=/sys/fs/cgroup/cairn-vm-$(stat -c %%u /proc/%[1]s); mkdir -p $g; echo %[1]s >$g/cgroup.procs", old))
 
 	m.run("dpkg --install new/*.deb")
 	m.expectScope("old")
-	m.await("! ls -d /sys/fs/cgroup/cairn-vm*")
 	m.expectUnit("cairn.slice", "CPUWeight=1000", "IOWeight=1000", "MemorySwapMax=0")
 	for _, daemon := range []string{"cairn-host", "cairn-meta", "cairn-guard"} {
 		m.expectUnit(daemon, "ControlGroup=/cairn.slice/"+daemon+".service")
