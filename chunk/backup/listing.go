@@ -302,6 +302,8 @@ func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case l.vanished: // a newer one, which the listing lacks, may have made it expire
+		return r.newest(ctx, volume)
 	case volume == "" || len(intact)+len(damaged) == 0:
 		return nil, status.Errorf(status.NotFound, "%s has no backup of volume %q: list backups with `cairn backup ls %s`", r.b, volume, ids.ShellWord(r.b.String()))
 	case len(intact) == 0:

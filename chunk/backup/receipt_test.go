@@ -242,3 +242,23 @@ func (b dataListedBy) List(ctx context.Context, prefix string, each func(string)
 	}
 	return b.Bucket.List(ctx, prefix, each)
 }
+
+func TestLatestBackupIsFoundWhileItIsReplaced(t *testing.T) {
+	var replace func()
+	r, other, _ := watched(t, InitOptions{}, func(what, name string) error {
+		if do := replace; do != nil && what == "get" && strings.HasPrefix(name, stateComplete.dir()) {
+			replace = nil
+			do()
+		}
+		return nil
+	})
+	backUpAs(t, other, &Index{ID: "1"}, "one")
+	backUpAs(t, other, &Index{ID: "2"}, "two")
+	replace = func() {
+		backUpAs(t, other, &Index{ID: "3"}, "three")
+		ok(t, other.Expire(t.Context(), "db@2"))
+	}
+	if x, err := r.Find(t.Context(), "db"); err != nil || x.ID != "3" {
+		t.Errorf("%+v, %v", x, err)
+	}
+}

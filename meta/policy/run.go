@@ -25,7 +25,8 @@ type Worker interface {
 	// Missing returns those of the complete backups that the repository no longer has. If the
 	// repository and the points disagree about damage, it first sends a survey to the metadata.
 	Missing([]*pb.RecoveryPoint) ([]*pb.RecoveryPoint, error)
-	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock protects it.
+	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock or a restore that
+	// has yet to begin keeps it.
 	Expire(*pb.RecoveryPoint) (locked bool, err error)
 }
 

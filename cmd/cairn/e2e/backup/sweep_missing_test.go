@@ -21,6 +21,7 @@ func TestSweepSparesAPolicysNewestBackup(t *testing.T) {
 	n.OK("protect", "set", "prod", "--volume", "db", "--every", "300d", "--to", "safe", "--keep-backups", "last=1")
 	n.OK("protect", "run", "prod")
 	n.OK("protect", "run", "prod")
+	n.OK("protect", "pause", "prod") // or it replaces the missing backup at once
 	away := map[string]string{}
 	for _, dir := range []string{"volumes", "receipts"} {
 		files, err := filepath.Glob(filepath.Join(repo, dir, "db", "*"))
@@ -30,8 +31,8 @@ func TestSweepSparesAPolicysNewestBackup(t *testing.T) {
 		away[files[0]] = n.Beside(dir)
 		n.Must(os.Rename(files[0], away[files[0]]))
 	}
-	n.Cairn("repo", "sweep", "safe")
-	n.Cairn("repo", "sweep", "safe")
+	n.Fails("is missing", "repo", "sweep", "safe")
+	n.Fails("is missing", "repo", "sweep", "safe")
 	for file, aside := range away {
 		n.Must(os.Rename(aside, file))
 	}

@@ -33,6 +33,9 @@ func (r RepoRef) Export(ctx context.Context, name string, to ExportImage, salvag
 		}
 		return adviseSalvage(err)
 	})
+	if r.chooseAgain(ctx, name, b.Name(), err) {
+		return r.Export(ctx, name, to, salvage)
+	}
 	if err != nil {
 		return err
 	}

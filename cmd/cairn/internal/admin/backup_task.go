@@ -150,7 +150,10 @@ func (r RepoRef) Restore(ctx context.Context, asked RestoreNewVolume) error {
 	if err != nil {
 		return req.explain(err, was, v)
 	}
-	return s.followRestore(ctx, t, "volume "+req.Name)
+	if err = s.followRestore(ctx, t, "volume "+req.Name); r.chooseAgain(ctx, asked.Backup, b.Name(), err) {
+		return r.Restore(ctx, asked)
+	}
+	return err
 }
 
 // notRegistered is why an operation on a path or an address is not a task.

@@ -232,6 +232,12 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 
 // Expire implements policy.Worker.
 func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
+	if t, err := w.Tasks().waitingRestore(w.ctx, w.args.Repository, point.Name); err != nil {
+		return false, err
+	} else if t != nil {
+		w.Say("keeping backup %s@%s for now, because task %d is about to restore it", point.StoredAs, point.Name, t.Id)
+		return true, nil
+	}
 	name := w.nameOf(point)
 	switch x, err := w.repo.Find(w.ctx, name); {
 	case err == nil && !w.isOwn(x, point):

@@ -30,6 +30,8 @@ type RepoRef struct {
 	Name string
 	Repo *backup.Repo
 	AsOf time.Time // if set, a registered repository is read as it was then
+
+	choseAgain bool // see chooseAgain
 }
 
 // String returns the repository as the user would write it.

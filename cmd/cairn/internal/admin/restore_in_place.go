@@ -111,7 +111,10 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		return done, err
 	}
 	args := RestoreInPlace{Backup: b.Name(), Into: req.Into, CopyLimit: req.CopyLimit}
-	return r.startInPlace(ctx, args, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil)
+	if done, err = r.startInPlace(ctx, args, "volume", &pb.TaskScope{WriteVolumes: []uint64{v.Id}}, nil); r.chooseAgain(ctx, req.Backup, b.Name(), err) {
+		return r.RestoreInto(ctx, req)
+	}
+	return done, err
 }
 
 func (r RepoRef) checkRegistered() error {

@@ -92,6 +92,9 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 	if err == nil {
 		err = s.Backups().followRestore(ctx, t, "VM "+req.Name)
 	}
+	if r.chooseAgain(ctx, asked.Backup, manifestName(req.Backup), err) {
+		return r.RestoreVM(ctx, asked)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -62,8 +62,13 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 			}
 		}
 	}
-	req.Backup, req.OverwriteOption = chosen.Backup, OverwriteOption{} // the task does not check again
-	return r.startInPlace(ctx, req, "VM", scope, func() error { return s.checkReturningDisks(ctx, from, p) })
+	args := req
+	args.Backup, args.OverwriteOption = chosen.Backup, OverwriteOption{} // the task does not check again
+	done, err = r.startInPlace(ctx, args, "VM", scope, func() error { return s.checkReturningDisks(ctx, from, p) })
+	if r.chooseAgain(ctx, req.Backup, manifestName(chosen.Backup), err) {
+		return r.RestoreVMInto(ctx, req)
+	}
+	return done, err
 }
 
 // withVolumes returns a VM, and its volumes by their names in its definition.
