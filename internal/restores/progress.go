@@ -6,10 +6,7 @@ package restores
 import (
 	"context"
 	"encoding/json"
-	"errors"
-	"io/fs"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -61,6 +58,8 @@ type Progress struct {
 	cluster func() string
 	log     *slog.Logger
 
+	unreadable error // not nil: the record may say that the metadata went back
+
 	mu     sync.Mutex // guards the next two; never held during I/O
 	at     *position
 	warned time.Time
@@ -73,15 +72,10 @@ type Progress struct {
 // the host has checked that the metadata nodes are its own.
 func OpenProgress(dir string, cluster func() string, log *slog.Logger) *Progress {
 	p := &Progress{path: filepath.Join(dir, progressFile), cluster: cluster, log: log, at: &position{}}
-	b, err := os.ReadFile(p.path)
-	if err == nil {
-		err = json.Unmarshal(b, p.at)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("ignoring the record of the metadata's progress", "path", p.path, "err", err)
-		p.at = &position{}
-	}
 	p.saved = p.at
+	if _, p.unreadable = readRecord(p.path, p.at, "the metadata nodes were not reverted to an earlier state"); p.unreadable != nil {
+		log.Error("this host ignores the metadata until it is restarted with a readable record of its progress, or without one", "err", p.unreadable)
+	}
 	return p
 }
 
@@ -115,6 +109,9 @@ func (p *Progress) DialOptions(f *Filter) []grpc.DialOption {
 func (p *Progress) call(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if !toNode(method) || ctx.Value(unfiltered{}) != nil {
 		return next(ctx, method, req, reply, conn, opts...)
+	}
+	if p.unreadable != nil {
+		return grpcstatus.Error(codes.Unavailable, p.unreadable.Error())
 	}
 	send := func(method string, req, reply any) (*pb.NodeReply, error) {
 		var header metadata.MD

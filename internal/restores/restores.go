@@ -71,11 +71,28 @@ type record struct {
 	Started  int64    `json:"started_unix_ns"`
 }
 
+// readRecord reads a file into v, if it exists. ensure says what its deletion requires.
+func readRecord(path string, v any, ensure string) (found bool, err error) {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	} else if err != nil {
+		return false, status.Errorf(status.IO, "%s cannot be read (%w): repair that, or make sure that %s, and delete the file", path, err, ensure)
+	}
+	if err := json.Unmarshal(b, v); err != nil {
+		return false, status.Errorf(status.Corrupt, "%s is corrupt (%w): make sure that %s, and delete the file", path, err, ensure)
+	}
+	return true, nil
+}
+
 // Filter knows the latest restore whose leader a host or client has reached. It is safe for concurrent use.
 type Filter struct {
-	path   string // "" if there is no record
-	client bool   // not a host or its fencing agent
-	log    *slog.Logger
+	path       string // "" if there is no record
+	client     bool   // not a host or its fencing agent
+	unreadable error  // not nil: the client's record cannot be read, so every node is rejected
+	log        *slog.Logger
+
+	ofCluster func(id string) *Filter // not nil: a leader must also pass the filter of its cluster
 
 	mu     sync.Mutex // guards the next two; never held during I/O
 	latest *pb.Lineage
@@ -86,21 +103,16 @@ type Filter struct {
 }
 
 // Open reads the record in a host's directory, if there is one.
-func Open(dir string, log *slog.Logger) (*Filter, error) {
-	f := &Filter{path: filepath.Join(dir, File), log: log}
-	b, err := os.ReadFile(f.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return f, nil
-	} else if err != nil {
-		return nil, err
+func Open(dir string, log *slog.Logger) (*Filter, error) { return open(filepath.Join(dir, File), log) }
+
+func open(path string, log *slog.Logger) (*Filter, error) {
+	f, r := &Filter{path: path, log: log}, record{}
+	found, err := readRecord(path, &r, "no metadata node from before the last restore runs")
+	if found {
+		f.latest = &pb.Lineage{Founders: r.Founders, StartedUnixNs: r.Started}
+		f.saved = f.latest
 	}
-	var r record
-	if err := json.Unmarshal(b, &r); err != nil {
-		return nil, status.Errorf(status.Corrupt, "%s is corrupt (%w): make sure that no metadata node from before the last restore runs, and delete the file", f.path, err)
-	}
-	f.latest = &pb.Lineage{Founders: r.Founders, StartedUnixNs: r.Started}
-	f.saved = f.latest
-	return f, nil
+	return f, err
 }
 
 // Known returns the latest restore, or nil if the filter knows of none.
@@ -132,6 +144,14 @@ func (f *Filter) Save() error {
 // admit rejects a node of an earlier lineage. It learns only from a leader, because any other node
 // may be the leftover of a restore that was given up.
 func (f *Filter) admit(n *pb.NodeReply, name string) error {
+	if f.unreadable != nil {
+		return f.unreadable
+	}
+	if f.ofCluster != nil && n.Leader && n.Cluster != "" {
+		if err := f.ofCluster(n.Cluster).admit(n, name); err != nil {
+			return err
+		}
+	}
 	f.mu.Lock()
 	later := n.Lineage.GetStartedUnixNs() > f.latest.GetStartedUnixNs()
 	if later && n.Leader {
@@ -145,7 +165,7 @@ func (f *Filter) admit(n *pb.NodeReply, name string) error {
 	}
 	f.mu.Unlock()
 	if later && n.Leader && f.client && f.path != "" {
-		if err := f.saveLogin(); err != nil {
+		if err := f.saveShared(); err != nil {
 			f.log.Warn("cannot save the record of the last restore", "err", err)
 		}
 	}
@@ -169,7 +189,7 @@ func (f *Filter) checkReply(ctx context.Context, conn *grpc.ClientConn, header m
 	n := sender(header)
 	if n == nil {
 		if f.Known() == nil {
-			return nil
+			return f.unreadable
 		}
 		n, err = pb.NewMetaClient(conn).Node(context.WithValue(ctx, unfiltered{}, true), &pb.NodeRequest{TermOnly: true})
 		if f.client && grpcstatus.Code(err) == codes.PermissionDenied {
@@ -197,6 +217,9 @@ func toNode(method string) bool {
 func (f *Filter) call(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if !toNode(method) || ctx.Value(unfiltered{}) != nil || f.client && method == pb.Meta_Node_FullMethodName {
 		return next(ctx, method, req, reply, conn, opts...)
+	}
+	if f.unreadable != nil {
+		return f.unreadable
 	}
 	var header metadata.MD
 	if err := next(ctx, method, req, reply, conn, append(slices.Clip(opts), grpc.Header(&header))...); err != nil {

@@ -10,6 +10,7 @@
 package testkit
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -57,7 +58,11 @@ func (c *Cluster) address(args []string) []string {
 // Cairn runs a command, which may fail.
 func (c *Cluster) Cairn(args ...string) Result {
 	c.T.Helper()
-	return Run(c.T, c.Program, c.address(args)...)
+	env := os.Environ()
+	if c.Ports != nil { // commands remember a restore there; a value that the test has set comes later, and wins
+		env = slices.Insert(env, 0, "XDG_CONFIG_HOME="+c.Beside("config"))
+	}
+	return runIn(c.T, env, c.Program, c.address(args)...)
 }
 
 // OK runs a command that must succeed, and returns its output.

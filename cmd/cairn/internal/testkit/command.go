@@ -45,6 +45,11 @@ type Result struct {
 // installed.
 func Run(t *testing.T, name string, args ...string) Result {
 	t.Helper()
+	return runIn(t, os.Environ(), name, args...)
+}
+
+func runIn(t *testing.T, env []string, name string, args ...string) Result {
+	t.Helper()
 	if !filepath.IsAbs(name) {
 		testenv.Programs(t, name)
 	}
@@ -52,7 +57,7 @@ func Run(t *testing.T, name string, args ...string) Result {
 	defer cancel()
 	var out, errs bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Env = append(os.Environ(), ShortLived)
+	cmd.Env = append(env, ShortLived)
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()
 	var exit *exec.ExitError

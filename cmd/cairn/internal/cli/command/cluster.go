@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/user"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
+	"github.com/cairnstore/cairn/internal/restores"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -122,7 +124,11 @@ func (c *Cluster) UsedLogin() *admin.Login { return c.login }
 // NewSession returns a session with the metadata nodes at addrs that reports to standard error. The
 // caller closes its Meta client. login may be nil.
 func NewSession(addrs []string, login *admin.Login, GiveUp time.Duration) *admin.Session {
-	cfg := metaclient.Config{Addrs: addrs, Who: Who(), GiveUp: GiveUp, DialOptions: login.Restores(Log("text")).DialOptions()}
+	return newSession(addrs, login, GiveUp, login.Restores(Log("text")))
+}
+
+func newSession(addrs []string, login *admin.Login, giveUp time.Duration, filter *restores.Filter) *admin.Session {
+	cfg := metaclient.Config{Addrs: addrs, Who: Who(), GiveUp: giveUp, DialOptions: filter.DialOptions()}
 	if login != nil {
 		cfg.Keys = login.Keys
 	}
@@ -151,6 +157,8 @@ func (c *Cluster) Connect() (*admin.Session, error) {
 		if !up {
 			return nil, status.Errorf(status.Unavailable, "the cluster in %s is not up; start it with `cairn up --dir %s`", c.LocalDir(), ids.ShellWord(c.LocalDir()))
 		}
+	} else if dir, err := os.UserConfigDir(); err == nil {
+		return newSession(addrs, nil, GiveUp, restores.WithoutLogin(filepath.Join(dir, "cairn", "restores"), addrs, Log("text"))), nil
 	}
 	return NewSession(addrs, nil, GiveUp), nil
 }
