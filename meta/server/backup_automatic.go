@@ -85,24 +85,21 @@ func (s *Server) renewBackups(now time.Time) (r backupReport) {
 	return r
 }
 
-// setAsideLostHistory renames the newest backup if it is from before a restore or a revert, and returns the others.
+// setAsideLostHistory renames the newest backup if it may be from before a restore or a revert, and returns the others.
 // It may be the only copy of the VMs and settings that the state has lost.
 func (s *Server) setAsideLostHistory(have []time.Time) ([]time.Time, error) {
 	if len(have) == 0 {
 		return have, nil
 	}
 	file := filepath.Join(s.cfg.BackupDir, have[0].Format(backupName))
-	start, err := linux.ReadStart(file, 1<<17)
-	if err != nil {
-		return have, nil // a sick file must not prevent new backups
-	}
+	start, unreadable := linux.ReadStart(file, 1<<17)
 	h, err := readHeader(bytes.NewReader(start))
-	if err != nil {
-		return have, nil // nor can it be restored
+	if err != nil && unreadable == nil {
+		return have, nil // it cannot be restored
 	}
 	lost := h.RestoredUnixNs != s.lineage.Load().proto().GetStartedUnixNs()
 	err = s.fsm.read(func(kv state.KV) {
-		lost = lost || state.MomentLost(state.ErasOf(kv), &pb.Moment{Era: h.Era, ClockNs: h.EraClockNs})
+		lost = lost || state.MomentLost(state.ErasOf(kv), &pb.Moment{Era: h.Era, ClockNs: h.EraClockNs}) || unreadable != nil && state.EverRestored(kv)
 	})
 	if err != nil || !lost {
 		return have, err

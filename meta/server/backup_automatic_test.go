@@ -89,4 +89,14 @@ func TestAutomaticBackupsAreBoundedAndRestorable(t *testing.T) {
 	st.set = set
 	st.restore(file, 0)
 	st.oneCluster("v")
+
+	s, unreadable := st.nodes[0], time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
+	file = filepath.Join(dir, unreadable.Format(backupName))
+	if err := os.Mkdir(file, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	restored := &Server{cfg: Config{BackupDir: dir}, fsm: s.fsm, log: s.log}
+	if left, err := restored.setAsideLostHistory([]time.Time{unreadable}); err != nil || len(left) > 0 {
+		t.Errorf("after a restore, an unreadable backup is left to be rotated out: %v", err)
+	}
 }

@@ -23,6 +23,10 @@ const (
 	RevertFormat = 9
 
 	keptEras = 1024
+
+	// Each era leaves at least this many chunk IDs unused, and at most twice as many. No record shows a store's last
+	// chunks before a crash. After a revert their IDs are among the unused ones, which the counter cannot overtake.
+	skippedChunks = 1 << 20
 )
 
 var (
@@ -74,7 +78,12 @@ func followLeader(kv KV, cmd *pb.Command) {
 func beginEra(kv KV, cmd *pb.Command, above uint64) {
 	// The random part tells two histories apart even if their clocks are equal, or behind.
 	id := max(uint64(max(cmd.TimeUnixNs, 0)), u64(kv.Get(eraKey)), above) + 1 + cmd.LeaderRun%(1<<24)
-	e := cmp.Or(ErasOf(kv), &pb.Eras{Settled: id})
+	e := ErasOf(kv)
+	if e == nil {
+		e = &pb.Eras{}
+	} else {
+		skipChunks(kv, skippedChunks+cmd.LeaderRun%skippedChunks)
+	}
 	if e.Eras = append(e.Eras, &pb.Era{Id: id}); len(e.Eras) > keptEras {
 		e.Dropped, e.Eras = e.Eras[0].Id, e.Eras[1:]
 	}
@@ -82,10 +91,22 @@ func beginEra(kv KV, cmd *pb.Command, above uint64) {
 	kv.Set(eraKey, append(put64(id), put64(cmd.LeaderRun)...))
 }
 
+func skipChunks(kv KV, n uint64) {
+	if earlier := idRanges(kv, "skipped"); len(earlier) >= keptEras {
+		kv.Delete(key(tMeta, "skipped", earlier[0][0]))
+	}
+	from := u64(kv.Get(key(tMeta, "chunk")))
+	kv.Set(key(tMeta, "skipped", from), put64(from+n))
+	kv.Set(key(tMeta, "chunk"), put64(from+n))
+}
+
 // settleEras is part of closing the volumes. What stores know of earlier eras is then expected, and left to the survey.
 func (a *apply) settleEras() {
 	if e := ErasOf(a.kv); e != nil && FormatOf(a.kv) >= RevertFormat {
 		e.Settled = Now(a.kv).Era
 		put(a.kv, erasKey, e)
+		for _, skipped := range idRanges(a.kv, "skipped") {
+			a.kv.Delete(key(tMeta, "skipped", skipped[0]))
+		}
 	}
 }

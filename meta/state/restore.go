@@ -76,11 +76,15 @@ func (r *Restorer) Pair(k, v []byte) (key, val []byte) {
 }
 
 // closeVolume fences a volume's writers, and closes it. knownUnixNs is the time up to which its row is current.
+// The row of one that is closed already is no newer than it was, except for a deletion.
 func closeVolume(v *pb.Volume, knownUnixNs int64) {
-	v.Epoch = min(v.Epoch+epochGap, ids.MaxEpoch)
-	v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved = "", "", 0, false
-	v.RestoredUnixNs, v.NameSettled = knownUnixNs, false
-	v.Revision += idGap
+	if v.RestoredUnixNs == 0 { // a second jump would falsify BackupEpoch and BackupRevision
+		v.Epoch, v.Revision = min(v.Epoch+epochGap, ids.MaxEpoch), v.Revision+idGap
+	}
+	if v.RestoredUnixNs == 0 || v.DeletedUnixNs > v.RestoredUnixNs {
+		v.RestoredUnixNs = knownUnixNs
+	}
+	v.HolderHost, v.HolderSession, v.AttachedUnixNs, v.Moved, v.NameSettled = "", "", 0, false, false
 	dropKeyChecks(v)
 }
 
@@ -138,8 +142,10 @@ func (a *apply) skipLayers(v *pb.Volume) {
 // not know.
 type lost [][2]uint64
 
-func lostIDs(kv KV) (l lost) {
-	prefix := key(tMeta, "restored")
+func lostIDs(kv KV) lost { return idRanges(kv, "restored") }
+
+func idRanges(kv KV, name string) (l lost) {
+	prefix := key(tMeta, name)
 	kv.Scan(prefix, nil, func(k, v []byte) bool {
 		l = append(l, [2]uint64{u64(k[len(prefix):]), u64(v)})
 		return true

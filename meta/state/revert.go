@@ -25,7 +25,7 @@ func (a *apply) registerStoreThatKnows(op *pb.RegisterStore) (res *pb.Result, er
 	err = a.atomically(func(a *apply) (err error) {
 		a.event("the metadata has gone back in time, as after reverting its machines to snapshots: store %x on host %s knows a later state; "+
 			"start all hosts, then run `cairn volume trust --all`", op.Store.Id[:4], op.Store.Host)
-		a.closeAfterRevert(lostEras)
+		a.closeAfterRevert(lostEras, op.Knows.LastChunk)
 		res, err = a.registerStore(op)
 		return err
 	})
@@ -48,12 +48,12 @@ func (a *apply) provesRevert(k *pb.StoreKnowledge) (lostEras []uint64, proven bo
 		given := u64(a.kv.Get(key(tMeta, counter)))
 		return id > given && id-given <= idGap
 	}
-	return lostEras, len(lostEras) > 0 || unborn("volume", k.LastVolume) || unborn("chunk", k.LastChunk)
+	return lostEras, len(lostEras) > 0 || unborn("volume", k.LastVolume) || unborn("chunk", k.LastChunk) || idRanges(a.kv, "skipped").has(k.LastChunk)
 }
 
 // closeAfterRevert does to the running state what a restore does to a backup. Sessions stay, because their clients still run.
-func (a *apply) closeAfterRevert(lostEras []uint64) {
-	fork := a.lastCommonEra(lostEras)
+func (a *apply) closeAfterRevert(lostEras []uint64, lastChunk uint64) {
+	fork := a.lastCommonEra(lostEras, lastChunk)
 	var volumes []uint64
 	a.kv.Scan(key(tVolume), nil, func(k, _ []byte) bool {
 		volumes = append(volumes, u64(k[1:]))
@@ -62,9 +62,7 @@ func (a *apply) closeAfterRevert(lostEras []uint64) {
 	for _, id := range volumes {
 		v := VolumeByID(a.kv, id)
 		leased := v.Moved || v.HolderSession != ""
-		if v.NameSettled = false; v.RestoredUnixNs == 0 { // a second jump would falsify BackupEpoch and BackupRevision
-			closeVolume(v, max(a.now, 1))
-		}
+		closeVolume(v, max(a.now, 1))
 		clearHolder(v)
 		v.Moved = leased
 		put(a.kv, key(tVolume, id), v)
@@ -90,15 +88,24 @@ func (a *apply) closeAfterRevert(lostEras []uint64) {
 	a.beginRestored(max(a.cmd.LeaderRun^uint64(a.told), 1))
 }
 
-// lastCommonEra returns the era in which the snapshot was taken, as far as that is known.
-func (a *apply) lastCommonEra(lostEras []uint64) *pb.Era {
+// lastCommonEra returns the era in which the snapshot was taken, or an earlier one.
+func (a *apply) lastCommonEra(lostEras []uint64, lastChunk uint64) *pb.Era {
 	eras := ErasOf(a.kv).GetEras()
+	if len(eras) == 0 {
+		return &pb.Era{LastVolume: u64(a.kv.Get(key(tMeta, "volume")))}
+	}
+	since := 1 // the eras that have begun after it
+	for _, skipped := range idRanges(a.kv, "skipped") {
+		if lastChunk > 0 && skipped[0] > lastChunk {
+			since++
+		}
+	}
 	for i, e := range slices.Backward(eras) {
-		if len(lostEras) > 0 && e.Id <= slices.Min(lostEras) || len(lostEras) == 0 && i < len(eras)-1 || i == 0 {
+		if len(lostEras) > 0 && e.Id <= slices.Min(lostEras) || len(lostEras) == 0 && i <= max(len(eras)-1-since, 0) {
 			return e
 		}
 	}
-	return &pb.Era{LastVolume: u64(a.kv.Get(key(tMeta, "volume")))}
+	return &pb.Era{} // the snapshot is from before the first era
 }
 
 // notePurge remembers the era in which a volume was removed, until another volume takes its slot.

@@ -93,6 +93,10 @@ func TestStoreProvesARevert(t *testing.T) {
 			for range 10 { // it overtakes the lost history
 				old.lead(7)
 			}
+			if name == "only a chunk" {
+				old.filled("overtakes", 3)
+				old.lead(6)
+			}
 			refused := storeKnows(knows)
 			refused.GetRegisterStore().Store.Host = "nobody"
 			old.rejected(refused, status.NotFound)
@@ -116,7 +120,41 @@ func TestStoreProvesARevert(t *testing.T) {
 	}
 }
 
-// What the stores know is expected after a restore, but the restored cluster can be reverted in its turn.
+// The snapshot has no eras, and the upgrade is finished once more.
+func TestRevertToBeforeTheUpgradeWasFinished(t *testing.T) {
+	c := newCluster(t)
+	c.raise(RevertFormat - 1)
+	c.filled("v", 1)
+	old := c.snapshotOfDisks()
+	c.raise(Format)
+	c.lead(1)
+	later := c.filled("later", 1)
+	old.raise(Format)
+	old.tick(day)
+	old.lead(2)
+	old.ok(create("removed"))
+	old.ok(removeVolume("removed", 0))
+	old.ok(storeSaw(Now(c.kv)))
+	if old.wantClosed("v", true); Gone(old.kv, []uint64{later.Id}) != nil {
+		t.Error("the stores are told to delete a volume of the lost history")
+	}
+}
+
+// The backup is made before a volume is trusted. One that was deleted meanwhile may have been undeleted since.
+func TestRestoreOfAClosedVolume(t *testing.T) {
+	c := withEras(t)
+	v, deleted := c.filled("v", 1), c.filled("deleted", 1)
+	c = c.restored(7)
+	c.ok(removeVolume("deleted", 60))
+	c = c.restoredAt(9, VolumeByID(c.kv, deleted.Id).DeletedUnixNs+1)
+	if closed := c.volume("v"); uint32(BackupEpoch(closed)) != v.Epoch || BackupRevision(closed) > v.Revision+2 || closed.RestoredUnixNs != 1 {
+		t.Errorf("%v was closed as %v", v, closed)
+	}
+	if c.tick(3 * day); VolumeByID(c.kv, deleted.Id) == nil {
+		t.Error("the deleted volume was purged unasked")
+	}
+}
+
 // A second store can prove more of the same revert. A survey must still find the epoch from before it.
 func TestVolumeIsClosedOnlyOnce(t *testing.T) {
 	c := withEras(t)
@@ -129,6 +167,7 @@ func TestVolumeIsClosedOnlyOnce(t *testing.T) {
 	}
 }
 
+// What the stores know is expected after a restore, but the restored cluster can be reverted in its turn.
 func TestRevertAfterARestore(t *testing.T) {
 	c := withEras(t)
 	c.filled("v", 0)

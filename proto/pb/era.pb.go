@@ -142,7 +142,7 @@ type Eras struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Eras          []*Era                 `protobuf:"bytes,1,rep,name=eras,proto3" json:"eras,omitempty"`         // by rising ID; the last one continues
 	Dropped       uint64                 `protobuf:"fixed64,2,opt,name=dropped,proto3" json:"dropped,omitempty"` // the latest era that the list no longer has room for
-	Settled       uint64                 `protobuf:"fixed64,3,opt,name=settled,proto3" json:"settled,omitempty"` // the era of the last restore or revert, or else the first; earlier ones prove nothing new
+	Settled       uint64                 `protobuf:"fixed64,3,opt,name=settled,proto3" json:"settled,omitempty"` // the era of the last restore or revert, or 0; earlier ones prove nothing new
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
