@@ -49,6 +49,7 @@ type Config struct {
 	Large      bool       // see store.Format
 	Fill       store.Fill // likewise
 	OwnIndex   bool       // likewise
+	Eras       bool       // likewise
 
 	Cache *blockcache.Cache // see store.Config; used only where direct I/O is asynchronous
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -153,6 +154,22 @@ func storeOfFormat6(t testing.TB) *Store {
 		t.Fatal(err)
 	}
 	return s
+}
+
+// format7.gz is what this test made of format6.gz.
+func TestStoreOfFormat7(t *testing.T) {
+	d := unpack(t, "testdata/format6.gz")
+	s := open(t, d, "boot-2")
+	for i, want := range []uint32{formatIndex, formatEras} {
+		if s.Step(time.Duration(i) * time.Second); formats(t, d) != [2]uint32{want, want} {
+			t.Fatalf("its superblocks have the formats %d, want %d", formats(t, d), want)
+		}
+		s.ExcludeOldReleases()
+	}
+	_, want := archivedIndex()
+	for _, d := range []*disk.Mem{d.Crash(1, 0), unpack(t, "testdata/format7.gz")} {
+		verify(t, open(t, d, "boot-3"), want, 2, "in format 7")
+	}
 }
 
 func TestOpenStoreOfFormat6(t *testing.T) {

@@ -27,6 +27,10 @@ type formatUpgrade struct {
 	busy   bool   // a superblock is being written
 }
 
+// ExcludeOldReleases lets a store that has its own index take format 7. System disks that return to a snapshot from before
+// an upgrade bring back the old program too, which must then not open the store.
+func (s *Store) ExcludeOldReleases() { s.hasEras.Store(true) }
+
 // formatFor returns the format that the store must have to log a request.
 func (s *Store) formatFor(q *wire.Request) uint32 {
 	switch {

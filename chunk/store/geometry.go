@@ -50,7 +50,9 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 			d.Size(), seg, minSegments, minSegBlocks*blockBytes>>10)
 	}
 	p.segBlocks, p.segments = uint32(seg/blockBytes), uint32(space/seg)
-	if f.OwnIndex {
+	if f.OwnIndex && f.Eras {
+		p.format = formatEras
+	} else if f.OwnIndex {
 		p.format = formatIndex
 	}
 	return p, nil

@@ -49,7 +49,7 @@ func (p *super) grownTo(size int64) (q super, err error) {
 	q = *p
 	blocks := size/blockBytes - logStart
 	most := p.maxBytes()
-	if p.format == formatIndex && offset(p.segBlocks) <= smallSegmentBytes { // its heads would take too much
+	if p.format >= formatIndex && offset(p.segBlocks) <= smallSegmentBytes { // its heads would take too much
 		most = MaxSmallBytes
 	}
 	if size > most {

@@ -34,6 +34,9 @@ func (x *index) moving() bool {
 func (s *Store) tickMove() {
 	switch {
 	case s.idx.own:
+		if s.hasEras.Load() {
+			s.raise.wanted = formatEras
+		}
 	case s.super.format >= formatIndex:
 		if s.idx.merges == 0 {
 			s.beginMove()

@@ -93,6 +93,7 @@ import (
 // is reached likewise. 5 may also have larger segments and locations of more than 32 bits
 // (geometry.go), whose upper bits are in the high byte of a batch's flags; only a new store gets it.
 // 6 may also have index segments (index_area.go), and is reached like 3 (index_move.go).
+// 7 has the layout of 6. It keeps out release 1.2, which would obey reverted metadata (ExcludeOldReleases).
 // 1 had no roots and no count of used blocks in its segment table; no release wrote it.
 //
 // Crash consistency: see docs/dev/formats.md.
@@ -102,6 +103,7 @@ const (
 	formatLayers = 4 // may also hold long lists of layers
 	formatLarge  = 5 // may also have large segments, and more than 16 TiB
 	formatIndex  = 6 // may also have index segments
+	formatEras   = 7 // its volume records may prove a revert of the metadata
 
 	blockBytes = ids.BlockSize
 	logStart   = 16 // first block of segment 0
@@ -156,7 +158,7 @@ var le = binary.LittleEndian
 
 // super is the superblock: the store's identity and geometry.
 type super struct {
-	format      uint32 // formatPlain to formatIndex
+	format      uint32 // formatPlain to formatEras
 	ID          ids.StoreID
 	Incarnation ids.Incarnation
 	Cluster     string
@@ -196,8 +198,8 @@ func decodeSuper(b []byte) (*super, error) {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged")
 	}
 	format := le.Uint32(b[8:])
-	if format < formatPlain || format > formatIndex {
-		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatIndex)
+	if format < formatPlain || format > formatEras {
+		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatEras)
 	}
 	p := &super{format: format, segBlocks: le.Uint32(b[12:]), segments: le.Uint32(b[16:]), Incarnation: ids.Incarnation(le.Uint64(b[36:]))}
 	copy(p.ID[:], b[20:36])

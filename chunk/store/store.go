@@ -39,6 +39,7 @@ type Format struct {
 
 	// OwnIndex selects format 6, which older releases cannot open. The store then needs no Config.Pages.
 	OwnIndex bool
+	Eras     bool // with OwnIndex, selects format 7; see ExcludeOldReleases
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.
@@ -156,6 +157,7 @@ type Store struct {
 	lastCaller atomic.Pointer[caller]
 	upgraded   atomic.Bool // see UpgradeFinished
 	mayMove    atomic.Bool // see MoveIndex
+	hasEras    atomic.Bool // see ExcludeOldReleases
 
 	volumesAdded atomic.Uint64
 

@@ -4,6 +4,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -28,11 +29,11 @@ var ErrUnrecorded = errors.New("the change is in effect, but no store has record
 // recordsChanged returns the volumes whose records a command has changed, by their rows or their names.
 //
 // needed means that an outdated record would pass other data off as the volume's. Any other command succeeds even if
-// no store can record it, because it must work on full stores.
+// no store can record it, because it must work on full or lost stores.
 func recordsChanged(cmd *pb.Command, res *pb.Result) (rows []*pb.Volume, names []string, needed bool) {
 	switch cmd.Op.(type) {
 	case *pb.Command_RollbackVolume, *pb.Command_RenameVolume, *pb.Command_UndoShrink:
-		return []*pb.Volume{res.Volume}, nil, true
+		return []*pb.Volume{res.Volume}, nil, !cmd.GetUndoShrink().GetForget()
 	case *pb.Command_RollbackVm:
 		return res.Volumes, state.VolumesOf(res.Vm), true
 	case *pb.Command_ResizeVolume, *pb.Command_ShrinkVolume, *pb.Command_DeleteVolume, *pb.Command_UndeleteVolume,
@@ -62,7 +63,7 @@ func (c *Client) awaitRecords(ctx context.Context, cmd *pb.Command, res *pb.Resu
 		names, err = c.volumesOf(ctx, res.Standby.GetSubject())
 	}
 	if err == nil {
-		err = c.recordAll(ctx, rows, names)
+		err = c.recordAll(ctx, rows, names, needed)
 	}
 	if err == nil || !needed {
 		return nil
@@ -81,7 +82,7 @@ func (c *Client) volumesOf(ctx context.Context, s *pb.PolicySubject) ([]string, 
 	return state.VolumesOf(rep.Vms[0]), nil
 }
 
-func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []string) error {
+func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []string, needed bool) error {
 	rows = slices.Clone(rows)
 	for _, name := range names {
 		v, err := c.Volume(ctx, name)
@@ -101,54 +102,66 @@ func (c *Client) recordAll(ctx context.Context, rows []*pb.Volume, names []strin
 		errs := make([]error, len(some))
 		var wg sync.WaitGroup
 		for i, v := range some {
-			wg.Go(func() { errs[i] = c.record(ctx, v, hosts) })
+			wg.Go(func() { errs[i] = c.record(ctx, v, hosts, needed) })
 		}
 		wg.Wait()
-		if err := errors.Join(errs...); err != nil {
+		if err := errors.Join(errs...); err != nil && (needed || status.Of(err) != status.Unavailable) {
 			return err
 		}
 	}
 	return nil
 }
 
-// record returns once one member of a volume has its current record, or none of them is running.
-func (c *Client) record(ctx context.Context, v *pb.Volume, hosts []*pb.HostState) (failed error) {
+// record returns nil once one member of a volume has its current record, or if none has anything to record. Hosts that
+// count as down are asked last, and only if the record is needed.
+func (c *Client) record(ctx context.Context, v *pb.Volume, hosts []*pb.HostState, needed bool) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, recordWait)
 	defer cancel()
-	hosts = slices.DeleteFunc(slices.Clone(hosts), func(h *pb.HostState) bool {
-		return !h.Up || !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return m.Host == h.Host.Name })
-	})
-	for some := range slices.Chunk(hosts, recordHosts) {
-		answers := make(chan error, len(some))
+	var up, down []*pb.HostState
+	for _, h := range hosts {
+		switch {
+		case !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return m.Host == h.Host.Name }):
+		case h.Up:
+			up = append(up, h)
+		case needed:
+			down = append(down, h)
+		}
+	}
+	for some := range slices.Chunk(append(up, down...), recordHosts) {
+		answers, unasked := make(chan error, len(some)), false
 		for _, h := range some {
-			go func() { answers <- c.recordOn(ctx, h.Host, v.Id) }()
+			go func() { answers <- c.recordOn(ctx, h, v) }()
 		}
 		for range some {
 			switch err := <-answers; {
 			case err == nil:
 				return nil
-			case !errors.Is(err, errNoRecorder):
+			case status.Of(err) == status.Unsupported: // release 1.2 writes the record too, but cannot say when
+				unasked = true
+			case status.Of(err) != status.NotFound:
 				failed = fmt.Errorf("volume %s: %w", v.Name, err)
 			}
+		}
+		if unasked {
+			return nil
 		}
 	}
 	return failed
 }
 
-// errNoRecorder stands for a host that is down after all, has no running store with the volume, or runs release 1.2.
-var errNoRecorder = errors.New("the host keeps no record")
-
-func (c *Client) recordOn(ctx context.Context, h *pb.Host, volume uint64) error {
-	var rep *pb.HostReply
-	err := whileAlive(ctx, func(ctx context.Context) (err error) {
-		rep, err = CallHost(ctx, c, h, pb.HostControlClient.RecordVolume, &pb.RecordVolumeRequest{VolumeId: volume})
+// recordOn returns NotFound if the host's stores have no data of the volume.
+func (c *Client) recordOn(ctx context.Context, h *pb.HostState, v *pb.Volume) error {
+	err := whileAlive(ctx, func(ctx context.Context) error {
+		_, err := CallHost(ctx, c, h.Host, pb.HostControlClient.RecordVolume, &pb.RecordVolumeRequest{VolumeId: v.Id})
 		return err
 	}, func(ctx context.Context) error {
-		_, err := CallHost(ctx, c, h, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+		_, err := CallHost(ctx, c, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
 		return err
 	})
-	if err != nil && rep == nil && ctx.Err() == nil && !overShare(err) || status.Of(err) == status.NotFound {
-		return errNoRecorder
+	for _, s := range h.Stores {
+		if status.Of(err) == status.NotFound && !s.Up && slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return bytes.Equal(m.Store, s.Store.Id) }) {
+			return status.Errorf(status.Unavailable, "its store on host %s is down", h.Host.Name)
+		}
 	}
 	return err
 }

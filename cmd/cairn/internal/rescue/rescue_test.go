@@ -299,6 +299,13 @@ var situations = []struct {
 	{"neither record nor offsets", func(s *site) { s.create(2, "x", "c") }, "abc", "id:2", nil, "no data whose offset is known"},
 	{"not a store", func(s *site) { s.disks['c'] = disk.NewMem(1 << 20) }, "abc", "db", nil, "do not write to it"},
 	{"truncated copy", func(s *site) { s.copyDisk('a', func(b []byte) []byte { return b[:7<<20] }) }, "ab", "db", original, "bytes are missing"},
+	{"copy with zeros for its last write", func(s *site) {
+		s.write("ab", 0, 3)
+		s.copyDisk('a', func(b []byte) []byte {
+			clear(b[bytes.Index(b, bytes.Repeat([]byte{3}, ids.BlockSize))-ids.BlockSize:][:8*ids.BlockSize])
+			return b
+		})
+	}, "ab", "db", changed, ""},
 	{"unreadable block", func(s *site) { s.unreadable = 1 }, "ab", "db", values{512: 2}, "Damaged:[{Offset:0 Length:4096}]"},
 	{"no record", func(s *site) { s.create(2, "x", "c"); s.write("c", 1, 4) }, "abc", "id:2", values{1: 4}, "has no record"},
 }

@@ -283,7 +283,7 @@ func (h *Host) enroll(ctx context.Context, s *hostStore, uuid string) error {
 		h.log.Warn("other programs may take a store's disk for blank", "path", s.Path(), "err", err)
 	}
 	h.enableFeatures(s)
-	return registerStores(ctx, h.meta, h.cfg.Name, []*hostStore{s}, h.log)
+	return registerStores(ctx, h.meta, h.restores, h.cfg.Name, []*hostStore{s}, h.log)
 }
 
 // create formats a store at path, which is the disk's path or the target of that symlink. It

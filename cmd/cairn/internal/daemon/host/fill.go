@@ -5,6 +5,7 @@ package host
 import (
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 // pastDowngrade reports whether the cluster has state version 7, with which it gets its id.
@@ -15,10 +16,12 @@ const ownIndexVersion = 8
 
 func (h *Host) allowsOwnIndex() bool { return h.stateVersion.Load() >= ownIndexVersion }
 
+func (h *Host) hasEras() bool { return h.stateVersion.Load() >= state.RevertFormat }
+
 // sized completes the settings for creating a store.
 func (h *Host) sized(cfg mount.Config) mount.Config {
 	if h.pastDowngrade() {
-		cfg.Large, cfg.Fill.Percent, cfg.OwnIndex = true, h.cfg.FillPercent, h.allowsOwnIndex()
+		cfg.Large, cfg.Fill.Percent, cfg.OwnIndex, cfg.Eras = true, h.cfg.FillPercent, h.allowsOwnIndex(), h.hasEras()
 	}
 	return cfg
 }

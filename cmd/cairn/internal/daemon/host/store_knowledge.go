@@ -3,12 +3,15 @@
 package host
 
 import (
+	"context"
 	"log/slog"
 	"maps"
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
+	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // recordsAtStart bounds the records that a store reads before it serves. It reads those of its last volumes, one
@@ -35,4 +38,26 @@ func (s *hostStore) knowledge(log *slog.Logger) *pb.StoreKnowledge {
 		k.Moments = append(k.Moments, &pb.Moment{Era: era, ClockNs: latest[era]})
 	}
 	return k
+}
+
+// checkUnfinished deals with the moments from before the metadata's first era, which a store has only if the metadata
+// has gone back to before `cairn upgrade finish`. It drops those that a restore explains, whose time the state does not know.
+// If others remain and the state still has no eras, it cannot close the volumes, so the store must not serve.
+func checkUnfinished(ctx context.Context, meta registry, restored *restores.Filter, k *pb.StoreKnowledge) error {
+	if len(k.Moments) == 0 {
+		return nil
+	}
+	rep, err := meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Gone{Gone: &pb.GoneVolumes{}}, WithEras: true})
+	if err != nil {
+		return err
+	}
+	eras, explained := rep.Eras.GetEras(), uint64(restored.Known().GetStartedUnixNs())
+	if len(eras) > 0 {
+		explained = min(explained, eras[0].Id)
+	}
+	if k.Moments = slices.DeleteFunc(k.Moments, func(m *pb.Moment) bool { return m.Era < explained }); len(k.Moments) == 0 || len(eras) > 0 {
+		return nil
+	}
+	return status.Errorf(status.Held, "the metadata has gone back in time, to before its upgrade was finished, and this store knows a later state: "+
+		"save the metadata with `cairn meta backup`, check the clocks, and restore that or a newer backup with `cairn meta restore`")
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/restores"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -34,9 +35,13 @@ type registry interface {
 
 // registerStores registers a host's stores. When it returns nil, no store that lacks previously
 // observed data counts as in sync.
-func registerStores(ctx context.Context, meta registry, host string, stores []*hostStore, log *slog.Logger) error {
+func registerStores(ctx context.Context, meta registry, restored *restores.Filter, host string, stores []*hostStore, log *slog.Logger) error {
 	for _, s := range stores {
-		if err := s.register(ctx, meta, host, log); err != nil {
+		knows := s.knowledge(log)
+		if err := checkUnfinished(ctx, meta, restored, knows); err != nil {
+			return err
+		}
+		if err := s.register(ctx, meta, host, knows, log); err != nil {
 			return err
 		}
 	}
@@ -46,8 +51,7 @@ func registerStores(ctx context.Context, meta registry, host string, stores []*h
 	return nil
 }
 
-func (s *hostStore) register(ctx context.Context, meta registry, host string, log *slog.Logger) error {
-	knows := s.knowledge(log)
+func (s *hostStore) register(ctx context.Context, meta registry, host string, knows *pb.StoreKnowledge, log *slog.Logger) error {
 	if s.Older() == "" {
 		err := s.sendRegistration(ctx, meta, host, knows)
 		if status.Of(err) != status.Conflict {

@@ -102,7 +102,7 @@ func (o *oneStore) close() {
 }
 
 func (o *oneStore) register() error {
-	return registerStores(o.t.Context(), o.meta, "host-1", []*hostStore{o.store}, slog.New(slog.DiscardHandler))
+	return registerStores(o.t.Context(), o.meta, nil, "host-1", []*hostStore{o.store}, slog.New(slog.DiscardHandler))
 }
 
 // write writes a block and flushes it.

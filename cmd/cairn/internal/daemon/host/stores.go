@@ -152,6 +152,9 @@ func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 			s.MoveIndex()
 			h.records.notice(s)
 		}
+		if h.hasEras() {
+			s.ExcludeOldReleases()
+		}
 		s.Advance(time.Since(start))
 		h.recordStore(s)
 		if every = stepEvery; s.Rests(time.Since(start)) {

@@ -36,6 +36,9 @@ func (h *Host) checkTenant(ctx context.Context, tenant string, req any) error {
 		q.Q = &pb.QueryRequest_Volume{Volume: name}
 	case *pb.RecordVolumeRequest:
 		q.Q = &pb.QueryRequest_Volume{Volume: fmt.Sprint("id:", r.VolumeId)}
+		if gone, _ := isPurged(ctx, h.meta, r.VolumeId); gone { // it has no tenant any more, so the reply must not depend on it
+			_ = h.records.await(ctx, ids.VolumeID(r.VolumeId))
+		}
 	case *pb.RepositoryCall:
 		q.Q = &pb.QueryRequest_Repositories{Repositories: &pb.RepositoryQuery{Name: r.Repository}}
 	case interface{ GetVm() string }:

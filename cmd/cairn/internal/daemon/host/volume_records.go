@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -47,6 +46,7 @@ type storeRecords struct {
 	// These belong to keep.
 	witness   ids.VolumeID // its record is rewritten even if it is current; 0 for none
 	witnessed time.Time
+	owed      bool                  // a volume has changed since then
 	closed    map[ids.VolumeID]bool // known volumes that get no record until they change
 }
 
@@ -187,9 +187,14 @@ func (r *volumeRecords) collect() (map[ids.VolumeID]bool, uint64) {
 			}
 		}
 		maps.DeleteFunc(s.records.closed, func(id ids.VolumeID, _ bool) bool { return changed[id] || !s.records.known[id] })
-		if s.records.closed[s.records.witness] ||
-			len(changed) > 0 && len(s.records.known) > 0 && time.Since(s.records.witnessed) >= witnessEvery && r.h.stateVersion.Load() >= state.RevertFormat {
-			s.records.witness, s.records.witnessed = s.records.lastOpen(), time.Now()
+		rest := witnessEvery - time.Since(s.records.witnessed)
+		if !s.records.owed && len(changed) > 0 && len(s.records.known) > 0 && r.h.hasEras() {
+			if s.records.owed = true; rest > 0 {
+				time.AfterFunc(rest, r.signal)
+			}
+		}
+		if s.records.closed[s.records.witness] || s.records.owed && rest <= 0 {
+			s.records.witness, s.records.witnessed, s.records.owed = s.records.lastOpen(), time.Now(), false
 			if _, due := r.due[s.records.witness]; !due && s.records.witness != 0 {
 				r.due[s.records.witness] = 0
 			}
@@ -264,6 +269,9 @@ func (r *volumeRecords) update(ctx context.Context, id ids.VolumeID, watched uin
 		if ok, err := describeVolume(ctx, meta, id, withChunks, rec); !ok {
 			if err == nil {
 				r.noteClosed(id)
+			}
+			if err == nil && only != nil {
+				err = recordPurge(ctx, meta, id, only)
 			}
 			return err
 		}

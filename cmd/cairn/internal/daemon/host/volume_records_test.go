@@ -2,6 +2,8 @@ package host
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -87,9 +89,38 @@ func TestCommandReturnsOnceAStoreHasItsRecord(t *testing.T) {
 		}
 		watched = rec.Watched
 	}
-	s.must(h.Close()) // a host that is down holds up no command
+	s.must(h.Close())
 	_, err := s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "x", Name: "y"}}})
+	if !errors.Is(err, client.ErrUnrecorded) {
+		t.Errorf("a rename while the only host is down: %v", err)
+	}
+	_, err = s.admin.Do(t.Context(), &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "y", KeepSeconds: 3600}}})
 	s.must(err)
+}
+
+// purgedVolumes is metadata that has purged the volumes below an ID.
+type purgedVolumes uint64
+
+func (below purgedVolumes) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	return &pb.QueryReply{Gone: slices.DeleteFunc(q.GetGone().VolumeIds, func(id uint64) bool { return id >= uint64(below) })}, nil
+}
+
+func TestPurgeIsRecordedBeforeTheDataIsDropped(t *testing.T) {
+	o := &oneStore{t: t, dir: t.TempDir()}
+	o.open()
+	defer o.close()
+	o.write()
+	if err := writeRecord(&rescue.Record{Volume: &pb.Volume{Id: 1, Name: "db", ChunkBytes: ids.DefaultChunkBytes}}, []*hostStore{o.store}); err != nil {
+		t.Fatal(err)
+	}
+	for _, below := range []purgedVolumes{1, 2} {
+		failed := recordPurge(t.Context(), below, 1, o.store)
+		b, unread := o.store.VolumeRecord(1)
+		rec, err := rescue.Decode(b)
+		if err = errors.Join(failed, unread, err); err != nil || (rec.Volume.DeletedUnixNs > 0) != (below == 2) {
+			t.Errorf("volumes below %d are purged, and the record is %v: %v", below, rec, err)
+		}
+	}
 }
 
 // The store's last volume is one that gets no record, and the first attempt at the one before it fails.
@@ -124,7 +155,12 @@ func TestWitnessIsWrittenDespiteClosedVolumeAndFailure(t *testing.T) {
 	}
 	witnesses(1<<40, func() { r.pass(t.Context()) })
 	delete(store.records.known, id+1)
-	witnesses(1<<41, func() {
+	witnesses(1<<41, func() { // the change comes too soon after the last one
+		store.records.witnessed = time.Now().Add(time.Hour)
+		r.pass(t.Context())
+		store.records.witnessed = time.Time{}
+	})
+	witnesses(1<<42, func() {
 		r.collect()
 		cancelled, cancel := context.WithCancel(t.Context())
 		if cancel(); r.update(cancelled, id, 0, nil) == nil {
