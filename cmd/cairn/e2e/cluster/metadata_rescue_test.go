@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -45,7 +46,16 @@ func TestHostsIgnoreTheNodesThatARestoreLeftBehind(t *testing.T) {
 	c.Stop("meta-1", syscall.SIGKILL)
 	c.Start("meta-2")
 	c.Start("meta-3")
-	testkit.Until(t, "the old nodes have a leader", func() bool { return c.Cairn("volume", "ls").Status == testkit.ExitOK })
+	var record []string
+	testkit.Until(t, "a command ignores the old nodes' leader", func() bool {
+		r := c.Cairn("volume", "ls")
+		if r.Status == testkit.ExitOK {
+			t.Fatal("a command obeys the old nodes")
+		}
+		record = regexp.MustCompile(`delete (\S+\.json)`).FindStringSubmatch(r.Err)
+		return record != nil
+	})
+	c.Must(os.Remove(record[1]))
 	c.OK("volume", "rm", "v", "--now")
 	c.Start("guard-1") // it knows only what the host has recorded
 	for _, daemon := range []string{"host-1", "guard-1"} {
@@ -104,6 +114,32 @@ func TestOtherProgramsRecogniseAStore(t *testing.T) {
 		if out := testkit.Tool(t, "wipefs", "--all", disk); out == "" {
 			t.Fatal("wipefs finds no signature")
 		}
+	}
+}
+
+// The node's identity directory is as old as the backup.
+func TestRestoreDoesNotUndoARevocationUnnoticed(t *testing.T) {
+	t.Parallel()
+	c := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--processes")
+	ann := c.LoggedIn("ann", "--role", "operator")
+	c.OK("volume", "create", "v", "--size", "64M", "--replicas", "1")
+	backup, old, dir := c.Beside("last.meta"), c.Dir+".old", filepath.Join(c.Dir, "meta-1")
+	list := func(machine string) string { return filepath.Join(c.Dir, "identity", machine, "trust.json") }
+	c.OK("meta", "backup", backup)
+	testkit.Tool(t, "cp", list("meta-1"), c.Beside("trust.json"))
+	c.OK("user", "rm", "ann")
+	c.Interrupt()
+	c.Must(os.Rename(dir, old))
+	testkit.Tool(t, "cp", c.Beside("trust.json"), list("meta-1"))
+	testkit.Tool(t, c.Program, "meta", "restore", backup, "--config", filepath.Join(old, "config.toml"))
+	c = testkit.Up(t, c.Dir)
+	c.Fails("later list of keys", "volume", "trust", "--all")
+	c.Interrupt()
+	testkit.Tool(t, "cp", list("host-1"), list("meta-1"))
+	c = testkit.Up(t, c.Dir)
+	c.OK("volume", "trust", "--all")
+	if r := ann.As("volume", "ls"); r.Status == testkit.ExitOK {
+		t.Error("the removed user is admitted")
 	}
 }
 

@@ -41,6 +41,7 @@ type Truster struct {
 
 	silent   sync.Map // set of unreachable stores, by ids.StoreID
 	upgraded bool     // the metadata service is known to accept surveys
+	keysSeen bool     // no host that responds has a later list of keys than the metadata
 }
 
 // Trust is Truster.Trust for one volume.
@@ -125,6 +126,9 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 		if err != nil {
 			return err
 		}
+		if err := t.checkKeyList(ctx, v, hosts); err != nil {
+			return err
+		}
 		if adopted, err := t.adopt(ctx, v, in.Records); err != nil {
 			return err
 		} else if adopted != nil {
@@ -198,6 +202,38 @@ func (t *Truster) checkUpgraded(ctx context.Context, v *pb.Volume) error {
 		return errNeedsVersion(v, state.FoundFormat)
 	}
 	return nil
+}
+
+// checkKeyList refuses to open a volume while credentials that were revoked may be valid again. A host may add no keys,
+// so only an administrator can give its list to the metadata nodes.
+func (t *Truster) checkKeyList(ctx context.Context, v *pb.Volume, hosts []*pb.HostState) error {
+	if t.keysSeen || t.Force {
+		return nil
+	}
+	newest, on := uint64(0), ""
+	for _, h := range hosts {
+		if len(h.Stores) > 0 && !slices.ContainsFunc(h.Stores, t.responds) || len(h.Stores) == 0 && !h.Up {
+			continue
+		}
+		rep, err := callWhileStarting(ctx, t.Session, h.Host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})
+		if err != nil {
+			return fmt.Errorf("volume %s stays closed: cannot compare the lists of keys: %w", v.Name, err)
+		}
+		if rep.Trust > newest {
+			newest, on = rep.Trust, h.Host.Name
+		}
+	}
+	rep, err := t.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}, Trust: 1}) // last, because a list only advances
+	if t.keysSeen = err == nil && rep.Trust.GetNumber() >= newest; t.keysSeen || err != nil {
+		return err
+	}
+	return status.Errorf(status.Held, "volume %s stays closed: host %s has a later list of keys than the metadata, so revoked credentials may be valid again; "+
+		"stop the metadata nodes, and copy trust.json from that host's identity directory to theirs, or use --force to keep the older list", v.Name, on)
+}
+
+func (t *Truster) responds(s *pb.StoreState) bool {
+	_, silent := t.silent.Load(ids.StoreID(s.Store.Id))
+	return !silent
 }
 
 // report prints how a volume that was opened differs from the backup. Only a record shows

@@ -67,6 +67,10 @@ func (hostWithNewerLayer) FindHeader(context.Context, *pb.VolumeRef) (*pb.FindHe
 	return &pb.FindHeaderReply{}, nil
 }
 
+func (hostWithNewerLayer) HostStatus(context.Context, *pb.HostStatusRequest) (*pb.HostStatusReply, error) {
+	return &pb.HostStatusReply{}, nil
+}
+
 // trust opens the volume, and returns what the command printed.
 func (c *restoredCluster) trust(t *testing.T) (said string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
