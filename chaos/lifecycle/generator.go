@@ -35,6 +35,7 @@ type generator struct {
 	events    int
 	slow      []*operation // those that were drawn
 	queue     []Step
+	episode   episode
 }
 
 // essential operations are in every round.
@@ -119,6 +120,9 @@ func withPartners(chosen []string) (enabled []*operation) {
 
 // next returns the next step.
 func (g *generator) next() Step {
+	if len(g.queue) == 0 {
+		g.queueEpisode()
+	}
 	for len(g.queue) == 0 {
 		op := g.operation()
 		if args := op.draw(g); args != nil && g.affords(op) {
@@ -240,7 +244,7 @@ func (g *generator) interruption(op *operation) *Interrupt {
 	if op.slow && g.sick == nil {
 		share = 0.9
 	}
-	if op.plan == nil || !g.chance(share) {
+	if op.plan == nil || g.episode.usual != nil || !g.chance(share) { // an interrupted command does not wait for its record
 		return nil
 	}
 	how := pick(g.rng, []string{ctrlC, ctrlC, ctrlC, kill, kill, kill, lostReply, lostReply, lostReply, crash})

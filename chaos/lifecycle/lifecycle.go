@@ -228,6 +228,9 @@ func (run *run) course(r *round, number int, goal []pair) (shape Shape, next fun
 	}
 	g, shape := newGenerator(r, run.Seed, uint64(number))
 	if goal == nil {
+		if r.hasProtection {
+			g.episode = episodeOfRound(run.Seed, uint64(number))
+		}
 		return shape, g.next, func() bool { return true }
 	}
 	next, more = g.pursue(goal)

@@ -253,6 +253,11 @@ func saveImage(ctx context.Context, r *round, a []string) error {
 	if err != nil {
 		return err
 	}
+	r.image = d
+	return r.copyImage(ctx, d)
+}
+
+func (r *round) copyImage(ctx context.Context, d *daemon) error {
 	if err := errors.Join(os.RemoveAll(r.imageDir()), os.Mkdir(r.imageDir(), 0o700)); err != nil {
 		return err
 	}
@@ -260,8 +265,14 @@ func saveImage(ctx context.Context, r *round, a []string) error {
 		return err
 	}
 	defer send(syscall.SIGCONT, d)
-	r.image = d
 	return errors.Join(copyTree(ctx, d.stateDir(), r.imageDir()), copyTree(ctx, filepath.Join(d.dir, "disks"), r.imageDir()))
+}
+
+func (r *round) returnToImage(d *daemon) (err error) {
+	for _, dir := range []string{d.stateDir(), filepath.Join(d.dir, "disks")} {
+		err = errors.Join(err, os.RemoveAll(dir), os.Rename(filepath.Join(r.imageDir(), filepath.Base(dir)), dir))
+	}
+	return err
 }
 
 // restoreImage crashes the host, or all machines, and starts the host from its image. The other
@@ -284,10 +295,8 @@ func restoreImage(ctx context.Context, r *round, a []string) error {
 	stop(syscall.SIGKILL, crashed...)
 	r.powerOff(true, d)
 	r.powerOff(false, crashed...)
-	for _, dir := range []string{d.stateDir(), filepath.Join(d.dir, "disks")} {
-		if err := errors.Join(os.RemoveAll(dir), os.Rename(filepath.Join(r.imageDir(), filepath.Base(dir)), dir)); err != nil {
-			return err
-		}
+	if err := r.returnToImage(d); err != nil {
+		return err
 	}
 	if err := r.start(crashed...); err != nil {
 		return err

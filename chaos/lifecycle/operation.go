@@ -20,7 +20,7 @@ type operation struct {
 
 	protection bool // the released programs lack its command
 	guests     bool // it needs QEMU, and only some rounds have it
-	sick       bool // only scripts and rounds with sick disks or permanent failures have it, and it is in no pair of operations
+	sick       bool // only scripts, episodes and rounds with sick disks or permanent failures have it, and it is in no pair of operations
 	slow       bool // it is drawn at most once in a round, and then mostly interrupted
 
 	// draw returns arguments that make sense now, or nil if there are none.

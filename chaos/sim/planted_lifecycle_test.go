@@ -14,28 +14,42 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
-// lifecycleRounds has the round with sick disks or the script that finds each bug, and what its failure says.
-var lifecycleRounds = map[string]struct{ round, says string }{
+// lifecycleRounds has the round with sick disks, the script or the name of the script that finds each bug, and what its failure says.
+// The bugs of one map are built into one program, so they must change different files, and not affect each other's rounds.
+var lifecycleRounds = []map[string]struct{ round, says string }{{
 	"750-export-reads-live-volume":   {"cluster 1 1 1 1G\ncreate v1 128M 1 unencrypted\nattach v1 host-1\n" + strings.Repeat("export v1\n", 8), "is not of one instant"},
 	"414-compaction-gives-up":        {"3", "does not answer a guest"},
 	"430-backup-builds-on-lost-data": {"1", "after `volume recover`: backup "},
-}
+}, {
+	"700-revert-unnoticed":         {"system-disks-reverted", "is open"},
+	"723-late-replica-overwritten": {"lost-last-second", "have flushed writes that it lacks"},
+	"730-orphans-are-swept":        {"vanished-indexes", "verify"},
+	"740-client-gets-the-name":     {"../reused-name", "reconnects to another volume"},
+}}
 
 // Each round passes without the bugs, and fails with them.
 func TestLongPlantedInLifecycle(t *testing.T) {
 	testenv.Long(t)
 	testenv.Root(t)
-	files := map[string]string{}
-	for name := range lifecycleRounds { // they change different files
-		maps.Copy(files, patched(t, plantedBugs(t, name)[0].patch))
-	}
-	good, bad := filepath.Join(t.TempDir(), "cairn"), filepath.Join(t.TempDir(), "cairn")
-	for bin, overlay := range map[string]map[string]string{good: nil, bad: files} {
-		if err := build(bin, overlayOf(t, t.TempDir(), overlay), "cmd/cairn", "build"); err != nil {
+	program := func(files map[string]string) string {
+		bin := filepath.Join(t.TempDir(), "cairn")
+		if err := build(bin, overlayOf(t, t.TempDir(), files), "cmd/cairn", "build"); err != nil {
 			t.Fatal(err)
 		}
+		return bin
 	}
-	for name, c := range lifecycleRounds {
+	good := program(nil)
+	for _, rounds := range lifecycleRounds {
+		files := map[string]string{}
+		for name := range rounds {
+			maps.Copy(files, patched(t, plantedBugs(t, name)[0].patch))
+		}
+		findInLifecycle(t, good, program(files), rounds)
+	}
+}
+
+func findInLifecycle(t *testing.T, good, bad string, rounds map[string]struct{ round, says string }) {
+	for name, c := range rounds {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			if why := playRound(t, good, c.round); why != "" {
@@ -59,6 +73,8 @@ func playRound(t *testing.T, bin, round string) string {
 		if err := os.WriteFile(which[1], []byte(round), 0o600); err != nil {
 			t.Fatal(err)
 		}
+	} else if strings.Contains(round, "-") {
+		which = []string{"--script", filepath.Join(repository, "cmd/cairn/e2e/chaos/testdata/lifecycle/long", round+".txt")}
 	}
 	run := exec.Command(bin, append([]string{"chaos", "run", "lifecycle", "--seed", "1", "--shrink", "0", "--report", "", "-o", "json"}, which...)...)
 	run.Stderr = t.Output()
