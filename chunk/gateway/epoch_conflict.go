@@ -45,6 +45,10 @@ func (s *sealedEpochs) above(name string) uint32 {
 func (g *Gateway) Serve(ctx context.Context, v *Volume, l *Loan) (*Volume, error) {
 	for {
 		err := v.WaitServing(ctx)
+		if err == nil && v.noneIntact.Load() { // the attach has erased the signs of the loss
+			v.recordLostWrites()
+			g.AwaitSaved()
+		}
 		if err == nil || !g.refusedOnly(ctx, v) {
 			return v, err
 		}

@@ -71,6 +71,7 @@ func (x exports) OpenBound(name string, was ids.Binding) (t volume.Target, now i
 	case here && was.Known() && was.RecoveredUnixNs < now.RecoveredUnixNs: // a command or an attach has opened the view again
 		return nil, now, x.g.errRecovered(name)
 	}
+	x.g.AwaitSaved()
 	return t, now, nil
 }
 

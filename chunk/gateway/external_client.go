@@ -47,6 +47,7 @@ func (g *Gateway) AttachFor(ctx context.Context, name, client string, afterEpoch
 		g.survivors.raise(name, runningSurvivor)
 		v.recordLostWrites()
 	}
+	g.AwaitSaved()
 	return v, err
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -39,6 +40,33 @@ func TestRemoteClientOutlivesAReboot(t *testing.T) {
 		r.rebootAndRecover()
 		r.expectAnswer(r.connect(r.g.Exports()), flushOp, status.OK)
 		r.expectAnswer(r.reconnect("v", &client), flushOp, want)
+	}
+}
+
+func TestClientThatStaysAwayThroughASecondAttach(t *testing.T) {
+	for name, between := range map[string]func(r *rig){
+		"detach":   func(r *rig) { r.must(r.g.Detach(r.patience(), "v", true)) },
+		"shutdown": func(r *rig) { r.must(r.g.Close(r.patience())); r.killAndRecover() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, "", 8)
+			r.g.Recover(r.patience())
+			v := r.attach()
+			var away, later ids.Binding
+			r.reconnect("v", &away)
+			r.write(v, 0, 1)
+			r.g.fenced(v, superseded)
+			r.otherWriter(true)
+			r.meta.ok(&pb.Command{Op: &pb.Command_Detach{Detach: &pb.Detach{VolumeId: uint64(v.id), Epoch: r.volume().Epoch}}})
+			r.attach()
+			r.g.NewClient("v")
+			r.reconnect("v", &later)
+			between(r)
+			r.attach()
+			r.g.NewClient("v")
+			r.expectAnswer(r.reconnect("v", &later), flushOp, status.OK)
+			r.expectAnswer(r.reconnect("v", &away), flushOp, status.IO)
+		})
 	}
 }
 

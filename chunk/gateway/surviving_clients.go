@@ -48,6 +48,7 @@ func (g *Gateway) NewClient(name string) {
 	if v, err := g.Volume(name); err == nil {
 		v.untold.Store(false)
 	}
+	g.AwaitSaved()
 }
 
 // HasClients reports whether an NBD client or a vhost-user-blk device has a volume open.
@@ -61,9 +62,9 @@ func (g *Gateway) hasDevice(name string) bool { return g.cfg.HasDevice != nil &&
 // by a loss or an origin's recovery since their epoch.
 func (g *Gateway) noteAttach(old, v *Volume) {
 	s := &g.survivors
-	last, again := s.epochOf(v), old != nil && old.id == v.id
-	v.unflushed = last.Epoch > 0 || again
-	if again && old.epoch+1 == v.epoch {
+	last, flushed := s.epochOf(v)
+	v.flushed = flushed
+	if old != nil && old.id == v.id && old.epoch+1 == v.epoch {
 		s.swap(v.name, noSurvivor, runningSurvivor)
 	}
 	originChanged := last.Volume == v.id && last.Recovery < v.recoveries.latest.Load()
@@ -85,7 +86,7 @@ const historyFormat = 9
 // noteReturn notes a client that opens v with its last binding, however long it has been away. It reports
 // whether that client is known to have outlived a loss.
 func (v *Volume) noteReturn(was ids.Binding) (lost bool) {
-	earlier, recovered := v.unflushed && was.Epoch < v.epoch, v.atAttach.RecoveredUnixNs
+	earlier, recovered := was.Epoch < v.epoch && was.Epoch != v.flushed, v.atAttach.RecoveredUnixNs
 	if v.trusted && v.g.stateVersion.Load() < historyFormat { // nothing says whether it was forced
 		recovered = v.recoveredAt
 	}

@@ -11,6 +11,7 @@ import (
 	"math"
 	"os"
 	"sync"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -23,7 +24,17 @@ type Bindings interface {
 	json.Unmarshaler
 }
 
-// SaveBindings saves Config.Bindings in the background.
+// saveWait limits how long a reply waits for the file, because a sick system disk must not stop guests.
+const saveWait = time.Second
+
+// AwaitSaved returns once the record of the clients is saved, or the system disk has failed to save it.
+func (g *Gateway) AwaitSaved() {
+	ctx, cancel := context.WithTimeout(g.ctx, saveWait)
+	defer cancel()
+	g.survivors.awaitSaved(ctx)
+}
+
+// SaveBindings begins to save Config.Bindings.
 func (g *Gateway) SaveBindings() {
 	g.survivors.mu.Lock()
 	defer g.survivors.mu.Unlock()
@@ -41,6 +52,7 @@ type survivors struct {
 	mu      sync.Mutex // guards the fields below
 	byName  map[string]survival
 	epochs  map[string]clientEpoch // outlasts a restart even if the volume is attached elsewhere
+	flushed map[string]clientEpoch // the last epoch that a shutdown has ended with a flush
 	changed bool                   // since the last save began
 	failed  bool                   // the last save has failed
 	saving  chan struct{}          // closed when the file is current; nil if it is
@@ -51,7 +63,8 @@ type survivorFile struct {
 	Boot string          `json:"boot"`
 	Lost map[string]bool `json:"lost"` // by volume that may have a client: whether that has yet to learn of a loss
 
-	Epochs map[string]clientEpoch `json:"epochs,omitempty"`
+	Epochs  map[string]clientEpoch `json:"epochs,omitempty"`
+	Flushed map[string]clientEpoch `json:"flushed,omitempty"`
 
 	Bindings Bindings `json:"bindings,omitempty"` // read even after a reboot, which remote clients outlive
 }
@@ -66,7 +79,7 @@ type clientEpoch struct {
 
 func (s *survivors) load(path string, log *slog.Logger) {
 	s.path, s.log, s.byName, s.epochs = path, log, map[string]survival{}, map[string]clientEpoch{}
-	if path == "" {
+	if s.flushed = map[string]clientEpoch{}; path == "" {
 		return
 	}
 	var err error
@@ -88,6 +101,7 @@ func (s *survivors) read() (lost map[string]bool, err error) {
 	if err := json.Unmarshal(b, &f); err != nil {
 		return nil, err
 	}
+	maps.Copy(s.flushed, f.Flushed)
 	if f.Boot == s.boot {
 		maps.Copy(s.epochs, f.Epochs)
 		return f.Lost, nil
@@ -106,8 +120,7 @@ func (s *survivors) of(name string) survival {
 	return s.byName[name]
 }
 
-// update changes a volume's survival. The file follows in the background, because a sick system disk
-// must not stop guests.
+// update changes a volume's survival. The file follows in the background: see AwaitSaved.
 func (s *survivors) update(name string, next func(survival) survival) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,18 +131,22 @@ func (s *survivors) update(name string, next func(survival) survival) {
 	}
 	if who == noClient && was != noClient {
 		delete(s.epochs, name)
+		delete(s.flushed, name)
 	}
 	s.saveIf(who != was)
 }
 
-// epochOf returns the clientEpoch of v's volume, or the zero value.
-func (s *survivors) epochOf(v *Volume) clientEpoch {
+// epochOf returns the clientEpoch of v's volume and its flushed epoch, or zero values.
+func (s *survivors) epochOf(v *Volume) (last clientEpoch, flushed ids.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c := s.epochs[v.name]; c.Volume == v.id {
-		return c
+		last = c
 	}
-	return clientEpoch{}
+	if c := s.flushed[v.name]; c.Volume == v.id {
+		flushed = c.Epoch
+	}
+	return last, flushed
 }
 
 // passTo notes that the clients of a volume, if it has any, are now those of v.
@@ -156,6 +173,7 @@ func (s *survivors) noteFlushed(v *Volume) {
 		return
 	}
 	delete(s.byName, v.name)
+	s.flushed[v.name] = clientEpoch{Volume: v.id, Epoch: v.epoch}
 	if delete(s.epochs, v.name); v.clone {
 		s.epochs[v.name] = clientEpoch{v.id, 0, v.recoveries.latest.Load()}
 	}
@@ -220,7 +238,7 @@ func (s *survivors) unsaved() *survivorFile {
 		return nil
 	}
 	s.changed = false
-	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), s.bindings}
+	f := &survivorFile{s.boot, map[string]bool{}, maps.Clone(s.epochs), maps.Clone(s.flushed), s.bindings}
 	for name, who := range s.byName {
 		if who != localSurvivor {
 			f.Lost[name] = who == affectedSurvivor

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -17,7 +18,7 @@ func TestSurvivorFileOfVersion1(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "survivors.json")
 	boot, err := linux.BootID()
 	stored := `{"boot":"` + boot + `","lost":{"a":true,"b":false},
-		"epochs":{"a":{"volume":1,"epoch":2},"c":{"volume":3,"epoch":0,"recovery":4}}}`
+		"epochs":{"a":{"volume":1,"epoch":2},"c":{"volume":3,"epoch":0,"recovery":4}},"flushed":{"c":{"volume":3,"epoch":5}}}`
 	if err := errors.Join(err, os.WriteFile(path, []byte(stored), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -27,6 +28,9 @@ func TestSurvivorFileOfVersion1(t *testing.T) {
 	}
 	if !maps.Equal(s.epochs, map[string]clientEpoch{"a": {1, 2, 0}, "c": {3, 0, 4}}) {
 		t.Error(s.epochs)
+	}
+	if !maps.Equal(s.flushed, map[string]clientEpoch{"c": {3, 5, 0}}) {
+		t.Error(s.flushed)
 	}
 }
 
@@ -41,6 +45,26 @@ func TestBindingsOutlastAReboot(t *testing.T) {
 	if after.load(before.survivors.path, slog.Default()); string(loaded) != string(saved) {
 		t.Errorf("loaded %s", loaded)
 	}
+}
+
+// The clock of the bubble stands still during file I/O, and passes saveWait only if the disk hangs.
+func TestClientIsRecordedBeforeItIsServed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := &Gateway{cfg: Config{Users: func(string) int { return 0 }}, ctx: t.Context(), recovered: make(chan struct{})}
+		g.volumes = map[string]*Volume{"v": {g: g, name: "v", id: 1, epoch: 1}}
+		close(g.recovered)
+		g.survivors.load(filepath.Join(t.TempDir(), "file"), slog.Default())
+		_, err := g.Exports().Open("v")
+		var next survivors
+		if next.load(g.survivors.path, slog.Default()); err != nil || len(next.inherited) != 1 {
+			t.Errorf("after a crash, the volumes with clients are %v; open: %v", next.inherited, err)
+		}
+		g.survivors.awaitSaved(t.Context())
+		g.survivors.saving = make(chan struct{}) // a save that never ends
+		if _, err := g.Exports().Open("v"); err != nil {
+			t.Errorf("with a hung system disk: %v", err)
+		}
+	})
 }
 
 func TestSickSurvivorFile(t *testing.T) {

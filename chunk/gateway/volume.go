@@ -33,7 +33,7 @@ type Volume struct {
 	chunkBytes uint64
 	clone      bool // the volume has an origin
 	atAttach   ids.Binding
-	unflushed  bool      // a client of an earlier epoch on this host may have left unflushed writes
+	flushed    ids.Epoch // an earlier epoch on this host whose clients have left no unflushed writes, or 0
 	lossEpoch  ids.Epoch // the last epoch that gave up unflushed writes with a missing replica
 	outside    outside
 	heat       placement.Meter

@@ -21,8 +21,9 @@ const maxBindings = 8192
 // may come back. A client that closes its connection gives its binding up. The JSON form is meant for
 // the server's next process. The zero value is empty.
 type Bindings struct {
-	Changed func() // if set, it is called when the JSON form has changed
-	Hint    string // ends the refusal of a client
+	Changed    func() // if set, it is called when the JSON form has changed
+	AwaitSaved func() // if set, it is called before a client is served, and waits for what Changed has begun
+	Hint       string // ends the refusal of a client
 
 	mu   sync.Mutex // guards the fields below
 	all  map[clientExport]*bound
@@ -50,6 +51,10 @@ type bound struct {
 	conns int    // that are open
 	lost  bool   // since the last open, a connection has ended that the client did not close
 	used  uint64 // Bindings.uses at the last open
+
+	// awaited means that a writer's connection is lost, and that those since may have come from other programs
+	// of the same peer. One that has written is taken for that writer.
+	awaited bool
 }
 
 var thisBoot = sync.OnceValue(func() string {
@@ -111,7 +116,7 @@ func (b *Bindings) update(change func() bool) {
 }
 
 // open records a connection, which must be passed to close.
-func (b *Bindings) open(who clientExport, now ids.Binding) (e *bound) {
+func (b *Bindings) open(who clientExport, now ids.Binding, writable bool) (e *bound) {
 	b.update(func() bool {
 		if e = b.all[who]; e == nil {
 			b.makeRoom()
@@ -120,17 +125,22 @@ func (b *Bindings) open(who clientExport, now ids.Binding) (e *bound) {
 		}
 		was := e.Binding
 		b.uses++
+		e.awaited = e.awaited || e.lost && writable && who.Client.PID == 0
 		e.Binding, e.conns, e.lost, e.used = now, e.conns+1, false, b.uses
 		return was != now
 	})
+	if b.AwaitSaved != nil {
+		b.AwaitSaved()
+	}
 	return e
 }
 
-func (b *Bindings) close(e *bound, byClient bool) {
+func (b *Bindings) close(e *bound, byClient, wrote bool) {
 	b.update(func() bool {
+		e.awaited = e.awaited && !wrote
 		e.conns--
 		e.lost = e.lost || !byClient
-		released := e.conns == 0 && !e.lost
+		released := e.conns == 0 && !e.lost && !e.awaited
 		if released {
 			delete(b.all, e.clientExport)
 		}
@@ -192,7 +202,7 @@ func (b *Bindings) UnmarshalJSON(text []byte) error {
 	}
 	b.update(func() bool {
 		for _, e := range list {
-			if !e.Client.gone() {
+			if e.lost = true; !e.Client.gone() {
 				b.all[e.clientExport] = &e
 			}
 		}

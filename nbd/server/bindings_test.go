@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"sync/atomic"
@@ -75,6 +76,36 @@ func TestClientThatHasClosedMayOpenAnotherVolume(t *testing.T) {
 			s.awaitNoClients(t)
 			x.volume.Add(1)
 		}
+	}
+}
+
+// A probe from the machine of a guest that has lost its connection must not release the guest's binding.
+func TestClientsThatShareAnAddress(t *testing.T) {
+	for flushes, want := range map[bool]uint32{false: nbd.RepErrPolicy, true: nbd.RepAck} {
+		x := newReused()
+		s := serve(t, server.Config{Exports: x, Bindings: &server.Bindings{}})
+		s.wantOpen(t, "tcp", nbd.RepAck)
+		s.Drop("v")
+		s.awaitNoClients(t)
+		nc := s.wantOpen(t, "tcp", nbd.RepAck)
+		if flushes { // the guest itself
+			_, err := nc.Write(nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdFlush}))
+			must(t, err)
+			_, err = io.ReadFull(nc, make([]byte, 16))
+			must(t, err)
+		}
+		must(t, nc.Close())
+		s.awaitNoClients(t)
+		x.volume.Add(1)
+		s.wantOpen(t, "tcp", want)
+	}
+}
+
+func TestBindingIsSavedBeforeTheReply(t *testing.T) {
+	var begun, saved atomic.Bool
+	bindings := &server.Bindings{Changed: func() { begun.Store(true) }, AwaitSaved: func() { saved.Store(begun.Load()) }}
+	if serve(t, server.Config{Exports: newReused(), Bindings: bindings}).wantOpen(t, "unix", nbd.RepAck); !saved.Load() {
+		t.Error("the client is served, and a crash would lose its binding")
 	}
 }
 

@@ -93,7 +93,7 @@ func (c *conn) run() {
 		err = c.serve()
 	}
 	if c.bound != nil {
-		c.bindings.close(c.bound, c.closedByClient(err))
+		c.bindings.close(c.bound, c.closedByClient(err), c.wrote())
 	}
 	switch {
 	case err == nil || errors.Is(err, errBye) || errors.Is(err, errLeaving) || isPeerGone(err):
@@ -107,6 +107,13 @@ func (c *conn) run() {
 // being served. Any other client may reconnect.
 func (c *conn) closedByClient(err error) bool {
 	return (errors.Is(err, errBye) || errors.Is(err, io.EOF)) && !c.left() && !c.s.frozeSince(c.freezes, c.s.now())
+}
+
+// wrote reports whether the client has sent a write or a flush.
+func (c *conn) wrote() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.stats != nil && c.stats.Ops[nbd.ClassWrite].Done+c.stats.Ops[nbd.ClassFlush].Done > 0
 }
 
 // handshake negotiates until an export is chosen. It never reads beyond the current option, so data
@@ -179,7 +186,7 @@ func (c *conn) option(n *nbd.Negotiation, head []byte) (nbd.Next, error) {
 			return 0, errLeaving
 		}
 		if c.bindings != nil && !n.KeepsBinding && n.Chosen.Binding.Known() {
-			c.bound = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding)
+			c.bound = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding, !c.readOnly())
 		}
 	}
 	if len(reply) > 0 {
