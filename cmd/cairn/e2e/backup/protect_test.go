@@ -70,7 +70,10 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 	if err := os.Rename(repo, repo+".unmounted"); err != nil {
 		t.Fatal(err)
 	}
-	n.OK("protect", "run", "prod", "db", "--detach")
+	earlier := snapshotsOf(n, "db")
+	if n.OK("protect", "run", "prod", "db", "--detach"); slices.Equal(snapshotsOf(n, "db"), earlier) {
+		t.Error("the run has returned before its snapshot")
+	}
 	n.AwaitStatus(1, "policy prod: the run makes no progress for volume db")
 	n.AwaitFinding("policy-run-waiting", "fix the cause")
 	if err := os.Rename(repo+".unmounted", repo); err != nil {

@@ -114,10 +114,16 @@ func TestHostLost(t *testing.T) {
 	c.OK("volume", "rm", "deleted")
 	c.Refuses("is up", "host", "lost", "host-1")
 	c.Stop("host-2", syscall.SIGTERM)
+	c.OK("volume", "create", "alone", "--size", "64M", "--replicas", "1")
 	c.WriteTo("outdated", 8)
+	c.WriteTo("alone", 8)
 	c.Stop("host-1", syscall.SIGKILL)
 	c.Start("host-2")
 	c.OK("host", "resume", "host-3")
+	for range 2 { // nothing can keep host-1 from writing to the only replica
+		c.Fails("may still accept writes", "volume", "detach", "alone", "--force")
+	}
+	c.OK("volume", "rm", "alone", "--now")
 
 	var preview admin.HostLoss
 	testkit.Until(t, "the preview has a loss", func() bool {

@@ -87,7 +87,7 @@ func (s VolumeService) continueWithout(ctx context.Context, host string, l *Lost
 		defer cancel()
 		err = s.Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
 	}
-	if err != nil || l.Action != lossRecover {
+	if err = evenUnfenced(err); err != nil || l.Action != lossRecover {
 		return err
 	}
 	if slices.ContainsFunc(l.v.Members, func(m *pb.Member) bool { return state.Diverged(m) && !stores.gone[string(m.Store)] }) {

@@ -25,7 +25,7 @@ type RequestRuns struct {
 	Policy string   `json:"-" path:"name" doc:"name of the policy"`
 	Names  []string `json:"names,omitempty" doc:"volumes, VMs or metadata (default: all that the policy selects)"`
 	Drill  bool     `json:"-"`
-	Detach bool     `json:"detach,omitempty" flag:"detach" doc:"return at once, instead of waiting for the results"`
+	Detach bool     `json:"detach,omitempty" flag:"detach" doc:"do not wait for the results; a run returns once it has taken its snapshots"`
 
 	anyOf bool // the policy need not select all of Names
 }
@@ -36,6 +36,11 @@ type awaited struct {
 	begun   bool
 	ended   uint64 // PolicyJob.ended while its task was under way
 	waiting string // the last reason that the user was told
+}
+
+// hasSnapshot reports whether the requested run has taken its snapshot.
+func (a *awaited) hasSnapshot() bool {
+	return a.begun && a.status.Snapshot != nil && a.status.Snapshot.Name == a.status.Record.Current.GetName()
 }
 
 // Request has the leader start the runs or drills, and waits until all have ended. It returns the
@@ -94,8 +99,8 @@ func (s PolicyService) await(ctx context.Context, rep *pb.QueryReply, r RequestR
 			return nil, err
 		}
 	}
-	failures := skipped
-	for pending := slices.Clone(all); len(pending) > 0 && !r.Detach; {
+	failures, hasInstant := skipped, !r.Drill && rep.Policies.Policies[0].From == ""
+	for pending := slices.Clone(all); len(pending) > 0 && (!r.Detach || hasInstant); {
 		if err := linux.Sleep(ctx, policyPoll+time.Duration(len(rep.Protections))*policyPollPerSubject); err != nil {
 			return nil, fmt.Errorf("policy %s continues in the cluster, and `cairn protect show %[1]s` has its results: %w", r.Policy, err)
 		}
@@ -105,7 +110,9 @@ func (s PolicyService) await(ctx context.Context, rep *pb.QueryReply, r RequestR
 		} else if err != nil {
 			return nil, err
 		}
-		pending = s.stillPending(pending, now, r.Drill, &failures)
+		if pending = s.stillPending(pending, now, r.Drill, &failures); r.Detach { // the caller's next writes must not be in the snapshot
+			pending = slices.DeleteFunc(pending, (*awaited).hasSnapshot)
+		}
 	}
 	var out []health.Subject
 	for _, a := range all {

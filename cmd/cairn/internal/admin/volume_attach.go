@@ -31,7 +31,7 @@ func (s VolumeService) HandOver(ctx context.Context, name, host string, force bo
 		return err
 	}
 	if lost, err := s.detachIfLost(ctx, name, v.HolderHost, force); lost || err != nil {
-		return err
+		return evenUnfenced(err)
 	}
 	err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.HandOverVolume, &pb.HandOverVolumeRequest{Volume: name, Host: host, Session: st.Session, Force: force})
 	if err != nil {

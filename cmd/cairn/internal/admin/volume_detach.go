@@ -5,6 +5,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -24,7 +25,7 @@ import (
 //	 2. Another host borrows the volume and returns it. That attach waits for the lease to
 //	    expire, seals the replicas against the lost host and flushes that host's writes.
 //
-// If step 2 is interrupted or impossible, the next detach or attach performs it.
+// If step 2 is interrupted or impossible, the detach fails, and the next detach or attach performs it.
 
 const (
 	probeWait  = 3 * time.Second        // timeout of a trivial call to a host
@@ -33,8 +34,20 @@ const (
 	fenceWait  = 15 * time.Second       // timeout of step 2: one lease plus the attach
 )
 
+// errUnfenced is in the error of a detach whose step 2 has failed.
+var errUnfenced = errors.New("its replicas may still accept writes from its previous host")
+
+// evenUnfenced takes the result of a detach for a caller that goes on to attach, recover or delete the volume.
+// Each of those fences the previous host itself.
+func evenUnfenced(err error) error {
+	if errors.Is(err, errUnfenced) {
+		return nil
+	}
+	return err
+}
+
 func (s VolumeService) detach(ctx context.Context, name string) error {
-	return s.Detach(ctx, DetachVolume{Name: name})
+	return evenUnfenced(s.Detach(ctx, DetachVolume{Name: name}))
 }
 
 // DetachVolume describes how to detach a volume.
@@ -60,7 +73,7 @@ func (s VolumeService) Detach(ctx context.Context, r DetachVolume) error {
 	if v.HolderHost == "" {
 		s.Say("volume %s is not attached", r.Name)
 		if v.Moved { // a forced detach has not sealed the replicas
-			s.fence(ctx, v, "")
+			return s.fence(ctx, v, "")
 		}
 		return nil
 	}
@@ -68,7 +81,7 @@ func (s VolumeService) Detach(ctx context.Context, r DetachVolume) error {
 		return err
 	}
 	for {
-		err := s.EndEpoch(ctx, v, r.Force)
+		err := s.endEpoch(ctx, v, r.Force)
 		if err == nil && !r.Force {
 			return s.checkNotPassedOn(ctx, v)
 		}
@@ -108,9 +121,13 @@ func (s VolumeService) checkNotPassedOn(ctx context.Context, v *pb.Volume) error
 		"serves, and detach it again", v.Name, now.HolderHost)
 }
 
-// EndEpoch detaches v from the host that holds it. It returns status.NotFound if that host
+// EndEpoch detaches v from the host that holds it, for its client. It returns status.NotFound if that host
 // does not serve the volume, and status.Fenced if v is out of date.
 func (s VolumeService) EndEpoch(ctx context.Context, v *pb.Volume, force bool) error {
+	return evenUnfenced(s.endEpoch(ctx, v, force))
+}
+
+func (s VolumeService) endEpoch(ctx context.Context, v *pb.Volume, force bool) error {
 	lost, err := s.Hosts().Lost(ctx, v.HolderHost, v.Name, force)
 	if err != nil {
 		return err
@@ -192,6 +209,8 @@ func (s VolumeService) detachIfLost(ctx context.Context, name, host string, forc
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && v.HolderHost == host {
 		err = s.forceDetach(ctx, v, host)
+	} else if err == nil && v.HolderHost == "" && v.Moved { // an earlier attempt has not sealed the replicas
+		err = s.fence(ctx, v, host)
 	}
 	return true, err
 }
@@ -248,13 +267,11 @@ func (s VolumeService) forceDetach(ctx context.Context, v *pb.Volume, lost strin
 		return err
 	}
 	s.Say("volume %s is detached in the metadata, without host %s", v.Name, v.HolderHost)
-	s.fence(ctx, v, lost)
-	return nil
+	return s.fence(ctx, v, lost)
 }
 
-// fence seals the replicas of a volume that was detached by force. A failure is only reported as a
-// warning: the volume is detached, and the next attach seals the replicas before it serves any I/O.
-func (s VolumeService) fence(ctx context.Context, v *pb.Volume, lost string) {
+// fence seals the replicas of a volume that was detached by force, or fails with errUnfenced.
+func (s VolumeService) fence(ctx context.Context, v *pb.Volume, lost string) error {
 	ctx, cancel := context.WithTimeout(ctx, fenceWait)
 	defer cancel()
 	hosts, err := s.fencingHosts(ctx, v, lost)
@@ -262,16 +279,17 @@ func (s VolumeService) fence(ctx context.Context, v *pb.Volume, lost string) {
 		var l *loan
 		if l, err = s.borrowFrom(ctx, host, v.Name, forReading); err == nil {
 			l.end()
-			return
+			return nil
 		}
 		if status.Of(err) == status.Held { // another attach was faster
-			return
+			return nil
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	s.Say("warning: the replicas of volume %s still accept writes from its previous host until the volume is attached again: %s", v.Name, status.Plain(err))
+	return status.Errorf(status.Unavailable, "volume %s is detached, but %w (%s): repeat the command once they are reachable; "+
+		"an attach, a recovery or a removal of the volume also stops those writes", v.Name, errUnfenced, status.Plain(err))
 }
 
 // fencingHosts lists the hosts that may be able to attach v, at least one.

@@ -276,7 +276,7 @@ const discardTries = 10
 func (s VolumeService) discardNow(ctx context.Context, name string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && v.HolderHost != "" {
-		err = s.Detach(ctx, DetachVolume{Name: v.Name, Force: true}) // force: on a full pool, a write may be waiting for space that this volume occupies
+		err = evenUnfenced(s.Detach(ctx, DetachVolume{Name: v.Name, Force: true})) // force: on a full pool, a write may be waiting for space that this volume occupies
 	}
 	if err != nil {
 		return err

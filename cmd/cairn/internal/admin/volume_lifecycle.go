@@ -194,7 +194,7 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 	res, err := s.Meta.Do(ctx, op)
 	if status.Of(err) == status.Held && v.HolderHost != "" && (r.Force || v.Borrowed) {
 		lost, derr := s.detachIfLost(ctx, r.Name, v.HolderHost, false)
-		if derr != nil {
+		if evenUnfenced(derr) != nil {
 			return derr
 		}
 		if lost {
@@ -204,7 +204,7 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 	for try := 1; (v.Parting || v.Rekeying) && status.Of(err) == status.Held && try < removeRetries; try++ { // a background copy may just have started or finished
 		var now *pb.Volume
 		if now, err = s.Meta.Volume(ctx, r.Name); err == nil && now.Borrowed {
-			err = s.Detach(ctx, DetachVolume{Name: r.Name}) // refused if a command has borrowed it too
+			err = s.detach(ctx, r.Name) // refused if a command has borrowed it too
 		}
 		if err == nil {
 			res, err = s.Meta.Do(ctx, op)
