@@ -1,6 +1,7 @@
 package volume_test
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"os"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	nbdclient "github.com/cairnstore/cairn/nbd/client"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // exportAround exports a volume to a pipe, and calls meanwhile while the pipe stalls the export.
@@ -28,6 +31,35 @@ func exportAround(n *testkit.Cluster, volume string, meanwhile func()) (image []
 	rest, err := io.ReadAll(r)
 	n.Must(errors.Join(err, r.Close()))
 	return append(first, rest...), <-done
+}
+
+func TestExportFromAFullStore(t *testing.T) {
+	t.Parallel()
+	p := &fullPool{Cluster: testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--store-size", "256M"), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
+	const size = 32 << 20
+	p.OK("volume", "create", "v", "--size", "32M", "--replicas", "1")
+	p.OK("volume", "create", "filler", "--size", "170M", "--replicas", "1")
+	p.attach("v", "filler")
+	for off := int64(0); off < size; off += poolPiece {
+		p.Must(p.write("v", 1, off))
+	}
+	for off := int64(0); off < 170<<20; off += poolChunk { // a new chunk would be refused before the store is full
+		p.Must(p.write("filler", 1, off))
+	}
+	if err := p.fill("filler"); !errors.Is(err, status.NoSpace) {
+		t.Fatalf("the store is not full: %v", err)
+	}
+	image, err := exportAround(p.Cluster, "v", func() {
+		if err := p.write("v", 2, size-poolPiece); err != nil && !errors.Is(err, status.NoSpace) { // the old block must stay
+			t.Errorf("a write during the export: %v", err)
+		}
+	})
+	if err != nil || bytes.Count(image, []byte{1}) != size {
+		t.Fatalf("the export is torn, or has failed: %v", err)
+	}
+	for off := int64(0); off < size; off += poolPiece {
+		testkit.Until(t, "the guest can overwrite its data again", func() bool { return p.write("v", 3, off) == nil })
+	}
 }
 
 func TestExportIsOfOneInstant(t *testing.T) {

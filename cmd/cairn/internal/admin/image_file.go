@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -96,6 +98,7 @@ func fillAndRename(path string, fill func(*os.File) error) error {
 	if err != nil {
 		return fmt.Errorf("cannot create the image: %w", err)
 	}
+	defer removeIfKilled(part)()
 	if err = fill(f); err == nil {
 		err = f.Sync()
 	}
@@ -106,6 +109,20 @@ func fillAndRename(path string, fill func(*os.File) error) error {
 		return errors.Join(err, os.Remove(part))
 	}
 	return nil
+}
+
+// removeIfKilled starts a process that removes a file if this one dies before it calls dismiss. On a machine
+// without a shell, the file stays.
+func removeIfKilled(path string) (dismiss func()) {
+	watcher := exec.Command("/bin/sh", "-c", `read -r _; exec rm -f -- "$0"`, path)
+	watcher.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a signal to the process group must spare it
+	alive, err := watcher.StdinPipe()
+	if err != nil || watcher.Start() != nil {
+		return func() {}
+	}
+	return func() {
+		_, _, _ = watcher.Process.Kill(), watcher.Wait(), alive.Close() // they can only report the kill
+	}
 }
 
 func errCreatedMeanwhile(path string) error {

@@ -2,10 +2,14 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -24,6 +28,28 @@ func TestUnfinishedImageHasNoName(t *testing.T) {
 	})
 	if b, rerr := os.ReadFile(to.Path); err != nil || string(b) != "data" {
 		t.Errorf("the image has %q: %v", b, errors.Join(err, rerr))
+	}
+}
+
+func TestKilledExportLeavesNoPart(t *testing.T) {
+	if path := os.Getenv("KILLED_EXPORT"); path != "" {
+		t.Fatal(fillAndRename(path, func(*os.File) error { return syscall.Kill(os.Getpid(), syscall.SIGKILL) }))
+	}
+	dir := t.TempDir()
+	export := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	export.Env = append(os.Environ(), "KILLED_EXPORT="+filepath.Join(dir, "-v.raw"))
+	if err := export.Run(); export.ProcessState.ExitCode() != -1 {
+		t.Fatalf("the export was not killed: %v", err)
+	}
+	err := machines.Wait{}.Until(t.Context(), "the directory is empty", func() error {
+		left, err := os.ReadDir(dir)
+		if len(left) > 0 {
+			return fmt.Errorf("it has %v", left)
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
 
