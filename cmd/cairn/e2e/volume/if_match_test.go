@@ -47,6 +47,17 @@ func TestChangesNameWhatTheySaw(t *testing.T) {
 		testkit.WantText(t, run(o.remove, "--if-match", seen), "does not exist")
 	}
 
+	store := c.StoresOfHost("host-1")[0].ID
+	for _, o := range []struct{ list, change, again string }{
+		{"host ls", "host maintenance host-1 --for 1h --force", "host resume host-1"},
+		{"store ls", "store grow " + store + " --size 80G", "store resume " + store},
+	} {
+		seen := tagOf(o.list)
+		ok(o.change, "--if-match", seen)
+		testkit.WantText(t, run(o.again, "--if-match", seen), "has changed")
+		ok(o.again, "--if-match", tagOf(o.list))
+	}
+
 	ok("volume create swapped --size 1M")
 	seen := tagOf("volume ls")
 	ok("volume rename swapped old")

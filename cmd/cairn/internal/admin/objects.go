@@ -254,16 +254,12 @@ func (s *Session) readCredential(ctx context.Context, id string) (any, error) {
 
 func (s *Session) readHost(ctx context.Context, name string) (any, error) {
 	h, err := lookedUp(s.Meta.Host(ctx, name))
-	all := []proto.Message{withoutFields(h.GetHost(), "epoch lost key")}
-	for _, st := range h.GetStores() {
-		all = append(all, withoutFields(st.Store, "life"))
-	}
-	return all, err
+	return etag.HostSettings(h), err
 }
 
 func (s *Session) readStore(ctx context.Context, name string) (any, error) {
 	st, err := lookedUp(s.Stores().Find(ctx, name))
-	return withoutFields(st, "life"), err
+	return etag.Settings(st), err
 }
 
 // readStores returns which stores of a host are in use.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
@@ -57,6 +58,7 @@ func (s StoreService) state(ctx context.Context, name string) (*pb.StoreState, e
 type StoreDetail struct {
 	ID   string `json:"id"`
 	Host string `json:"host"`
+	ETag string `json:"etag,omitempty"`
 	health.Disk
 	Drives      []health.Drive    `json:"drives,omitempty"` // their health; empty without smartctl
 	Kind        string            `json:"kind"`             // file, thin file, device
@@ -120,6 +122,7 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 	d := &StoreDetail{ID: fmt.Sprintf("%x", st.Id), Host: st.Host, Disk: health.DiskOf(known), Drives: health.ViewDrives(known.Usage), Kind: rep.Kind, Incarnation: rep.Incarnation, Openings: rep.Life, Size: rep.SizeBytes,
 		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: health.StateOf(rep.Usage), Note: rep.Note,
 		Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
+	d.ETag = etag.Of(st)
 	d.Path = cmp.Or(rep.Path, d.Path) // an older host reports only this
 	names := map[uint64]string{}      // the volumes that have data on the store
 	for _, v := range rep.Volumes {

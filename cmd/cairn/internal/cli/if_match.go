@@ -26,6 +26,8 @@ var conditional = map[string]string{
 	"policy":              "protect pause,protect resume,protect rm,protect set",
 	"repository":          "repo rm,repo set",
 	"tenant":              "tenant rm,tenant set",
+	"host":                "host ban,host drain,host lost,host maintenance,host resume,host rm",
+	"store":               "store grow,store replace,store resume,store retire,store rm",
 	"notification target": "notify rm,notify set",
 }
 

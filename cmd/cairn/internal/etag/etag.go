@@ -11,6 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // VolumeContent lists the fields of a volume that its writes change.
@@ -25,6 +27,8 @@ var volatile = map[protoreflect.Name][]string{
 	"VM":               strings.Fields("revision id host queue host_epoch next_epoch overhead_bytes start_pending stop_pending"),
 	"ProtectionPolicy": strings.Fields("revision changed_clock_ns"),
 	"Repository":       strings.Fields("revision swept_unix_ns swept_clock_ns sharing_tasks"),
+	"Host":             strings.Fields("epoch lost key"),
+	"Store":            strings.Fields("life disk"),
 	"Tenant":           strings.Fields("logical_bytes physical_bytes volumes deleted_bytes snapshots vms stored_bytes"),
 }
 
@@ -44,6 +48,15 @@ func Settings(record proto.Message) proto.Message {
 		}
 	}
 	return to.Interface()
+}
+
+// HostSettings is Settings for a host, which may be nil. Its stores tell it from another one of that name.
+func HostSettings(h *pb.HostState) []proto.Message {
+	all := []proto.Message{Settings(h.GetHost())}
+	for _, st := range h.GetStores() {
+		all = append(all, Settings(st.Store))
+	}
+	return all
 }
 
 // Hash returns the tag of any settings.

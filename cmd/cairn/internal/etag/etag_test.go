@@ -22,7 +22,7 @@ func TestTagFollowsIdentityAndSettingsOnly(t *testing.T) {
 }
 
 func TestVolatileFieldsExist(t *testing.T) {
-	for _, m := range []protoreflect.ProtoMessage{&pb.Volume{}, &pb.Layer{}, &pb.VM{}, &pb.ProtectionPolicy{}, &pb.Repository{}, &pb.Tenant{}} {
+	for _, m := range []protoreflect.ProtoMessage{&pb.Volume{}, &pb.Layer{}, &pb.VM{}, &pb.ProtectionPolicy{}, &pb.Repository{}, &pb.Tenant{}, &pb.Host{}, &pb.Store{}} {
 		d := m.ProtoReflect().Descriptor()
 		for _, name := range volatile[d.Name()] {
 			if d.Fields().ByName(protoreflect.Name(name)) == nil {

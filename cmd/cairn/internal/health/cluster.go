@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/fence"
@@ -315,6 +316,8 @@ type Host struct {
 	ClockMs    int64             `json:"clockMs"` // how far its clock is ahead of this machine's; 0 if it does not respond
 	Program    string            `json:"program"` // the commit it was built from; empty if unknown
 
+	ETag string `json:"etag,omitempty"`
+
 	DiskProblems []DiskProblem `json:"diskProblems,omitempty"`
 
 	VMsOpen     string            `json:"vmsNotIsolated,omitempty"` // why its VMs are not isolated from it
@@ -361,6 +364,7 @@ type Store struct {
 	Disk
 	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
 	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
+	ETag      string  `json:"etag,omitempty"`
 
 	condition pb.StoreUsage_Condition `json:"-"` // unspecified if it is down
 
@@ -384,6 +388,7 @@ func ViewHost(h *pb.HostState) Host {
 	w := Host{Name: h.Host.Name, Up: h.Up, Drained: h.Host.Drained, LastSeenMs: h.LastSeenMs, Data: h.Host.DataAddr, Control: h.Host.ControlAddr,
 		CPUs: h.Host.Cpus, Memory: h.Host.MemoryBytes, Labels: h.Host.Labels, Keys: h.Host.Wraps, WrongKeys: h.Host.WrongKeys, features: h.Host.Features, downUnixNs: h.ToldUnixNs, Stores: []Store{}}
 	w.platform = h.Host.Platform
+	w.ETag, _ = etag.Hash(etag.HostSettings(h)) // records hold nothing that JSON lacks
 	w.GuardAway = time.Duration(h.GuardSilentMs)*time.Millisecond >= fence.Over
 	if h.Host.AwayUntilUnixNs > 0 {
 		w.Away = units.Time(h.Host.AwayUntilUnixNs)
@@ -401,7 +406,7 @@ func ViewHost(h *pb.HostState) Host {
 		}
 		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
 		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
-		v.condition, v.stalled = reason.StoreCondition(st.Usage), st.Usage.GetStalled()
+		v.condition, v.stalled, v.ETag = reason.StoreCondition(st.Usage), st.Usage.GetStalled(), etag.Of(st.Store)
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.condition == pb.StoreUsage_OK):
 			v.State, v.condition = "down", pb.StoreUsage_UNSPECIFIED

@@ -5,6 +5,7 @@ import { to } from "./route";
 
 interface Tagged {
   etag?: string;
+  id?: string;
   name: string;
   volume?: string;
   vm?: string;
@@ -17,6 +18,7 @@ function tagsIn(source: string, data: unknown): [string, string][] {
     if (!Array.isArray(data)) return source;
     if (list === "/snapshots") return to("volumes", o.volume ?? "", "snapshots", o.name);
     if (list === "/vm-snapshots") return to("vms", o.vm ?? "", "snapshots", o.name);
+    if (list === "/stores") return to("stores", (o.id ?? "").slice(0, 8));
     return list + to(o.name);
   };
   if (source.includes("deleted=true")) return []; // their names belong to others
