@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -359,11 +360,11 @@ func (r *round) hasClones(origin *pb.Volume, snapshot string) bool {
 	return false
 }
 
-// snapshotsOf returns all snapshots of a volume by name, those of backups too.
+// snapshotsOf returns the snapshots of a volume by name: those of backups too, but not the hidden ones of rollbacks.
 func snapshotsOf(v *pb.Volume) map[string]*pb.Layer {
 	all := map[string]*pb.Layer{}
 	for _, l := range v.GetLayers() {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner != state.OwnerRollback {
 			all[l.Name] = l
 		}
 	}

@@ -263,8 +263,12 @@ func (n *node) findHeader(v *pb.Volume, has *pb.StoreSurvey) (h *pb.Header) {
 }
 
 // inferred repeats a survey as if the stores had been written by an older version that did not
-// record layer parents. The survey may be refused, but must not give a different result.
+// record layer parents. The survey may be refused, but must not give a different result. Those
+// versions had no rollback that keeps the old top.
 func (c *checker) inferred(in survey.Input, told *survey.Result) {
+	if c.w.stats.Rollbacks > 0 {
+		return
+	}
 	for _, st := range in.Stores {
 		for _, l := range st.Has.GetLayers().GetLayers() {
 			l.ParentDistance = 0

@@ -146,7 +146,7 @@ func (s *survey) possibleParents(l *layer, below []*layer) (may []*layer) {
 
 // isAncestor reports whether it is certain that l reads through the older layer p.
 func (s *survey) isAncestor(p, l *layer) bool {
-	// A rollback drops the top layer in the same command that creates the next one.
+	// While stores recorded no parents, a rollback dropped the top layer in the command that created the next one.
 	followed := p.id+1 == l.id || p.id == s.Volume.Top && l.id == s.Volume.LastLayer+1
 	if p.into == l.id || followed && slices.ContainsFunc(s.Stores, func(st *Store) bool { return lists(st.Has.GetLayers(), l.id) }) {
 		return true

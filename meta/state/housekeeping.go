@@ -82,6 +82,7 @@ func (a *apply) housekeeping(op *pb.Housekeeping) (*pb.Result, error) {
 	}
 	v := VolumeByID(a.kv, u64(due[9:]))
 	a.onBehalfOf = v.GetTenant()
+	a.expireRollbacks(v)
 	switch {
 	case u64(due[9:]) == 0: // a deadline of hosts, not of a volume
 		a.kv.Delete(due)

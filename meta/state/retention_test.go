@@ -223,7 +223,7 @@ func TestTemporaryVolumesAreNotRetained(t *testing.T) {
 
 func TestRollbackDoesNotMakeAShrinkFinal(t *testing.T) {
 	c := newCluster(t)
-	c.raise(Format)
+	c.raise(rollbackUndoFormat - 1)
 	v := c.filled("v", 4)
 	c.ok(byOperator(shrink(v, 64<<20, true, 0)))
 	c.snap("v", "small")

@@ -90,6 +90,7 @@ func put(kv KV, k []byte, m proto.Message) {
 		recount(kv, old, v)
 		listWanting(kv, old, v)
 		listExports(kv, old, v)
+		listRollbacks(kv, v)
 	}
 	kv.Set(k, b)
 }

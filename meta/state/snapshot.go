@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -206,6 +208,11 @@ func (a *apply) deleteSnapshot(op *pb.DeleteSnapshot) (*pb.Result, error) {
 }
 
 func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
+	return a.rollBack(op, true)
+}
+
+// rollBack discards the top layer, unless the rollback is to be undoable.
+func (a *apply) rollBack(op *pb.RollbackVolume, undoable bool) (*pb.Result, error) {
 	v, err := a.find(op.Volume)
 	if err != nil {
 		return nil, err
@@ -229,8 +236,13 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 			return nil, err
 		}
 	}
-	if FormatOf(a.kv) < 7 { // the new top only replaces the old one, but older nodes count both
-		if err := a.checkLayerRoom(v, len(v.Layers)+1, true); err != nil {
+	before, keep := proto.CloneOf(v), undoable && a.keepsReplaced(v)
+	if keep && l.OverCut && l.SizeBytes < v.SizeBytes {
+		return nil, status.Errorf(status.Held, "snapshot %s of volume %s was taken while the volume was shrunk, and a rollback would destroy the rest "+
+			"beyond any undo: clone the snapshot, or first shrink the volume to %s and make that final", l.Name, v.Name, ids.FormatSize(l.SizeBytes))
+	}
+	if FormatOf(a.kv) < 7 || keep { // older nodes count the old top even if it goes
+		if err := a.checkRoomFor(v, OwnerRollback, len(v.Layers)+1); err != nil {
 			return nil, err
 		}
 	}
@@ -240,8 +252,10 @@ func (a *apply) rollbackVolume(op *pb.RollbackVolume) (*pb.Result, error) {
 	if err := a.cutAgain(v, l); err != nil {
 		return nil, err
 	}
+	if a.keysRolledBack(v, l); keep {
+		a.keepReplaced(v, before)
+	}
 	giveUpOpen(v)
-	a.keysRolledBack(v, l)
 	a.beginHistory(v)
 	v.SizeBytes = l.SizeBytes
 	v.Revision++ // within one revision the size only grows

@@ -11,8 +11,8 @@ import (
 
 // This file limits the snapshots of a volume. Each snapshot is a layer, and so is a deleted one
 // until it is merged. Users, clones and policies have separate shares of the layers, so that none
-// of them can use up another's. The last layers are reserved for backups and exports. A rollback needs none,
-// because it replaces the top layer.
+// of them can use up another's. The last layers are reserved for backups, exports and what
+// rollbacks keep.
 //
 // Earlier releases support wire.FewLayers layers. Any host may come to store or serve a volume, so
 // a volume gets more only if all hosts support that, and from then on no other host can register.
@@ -43,7 +43,7 @@ func hasFewLayers(h *pb.Host) bool { return !HasFeature(h, FeatureManyLayers) }
 // MaxAttachedSnapshots limits the snapshots that are attached on one host.
 const MaxAttachedSnapshots = 64
 
-// ReservedLayers returns how many of a volume's limit of layers only backups and exports may use.
+// ReservedLayers returns how many of a volume's limit of layers only backups, exports and rollbacks may use.
 func ReservedLayers(limit int) int { return limit / 15 }
 
 // SnapshotCounts says what a volume's layers are used for.
@@ -61,7 +61,7 @@ func CountSnapshots(v *pb.Volume) (n SnapshotCounts) {
 		switch {
 		case AwaitsMerge(l):
 			n.Deleted++
-		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT:
+		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT || l.Owner == OwnerRollback:
 		case OwnerOf(l) == "":
 			n.Users++
 		case OwnerOf(l) == OwnerClone:
@@ -112,7 +112,24 @@ func (a *apply) checkShare(v *pb.Volume, owner string, layers int) error {
 		return status.Errorf(status.TooBig, "volume %s has reached the limit of %d clones that each have their own snapshot: "+
 			"flatten or remove some (deleted ones count until they are purged), or clone one snapshot repeatedly", v.Name, MaxCloneSnapshots)
 	}
-	return a.checkLayerRoom(v, layers, owner != "" && owner != OwnerClone)
+	return a.checkRoomFor(v, owner, layers)
+}
+
+// spareLayers is how many of the reserved layers an owner must leave to those that are more urgent. A
+// rollback adds its layer before it gives up an earlier one's. The key "" stands for the remaining owners.
+var spareLayers = map[string]int{OwnerExport: 0, OwnerRollback: MaxExportSnapshots, "": MaxExportSnapshots + MaxRollbackSnapshots + 1}
+
+// checkRoomFor is checkLayerRoom for an owner's snapshot.
+func (a *apply) checkRoomFor(v *pb.Volume, owner string, layers int) error {
+	reserve := owner != "" && owner != OwnerClone
+	if reserve && layers > wire.FewLayers && FormatOf(a.kv) >= rollbackUndoFormat {
+		spare, listed := spareLayers[owner]
+		if !listed {
+			spare = spareLayers[""]
+		}
+		layers += spare
+	}
+	return a.checkLayerRoom(v, layers, reserve)
 }
 
 // checkHostLayers refuses a host that could neither store nor serve one of the volumes.

@@ -91,6 +91,12 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 	if l.Owner == OwnerExport {
 		return a.renewExport(v, l, op)
 	}
+	if l.Owner == OwnerRollback && op.Hold != "" && usersHold(op.Hold) { // it becomes the user's
+		if err := a.checkShare(v, "", len(v.Layers)); err != nil {
+			return nil, err
+		}
+		l.Owner = ""
+	}
 	l.Holds = slices.DeleteFunc(l.Holds, func(h string) bool { return h == op.Release })
 	if op.Hold != "" && !slices.Contains(l.Holds, op.Hold) {
 		l.Holds = append(l.Holds, op.Hold)
@@ -157,20 +163,25 @@ func (a *apply) endOwner(volume uint64, owner string, keep bool) {
 		if i := slices.Index(l.Holds, owner); i >= 0 {
 			l.Holds, changed = slices.Delete(l.Holds, i, i+1), true
 		}
-		if l.Owner != owner {
-			continue
-		}
-		switch changed = true; {
-		case keep || len(l.Holds) > 0 || v.RestoredUnixNs > 0: // the layers of a closed volume must not change
-			l.Owner = ""
-		case len(a.clonesOf(v, l)) > 0:
-			l.Owner = OwnerClone
-		default:
-			a.dropSnapshot(v, l)
+		if l.Owner == owner {
+			a.disownSnapshot(v, l, keep)
+			changed = true
 		}
 	}
 	if changed {
 		put(a.kv, key(tVolume, v.Id), v)
+	}
+}
+
+// disownSnapshot is endOwner for one snapshot. The caller stores the volume.
+func (a *apply) disownSnapshot(v *pb.Volume, l *pb.Layer, keep bool) {
+	switch {
+	case keep || len(l.Holds) > 0 || v.RestoredUnixNs > 0: // the layers of a closed volume must not change
+		l.Owner = ""
+	case len(a.clonesOf(v, l)) > 0:
+		l.Owner = OwnerClone
+	default:
+		a.dropSnapshot(v, l)
 	}
 }
 

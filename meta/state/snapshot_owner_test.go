@@ -180,11 +180,12 @@ func TestOwnersHaveSeparateLimits(t *testing.T) {
 	c.rejected(nameCuts("more", cut), status.TooBig, "512 snapshots")
 	c.ok(nameCuts("backup-20260102-030405-678", cut))
 
-	c.seedSnapshots(wire.MaxLayers-1-len(c.volume("v").Layers), OwnerBackup)
+	limit := wire.MaxLayers - spareLayers[""]
+	c.seedSnapshots(limit-1-len(c.volume("v").Layers), OwnerBackup)
 	c.snapFor("last-backup", OwnerBackup)
 	c.rejected(prepareFor(c.volume("v"), OwnerBackup), status.TooBig)
 	c.ok(detachOf(c.volume("v")))
-	if v := c.ok(rollback("v", "last")).Volume; len(v.Layers) != wire.MaxLayers {
+	if v := c.ok(rollback("v", "last")).Volume; len(v.Layers) != limit {
 		t.Errorf("%d layers", len(v.Layers))
 	}
 }

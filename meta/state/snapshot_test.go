@@ -298,7 +298,7 @@ func TestSnapshotAndCloneLimits(t *testing.T) {
 // grows it shows zeros, not the truncated data.
 func TestRollbackDoesNotExposeTruncatedData(t *testing.T) {
 	c := newCluster(t)
-	c.raise(Format)
+	c.raise(rollbackUndoFormat - 1)
 	c.ok(at(create("v"), 1000))
 	v := c.ok(attach("v", "host-1", false)).Volume
 	cb := v.ChunkBytes

@@ -29,7 +29,7 @@ func chargeOf(v *pb.Volume) (c charge) {
 	}
 	c.logical, c.physical, c.volumes = v.SizeBytes, placed(v), 1
 	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner != OwnerExport {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner != OwnerExport && l.Owner != OwnerRollback {
 			c.snapshots++
 		}
 	}

@@ -174,6 +174,7 @@ func (a *apply) commitInPlace(t *pb.Task, result *pb.InPlaceResult) error {
 			if err := cmp.Or(a.closeWritten(t, v), tagRestored(v, result.GetBackups()[v.Id])); err != nil {
 				return err
 			}
+			a.noteRemoved(t, v, result.GetVm())
 			a.handBack(t, v)
 			a.renewGenerations(vmsUsing(a.kv, v)...)
 		}
@@ -266,7 +267,7 @@ func (a *apply) undo(t *pb.Task, v *pb.Volume) {
 	if put(a.kv, key(tVolume, v.Id), v); !hasUndo(t, v) { // nothing was written
 		return
 	}
-	if _, err := a.rollbackVolume(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: undoOf(t)}); err != nil {
+	if _, err := a.rollBack(&pb.RollbackVolume{Volume: idName(v.Id), Snapshot: undoOf(t)}, false); err != nil {
 		a.event("volume %s cannot be rolled back: %v", v.Name, err)
 		a.leaveInDoubt(t, v)
 	}

@@ -132,6 +132,17 @@ func TestInPlaceCommitsAndCanBeUndone(t *testing.T) {
 	}
 }
 
+// The disk may have been used elsewhere since the restore.
+func TestUndoTakesARemovedDiskBackAsItIs(t *testing.T) {
+	r := newRestoreRig(t).copyAll()
+	r.finish(func(vm *pb.VM) { vm.Disks = nil })
+	a, b := r.volume("a"), r.volume("b")
+	vm := r.ok(commandOf(&pb.RollbackVM{Vm: "web", Snapshot: UndoSnapshot(r.at.Id)})).Vm
+	if !slices.Equal(vm.Disks, []string{"b"}) || r.volume("a").Top == a.Top || r.volume("b").Top != b.Top {
+		t.Errorf("the undo has left %v, %v and %v", vm, r.volume("a"), r.volume("b"))
+	}
+}
+
 func TestInPlaceExcludesOthers(t *testing.T) {
 	r := newRestoreRig(t)
 	r.rejected(newTaskOf(&pb.TaskScope{InPlace: true, WriteVolumes: []uint64{1}}), status.Held, "detach it")

@@ -92,6 +92,9 @@ func (a *apply) giveTo(v *pb.Volume, tenant string) error {
 	if err := a.legacyQuota(tenant, c.logical, c.physical+a.toCopy(v)); err != nil {
 		return err
 	}
+	for _, l := range rollbackLayers(v) { // the new tenant must not get data that the old one does not see
+		a.disownSnapshot(v, l, false)
+	}
 	if tenant == "" {
 		a.event("volume %s belongs to no tenant", v.Name)
 	} else {

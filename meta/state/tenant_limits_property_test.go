@@ -316,7 +316,7 @@ func (m *limitsModel) check(t *rapid.T) {
 		volumes, logical = volumes+1, logical+min(v.SizeBytes, limitLogical+1)
 		physical += (uint64(len(Chunks(m.kv, v.Id))) - runset.Count(v.EmptyRuns)) * v.ChunkBytes * uint64(v.Replicas)
 		for _, l := range v.Layers {
-			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT {
+			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner != OwnerRollback {
 				snapshots++
 			}
 		}

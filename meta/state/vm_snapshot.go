@@ -314,8 +314,8 @@ func (a *apply) rollBackDisk(vm *pb.VM, snap *pb.VMSnapshot, m *pb.VMVolume, lea
 			v.Name, v.Tenant, m.Name)
 	}
 	name, err := a.takeBack(v, vm.Name, v.Name)
-	if err != nil {
-		return "", err
+	if err != nil || a.onlyReturns(v, snap.Name) {
+		return name, err
 	}
 	_, err = a.rollbackVolume(&pb.RollbackVolume{Volume: name, Snapshot: snap.Name})
 	return name, err

@@ -55,7 +55,7 @@ func TestShrinkReleasesOrphansAfterLastBatch(t *testing.T) {
 // to it, the volume does not expose that data when it grows.
 func TestRollbackTruncatesDataBeyondSnapshot(t *testing.T) {
 	c := newCluster(t)
-	c.raise(Format)
+	c.raise(rollbackUndoFormat - 1)
 	c.tick(1e9)
 	v := c.filled("v", 8)
 	cb := v.ChunkBytes
@@ -79,7 +79,7 @@ func TestRollbackTruncatesDataBeyondSnapshot(t *testing.T) {
 func TestRollbackTruncatesAfterAnotherShrink(t *testing.T) {
 	for _, between := range []string{"a cut", "a rollback"} {
 		c := newCluster(t)
-		c.raise(Format)
+		c.raise(rollbackUndoFormat - 1)
 		c.tick(1e9)
 		v := c.filled("v", 8)
 		cb := v.ChunkBytes

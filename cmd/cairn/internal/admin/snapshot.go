@@ -373,11 +373,28 @@ func (s SnapshotService) MarkDeleted(ctx context.Context, volume, snapshot strin
 
 // Rollback reverts a detached volume to one of its snapshots.
 func (s SnapshotService) Rollback(ctx context.Context, volume, snapshot string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: volume, Snapshot: snapshot}}})
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: volume, Snapshot: snapshot}}})
+	if v := res.GetVolume(); v != nil { // also if no store has recorded the rollback
+		s.reportUndo(v, snapshot)
+	}
+	return err
+}
+
+// reportUndo says how to undo the rollback of v to a snapshot.
+func (s SnapshotService) reportUndo(v *pb.Volume, snapshot string) {
+	if undo := state.UndoOfRollback(v, snapshot); undo != "" {
+		s.Say("for at least %.0f hours, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
+			state.RollbackKeep.Hours(), v.Name, ids.SnapshotName(v.Name, undo))
+	}
+}
+
+// ListSnapshots has the options of a list of snapshots.
+type ListSnapshots struct {
+	All bool `json:"-" query:"all" flag:"all" doc:"include the snapshots with which rollbacks can be undone"`
 }
 
 // Each calls take for each snapshot of a volume, or of all volumes if volume is nil.
-func (s SnapshotService) Each(ctx context.Context, volume *string, take func(Snapshot)) error {
+func (s SnapshotService) Each(ctx context.Context, volume *string, r ListSnapshots, take func(Snapshot)) error {
 	q := AllVolumes()
 	if volume != nil {
 		q.Q = &pb.QueryRequest_Volume{Volume: *volume}
@@ -388,7 +405,9 @@ func (s SnapshotService) Each(ctx context.Context, volume *string, take func(Sna
 	}
 	return s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
 		for _, snapshot := range SnapshotsOf(v, clones) {
-			take(snapshot)
+			if r.All || snapshot.Owner != state.OwnerRollback {
+				take(snapshot)
+			}
 		}
 		return nil
 	})

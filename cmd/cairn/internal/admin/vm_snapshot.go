@@ -239,6 +239,14 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 		return err
 	}
 	s.reportRollback(old, res)
+	for _, name := range state.VolumesOf(res.Vm) {
+		if role := res.Vm.Roles[name]; role == state.RoleSeed || role == state.RoleCDROM || slices.Contains(r.Without, name) { // no guest writes to the former two
+			continue
+		}
+		if v, err := s.Meta.Volume(ctx, name); err == nil { // an event names the snapshot too
+			s.Snapshots().reportUndo(v, r.Snapshot)
+		}
+	}
 	s.reportKeptRules(snap.Vm, res.Vm)
 	return errors.Join(s.renewSeed(ctx, res.Vm), err)
 }

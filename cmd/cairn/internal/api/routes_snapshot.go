@@ -14,6 +14,11 @@ import (
 
 func (in oneSnapshot) full() string { return ids.SnapshotName(in.Name, in.Snapshot) }
 
+type snapshotListing struct {
+	ofVolume
+	admin.ListSnapshots
+}
+
 type snapshotRemoval struct {
 	oneSnapshot
 	admin.RemoveSnapshots
@@ -23,7 +28,7 @@ var changeHolds = []rpc{commandRPC(&pb.Command_UpdateSnapshot{UpdateSnapshot: &p
 
 var snapshotOps = []op{
 	get("/snapshots", "snapshots", "List the snapshots of all volumes or of one", seeVolumes,
-		withFlags[ofVolume]("volume snapshot ls {Volume} -o json"), snapshots),
+		withFlags[snapshotListing]("volume snapshot ls {Volume} -o json"), snapshots),
 	mutate(http.MethodPost, "/snapshots", "takeSnapshot", "Create a snapshot of a volume, or a consistent snapshot of several", []rpc{commandRPC(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}})},
 		withFlags[admin.CreateSnapshot]("volume snapshot create {Volumes}"), call((*admin.Session).Snapshots, admin.SnapshotService.Create)),
 	mutate(http.MethodDelete, "/volumes/{name}/snapshots/{snapshot}", "removeSnapshot", "Delete a snapshot and reclaim its space", []rpc{commandRPC(&pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{}})},
@@ -52,12 +57,12 @@ var snapshotOps = []op{
 		}),
 }
 
-func snapshots(ctx context.Context, s *admin.Session, in ofVolume) ([]admin.Snapshot, error) {
+func snapshots(ctx context.Context, s *admin.Session, in snapshotListing) ([]admin.Snapshot, error) {
 	var volume *string
 	if in.Volume != "" {
 		volume = &in.Volume
 	}
 	out := []admin.Snapshot{}
-	err := s.Snapshots().Each(ctx, volume, func(w admin.Snapshot) { out = append(out, w) })
+	err := s.Snapshots().Each(ctx, volume, in.ListSnapshots, func(w admin.Snapshot) { out = append(out, w) })
 	return out, err
 }

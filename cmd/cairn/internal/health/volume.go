@@ -22,7 +22,7 @@ func (w *Volume) Layers(v *pb.Volume) {
 	w.Snapshots, w.counts, w.layers = []string{}, state.CountSnapshots(v), len(v.Layers)
 	for _, l := range v.Layers {
 		switch {
-		case l.State == pb.LayerState_LAYER_STATE_SNAPSHOT:
+		case l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner != state.OwnerRollback:
 			w.Snapshots = append(w.Snapshots, l.Name)
 		case state.AwaitsMerge(l):
 			w.Merging++

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -59,6 +60,9 @@ func Essentials(v *pb.Volume) *pb.Volume {
 	for _, l := range v.Layers {
 		out.Layers = append(out.Layers, &pb.Layer{Id: l.Id, HasParent: l.HasParent, Parent: l.Parent, State: l.State, Name: l.Name, SizeBytes: l.SizeBytes,
 			CreatedUnixNs: l.CreatedUnixNs, OverCut: l.OverCut})
+		if l.Owner == state.OwnerRollback { // otherwise it would come back as a user's
+			out.Layers[len(out.Layers)-1].Owner = l.Owner
+		}
 	}
 	return out
 }

@@ -76,6 +76,13 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
+func TestRecordKeepsTheSnapshotOfARollbackHidden(t *testing.T) {
+	got := Essentials(&pb.Volume{Layers: []*pb.Layer{{Owner: "rollback"}, {Owner: "task:1"}}}).Layers
+	if got[0].Owner != "rollback" || got[1].Owner != "" {
+		t.Error(got)
+	}
+}
+
 func TestRecordSaysThatAMemberIsLate(t *testing.T) {
 	v := &pb.Volume{Members: []*pb.Member{{Late: &pb.LateReplica{Diverged: 7}}}}
 	if got := Essentials(v); !proto.Equal(got, v) {

@@ -96,8 +96,9 @@ func showSnapshot(ctx context.Context, s *admin.Session, r admin.CreateSnapshot,
 }
 
 func snapshotList(c *command.Cluster) *cobra.Command {
+	var r admin.ListSnapshots
 	var out output.Flag
-	return out.On(&cobra.Command{
+	cmd := out.On(&cobra.Command{
 		Use: "ls [VOLUME]", Aliases: []string{"list"}, Short: "List snapshots", Args: cobra.MaximumNArgs(1),
 		Example: "  cairn snapshot ls db\n  cairn snapshot ls -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
@@ -106,7 +107,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 				volume = &args[0]
 			}
 			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES", "OWNER", "HOLDS")
-			return l.End(s.Snapshots().Each(ctx, volume, func(w admin.Snapshot) {
+			return l.End(s.Snapshots().Each(ctx, volume, r, func(w admin.Snapshot) {
 				taken := w.Created
 				if w.DataLoss != "" {
 					taken += " (possible data loss)"
@@ -116,6 +117,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 			}))
 		}),
 	})
+	return command.Bind(cmd, &r)
 }
 
 func snapshotRemove(c *command.Cluster) *cobra.Command {

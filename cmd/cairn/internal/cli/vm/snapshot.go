@@ -111,8 +111,8 @@ func rollback(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "rollback VM@SNAPSHOT", Short: "Roll a VM back to a snapshot", Args: cobra.ExactArgs(1),
-		Long: `Roll a VM's definition and all its volumes back to a snapshot. Everything written since the latest
-snapshot is discarded. If you may need that data, create another snapshot first.
+		Long: `Roll a VM's definition and all its volumes back to a snapshot. Each volume's previous contents
+are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lists.
 
 A disk that was added after the snapshot leaves the VM, and is kept unchanged. A disk that was removed
 returns. The VM keeps its tenant and its placement settings.`,

@@ -16,8 +16,9 @@ import (
 func Rollback(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "rollback VOLUME@SNAPSHOT", Short: "Roll a detached volume back to a snapshot", Args: cobra.ExactArgs(1),
-		Long: `Roll a detached volume back to a snapshot, including its size at that time. Everything written since
-the latest snapshot is discarded. If you may need that data, create another snapshot first.`,
+		Long: `Roll a detached volume back to a snapshot, including its size at that time. Its previous
+contents are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lists. Roll back to that
+snapshot to undo the rollback, or delete it to free its space.`,
 		Example: "  cairn volume rollback db@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, snap, err := admin.WantSnapshot(args[0])

@@ -58,7 +58,7 @@ function SnapshotButtons({ vm, s }: { vm: VM; s: VMSnapshot }): JSX.Element {
         button="Roll back"
         danger
         title={`Roll ${vm.name} back to ${s.name}`}
-        text={`Data written since the latest snapshot is discarded.${runs ? " The VM is shut down, and started again afterwards." : ""}`}
+        text={`The disks lose what was written since this snapshot. For 24 hours, the command line can return each to its previous contents.${runs ? " The VM is shut down, and started again afterwards." : ""}`}
         fields={runs ? [{ name: "force", label: "Force off", kind: "check", hint: "Otherwise nothing is rolled back if the guest is paused, or has not shut down after a minute." }] : []}
         confirm={vm.name}
         path={() => at("rollback")}

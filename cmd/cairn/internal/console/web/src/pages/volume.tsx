@@ -165,7 +165,7 @@ function SnapshotItem({ v, s, base }: { v: Volume; s: Snapshot; base: boolean })
           button="Roll back"
           danger
           title={`Roll ${v.name} back to ${s.name}`}
-          text="Data written since the latest snapshot is discarded. Take another snapshot first if you might need it."
+          text="The volume loses what was written since this snapshot. For 24 hours, the command line can undo that."
           confirm={v.name}
           disabled={v.attachedOn ? "The volume is attached; detach it first, or clone the snapshot" : undefined}
           path={() => at("rollback")}

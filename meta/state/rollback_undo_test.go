@@ -1,0 +1,129 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
+)
+
+// beforeRollback returns a cluster whose detached volume v has data and the snapshot s.
+func beforeRollback(t *testing.T, format uint32) *cluster {
+	c := newCluster(t)
+	c.raise(format)
+	for i := range 3 {
+		c.ok(registerWith(fmt.Sprint("host-", i+1), Features()))
+	}
+	c.filled("v", 1)
+	c.snap("v", "s")
+	c.ok(detachOf(c.volume("v")))
+	return c
+}
+
+func (c *cluster) wantKept(layers ...uint32) {
+	c.t.Helper()
+	var got []uint32
+	for _, l := range rollbackLayers(c.volume("v")) {
+		got = append(got, l.Id)
+	}
+	if !slices.Equal(got, layers) {
+		c.t.Errorf("rollbacks keep the layers %v, want %v", got, layers)
+	}
+}
+
+func TestRollbackCanBeUndoneAtTheQuota(t *testing.T) {
+	c := beforeRollback(t, Format)
+	c.ok(commandOf(&pb.SetTenant{Tenant: "acme", SnapshotQuota: new(uint64(1))}))
+	c.ok(commandOf(&pb.UpdateVolume{Volume: "v", Tenant: new("acme")}))
+	was := c.ok(commandOf(&pb.ResizeVolume{Volume: "v", SizeBytes: 2 * c.volume("v").SizeBytes})).Volume
+	undo := UndoOfRollback(c.ok(rollback("v", "s")).Volume, "s")
+	c.rejected(changeHolds(undo, "keep", ""), status.NoSpace, "quota")
+	if v := c.ok(rollback("v", undo)).Volume; layer(v, v.Top).Parent != was.Top || v.SizeBytes != was.SizeBytes {
+		t.Errorf("the undo has left %v", v)
+	}
+	c.ok(cloneOf("v", undo, "clone"))
+	c.wantKept(1, 2)
+	c.tick(2 * int64(RollbackKeep)) // no quota holds up housekeeping
+	if c.wantKept(); snapshot(c.volume("v"), undo).GetOwner() != OwnerClone {
+		t.Errorf("the clone has lost its parent: %v", c.volume("v"))
+	}
+}
+
+func TestRollbackKeepsForTheUndeletePeriod(t *testing.T) {
+	const day = int64(24 * time.Hour)
+	c := beforeRollback(t, Format)
+	c.ok(rollback("v", "s"))
+	c.ok(changeHolds(UndoOfRollback(c.ok(rollback("v", "s")).Volume, "s"), "keep", ""))
+	c.ok(commandOf(&pb.SetRetention{MinimumSeconds: 3 * 86400}))
+	c.tick(2 * day)
+	c.wantKept(1)
+	c.ok(changeHolds("before-rollback-2", "", "keep"))
+	c.ok(at(removeVolume("v", 7*86400), 2*day))
+	c.tick(4 * day)
+	c.ok(at(undelete("v", ""), 4*day))
+	c.tick(4 * day)
+	if c.wantKept(); layer(c.volume("v"), 1) != nil || snapshot(c.volume("v"), "before-rollback-2") == nil || NextDue(c.kv) != 0 {
+		t.Errorf("left %v, and a deadline at %d", c.volume("v"), NextDue(c.kv))
+	}
+}
+
+func TestRepeatedRollbacksKeepTheFirstAndTheLast(t *testing.T) {
+	c := beforeRollback(t, Format)
+	for range 30 {
+		c.ok(rollback("v", "s"))
+	}
+	c.wantKept(1, 2, 3, 4, 5, 6, 7, 8, 23, 24, 25, 26, 27, 28, 29, 30)
+	c.audit()
+}
+
+func TestAnotherTenantDoesNotGetWhatARollbackKeeps(t *testing.T) {
+	c := beforeRollback(t, Format)
+	c.ok(rollback("v", "s"))
+	c.ok(commandOf(&pb.SetTenant{Tenant: "acme"}))
+	if v := c.ok(commandOf(&pb.UpdateVolume{Volume: "v", Tenant: new("acme")})).Volume; layer(v, 1) != nil {
+		t.Errorf("the tenant has got %v", v)
+	}
+}
+
+func TestRollbackDestroysNoTail(t *testing.T) {
+	c := newCluster(t)
+	c.raise(Format)
+	c.tick(1e9)
+	v := c.filled("v", 4)
+	c.ok(shrink(v, v.ChunkBytes, true, 3600))
+	c.snap("v", "small")
+	c.ok(undoShrink("v", false))
+	c.ok(detachOf(v))
+	c.rejected(rollback("v", "small"), status.Held, "beyond any undo", "first shrink the volume to 64 MiB")
+	c.ok(shrink(c.ok(attach("v", "host-1", false)).Volume, v.ChunkBytes, true, 3600))
+	c.ok(undoShrink("v", true))
+	c.tick(2e9)
+	c.ok(detachOf(c.volume("v")))
+	c.ok(rollback("v", "small"))
+	c.wantKept(1)
+}
+
+func TestRollbackKeepsNothingBeforeVersion9(t *testing.T) {
+	c := beforeRollback(t, rollbackUndoFormat-1)
+	c.ok(rollback("v", "s"))
+	c.wantKept()
+}
+
+func TestLastLayersAreForRollbacksAndExports(t *testing.T) {
+	c := beforeRollback(t, Format)
+	c.ok(attach("v", "host-1", false))
+	c.seedSnapshots(wire.MaxLayers-spareLayers[""]-len(c.volume("v").Layers), OwnerBackup)
+	c.rejected(prepareFor(c.volume("v"), OwnerBackup), status.TooBig)
+	c.ok(detachOf(c.volume("v")))
+	for range 2 * MaxRollbackSnapshots {
+		c.ok(rollback("v", "s"))
+	}
+	c.ok(attach("v", "host-1", false))
+	for i := range MaxExportSnapshots {
+		c.snapFor(fmt.Sprint("x", i), OwnerExport)
+	}
+}
