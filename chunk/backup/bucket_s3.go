@@ -58,6 +58,9 @@ func openS3(repo string, config func() (s3Config, error)) (*S3, error) {
 
 func (s *S3) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
 
+// Endpoint returns the URL of the service.
+func (s *S3) Endpoint() string { return s.c.EndpointURL().String() }
+
 // Put implements Bucket. S3 writes objects atomically.
 func (s *S3) Put(ctx context.Context, name string, data []byte) error {
 	if err := s.put(ctx, name, data, minio.PutObjectOptions{}); err != nil {
@@ -205,19 +208,6 @@ func (s *S3) List(ctx context.Context, prefix string, each func(string) error) e
 		}
 	}
 	return ctx.Err() // a canceled listing may just end
-}
-
-type archivedKey struct{}
-
-// onArchived returns a context whose listings call f for each object that cannot be read in its storage class.
-func onArchived(ctx context.Context, f func(name string)) context.Context {
-	return context.WithValue(ctx, archivedKey{}, f)
-}
-
-func (s *S3) noteArchived(ctx context.Context, o minio.ObjectInfo) {
-	if f, ok := ctx.Value(archivedKey{}).(func(string)); ok && (o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE") {
-		f(strings.TrimPrefix(o.Key, s.prefix))
-	}
 }
 
 // Remove implements Bucket. Google Cloud Storage reports a missing object, unlike S3.

@@ -94,7 +94,9 @@ func (b *backupRun) run(ctx context.Context) error {
 			return err
 		}
 		round := copyRound
-		if len(x.Left.Read) == 0 {
+		if len(x.Left.Read) == 0 && b.r.needsOwnPack(x) {
+			round = b.ownPackRound
+		} else if len(x.Left.Read) == 0 {
 			if round = lockRound; len(x.Left.Lock) == 0 {
 				return b.publish(ctx)
 			}

@@ -61,7 +61,7 @@ func (b *backupRun) checkSample(ctx context.Context) error {
 			if len(pieces) == 0 {
 				return err
 			}
-			lost, err := b.r.readLoose(ctx, pieces[len(pieces)/2], discard)
+			lost, err := b.r.readLoose(ctx, b.r.samplePiece(pieces), discard)
 			return cmp.Or(err, b.found.add(lost))
 		})
 	}

@@ -47,6 +47,9 @@ func (p *packConversion) convert(ctx context.Context, x, y *Index) (err error) {
 	for b.startFrom(p.encrypted); err == nil && len(b.x.Left.Read) > 0; {
 		err = b.packRound(ctx)
 	}
+	if err == nil && p.Encrypted.needsOwnPack(b.x) {
+		err = b.ownPackRound(ctx)
+	}
 	y.Chunks = b.x.Chunks
 	return err
 }

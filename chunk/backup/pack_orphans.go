@@ -20,7 +20,7 @@ import (
 //   - It had none, and may be lost or deleted. Unless other backups use all such packs, a sweep keeps every pack of
 //     a backup without an order, because the lost one may share them.
 //
-// Abandon declares that those backups are deleted.
+// Abandon declares that those backups are deleted. A backup with an order always has a pack of its own.
 
 // deletedDir has an empty file for the tag of each deleted backup, for as long as one of its packs exists.
 const deletedDir = "deleted/"
@@ -29,6 +29,41 @@ const deletedDir = "deleted/"
 func isOrdered(pack string) bool {
 	number := pack[strings.LastIndex(pack, "-")+1:]
 	return len(number) > 1 && number[0] == '0'
+}
+
+// ownsPack reports whether a backup uses a pack that it has written.
+func (r *Repo) ownsPack(x *Index) bool {
+	tag := r.backupTag(x)
+	for c := range x.Chunks {
+		if slices.ContainsFunc(x.ref(c).packs, func(p packUse) bool { return strings.HasPrefix(p.name, tag) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// needsOwnPack reports whether a backup, as of an unchanged volume, has data but would leave no orphan.
+func (r *Repo) needsOwnPack(x *Index) bool {
+	return x.packed() && x.Order != 0 && len(x.Chunks) > 0 && !r.ownsPack(x)
+}
+
+// ownPackRound writes the list of the backup's first chunk again.
+func (b *backupRun) ownPackRound(ctx context.Context) error {
+	w := b.r.newPackWriter(ctx, b.x, b.alive)
+	b.locker = nil // it does not know the new pack
+	cc := b.newPackedCopy(ctx, slices.Min(slices.Collect(maps.Keys(b.x.Chunks))))
+	err := cc.load()
+	if cc.changed = true; err == nil {
+		cc.writeList(w)
+	}
+	if err := w.finish(err); err != nil {
+		return err
+	}
+	cc.resolve(w.sizes)
+	if b.x.Chunks[cc.chunk] = cc.list; cc.list == "" {
+		delete(b.x.Chunks, cc.chunk)
+	}
+	return nil
 }
 
 // recordDeletion precedes the removal of a backup's last file.

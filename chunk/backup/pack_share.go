@@ -131,12 +131,12 @@ func (b *backupRun) claim(ctx context.Context, from indexFile) (bool, error) {
 }
 
 func (b *backupRun) checkPacksExist(ctx context.Context, packs map[string]packUse) error {
-	archived := false
-	missing, err := b.r.missingPacks(onArchived(ctx, func(path string) { archived = archived || packs[packAt(path)].name != "" }), packs)
+	listing, archive := newArchiveCheck(ctx, func(path string) bool { return packs[packAt(path)].name != "" })
+	missing, err := b.r.missingPacks(listing, packs)
 	if err != nil {
 		return err
 	}
-	if archived { // it is not damaged, but a backup that shares it could not be restored
+	if archive.found(ctx, b.alive) { // it is not damaged, but a backup that shares it could not be restored
 		err = status.Errorf(status.Corrupt, "backup %s is incomplete: %w, or in an archive class of %s: remove the lifecycle rule that archives its objects", b.x.Name(), errSourceDamaged, b.r.b)
 	}
 	for _, name := range missing {

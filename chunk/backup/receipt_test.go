@@ -262,3 +262,43 @@ func TestLatestBackupIsFoundWhileItIsReplaced(t *testing.T) {
 		t.Errorf("%+v, %v", x, err)
 	}
 }
+
+func TestPacksProveALostBackupOfAnUnchangedVolume(t *testing.T) {
+	r, ctx := repoInTempDir(t), t.Context()
+	base, x := backUpAs(t, r, &Index{ID: "1"}, "one"), &Index{Volume: "db", ID: "2", SizeBytes: 4096, Base: "1", Order: 2}
+	want := restored(t, r, base)
+	ok(t, errors.Join(r.Begin(ctx, x), r.Create(ctx, x, base, nil, nil, func(int64) {}), r.Expire(ctx, "db@1")))
+	index, receipt, _ := r.Traces(x)
+	indexBack, receiptBack := hide(t, r.String(), index), hide(t, r.String(), receipt)
+	_, err := r.Sweep(ctx, SweepOptions{})
+	mustBeCorrupt(t, "sweep", err, "--abandon")
+	indexBack()
+	receiptBack()
+	mustHold(t, r, x, want)
+}
+
+// Listings show the same class for the objects of Intelligent-Tiering, whether they are archived or not.
+func TestBackupSharesNoPackInAnArchiveTier(t *testing.T) {
+	for _, archived := range []bool{false, true} {
+		r, d := repoInTempDir(t), noisyDisk(4096)
+		base := backUp(t, r, d, "1", nil)
+		s3 := pipedS3(t, "", func(w http.ResponseWriter, q *http.Request) {
+			switch {
+			case q.Header.Get("Range") == "":
+				for name := range base.packs() {
+					fmt.Fprintf(w, "<ListBucketResult><Contents><Key>%s</Key><StorageClass>INTELLIGENT_TIERING</StorageClass></Contents></ListBucketResult>", packPath(name))
+				}
+			case archived:
+				w.WriteHeader(http.StatusForbidden)
+				fmt.Fprint(w, "<Error><Code>InvalidObjectState</Code></Error>")
+			default:
+				serveDigits(w, q)
+			}
+		})
+		r.b = dataListedBy{r.b, s3}
+		x := backUp(t, r, d, "2", base)
+		if mustHold(t, r, x, d.data); (x.Written > 0) != archived {
+			t.Errorf("archived %v: it has written %d bytes", archived, x.Written)
+		}
+	}
+}

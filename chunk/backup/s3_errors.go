@@ -33,8 +33,8 @@ func (s *S3) translateError(name string, err error) error {
 	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired":
 		return outside(Denied, status.Errorf(status.Permission, "the S3 endpoint %s rejected the credentials for bucket %s (%s)", s.c.EndpointURL(), s.bucket, r.Code))
 	case "InvalidObjectState":
-		return status.Errorf(status.Unsupported, "%s/%s is archived, and cannot be read in its storage class: restore the repository's objects with "+
-			"your provider's tools, and remove the lifecycle rule that archives them", s, name)
+		return status.Errorf(status.Unsupported, "%s/%s %w, and cannot be read in its storage class: restore the repository's objects with "+
+			"your provider's tools, and remove the lifecycle rule that archives them", s, name, errArchived)
 	case "PathStyleDomainForbidden", "SecondLevelDomainForbidden", "VirtualHostDomainRequired":
 		return status.Errorf(status.Invalid, "the S3 endpoint %s requires virtual-hosted addressing: append ?%s to the endpoint", s.c.EndpointURL(), virtualAddressing)
 	case "RequestTimeTooSkewed":

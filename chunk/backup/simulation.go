@@ -54,12 +54,9 @@ func (r *Repo) Files(ctx context.Context, x *Index) (files []string, pieces map[
 }
 
 // Traces returns the names in the storage of a complete backup's index and receipt, and reports whether the name of
-// one of its packs identifies it too.
+// one of its packs must identify it too.
 func (r *Repo) Traces(x *Index) (index, receiptName string, inPacks bool) {
-	for name := range x.packs() {
-		inPacks = inPacks || name[:backupTagLength] == r.backupTag(x)
-	}
-	return r.stored(x.file(stateComplete).path()), r.stored(receipt{x.Volume, x.ID, x.Order}.path()), inPacks
+	return r.stored(x.file(stateComplete).path()), r.stored(receipt{x.Volume, x.ID, x.Order}.path()), x.packed() && len(x.Chunks) > 0
 }
 
 // ReadObject reads and verifies a piece that Files has named, and reports whether its name has a salt.

@@ -27,13 +27,13 @@ func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 	loose := backUp(n, "db", "nas")
 	n.OK("repo", "upgrade", "nas")
 	backUp(n, "db", "nas")
-	n.OK("backup", "restore", "nas", "db", "copy")
-	if b := backUp(n, "copy", "nas"); b.Written != 0 {
-		t.Errorf("the first backup of a restored volume wrote %d bytes", b.Written)
-	}
 	packs, err := filepath.Glob(nas + "/data/*-*/*")
 	if err != nil || len(packs) != 1 {
 		t.Fatalf("packs: %v, %v", packs, err)
+	}
+	n.OK("backup", "restore", "nas", "db", "copy")
+	if b := backUp(n, "copy", "nas"); b.Written != 0 {
+		t.Errorf("the first backup of a restored volume wrote %d bytes", b.Written)
 	}
 	pack, err := os.ReadFile(packs[0])
 	pack[100<<10] ^= 1
