@@ -77,10 +77,18 @@ type restoreRun struct {
 	mu     sync.Mutex // guards Lost
 }
 
+// CheckNotWrong fails if a backup is known to hold other data than its snapshot, although its checksums are right.
+func (x *Index) CheckNotWrong() error {
+	if !x.wrong {
+		return nil
+	}
+	return status.Errorf(status.Corrupt, "backup %s does not hold the right data: %s; use another one, or accept that with --salvage", x.Name(), x.Damage)
+}
+
 // RestoreWith is the general form of Restore. It records the damage that it meets.
 func (r *Repo) RestoreWith(ctx context.Context, x *Index, o RestoreOptions) (err error) {
-	if x.wrong && o.Lost == nil {
-		return status.Errorf(status.Corrupt, "backup %s does not hold the right data: %s; restore another one, or accept that with --salvage", x.Name(), x.Damage)
+	if err := x.CheckNotWrong(); err != nil && o.Lost == nil {
+		return err
 	}
 	s := &restoreRun{RestoreOptions: o, r: r, x: x, found: r.newDamage()}
 	if s.Known = cmp.Or(s.Known, &Index{}); s.Step == nil {

@@ -33,19 +33,19 @@ func conditionOf(kv KV, repository string) *pb.RepositoryCondition {
 	return cmp.Or(one[pb.RepositoryCondition](kv, conditionKey(repository)), &pb.RepositoryCondition{Repository: repository})
 }
 
-// DamagedRepositories returns the repositories that have damaged backups or a problem. If tenant is not "",
-// only that tenant's repositories and backups exist.
+// DamagedRepositories returns the repositories that have damaged backups, a problem or doubtful objects. If tenant is
+// not "", only that tenant's repositories and backups exist.
 func DamagedRepositories(kv KV, tenant string) []*pb.RepositoryCondition {
 	return slices.DeleteFunc(all[pb.RepositoryCondition](kv, conditionKey(""), nil, 0), func(c *pb.RepositoryCondition) bool {
 		c.Damage = slices.DeleteFunc(c.Damage, func(d *pb.BackupDamage) bool { return tenant != "" && d.Tenant != tenant })
-		return len(c.Damage) == 0 && c.Problem == "" || MayUseRepository(kv, c.Repository, tenant) != nil
+		return len(c.Damage) == 0 && c.Problem == "" && c.DoubtfulObjects == 0 || MayUseRepository(kv, c.Repository, tenant) != nil
 	})
 }
 
 // reportOfTask handles ReportRun.
 func (a *apply) reportOfTask(op *pb.ReportRun) (*pb.Result, error) {
 	name := a.task.GetScope().GetRepository()
-	ofRepository := op.Survey != nil || op.RepositoryFull || op.RepositoryProblem != ""
+	ofRepository := op.Survey != nil || op.RepositoryFull || op.RepositoryProblem != "" || op.DoubtfulObjects != nil
 	switch s := a.standbyOfTask(a.task); {
 	case len(op.Found) > 0:
 		return a.reportFound(op.Found)
@@ -57,6 +57,11 @@ func (a *apply) reportOfTask(op *pb.ReportRun) (*pb.Result, error) {
 		return nil, status.Errorf(status.Permission, "only a task that uses a repository may report on it")
 	case op.RepositoryProblem != "":
 		a.setProblem(name, shortened(op.RepositoryProblem))
+		return &pb.Result{}, nil
+	case op.DoubtfulObjects != nil:
+		c := conditionOf(a.kv, name)
+		c.DoubtfulObjects = *op.DoubtfulObjects
+		put(a.kv, conditionKey(name), c)
 		return &pb.Result{}, nil
 	case op.RepositoryFull:
 		return &pb.Result{}, a.sweepFull(name)

@@ -70,3 +70,20 @@ func TestSurveysKeepTheWorstDamageUntilTheRepositoryIsRemoved(t *testing.T) {
 		t.Error("a new repository has inherited the damage")
 	}
 }
+
+func TestDoubtfulObjectsAreKnownUntilTheNextSweep(t *testing.T) {
+	report := func(at *pb.TaskAttempt, n uint64) *pb.Command {
+		return sentBy(at, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: &pb.ReportRun{DoubtfulObjects: &n}}})
+	}
+	c := newTaskCluster(t)
+	c.rejected(report(c.runTask(nil), 1), status.Permission)
+	at := c.taskInRepository()
+	c.ok(report(at, 3))
+	c.ok(surveyBy(at, &pb.BackupSurvey{}))
+	if all := DamagedRepositories(c.kv, ""); len(all) != 1 || all[0].DoubtfulObjects != 3 {
+		t.Errorf("the conditions are %v", all)
+	}
+	if c.ok(report(at, 0)); len(DamagedRepositories(c.kv, "")) > 0 {
+		t.Error("the objects stay doubtful")
+	}
+}

@@ -1840,9 +1840,10 @@ type ReportRun struct {
 	ExpireSnapshots   []uint64               `protobuf:"varint,4,rep,packed,name=expire_snapshots,json=expireSnapshots,proto3" json:"expire_snapshots,omitempty"` // by sequence: delete them unless the retention keeps them
 	DamagedBackups    []uint64               `protobuf:"varint,5,rep,packed,name=damaged_backups,json=damagedBackups,proto3" json:"damaged_backups,omitempty"`    // by sequence: they need a damaged object; sent by the drills of release 42b81ef5
 	Survey            *BackupSurvey          `protobuf:"bytes,6,opt,name=survey,proto3" json:"survey,omitempty"`
-	RepositoryFull    bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"`         // starts a sweep
-	Found             []*SourceBackup        `protobuf:"bytes,8,rep,name=found,proto3" json:"found,omitempty"`                                                  // instead: the newest backups of other clusters
-	RepositoryProblem string                 `protobuf:"bytes,9,opt,name=repository_problem,json=repositoryProblem,proto3" json:"repository_problem,omitempty"` // why the task cannot open it
+	RepositoryFull    bool                   `protobuf:"varint,7,opt,name=repository_full,json=repositoryFull,proto3" json:"repository_full,omitempty"`           // starts a sweep
+	Found             []*SourceBackup        `protobuf:"bytes,8,rep,name=found,proto3" json:"found,omitempty"`                                                    // instead: the newest backups of other clusters
+	RepositoryProblem string                 `protobuf:"bytes,9,opt,name=repository_problem,json=repositoryProblem,proto3" json:"repository_problem,omitempty"`   // why the task cannot open it
+	DoubtfulObjects   *uint64                `protobuf:"varint,10,opt,name=doubtful_objects,json=doubtfulObjects,proto3,oneof" json:"doubtful_objects,omitempty"` // of a sweep: see RepositoryCondition
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1938,6 +1939,13 @@ func (x *ReportRun) GetRepositoryProblem() string {
 		return x.RepositoryProblem
 	}
 	return ""
+}
+
+func (x *ReportRun) GetDoubtfulObjects() uint64 {
+	if x != nil && x.DoubtfulObjects != nil {
+		return *x.DoubtfulObjects
+	}
+	return 0
 }
 
 // BackupSurvey tells the cluster which backups a repository lists as good. A task first sends an empty
@@ -2175,14 +2183,15 @@ func (x *BackupDamage) GetSurvey() uint64 {
 
 // RepositoryCondition is what tasks have reported about a registered repository.
 type RepositoryCondition struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Repository    string                 `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
-	Damage        []*BackupDamage        `protobuf:"bytes,2,rep,name=damage,proto3" json:"damage,omitempty"`
-	Survey        uint64                 `protobuf:"varint,3,opt,name=survey,proto3" json:"survey,omitempty"`                                   // only in Result: the number of the survey that has begun
-	SweptClockNs  int64                  `protobuf:"varint,4,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"` // when it was last swept because it was full; 0 if backups have expired since
-	Problem       string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`                                  // why a task could not open it, until one has used it again
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Repository      string                 `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	Damage          []*BackupDamage        `protobuf:"bytes,2,rep,name=damage,proto3" json:"damage,omitempty"`
+	Survey          uint64                 `protobuf:"varint,3,opt,name=survey,proto3" json:"survey,omitempty"`                                          // only in Result: the number of the survey that has begun
+	SweptClockNs    int64                  `protobuf:"varint,4,opt,name=swept_clock_ns,json=sweptClockNs,proto3" json:"swept_clock_ns,omitempty"`        // when it was last swept because it was full; 0 if backups have expired since
+	Problem         string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`                                         // why a task could not open it, until one has used it again
+	DoubtfulObjects uint64                 `protobuf:"varint,6,opt,name=doubtful_objects,json=doubtfulObjects,proto3" json:"doubtful_objects,omitempty"` // unreferenced ones that the last sweep has kept, because no deletion explains them
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RepositoryCondition) Reset() {
@@ -2248,6 +2257,13 @@ func (x *RepositoryCondition) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *RepositoryCondition) GetDoubtfulObjects() uint64 {
+	if x != nil {
+		return x.DoubtfulObjects
+	}
+	return 0
 }
 
 // SchedulePolicy is a decision of the leader; compare-and-set on the revisions.
@@ -3169,7 +3185,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"RequestRun\x12\x16\n" +
 	"\x06policy\x18\x01 \x01(\tR\x06policy\x123\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x17.cairn.v1.PolicySubjectR\bsubjects\x12\x14\n" +
-	"\x05drill\x18\x03 \x01(\bR\x05drill\"\x8e\x03\n" +
+	"\x05drill\x18\x03 \x01(\bR\x05drill\"\xd9\x03\n" +
 	"\tReportRun\x12\x1f\n" +
 	"\vsnapshot_of\x18\x01 \x03(\x04R\n" +
 	"snapshotOf\x12\x1b\n" +
@@ -3180,7 +3196,10 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x06survey\x18\x06 \x01(\v2\x16.cairn.v1.BackupSurveyB\x04\xe8\xf0\x1b\bR\x06survey\x12-\n" +
 	"\x0frepository_full\x18\a \x01(\bB\x04\xe8\xf0\x1b\bR\x0erepositoryFull\x122\n" +
 	"\x05found\x18\b \x03(\v2\x16.cairn.v1.SourceBackupB\x04\xe8\xf0\x1b\bR\x05found\x123\n" +
-	"\x12repository_problem\x18\t \x01(\tB\x04\xe8\xf0\x1b\tR\x11repositoryProblem\"w\n" +
+	"\x12repository_problem\x18\t \x01(\tB\x04\xe8\xf0\x1b\tR\x11repositoryProblem\x124\n" +
+	"\x10doubtful_objects\x18\n" +
+	" \x01(\x04B\x04\xe8\xf0\x1b\tH\x00R\x0fdoubtfulObjects\x88\x01\x01B\x13\n" +
+	"\x11_doubtful_objects\"w\n" +
 	"\fBackupSurvey\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x125\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x19.cairn.v1.SurveyedBackupsR\bsubjects\x12\x18\n" +
@@ -3198,7 +3217,7 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x02id\x18\x06 \x01(\tR\x02id\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
 	"\breplaced\x18\b \x01(\bR\breplaced\x12\x16\n" +
-	"\x06survey\x18\t \x01(\x04R\x06survey\"\xbd\x01\n" +
+	"\x06survey\x18\t \x01(\x04R\x06survey\"\xe8\x01\n" +
 	"\x13RepositoryCondition\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -3206,7 +3225,8 @@ const file_proto_pb_policy_proto_rawDesc = "" +
 	"\x06damage\x18\x02 \x03(\v2\x16.cairn.v1.BackupDamageR\x06damage\x12\x16\n" +
 	"\x06survey\x18\x03 \x01(\x04R\x06survey\x12$\n" +
 	"\x0eswept_clock_ns\x18\x04 \x01(\x03R\fsweptClockNs\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xe0\x03\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\x12)\n" +
+	"\x10doubtful_objects\x18\x06 \x01(\x04R\x0fdoubtfulObjects\"\xe0\x03\n" +
 	"\x0eSchedulePolicy\x127\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1f.cairn.v1.SchedulePolicy.ActionR\x06action\x12\x16\n" +
 	"\x06policy\x18\x02 \x01(\tR\x06policy\x12'\n" +
@@ -3419,6 +3439,7 @@ func file_proto_pb_policy_proto_init() {
 	file_proto_pb_task_proto_init()
 	file_proto_pb_version_proto_init()
 	file_proto_pb_policy_proto_msgTypes[0].OneofWrappers = []any{}
+	file_proto_pb_policy_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

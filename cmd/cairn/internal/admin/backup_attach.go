@@ -33,8 +33,9 @@ type backupLayout struct {
 const shownReadErrors = 20
 
 // Attach serves the backup VOLUME@ID, or the newest backup of VOLUME, read-only on a Unix socket until
-// ctx ends. If socket is "", it chooses one. It returns an error if any read has failed.
-func (r RepoRef) Attach(ctx context.Context, name, socket string, ready func(AttachedBackup) error) error {
+// ctx ends. If socket is "", it chooses one. It returns an error if any read has failed. Only with
+// salvage does it serve a backup that a drill has found wrong.
+func (r RepoRef) Attach(ctx context.Context, name, socket string, salvage bool, ready func(AttachedBackup) error) error {
 	b, err := r.choose(ctx, name)
 	if err != nil {
 		return err
@@ -48,7 +49,7 @@ func (r RepoRef) Attach(ctx context.Context, name, socket string, ready func(Att
 		}}
 		return readonly.Serve(ctx, image, socket, func(uri string) error { return ready(AttachedBackup{b.Name(), l.Bytes, uri}) })
 	}
-	if q := (backupQuery{Name: b.Name()}); r.Repo == nil {
+	if q := (backupQuery{Name: b.Name(), Salvage: salvage}); r.Repo == nil {
 		err = r.withRemoteReader(ctx, q, serve)
 	} else {
 		err = (&repoCall{Session: r.Session, repo: r.Repo, name: r.String()}).withReader(ctx, q, serve)
@@ -67,6 +68,9 @@ func (c *repoCall) withReader(ctx context.Context, q backupQuery, use readerFunc
 	x, err := c.find(ctx, q)
 	if err == nil {
 		err = c.checkMayTouch(x.Name())
+	}
+	if err == nil && !q.Salvage {
+		err = x.CheckNotWrong()
 	}
 	if err != nil {
 		return err

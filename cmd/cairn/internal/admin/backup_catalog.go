@@ -39,6 +39,7 @@ type backupQuery struct {
 	Name string `json:"name"` // VOLUME@ID, VOLUME or ""
 	// If Cluster is not nil, a VOLUME must be unambiguous for the cluster with this id.
 	Cluster *string `json:"cluster,omitempty"`
+	Salvage bool    `json:"salvage,omitempty"` // attach it even if it is known to be wrong
 }
 
 // checkBackupName refuses a name that would lead out of the repository's own objects. It also refuses

@@ -250,7 +250,9 @@ func (r RepoRef) updateCluster(ctx context.Context, s surveyRequest, outdated fu
 			}
 		}
 	}
-	s.Damaged = s.Damaged || slices.ContainsFunc(rep.GetPolicies().GetDamaged(), func(c *pb.RepositoryCondition) bool { return c.Repository == r.Name })
+	s.Damaged = s.Damaged || slices.ContainsFunc(rep.GetPolicies().GetDamaged(), func(c *pb.RepositoryCondition) bool {
+		return c.Repository == r.Name && (len(c.Damage) > 0 || c.Problem != "")
+	})
 	if err == nil && rep.Policies.GetSurveys() {
 		err = r.awaitSurveys(ctx, s)
 	}

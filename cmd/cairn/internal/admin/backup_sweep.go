@@ -5,6 +5,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -122,7 +123,8 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 			committed = time.Now()
 		}
 	}
-	if err := s.renewNewestLocks(ctx, repo, alive); err != nil {
+	unrenewed, err := s.renewNewestLocks(ctx, repo, alive)
+	if err != nil {
 		return nil, s.outsideCause(err)
 	}
 	if err := run.expectNewestPoints(ctx, repo); err != nil {
@@ -145,7 +147,10 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, s.outsideCause(err)
 	}
-	return s.saySwept(swept, name), nil
+	if _, recorded, _ := s.writer(ctx); recorded { // by the same state version
+		_, err = run.reportRun(ctx, &pb.ReportRun{DoubtfulObjects: new(uint64(swept.Doubtful))})
+	}
+	return s.saySwept(swept, name), cmp.Or(GiveUp(unrenewed), err)
 }
 
 // dropStalled drops the incomplete backups of this cluster's attempts that have ended. Their tasks may
@@ -171,43 +176,64 @@ func (s BackupService) dropStalled(ctx context.Context, repo *backup.Repo, runni
 }
 
 // renewNewestLocks keeps the newest backup of each of this cluster's volumes and VMs locked, also if
-// no further backup succeeds.
-func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, alive func()) error {
+// no further backup succeeds. unrenewed is the failure of one backup, which must not stop the sweep.
+func (s BackupService) renewNewestLocks(ctx context.Context, repo *backup.Repo, alive func()) (unrenewed, err error) {
 	if !repo.Immutable() {
-		return nil
+		return nil, nil
 	}
 	cluster, err := s.clusterUUID(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	l, err := repo.Summaries(ctx, "", alive)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	newest := map[string]*backup.Index{}
+	byName := map[string][]*backup.Index{}
 	for _, x := range slices.Concat(l.Complete, l.Documents) { // oldest first
 		if x.ClusterUUID == cluster {
-			newest[x.Volume] = x
+			byName[x.Volume] = append(byName[x.Volume], x)
 		}
 	}
-	for _, x := range newest {
-		if exists, err := s.sourceExists(ctx, x); err != nil {
-			return err
+	for _, all := range byName {
+		if exists, err := s.sourceExists(ctx, all[0]); err != nil {
+			return nil, err
 		} else if !exists {
 			continue
 		}
+		if err := renewUpToIntact(ctx, repo, all, alive); backup.Outside(err) != "" {
+			return nil, err
+		} else if err != nil {
+			s.Say("%v", err)
+			unrenewed = err
+		}
+	}
+	return unrenewed, nil
+}
+
+// renewUpToIntact renews the lock of the last of some backups and, if that is damaged, of the last intact one.
+func renewUpToIntact(ctx context.Context, repo *backup.Repo, all []*backup.Index, alive func()) (failed error) {
+	for i, x := range slices.Backward(all) {
+		if x.Damage != "" && i < len(all)-1 {
+			continue
+		}
 		whole, err := repo.Find(ctx, x.Name())
+		if status.Of(err) == status.NotFound && backup.Outside(err) == "" { // it has just been deleted
+			continue
+		}
 		if err == nil {
 			_, err = repo.RenewLockWithProgress(ctx, whole, func(int64) { alive() })
 		}
-		if k := status.Of(err); k == status.Corrupt || k == status.NotFound { // the others must not lapse because of it
-			s.Say("warning: the lock of backup %s was not renewed: %v", x.Name(), err)
-		} else if err != nil {
+		switch alive(); {
+		case backup.Outside(err) != "":
 			return err
+		case err != nil:
+			failed = cmp.Or(failed, fmt.Errorf("%w; make a new backup", err))
+		case whole.Damage == "":
+			return failed
 		}
-		alive()
 	}
-	return nil
+	return failed
 }
 
 // sourceExists reports whether what x is a backup of may still exist under that name. The last

@@ -27,6 +27,8 @@ type Protection struct {
 	Damaged          []DamagedBackups  `json:"damagedBackups,omitempty"`
 	Unreachable      map[string]string `json:"unreachableRepositories,omitempty" doc:"why a task could not open a registered repository, by its name"`
 	Standbys         []Standby         `json:"standbys,omitempty"`
+
+	conditions []*pb.RepositoryCondition
 }
 
 // Policy is a protection policy.
@@ -135,7 +137,7 @@ func ViewProtection(rep *pb.QueryReply) *Protection {
 	report := rep.GetPolicies()
 	w := &Protection{Policies: []Policy{}, Volumes: []ProtectedVolume{}, Unprotected: append([]string{}, report.GetUnprotected()...),
 		UnprotectedCount: report.GetUnprotectedCount(), Paused: report.GetPaused(), Damaged: viewDamage(report.GetDamaged()), Standbys: ViewStandbys(report.GetStandbys())}
-	w.Unreachable = viewUnreachable(report.GetDamaged())
+	w.Unreachable, w.conditions = viewUnreachable(report.GetDamaged()), report.GetDamaged()
 	subjects, volumes := map[string][]Subject{}, map[uint64]*ProtectedVolume{}
 	for _, st := range rep.GetProtections() {
 		name := st.Record.Policy

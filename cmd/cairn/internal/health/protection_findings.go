@@ -71,7 +71,7 @@ func (w *Protection) Findings() (out []Finding) {
 	if w == nil {
 		return nil
 	}
-	if out = slices.Concat(w.unreachableFindings(), w.damageFindings(), w.standbyFindings()); len(w.Policies) == 0 {
+	if out = slices.Concat(w.unreachableFindings(), w.doubtfulFindings(), w.damageFindings(), w.standbyFindings()); len(w.Policies) == 0 {
 		return out
 	}
 	if w.Paused {

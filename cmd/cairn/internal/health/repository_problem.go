@@ -1,4 +1,4 @@
-// This file reports the registered repositories that cannot be opened.
+// This file reports the registered repositories that cannot be opened, or whose space sweeps cannot free.
 
 package health
 
@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -25,6 +26,18 @@ func (w *Protection) unreachableFindings() (out []Finding) {
 		out = append(out, Finding{Code: "repository-unreachable", Subject: name, Severity: Warning, What: fmt.Sprintf("repository %s is unreachable: %s", name, w.Unreachable[name]),
 			Means: "its backups cannot be restored, and no new ones are made",
 			Next:  fmt.Sprintf("remove the cause, and check it with `cairn backup verify %s`; if it has moved, use `cairn repo set %[1]s --url LOCATION`", name)})
+	}
+	return out
+}
+
+func (w *Protection) doubtfulFindings() (out []Finding) {
+	for _, c := range w.conditions {
+		if c.DoubtfulObjects > 0 {
+			out = append(out, Finding{Code: "repository-doubtful-objects", Subject: c.Repository, Severity: Notice,
+				What:  fmt.Sprintf("sweeps keep %s in repository %s", units.Count(int(c.DoubtfulObjects), "unreferenced object"), c.Repository),
+				Means: "some belong to backups that are missing, or that release 1.2.0 or an earlier one has deleted; their space is not freed",
+				Next:  fmt.Sprintf("if the repository is mounted and complete, run `cairn repo sweep %s --abandon`", c.Repository)})
+		}
 	}
 	return out
 }

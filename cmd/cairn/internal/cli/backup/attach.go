@@ -14,6 +14,7 @@ func backupAttach(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: pass}
 	var out output.Flag
 	var socket string
+	var salvage bool
 	cmd := out.On(&cobra.Command{
 		Use: "attach REPO VOLUME[@BACKUP]", Short: "Serve a backup read-only over NBD, to get single files out", Args: cobra.ExactArgs(2),
 		Long: `Print an NBD URI, and serve a backup there until Ctrl-C. Without @BACKUP, the latest backup is served.
@@ -24,12 +25,13 @@ A read of damaged data fails with an I/O error, and the rest of the backup stays
 has failed, the command ends with an error.` + command.RepoHelp,
 		Example: "  cairn backup attach offsite db\n  cairn backup attach /mnt/backup db@20260102-030405-678 --socket db.sock",
 		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
-			return repo.Attach(ctx, args[0], admin.AtHome(socket), func(b admin.AttachedBackup) error {
+			return repo.Attach(ctx, args[0], admin.AtHome(socket), salvage, func(b admin.AttachedBackup) error {
 				command.Say("serving %s read-only until Ctrl-C", b.Backup)
 				return out.Result(b, b.URI)
 			})
 		}),
 	})
 	cmd.Flags().StringVar(&socket, "socket", "", "path of the Unix socket (default: in a new temporary directory)")
+	cmd.Flags().BoolVar(&salvage, "salvage", false, "serve a backup that a restore drill has found wrong")
 	return arg.AsOfFlag(cmd)
 }
