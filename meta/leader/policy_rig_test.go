@@ -75,6 +75,8 @@ func (w rigWorker) Snapshot() ([]uint64, error) {
 
 func (rigWorker) InUse(*pb.RecoveryPoint) bool { return false }
 
+func (rigWorker) Spares(*pb.RecoveryPoint) (bool, error) { return false, nil }
+
 func (w rigWorker) BackUp(point *pb.RecoveryPoint) error {
 	return w.step("backup", func() error {
 		w.backups[metarig.StoredName(point)] = point

@@ -25,8 +25,9 @@ type Worker interface {
 	// Missing returns those of the complete backups that the repository no longer has. If the
 	// repository and the points disagree about damage, it first sends a survey to the metadata.
 	Missing([]*pb.RecoveryPoint) ([]*pb.RecoveryPoint, error)
-	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock or a restore that
-	// has yet to begin keeps it.
+	// Spares reports whether a backup that has expired must stay for now.
+	Spares(*pb.RecoveryPoint) (bool, error)
+	// Expire removes a backup, or the remains of an incomplete one, unless Object Lock protects it.
 	Expire(*pb.RecoveryPoint) (locked bool, err error)
 }
 
@@ -168,10 +169,17 @@ func (s *steps) forgetMissing() error {
 // expireBackups decides again after each removal, so a worker that was frozen or replaced acts on at
 // most one outdated decision.
 func (s *steps) expireBackups() error {
+	spared := map[uint64]bool{}
 	for {
-		expired := ExpiredBackups(s.policy, s.record, beforeAll)
+		expired := slices.DeleteFunc(ExpiredBackups(s.policy, s.record, beforeAll), func(point *pb.RecoveryPoint) bool { return spared[point.Sequence] })
 		if len(expired) == 0 || s.policy.Paused {
 			return nil
+		}
+		if stays, err := s.Spares(expired[0]); err != nil {
+			return err
+		} else if stays {
+			spared[expired[0].Sequence] = true
+			continue
 		}
 		if locked, err := s.Expire(expired[0]); locked || err != nil { // later ones are locked at least as long
 			return s.forgetExcess(expired, err)

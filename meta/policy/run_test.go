@@ -13,6 +13,7 @@ type undeleting struct {
 	policy  *pb.ProtectionPolicy
 	record  *pb.Protection
 	refusal error
+	spared  uint64
 }
 
 func (w undeleting) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protection, error) {
@@ -25,6 +26,7 @@ func (w undeleting) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protecti
 	return w.policy, w.record, nil
 }
 
+func (w undeleting) Spares(p *pb.RecoveryPoint) (bool, error)               { return p.Sequence == w.spared, nil }
 func (undeleting) BackUp(*pb.RecoveryPoint) error                           { return nil }
 func (undeleting) Missing([]*pb.RecoveryPoint) ([]*pb.RecoveryPoint, error) { return nil, nil }
 func (w undeleting) Expire(*pb.RecoveryPoint) (bool, error)                 { return w.refusal == nil, w.refusal }
@@ -50,5 +52,23 @@ func TestBackupsThatCannotBeDeletedAreBounded(t *testing.T) {
 		if points := r.Backups.Points; len(points) != kept+maxExpired || points[0].Sequence != 1 || points[1].Sequence != 2+forgotten {
 			t.Errorf("%v: %d points, beginning with %v", refusal, len(points), points[:2])
 		}
+	}
+}
+
+type deleting struct{ undeleting }
+
+func (deleting) Expire(*pb.RecoveryPoint) (bool, error) { return false, nil }
+
+func TestSparedBackupHoldsUpNoLaterOne(t *testing.T) {
+	p, r := nightly(), NewRecord("p", &pb.PolicySubject{Metadata: true}, 0)
+	p.KeepBackups = map[string]uint32{Last: 1}
+	for run := range int64(4) {
+		Begin(p, r, &pb.PolicyRun{Name: NextName(r, Now{Clock: run}), Backup: true}, 1, Now{Clock: run})
+		if err := (Run{Metadata: true, Repository: "r"}).Do(deleting{undeleting{policy: p, record: r, spared: 1}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if points := r.Backups.Points; len(points) != 2 || points[0].Sequence != 1 {
+		t.Error(points)
 	}
 }

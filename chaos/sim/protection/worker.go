@@ -105,6 +105,8 @@ func (k *worker) Snapshot() ([]uint64, error) {
 
 func (*worker) InUse(*pb.RecoveryPoint) bool { return false }
 
+func (*worker) Spares(*pb.RecoveryPoint) (bool, error) { return false, nil }
+
 func (k *worker) BackUp(point *pb.RecoveryPoint) error {
 	s, name := k.s, metarig.StoredName(point)
 	s.checkBackup(name, point)

@@ -1,43 +1,74 @@
 package admin
 
 import (
-	"errors"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
+func (m *taskMeta) spares(point *pb.RecoveryPoint) bool {
+	stays, err := (&policyRun{TaskRun: newTaskRun(m.session(nil), &pb.Task{}), ctx: m.t.Context()}).Spares(point)
+	m.must(err)
+	return stays
+}
+
 func TestRetentionWaitsForAQueuedRestore(t *testing.T) {
 	m, ctx := newTaskMeta(t, state.FeatureTasks), t.Context()
-	b, err := backup.OpenDir(t.TempDir(), true)
-	m.must(err)
-	repo, err := backup.Open(ctx, b, true, nil)
-	m.must(err)
-	x := &backup.Index{Volume: "db", ID: "1", CutUnixNs: 1}
-	m.must(errors.Join(repo.Begin(ctx, x), repo.Create(ctx, x, nil, nil, nil, func(int64) {})))
-	s := m.session(nil)
-	w := &policyRun{TaskRun: newTaskRun(s, &pb.Task{}), ctx: ctx, repo: repo}
-	stays := func() bool {
-		_, err := w.Expire(&pb.RecoveryPoint{StoredAs: "db", Name: "1"})
-		left, listErr := repo.Backups(ctx, "db")
-		m.must(errors.Join(err, listErr))
-		return len(left) == 1
-	}
-	restore := RestoreBackup{Backup: "db@1"}
+	s, restore, point := m.session(nil), RestoreBackup{Backup: "db@1"}, &pb.RecoveryPoint{StoredAs: "db", Name: "1"}
 	for kind, args := range map[string]any{
 		"restore":    restoreArguments{RestoreBackup: restore},
 		"vm-restore": vmRestoreArguments{RestoreVM: RestoreVM{RestoreBackup: restore}},
 		inPlaceKind:  inPlaceArguments{RestoreInPlace: RestoreInPlace{Backup: "db@1"}},
 	} {
 		task, err := s.Tasks().Start(ctx, TaskSpec{Kind: kind, Arguments: args, Summary: "a restore"})
-		if m.must(err); !stays() {
-			t.Fatalf("the backup expires before its %s", kind)
+		if m.must(err); !m.spares(point) || m.spares(&pb.RecoveryPoint{StoredAs: "db", Name: "2"}) {
+			t.Errorf("a queued %s does not keep exactly its backup", kind)
 		}
 		m.must(s.Tasks().Cancel(ctx, task.Id))
 	}
-	if stays() {
+	if m.spares(point) {
 		t.Error("the backup never expires")
+	}
+}
+
+// withLoss returns a cluster whose volume has lost data at the time 5, between its snapshots "old" and "new".
+func withLoss(t *testing.T, trusted bool) *taskMeta {
+	m := newTaskMeta(t, state.FeatureTasks)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.others = &pb.QueryReply{Volumes: []*pb.Volume{{Id: 1, Name: "db", DataLoss: &pb.DataLoss{UnixNs: 5, BelowLayer: 2},
+		Layers: []*pb.Layer{{Id: 1, Name: "old", State: pb.LayerState_LAYER_STATE_SNAPSHOT}, {Id: 2, Name: "new", State: pb.LayerState_LAYER_STATE_SNAPSHOT}}}}}
+	if trusted {
+		m.others.Volumes[0].Tags = map[string]string{lossTrustedTag: "5"}
+	}
+	return m
+}
+
+func TestRetentionKeepsBackupsFromBeforeAnUntrustedLoss(t *testing.T) {
+	for _, trusted := range []bool{false, true} {
+		m := withLoss(t, trusted)
+		for _, at := range []int64{4, 6} {
+			if got := m.spares(&pb.RecoveryPoint{Complete: true, UnixNs: at, Volumes: []uint64{1}}); got != (at < 5 && !trusted) {
+				t.Errorf("trusted %v: the backup of time %d stays: %v", trusted, at, got)
+			}
+		}
+	}
+}
+
+func TestLossIsTrustedOnlyOnce(t *testing.T) {
+	recovery := &pb.DataLoss{UnixNs: 5, RecoveredUnixNs: 5}
+	for name, c := range map[string]struct {
+		v    *pb.Volume
+		want int64
+	}{
+		"no loss":               {&pb.Volume{}, 0},
+		"recovered":             {&pb.Volume{DataLoss: recovery, Recovered: &pb.Recovered{UnixNs: 5}}, 5},
+		"recovered and trusted": {&pb.Volume{DataLoss: recovery}, 0},
+		"a later loss":          {&pb.Volume{DataLoss: &pb.DataLoss{UnixNs: 7, RecoveredUnixNs: 5}, Tags: map[string]string{lossTrustedTag: "6"}}, 7},
+	} {
+		if got := untrustedLoss(c.v); got != c.want {
+			t.Errorf("%s: %d", name, got)
+		}
 	}
 }

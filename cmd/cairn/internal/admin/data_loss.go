@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -54,6 +55,18 @@ func lossTime(v *pb.Volume, l *pb.Layer) string {
 		return ""
 	}
 	return units.Time(max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs()))
+}
+
+// lossTrustedTag has the time of a loss that a user has trusted, if that was no recovery of the volume itself.
+const lossTrustedTag = "cairn.loss-trusted"
+
+// untrustedLoss returns the time of a volume's last accepted loss, or 0 if a user has trusted the volume since.
+func untrustedLoss(v *pb.Volume) int64 {
+	at := max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs())
+	if v.Recovered == nil && (v.DataLoss.GetRecoveredUnixNs() >= at || v.Tags[lossTrustedTag] == fmt.Sprint(at)) {
+		return 0
+	}
+	return at
 }
 
 // checkLossIsKept refuses to clear a recovery while it is the only record that snapshots may have

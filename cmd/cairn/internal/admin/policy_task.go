@@ -230,14 +230,27 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 	return missing, nil
 }
 
+// Spares implements policy.Worker. A backup from before an accepted loss may be the only copy of what was lost.
+func (w *policyRun) Spares(point *pb.RecoveryPoint) (bool, error) {
+	for _, id := range point.Volumes {
+		v, err := w.Meta.Volume(w.ctx, byID(id))
+		if err != nil && status.Of(err) != status.NotFound {
+			return false, err
+		}
+		if err == nil && policy.Good(point) && point.UnixNs <= untrustedLoss(v) {
+			w.Say("keeping backup %s@%s from before a loss of data, until `cairn volume trust %s`", point.StoredAs, point.Name, v.Name)
+			return true, nil
+		}
+	}
+	t, err := w.Tasks().waitingRestore(w.ctx, w.args.Repository, point.Name)
+	if t != nil {
+		w.Say("keeping backup %s@%s for now, because task %d is about to restore it", point.StoredAs, point.Name, t.Id)
+	}
+	return t != nil, err
+}
+
 // Expire implements policy.Worker.
 func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
-	if t, err := w.Tasks().waitingRestore(w.ctx, w.args.Repository, point.Name); err != nil {
-		return false, err
-	} else if t != nil {
-		w.Say("keeping backup %s@%s for now, because task %d is about to restore it", point.StoredAs, point.Name, t.Id)
-		return true, nil
-	}
 	name := w.nameOf(point)
 	switch x, err := w.repo.Find(w.ctx, name); {
 	case err == nil && !w.isOwn(x, point):
