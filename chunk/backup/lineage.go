@@ -21,6 +21,26 @@ type Lineage struct {
 	Successor  string `json:"successor,omitempty"` // of a final backup: the cluster that may promote it
 }
 
+// Subject tells the volumes or VMs of one cluster apart that have had one name.
+type Subject struct {
+	VolumeID uint64 `json:"volumeId,omitempty"`
+	Lineage  string `json:"lineage,omitempty"`
+}
+
+// Subject returns what x is a backup of.
+func (x *Index) Subject() Subject { return Subject{x.VolumeID, x.Lineage.ID} }
+
+// FirstSubject returns the subject that x continues, or else its own.
+func (x *Index) FirstSubject() Subject { return *cmp.Or(x.Continues, new(x.Subject())) }
+
+// Is reports whether two subjects are the same.
+func (s Subject) Is(t Subject) bool {
+	if s.Lineage != "" && t.Lineage != "" { // it outlasts a move to another site and back
+		return s.Lineage == t.Lineage
+	}
+	return s.VolumeID == t.VolumeID
+}
+
 // ByLineage orders the backups of one subject from oldest to newest.
 func ByLineage(a, b *Index) int {
 	return cmp.Or(cmp.Compare(a.Lineage.Generation, b.Lineage.Generation), cmp.Compare(a.rank(), b.rank()), cmp.Compare(a.CutUnixNs, b.CutUnixNs))

@@ -71,3 +71,12 @@ func TestLineageAndRetirementFormat(t *testing.T) {
 		t.Error("the note applies to the wrong backups")
 	}
 }
+
+func TestFormatOfAContinuedSubject(t *testing.T) {
+	raw, err := os.ReadFile("testdata/index-continues")
+	ok(t, err)
+	x, err := repoInTempDir(t).decodeIndex("fixture", raw)
+	if ok(t, err); x.FirstSubject() != (Subject{1, "a:volume:0000000000000001"}) || x.Subject().VolumeID != 7 {
+		t.Errorf("%+v", x)
+	}
+}

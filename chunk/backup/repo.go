@@ -132,6 +132,10 @@ type Index struct {
 	// Lineage is empty for the disks of a VM, whose manifest has it.
 	Lineage Lineage `json:"lineage,omitzero"`
 
+	// Continues is set if the volume or VM was restored from a backup with the same name, cluster and tenant. It is
+	// the subject of that backup, or the one that it continues in turn.
+	Continues *Subject `json:"continues,omitempty"`
+
 	// LockedUntilUnix is the date until which the backup was made immutable. RenewLock may have
 	// extended it.
 	LockedUntilUnix int64 `json:"lockedUntilUnix,omitempty"`

@@ -21,6 +21,7 @@ func TestNoCommandSucceedsWithWrongData(t *testing.T) {
 	for name, check := range map[string]func(*testkit.Cluster){
 		"reused volume name": checkReusedVolumeName, "reused VM name": checkReusedVMName, "another tenant": checkRestoreAcrossTenants,
 		"abandoned begin": checkAbandonedBegin, "detach": checkDetachedBackupsInstant, "broken pipe": checkBrokenPipe,
+		"replaced by its restore": checkReplacedByRestore,
 	} {
 		t.Run(name, func(sub *testing.T) {
 			up.T = sub
@@ -55,6 +56,23 @@ func checkReusedVMName(n *testkit.Cluster) {
 	n.Fails("is of another VM", "vm", "restore", "nas", "web", "--into", "web")
 	n.OK("vm", "backup", "create", "web", "nas")
 	n.Fails("more than one VM", "vm", "restore", "nas", "web", "copy")
+}
+
+// The backup that was restored is deleted, so later ones must pass on what it has shown.
+func checkReplacedByRestore(n *testkit.Cluster) {
+	want := importRandom(n, "mail", 1<<20)
+	n.OK("vm", "create", "mx", "--volume", "mail", "--memory", "64M")
+	n.OK("vm", "backup", "create", "mx", "nas")
+	for range 2 {
+		from := strings.TrimSpace(n.OK("vm", "backup", "create", "mx", "nas"))
+		n.OK("vm", "rm", "mx")
+		n.OK("volume", "rm", "mail")
+		n.OK("vm", "restore", "nas", "mx")
+		n.OK("vm", "backup", "create", "mx", "nas")
+		n.OK("vm", "backup", "rm", "nas", from)
+	}
+	n.OK("backup", "restore", "nas", "mail", "mail-copy")
+	wantContents(n, "mail-copy", want)
 }
 
 func checkRestoreAcrossTenants(n *testkit.Cluster) {

@@ -92,15 +92,28 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 	return err
 }
 
-// areNamesakes reports whether two backups with one name are of different volumes or VMs of one cluster.
+// areNamesakes reports whether two backups with one name are of unrelated volumes or VMs of one cluster.
 func areNamesakes(a, b *backup.Index) bool {
-	if a.ClusterUUID != b.ClusterUUID {
-		return false
+	return a.ClusterUUID == b.ClusterUUID && !a.Subject().Is(b.Subject()) && !a.FirstSubject().Is(b.FirstSubject())
+}
+
+// noteRestore sets x.Continues if v, which is x's volume or the first disk of its VM, has taken the place of what
+// it was restored from. Each backup passes that on, because the one that was restored may expire.
+func noteRestore(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.Volume) error {
+	from := v.GetTags()[restoredFrom]
+	volume, id := ids.ParseName(from)
+	if id == "" || volume != x.Volume && len(x.Parts) == 0 {
+		return nil
 	}
-	if a.Lineage.ID != "" && b.Lineage.ID != "" { // it outlasts a move to another site and back
-		return a.Lineage.ID != b.Lineage.ID
+	l, err := repo.ListSome(ctx, x.Volume, func(complete []string) []string { return append([]string{id}, complete[max(0, len(complete)-1):]...) })
+	for _, y := range slices.Concat(l.Complete, l.Documents) { // oldest first
+		restored := y.Name() == from || slices.Contains(y.Parts, from)
+		sameTenant := valueOr(y.Settings, backup.VolumeSettings{}).Tenant == valueOr(x.Settings, backup.VolumeSettings{}).Tenant
+		if y.ClusterUUID == x.ClusterUUID && sameTenant && (restored || y.Continues != nil && y.Subject().Is(x.Subject())) {
+			x.Continues = new(y.FirstSubject())
+		}
 	}
-	return a.VolumeID != b.VolumeID
+	return err
 }
 
 func whichCluster(x *backup.Index, own string) string {

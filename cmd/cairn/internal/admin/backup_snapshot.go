@@ -81,6 +81,9 @@ func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r
 		if !r.begun || x != withID(o.Running, r.ID) {
 			err = repo.Begin(ctx, x)
 		}
+		if err == nil {
+			err = noteRestore(ctx, repo, x, v)
+		}
 		if x.Base == "" && !r.Full {
 			x.Similar = s.similarBackup(ctx, o, r.ID)
 		}

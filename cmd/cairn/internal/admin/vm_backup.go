@@ -252,7 +252,13 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 	if s.run != nil {
 		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
 	}
-	var err error
+	first, err := s.Meta.Volume(ctx, byID(members[0].VolumeId))
+	if err == nil {
+		err = noteRestore(ctx, repo, x, first)
+	}
+	if err != nil && status.Of(err) != status.NotFound {
+		return nil, s.outsideCause(err)
+	}
 	if m.Definition, err = protojson.Marshal(snap.Vm); err != nil {
 		return nil, err
 	}
