@@ -27,7 +27,7 @@ const (
 	backupSpeedTarget  = 1.5  // at least, relative to restic
 	backupSpaceTarget  = 1.1  // at most
 	distantSpaceTarget = 1.15 // with RoundTrip
-	backupPassphrase   = "benchmark"
+	backupPassphrase   = "benchmark passphrase"
 )
 
 // ResticConfig configures RunRestic.

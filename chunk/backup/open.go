@@ -250,13 +250,12 @@ func (r *Repo) Encrypted() bool { _, ok := r.b.(*encryptedBucket); return ok }
 func (r *Repo) Overheard() bool { s, ok := r.b.(*S3); return ok && s.c.EndpointURL().Scheme == "http" }
 
 // Endpoint returns the URL of the repository's S3 service, or "" for a directory.
-func (r *Repo) Endpoint() string {
-	b := r.b
-	if e, ok := b.(*encryptedBucket); ok {
-		b = e.Bucket
-	}
-	if s, ok := b.(*S3); ok {
-		return s.c.EndpointURL().String()
+func (r *Repo) Endpoint() string { return EndpointOf(r.raw()) }
+
+// EndpointOf returns the URL of a bucket's S3 service, or "".
+func EndpointOf(b Bucket) string {
+	if s, ok := b.(interface{ Endpoint() string }); ok {
+		return s.Endpoint()
 	}
 	return ""
 }

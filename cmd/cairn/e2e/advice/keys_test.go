@@ -60,7 +60,7 @@ func TestLongRepositoryWorksWhileOneHostLacksItsKey(t *testing.T) {
 	c := start(t, 1, 2)
 	first := giveKey(c, "host-1", "")
 	second := giveKey(c, "host-2", first)
-	c.Must(os.WriteFile(c.Beside("passphrase"), []byte("some words"), 0o600))
+	c.Must(os.WriteFile(c.Beside("passphrase"), []byte("some long words"), 0o600))
 	c.OK("repo", "add", "nas", c.Beside("nas"), "--hosts", "all", "--passphrase-file", c.Beside("passphrase"))
 	loseKey := func(host, file string) {
 		c.Stop(host, syscall.SIGTERM)

@@ -163,7 +163,7 @@ func TestLongImmutableRepositoryAfterDisaster(t *testing.T) {
 	testenv.Long(t)
 	g := startS3Gate(t, true)
 	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1")
-	phrase := n.OK("repo", "add", "offsite", "s3://disks/one", "--hosts", "all", "--lock", "30d", "--passphrase-file", secretFile(n, "some words"))
+	phrase := n.OK("repo", "add", "offsite", "s3://disks/one", "--hosts", "all", "--lock", "30d", "--passphrase-file", secretFile(n, "some long words"))
 	n.OK("volume", "create", "db", "--size", "4G", "--encrypt")
 	secret := os.Getenv("AWS_SECRET_ACCESS_KEY")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")

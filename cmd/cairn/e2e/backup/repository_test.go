@@ -50,11 +50,11 @@ func TestRegisteredRepository(t *testing.T) {
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1")
 	nas, path := n.Beside("nas"), n.Beside("path")
-	phrase := n.OK("repo", "add", "nas", nas, "--hosts", "host-1,host-2", "--passphrase-file", secretFile(n, "some words"))
+	phrase := n.OK("repo", "add", "nas", nas, "--hosts", "host-1,host-2", "--passphrase-file", secretFile(n, "some long words"))
 	n.Refuses("is inside repository nas", "repo", "add", "inner", nas+"/inner", "--hosts", "all", "--no-encrypt")
 	n.Fails("is mounted", "repo", "add", "typo", n.Beside("typo/nas"), "--hosts", "all", "--no-encrypt")
 	n.Fails("there is no repository in", "repo", "set", "nas", "--url", t.TempDir())
-	n.OK("repo", "set", "nas", "--url", nas, "--passphrase-file", secretFile(n, "some words"))
+	n.OK("repo", "set", "nas", "--url", nas, "--passphrase-file", secretFile(n, "some long words"))
 	n.OK("volume", "create", "db", "--size", "16M", "--encrypt")
 
 	// Backups to two repositories take turns, and each builds on its own previous one.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -62,8 +61,7 @@ func TestImportAndRestoreEncrypt(t *testing.T) {
 		{"repo", "passphrase", repo, "--new-passphrase-file", short},
 		{"repo", "add", "new", filepath.Join(base, "new"), "--hosts", "all"},
 	} {
-		if r := n.Cairn(append(args, "--passphrase-file", short)...); r.Status != 0 || !strings.Contains(r.Err, "fewer than 12 characters") {
-			t.Errorf("%v with a short passphrase: status %d: %s", args, r.Status, r.Err)
-		}
+		n.Refuses("fewer than 12 characters", append(args, "--passphrase-file", short)...)
+		n.OK(append(args, "--passphrase-file", short, "--allow-short-passphrase")...)
 	}
 }

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -9,10 +10,15 @@ import (
 // EncryptRepo creates an encrypted repository, converts an unencrypted one, or resumes an
 // interrupted conversion. No other process may write to the repository meanwhile. It does not
 // contact the cluster. newFormat is as in backup.ConvertOrInit.
-func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, newFormat func() int) (*backup.Repo, error) {
+func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, o PassphraseOption, newFormat func() int) (*backup.Repo, error) {
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err
+	}
+	if refusal := o.CheckPassphrase(passphrase); refusal != nil {
+		if _, encrypted, err := backup.Inspect(ctx, b); !encrypted { // otherwise it is not a new one
+			return nil, cmp.Or(err, refusal)
+		}
 	}
 	c, err := backup.ConvertOrInit(ctx, b, passphrase, newFormat)
 	if err != nil {

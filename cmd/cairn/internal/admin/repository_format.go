@@ -34,10 +34,19 @@ func (s ClusterService) RepositoryFormat(ctx context.Context) (int, error) {
 }
 
 // OpenOrCreate opens the repository for a backup. If it is new, it gets the cluster's RepositoryFormat.
-func (s BackupService) OpenOrCreate(ctx context.Context, repo string, p *backup.Passphrase) (*backup.Repo, error) {
+func (s BackupService) OpenOrCreate(ctx context.Context, repo string, p *backup.Passphrase, o HTTPOption) (*backup.Repo, error) {
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err
+	}
+	return s.openOrCreateIn(ctx, b, p, o)
+}
+
+func (s BackupService) openOrCreateIn(ctx context.Context, b backup.Bucket, p *backup.Passphrase, o HTTPOption) (*backup.Repo, error) {
+	if refusal := o.checkEndpoint(backup.EndpointOf(b)); refusal != nil && p.Text == "" { // with a passphrase, none is created
+		if exists, _, err := backup.Inspect(ctx, b); !exists {
+			return nil, cmp.Or(err, refusal)
+		}
 	}
 	return backup.OpenOrInit(ctx, b, p, func() int {
 		format, _ := s.Cluster().RepositoryFormat(ctx) // then the oldest; the backup reports the error

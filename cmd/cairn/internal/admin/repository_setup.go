@@ -52,6 +52,8 @@ type AddRepository struct {
 	Unencrypted bool     `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"create, or accept, an unencrypted repository"`
 	ReadOnly    bool     `json:"readOnly,omitempty" flag:"read-only" doc:"never write to the repository, which another cluster fills"`
 	Volatile    bool     `json:"volatile,omitempty" flag:"volatile" doc:"accept a directory in memory, or on a file system that should be mounted and is not"`
+	HTTPOption
+	PassphraseOption
 	RepoConnection
 	// Confirm shows the recovery phrase of a new repository that gets no passphrase, and returns nil
 	// once the user has proved to have a copy. It may be nil.
@@ -236,13 +238,15 @@ func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, fo
 		return status.Errorf(status.Conflict, "the repository in %s is encrypted: omit --no-encrypt", row.Url)
 	case found.Exists && !found.Encrypted && !r.Unencrypted:
 		return status.Errorf(status.Conflict, "the repository in %s is not encrypted: encrypt it with `cairn repo encrypt %s`, or accept that with --no-encrypt", row.Url, ids.ShellWord(row.Url))
+	case r.Unencrypted && !found.Exists:
+		err = r.checkEndpoint(row.Endpoint)
 	case r.Unencrypted:
 	case found.Exists:
 		setup.Passphrase, err = r.passphrase().Get(ctx, row.Url)
 	case r.passphrase().IsRecovery():
 		return status.Errorf(status.NotFound, "there is no repository in %s that the recovery phrase could open: check the location, and that its file system is mounted", row.Url)
 	case given != "":
-		setup.Passphrase, setup.NewPhrase = given, backup.NewRecoveryPhrase()
+		setup.Passphrase, setup.NewPhrase, err = given, backup.NewRecoveryPhrase(), r.CheckPassphrase(given)
 	case r.Confirm == nil:
 		return status.Errorf(status.Invalid, "there is no repository in %s yet, and no terminal to confirm the recovery phrase of a new one: give it a passphrase with --passphrase-file", row.Url)
 	default:
@@ -425,9 +429,6 @@ func (s RepositoryService) prepare(ctx context.Context, host *pb.Host, row *pb.R
 		return nil, err
 	}
 	WarnOfPlainHTTP(s.Say, row.Endpoint, row.Encrypted)
-	if setup.Create && setup.Passphrase != "" {
-		WarnOfShortPassphrase(s.Say, setup.Passphrase)
-	}
 	done := &pb.Repository{}
 	return done, proto.Unmarshal(encoded, done)
 }

@@ -226,7 +226,7 @@ func TestSecretsOfANewRegistration(t *testing.T) {
 		"confirmed":                {AddRepository{Confirm: confirm}, locationState{}, status.OK, true},
 		"not confirmed":            {AddRepository{Confirm: func(context.Context, string) error { return status.Invalid }}, locationState{}, status.Invalid, false},
 		"no terminal":              {AddRepository{}, locationState{}, status.Invalid, false},
-		"a script":                 {AddRepository{RepoConnection: given("some words")}, locationState{}, status.OK, true},
+		"a script":                 {AddRepository{RepoConnection: given("some long words")}, locationState{}, status.OK, true},
 		"wrong place for a phrase": {AddRepository{RepoConnection: given(phrase), Confirm: confirm}, locationState{}, status.NotFound, false},
 		"after a disaster":         {AddRepository{RepoConnection: given(phrase)}, encrypted, status.OK, false},
 		"existing, no phrase":      {AddRepository{}, encrypted, status.Permission, false},

@@ -4,6 +4,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestWarnOfPlainHTTP(t *testing.T) {
@@ -21,12 +25,34 @@ func TestWarnOfPlainHTTP(t *testing.T) {
 	}
 }
 
-func TestWarnOfShortPassphrase(t *testing.T) {
+func TestShortPassphraseIsRefused(t *testing.T) {
 	utf16 := "\xff\xfe" + strings.Repeat("a\x00", 8)
-	for passphrase, warns := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, utf16: true, "twelve chars": false} {
-		warned := false
-		if WarnOfShortPassphrase(func(string, ...any) { warned = true }, passphrase); warned != warns {
-			t.Errorf("%q: warned: %v", passphrase, warned)
+	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, utf16: true, "twelve chars": false} {
+		for _, allowed := range []bool{false, true} {
+			r := AddRepository{PassphraseOption: PassphraseOption{allowed}, RepoConnection: RepoConnection{Passphrase: passphrase}}
+			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{}, new(repoSetup)); (err != nil) != (short && !allowed) {
+				t.Errorf("%q, allowed %v: %v", passphrase, allowed, err)
+			}
+			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{true, true}, new(repoSetup)); err != nil {
+				t.Errorf("%q of an existing repository: %v", passphrase, err)
+			}
+		}
+	}
+}
+
+// behindHTTP is a bucket in memory that claims to be on another machine.
+type behindHTTP struct{ backup.Bucket }
+
+func (behindHTTP) Endpoint() string { return "http://s3.example" }
+
+func TestOnlyANewUnencryptedRepositoryNeedsTLS(t *testing.T) {
+	ctx, b := t.Context(), behindHTTP{backup.NewMemStorage(false, time.Now()).Direct()}
+	s := newTaskMeta(t).session(nil).Backups()
+	for i, allowed := range []bool{false, true, false} { // the second creates it
+		r := AddRepository{Unencrypted: true, HTTPOption: HTTPOption{allowed}}
+		added := r.chooseSecrets(ctx, &pb.Repository{Endpoint: b.Endpoint()}, locationState{Exists: i == 2}, new(repoSetup))
+		if _, opened := s.openOrCreateIn(ctx, b, &backup.Passphrase{}, r.HTTPOption); (added != nil) != (i == 0) || (opened != nil) != (i == 0) {
+			t.Errorf("step %d: %v, %v", i, added, opened)
 		}
 	}
 }

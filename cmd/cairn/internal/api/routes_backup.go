@@ -123,7 +123,7 @@ func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Bac
 	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
-				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{})
+				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, admin.HTTPOption{})
 			}
 			return in.open(ctx, in.Passphrase != "")
 		},

@@ -88,6 +88,7 @@ An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.R
 	})
 	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "begin", "finish")
 	cmd.MarkFlagsMutuallyExclusive("begin", "finish")
+	pass.CreateFlag(cmd)
 	command.BreakLockFlag(cmd, &r.BreakLock)
 	return c.AsTask(cmd)
 }

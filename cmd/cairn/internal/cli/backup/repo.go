@@ -113,6 +113,7 @@ func newestFormat(ctx context.Context, c *command.Cluster) (format int) {
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var out output.Flag
 	var breakLock bool
+	var o admin.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "encrypt REPO", Short: "Create an encrypted repository, or encrypt an existing one", Args: cobra.ExactArgs(1),
 		Long: `Create an encrypted backup repository and print its recovery phrase. Someone with access to the
@@ -134,22 +135,22 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 					return err
 				}
 			}
-			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, func() int { return newestFormat(cmd.Context(), c) })
+			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, o, func() int { return newestFormat(cmd.Context(), c) })
 			if err != nil {
 				return err
 			}
 			admin.WarnOfPlainHTTP(command.Say, repo.Endpoint(), true)
-			admin.WarnOfShortPassphrase(command.Say, text)
 			command.Say("%s is encrypted; this recovery phrase opens it if the passphrase is lost:", args[0])
 			return printRecovery(&out, repo)
 		},
 	}
 	command.BreakLockFlag(cmd, &breakLock)
-	return out.On(cmd)
+	return out.On(command.Bind(cmd, &o))
 }
 
 func repoPassphrase(pass *command.Passphrase) *cobra.Command {
 	var file string
+	var o admin.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "passphrase REPO", Short: "Change the passphrase of an encrypted repository", Args: cobra.ExactArgs(1),
 		Long: `Change the passphrase of an encrypted repository. You need the old passphrase or the recovery phrase.
@@ -168,17 +169,17 @@ passphrase can still read it.` + locationHelp,
 				read = func() (string, error) { return prompt.AskNew(cmd.Context(), "new passphrase for "+args[0]) }
 			}
 			text, err := read()
+			if err == nil {
+				err = o.CheckPassphrase(text)
+			}
 			if err != nil {
 				return err
 			}
-			if err = repo.SetPassphrase(cmd.Context(), text); err == nil {
-				admin.WarnOfShortPassphrase(command.Say, text)
-			}
-			return err
+			return repo.SetPassphrase(cmd.Context(), text)
 		},
 	}
 	cmd.Flags().StringVar(&file, "new-passphrase-file", "", "file with the new passphrase (default: a prompt)")
-	return cmd
+	return command.Bind(cmd, &o)
 }
 
 func repoRecovery(pass *command.Passphrase) *cobra.Command {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/chunk/backup"
@@ -14,7 +15,10 @@ import (
 
 // Passphrase supplies the passphrase of an encrypted repository: from a file if one is named, else
 // from CAIRN_PASSPHRASE, else from the terminal.
-type Passphrase struct{ file string }
+type Passphrase struct {
+	file   string
+	create admin.HTTPOption
+}
 
 // Register adds --passphrase-file to f.
 func (p *Passphrase) Register(f *pflag.FlagSet) {
@@ -46,6 +50,12 @@ func (p *Passphrase) Open(ctx context.Context, repo string, asOf time.Time) (*ba
 	})
 }
 
+// CreateFlag adds --allow-http to a command that calls ForBackup.
+func (p *Passphrase) CreateFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&p.create.AllowHTTP, "allow-http", false, "allow a new, unencrypted repository at an http:// endpoint on another machine")
+	Local(cmd, OnlyUnregistered, "allow-http")
+}
+
 // ForBackup returns the function that opens the repository for a backup.
 func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo string) admin.OpenFunc {
 	return func(create bool) (*backup.Repo, error) {
@@ -53,7 +63,7 @@ func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo strin
 			return p.Open(ctx, repo, time.Time{})
 		}
 		return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
-			return s.Backups().OpenOrCreate(ctx, repo, given)
+			return s.Backups().OpenOrCreate(ctx, repo, given, p.create)
 		})
 	}
 }

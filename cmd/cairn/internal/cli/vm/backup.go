@@ -62,6 +62,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 		},
 	})
 	command.BreakLockFlag(command.Bind(cmd, &r), &r.BreakLock)
+	arg.Passphrase.CreateFlag(cmd)
 	return arg.Cluster.AsTask(cmd)
 }
 
