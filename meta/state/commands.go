@@ -34,10 +34,10 @@ var commands = []command{
 	row[*pb.MakeToken]{since: 1, handler: (*apply).makeToken,
 		values: tokenVersion},
 	row[*pb.RevokeToken]{since: 1, handler: (*apply).revokeToken},
-	row[*pb.ChangeTrust]{since: 6, handler: (*apply).changeTrust},
+	row[*pb.ChangeTrust]{since: 6, handler: keepingAdmin((*apply).changeTrust)},
 	row[*pb.SignOn]{since: 8, handler: withTrust((*apply).signOn)},
-	row[*pb.SetRole]{since: 7, handler: withTrust((*apply).setRole)},
-	row[*pb.RevokeKey]{since: 7, flags: anyTenant, handler: withTrust((*apply).revokeKey)}, // the leader checks whose key it is
+	row[*pb.SetRole]{since: 7, handler: keepingAdmin(withTrust((*apply).setRole))},
+	row[*pb.RevokeKey]{since: 7, flags: anyTenant, handler: keepingAdmin(withTrust((*apply).revokeKey))}, // the leader checks whose key it is
 	row[*pb.RecordKeyUse]{since: 7, flags: anyHost, handler: withTrust((*apply).recordKeyUse)},
 	row[*pb.AdoptKey]{since: 7, handler: (*apply).adoptKey},
 

@@ -96,6 +96,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - A volume counts its rollbacks, restores and recoveries, which its clients cannot outlive.
 	//   - Replicas that return late, with flushed writes that their volume lacks, are kept.
 	//   - A rollback keeps a NIC's firewall rules. A key of single sign-on records its account.
+	//   - The last administrator keeps access. A VM records that its guest has not shut down for an eviction.
 	//   - A repository's condition says why it cannot be opened.
 	9: nil,
 }

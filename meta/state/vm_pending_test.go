@@ -36,6 +36,20 @@ func TestStartsAndStopsStayPending(t *testing.T) {
 	}
 }
 
+// Version 8 stores the field as an unknown one. No command reads it.
+func TestVMRecordsThatItHasStayed(t *testing.T) {
+	for _, version := range []uint32{8, Format} {
+		c := cpuHosts(t, version)
+		c.ok(putVM(vmWithDisks("m"), true))
+		for _, stayed := range []bool{true, false} {
+			c.rebind(&pb.BindVM{Queue: &pb.VMQueue{Stayed: stayed}})
+			if vm := VMByName(c.kv, "m"); vm.Host == "" || vm.GetQueue().GetStayed() != stayed {
+				t.Errorf("version %d, after a bind with %v: %v", version, stayed, vm)
+			}
+		}
+	}
+}
+
 func TestPausedVMMigratesOnlyBetweenCurrentHosts(t *testing.T) {
 	for _, want := range []struct {
 		version uint32

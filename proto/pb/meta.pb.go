@@ -3591,6 +3591,7 @@ type Command struct {
 	ByTenant     bool                   `protobuf:"varint,1622,opt,name=by_tenant,json=byTenant,proto3" json:"by_tenant,omitempty"`           // set by the leader: the caller is a tenant's user or task
 	ForUser      string                 `protobuf:"bytes,2900,opt,name=for_user,json=forUser,proto3" json:"for_user,omitempty"`               // set by the leader: the user for whom a host acts; only for the event log
 	LeaderRun    uint64                 `protobuf:"fixed64,4700,opt,name=leader_run,json=leaderRun,proto3" json:"leader_run,omitempty"`       // set by the leader: random, and the same until its process ends
+	LastAdmin    bool                   `protobuf:"varint,4710,opt,name=last_admin,json=lastAdmin,proto3" json:"last_admin,omitempty"`        // the change of the key list may leave no administrator
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_OpenSession
@@ -3812,6 +3813,13 @@ func (x *Command) GetLeaderRun() uint64 {
 		return x.LeaderRun
 	}
 	return 0
+}
+
+func (x *Command) GetLastAdmin() bool {
+	if x != nil {
+		return x.LastAdmin
+	}
+	return false
 }
 
 func (x *Command) GetOp() isCommand_Op {
@@ -14856,7 +14864,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xfd0\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xa31\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14872,7 +14880,9 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tby_tenant\x18\xd6\f \x01(\bB\x04\xf0\xf0\x1b\aR\bbyTenant\x12 \n" +
 	"\bfor_user\x18\xd4\x16 \x01(\tB\x04\xf0\xf0\x1b\bR\aforUser\x12$\n" +
 	"\n" +
-	"leader_run\x18\xdc$ \x01(\x06B\x04\xf0\xf0\x1b\tR\tleaderRun\x12:\n" +
+	"leader_run\x18\xdc$ \x01(\x06B\x04\xf0\xf0\x1b\tR\tleaderRun\x12$\n" +
+	"\n" +
+	"last_admin\x18\xe6$ \x01(\bB\x04\xf0\xf0\x1b\tR\tlastAdmin\x12:\n" +
 	"\fopen_session\x18\n" +
 	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
 	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +

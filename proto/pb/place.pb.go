@@ -283,6 +283,7 @@ type VMQueue struct {
 	FailedStarts   []*StartFailure `protobuf:"bytes,1200,rep,name=failed_starts,json=failedStarts,proto3" json:"failed_starts,omitempty"`        // queued, starting: the hosts that could not start it
 	BandwidthBytes uint64          `protobuf:"varint,1100,opt,name=bandwidth_bytes,json=bandwidthBytes,proto3" json:"bandwidth_bytes,omitempty"` // migrating: limit per second; 0 for none
 	AcrossVendors  bool            `protobuf:"varint,2500,opt,name=across_vendors,json=acrossVendors,proto3" json:"across_vendors,omitempty"`    // migrating: the target's CPU may be of another vendor
+	Stayed         bool            `protobuf:"varint,4700,opt,name=stayed,proto3" json:"stayed,omitempty"`                                       // its guest has not shut down when it was evicted, so it is not preempted
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -383,6 +384,13 @@ func (x *VMQueue) GetBandwidthBytes() uint64 {
 func (x *VMQueue) GetAcrossVendors() bool {
 	if x != nil {
 		return x.AcrossVendors
+	}
+	return false
+}
+
+func (x *VMQueue) GetStayed() bool {
+	if x != nil {
+		return x.Stayed
 	}
 	return false
 }
@@ -1740,7 +1748,7 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\arestart\x18\r \x01(\tB\x04\xf0\xf0\x1b\x06R\arestart\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe9\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x03\n" +
 	"\aVMQueue\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\"\n" +
 	"\rsince_unix_ns\x18\x02 \x01(\x03R\vsinceUnixNs\x12\x16\n" +
@@ -1752,7 +1760,8 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"crashed_on\x18\a \x01(\tB\x04\xf0\xf0\x1b\x06R\tcrashedOn\x12B\n" +
 	"\rfailed_starts\x18\xb0\t \x03(\v2\x16.cairn.v1.StartFailureB\x04\xf0\xf0\x1b\aR\ffailedStarts\x12.\n" +
 	"\x0fbandwidth_bytes\x18\xcc\b \x01(\x04B\x04\xe8\xf0\x1b\aR\x0ebandwidthBytes\x12,\n" +
-	"\x0eacross_vendors\x18\xc4\x13 \x01(\bB\x04\xe8\xf0\x1b\bR\racrossVendors\":\n" +
+	"\x0eacross_vendors\x18\xc4\x13 \x01(\bB\x04\xe8\xf0\x1b\bR\racrossVendors\x12\x1d\n" +
+	"\x06stayed\x18\xdc$ \x01(\bB\x04\xf0\xf0\x1b\tR\x06stayed\":\n" +
 	"\fStartFailure\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x95\x02\n" +

@@ -106,10 +106,7 @@ func (s UserService) SetRole(ctx context.Context, r SetRole) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	if err := s.checkAdminRemains(ctx, PersonName(r.Name), r.Force || r.Role == "admin", everyKey); err != nil {
-		return err
-	}
-	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
+	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{LastAdmin: r.Force, Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
 	return needsFinish(err, "changing a role")
 }
 
@@ -128,11 +125,7 @@ func (s UserService) Revoke(ctx context.Context, r RevokeCredential) error {
 		return err
 	}
 	if i := slices.IndexFunc(all, func(c *pb.Credential) bool { return state.KeyID(c.Identity.Key) == id }); i >= 0 {
-		key := all[i].Identity
-		if err := s.checkAdminRemains(ctx, key.Name, r.Force, revokedWith(key.Key, all)); err != nil {
-			return err
-		}
-		return s.revoke(ctx, key, all)
+		return s.revoke(ctx, all[i].Identity, all, r.Force)
 	}
 	tokens, err := s.loginTokens(ctx)
 	if err != nil && status.Of(err) != status.Permission {
@@ -146,8 +139,8 @@ func (s UserService) Revoke(ctx context.Context, r RevokeCredential) error {
 	return state.NoKey(id)
 }
 
-func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Credential) error {
-	if err := s.changeUser(ctx, id.Name, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
+func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Credential, force bool) error {
+	if err := s.changeUser(ctx, id.Name, &pb.Command{LastAdmin: force, Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
 		return needsFinish(err, "revoking a single credential")
 	}
 	var tokens []string
@@ -173,18 +166,14 @@ func needsFinish(err error, what string) error {
 	return status.Errorf(status.Unsupported, "%s needs state version %d: upgrade every machine, then run `cairn upgrade finish`", what, state.CredentialsFormat)
 }
 
-// CheckLogout refuses to end the last administrator's last credential.
-func (s UserService) CheckLogout(ctx context.Context, l *Login) error {
-	return s.checkAdminRemains(ctx, PersonName(l.Name), false, func(id *pb.Identity) bool { return bytes.Equal(id.Key, l.Keys.Key()) })
-}
-
-// Logout revokes the key of a login. The user's other credentials stay valid.
-func (s UserService) Logout(ctx context.Context, l *Login) error {
-	err := s.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
+// Logout revokes the key of a login. The user's other credentials stay valid. Without force, it returns
+// status.Held for the last key that any administrator has.
+func (s UserService) Logout(ctx context.Context, l *Login, force bool) error {
+	err := s.Do(ctx, &pb.Command{LastAdmin: force, Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
 	if status.Of(err) != status.Unsupported {
 		return err
 	}
-	if err := s.Remove(ctx, RemoveUser{Name: l.Name, Force: true}); err != nil {
+	if err := s.Remove(ctx, RemoveUser{Name: l.Name}); err != nil {
 		return err
 	}
 	s.Say("all credentials of %s are revoked: the cluster can revoke a single one only after `cairn upgrade finish`", l.Name)

@@ -237,8 +237,8 @@ type RemoveUser struct {
 // Remove permanently revokes all credentials of a user.
 func (s UserService) Remove(ctx context.Context, r RemoveUser) error {
 	name := PersonName(r.Name)
-	if err := cmp.Or(s.checkSignOnName(ctx, r.Name), s.checkAdminRemains(ctx, name, r.Force, everyKey)); err != nil {
+	if err := s.checkSignOnName(ctx, r.Name); err != nil {
 		return err
 	}
-	return s.changeUser(ctx, name, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
+	return s.changeUser(ctx, name, &pb.Command{LastAdmin: r.Force, Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
 }

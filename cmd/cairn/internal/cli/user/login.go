@@ -72,13 +72,7 @@ tokens stay valid.`,
 				return command.Usagef("you are not logged in on this machine; if you have logins for several clusters, select one with --meta")
 			}
 			err = c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				used := cmp.Or(c.UsedLogin(), l)
-				if !force {
-					if err := s.Users().CheckLogout(ctx, used); errors.Is(err, status.Held) {
-						return err
-					}
-				}
-				return s.Users().Logout(ctx, used)
+				return s.Users().Logout(ctx, cmp.Or(c.UsedLogin(), l), force)
 			})
 			if errors.Is(err, status.Held) {
 				return err
