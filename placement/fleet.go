@@ -91,6 +91,7 @@ type Job struct {
 	Tenant string
 	Class  int // priority: higher goes first and may evict lower
 	Batch  bool
+	Stays  bool // it cannot be evicted
 	// DurationMs is the declared run time; 0 means unknown or unlimited.
 	DurationMs int64
 	// Sliced is the CPU that a batch VM, paused until its time slice, will use when it runs.

@@ -170,7 +170,7 @@ func (h *node) refuseOther(j *Job) string {
 // victims selects the jobs to evict from a host, and then spares those that turn out not to be
 // needed.
 func (h *node) victims(j *Job, jobs []*Job) ([]*Job, bool) {
-	jobs = slices.DeleteFunc(jobs, func(v *Job) bool { return v.Class >= j.Class })
+	jobs = slices.DeleteFunc(jobs, func(v *Job) bool { return v.Class >= j.Class || v.Stays })
 	slices.SortStableFunc(jobs, func(a, b *Job) int {
 		return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(b.Need[CPU], a.Need[CPU]))
 	})

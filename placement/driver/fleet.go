@@ -86,7 +86,7 @@ func (s *scene) job(vm *pb.VM) *placement.Job {
 	n := vm.GetNeeds()
 	j := &placement.Job{Name: vm.Name, Need: placement.Amounts(state.Need(vm)), Labels: n.GetLabels(), Networks: n.GetNetworks(),
 		Group: n.GetGroup(), Near: n.GetNear(), Apart: n.GetApart(), Domain: n.GetDomain(), Tenant: n.GetTenant(),
-		Class: int(n.GetPriority()), Batch: n.GetBatch(), DurationMs: n.GetDurationMs(), Unfit: s.unfit(vm)}
+		Class: int(n.GetPriority()), Batch: n.GetBatch(), Stays: vm.GetQueue().GetStayed(), DurationMs: n.GetDurationMs(), Unfit: s.unfit(vm)}
 	for _, b := range state.Bridges(vm) {
 		if j.Bridges == nil {
 			j.Bridges = map[string]string{}

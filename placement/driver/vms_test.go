@@ -163,6 +163,10 @@ func TestQueuePreemptsOnlyOnce(t *testing.T) {
 	if got := New().Turn(p); len(got) != 0 {
 		t.Errorf("room is being made already: %s", binds(got))
 	}
+	low.Queue = &pb.VMQueue{Stayed: true}
+	if got := New().Turn(p); len(got) != 0 {
+		t.Errorf("a guest that has not shut down is asked again: %s", binds(got))
+	}
 	low.Queue = nil
 	low.Needs.Priority = 5
 	if got := New().Turn(p); len(got) != 0 {

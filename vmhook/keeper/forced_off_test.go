@@ -47,16 +47,15 @@ func (h *deafHost) wantForcedOff() {
 	}
 }
 
-func TestColdMoveLeavesADeafGuestRunning(t *testing.T) {
-	h, k := withDeafGuest(t, &pb.VMQueue{Step: state.StepEvicting, NextHost: "other", Cold: true})
-	act(k, &pb.RenewReply{Vms: []*pb.VM{h.vm("a")}})
-	h.check("a", "me", "running", "", "running")
-}
-
-func TestPreemptionSaysThatItHasCutThePower(t *testing.T) {
-	h, k := withDeafGuest(t, &pb.VMQueue{Step: state.StepEvicting})
-	act(k, &pb.RenewReply{Vms: []*pb.VM{h.vm("a")}})
-	h.wantForcedOff()
+func TestEvictionLeavesADeafGuestRunning(t *testing.T) {
+	for _, q := range []*pb.VMQueue{{Step: state.StepEvicting, NextHost: "other", Cold: true}, {Step: state.StepEvicting}} {
+		h, k := withDeafGuest(t, q)
+		act(k, &pb.RenewReply{Vms: []*pb.VM{h.vm("a")}})
+		h.check("a", "me", "running", "", "running")
+		if !h.vm("a").GetQueue().GetStayed() {
+			t.Errorf("after %v, the scheduler may preempt it again", q)
+		}
+	}
 }
 
 func TestOnlyTheOrdersTimeoutCutsThePower(t *testing.T) {

@@ -94,12 +94,10 @@ func (k *Keeper) waits(vm *pb.VM) bool {
 }
 
 // evict stops a VM that must leave this host, and binds it to its next host or queues it. A guest that does
-// not shut down stays, unless it is preempted: it could otherwise defy the priorities that an administrator has set.
+// not shut down stays.
 func (k *Keeper) evict(ctx context.Context, vm *pb.VM) {
-	var err error
-	if vm.Queue.NextHost == "" {
-		_, err = k.stop(ctx, vm.Name, &pb.StopOrder{TimeoutMs: stopWait.Milliseconds()})
-	} else if err = k.shutDown(ctx, vm.Name, stopWait); errors.Is(err, status.Timeout) && ctx.Err() == nil {
+	err := k.shutDown(ctx, vm.Name, stopWait)
+	if errors.Is(err, status.Timeout) && ctx.Err() == nil {
 		k.stay(ctx, vm)
 		return
 	}
@@ -115,7 +113,7 @@ func (k *Keeper) evict(ctx context.Context, vm *pb.VM) {
 	k.bind(ctx, vm, "", "running", &pb.VMQueue{Step: state.StepQueued, Reason: vm.Queue.Reason})
 }
 
-// stay gives up the move of a VM whose guest has not shut down.
+// stay gives up the eviction of a VM whose guest has not shut down.
 func (k *Keeper) stay(ctx context.Context, vm *pb.VM) {
 	ctx, cancel := context.WithTimeout(ctx, bindWait)
 	defer cancel()
@@ -125,6 +123,10 @@ func (k *Keeper) stay(ctx context.Context, vm *pb.VM) {
 			return // the next heartbeat retries
 		}
 	}
-	k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Sliced: vm.Queue.Sliced, Reason: shorten(fmt.Sprintf(
-		"its guest has not shut down within %v for the move to host %s: `cairn vm stop %s --force` forces it off", stopWait, vm.Queue.NextHost, vm.Name))})
+	purpose := "for the move to host " + vm.Queue.NextHost
+	if vm.Queue.NextHost == "" {
+		purpose = "to make room for a VM of higher priority"
+	}
+	k.bind(ctx, vm, vm.Host, "running", &pb.VMQueue{Sliced: vm.Queue.Sliced, Stayed: true, Reason: shorten(fmt.Sprintf(
+		"its guest has not shut down within %v %s: `cairn vm stop %s --force` forces it off", stopWait, purpose, vm.Name))})
 }
