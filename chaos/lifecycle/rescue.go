@@ -8,12 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 )
 
 // checkRescue stops all hosts, compares what `cairn store rescue` finds with the model, and starts them again.
 func (r *round) checkRescue(ctx context.Context) error {
-	if help, err := r.cairn(ctx, nil, "store", "rescue", "--store", "none", "--help"); err != nil || help.status != 0 { // an earlier release
+	help, err := r.cairn(ctx, nil, "store", "rescue", "--store", "none", "--help")
+	if err != nil || help.status != 0 { // an earlier release
 		return err
 	}
 	if err := inOrder(ctx, r.observe, r.flushGuests); err != nil {
@@ -21,6 +23,9 @@ func (r *round) checkRescue(ctx context.Context) error {
 	}
 	stop(syscall.SIGTERM, r.hosts...)
 	command := []string{"store", "rescue", "--key", defaultKey, "--key", secondKey, "--key", rareKey}
+	if strings.Contains(help.out, "--no-encrypt") {
+		command = append(command, "--no-encrypt")
+	}
 	for _, d := range r.hosts {
 		for _, path := range d.disks {
 			command = append(command, "--store", path)

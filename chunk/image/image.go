@@ -34,6 +34,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -57,6 +58,8 @@ type Source struct {
 	TrustEnd bool
 	// KeepFree is the space in bytes that temporary files must leave on their file system; optional.
 	KeepFree uint64
+	// Confidential keeps temporary files in memory, or in the directory of the image, which has the same data.
+	Confidential bool
 }
 
 // DaemonKeepsFree is KeepFree for a daemon, whose state may be on the same file system.
@@ -276,6 +279,13 @@ func (o *opener) temp() (*os.File, error) {
 	dirs := []string{o.dir}
 	if o.dir == "" {
 		dirs = []string{filepath.Dir(o.Path), os.TempDir(), "/var/tmp"}
+		if o.Confidential {
+			st, _ := os.Lstat(o.Path) // nil for a URL
+			regular := o.Path != "-" && st != nil && st.Mode().IsRegular()
+			dirs = slices.DeleteFunc(dirs, func(dir string) bool {
+				return !(regular && dir == filepath.Dir(o.Path) || dir == os.TempDir() && linux.InMemory(dir))
+			})
+		}
 		slices.SortStableFunc(dirs, func(a, b string) int { return cmp.Compare(freeBytes(b), freeBytes(a)) })
 	}
 	var err error
@@ -285,6 +295,10 @@ func (o *opener) temp() (*os.File, error) {
 			o.dir, o.temps = dir, append(o.temps, f)
 			return f, nil
 		}
+	}
+	if o.Confidential {
+		return nil, errors.Join(status.Errorf(status.Conflict, "the volume is to be encrypted, but %s needs a temporary file, which is not: pipe a raw image "+
+			"with --format raw and --size, set TMPDIR to a tmpfs, or add --plain-temp", o.name), err)
 	}
 	return nil, fmt.Errorf("cannot create a temporary file to unpack the image (set TMPDIR): %w", err)
 }

@@ -198,7 +198,7 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 		f.Start("host-1")
 		f.checkContents()
 		t.Setenv("CAIRN_PASSPHRASE", passphrase)
-		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1")
+		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1", "--no-encrypt")
 		f.holds("restored", 5)
 		if out := f.ok("volume", "show", "plain", "-o", "json"); !strings.Contains(out, "anna") {
 			t.Errorf("the tag is lost: %s", out)

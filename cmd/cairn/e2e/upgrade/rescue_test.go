@@ -3,6 +3,7 @@ package upgrade_test
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,10 +27,13 @@ func TestRescueAfterUpgrade(t *testing.T) {
 				f.Stop("host-1", syscall.SIGTERM)
 				f.Stop("meta-1", syscall.SIGTERM)
 			}
-			for _, v := range []string{"plain", "secret"} {
+			if res := testkit.Run(t, testkit.Binary(t), append(rescue, "secret-clone", "-")...); res.Status == testkit.ExitOK || res.Out != "" || !strings.Contains(res.Err, "--no-encrypt") {
+				t.Errorf("without --no-encrypt: status %d, %d bytes, %s", res.Status, len(res.Out), res.Err)
+			}
+			for v, flags := range map[string][]string{"plain": nil, "secret": {"--no-encrypt"}} {
 				for name, want := range map[string][2]int{v: {3, 2}, v + "@first": {1, 2}, v + "-clone": {1, 4}} {
 					image := filepath.Join(t.TempDir(), "image")
-					testkit.Tool(t, testkit.Binary(t), append(rescue, name, image)...)
+					testkit.Tool(t, testkit.Binary(t), slices.Concat(rescue, flags, []string{name, image})...)
 					testkit.Tool(t, "qemu-io", "-r", "-f", "raw", image, "-c", fmt.Sprintf("read -P %d 0 8k", want[0]), "-c", fmt.Sprintf("read -P %d 64M 8k", want[1]))
 				}
 			}

@@ -15,7 +15,9 @@ func (r RepoRef) Export(ctx context.Context, name string, to ExportImage, salvag
 		return status.Errorf(status.Invalid, "a backup cannot be exported to standard output: specify a new file")
 	}
 	b, err := r.choose(ctx, name)
-	if err == nil && b.Settings != nil && b.Settings.Key != "" {
+	if err == nil && b.Settings == nil {
+		err = to.checkUnrecorded(b.Name(), "")
+	} else if err == nil && b.Settings.Key != "" {
 		err = to.refuse("the volume of backup "+b.Name(), "an exported image", "")
 	}
 	if err != nil {

@@ -83,14 +83,14 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 	if err != nil {
 		return s.outsideCause(err)
 	}
-	if x.Settings == nil && r.Key == "" && !r.Unencrypted {
-		s.Say("backup %s is from an earlier release and does not record whether the volume was encrypted; without --encrypt, only a tenant's key encrypts the new one", x.Name())
-	}
 	was := valueOr(x.Settings, backup.VolumeSettings{})
 	if r.Bare {
 		was = backup.VolumeSettings{Replicas: was.Replicas, Tenant: was.Tenant, Key: was.Key}
 	}
 	v, err := s.restoredVolume(ctx, r, was)
+	if err == nil && x.Settings == nil && v.WrappedBy == "" && r.From.Volume == 0 { // a task that has begun goes on
+		err = DecryptOption{r.Unencrypted}.checkUnrecorded(x.Name(), "add --encrypt")
+	}
 	if err == nil && s.run == nil {
 		err = s.checkSameAsInterrupted(ctx, x, v)
 	}

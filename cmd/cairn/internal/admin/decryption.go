@@ -56,6 +56,12 @@ func (o DecryptOption) checkInto(backup, key string, v *pb.Volume) error {
 	return o.refuse("the volume of backup "+backup, "volume "+v.Name, fmt.Sprintf("encrypt it first with `cairn volume rekey %s`", v.Name))
 }
 
+// checkUnrecorded checks an unencrypted copy of a backup without settings, whose volume may have been encrypted.
+// remedy is as in refuse.
+func (o DecryptOption) checkUnrecorded(backup, remedy string) error {
+	return o.refuse("backup "+backup+" is from an earlier release and does not record whether its volume", "the copy", remedy)
+}
+
 // OpenFunc opens a repository that is not registered. It creates an unencrypted one only if create is set.
 type OpenFunc func(create bool) (*backup.Repo, error)
 

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
+	"slices"
 
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/image"
@@ -28,12 +29,28 @@ type ImportVolume struct {
 	Format    string `json:"format,omitempty" flag:"format" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`
 
 	AllowTruncated bool `json:"-" flag:"allow-truncated" doc:"accept a piped image that is shorter than its partition table or file system"`
+	PlainTemp      bool `json:"-" flag:"plain-temp" doc:"allow unencrypted temporary files of an encrypted volume on any file system"`
 }
 
 // Import creates a volume and fills it from a disk image.
 func (s VolumeService) Import(ctx context.Context, r ImportVolume, src image.Source) error {
 	src.Format, src.TrustEnd = r.Format, r.AllowTruncated
+	if !r.PlainTemp && !isPublicURL(src.Path) {
+		if src.Confidential = r.WrappedBy != ""; !src.Confidential && s.Meta.ForTenant() {
+			own, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+			if err != nil {
+				return err
+			}
+			src.Confidential = slices.ContainsFunc(own.Tenants, func(t *pb.Tenant) bool { return t.WrappedBy != "" })
+		}
+	}
 	return s.startImport(ctx, importArgs{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Key: r.WrappedBy}, src)
+}
+
+// isPublicURL reports whether path is a URL without a secret, which anybody who reaches its server can read.
+func isPublicURL(path string) bool {
+	u, err := url.Parse(path)
+	return err == nil && image.IsHTTP(path) && u.User == nil && u.RawQuery == ""
 }
 
 // importArgs are the arguments of an import task.
@@ -111,7 +128,7 @@ func (s VolumeService) whyImportHere(ctx context.Context, name string, src image
 	switch {
 	case err != nil || !src.Web || !image.IsHTTP(src.Path):
 		return "only this command can read the image", nil
-	case u.User != nil || u.RawQuery != "":
+	case !isPublicURL(src.Path):
 		return "the URL may contain a secret, which the cluster would store", nil
 	}
 	if v, _ := s.Meta.Volume(ctx, partName(name, 1)); v.GetTags()[partOf] == name && v.Owner == "" { // a task could not replace it

@@ -106,6 +106,8 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 	}
 	if err == nil && b.Settings != nil {
 		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.checkInto(b.Name(), b.Settings.Key, v))
+	} else if err == nil && v.WrappedBy == "" {
+		err = req.checkUnrecorded(b.Name(), "run `cairn volume rekey "+v.Name+"` first")
 	}
 	if err != nil {
 		return done, err

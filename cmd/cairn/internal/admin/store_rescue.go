@@ -21,6 +21,7 @@ type Rescue struct {
 	Keys     rescue.Keys
 	Progress func(what string, total int64) Progress
 	Say      func(format string, args ...any)
+	DecryptOption
 }
 
 func (r Rescue) withStores(f func(*rescue.Stores) error) (err error) {
@@ -71,6 +72,9 @@ func (r Rescue) copy(ctx context.Context, name string, setSize func(int64) error
 	}
 	err = r.withStores(func(s *rescue.Stores) error {
 		im, err := s.Image(ctx, name, r.Keys)
+		if err == nil && im.Encrypted() {
+			err = r.refuse("volume "+name, "a rescued image", "")
+		}
 		if err != nil {
 			return err
 		}

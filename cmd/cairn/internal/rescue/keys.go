@@ -34,6 +34,11 @@ func (l *level) unlock(ctx context.Context, keys Keys) (err error) {
 	return nil
 }
 
+// Encrypted reports whether the volume or one of its parents is encrypted.
+func (im *Image) Encrypted() bool {
+	return slices.ContainsFunc(im.levels, func(l *level) bool { return l.keyed })
+}
+
 // ReadHeader implements cipher.Access.
 func (h header) ReadHeader(_ int, off uint64, b []byte) error {
 	buf, states := disk.Aligned(len(b)), make([]blockState, len(b)/ids.BlockSize)
@@ -55,6 +60,7 @@ func (h header) Unwrap(name string, wrapped []byte) ([]byte, error) {
 		k.Name = name
 		secret, err := vault.New([]vault.Key{k}).Unwrap(h.ctx, name, wrapped)
 		if err == nil {
+			h.level.keyed = true
 			return secret, nil
 		}
 		if refused = err; k.File != "" {

@@ -29,6 +29,7 @@ type level struct {
 	chain map[ids.LayerID]bool // the layers that the image shows
 	end   uint64               // the image shows nothing of it from this offset on
 	ring  *cipher.Ring
+	keyed bool // a key was needed for ring
 }
 
 // chunk is a chunk and the stores that determine its content.

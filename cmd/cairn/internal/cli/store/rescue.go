@@ -27,7 +27,7 @@ const shownRanges = 20
 
 func storeRescueCommand() *cobra.Command {
 	var out output.Flag
-	var to admin.ImageFile
+	var to admin.ExportImage
 	var stores, keys, services []string
 	cmd := out.On(&cobra.Command{
 		Use: "rescue [VOLUME[@SNAPSHOT] FILE]", Short: "List or export the volumes of stopped stores, without a cluster",
@@ -38,7 +38,7 @@ to standard output. VOLUME is a name or id:N. The command never writes to a stor
 An export exits with status 0 only if the image is certain. If a store is missing, data is damaged or
 anything else is in doubt, it writes what it has, says why, and exits with status 1. The command
 knows only the stores that you give it, and not a rollback or resize in the last second before a crash.`,
-		Example: "  cairn store rescue --store /dev/sdb --store /dev/sdc --store /dev/sdd\n  cairn store rescue --store '/dev/sd[b-d]' db db.raw --key volume.key",
+		Example: "  cairn store rescue --store /dev/sdb --store /dev/sdc --store /dev/sdd\n  cairn store rescue --store '/dev/sd[b-d]' db db.raw --key volume.key --no-encrypt",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 && (len(args) != 2 || strings.Contains(args[0], "/") || args[1] == "") {
@@ -47,7 +47,7 @@ knows only the stores that you give it, and not a rollback or resize in the last
 			if len(stores) == 0 {
 				return command.Usagef("specify the file or device of each store with --store")
 			}
-			r := admin.Rescue{Paths: expand(stores), Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
+			r := admin.Rescue{Paths: expand(stores), DecryptOption: to.DecryptOption, Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
 			for _, file := range keys {
 				r.Keys = append(r.Keys, vault.Key{Name: "file", File: admin.AtHome(file)})
 			}
@@ -58,7 +58,7 @@ knows only the stores that you give it, and not a rollback or resize in the last
 				return listRescuable(&out, r)
 			}
 			to.Path = args[1]
-			return rescueVolume(cmd.Context(), &out, r, args[0], to)
+			return rescueVolume(cmd.Context(), &out, r, args[0], to.ImageFile)
 		},
 	})
 	cmd.Flags().StringArrayVar(&stores, "store", nil, "file or device of a store, or a quoted pattern (repeatable)")

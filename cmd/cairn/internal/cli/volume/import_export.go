@@ -64,6 +64,6 @@ it is refused until you give --format, because a guest can write an image to its
 			return s.Volumes().Import(ctx, r, image.Source{Path: args[1], In: os.Stdin, Say: command.Say, Web: true})
 		}),
 	}
-	command.Local(command.Bind(cmd, &r), "it concerns a pipe", "allow-truncated")
+	command.Local(command.Bind(cmd, &r), "it concerns a pipe or a local file", "allow-truncated", "plain-temp")
 	return c.AsTask(c.WithVolume(cmd, command.Arg(0)))
 }

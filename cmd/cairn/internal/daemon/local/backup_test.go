@@ -86,5 +86,22 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 		if v, err := s.Meta.Volume(ctx, "other"); err != nil || v.Tenant != other || v.WrappedBy != "default" {
 			t.Errorf("restored as %v, %v", v, err)
 		}
+
+		early := &backup.Index{Volume: "early", ID: "1", SizeBytes: 1 << 20}
+		if err := errors.Join(repo.Begin(ctx, early), repo.Create(ctx, early, nil, nil, nil, func(int64) {})); err != nil {
+			t.Fatal(err)
+		}
+		r := admin.RestoreBackup{Backup: "early", Name: "early"}
+		if err := s.Backups().Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
+			t.Errorf("a backup without settings: %v", err)
+		}
+		to := admin.ExportImage{ImageFile: admin.ImageFile{Path: t.TempDir() + "/early.raw"}}
+		if err := (admin.RepoRef{Session: s, Repo: repo}).Export(ctx, "early", to, false); status.Of(err) != status.Conflict {
+			t.Errorf("its export: %v", err)
+		}
+		r.Unencrypted = true
+		if err := s.Backups().Restore(ctx, repo, r); err != nil {
+			t.Error(err)
+		}
 	})
 }
