@@ -27,6 +27,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	gstatus "google.golang.org/grpc/status"
 
+	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -132,7 +133,7 @@ func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
 
 func (c *Client) newConn(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	options = append(options, c.cfg.DialOptions...)
-	return grpc.NewClient("passthrough:///"+addr, append(options, grpc.WithNoProxy())...)
+	return grpc.NewClient("passthrough:///"+addr, append(options, grpc.WithNoProxy(), grpc.WithUserAgent(access.UserAgent))...)
 }
 
 // dial connects to a daemon of the cluster.

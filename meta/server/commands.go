@@ -76,6 +76,9 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err := s.checkFormat(cmd); err != nil {
 		return nil, err
 	}
+	if err := s.checkClient(ctx, cmd); err != nil {
+		return nil, err
+	}
 	if err := s.authorizeCredential(ctx, cmd); err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -43,6 +44,18 @@ func (s *Server) checkFormat(cmd *pb.Command) error {
 		return err
 	}
 	return refused
+}
+
+// checkClient refuses a command for which the caller's release lacks a safeguard.
+func (s *Server) checkClient(ctx context.Context, cmd *pb.Command) error {
+	if cmd.Task != nil || !access.Outdated(ctx) || !state.NeedsSafeguards(cmd) {
+		return nil
+	}
+	used, err := s.formatInUse()
+	if err != nil || used < state.SafeguardsFormat {
+		return err
+	}
+	return access.ErrOutdated
 }
 
 // youngFor is how long the first volumes of a new cluster wait for its remaining metadata nodes to

@@ -237,6 +237,10 @@ func TestLongUpgrade(t *testing.T) {
 	u.writeVolumes("new")
 	u.use(u.old) // scripts on other machines still have the old command line
 	u.verify("host-1")
+	u.OK("volume", "create", "claim", "--size", "4M") // as the old CSI driver does
+	u.OK("snapshot", "create", "claim", "--name", "s")
+	u.OK("volume", "clone", "claim@s", "claim-clone")
+	u.Fails("upgrade this command line", "backup", "create", "secret-old", filepath.Join(u.Dir, "repo"))
 	u.restart(u.current, "host-1", "meta-1") // from the migrated files
 	u.finish()
 }

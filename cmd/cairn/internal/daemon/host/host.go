@@ -420,7 +420,7 @@ func (h *Host) serveControl() error {
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.RequireVMIsolation, Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.
-	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsWithProtocol(keyring.SecondProtocol{Protocol: metaclient.ExportProtocol, Serve: h.external.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.tenantUnary, h.taskUnary, h.resolveUnary, h.eventUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.taskStream, h.resolveStream),
+	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsWithProtocol(keyring.SecondProtocol{Protocol: metaclient.ExportProtocol, Serve: h.external.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.outdatedUnary, h.tenantUnary, h.taskUnary, h.resolveUnary, h.eventUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.taskStream, h.resolveStream),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second}))
 	pb.RegisterHostControlServer(h.grpc, &control{h: h})
 	h.serveLocalControl()
