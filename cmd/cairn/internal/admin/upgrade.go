@@ -63,7 +63,7 @@ func (s ClusterService) Upgrade(ctx context.Context, r Upgrade) (*Upgraded, erro
 	if err := u.look(ctx); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(u.checkPlan(ctx), u.warnOfBootFiles(ctx), u.announceDefaults(ctx)); err != nil {
+	if err := cmp.Or(u.checkPlan(ctx), u.warnOfBootFiles(ctx), u.announceDefaults(ctx), u.announceChanges(ctx)); err != nil {
 		return nil, err
 	}
 	for {

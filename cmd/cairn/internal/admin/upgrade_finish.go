@@ -71,6 +71,9 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 		return 0, err
 	}
 	s.Say("the upgrade is finished: the cluster uses state version %d", newest.Knows)
+	if u.cluster.StateVersion() < state.SafeguardsFormat {
+		s.Say("%s", outdatedClients)
+	}
 	if repositories, _ := s.Repositories().List(ctx); u.cluster.StateVersion() < orderedState { // a sweep gives the same advice
 		for _, r := range slices.DeleteFunc(repositories, func(r Repository) bool { return r.ReadOnly }) {
 			s.Say("sweeps keep the data of the backups that were deleted before the upgrade: if repository %s is complete, run `cairn repo sweep %[1]s --abandon` once", r.Name)
