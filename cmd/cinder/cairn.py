@@ -52,6 +52,10 @@ OPTIONS = [
                 help="Mapping of compute nodes to cairn hosts, for example "
                      "compute1:host-1,compute2:host-2. Other nodes are "
                      "matched by name or address."),
+    cfg.BoolOpt('cairn_upload_unencrypted',
+                default=False,
+                help='Allow the upload of a volume that cairn encrypts to '
+                     'an image, which is not encrypted.'),
 ]
 
 cfg.CONF.register_opts(OPTIONS, group=configuration.SHARED_CONF_GROUP)
@@ -91,6 +95,7 @@ class CairnDriver(driver.VolumeDriver):
             out, _err = self._execute(*cmd)
         except processutils.ProcessExecutionError as ex:
             said = (ex.stderr or '').strip().split('\n')[-1]
+            said = said.replace('--no-encrypt', 'cairn_upload_unencrypted')
             raise exception.VolumeBackendAPIException(
                 data=said.replace('cairn: ', '', 1) or str(ex))
         except OSError as ex:
@@ -445,8 +450,10 @@ class CairnDriver(driver.VolumeDriver):
 
     def copy_volume_to_image(self, context, volume, image_service,
                              image_meta):
+        plain = (['--no-encrypt']
+                 if self.configuration.cairn_upload_unencrypted else [])
         with self._image_file() as image:
-            self._cairn('volume', 'export', volume.name, image)
+            self._cairn('volume', 'export', volume.name, image, *plain)
             volume_utils.upload_volume(context, image_service, image_meta,
                                        image, volume)
 

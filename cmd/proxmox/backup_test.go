@@ -56,9 +56,27 @@ func TestBackupIncrementalAndRestore(t *testing.T) {
 			t.Errorf("%s is left", file)
 		}
 	}
+	v.encryptedDisk()
 	v.guest["scsi0"] = "saved:vm-100-disk-0"
 	v.refuses("is not on cairn storage", "backup_vm_query_incremental", vmid, v.devices)
 	v.refuses("can only back up VMs", "backup_get_mechanism", vmid, "lxc")
+}
+
+// encryptedDisk checks that neither a backup nor a restore decrypts a disk unless the storage allows it.
+func (v *vzdump) encryptedDisk() {
+	const option = "cairn-backup-unencrypted"
+	_, err := v.c.Cairn(v.t.Context(), "volume", "rekey", "vm-100-disk-0")
+	v.must(err)
+	if _, _, why := v.tryJob(job{}); !strings.Contains(why, option) {
+		v.t.Errorf("the backup of an encrypted disk ended with %q", why)
+	}
+	conf := v.ask["storages"].(object)["saved"].(object)
+	conf[option] = 1
+	archive := v.backUp(job{})
+	v.holds(archive, 7)
+	delete(conf, option)
+	v.call("job_init", v.start) // it reads the configuration again
+	v.refuses(option, "restore_vm_init", archive)
 }
 
 // Backup jobs and restores are stopped, killed and disturbed.

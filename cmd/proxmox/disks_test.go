@@ -30,6 +30,8 @@ func TestDiskLifecycle(t *testing.T) {
 	n.refusals(disk)
 	n.longNames(disk)
 	n.twoStorages(c)
+	n.twoProxmoxClusters(c)
+	n.encryptedExport(c)
 	n.fleecing(c)
 	n.anotherCluster(disk)
 	n.call("deactivate_volume", storeID, n.conf, disk, nil, object{})
@@ -182,6 +184,7 @@ func (n *node) refusals(disk string) {
 	n.refuses("not a valid disk name", "path", n.conf, "../etc/passwd", storeID)
 	n.refuses("cannot shrink", "volume_resize", n.conf, storeID, disk, 1<<20, 0)
 	n.refuses("does not exist in cairn", "volume_size_info", n.conf, storeID, "vm-1-disk-9", 5)
+	n.refuses("give --cairn-cluster", "on_add_hook", storeID, object{"cairn-config": "/nowhere"})
 	n.refuses("must be a cairn host", "activate_storage", storeID, object{"cairn-config": "/nowhere"}, object{})
 }
 
@@ -235,6 +238,41 @@ func (n *node) twoStorages(c *cluster.Cluster) {
 	if got := n.volids("renamed", n.conf, 300); len(strings.Fields(got)) != 4 {
 		n.t.Errorf("a storage that replaces the two lists %q", got)
 	}
+}
+
+// twoProxmoxClusters checks that clusters with the same prefix leave each other's disks alone.
+func (n *node) twoProxmoxClusters(c *cluster.Cluster) {
+	n.t.Helper()
+	const early = "vm-500-cloudinit" // without tags
+	n.must(c.CreateVolume(n.t.Context(), early, 1<<20, 3))
+	n.call("activate_volume", storeID, n.conf, early, nil, object{})
+	disk := n.call("alloc_image", storeID, n.conf, 500, "raw", nil, 1024)
+
+	etc := n.t.TempDir()
+	n.must(os.WriteFile(filepath.Join(etc, "pve-root-ca.pem"), []byte("another"), 0o600))
+	n.ask = object{"etc": etc}
+	for _, theirs := range []any{early, disk} {
+		n.refuses("another Proxmox cluster", "activate_volume", storeID, n.conf, theirs, nil, object{})
+		n.refuses("another Proxmox cluster", "free_image", storeID, n.conf, theirs)
+	}
+	n.call("alloc_image", storeID, n.conf, 500, "raw", nil, 1024)
+	n.must(os.WriteFile(filepath.Join(etc, "pve-root-ca.pem"), []byte("renewed"), 0o600))
+	if got := n.volids(storeID, n.conf, 500); got != storeID+":vm-500-disk-1" {
+		n.t.Errorf("the second cluster lists %q", got)
+	}
+	n.ask = nil
+}
+
+// encryptedExport checks that a transfer decrypts a disk only if the storage allows it.
+func (n *node) encryptedExport(c *cluster.Cluster) {
+	n.t.Helper()
+	const disk = "vm-600-disk-0"
+	_, err := c.Cairn(n.t.Context(), "volume", "create", disk, "--size", "1M", "--encrypt")
+	n.must(err)
+	to, conf := object{"file": filepath.Join(n.t.TempDir(), "disk"), "mode": ">"}, maps.Clone(n.conf)
+	n.refuses("option cairn-export-unencrypted", "volume_export", conf, storeID, to, disk, "raw+size", nil, nil, 0)
+	conf["cairn-export-unencrypted"] = 1
+	n.call("volume_export", conf, storeID, to, disk, "raw+size", nil, nil, 0)
 }
 
 // anotherCluster checks that a storage leaves the disks of a cluster alone that is not its own. The

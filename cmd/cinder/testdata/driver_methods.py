@@ -251,6 +251,20 @@ class TestCairnDriver(Base):
         self.assertEqual([b'image'], seen)
         self.driver.delete_volume(volume)
 
+    def test_upload_of_an_encrypted_volume(self):
+        volume = self.volume()
+        run('volume', 'create', volume.name, '--size', '1G', '--encrypt')
+        args = (self.context, volume, None, {'id': 'i'})
+        with mock.patch('cinder.volume.volume_utils.upload_volume') as upload:
+            self.assertRaisesRegex(exception.VolumeBackendAPIException,
+                                   'cairn_upload_unencrypted',
+                                   self.driver.copy_volume_to_image, *args)
+            upload.assert_not_called()
+            cfg.CONF.set_override('cairn_upload_unencrypted', True, 'cairn')
+            self.driver.copy_volume_to_image(*args)
+            upload.assert_called_once()
+        self.driver.delete_volume(volume)
+
     def test_signatures(self):
         """The calls of Cinder 21, and of its development after 2026.1."""
         for name, count, *keywords in (

@@ -6,7 +6,7 @@
 # the method is that of the storage of this name that makes backups. {"guests"} has the guests'
 # configurations, and {"ahead"} the seconds by which the clock is advanced. With
 # {"cleanup_after"}, another job ends after each command that has this word. The result of
-# on_add_hook is the configuration that Proxmox would store.
+# on_add_hook is the configuration that Proxmox would store. {"etc"} is the /etc/pve of another cluster.
 
 use strict;
 use warnings;
@@ -33,6 +33,7 @@ $Cairn::Proxmox::Command::program = $program;
     no warnings 'once';
     $PVE::QemuServer::Monitor::dir = $monitors;
 }
+PVE::Tools::file_set_contents("$monitors/pve-root-ca.pem", 'the same on all nodes');
 my $plugin = 'PVE::Storage::Custom::CairnPlugin';
 my $backups = 'PVE::Storage::Custom::CairnBackupPlugin';
 $_->register() for $plugin, $backups;
@@ -65,6 +66,7 @@ while (my $line = <STDIN>) {
     $PVE::Storage::config = { ids => $call->{storages} // {} };
     $PVE::QemuConfig::guests = $call->{guests} // {};
     $ahead = $call->{ahead};
+    ($Cairn::Proxmox::Owner::shared_dir) = ($call->{etc} // $monitors) =~ m/\A(.*)\z/s;
     undef $provider if $method eq 'job_init'; # each job has its own
     my $out = eval {
         my @args = map { ref($_) eq 'HASH' && $_->{file} ? opened($_) : $_ } $call->{args}->@*;

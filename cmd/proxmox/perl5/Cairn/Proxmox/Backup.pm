@@ -38,7 +38,8 @@ my sub repo {
 
     my $file = $self->{scfg}->{'cairn-passphrase-file'};
     my @pass = $file ? ('--passphrase-file', $file) : ();
-    return ['volume', 'backup', $command, @rest, @pass];
+    my @plain = $self->{scfg}->{'cairn-backup-unencrypted'} && $command =~ m/^(?:create|export)$/ ? '--no-encrypt' : ();
+    return ['volume', 'backup', $command, @rest, @pass, @plain];
 }
 
 # A file of this storage. Its name may have come from one, and is trusted all the same.
@@ -395,7 +396,13 @@ sub restore_vm_init {
 
     my $disks = archive($self, $volname)->{disks};
     # Proxmox deletes the disks of the guest that it overwrites before it asks for the first image.
-    Cairn::Proxmox::Command::execute(repo($self, 'show', repository($self), $_->{backup})) for values %$disks;
+    for my $name (map { $_->{backup} } values %$disks) {
+        my $show = decode_json(Cairn::Proxmox::Command::execute(repo($self, 'show', repository($self), $name, '-o', 'json')));
+        die "backup $name is $show->{state}: restore another one\n" if $show->{state} ne 'complete';
+        die "the volume of backup $name may be encrypted, and its restore writes an unencrypted image to $self->{scfg}->{path} and an "
+            . "unencrypted disk: use `cairn backup restore`, or allow that with the storage's option cairn-backup-unencrypted\n"
+            if (!$show->{settings} || $show->{settings}->{encryptedWith}) && !$self->{scfg}->{'cairn-backup-unencrypted'};
+    }
     remove_images($self);
     return { map { $_ => { size => $disks->{$_}->{size} } } keys %$disks };
 }
@@ -418,7 +425,7 @@ sub restore_vm_volume_init {
     my $file = image($self, $volname, $device);
     my $backup = archive($self, $volname)->{disks}->{$device}->{backup};
     unlink($file, "$file.part");
-    Cairn::Proxmox::Command::execute(repo($self, 'export', repository($self), $backup, $file, '--no-encrypt'));
+    Cairn::Proxmox::Command::execute(repo($self, 'export', repository($self), $backup, $file));
     return { 'qemu-img-path' => $file };
 }
 

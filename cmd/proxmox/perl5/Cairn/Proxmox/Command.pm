@@ -92,6 +92,8 @@ sub execute {
         );
     };
     die "cairn did not complete: $@" if $@;
+    my $option = $args->[1] eq 'backup' ? 'cairn-backup-unencrypted' : 'cairn-export-unencrypted';
+    $why =~ s/--no-encrypt/the storage's option $option/;
     die(($why || "cairn $args->[0] $args->[1] failed") . "\n") if $status;
     return $out;
 }

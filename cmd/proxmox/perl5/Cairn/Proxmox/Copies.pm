@@ -38,7 +38,8 @@ sub volume_export {
     }
     PVE::Storage::Plugin::write_common_header($fh, $size);
     my $name = volume($scfg, $volname, $snapshot);
-    cairn($scfg, ['volume', 'export', $name, '-'], timeout => undef, output => '>&' . fileno($fh));
+    my @plain = $scfg->{'cairn-export-unencrypted'} ? '--no-encrypt' : ();
+    cairn($scfg, ['volume', 'export', $name, '-', @plain], timeout => undef, output => '>&' . fileno($fh));
     return;
 }
 

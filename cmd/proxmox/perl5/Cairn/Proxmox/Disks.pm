@@ -12,6 +12,7 @@ use Time::Local qw(timegm);
 use Cairn::Proxmox::Command qw(ask cairn here);
 use Cairn::Proxmox::Grow;
 use Cairn::Proxmox::Names qw(from_cairn parse volume);
+use Cairn::Proxmox::Owner;
 use Cairn::Proxmox::Use;
 
 use constant BLOCK => 4096;
@@ -43,7 +44,7 @@ my sub also_listed_by {
 sub claim {
     my ($storeid, $scfg, $volname) = @_;
 
-    eval { cairn($scfg, ['volume', 'set', volume($scfg, $volname), '--tag', STORAGE_TAG . "=$storeid"]) };
+    eval { cairn($scfg, ['volume', 'set', volume($scfg, $volname), '--tag', STORAGE_TAG . "=$storeid", Cairn::Proxmox::Owner::tag()]) };
     warn "cannot record that disk $volname belongs to storage $storeid: $@" if $@;
 }
 
@@ -74,7 +75,7 @@ sub list_images {
     my $found = [];
     for my $v (@$volumes) {
         my $name = $names->{ $v->{id} } // next;
-        next if !$of_all_storages && other_storage($storeid, $scfg, $v);
+        next if !$of_all_storages && (other_storage($storeid, $scfg, $v) || Cairn::Proxmox::Owner::is_foreign($v));
         my $origin = $names->{ ($v->{origin} // {})->{volumeId} // '' };
         my $parent = $origin && $origin =~ m/^base-/ ? $origin : undef;
         my $volid = "$storeid:" . ($parent ? "$parent/" : '') . $name;
@@ -107,7 +108,7 @@ sub alloc_image {
 
     my $bytes = whole($size * 1024); # it is given in KiB
     my @copies = $scfg->{'cairn-replicas'} ? ('--replicas', $scfg->{'cairn-replicas'}) : ();
-    cairn($scfg, ['volume', 'create', volume($scfg, $name), '--size', $bytes, @copies, '--tag', STORAGE_TAG . "=$storeid"]);
+    cairn($scfg, ['volume', 'create', volume($scfg, $name), '--size', $bytes, @copies, '--tag', STORAGE_TAG . "=$storeid", Cairn::Proxmox::Owner::tag()]);
     return $name;
 }
 
@@ -117,6 +118,7 @@ sub free_image {
     my $name = volume($scfg, $volname);
     my ($v) = ask($scfg, ['volume', 'ls', $name])->@*;
     return undef if !$v;
+    Cairn::Proxmox::Owner::refuse_foreign($v);
     if (my $other = other_storage($storeid, $scfg, $v)) {
         die "disk $volname belongs to storage $other and may be in use: remove it there, as $other:$volname\n";
     }

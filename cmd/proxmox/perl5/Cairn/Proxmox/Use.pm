@@ -12,12 +12,14 @@ use Time::HiRes qw(sleep);
 
 use Cairn::Proxmox::Command qw(ask cairn here);
 use Cairn::Proxmox::Names qw(volume);
+use Cairn::Proxmox::Owner;
 
 use constant RECONNECT => 600; # seconds that a guest waits for its gateway, without an error
 
 my sub attach {
     my ($scfg, $volname, $snapname, @more) = @_;
 
+    Cairn::Proxmox::Owner::take($scfg, $volname);
     my @armed = length($snapname // '') ? () : ('--armed');
     my $name = volume($scfg, $volname, $snapname);
     return ask($scfg, ['volume', 'attach', $name, '--host', here($scfg)->{name}, @armed, @more]);

@@ -44,6 +44,11 @@ sub properties {
             type => 'string',
             format => 'pve-storage-path',
         },
+        'cairn-backup-unencrypted' => {
+            description => "Allow restores of encrypted volumes, which decrypt them, and their backups to an unencrypted repository.",
+            type => 'boolean',
+            default => 0,
+        },
     };
 }
 
@@ -58,6 +63,7 @@ sub options {
         'max-protected-backups' => { optional => 1 },
         is_mountpoint => { optional => 1 },
         'cairn-passphrase-file' => { optional => 1 },
+        'cairn-backup-unencrypted' => { optional => 1 },
     };
 }
 

@@ -77,6 +77,11 @@ sub properties {
             type => 'boolean',
             default => 0,
         },
+        'cairn-export-unencrypted' => {
+            description => "Allow transfers of encrypted volumes to other storages, which get them unencrypted.",
+            type => 'boolean',
+            default => 0,
+        },
     };
 }
 
@@ -93,10 +98,11 @@ sub options {
         'cairn-replicas' => { optional => 1 },
         'cairn-keep' => { optional => 1 },
         'cairn-device' => { optional => 1 },
+        'cairn-export-unencrypted' => { optional => 1 },
     };
 }
 
-# Proxmox stores what this adds to the configuration. The node that adds a storage need not use it.
+# Proxmox stores what this adds to the configuration.
 sub on_add_hook {
     my ($class, $storeid, $scfg, %sensitive) = @_;
 
@@ -104,7 +110,7 @@ sub on_add_hook {
     if (my $id = eval { Cairn::Proxmox::Command::cluster_id($scfg, 10) }) {
         $scfg->{'cairn-cluster'} = $id;
     } else {
-        warn "storage $storeid is not tied to a cairn cluster: set its cairn-cluster later\n$@";
+        die "cannot tie storage $storeid to a cairn cluster: add it on one of that cluster's hosts, or give --cairn-cluster\n$@";
     }
     return undef;
 }
