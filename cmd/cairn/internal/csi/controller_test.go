@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -112,6 +113,11 @@ func (k *kubernetes) cloneUsesOwnClass(t *testing.T) {
 	}
 	if v.Tenant != "acme" || v.Key != "default" || v.Qos == nil || v.Qos.IOPS != 500 {
 		t.Errorf("the clone is of tenant %q, with key %q and limits %+v", v.Tenant, v.Key, v.Qos)
+	}
+	_, err := csi.NewControllerClient(k.conn).CreateVolume(t.Context(), &csi.CreateVolumeRequest{Name: "racked", Parameters: map[string]string{"domain": "rack"},
+		VolumeContentSource: from, VolumeCapabilities: []*csi.VolumeCapability{rawBlock}})
+	if err == nil || !strings.Contains(err.Error(), "not per rack") {
+		t.Errorf("a clone whose class asks for another failure domain: %v", err)
 	}
 }
 

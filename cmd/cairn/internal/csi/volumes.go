@@ -195,6 +195,9 @@ func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 		if _, err := sizeFor(r, from.size); err != nil {
 			return err
 		}
+		if has := from.volume.Domain; op.Domain != "" && op.Domain != "host" && op.Domain != has {
+			return gstatus.Errorf(codes.InvalidArgument, "a clone has one replica per %s, like its source, and not per %s: use a StorageClass without that domain", has, op.Domain)
+		}
 		return d.clone(ctx, op, from)
 	}
 	cluster, err := d.clusterID(ctx)
