@@ -12,6 +12,10 @@ export const choice = (name: string, label: string, choices: Choice[], more: Par
 /** A number in which 0 and nothing both mean no limit. */
 export const limit = (name: string, label: string, now = 0): Field => ({ name, label, kind: "number", optional: true, half: true, value: now ? String(now) : "" });
 
+/** Overrides the refusal to back up encrypted data to an unencrypted repository. */
+export const decryptField: Field = { name: "unencrypted", label: "Allow an unencrypted copy", kind: "check", hint: "Otherwise encrypted volumes are backed up only to an encrypted repository." };
+export const decryption = (v: Values): Body => (v.unencrypted ? { unencrypted: true } : {});
+
 /** Writes a size as a field of the kind size holds it. */
 export function sizeText(bytes: number): string {
   const unit = bytes % 2 ** 40 === 0 ? 40 : bytes % 2 ** 30 === 0 ? 30 : 20;

@@ -24,11 +24,11 @@ export function Restore({ b, encrypted, repository }: { b: Backup; encrypted?: b
       text={`The backup is restored to a new volume${b.settings ? " with the original's settings" : ""}. Nothing is overwritten.`}
       fields={[
         { name: "name", label: "Name of the new volume", value: `${b.volume}-restored` },
-        { name: "encrypted", label: "Encrypt the volume", kind: "check", value: key || encrypted ? "yes" : "" },
+        { name: "encrypted", label: "Encrypt the volume", kind: "check", value: key || encrypted || !b.settings ? "yes" : "" },
       ]}
       disabled={b.state === "complete" ? undefined : `This backup is ${b.state}`}
       path={() => (repository ? to("repositories", repository, "restore") : "/backups/restore")}
-      body={(x) => ({ backup: `${b.volume}@${b.id}`, name: x.name, ...(x.encrypted ? { encryptedWith: key ?? "default" } : key && { unencrypted: true }) })}
+      body={(x) => ({ backup: `${b.volume}@${b.id}`, name: x.name, ...(x.encrypted ? { encryptedWith: key ?? "default" } : (key || !b.settings) && { unencrypted: true }) })}
       done={(_, x) => go(to("volumes", x.name))}
     />
   );

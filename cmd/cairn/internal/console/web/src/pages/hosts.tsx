@@ -193,7 +193,7 @@ export function HostPage({ name }: { name: string }) {
           </>
         )}
         {!h.up && <Action {...loseHost(name)} />}
-        <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." confirm={name} method="DELETE" path={() => at()} done={() => go("/hosts")} />
+        <Action may="removeHost" button="Remove" danger title={`Remove ${name}`} text="The host is removed from the cluster. It must be drained first." fields={[{ name: "forget", label: "I have copies of its encryption keys", kind: "check", hint: "Otherwise the host stays if volumes need a key that no other host has." }]} confirm={name} method="DELETE" path={(v) => at() + (v.forget ? "?forgetKey=true" : "")} done={() => go("/hosts")} />
       </Heading>
       <section>
       <Facts

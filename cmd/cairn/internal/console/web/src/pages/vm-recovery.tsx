@@ -3,7 +3,7 @@ import { Camera, Copy, DatabaseBackup } from "lucide-preact";
 import type { JSX } from "preact";
 import { Action } from "../action";
 import { useKnown } from "../api";
-import { choice, choicesOf } from "../fields";
+import { choice, choicesOf, decryptField, decryption } from "../fields";
 import { bytes, moment } from "../format";
 import { go, to } from "../route";
 import { DataTable, partOf, type Column } from "../table";
@@ -118,10 +118,10 @@ export function Recovery({ vm }: { vm: VM }): JSX.Element {
       button="Back up"
       title={`Back up ${vm.name}`}
       text="Only the changes since the last backup are copied. The VM keeps running."
-      fields={[choice("repository", "Repository", choicesOf(writable))]}
+      fields={[choice("repository", "Repository", choicesOf(writable)), decryptField]}
       disabled={writable.length ? undefined : "There is no writable repository: add one first"}
       path={(v) => to("repositories", v.repository, "vm-backups")}
-      body={() => ({ vm: vm.name })}
+      body={(v) => ({ vm: vm.name, ...decryption(v) })}
     />
   );
   return (

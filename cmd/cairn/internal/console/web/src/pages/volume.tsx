@@ -6,7 +6,7 @@ import { useKnown } from "../api";
 import { newestFirst } from "../backup-list";
 import { History } from "../chart";
 import { Chunks } from "../chunks";
-import { changed, choicesOf, limit, sizeLimit } from "../fields";
+import { changed, choicesOf, decryptField, decryption, limit, sizeLimit } from "../fields";
 import { bytes, micros, moment, outlook } from "../format";
 import { tagsField, tagsOf } from "../lists";
 import { Heading, Labels, userPairs, userTags } from "../page";
@@ -222,7 +222,8 @@ function Past({ v }: { v: Volume }) {
               title={`Back up ${v.name}`}
               text={`Changes since the last backup are copied to \`${repository || where}\`. The volume stays online.`}
               path={() => (repository ? to("repositories", repository, "backups") : to("volumes", v.name, "backups"))}
-              body={() => (repository ? { volumes: [v.name] } : {})}
+              fields={v.encryptedWith || v.requiredKeys?.length ? [decryptField] : []}
+              body={(x) => ({ ...(repository && { volumes: [v.name] }), ...decryption(x) })}
             />
           )}
         </>

@@ -2,7 +2,7 @@ import { Camera, Database, DatabaseBackup, Plus, Tag, Trash2 } from "lucide-prea
 import { useContext, useMemo } from "preact/hooks";
 import { Action, sizeOf } from "../action";
 import { useKnown } from "../api";
-import { choice, choicesOf } from "../fields";
+import { choice, choicesOf, decryptField, decryption } from "../fields";
 import { bytes, count } from "../format";
 import { listField, listOf, tagsField, tagsOf } from "../lists";
 import { Ago, Empty, Heading, Labels, timeOf, useNamePrefix, userTags } from "../page";
@@ -56,9 +56,9 @@ function Bulk({ rows }: { rows: VolumeRow[] }) {
         icon={DatabaseBackup}
         button="Back up"
         title={`Back up ${some}`}
-        fields={[choice("repository", "Repository", choicesOf(repositories))]}
+        fields={[choice("repository", "Repository", choicesOf(repositories)), decryptField]}
         disabled={repositories.length ? undefined : "There is no repository: add one first"}
-        each={(v) => rows.map((r) => ({ label: r.name, path: to("repositories", v.repository, "backups"), body: { volumes: [r.name] } }))}
+        each={(v) => rows.map((r) => ({ label: r.name, path: to("repositories", v.repository, "backups"), body: { volumes: [r.name], ...decryption(v) } }))}
       />
       <Action
         may="setVolume"
