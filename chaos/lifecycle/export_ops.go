@@ -100,7 +100,11 @@ func (r *round) dropExportSnapshots(ctx context.Context, id string) error {
 // verifyExport reads a volume without leaving it attached.
 func (r *round) verifyExport(ctx context.Context, name string, want image) error {
 	file := filepath.Join(r.dir, "verify.raw")
-	if _, err := r.insist(ctx, r.decrypting("volume", "export", name, file)...); err != nil {
+	args := r.decrypting("volume", "export", name, file)
+	if r.hasSafeCopies {
+		args = append(args, "--accept-loss") // the model knows what a loss may have changed
+	}
+	if _, err := r.insist(ctx, args...); err != nil {
 		return err
 	}
 	return errors.Join(readFile(file, want, name), os.Remove(file))

@@ -26,19 +26,29 @@ type ExportImage struct {
 	DecryptOption
 }
 
-// checkExport refuses to decrypt a volume or one of its snapshots unasked.
-func (s VolumeService) checkExport(ctx context.Context, name string, o DecryptOption) error {
-	volume, _ := ids.ParseName(name)
+// ExportVolume describes the export of a volume or a snapshot.
+type ExportVolume struct {
+	ExportImage
+	AcceptLoss bool `json:"-" flag:"accept-loss" doc:"export a snapshot that an accepted loss of data may have changed"`
+}
+
+// checkExport refuses to decrypt a volume or one of its snapshots unasked, or to pass other data off as a snapshot's.
+func (s VolumeService) checkExport(ctx context.Context, name string, o ExportVolume) error {
+	volume, snapshot := ids.ParseName(name)
 	v, err := s.Meta.Volume(ctx, volume)
 	if err != nil {
 		return err
+	}
+	if l := snapshotNamed(v, snapshot); l != nil && lossTime(v, l) != "" && !o.AcceptLoss {
+		return status.Errorf(status.Conflict, "snapshot %s may hold other data than when it was taken, because a loss was accepted at %s: export a backup from before that, "+
+			"or add --accept-loss", name, lossTime(v, l))
 	}
 	return o.checkVolumes("an exported image", "", v)
 }
 
 // Export writes a volume as it was at one instant, or a snapshot, to a new file.
-func (s VolumeService) Export(ctx context.Context, name string, to ExportImage) error {
-	if err := s.checkExport(ctx, name, to.DecryptOption); err != nil {
+func (s VolumeService) Export(ctx context.Context, name string, to ExportVolume) error {
+	if err := s.checkExport(ctx, name, to); err != nil {
 		return err
 	}
 	return to.write(func(f *os.File) error {
@@ -107,7 +117,7 @@ func skipHoles(dev Reader, bar Progress) func(int64) int64 {
 }
 
 // ExportStream writes a volume as it was at one instant, or a snapshot, sequentially to out.
-func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File, o DecryptOption) error {
+func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File, o ExportVolume) error {
 	if term.IsTerminal(int(out.Fd())) {
 		return status.Errorf(status.Invalid, "standard output is a terminal: specify a file, or pipe the output to a program")
 	}

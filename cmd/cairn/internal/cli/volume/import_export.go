@@ -17,7 +17,7 @@ var _ admin.Reader = (*admin.LentReader)(nil)
 
 // Export returns `cairn volume export`.
 func Export(c *command.Cluster) *cobra.Command {
-	var to admin.ExportImage
+	var to admin.ExportVolume
 	cmd := &cobra.Command{
 		Use: "export NAME FILE", Short: "Export a volume or snapshot to a sparse raw image file", Args: cobra.ExactArgs(2),
 		Long: `Export a volume or snapshot to a new, sparse raw image file. The file appears when it is complete.
@@ -28,7 +28,7 @@ is not encrypted, so an encrypted volume needs --no-encrypt.`,
 		Example: "  cairn volume export root root.raw\n  cairn volume export root@monday root.raw\n  cairn volume export root@monday - | zstd > root.raw.zst",
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if to.Path = args[1]; to.Path == "-" {
-				return s.Volumes().ExportStream(ctx, args[0], os.Stdout, to.DecryptOption)
+				return s.Volumes().ExportStream(ctx, args[0], os.Stdout, to)
 			}
 			return s.Volumes().Export(ctx, args[0], to)
 		}),
