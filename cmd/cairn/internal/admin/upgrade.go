@@ -33,6 +33,7 @@ type Upgrade struct {
 	Rollback   bool          // away from this version
 	Single     bool          // Exec or Undo ignores its machine, which suits only a cluster of one
 	AllowPause bool          // restart even machines that the quorum or a volume depends on
+	SkipResync []string      // volumes whose replicas need not resync, if they are out of sync at the start
 	DryRun     bool          // only check, and list the machines
 	BackupDir  string        // for the backup of the metadata
 	Timeout    time.Duration // of Exec, of Undo and of each wait
@@ -52,6 +53,8 @@ type upgrader struct {
 	cluster *health.Cluster // the latest status, without the scratch volume
 	begun   string          // the machine that the scratch volume names; "" if there is none
 	stopped time.Time       // the latest time at which this run or an earlier one may have stopped a host
+
+	skipped map[volumeReplica]bool // those of SkipResync that have not been seen in sync; cluster lacks them
 }
 
 // Upgrade changes one machine after another, and stops at the first failure.
@@ -98,11 +101,30 @@ func (u *upgrader) look(ctx context.Context) error {
 		return err
 	}
 	u.cluster, u.begun = w, ""
+	u.hideSkipped()
 	if i := slices.IndexFunc(w.Volumes, func(v health.Volume) bool { return v.Name == scratchVolume && v.Tags[scratchTag] != "" }); i >= 0 {
 		u.begun = w.Volumes[i].Tags[scratchTag]
 		w.Volumes = slices.Delete(w.Volumes, i, i+1)
 	}
 	return nil
+}
+
+// volumeReplica names a member of a volume.
+type volumeReplica struct{ volume, store string }
+
+// hideSkipped removes the replicas that nobody waits for from the status.
+func (u *upgrader) hideSkipped() {
+	before := u.skipped
+	u.skipped = map[volumeReplica]bool{}
+	for i, v := range u.cluster.Volumes {
+		u.cluster.Volumes[i].Members = slices.DeleteFunc(v.Members, func(m health.Member) bool {
+			r := volumeReplica{v.Name, m.Store}
+			if !m.InSync && (before[r] || before == nil && slices.Contains(u.SkipResync, v.Name)) {
+				u.skipped[r] = true
+			}
+			return u.skipped[r]
+		})
+	}
 }
 
 // heartbeatWait is the time in which every running host reports to a new metadata leader.
@@ -196,7 +218,7 @@ func (u *upgrader) checkSpare(ctx context.Context, m health.Machine) error {
 	suppose := func(s *risk.Store) { s.Up, s.Stopping = s.Up || awaited(s.ID), m.HasHost(s.Host.Name) }
 	resync := func(v *pb.Volume) {
 		for _, r := range v.Members {
-			r.InSync = r.InSync || awaited(string(r.Store))
+			r.InSync = r.InSync || awaited(string(r.Store)) && !u.skipped[volumeReplica{v.Name, fmt.Sprintf("%x", r.Store)}]
 		}
 	}
 	outage := health.Outage{NoQuorum: u.cluster.QuorumNeedsMachine(m)}

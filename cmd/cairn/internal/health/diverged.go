@@ -74,12 +74,13 @@ func adviseFinish(findings []Finding, v Volume, away map[string]offlineStore, ve
 		_, gone := away[m.Store]
 		return m.State == "out" && !gone
 	})
+	steps := fmt.Sprintf("upgrade any remaining machines with `cairn upgrade --skip-resync %s --exec COMMAND`, and run `cairn upgrade finish`", v.Name)
 	for i, f := range findings {
 		switch {
 		case f.Code == "replica-diverged":
-			findings[i].Next = "first run `cairn upgrade finish`, and wait a minute; then, " + f.Next
+			findings[i].Next = "first " + steps + "; a minute later, " + f.Next
 		case suspect && (f.Code == "replicas-missing" || f.Code == "last-replica"):
-			findings[i].Next += "; a replica that never resyncs may have flushed writes that the volume lacks: after `cairn upgrade finish`, `cairn status` shows your choices"
+			findings[i].Next += "; a replica that never resyncs may have flushed writes that the volume lacks: " + steps + "; `cairn status` then shows your choices"
 		}
 	}
 }

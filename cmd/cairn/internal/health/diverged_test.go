@@ -39,7 +39,9 @@ func TestDivergedReplicaNeedsAFinishedUpgrade(t *testing.T) {
 			w := &Cluster{Meta: []MetaNode{{Uses: version}}, Volumes: []Volume{{Name: "db", Replicas: 2,
 				Members: []Member{{Store: "aaaaaaaa", InSync: true}, {Store: "bbbbbbbb", State: shown}}}}}
 			got := volumeFindings(w, time.Now())
-			named := slices.ContainsFunc(got, func(f Finding) bool { return strings.Contains(f.Next, "`cairn upgrade finish`") })
+			named := slices.ContainsFunc(got, func(f Finding) bool {
+				return strings.Contains(f.Next, "--skip-resync db") && strings.Contains(f.Next, "`cairn upgrade finish`")
+			})
 			if named != (version == 8 && shown != "joining") {
 				t.Errorf("%s at version %d: %+v", shown, version, got)
 			}

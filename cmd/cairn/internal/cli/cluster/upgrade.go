@@ -76,6 +76,7 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 	f.StringVar(&line, "exec", "", "shell command that installs the release on {machine} and restarts its daemons")
 	f.StringVar(&undo, "undo", "", "shell command that reverses --exec on a {machine} that fails")
 	f.BoolVar(&r.AllowPause, "allow-pause", false, "also restart machines that the quorum or a volume depends on; I/O waits meanwhile")
+	f.StringSliceVar(&r.SkipResync, "skip-resync", nil, "volumes whose out-of-sync replicas are not waited for, because they have diverged; a host of release 1.2.0 may overwrite those")
 	f.BoolVar(&r.DryRun, "dry-run", false, "list the machines in their order, and change nothing")
 	f.StringVar(&r.BackupDir, "backup-dir", ".", "directory for the backup of the metadata")
 	units.SpanVar(f, &r.Timeout, "timeout", 10*time.Minute, "time limit of each command, and of each wait for the cluster")
