@@ -1,9 +1,11 @@
 package volume_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -46,6 +48,16 @@ func TestChangesNameWhatTheySaw(t *testing.T) {
 		ok(o.remove, "--if-match", seen)
 		testkit.WantText(t, run(o.remove, "--if-match", seen), "does not exist")
 	}
+
+	ok("api token zoe --role viewer")
+	account := func() string {
+		users := testkit.Decode[[]admin.User](t, ok("user ls -o json"))
+		return users[slices.IndexFunc(users, func(u admin.User) bool { return u.Name == "zoe" })].ETag
+	}
+	asViewer := account()
+	ok("user set zoe --role operator --if-match", asViewer)
+	testkit.WantText(t, run("user rm zoe --if-match", asViewer), "has changed")
+	ok("user rm zoe --if-match", account())
 
 	store := c.StoresOfHost("host-1")[0].ID
 	for _, o := range []struct{ list, change, again string }{

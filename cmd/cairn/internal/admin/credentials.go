@@ -25,6 +25,8 @@ type User struct {
 	Created   string `json:"created"`   // "": unknown
 	CreatedBy string `json:"createdBy"` // the id of the credential with which the user created this token
 	LastUsed  string `json:"lastUsed"`  // "": no use is recorded
+
+	ETag string `json:"etag,omitempty"` // of the user, with all their credentials
 }
 
 func timeOrNone(unixNs int64) string {
@@ -53,6 +55,7 @@ func (s UserService) List(ctx context.Context) ([]User, error) {
 		users = append(users, User{Name: state.UserName(id.Name), Role: id.Role, Until: timeOrNone(id.UntilUnixNs), ID: state.KeyID(id.Key), Kind: id.Kind,
 			Created: timeOrNone(id.CreatedUnixNs), CreatedBy: state.KeyID(id.Parent), LastUsed: timeOrNone(c.UsedUnixNs)})
 	}
+	tagAccounts(users)
 	return users, err
 }
 

@@ -43,7 +43,7 @@ var objectReaders = map[string]func(*Session, context.Context, string) (any, err
 	"VM": (*Session).readVM, "guest": (*Session).readGuest, "VM snapshot": (*Session).readVMSnapshot,
 	"NIC": (*Session).readNIC, "disk": (*Session).readDisk, "network": (*Session).readNetwork, "placement": (*Session).readPlacement,
 	"policy": (*Session).readPolicy, "repository": (*Session).readRepository, "standby": (*Session).readStandby,
-	"tenant": (*Session).readTenant, "user": (*Session).readUser, "credential": (*Session).readCredential,
+	"tenant": (*Session).readTenant, "user": (*Session).readUser, "account": (*Session).readAccount, "credential": (*Session).readCredential,
 	"host": (*Session).readHost, "store": (*Session).readStore, "stores": (*Session).readStores, "metadata node": (*Session).readMetaNode,
 	"notification target": (*Session).readNotifyTarget,
 }
@@ -228,7 +228,7 @@ func (s *Session) credentialsThat(ctx context.Context, match func(User) bool) (f
 	}
 	pending, err := s.Users().Pending(ctx)
 	for _, u := range append(all, pending...) {
-		if u.LastUsed = ""; match(u) {
+		if u.LastUsed, u.ETag = "", ""; match(u) {
 			found = append(found, u)
 		}
 	}
@@ -246,6 +246,37 @@ func (s *Session) readUser(ctx context.Context, name string) (any, error) {
 		return nil, err
 	}
 	return s.credentialsThat(ctx, func(u User) bool { return u.Name == name })
+}
+
+// accountsOf returns each user's credentials, without what their use changes. Unlike readUser, it leaves out login
+// tokens, which only administrators see.
+func accountsOf(credentials []User) map[string][]User {
+	accounts := map[string][]User{}
+	for _, u := range credentials {
+		u.LastUsed, u.ETag = "", ""
+		accounts[u.Name] = append(accounts[u.Name], u)
+	}
+	return accounts
+}
+
+// tagAccounts gives each credential the tag of its user's account.
+func tagAccounts(credentials []User) {
+	tags := map[string]string{}
+	for name, account := range accountsOf(credentials) {
+		tags[name], _ = etag.Hash(account) // it holds only strings
+	}
+	for i, u := range credentials {
+		credentials[i].ETag = tags[u.Name]
+	}
+}
+
+func (s *Session) readAccount(ctx context.Context, name string) (any, error) {
+	all, err := s.Users().List(ctx)
+	account := accountsOf(all)[name]
+	if account == nil {
+		err = cmp.Or(err, errAbsent)
+	}
+	return account, err
 }
 
 func (s *Session) readCredential(ctx context.Context, id string) (any, error) {

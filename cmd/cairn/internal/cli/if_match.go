@@ -28,6 +28,7 @@ var conditional = map[string]string{
 	"tenant":              "tenant rm,tenant set",
 	"host":                "host ban,host drain,host lost,host maintenance,host resume,host rm",
 	"store":               "store grow,store replace,store resume,store retire,store rm",
+	"account":             "user rm,user set",
 	"notification target": "notify rm,notify set",
 }
 
