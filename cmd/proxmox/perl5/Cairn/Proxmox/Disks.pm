@@ -128,7 +128,10 @@ sub free_image {
     }
 
     $class->unmap_volume($storeid, $scfg, $volname);
-    cairn($scfg, ['volume', 'detach', $name]);
+    eval { cairn($scfg, ['volume', 'detach', $name]) };
+    if (my $err = $@) { # if it could only not fence a lost host, the removal does that
+        die $err if ask($scfg, ['volume', 'show', $name])->{attachedOn};
+    }
     my @keep = $v->{origin} ? '--now' : ('--keep', $scfg->{'cairn-keep'} // '24h'); # a clone would keep its template too
     @keep = ('--now') if $volname =~ m/^vm-\d+-fleece-\d+$/; # scratch space of a backup
     cairn($scfg, ['volume', 'rm', $name, @keep]);
