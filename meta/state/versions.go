@@ -97,6 +97,7 @@ var migrations = [Format + 1][]func(*apply){
 	//   - Replicas that return late, with flushed writes that their volume lacks, are kept.
 	//   - A rollback keeps a NIC's firewall rules. A key of single sign-on records its account.
 	//   - The last administrator keeps access. A VM records that its guest has not shut down for an eviction.
+	//   - A rollback keeps what it replaces. The undo of a restore in place spares a disk that the restore has removed.
 	//   - A repository's condition says why it cannot be opened, and how many doubtful objects sweeps keep.
 	9: nil,
 }

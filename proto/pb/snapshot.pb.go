@@ -858,8 +858,8 @@ func (x *CloneVolume) GetWrappedBy() string {
 	return ""
 }
 
-// RollbackVolume reverts a volume to a snapshot, discarding everything written since the last
-// snapshot. It is refused while the volume is attached.
+// RollbackVolume reverts a volume to a snapshot. From state version 9 on, the previous top layer stays
+// as a snapshot that expires. It is refused while the volume is attached.
 type RollbackVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
