@@ -212,7 +212,7 @@ func checkOutputs(history, report string) error {
 	if report == "" {
 		return err
 	}
-	return cmp.Or(err, command.CheckOutputFile(report+".json", `\{\s*"version": \d+,\s*"subject":`),
+	return cmp.Or(err, command.CheckOutputFile(report+".json", `\{\s*("version": \d+,\s*)?"subject":`),
 		command.CheckOutputFile(report+".xml", `<\?xml.*\s*<testsuite`), command.CheckOutputFile(report+".html", `<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n`))
 }
 
