@@ -89,10 +89,13 @@ func TestAutomaticBackupsAreBoundedAndRestorable(t *testing.T) {
 	st.set = set
 	st.restore(file, 0)
 	st.oneCluster("v")
+	wantUnreadableBackupKept(t, st.nodes[0])
+}
 
-	s, unreadable := st.nodes[0], time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
-	file = filepath.Join(dir, unreadable.Format(backupName))
-	if err := os.Mkdir(file, 0o700); err != nil {
+// wantUnreadableBackupKept takes a node that was restored.
+func wantUnreadableBackupKept(t *testing.T, s *Server) {
+	dir, unreadable := t.TempDir(), time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
+	if err := os.Mkdir(filepath.Join(dir, unreadable.Format(backupName)), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	restored := &Server{cfg: Config{BackupDir: dir}, fsm: s.fsm, log: s.log}
