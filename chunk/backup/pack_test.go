@@ -169,7 +169,8 @@ func TestSweepKeepsPacksWhoseReferenceMoves(t *testing.T) {
 	ctx := t.Context()
 	atEveryRequest(t, packedFormat, func(r, other *Repo, _ *MemStorage, meddle *func()) {
 		d := twoPieces()
-		x := backUp(t, other, d, "1", nil)
+		x := backUp(t, other, d, "1", backUp(t, other, d, "0", nil))
+		ok(t, other.Expire(ctx, "db@0")) // only references keep the packs of a deleted backup
 		*meddle = func() {
 			x = backUp(t, other, d, "2", x)
 			ok(t, other.Expire(ctx, "db@1"))
