@@ -305,6 +305,7 @@ export interface Host {
   dataAddr: string;
   diskProblems?: DiskProblem[];
   drained: boolean;
+  etag?: string;
   keyTroubles?: KeyTrouble[];
   keys?: Record<string, string>;
   labels: Record<string, string>;
@@ -338,6 +339,7 @@ export interface HostDetail {
   departures?: Departure[];
   diskProblems?: DiskProblem[];
   drained: boolean;
+  etag?: string;
   keyTroubles?: KeyTrouble[];
   keys?: Record<string, string>;
   labels: Record<string, string>;
@@ -1108,6 +1110,7 @@ export interface Store {
   capacityBytes: number;
   class: string;
   drives?: Drive[];
+  etag?: string;
   fillBytesPerSecond: number;
   host: string;
   id: string;
@@ -1131,6 +1134,7 @@ export interface StoreDetail {
   capacityBytes: number;
   copiesLeft: number;
   drives?: Drive[];
+  etag?: string;
   host: string;
   id: string;
   incarnation: number;
@@ -1291,6 +1295,7 @@ export interface Upgraded {
 export interface User {
   created: string;
   createdBy: string;
+  etag?: string;
   id: string;
   kind: string;
   lastUsed: string;
