@@ -9,21 +9,30 @@ import (
 	"fmt"
 	"slices"
 	"syscall"
-
-	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// mayLoseLastSecond reports whether each member of a volume has all its data, and no volume has only one replica.
+// mayLoseLastSecond reports whether each member of a volume has all its data.
 func (r *round) mayLoseLastSecond(id string) bool {
 	v := r.seen(id)
-	return r.usable(id) != nil && !r.inVM(id) && v.Origin == nil && v.Replicas > 1 && len(v.Members) == int(v.Replicas) &&
-		!slices.ContainsFunc(r.byAge(), func(v *pb.Volume) bool { return v.Replicas == 1 })
+	return r.usable(id) != nil && !r.inVM(id) && v.Origin == nil && v.Replicas > 1 && len(v.Members) == int(v.Replicas)
+}
+
+// discardSingleReplicas removes the volumes that nothing could bring back, and their clones.
+func (r *round) discardSingleReplicas(ctx context.Context) error {
+	var names []string
+	gone := map[uint64]bool{}
+	for _, v := range r.byAge() {
+		if gone[v.Id] = v.Replicas == 1 || gone[v.Origin.GetVolumeId()]; gone[v.Id] {
+			names = append(names, v.Name)
+		}
+	}
+	return r.discard(ctx, names...)
 }
 
 // loseLastSecond requires that the other replicas keep the writes, and that a recovery brings them back.
 func loseLastSecond(ctx context.Context, r *round, a []string) error {
 	id := a[0]
-	if err := r.prepareEpisode(ctx); err != nil {
+	if err := inOrder(ctx, r.prepareEpisode, r.discardSingleReplicas); err != nil {
 		return err
 	}
 	if !r.mayLoseLastSecond(id) {

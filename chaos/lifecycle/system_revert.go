@@ -42,8 +42,8 @@ type episode struct {
 // episodeOfRound has its own random numbers, so that the other rounds of a seed stay as they are.
 func episodeOfRound(seed, number uint64) episode {
 	rng := rand.New(rand.NewPCG(seed, ^number))
-	if kind := number % 4; kind == 1 || kind == 2 {
-		return episode{at: 30 + rng.IntN(120), revert: kind == 1, left: 4 + rng.IntN(12)}
+	if kind := number % 4; kind >= 2 {
+		return episode{at: 25 + rng.IntN(50), revert: kind == 3, left: 4 + rng.IntN(12)}
 	}
 	return episode{}
 }
@@ -56,31 +56,37 @@ func (g *generator) queueEpisode() {
 	case e.usual != nil:
 		g.enabled, e.usual = e.usual, nil
 		g.queue = append(g.queue, Step{Op: "revert-system-disks"})
-	case e.at == 0 || g.coverage.steps < e.at || g.impaired() || !g.mayGoBack():
+	case e.at == 0 || g.coverage.steps < e.at || !g.mayGoBack():
 	case e.revert:
 		e.at, e.usual = 0, g.enabled
 		g.enabled = slices.DeleteFunc(slices.Clone(operations), func(op *operation) bool { return !slices.Contains(recordedOperations, op.name) })
 		g.queue = append(g.queue, Step{Op: "save-system-disks"})
-	default:
-		if id := g.volume(func(id string, _ *volume) bool { return g.mayLoseLastSecond(id) }); id != "" {
-			e.at, g.queue = 0, append(g.queue, Step{Op: "lose-last-second", Args: []string{id}})
+	case len(g.hosts) >= 3 && !g.impaired():
+		id := g.volume(func(id string, _ *volume) bool { return g.mayLoseLastSecond(id) })
+		if id == "" {
+			id = g.name("v")
+			g.queue = append(g.queue, Step{Op: "create", Args: []string{id, "64M", "2", noKey}}, Step{Op: "attach", Args: []string{id, g.hosts[0].name}}, Step{Op: "write", Args: []string{id, "1"}})
 		}
+		e.at, g.queue = 0, append(g.queue, Step{Op: "lose-last-second", Args: []string{id}})
 	}
 }
 
 // mayGoBack reports whether the model can follow an episode: no guest runs, no command is in doubt, and the stores
 // have no volumes that a restore has left behind.
 func (r *round) mayGoBack() bool {
-	return len(r.guestVolumes) == 0 && !r.guarded && r.late == nil && !r.restored && len(r.model.volumes) > 0 && len(r.incompleteVolumes()) == 0
+	return len(r.guestVolumes) == 0 && !r.guarded && r.late == nil && !r.restored && len(r.model.volumes) > 0
 }
 
-// prepareEpisode ends all other faults. It skips the step for a program that has no eras.
+// prepareEpisode ends all other faults, and removes what interrupted copies have left. It skips the step for a program that has no eras.
 func (r *round) prepareEpisode(ctx context.Context) error {
 	reply, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
 	if err != nil || reply.StateVersion < state.RevertFormat {
 		return cmp.Or(err, errSkipped)
 	}
-	return inOrder(ctx, r.repair, r.returnToService, r.awaitTasks, r.undeleteAll, r.settle)
+	if err := inOrder(ctx, r.repair, r.returnToService, r.awaitTasks, r.undeleteAll, r.settle); err != nil {
+		return err
+	}
+	return r.discard(ctx, r.incompleteVolumes()...)
 }
 
 func (d *daemon) systemSnapshot() string { return d.stateDir() + ".snapshot" }
