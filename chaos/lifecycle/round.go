@@ -371,6 +371,13 @@ func snapshotsOf(v *pb.Volume) map[string]*pb.Layer {
 	return all
 }
 
+// hasSnapshotAbove reports whether a volume has a snapshot, even a hidden one, that is larger than size.
+func hasSnapshotAbove(v *pb.Volume, size int64) bool {
+	return slices.ContainsFunc(v.GetLayers(), func(l *pb.Layer) bool {
+		return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && int64(l.SizeBytes) > size
+	})
+}
+
 // userSnapshots names the snapshots that are not those of backups or of the policy.
 func userSnapshots(v *pb.Volume) []string {
 	return slices.DeleteFunc(sortedKeys(snapshotsOf(v)), func(name string) bool { return kindOf(name) != name })

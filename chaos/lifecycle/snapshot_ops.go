@@ -112,7 +112,7 @@ func planFlatten(r *round, a []string) *command {
 		return nil
 	}
 	return &command{args: []string{"volume", "flatten", v.name}, volumes: a[:1], busy: true,
-		promised: seen.Origin != nil && len(snapshotsOf(seen)) == 0 && v.shrunkFrom == 0 && r.roomFor(v.replicas),
+		promised: seen.Origin != nil && !hasSnapshotAbove(seen, 0) && v.shrunkFrom == 0 && r.roomFor(v.replicas),
 		then: func(context.Context, string) error {
 			if r.seen(a[0]).GetOrigin() != nil {
 				return violated(settings, "%s was flattened with status 0, and still has its origin", v.name)

@@ -114,10 +114,7 @@ func planShrink(r *round, a []string) *command {
 	if v == nil || size >= v.size {
 		return nil
 	}
-	fits := true
-	for _, l := range snapshotsOf(r.seen(a[0])) {
-		fits = fits && int64(l.SizeBytes) <= size
-	}
+	fits := !hasSnapshotAbove(r.seen(a[0]), size)
 	args := []string{"volume", "resize", v.name, "--size", a[1], "--force"}
 	c := &command{args: append(slices.Clone(args), "--discard-tail"), volumes: a[:1], promised: fits, refused: !fits,
 		effect: onVolume(a[0], func(v *volume) { v.shrunkFrom, v.size = max(v.shrunkFrom, v.size), size })}

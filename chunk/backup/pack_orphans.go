@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -161,7 +160,7 @@ func (r *Repo) CheckNoneLost(ctx context.Context, volume string) error {
 
 func (r *Repo) errLost(pack string) error {
 	return status.Errorf(status.Corrupt, "%s/%s belongs to a backup whose index is missing, although no deletion is recorded: check that the repository is mounted and "+
-		"complete; if it is, give that backup up with `cairn repo sweep %s --abandon`", r.b, packPath(pack), ids.ShellWord(r.b.String()))
+		"complete; if it is, give that backup up with `cairn repo sweep REPO --abandon`, by the repository's name if it is registered", r.b, packPath(pack))
 }
 
 // abandonOrphans records the backups of all orphans as deleted, and returns their number. Storage that is

@@ -83,8 +83,8 @@ func (s *survey) checkRecords() error {
 func (s *survey) startFrom(r *Record) {
 	old, v, rec := s.Volume, proto.CloneOf(s.Volume), proto.CloneOf(r.Volume)
 	v.SizeBytes, v.ShrunkFrom, v.Replicas, v.Top, v.LastLayer, v.Layers = rec.SizeBytes, rec.ShrunkFrom, rec.Replicas, rec.Top, rec.LastLayer, rec.Layers
-	for i, l := range v.Layers { // a record omits owners, holds and descriptions
-		if b := s.backupLayer(l.Id); b != nil && b.State == l.State && b.Name == l.Name {
+	for i, l := range v.Layers { // a record omits holds, descriptions, and all owners but a rollback, whose snapshot a user can take over
+		if b := s.backupLayer(l.Id); b != nil && b.State == l.State && b.Name == l.Name && (b.Owner != "rollback" || l.Owner == b.Owner) {
 			v.Layers[i] = proto.CloneOf(b)
 			v.Layers[i].HasParent, v.Layers[i].Parent = l.HasParent, l.Parent
 		}

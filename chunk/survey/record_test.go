@@ -77,3 +77,14 @@ func TestDivergedReplicaStaysAsItIs(t *testing.T) {
 		}
 	}
 }
+
+// A hold has made the snapshot of a rollback the user's own after the backup, so it must not expire.
+func TestHeldSnapshotOfARollbackStaysTheUsers(t *testing.T) {
+	for _, owner := range []string{"", "rollback"} {
+		in := restored("s").both(written(0, 1, 1), written(1, 2, 2)).with(func(in *Input) { in.Volume.Layers[0].Owner = "rollback" })
+		res, err := Reconcile(*in.recorded(func(r *Record) { r.Volume.Layers[0].Owner = owner }))
+		if err != nil || res.Found.Layers[0].Owner != owner {
+			t.Errorf("the record has the owner %q, and the result is %v, %v", owner, res, err)
+		}
+	}
+}

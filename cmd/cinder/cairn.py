@@ -232,11 +232,12 @@ class CairnDriver(driver.VolumeDriver):
 
     def _flatten_one(self, clone):
         """Flatten in a task that goes on if cinder-volume is stopped."""
+        flatten = ('volume', 'flatten', clone, '--drop-snapshots')
         try:
-            task = self._cairn('volume', 'flatten', clone, '--detach').strip()
+            task = self._cairn(*flatten, '--detach').strip()
         except exception.VolumeBackendAPIException:
             # A cluster has no tasks before "cairn upgrade finish".
-            self._cairn('volume', 'flatten', clone)
+            self._cairn(*flatten)
             return
         if task:
             self._cairn('task', 'wait', task)

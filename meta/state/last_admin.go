@@ -3,7 +3,9 @@
 package state
 
 import (
-	"slices"
+	"cmp"
+	"math"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -12,15 +14,19 @@ import (
 // lastAdminFormat is the first state version in which keepingAdmin refuses.
 const lastAdminFormat = 9
 
+// adminNotice is how long an administrator's key must stay valid to take the place of one that lasts longer.
+const adminNotice = int64(24 * time.Hour)
+
 // keepingAdmin returns a handler that refuses a change of the key list after which no administrator has
-// a valid key. It admits callers who need no key to return: root on a metadata node, and a provider's users.
+// such a key. It admits callers who need no key to return: root on a metadata node, and a provider's users.
 func keepingAdmin[Op any](change func(*apply, Op) (*pb.Result, error)) func(*apply, Op) (*pb.Result, error) {
 	return func(a *apply, op Op) (res *pb.Result, err error) {
-		if FormatOf(a.kv) < lastAdminFormat || a.cmd.LastAdmin || !IsPerson(a.cmd.Owner) || a.isProviderName(a.cmd.Owner) || !a.hasAdmin() {
+		if FormatOf(a.kv) < lastAdminFormat || a.cmd.LastAdmin || !IsPerson(a.cmd.Owner) || a.isProviderName(a.cmd.Owner) {
 			return change(a, op)
 		}
+		needed := min(a.adminUntil(), a.now+adminNotice)
 		err = a.atomically(func(a *apply) error {
-			if res, err = change(a, op); err != nil || a.hasAdmin() {
+			if res, err = change(a, op); err != nil || a.adminUntil() >= needed {
 				return err
 			}
 			return status.Errorf(status.Held, "that would lock out the last administrator, and afterwards only root on a metadata node could manage users: "+
@@ -30,8 +36,13 @@ func keepingAdmin[Op any](change func(*apply, Op) (*pb.Result, error)) func(*app
 	}
 }
 
-func (a *apply) hasAdmin() bool {
-	return slices.ContainsFunc(TrustOf(a.kv).GetKeys(), func(id *pb.Identity) bool {
-		return id.Role == "admin" && id.RemovedUnixNs == 0 && !overdue(id, a.now)
-	})
+// adminUntil returns the time at which the last key of an administrator expires, or now if none is valid.
+func (a *apply) adminUntil() int64 {
+	until := a.now
+	for _, id := range TrustOf(a.kv).GetKeys() {
+		if id.Role == "admin" && id.RemovedUnixNs == 0 {
+			until = max(until, cmp.Or(id.UntilUnixNs, math.MaxInt64))
+		}
+	}
+	return until
 }

@@ -37,3 +37,14 @@ func TestTwoAdministratorsCannotLockEachOtherOut(t *testing.T) {
 		}
 	}
 }
+
+func TestShortTokenDoesNotReplaceTheLastAdministrator(t *testing.T) {
+	for seconds, want := range map[int64]status.Kind{5: status.Held, 30 * 86400: status.OK} {
+		p := newPeople(t, Format)
+		p.login("user/ann", "admin", "ann")
+		p.want(status.OK, p.token("user/ann", "ann", "token", seconds))
+		logout := revocation("ann", true)
+		logout.Owner = "user/ann"
+		p.want(want, p.run(logout))
+	}
+}

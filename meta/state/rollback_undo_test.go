@@ -84,9 +84,11 @@ func TestAnotherTenantDoesNotGetWhatARollbackKeeps(t *testing.T) {
 	c := beforeRollback(t, Format)
 	c.ok(rollback("v", "s"))
 	c.ok(commandOf(&pb.SetTenant{Tenant: "acme"}))
-	if v := c.ok(commandOf(&pb.UpdateVolume{Volume: "v", Tenant: new("acme")})).Volume; layer(v, 1) != nil {
-		t.Errorf("the tenant has got %v", v)
-	}
+	move := func() *pb.Command { return commandOf(&pb.UpdateVolume{Volume: "v", Tenant: new("acme")}) }
+	c.rejected(move(), status.Held, "v@before-rollback-1")
+	c.wantKept(1)
+	c.ok(commandOf(&pb.DeleteSnapshot{Volume: "v", Name: "before-rollback-1"}))
+	c.ok(move())
 }
 
 func TestRollbackDestroysNoTail(t *testing.T) {

@@ -87,13 +87,14 @@ func (a *apply) giveTo(v *pb.Volume, tenant string) error {
 	if err := cmp.Or(a.checkTenant(tenant), a.checkTenantChange(v), a.checkUnused(v, tenant)); err != nil {
 		return err
 	}
+	if kept := rollbackLayers(v); len(kept) > 0 {
+		return status.Errorf(status.Held, "volume %s keeps data from before a rollback, which would move with it: delete that with `cairn snapshot rm %[1]s@%s`, "+
+			"or make it an ordinary snapshot with `cairn snapshot hold`", v.Name, kept[0].Name)
+	}
 	v.Tenant, v.SharedWith = tenant, nil
 	v.Parting = a.readsWithForeignKey(v)
 	if err := a.legacyQuota(tenant, c.logical, c.physical+a.toCopy(v)); err != nil {
 		return err
-	}
-	for _, l := range rollbackLayers(v) { // the new tenant must not get data that the old one does not see
-		a.disownSnapshot(v, l, false)
 	}
 	if tenant == "" {
 		a.event("volume %s belongs to no tenant", v.Name)

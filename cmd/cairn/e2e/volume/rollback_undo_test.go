@@ -30,7 +30,9 @@ func TestRollbackCanBeUndone(t *testing.T) {
 	}
 	n.OK("snapshot", "rm", "v@s", "--wait")
 	n.OK("snapshot", "rollback", undo)
-	n.OK("volume", "flatten", "v")
+	n.Fails("add --drop-snapshots to delete before-rollback-", "volume", "flatten", "v")
+	n.Fails("add --drop-snapshots to delete before-rollback-", "volume", "resize", "v", "--size", "4M")
+	n.OK("volume", "flatten", "v", "--drop-snapshots")
 	if got := n.Image("v")[0]; got != 2 {
 		t.Errorf("after the undo, the volume has %d", got)
 	}

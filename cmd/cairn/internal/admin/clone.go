@@ -34,12 +34,12 @@ func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume
 // FlattenVolume names a clone to flatten.
 type FlattenVolume struct {
 	Name          string `json:"-" path:"name" doc:"name"`
-	DropSnapshots bool   `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the snapshots that backups and policies own; the next backup then reads the whole volume"`
+	DropSnapshots bool   `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the snapshots that backups, policies and rollbacks own; the next backup then reads the whole volume"`
 }
 
 // Flatten copies the data that a clone still reads from its parent, and makes the clone
 // independent. It refuses a clone that has snapshots; with r.DropSnapshots it first deletes those that
-// backups and policies own.
+// have an owner.
 func (s VolumeService) Flatten(ctx context.Context, r FlattenVolume) error {
 	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {

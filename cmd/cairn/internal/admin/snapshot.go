@@ -383,8 +383,8 @@ func (s SnapshotService) Rollback(ctx context.Context, volume, snapshot string) 
 // reportUndo says how to undo the rollback of v to a snapshot.
 func (s SnapshotService) reportUndo(v *pb.Volume, snapshot string) {
 	if undo := state.UndoOfRollback(v, snapshot); undo != "" {
-		s.Say("for at least %.0f hours, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
-			state.RollbackKeep.Hours(), v.Name, ids.SnapshotName(v.Name, undo))
+		s.Say("for %.0f hours, unless %d more rollbacks follow, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
+			state.RollbackKeep.Hours(), state.MaxRollbackSnapshots/2, v.Name, ids.SnapshotName(v.Name, undo))
 	}
 }
 

@@ -49,8 +49,8 @@ func (s SnapshotService) update(ctx context.Context, op *pb.UpdateSnapshot) erro
 
 // blockingSnapshots returns the snapshots of v that keep it from being changed, as blocks decides.
 // It returns them only if drop is set and all of them may be deleted: users' snapshots never are,
-// nor those that have holds or clones. Otherwise the error names them. Those of rollbacks need no drop,
-// because listings hide them. why completes the sentence "its snapshots …".
+// nor those that have holds or clones. Otherwise the error names them. why completes the sentence
+// "its snapshots …".
 func (s SnapshotService) blockingSnapshots(ctx context.Context, v *pb.Volume, drop bool, verb, why string, blocks func(*pb.Layer) bool) ([]*pb.Layer, error) {
 	if v.Owner != "" && s.run == nil { // the operation would be refused after the snapshots are gone
 		return nil, cmp.Or(state.CheckNotStandby("volume", v.Name, v.Owner), status.Errorf(status.Held, "cannot %s volume %s while %s owns it: see `cairn task ls`", verb, v.Name, v.Owner))
@@ -62,8 +62,6 @@ func (s SnapshotService) blockingSnapshots(ctx context.Context, v *pb.Volume, dr
 		case l.State != pb.LayerState_LAYER_STATE_SNAPSHOT || !blocks(l):
 		case owner == "":
 			users = append(users, l.Name)
-		case owner == state.OwnerRollback:
-			owned = append(owned, l)
 		default:
 			owned, named = append(owned, l), append(named, fmt.Sprintf("%s (owner %s)", l.Name, owner))
 		}
@@ -73,7 +71,7 @@ func (s SnapshotService) blockingSnapshots(ctx context.Context, v *pb.Volume, dr
 		advice = append(advice, fmt.Sprintf("delete %s with `cairn snapshot rm`", someOf(users)))
 	}
 	if len(named) > 0 && !drop {
-		advice = append(advice, fmt.Sprintf("add --drop-snapshots to delete %s; the next backup then reads the whole volume", someOf(named)))
+		advice = append(advice, fmt.Sprintf("add --drop-snapshots to delete %s; without its snapshot, a backup reads the whole volume, and a rollback cannot be undone", someOf(named)))
 	}
 	if len(advice) > 0 {
 		return nil, status.Errorf(status.Held, "cannot %s volume %s, because its snapshots %s: %s", verb, v.Name, why, strings.Join(advice, ", and "))

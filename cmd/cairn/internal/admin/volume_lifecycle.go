@@ -45,7 +45,7 @@ type ResizeVolume struct {
 	DiscardTail   bool         `json:"discardTail,omitempty" flag:"discard-tail" doc:"shrink even if there is data beyond the new end, which must then be a chunk boundary"`
 	Force         bool         `json:"force,omitempty" flag:"force" doc:"shrink even if a client has the volume open, or into a partition or file system"`
 	Keep          request.Span `json:"keep,omitempty" flag:"keep" default:"24h" doc:"period during which the shrink can be undone, such as 12h or 7d"`
-	DropSnapshots bool         `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the larger snapshots that backups and policies own; the next backup then reads the whole volume"`
+	DropSnapshots bool         `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the larger snapshots that backups, policies and rollbacks own; the next backup then reads the whole volume"`
 }
 
 // Resize grows or shrinks a volume. It refuses to discard data unless r.DiscardTail is set.

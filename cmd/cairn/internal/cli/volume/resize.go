@@ -43,7 +43,7 @@ requires --force. So does shrinking it below the size that its partition table, 
 volume or file system declares.
 
 A volume cannot shrink below the size of its snapshots. Delete your own first; --drop-snapshots
-deletes those that backups and policies own.
+deletes those that backups, policies and rollbacks own.
 
 During the --keep period, "cairn volume undo-shrink" restores the old size and all data.`,
 		Example: "  cairn volume resize db --size 200G\n" +

@@ -100,7 +100,7 @@ const Cloned = ({ v }: { v: Volume }) => (
       button="Flatten"
       title={`Flatten ${v.name}`}
       text="The data that the clone still reads from its parent is copied, which needs space. The volume stays online. Delete its own snapshots first."
-      fields={[{ name: "drop", label: "Delete the snapshots that backups and policies own", kind: "check", hint: "The next backup then reads the whole volume.", when: () => v.snapshots.length > 0 }]}
+      fields={[{ name: "drop", label: "Delete the snapshots that backups, policies and rollbacks own", kind: "check", hint: "The next backup then reads the whole volume." }]}
       path={() => to("volumes", v.name, "flatten")}
       body={(x) => ({ dropSnapshots: !!x.drop })}
     />
