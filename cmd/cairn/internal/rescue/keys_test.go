@@ -16,7 +16,7 @@ func TestUnwrapTriesEachKeyService(t *testing.T) {
 			t.Errorf("with %d services: %v", n, err)
 		}
 	}
-	if got, err := (header{ctx: t.Context(), keys: keys}).Unwrap("kms", []byte(wrapped)); err != nil || string(got) != wrapped {
+	if got, err := (header{t.Context(), &level{}, keys}).Unwrap("kms", []byte(wrapped)); err != nil || string(got) != wrapped {
 		t.Errorf("%q: %v", got, err)
 	}
 }
