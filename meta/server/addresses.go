@@ -122,10 +122,9 @@ func (s *Server) search(p Peer, replies []*pb.NodeReply) *pb.NodeReply {
 	s.book.mu.Lock()
 	addrs := []string{s.book.announced[p.ID], s.addrs[raft.ServerID(nameOf(p.ID))].APIAddr}
 	s.book.mu.Unlock()
-	for _, sv := range s.servers() {
-		if _, api := cutAddr(sv.Address); string(sv.ID) == p.ID {
-			addrs = append(addrs, api)
-		}
+	for _, sv := range s.servers() { // it may have swapped addresses with another member, or with this one
+		_, api := cutAddr(sv.Address)
+		addrs = append(addrs, api)
 	}
 	for _, r := range replies {
 		for _, m := range r.GetMembers() {

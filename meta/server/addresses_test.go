@@ -44,6 +44,18 @@ func TestNodesSwapAddresses(t *testing.T) {
 	st.awaitRecordedAddresses()
 }
 
+// No third node can tell them where the other one is.
+func TestOnlyRunningNodesSwapAddresses(t *testing.T) {
+	t.Parallel()
+	st := newSite(t, 3, 3)
+	st.stop(2)
+	st.swapAddresses(0, 1)
+	st.start(0)
+	st.start(1)
+	st.oneCluster()
+	st.awaitRecordedAddresses()
+}
+
 func TestReplaceDeadNodeAtItsAddress(t *testing.T) {
 	t.Parallel()
 	st := newSite(t, 3, 4)
