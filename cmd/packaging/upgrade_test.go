@@ -30,7 +30,8 @@ func TestUpgradeUndoesAReleaseThatDoesNotStart(t *testing.T) {
 		undone("--exec" + toNew + " --undo" + toOld)
 		m.run("rm " + fault)
 	}
-	m.run("new/usr/bin/cairn upgrade --exec" + toNew + "; sed -i '1i fill_percent = 75' /etc/cairn/host.toml")
+	m.run("new/usr/bin/cairn upgrade --exec" + toNew)
+	m.write("/etc/systemd/system/cairn-host.service.d/fault.conf", "[Service]\nExecStartPre=+cmp /usr/bin/cairn /root/new/usr/bin/cairn\n")
 	undone("rollback --exec" + toOld + " --undo" + toNew)
 }
 
