@@ -295,11 +295,14 @@ func TestLongVerificationNoticesLostIndexes(t *testing.T) {
 		}
 	}
 
-	// Only the cluster knows of a backup that has left no trace. This one has no data of its own.
+	// Only the cluster knows of a backup that has left no trace.
 	receipts, err := filepath.Glob(n.Beside("repo/receipts/db/" + newest.ID + "@*"))
 	n.Must(err)
 	n.Must(os.Rename(index, away))
 	n.Must(os.Rename(receipts[0], away+"-too"))
+	n.Fails("belongs to a backup whose index is missing", "backup", "restore", "nas", "db", "latest")
+	pack, _, _ := strings.Cut(strings.TrimPrefix(n.Cairn("backup", "restore", "nas", "db", "latest").Err, "cairn: "), " ")
+	n.Must(os.Remove(pack))
 	n.Fails("nas lacks "+newest.Name(), "backup", "restore", "nas", "db", "latest")
 	n.Fails("nas lacks "+newest.Name(), "backup", "verify", "nas")
 
