@@ -23,6 +23,7 @@ type fixtureCluster struct{ *testkit.Cluster }
 func unpackFixture(t *testing.T, r release.Release) fixtureCluster {
 	t.Helper()
 	f := fixtureCluster{testkit.NewMachines(t)}
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // commands remember a restore there, and every copy has one ID and address
 	if err := os.MkdirAll(f.Dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
