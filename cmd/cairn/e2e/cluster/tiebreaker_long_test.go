@@ -176,7 +176,9 @@ func TestLongTiebreakerNeverServesAnOutdatedReplica(t *testing.T) {
 		t.Fatal("the outdated replica was attached")
 	}
 
-	tr.ok(1, "volume detach recovered --force")
+	if r := tr.cairn(1, "volume detach recovered --force"); r.Status == 0 || !strings.Contains(r.Err, "is detached, but its replicas may still accept writes") {
+		t.Fatalf("a detach that cannot fence host 2: %+v", r)
+	}
 	report := tr.cairn(1, "volume recover recovered --without %s", store)
 	accept := regexp.MustCompile(`--accept \w+`).FindString(report.Out + report.Err)
 	tr.ok(1, "volume recover recovered --without %s %s", store, accept)
