@@ -199,7 +199,7 @@ async function recover({ page, open, dialog, button, submit, row, look }, refusa
   rmSync(join(dir, "run", "host-3.hold"));
   await open("/disks");
   for (const state of [/host-1 down/, /host-2 down/, /host-3 ok/]) await row("Disks", state).first().waitFor();
-  refusals.push(/ 409 .*\/recover$/, / 503 .*\/last\/(stats|why)$/); // a host that is off may hold the volume, for a repair
+  refusals.push(/ 409 .*\/recover$/);
   await open("/volumes/last");
   await button("Recover").click();
   await dialog.getByLabel(/Type last/).fill("last");
