@@ -18,7 +18,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "regenerate the table of metrics in the manual")
+var update = flag.Bool("update", false, "regenerate the table of metrics in the manual, and add to the list of public Go names")
 
 // pages returns the text of every page, by path.
 func pages(t *testing.T) map[string]string {
