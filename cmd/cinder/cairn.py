@@ -2,7 +2,7 @@
 
 Each compute node is a host of cairn. A volume that is connected there is a
 block device, /dev/cairn/VOLUME, which os-brick's local connector and Nova
-take as it is. See docs/openstack.md.
+take as it is. See docs/how-to/openstack.md.
 """
 
 import contextlib

@@ -46,7 +46,7 @@ func TestReferenceMarkdown(t *testing.T) {
 	index, pages := Reference(root, func(c *cobra.Command) string { return map[string]string{"new": "cairn create"}[c.Name()] })
 	page := index + pages["commands/create.md"] + pages["commands/new.md"]
 	for _, want := range []string{"\n# cairn create\n", "See `cairn ls` and `--keep`.", "```text\n  a | b ", `a\|b`, "```sh\ncairn create v\n```",
-		"another spelling of [`cairn create`](create.md#cairn-create)", `<a id="cairn-create">`, "(commands/create.md#cairn-create)"} {
+		"another spelling of [`cairn create`](create.md#cairn-create)", "(commands/create.md#cairn-create)"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the reference lacks %q:\n%s", want, page)
 		}

@@ -126,9 +126,9 @@ func link(text, path string) string {
 	return fmt.Sprintf("[`%s`](%s)", text, target(path))
 }
 
-// indexLink returns a command's entry in the index. Its anchor keeps released links to the index working.
+// indexLink returns a command's entry in the index.
 func indexLink(text string, cmd *cobra.Command) string {
-	return fmt.Sprintf("<a id=%q></a>[`%s`](%s)", anchor(cmd.CommandPath()), text, pageDir+target(cmd.CommandPath()))
+	return fmt.Sprintf("[`%s`](%s)", text, pageDir+target(cmd.CommandPath()))
 }
 
 func target(path string) string { return strings.Fields(path)[1] + ".md#" + anchor(path) }
