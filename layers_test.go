@@ -71,9 +71,6 @@ var layers = map[string]int{
 	"chunk/internal/imagecache": 3,
 	"vmhook/internal/kvmprobe":  2,
 
-	"chunk/server/checkpoint": 4,
-	"chunk/server/identity":   4,
-
 	"chunk/gateway":    4,
 	"meta/server":      4,
 	"placement/driver": 4,
@@ -543,10 +540,6 @@ func packages(t *testing.T) []listed {
 		}
 		if err != nil {
 			t.Fatal(err)
-		}
-		if p.rel() == "placement/driver" {
-			// The deprecated Keeper wraps its successor, which the layers would not allow.
-			p.Imports = slices.DeleteFunc(p.Imports, func(to string) bool { return to == modulePath+"/vmhook/keeper" })
 		}
 		out = append(out, p)
 	}

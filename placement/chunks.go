@@ -132,9 +132,6 @@ type StoreScore struct {
 type ChunkPlan struct {
 	Chunks [][]ids.StoreID // Count × Replicas
 	Scores []StoreScore
-
-	// Deprecated: Keep the request that you gave to PlaceChunks.
-	Request ChunkRequest
 }
 
 // PlaceChunks chooses Replicas stores in distinct failure domains for every chunk. It never chooses
@@ -148,7 +145,7 @@ type ChunkPlan struct {
 // The plan contains the scores even on error. Errors are status.Invalid, status.NoSpace, or
 // status.Unavailable if the request would succeed once the stores that are down return.
 func PlaceChunks(req ChunkRequest) (ChunkPlan, error) {
-	plan := ChunkPlan{Request: req}
+	var plan ChunkPlan
 	if err := req.check(); err != nil {
 		return plan, err
 	}

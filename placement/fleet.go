@@ -69,8 +69,6 @@ type Machine struct {
 	Capacity   Amounts           // physical capacity
 	Overcommit Percents          // how much of the capacity may be allocated
 
-	// Deprecated: Use Overcommit, which takes precedence.
-	Promised Percents
 }
 
 // Job is a VM to be scheduled.
@@ -145,7 +143,7 @@ func (f *Fleet) Add(m Machine) (int, error) {
 	}
 	h := &node{Machine: m, jobs: map[string]*Job{}}
 	for k := range kinds {
-		pct := cmp.Or(uint64(m.Overcommit[k]), uint64(m.Promised[k]), 100)
+		pct := cmp.Or(uint64(m.Overcommit[k]), 100)
 		if pct > percentMax {
 			return 0, status.Errorf(status.Invalid, "host %s cannot overcommit to %d %% of its %s: the range is 1 to %d", m.Name, pct, kindNames[k], percentMax)
 		}

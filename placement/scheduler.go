@@ -182,13 +182,11 @@ type Scheduler struct {
 	tight bool                // Look.Tight
 	holds []int               // scratch
 
-	// Deprecated: Keep the seed that you gave to NewScheduler.
-	Seed uint64
 }
 
 // NewScheduler returns a scheduler with a policy's scores.
 func NewScheduler(f *Fleet, p Policy, sample int, seed uint64) *Scheduler {
-	return &Scheduler{Fleet: f, Policy: p, Weights: Weights(p), Sample: sample, Seed: seed, rng: seed ^ 0x9e3779b97f4a7c15}
+	return &Scheduler{Fleet: f, Policy: p, Weights: Weights(p), Sample: sample, rng: seed ^ 0x9e3779b97f4a7c15}
 }
 
 // weyl is the increment of splitmix64. Multiplying it skips many steps at once.

@@ -17,6 +17,13 @@ const (
 	Warm Step = "warm" // promote a replica that is in use to a fast store
 )
 
+// Placed is a chunk with the stores that hold its replicas.
+type Placed struct {
+	Bytes  uint64
+	Stores []ids.StoreID
+	Keep   ids.StoreID // a replica that must not move, because its reader is on that host
+}
+
 // Kept describes a chunk for tiering. The replica named by Keep serves the reads, and all replicas
 // receive the writes.
 type Kept struct {
@@ -31,6 +38,12 @@ type Tiers struct {
 	HeatMs int64   // as in Case
 	CoolMs int64   // idle time after which a chunk may be demoted; negative: never
 	Above  float64 // only fast stores fuller than this demote chunks; 0 < Above < 1
+}
+
+// ChunkMove moves one replica of a chunk to another store.
+type ChunkMove struct {
+	Chunk    int
+	From, To ids.StoreID
 }
 
 // TierMove is the move of a replica to a store of the other tier.

@@ -161,7 +161,7 @@ func (r *kernelRig) boot(img Image, bin string) {
 			t.Error(err)
 		}
 	})
-	if img, err = img.With(r.ctx, dir, "cairn", bin); err != nil {
+	if img, err = img.with(r.ctx, dir, "cairn", bin); err != nil {
 		t.Fatal(err)
 	}
 	console := filepath.Join(dir, "console")

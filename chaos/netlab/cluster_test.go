@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -194,7 +197,7 @@ func (w *world) isolated(before uint64) {
 // state.
 func (w *world) killed() {
 	w.t.Helper()
-	w.during("kill -9 of host-2", func() { must(w.t, w.c.Kill(context.Background(), 2)) })
+	w.during("kill -9 of host-2", func() { must(w.t, w.c.kill(context.Background(), 2)) })
 	await(w.t, "host-2 in sync again", func() bool { _, n := w.members(); return n == 3 })
 	converge(w.t, w.Lab)
 	await(w.t, "status well after a kill", func() bool { return w.problems() == "" })
@@ -249,7 +252,7 @@ func (w *world) commands() {
 func (w *world) kept() {
 	w.t.Helper()
 	for h := 1; h <= w.cfg.Hosts; h++ {
-		if n, err := w.Leaked(fmt.Sprintf("host-%d", h)); err != nil || n != 0 {
+		if n, err := w.leaked(fmt.Sprintf("host-%d", h)); err != nil || n != 0 {
 			w.t.Errorf("host-%d sent %d packets beside the storage network (%v)", h, n, err)
 		}
 	}
@@ -261,7 +264,7 @@ func (w *world) kept() {
 		_, err = c.Write([]byte("x"))
 		return errors.Join(err, c.Close())
 	}))
-	if n, err := w.Leaked("host-1"); err != nil || n != 1 {
+	if n, err := w.leaked("host-1"); err != nil || n != 1 {
 		w.t.Errorf("one packet was sent on purpose, %d counted (%v)", n, err)
 	}
 }
@@ -281,4 +284,28 @@ func TestCloseKillsHungProcesses(t *testing.T) {
 	if err := c.Close(); !errors.Is(err, status.Timeout) {
 		t.Errorf("got %v", err)
 	}
+}
+
+// kill kills a host's process and restarts it.
+func (c *Cluster) kill(ctx context.Context, host int) error {
+	ctx, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	return c.hosts[host-1].Restart(ctx, syscall.SIGKILL)
+}
+
+// leaked returns how many TCP and UDP packets a host has sent outside the storage network.
+func (l *Lab) leaked(host string) (packets int, err error) {
+	err = l.In(host, func() error {
+		out, err := exec.Command("/usr/sbin/nft", "list", "chain", "inet", "lan", "out").CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("nft on %s: %s: %w", host, strings.TrimSpace(string(out)), err)
+		}
+		m := counted.FindSubmatch(out)
+		if m == nil {
+			return status.Errorf(status.Internal, "nft on %s has no counter: %s", host, out)
+		}
+		packets, err = strconv.Atoi(string(m[1]))
+		return err
+	})
+	return packets, err
 }

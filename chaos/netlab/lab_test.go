@@ -46,10 +46,10 @@ func converge(t *testing.T, l *Lab) {
 	took, err := l.Converged(ctx)
 	if err != nil {
 		for _, n := range l.Topology.Nodes {
-			if l.Agent(n.Name) == nil {
+			if l.agent(n.Name) == nil {
 				continue
 			}
-			rep, rerr := l.Agent(n.Name).Report()
+			rep, rerr := l.agent(n.Name).Report()
 			t.Logf("%+v %v", rep, rerr)
 		}
 		t.Fatal(err)
@@ -127,11 +127,11 @@ func testShortCutUnderOSPF(t *testing.T, labs int) {
 func TestBIRDIsRestarted(t *testing.T) {
 	l := newLab(t, topology.BGP, 2, 2)
 	for i, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
-		st, err := l.Agent("host-1").Report()
+		st, err := l.agent("host-1").Report()
 		must(t, err)
 		must(t, syscall.Kill(st.BIRD.Pid, sig))
 		await(t, fmt.Sprintf("a new BIRD after %v", sig), func() bool {
-			now, err := l.Agent("host-1").Report()
+			now, err := l.agent("host-1").Report()
 			return err == nil && now.BIRD.Pid != 0 && now.BIRD.Pid != st.BIRD.Pid && now.BIRD.Restarts == i+1
 		})
 		converge(t, l)
@@ -233,12 +233,15 @@ func TestWrongSecretAffectsOnlyItsLink(t *testing.T) {
 	wrong := l.Topology
 	wrong.Cables = append([]topology.Cable(nil), wrong.Cables...)
 	wrong.Cables[0].Key = "another" // host-1 to spine-1
-	must(t, l.Agent("host-1").Apply(wrong))
+	must(t, l.agent("host-1").Apply(wrong))
 	await(t, "one path is left", func() bool {
 		hops, err := l.Hops("host-1")
 		must(t, err)
 		return hops[netip.PrefixFrom(Stable(2), 32)] == 1
 	})
-	must(t, l.Agent("host-1").Apply(l.Topology))
+	must(t, l.agent("host-1").Apply(l.Topology))
 	converge(t, l)
 }
+
+// agent returns a node's network agent, or nil for a host of a bare lab.
+func (l *Lab) agent(name string) *agent.Agent { return l.nodes[name].agent }

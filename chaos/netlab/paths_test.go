@@ -63,12 +63,12 @@ func TestMTUBlackHole(t *testing.T) {
 // survives a restart. Events report a lost link and its effect on routes.
 func TestRoutesAndEvents(t *testing.T) {
 	l := newLab(t, topology.BGP, 2, 2)
-	a := l.Agent("host-1")
+	a := l.agent("host-1")
 	to := netip.MustParsePrefix("10.255.0.99/32")
 	r, err := agent.ParseRoute([]string{"10.255.0.99 nexthop via 10.101.1.0 dev s1 nexthop via 10.102.1.0 dev s2"})
 	must(t, err)
 	listed := func() bool {
-		rep, err := l.Agent("host-1").Report()
+		rep, err := l.agent("host-1").Report()
 		must(t, err)
 		return slices.ContainsFunc(rep.Routes, func(r agent.Route) bool { return r.To == to.String() && r.Owner == "added" && len(r.Hops) == 2 })
 	}
@@ -148,13 +148,13 @@ func TestUnrelatedChangeLosesNothing(t *testing.T) {
 		if n.Spine {
 			continue // it has no link to the new host
 		}
-		must(t, l.Agent(n.Name).Apply(grown))
+		must(t, l.agent(n.Name).Apply(grown))
 	}
 	r, err := agent.ParseRoute([]string{"10.255.0.99 via 10.101.1.0 dev s1"})
 	must(t, err)
 	for range 5 {
-		must(t, l.Agent("host-1").AddRoute(r))
-		must(t, l.Agent("host-1").RemoveRoute(r.To))
+		must(t, l.agent("host-1").AddRoute(r))
+		must(t, l.agent("host-1").RemoveRoute(r.To))
 	}
 	if lost := probe.Lost(); lost != 0 {
 		t.Errorf("%d packets lost", lost)
@@ -163,7 +163,7 @@ func TestUnrelatedChangeLosesNothing(t *testing.T) {
 		t.Error(err)
 	}
 	for _, n := range l.Topology.Nodes {
-		rep, err := l.Agent(n.Name).Report()
+		rep, err := l.agent(n.Name).Report()
 		must(t, err)
 		if rep.BIRD.Restarts != 0 {
 			t.Errorf("%s was started again: %s", n.Name, rep.BIRD.Why)
@@ -198,7 +198,7 @@ func TestCloseLeavesNoProcess(t *testing.T) {
 	must(t, err)
 	var pids []int
 	for _, n := range l.Topology.Nodes {
-		rep, err := l.Agent(n.Name).Report()
+		rep, err := l.agent(n.Name).Report()
 		must(t, err)
 		pids = append(pids, rep.BIRD.Pid)
 	}

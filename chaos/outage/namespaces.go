@@ -9,17 +9,10 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/cairnstore/cairn/chaos/cell"
 )
 
 // bootID is the kernel's boot ID file.
 const bootID = "/proc/sys/kernel/random/boot_id"
-
-// Isolate re-executes this program in private network and mount namespaces.
-//
-// Deprecated: Use [cell.Isolate].
-func Isolate() (done bool, code int, err error) { return cell.Isolate() }
 
 // reboot gives every process that starts from now on a new boot ID. It uses a scratch file in dir,
 // which must outlive those processes.

@@ -92,9 +92,6 @@ type Failure struct {
 	Guarantee string // P1 to P8, "converge", "heal", "quota", "task", "backup" or "retention"
 	At        time.Duration
 	Text      string
-
-	// Deprecated: Use Guarantee.
-	Promise string `json:"-"`
 }
 
 // Stats counts what a run did.

@@ -134,7 +134,7 @@ func (w *world) mix(x uint64) {
 // violate stops the run with a violated guarantee.
 func (w *world) violate(guarantee, format string, args ...any) {
 	if w.failed == nil {
-		w.failed = &Failure{Guarantee: guarantee, Promise: guarantee, At: w.now, Text: fmt.Sprintf(format, args...)}
+		w.failed = &Failure{Guarantee: guarantee, At: w.now, Text: fmt.Sprintf(format, args...)}
 		w.note("checker", guarantee, func() string { return w.failed.Text })
 	}
 }

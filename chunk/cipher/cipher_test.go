@@ -20,6 +20,16 @@ func ring(t testing.TB, rows ...Row) *Ring {
 	return r
 }
 
+// seal encrypts consecutive blocks of a chunk. It returns false if the version's writer has no row.
+func (r *Ring) seal(dst []byte, tags []wire.Tag, c ids.ChunkID, first ids.Block, v ids.Version, data []byte) bool {
+	var s Sealer
+	if !r.Sealer(&s, v) {
+		return false
+	}
+	s.Seal(dst, tags, c, first, data)
+	return true
+}
+
 // A block decrypts only with the chunk, position, version and key that it was written with.
 func TestRingAuthenticatesBlockPosition(t *testing.T) {
 	rows := []Row{{From: ids.MakeVersion(2, 0), Key: 1, Salt: [32]byte{1}}, {From: ids.MakeVersion(2, 50), Key: 2, Salt: [32]byte{2}}, {From: ids.MakeVersion(9, 0), Key: 2, Salt: [32]byte{3}}}
@@ -30,7 +40,7 @@ func TestRingAuthenticatesBlockPosition(t *testing.T) {
 	}
 	for _, v := range []ids.Version{ids.MakeVersion(2, 0), ids.MakeVersion(2, 49), ids.MakeVersion(2, 50), ids.MakeVersion(2, 1<<39), ids.MakeVersion(9, 1)} {
 		sealed, tags := make([]byte, SealedBytes(3)), make([]wire.Tag, 3)
-		if !r.Seal(sealed, tags, 7, 20, v, data) {
+		if !r.seal(sealed, tags, 7, 20, v, data) {
 			t.Fatalf("%v has no writer", v)
 		}
 		again := ring(t, rows...)
@@ -50,7 +60,7 @@ func TestRingAuthenticatesBlockPosition(t *testing.T) {
 		}
 	}
 	for _, v := range []ids.Version{ids.MakeVersion(1, 5), ids.MakeVersion(3, 1), ids.MakeVersion(10, 0)} {
-		if r.Seal(make([]byte, SealedBytes(1)), make([]wire.Tag, 1), 7, 0, v, data) {
+		if r.seal(make([]byte, SealedBytes(1)), make([]wire.Tag, 1), 7, 0, v, data) {
 			t.Errorf("%v is of nobody, and something is sealed at it", v)
 		}
 	}

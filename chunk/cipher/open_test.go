@@ -94,7 +94,7 @@ func TestOwnAddsRowForEachEpoch(t *testing.T) {
 			t.Fatalf("epoch %d: %v", e, err)
 		}
 		w, tags := written{v: ids.MakeVersion(e, 7), text: make([]byte, SealedBytes(1))}, make([]wire.Tag, 1)
-		if !r.Seal(w.text, tags, 1, 1, w.v, data) {
+		if !r.seal(w.text, tags, 1, 1, w.v, data) {
 			t.Fatalf("epoch %d cannot write", e)
 		}
 		w.tag = tags[0]
@@ -165,7 +165,7 @@ func TestOwnDerivesDistinctKeysInClusterCopies(t *testing.T) {
 			t.Fatal(err)
 		}
 		data, text := bytes.Repeat([]byte{byte(i)}, ids.BlockSize), make([]byte, SealedBytes(1))
-		if !r.Seal(text, make([]wire.Tag, 1), 1, 1, v, data) {
+		if !r.seal(text, make([]wire.Tag, 1), 1, 1, v, data) {
 			t.Fatal("it cannot write")
 		}
 		for k := range data {

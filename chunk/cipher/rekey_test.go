@@ -51,7 +51,7 @@ func (w *writer) attach() {
 func (w *writer) write() {
 	w.t.Helper()
 	b, tags := sealedBlock{v: ids.MakeVersion(w.epoch, w.next), text: make([]byte, SealedBytes(1))}, make([]wire.Tag, 1)
-	if !w.ring.Seal(b.text, tags, 1, 1, b.v, content) {
+	if !w.ring.seal(b.text, tags, 1, 1, b.v, content) {
 		w.t.Fatalf("version %v has no row", b.v)
 	}
 	b.tag = tags[0]

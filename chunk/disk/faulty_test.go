@@ -3,6 +3,9 @@ package disk
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"math"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -250,10 +253,51 @@ func FuzzParseRules(f *testing.F) {
 			return
 		}
 		for _, r := range rules {
-			again, err := ParseRules(r.String())
+			again, err := ParseRules(ruleText(r))
 			if err != nil || len(again) != 1 || again[0] != r {
-				t.Fatalf("%q became %q: %v", text, r.String(), err)
+				t.Fatalf("%q became %q: %v", text, ruleText(r), err)
 			}
 		}
 	})
+}
+
+// ruleText returns a rule in the form that ParseRules reads.
+func ruleText(r Rule) string {
+	var b strings.Builder
+	b.WriteString("any")
+	if !r.Any {
+		b.Reset()
+		b.WriteString(r.Kind.String())
+	}
+	switch {
+	case r.First == r.Last:
+		fmt.Fprintf(&b, " #%d", r.First)
+	case r.Last != math.MaxUint64:
+		fmt.Fprintf(&b, " #%d..%d", r.First, r.Last)
+	case r.First > 1:
+		fmt.Fprintf(&b, " #%d..", r.First)
+	}
+	if r.Every > 0 {
+		fmt.Fprintf(&b, " every %d", r.Every)
+	}
+	if r.Percent > 0 {
+		fmt.Fprintf(&b, " %s%%", strconv.FormatFloat(r.Percent, 'g', -1, 64))
+	}
+	if r.To > 0 {
+		fmt.Fprintf(&b, " at %d..%d", r.From, r.To)
+	}
+	b.WriteString(" " + r.Effect.String())
+	switch r.Effect {
+	case Fails:
+		for name, e := range errnos {
+			if e == r.Errno {
+				b.WriteString(" " + name)
+			}
+		}
+	case Misdirected, Flips, Torn:
+		fmt.Fprintf(&b, " %d", r.N)
+	case Slow:
+		b.WriteString(" " + r.Delay.String())
+	}
+	return b.String()
 }

@@ -81,13 +81,6 @@ type Config struct {
 	// Opening returns a channel that is closed when Local may have more stores, or nil if none is being
 	// opened. It may be nil.
 	Opening func() <-chan struct{}
-
-	// Deprecated: Use FillRenew.
-	Say func(*pb.RenewRequest)
-	// Deprecated: Use OnRenewed.
-	Heard func(*pb.RenewReply)
-	// Deprecated: Use OnClosed.
-	Gone func(name string)
 }
 
 // openWait is how long a client's open waits for the gateway to reattach its volumes after a
@@ -144,7 +137,6 @@ func New(cfg Config) *Gateway {
 
 // withoutHeartbeat returns a gateway that renews its leases only on request.
 func withoutHeartbeat(cfg Config) *Gateway {
-	cfg.applyDeprecated()
 	cfg.Renew = cmp.Or(cfg.Renew, 2*time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.Vault = cmp.Or(cfg.Vault, vault.New(nil))

@@ -44,8 +44,6 @@ type Report struct {
 	BatchesVerified uint64          `json:"batchesVerified"`
 	Damage          []string        `json:"damage"` // empty if the store is intact
 
-	// Deprecated: Use Openings.
-	Life uint32 `json:"-"`
 }
 
 // CheckpointRef is a checkpoint that the log refers to.
@@ -66,8 +64,6 @@ type SegmentReport struct {
 	Batches int            `json:"batches"`
 	Records map[string]int `json:"records"` // by kind
 
-	// Deprecated: Use Opening.
-	Life uint32 `json:"-"`
 }
 
 // VolumeReport describes the store's data for one volume.
@@ -79,9 +75,6 @@ type VolumeReport struct {
 	Intact  bool          `json:"intact"` // nothing accepted was lost since the durable version
 	Live    uint64        `json:"liveBlocks"`
 	Chunks  []ChunkReport `json:"chunks"`
-
-	// Deprecated: Use Durable.
-	Floor string `json:"-"`
 }
 
 // ChunkReport is one layer of one chunk.
@@ -216,7 +209,6 @@ func (r *Report) superblocks(d disk.Disk) {
 // log reports the state of the log as recovery found it.
 func (r *Report) log(s *Store, c *recovery) {
 	r.Incarnation, r.Openings, r.BootID, r.Clean = uint64(s.incarnation), c.opening, withoutStage(c.head.boot), c.closed
-	r.Life = r.Openings
 	r.LastLSN, r.DurableLSN, r.Drops, r.KnownGaps = c.cut-1, c.bound, len(s.drops), len(c.head.gaps)
 	for _, root := range c.roots {
 		r.Checkpoints = append(r.Checkpoints, CheckpointRef{From: root.from, Pages: root.count})
@@ -237,7 +229,7 @@ func (r *Report) log(s *Store, c *recovery) {
 func (r *Report) segments(s *Store, c *recovery, progress func(done, of int)) error {
 	for i, u := range c.chain {
 		g := u.seg
-		sr := SegmentReport{Number: g.n, Gen: g.gen, Last: g.last, Opening: g.opening, Life: g.opening, Used: g.tail, Live: g.live, Marks: g.marks, Records: map[string]int{}}
+		sr := SegmentReport{Number: g.n, Gen: g.gen, Last: g.last, Opening: g.opening, Used: g.tail, Live: g.live, Marks: g.marks, Records: map[string]int{}}
 		err := s.scan(&c.w, use{seg: g, gen: u.gen, opening: u.opening, last: u.last, headed: true}, func(h *batchHead, at uint32, b []byte) error {
 			if h.lsn >= c.cut {
 				return errDone
@@ -298,7 +290,6 @@ func (r *Report) volumes(s *Store) error {
 	for _, id := range slices.Sorted(maps.Keys(s.vols)) {
 		v := s.vols[id]
 		vr := VolumeReport{ID: uint64(id), Epoch: uint32(v.epoch), Durable: v.durable.String(), High: v.high.String(), Intact: v.intact, Live: v.live, Chunks: []ChunkReport{}}
-		vr.Floor = vr.Durable
 		for _, ch := range v.unlabelled() {
 			cr := ChunkReport{ID: uint64(ch.id), Layer: uint32(ch.layer)}
 			_, err := s.eachEntry(ch, 0, maxChunkBlocks, 0, func(e wire.Entry) bool {

@@ -16,15 +16,13 @@ type Position struct {
 	Durable   uint64 // highest LSN that survives a power loss
 	Written   uint64 // highest LSN that survives a kill; Durable ≤ Written
 
-	// Deprecated: Use Opening.
-	Life uint32 `json:"-"`
 }
 
 // Position returns the current log position.
 func (s *Store) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Position{Opening: s.opening, Life: s.opening, Recovered: s.recovered, Durable: s.reach(s.durable), Written: s.written}
+	return Position{Opening: s.opening, Recovered: s.recovered, Durable: s.reach(s.durable), Written: s.written}
 }
 
 // reach returns how far the next Open will recover the log once it is durable up to lsn. The head

@@ -47,8 +47,6 @@ type Scrub struct {
 	NotRewritten uint64 // damaged batches not rewritten, for lack of space or because of unreadable data; retried next pass
 	Passes       uint64 // completed since the store was opened
 
-	// Deprecated: Use NotRewritten.
-	Unrescued uint64 `json:"-"`
 }
 
 // scrubber is the state of a pass.
@@ -115,7 +113,6 @@ func (s *Store) ScrubStatus() Scrub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	st := s.scrub.Scrub
-	st.Unrescued = st.NotRewritten
 	return st
 }
 

@@ -77,8 +77,6 @@ type Config struct {
 
 	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 128 MiB, or 512 MiB for Pages
 
-	// Deprecated: It has no effect.
-	SummaryPages int64
 }
 
 // NoRoom is the prefix of Usage.State for a store that accepts no new blocks because the underlying
@@ -116,8 +114,6 @@ type Usage struct {
 	IndexMove         string // for users: how far MoveIndex has got, or what it needs; "" unless it is in progress
 	IndexMoveBlocked  bool   // it lacks space
 
-	// Deprecated: It counts the regions of the index that have changes. CheckpointLag tells what a restart would replay.
-	UnsavedPages uint64 `json:"-"`
 }
 
 // WriteAmplification returns (LogBytes + IndexWrittenBytes) / (LogBytes - CopiedBytes), or 1 if nothing was written.
@@ -408,7 +404,7 @@ func (s *Store) Usage() Usage {
 	}
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.memory()), s.idx.misses
-	u.UnsavedPages, u.IndexDiskBytes, u.IndexWrittenBytes = uint64(len(s.idx.changed)), s.areaBytes(), s.area.bytes
+	u.IndexDiskBytes, u.IndexWrittenBytes = s.areaBytes(), s.area.bytes
 	u.IndexMove, u.IndexMoveBlocked = s.moveState()
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
 	u.NoSpace, u.Failed = s.starved || s.idx.short(), s.failed != nil

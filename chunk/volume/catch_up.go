@@ -154,7 +154,6 @@ func (e *Engine) copyEntries(k *catchUp, c *chunk, sources []*replica, es []wire
 		return ok
 	}
 	t.ended = func(f *failure) {
-		e.stats.CopiedBytes += t.bytes
 		k.copied(t.bytes)
 		if f != nil {
 			k.failed(f)

@@ -214,11 +214,7 @@ type Stats struct {
 	LocalBlocks            uint64 // the part of ReadBlocks served by this host's replica
 	Forged                 uint64 // blocks returned with a valid checksum but a wrong tag
 	Confirmed              uint64 // reads completed without a lease, after the members confirmed the epoch
-
-	// Deprecated: It counts the completed backfills. RepairSteps shows progress.
-	Moved uint64
-	// Deprecated: It counts the data sent by joins and backfills. RepairSteps shows progress.
-	CopiedBytes uint64
+	Moved                  uint64 // backfills completed
 }
 
 // New returns an engine that has started to attach. The caller must open the links listed in out.

@@ -125,8 +125,6 @@ type Out struct {
 	Listed  []Listed
 	Cache   []*CacheCall // only with Config.Cache
 
-	// Deprecated: Use Freezes.
-	Cuts []CutNews
 }
 
 // Reset empties o, keeping its memory.
@@ -135,7 +133,7 @@ func (o *Out) Reset() {
 	clear(o.Done)
 	clear(o.Freezes)
 	clear(o.Listed)
-	o.Cuts, o.Cache = nil, nil
+	o.Cache = nil
 	o.Sends, o.Done, o.Meta, o.Links, o.Freezes, o.Listed = o.Sends[:0], o.Done[:0], o.Meta[:0], o.Links[:0], o.Freezes[:0], o.Listed[:0]
 }
 

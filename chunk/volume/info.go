@@ -47,16 +47,6 @@ type Info struct {
 	Leased time.Duration // end of the read lease, on the engine's clock
 	Oldest time.Duration // for how long the oldest request has waited for a store or a chunk
 
-	// Deprecated: Use Durable.
-	Floor ids.Version
-	// Deprecated: Use Repairing.
-	Caring string
-	// Deprecated: Use Engine.Size.
-	Size uint64
-	// Deprecated: Count the layers in the volume's metadata.
-	Layers int
-	// Deprecated: It counts the replicas being built, which Repairing describes.
-	Filling int
 }
 
 // ReplicaInfo is the state of one member.
@@ -69,8 +59,6 @@ type ReplicaInfo struct {
 	LeftChunks, AllChunks int           // current join: chunks not compared yet, and the initial number
 	Joining               time.Duration // time since the join began to compare chunks
 
-	// Deprecated: Identify a member by Store.
-	Index int
 }
 
 // Info returns the engine's current status.
@@ -107,7 +95,6 @@ func (e *Engine) Info() Info {
 		}
 		in.Replicas = append(in.Replicas, ri)
 	}
-	e.fillDeprecated(&in)
 	return in
 }
 

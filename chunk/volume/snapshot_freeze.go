@@ -56,7 +56,7 @@ type freeze struct {
 
 func (e *Engine) beginFreeze(ev *Freeze) {
 	give := func(why string) {
-		e.out.addFreeze(FreezeNews{Freeze: ev, State: FreezeGivenUp, Why: why})
+		e.out.Freezes = append(e.out.Freezes, FreezeNews{Freeze: ev, State: FreezeGivenUp, Why: why})
 	}
 	v := ev.Volume
 	switch chain := chainOf(v.Layers, ids.LayerID(v.Top)); {
@@ -101,7 +101,7 @@ func (e *Engine) switchTop(c *freeze) {
 	e.layers.take(c.ev.Volume)
 	e.tellLayers()
 	c.held = true
-	e.out.addFreeze(FreezeNews{Freeze: c.ev, State: FreezeHeld, Layer: old, Size: e.size, Marks: e.marks()})
+	e.out.Freezes = append(e.out.Freezes, FreezeNews{Freeze: c.ev, State: FreezeHeld, Layer: old, Size: e.size, Marks: e.marks()})
 }
 
 // release resumes the held writes. The event names its freeze, so that a late Release cannot end
@@ -120,7 +120,7 @@ func (e *Engine) endFreeze(s FreezeState, why string) {
 	if c.held {
 		news.State, news.Late, news.Why = FreezeReleased, e.now >= c.ev.Until || e.state != Serving, ""
 	}
-	e.out.addFreeze(news)
+	e.out.Freezes = append(e.out.Freezes, news)
 	e.stats.MaxHold = max(e.stats.MaxHold, news.For)
 	if e.state == Ended {
 		return // end has already failed the held operations

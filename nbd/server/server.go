@@ -26,16 +26,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Volume is what an export serves.
-//
-// Deprecated: Use volume.Target.
-type Volume = volume.Target
-
-// Exports finds volumes by name.
-//
-// Deprecated: Use volume.Exports.
-type Exports = volume.Exports
-
 // Config specifies the exports to serve and the limits on clients.
 type Config struct {
 	Exports volume.Exports

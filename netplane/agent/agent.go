@@ -103,12 +103,6 @@ func (a *Agent) Close() error {
 
 func (a *Agent) file() string { return filepath.Join(a.cfg.Dir, "routes.json") }
 
-// Deprecated: use the methods of topology.Topology.
-var (
-	Wanted = topology.Topology.Wanted
-	Planes = topology.Topology.Planes
-)
-
 // Apply switches to another topology without disturbing unchanged sessions and routes. Switching to
 // or from Static requires a restart.
 func (a *Agent) Apply(t topology.Topology) error {

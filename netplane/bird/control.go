@@ -35,9 +35,6 @@ type Status struct {
 	Restarts int       `json:"restarts"`
 	Why      string    `json:"why"` // reason for the last restart
 	Sessions []Session `json:"sessions"`
-
-	// Deprecated: Use the routes in the Report of netplane/agent.
-	Routes []Route `json:"routes"`
 }
 
 // Status reads the state over the control socket.
@@ -47,11 +44,6 @@ func (d *Daemon) Status() (Status, error) {
 	d.mu.Unlock()
 	out, err := d.command("show protocols")
 	st.Sessions = parseSessions(out)
-	if err != nil {
-		return st, err
-	}
-	out, err = d.command("show route")
-	st.Routes = parseRoutes(out)
 	return st, err
 }
 

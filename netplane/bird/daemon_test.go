@@ -122,8 +122,11 @@ func TestInvalidTopologyChangesNothing(t *testing.T) {
 	if err := d.Apply(bad); !errors.Is(err, status.Invalid) {
 		t.Errorf("applied: %v", err)
 	}
-	if st, err := d.Status(); err != nil || st.Restarts != 0 || len(st.Sessions) == 0 || len(st.Routes) == 0 {
+	if st, err := d.Status(); err != nil || st.Restarts != 0 || len(st.Sessions) == 0 {
 		t.Errorf("after a refused change: %+v, %v", st, err)
+	}
+	if routes, err := d.command("show route"); err != nil || !strings.Contains(routes, "/") {
+		t.Errorf("routes after a refused change: %q, %v", routes, err)
 	}
 	check(t, d.Close())
 }

@@ -234,3 +234,10 @@ func on(link string) netplane.Hop { return netplane.Hop{Link: link} }
 func via(addr, link string) netplane.Hop {
 	return netplane.Hop{Via: netip.MustParseAddr(addr), Link: link}
 }
+
+// clear applies an empty config, which removes cairn's routes and addresses.
+func (a *host) clear() {
+	a.t.Helper()
+	_, err := a.r.Apply(netplane.Config{})
+	check(a.t, err)
+}

@@ -38,9 +38,6 @@ type Config struct {
 	// Observe, if not nil, is called on the reconciler's goroutine after each pass that changed
 	// something or found different problems than the previous pass.
 	Observe func(Report)
-
-	// Deprecated: It names a namespace of ip-netns(8). Open that, and set NamespaceFD.
-	Namespace string
 }
 
 // Report describes what a pass did and what it could not do.

@@ -54,7 +54,7 @@ func TestRouteViaStorageAddress(t *testing.T) {
 	a.until("the loss", func() bool { return a.routes() == nil })
 	a.up("to-m")
 	a.until("the healing", func() bool { return reflect.DeepEqual(a.routes(), whole) })
-	check(t, a.r.Clear()) // the direct route must be removed last
+	a.clear() // the direct route must be removed last
 }
 
 // threeInARow builds a – m – b in both address families. Host m forwards packets, and a and b
@@ -199,7 +199,7 @@ func TestReconcilerLeavesForeignRoutes(t *testing.T) {
 	if got := sorted(); !reflect.DeepEqual(got, want) {
 		t.Errorf("routes %q, want %q", got, want)
 	}
-	check(t, a.r.Clear())
+	a.clear()
 	if got := sorted(); !reflect.DeepEqual(got, foreign) {
 		t.Errorf("after it is cleared %q, want %q", got, foreign)
 	}
@@ -248,7 +248,7 @@ func TestReconcilerRevertsDriftAndAppliesChanges(t *testing.T) {
 	if lo, y := a.addrs("lo"), a.addrs("y"); !reflect.DeepEqual(lo, []string{"10.9.0.8/32"}) || y != nil {
 		t.Errorf("addresses %v on lo, %v on y", lo, y)
 	}
-	check(t, a.r.Clear())
+	a.clear()
 	if lo, x, routes := a.addrs("lo"), a.addrs("x"), a.routes(); lo != nil || x != nil || routes != nil {
 		t.Errorf("it leaves %v on lo, %v on x, routes %v", lo, x, routes)
 	}

@@ -36,9 +36,6 @@ type namespace struct {
 
 // openNamespace opens the namespace that cfg specifies.
 func openNamespace(cfg Config) (namespace, error) {
-	if cfg.Namespace != "" {
-		return openNamedNamespace(cfg)
-	}
 	if cfg.NamespaceFD != 0 {
 		fd, err := unix.FcntlInt(uintptr(cfg.NamespaceFD), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {

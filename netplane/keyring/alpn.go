@@ -61,15 +61,3 @@ func (r *Ring) DialFor(ctx context.Context, c net.Conn, name, protocol string) (
 	}
 	return t, nil
 }
-
-// Beside is the former name of SecondProtocol.
-//
-// Deprecated: Use [SecondProtocol].
-type Beside = SecondProtocol
-
-// CredentialsBeside is the former name of CredentialsWithProtocol.
-//
-// Deprecated: Use [Ring.CredentialsWithProtocol].
-func (r *Ring) CredentialsBeside(b SecondProtocol) credentials.TransportCredentials {
-	return r.CredentialsWithProtocol(b)
-}

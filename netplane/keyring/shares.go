@@ -69,13 +69,3 @@ func ConnOwner(c net.Conn) share.Owner {
 	}
 	return p.Owner(c.RemoteAddr().String())
 }
-
-// Pace delays a call while its caller exceeds its rate.
-//
-// Deprecated: The rate follows from the caller's role. Use [CallShares].
-func Pace(ctx context.Context, _ int) error {
-	if shares := CallShares(ctx); shares != nil {
-		return shares.Rate.Wait(ctx, CallOwner(ctx), 1)
-	}
-	return nil
-}

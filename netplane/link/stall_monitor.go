@@ -45,8 +45,7 @@ const (
 // Conn is a dialled TCP connection watched by the stall monitor.
 type Conn struct {
 	*loop.Conn
-	tcpOptions
-	tcpCopies
+	tcp  *net.TCPConn // closed when the socket moves to a loop
 	raw  syscall.RawConn
 	way  candidate
 	why  atomic.Pointer[error] // why the monitor closed the connection
@@ -61,8 +60,12 @@ type Conn struct {
 	still   int
 	waits   bool // data was unacknowledged at the last check
 
-	// Deprecated: It is closed when the socket moves to a loop. Use the Conn itself.
-	TCPConn *net.TCPConn
+}
+
+// SetKeepAliveConfig sets the socket's TCP keepalives, for [Pinged]. It returns net.ErrClosed once the
+// socket has moved to a loop.
+func (c *Conn) SetKeepAliveConfig(cfg net.KeepAliveConfig) error {
+	return c.tcp.SetKeepAliveConfig(cfg)
 }
 
 var monitor = stallMonitor{conns: map[*Conn]struct{}{}, timer: time.NewTimer(lookEvery)}
@@ -91,8 +94,7 @@ func monitored(tc *net.TCPConn, way candidate) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("access the socket: %w", err)
 	}
-	c := &Conn{Conn: lc, tcpOptions: tc, TCPConn: tc, raw: raw, way: way}
-	c.tcpCopies = tcpCopies{c}
+	c := &Conn{Conn: lc, tcp: tc, raw: raw, way: way}
 	if way.path != nil {
 		way.path.conns.Add(1)
 	}

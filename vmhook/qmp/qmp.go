@@ -90,34 +90,19 @@ func (e *Error) kind() status.Kind {
 type Client struct {
 	rwc     io.ReadWriteCloser
 	version string
-	oob     bool          // the monitor can execute commands out of band
 	out     chan line     // for the writer; has a slot for each pending command
 	events  chan Event    // ≤ EventsMax
 	done    chan struct{} // closed when the connection has ended
 	wg      sync.WaitGroup
 
 	mu sync.Mutex
-	// pending holds the unanswered commands by ID; each band limits its own. An entry stays even if
-	// its caller has given up, because QEMU still has the command.
-	pending map[uint64]waiter
+	// pending holds the unanswered commands by ID, each with a channel of capacity 1 for its reply. An
+	// entry stays even if its caller has given up, because QEMU still has the command.
+	pending map[uint64]chan message
 	nextID  uint64
 	dropped uint64
 	err     error // why the connection ended; set before done is closed
 	ended   bool
-}
-
-// A band is a way to execute commands, with its limit of unanswered ones.
-type band struct {
-	verb  string
-	limit int
-}
-
-var inBand = band{"execute", PendingMax}
-
-// waiter is an unanswered command.
-type waiter struct {
-	band   band
-	answer chan message // capacity 1
 }
 
 // line is a command for the writer, optionally with a file to pass to QEMU.
@@ -151,10 +136,10 @@ type message struct {
 func New(ctx context.Context, rwc io.ReadWriteCloser) (*Client, error) {
 	c := &Client{
 		rwc:     rwc,
-		out:     make(chan line, PendingMax+PendingOOBMax),
+		out:     make(chan line, PendingMax),
 		events:  make(chan Event, EventsMax),
 		done:    make(chan struct{}),
-		pending: map[uint64]waiter{},
+		pending: map[uint64]chan message{},
 	}
 	greeting := make(chan message, 1)
 	c.wg.Add(2)
@@ -185,7 +170,6 @@ func (c *Client) negotiate(ctx context.Context, greeting <-chan message) error {
 	c.version = fmt.Sprintf("%d.%d.%d", v.Major, v.Minor, v.Micro)
 	// With oob enabled, QEMU keeps reading while a command is blocked.
 	enable := slices.DeleteFunc(g.QMP.Capabilities, func(name string) bool { return name != "oob" })
-	c.oob = len(enable) > 0
 	return c.Do(ctx, "qmp_capabilities", map[string]any{"enable": enable}, nil)
 }
 
@@ -215,7 +199,7 @@ func (c *Client) Err() error {
 // Do executes a command and decodes its reply into result, unless that is nil. If ctx ends first,
 // Do returns status.Unknown, because the command may still take effect.
 func (c *Client) Do(ctx context.Context, command string, args, result any) error {
-	return c.do(ctx, inBand, command, args, nil, result)
+	return c.do(ctx, command, args, nil, result)
 }
 
 // DoWith is like Do for a command that passes a file descriptor, such as getfd. The connection must
@@ -225,11 +209,11 @@ func (c *Client) DoWith(ctx context.Context, file *os.File, command string, args
 	if err != nil {
 		return status.Errorf(status.IO, "%s: %w", command, err)
 	}
-	return c.do(ctx, inBand, command, args, os.NewFile(uintptr(fd), file.Name()), nil)
+	return c.do(ctx, command, args, os.NewFile(uintptr(fd), file.Name()), nil)
 }
 
-func (c *Client) do(ctx context.Context, b band, command string, args any, file *os.File, result any) error {
-	answer, err := c.send(b, command, args, file)
+func (c *Client) do(ctx context.Context, command string, args any, file *os.File, result any) error {
+	answer, err := c.send(command, args, file)
 	if err != nil {
 		if file != nil {
 			err = errors.Join(err, file.Close())
@@ -262,22 +246,16 @@ func decode(m message, command string, result any) error {
 
 // send queues a command and returns the channel for its reply. It never blocks: if too many
 // commands are pending, it returns status.Unavailable without sending.
-func (c *Client) send(b band, command string, args any, file *os.File) (<-chan message, error) {
+func (c *Client) send(command string, args any, file *os.File) (<-chan message, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ended {
 		return nil, status.Errorf(status.Unavailable, "the connection to QEMU has ended: %w", c.err)
 	}
-	waiting := 0
-	for _, w := range c.pending {
-		if w.band == b {
-			waiting++
-		}
-	}
-	if waiting >= b.limit {
+	if waiting := len(c.pending); waiting >= PendingMax {
 		return nil, status.Errorf(status.Unavailable, "%s: QEMU does not respond; %d commands are pending", command, waiting)
 	}
-	req := map[string]any{b.verb: command, "id": c.nextID + 1}
+	req := map[string]any{"execute": command, "id": c.nextID + 1}
 	if args != nil {
 		req["arguments"] = args
 	}
@@ -287,7 +265,7 @@ func (c *Client) send(b band, command string, args any, file *os.File) (<-chan m
 	}
 	c.nextID++
 	answer := make(chan message, 1)
-	c.pending[c.nextID] = waiter{b, answer}
+	c.pending[c.nextID] = answer
 	c.out <- line{append(text, '\n'), file} // never blocks: one slot per pending command
 	return answer, nil
 }
@@ -392,9 +370,9 @@ func (c *Client) answer(m message) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if w, ok := c.pending[*m.ID]; ok {
+	if reply, ok := c.pending[*m.ID]; ok {
 		delete(c.pending, *m.ID)
-		w.answer <- m // never blocks: one reply per ID
+		reply <- m // never blocks: one reply per ID
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ type seedFlags struct {
 
 // bindSettings defines the flags of `cairn vm create` or `set`, whose request is r.
 func bindSettings(cmd *cobra.Command, r any, files *seedFlags, keysUsage, userDataUsage string) *cobra.Command {
-	aliasFlag(command.Bind(cmd, r), "network", "storage-network").Hidden = true
+	command.Bind(cmd, r)
 	cmd.Flags().StringArrayVar(&files.keys, "ssh-key", nil, keysUsage)
 	cmd.Flags().StringVar(&files.userData, "user-data", "", userDataUsage)
 	return command.Local(cmd, "the API takes the file's contents", "ssh-key", "user-data")

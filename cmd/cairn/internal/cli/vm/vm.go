@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
@@ -197,10 +196,9 @@ func withVM(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 }
 
 // aliasFlag gives one of cmd's flags a second name.
-func aliasFlag(cmd *cobra.Command, name, of string) *pflag.Flag {
+func aliasFlag(cmd *cobra.Command, name, of string) {
 	f := *cmd.Flags().Lookup(of)
 	f.Name, f.Usage, f.Annotations = name, "same as --"+of, nil
 	cmd.Flags().AddFlag(&f)
 	command.Local(cmd, f.Usage, name)
-	return &f
 }

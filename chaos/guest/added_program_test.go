@@ -8,11 +8,9 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// With returns the image with a local program added as bin/NAME, along with its libraries. It
+// with returns the image with a local program added as bin/NAME, along with its libraries. It
 // writes the new initrd to dir.
-//
-// Deprecated: Only cairn's own tests add programs to the guest.
-func (img Image) With(ctx context.Context, dir, name, program string) (Image, error) {
+func (img Image) with(ctx context.Context, dir, name, program string) (Image, error) {
 	base, err := os.ReadFile(img.Initrd)
 	if err != nil {
 		return Image{}, status.Errorf(status.IO, "guest initrd: %w", err)
