@@ -173,6 +173,15 @@ func TestPowerCutWithMachineMissing(t *testing.T) {
 	}
 }
 
+// An attach erases the signs of a loss, so the metadata must know of it even if the new writer crashes at once.
+func TestPowerCutIsRecordedBeforeTheAttachEnds(t *testing.T) {
+	blackouts(t, three, func(b *blackout) {
+		b.writeUnflushed()
+		b.cut()
+		b.servesAgain()
+	})
+}
+
 func TestPowerCutOfUnusedVolume(t *testing.T) {
 	for name, detach := range map[string]bool{"idle": false, "detached": true} {
 		t.Run(name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -53,6 +54,10 @@ func (e *Engine) beginAttach() {
 func (e *Engine) stepAttach() {
 	a := e.attach
 	if a == nil || a.phase != attachSeal || e.metaBusy() {
+		return
+	}
+	if e.lossUnrecorded() {
+		e.change(&pb.MemberChange{LosesUnflushed: true})
 		return
 	}
 	var reached, unreached []*replica
@@ -172,7 +177,10 @@ func (e *Engine) attachFailed(r *replica, rep *wire.Reply) {
 // durable version. If one member logged that version before all were durable, the next attach would
 // not see what the others lack.
 func (e *Engine) flushAttach() {
-	e.noteLostWrites()
+	if e.noteLostWrites(); e.lossUnrecorded() {
+		e.attach.phase = attachSeal
+		return
+	}
 	e.attach.phase = attachFlush
 	e.tellLayers()
 	e.askAll(wire.Request{Kind: wire.Flush, Durable: e.attach.durable}, attachFlush, func() {
@@ -214,7 +222,6 @@ func (e *Engine) serve(durable ids.Version) {
 	e.durable = max(e.durable, durable)
 	e.state, e.why, e.attach = Serving, "", nil
 	e.flush.lastAt = e.now
-	e.reportLostWrites()
 	for _, r := range e.replicas {
 		if r.inSync && r.up && r.sealed {
 			e.resume(r)

@@ -173,6 +173,7 @@ type Engine struct {
 	empties        emptySearch
 	attach         *attach
 	noneIntact     bool      // see MayHaveLostWrites
+	lossRecorded   bool      // metadata has committed that
 	recovery       *recovery // nil unless Config.Recover is set
 	full           fullState
 	relocations    relocations

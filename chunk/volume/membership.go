@@ -19,7 +19,7 @@ type memberState struct {
 	excluding  []*replica
 	adding     *replica
 	relocating []*backfill
-	marksDue   bool          // metadata needs the marks of a repair (log_marks.go), or news of a loss (power_cut.go)
+	marksDue   bool          // metadata needs the marks of a repair (log_marks.go)
 	after      time.Duration // earliest time of the next call
 	refused    *replica      // its addition met a conflict; the next update decides
 	update     *pb.Volume    // metadata update, applied once no call is in flight
@@ -106,7 +106,7 @@ func (e *Engine) startChange() {
 	}
 	if e.member.marksDue && e.state == Serving {
 		e.member.marksDue = false
-		e.change(&pb.MemberChange{LosesUnflushed: e.noneIntact})
+		e.change(&pb.MemberChange{})
 	}
 }
 
@@ -249,6 +249,7 @@ func (e *Engine) changed(ev *MetaDone) {
 	}
 	switch k := status.Of(err); k {
 	case status.OK:
+		e.lossRecorded = e.lossRecorded || ev.Call.Change.Changes[0].LosesUnflushed
 		e.lateCommitted(ev.Call.Change.Changes[0], out)
 		for _, r := range out {
 			e.excluded(r)

@@ -79,11 +79,9 @@ func (e *Engine) losesUnflushed(out []*replica) bool {
 	})
 }
 
-// reportLostWrites has metadata record that the attach has found no intact replica, which later attaches
-// cannot see. Stores without marks belong to a state version that could not record it.
-func (e *Engine) reportLostWrites() {
-	e.member.marksDue = e.member.marksDue || e.noneIntact && len(e.marks()) > 0
-}
+// lossUnrecorded reports whether the attach has found a loss that metadata does not know of. It must not erase the
+// signs then, which later attaches need. Stores without marks belong to a state version that could not record it.
+func (e *Engine) lossUnrecorded() bool { return e.noneIntact && !e.lossRecorded && len(e.marks()) > 0 }
 
 // backInDoubt reports whether r has returned to a serving engine without its unflushed writes.
 func (r *replica) backInDoubt() bool { return r.doubt && r.resyncAt > 0 && !r.lost }

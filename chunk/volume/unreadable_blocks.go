@@ -58,6 +58,10 @@ func (e *Engine) planOlder(c *chunk, t *transfer, withdrawn []wire.Entry) {
 		e.nextTransfers()
 		return
 	}
+	if e.lossUnrecorded() {
+		a.phase = attachSeal
+		return
+	}
 	bad := withdrawn[0]
 	e.askEach(t.to, wire.Request{Kind: wire.List, Chunk: bad.Chunk, Block: bad.Block, Count: 1}, func(reps []*wire.Reply) {
 		if !t.live() {
