@@ -48,13 +48,24 @@ type bound struct {
 	clientExport
 	Binding ids.Binding `json:"binding"`
 
+	// Others is the number of connections beyond the first, open or lost. It is only set in the JSON form.
+	Others int `json:"others,omitempty"`
+
 	conns int    // that are open
-	lost  bool   // since the last open, a connection has ended that the client did not close
+	lost  int    // connections that the client did not close, and that no other has replaced
 	used  uint64 // Bindings.uses at the last open
 
-	// awaited means that a writer's connection is lost, and that those since may have come from other programs
-	// of the same peer. One that has written is taken for that writer.
-	awaited bool
+	// standIns is the number of lost writable connections whose replacements may have come from other programs
+	// of the same peer. Once one of those has written, they are taken for the lost ones.
+	standIns int
+}
+
+// others returns Others. A process is one client, however many connections it has.
+func (e *bound) others() int {
+	if e.Client.PID != 0 {
+		return 0
+	}
+	return max(max(e.conns, e.standIns)+e.lost-1, 0)
 }
 
 var thisBoot = sync.OnceValue(func() string {
@@ -115,36 +126,54 @@ func (b *Bindings) update(change func() bool) {
 	}
 }
 
-// open records a connection, which must be passed to close.
-func (b *Bindings) open(who clientExport, now ids.Binding, writable bool) (e *bound) {
+// open records a connection, and returns the function that records its end.
+func (b *Bindings) open(who clientExport, now ids.Binding, writable bool) (closed func(byClient, wrote bool)) {
+	var e *bound
+	var standIn bool
 	b.update(func() bool {
 		if e = b.all[who]; e == nil {
 			b.makeRoom()
 			e = &bound{clientExport: who}
 			b.all[who] = e
 		}
-		was := e.Binding
+		was, others := e.Binding, e.others()
+		standIn = writable && who.Client.PID == 0 && e.lost+e.standIns > 0
+		if who.Client.PID != 0 {
+			e.lost = 0
+		} else if e.lost > 0 {
+			if e.lost--; standIn {
+				e.standIns++
+			}
+		}
 		b.uses++
-		e.awaited = e.awaited || e.lost && writable && who.Client.PID == 0
-		e.Binding, e.conns, e.lost, e.used = now, e.conns+1, false, b.uses
-		return was != now
+		e.Binding, e.conns, e.used = now, e.conns+1, b.uses
+		return was != now || others != e.others()
 	})
 	if b.AwaitSaved != nil {
 		b.AwaitSaved()
 	}
-	return e
+	return func(byClient, wrote bool) { b.close(e, standIn, byClient, wrote) }
 }
 
-func (b *Bindings) close(e *bound, byClient, wrote bool) {
+func (b *Bindings) close(e *bound, standIn, byClient, wrote bool) {
 	b.update(func() bool {
-		e.awaited = e.awaited && !wrote
-		e.conns--
-		e.lost = e.lost || !byClient
-		released := e.conns == 0 && !e.lost && !e.awaited
+		others := e.others()
+		if standIn && wrote {
+			e.standIns = 0
+		}
+		if !byClient {
+			if e.lost++; standIn && e.standIns > 0 {
+				e.standIns--
+			}
+		}
+		if e.conns--; e.conns == 0 {
+			e.lost, e.standIns = e.lost+e.standIns, 0
+		}
+		released := e.conns == 0 && e.lost == 0
 		if released {
 			delete(b.all, e.clientExport)
 		}
-		return released
+		return released || others != e.others()
 	})
 }
 
@@ -188,7 +217,7 @@ func (b *Bindings) MarshalJSON() ([]byte, error) {
 	b.mu.Lock()
 	list := make([]bound, 0, len(b.all))
 	for _, e := range b.all {
-		list = append(list, *e)
+		list = append(list, bound{clientExport: e.clientExport, Binding: e.Binding, Others: e.others()})
 	}
 	b.mu.Unlock()
 	return json.Marshal(list)
@@ -202,7 +231,7 @@ func (b *Bindings) UnmarshalJSON(text []byte) error {
 	}
 	b.update(func() bool {
 		for _, e := range list {
-			if e.lost = true; !e.Client.gone() {
+			if e.lost = 1 + e.Others; !e.Client.gone() {
 				b.all[e.clientExport] = &e
 			}
 		}

@@ -89,15 +89,51 @@ func TestClientsThatShareAnAddress(t *testing.T) {
 		s.awaitNoClients(t)
 		nc := s.wantOpen(t, "tcp", nbd.RepAck)
 		if flushes { // the guest itself
-			_, err := nc.Write(nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdFlush}))
-			must(t, err)
-			_, err = io.ReadFull(nc, make([]byte, 16))
-			must(t, err)
+			flushOn(t, nc)
 		}
 		must(t, nc.Close())
 		s.awaitNoClients(t)
 		x.volume.Add(1)
 		s.wantOpen(t, "tcp", want)
+	}
+}
+
+func flushOn(t *testing.T, nc net.Conn) {
+	t.Helper()
+	_, err := nc.Write(nbd.AppendRequest(nil, nbd.Request{Type: nbd.CmdFlush}))
+	must(t, err)
+	_, err = io.ReadFull(nc, make([]byte, 16))
+	must(t, err)
+}
+
+// Two connections of one machine may be two programs, so the binding stays until both are back.
+func TestWritersThatShareAnAddress(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		for back, want := range map[int]uint32{1: nbd.RepErrPolicy, 2: nbd.RepAck} {
+			x, bindings := newReused(), &server.Bindings{}
+			s := serve(t, server.Config{Exports: x, Bindings: bindings})
+			flushOn(t, s.wantOpen(t, "tcp", nbd.RepAck))
+			flushOn(t, s.wantOpen(t, "tcp", nbd.RepAck))
+			saved, err := json.Marshal(bindings)
+			must(t, err)
+			s.Drop("v")
+			if s.awaitNoClients(t); restart {
+				bindings = &server.Bindings{}
+				must(t, json.Unmarshal(saved, bindings))
+				s = serve(t, server.Config{Exports: x, Bindings: bindings})
+			}
+			var returned []net.Conn
+			for range back {
+				returned = append(returned, s.wantOpen(t, "tcp", nbd.RepAck))
+				flushOn(t, returned[len(returned)-1])
+			}
+			for _, nc := range returned {
+				must(t, nc.Close())
+			}
+			s.awaitNoClients(t)
+			x.volume.Add(1)
+			s.wantOpen(t, "tcp", want)
+		}
 	}
 }
 

@@ -40,8 +40,8 @@ type conn struct {
 	tcp       bool                       // connected over TCP
 	only      func(export string) Access // what its listener allows; if nil, Config.Allow decides
 	who       Identity
-	bindings  *Bindings // nil if the server keeps none for this connection
-	bound     *bound    // its entry there, in transmission
+	bindings  *Bindings                  // nil if the server keeps none for this connection
+	unbind    func(byClient, wrote bool) // ends its entry there; set in transmission
 	name      string
 	vol       volume.Target
 	access    Access // the client's access to vol; writes also need a writable volume
@@ -92,8 +92,8 @@ func (c *conn) run() {
 		c.s.log.Debug("nbd: client connected", "peer", c.addr, "export", c.name)
 		err = c.serve()
 	}
-	if c.bound != nil {
-		c.bindings.close(c.bound, c.closedByClient(err), c.wrote())
+	if c.unbind != nil {
+		c.unbind(c.closedByClient(err), c.wrote())
 	}
 	switch {
 	case err == nil || errors.Is(err, errBye) || errors.Is(err, errLeaving) || isPeerGone(err):
@@ -186,7 +186,7 @@ func (c *conn) option(n *nbd.Negotiation, head []byte) (nbd.Next, error) {
 			return 0, errLeaving
 		}
 		if c.bindings != nil && !n.KeepsBinding && n.Chosen.Binding.Known() {
-			c.bound = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding, !c.readOnly())
+			c.unbind = c.bindings.open(clientExport{c.peer(), c.name}, n.Chosen.Binding, !c.readOnly())
 		}
 	}
 	if len(reply) > 0 {
