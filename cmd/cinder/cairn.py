@@ -211,7 +211,8 @@ class CairnDriver(driver.VolumeDriver):
     # the volume below it, is to be deleted.
 
     def _snapshots(self, name):
-        return self._ask('volume', 'snapshot', 'ls', name)
+        """They include those with which a revert can be undone."""
+        return self._ask('volume', 'snapshot', 'ls', name, '--all')
 
     def _flatten(self, clones):
         """Flatten all clones, or none if one has snapshots in the way."""
@@ -232,7 +233,7 @@ class CairnDriver(driver.VolumeDriver):
 
     def _flatten_one(self, clone):
         """Flatten in a task that goes on if cinder-volume is stopped."""
-        flatten = ('volume', 'flatten', clone, '--drop-snapshots')
+        flatten = ('volume', 'flatten', clone)
         try:
             task = self._cairn(*flatten, '--detach').strip()
         except exception.VolumeBackendAPIException:

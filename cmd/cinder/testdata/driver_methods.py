@@ -355,6 +355,20 @@ class TestCairnDriver(Base):
         self.assertEqual(('i', 2), self.get(of_snapshot))
         self.assertEqual(('i', 2), self.get(of_volume))
 
+    def test_a_flatten_keeps_the_undo_of_a_revert(self):
+        volume, clone = self.created(), self.volume()
+        self.driver.create_cloned_volume(clone, volume)
+        snapshot = self.snapshot(clone)
+        self.driver.create_snapshot(snapshot)
+        self.io(clone, 'write -P 7 0 4k')
+        self.driver.revert_to_snapshot(self.context, clone, snapshot)
+        self.driver.delete_snapshot(snapshot)
+        self.assertRaises(exception.VolumeIsBusy,
+                          self.driver.delete_volume, volume)
+        undo, = ask('volume', 'snapshot', 'ls', clone.name, '--all')
+        run('snapshot', 'rm', '%s@%s' % (clone.name, undo['name']))
+        self.driver.delete_volume(volume)
+
     def test_a_flatten_outlives_the_service(self):
         volume, clone = self.created(), self.volume()
         self.io(volume, 'write -P 97 0 64M')
