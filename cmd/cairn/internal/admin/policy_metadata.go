@@ -5,7 +5,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -64,7 +63,7 @@ func withUnnamedFile(f func(*os.File) error) error {
 // LatestMetaBackup selects the newest backup of the metadata in a repository.
 const LatestMetaBackup = "latest"
 
-// WithMetaBackup copies a policy's backup of the metadata to a temporary file, and calls f with that
+// WithMetaBackup copies a policy's backup of the metadata to a file in memory, and calls f with that
 // file and the backup's id. which is that id or LatestMetaBackup. If several clusters share the
 // repository, it is preceded by the cluster's id and "@". It needs no cluster.
 func WithMetaBackup(ctx context.Context, repo *backup.Repo, which string, f func(file, id string) error) error {
@@ -72,17 +71,7 @@ func WithMetaBackup(ctx context.Context, repo *backup.Repo, which string, f func
 	if err != nil {
 		return err
 	}
-	return InTemporary(func(file string) error {
-		to, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-		if err != nil {
-			return err
-		}
-		_, err = io.CopyBuffer(struct{ io.Writer }{to}, io.NewSectionReader(repo.NewReader(ctx, x), 0, int64(x.SizeBytes)), make([]byte, 1<<20))
-		if err = errors.Join(err, to.Close()); err != nil {
-			return fmt.Errorf("cannot read backup %s of the metadata: %w", x.ID, err)
-		}
-		return f(file, x.ID)
-	})
+	return withCopyInMemory(io.NewSectionReader(repo.NewReader(ctx, x), 0, int64(x.SizeBytes)), func(file string) error { return f(file, x.ID) })
 }
 
 func findMetaBackup(ctx context.Context, repo *backup.Repo, which string) (*backup.Index, error) {

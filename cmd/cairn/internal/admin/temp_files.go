@@ -5,9 +5,12 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 )
@@ -22,7 +25,7 @@ func InTemporary(f func(file string) error) error {
 	return errors.Join(f(filepath.Join(dir, "pipe")), os.RemoveAll(dir))
 }
 
-// Decrypted calls f with a temporary decrypted copy of file, or with file itself if it is not
+// Decrypted calls f with a decrypted copy of file, or with file itself if it is not
 // encrypted.
 func Decrypted(ctx context.Context, given *backup.Passphrase, file, name string, f func(file string) error) (err error) {
 	in, err := os.Open(file)
@@ -37,15 +40,20 @@ func Decrypted(ctx context.Context, given *backup.Passphrase, file, name string,
 	if !encrypted {
 		return f(file)
 	}
-	return InTemporary(func(file string) error {
-		to, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-		if err != nil {
-			return err
-		}
-		_, err = io.Copy(to, plain)
-		if err = errors.Join(err, to.Close()); err != nil {
-			return err
-		}
-		return f(file)
-	})
+	return withCopyInMemory(plain, f)
+}
+
+// withCopyInMemory calls f with the name of a copy of r. The copy is in no file system, so that it leaves no
+// decrypted data behind, even if the process is killed.
+func withCopyInMemory(r io.Reader, f func(file string) error) (err error) {
+	fd, err := unix.MemfdCreate("cairn", unix.MFD_CLOEXEC)
+	if err != nil {
+		return fmt.Errorf("cannot make a file in memory: %w", err)
+	}
+	to := os.NewFile(uintptr(fd), fmt.Sprint("/proc/self/fd/", fd))
+	defer func() { err = errors.Join(err, to.Close()) }()
+	if _, err := io.CopyBuffer(struct{ io.Writer }{to}, r, make([]byte, 1<<20)); err != nil {
+		return fmt.Errorf("cannot read the backup: %w", err)
+	}
+	return f(to.Name())
 }
