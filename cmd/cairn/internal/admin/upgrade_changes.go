@@ -73,7 +73,7 @@ func comingChanges(c *health.Cluster, repositories []Repository, order string) (
 	add("sweeps of %s keep the data of backups that were deleted before the upgrade, until you run `cairn repo sweep NAME --abandon`", repos(func(Repository) bool { return true }))
 	add("`cairn protect run` and `cairn protect drill` fail for policies that name what does not exist (%s): correct them with `cairn protect set`",
 		namesWhere(protection.Policies, func(p health.Policy) (string, bool) { return p.Name, len(p.Missing) > 0 }))
-	add("volumes that have replaced their originals (%s) share a name with those in repositories, so a restore needs NAME@ID",
+	add("volumes that have replaced their originals (%s) share a name with those in repositories, so a restore needs NAME@ID until their next backup",
 		volumes(func(v health.Volume) bool { return strings.HasPrefix(v.Tags[restoredFrom], v.Name+"@") }))
 
 	add("images (%s) cannot be attached or changed once the upgrade is finished: use a clone", volumes(func(v health.Volume) bool { return v.Tags[imageTag] != "" && v.Holder != "" && !v.Borrowed }))
