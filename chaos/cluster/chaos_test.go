@@ -20,10 +20,8 @@ import (
 // CAIRN_CHAOS_SECONDS sets its length and CAIRN_CHAOS_SEED its seed. CAIRN_CHAOS_SCRIPT names
 // another scenario file (see chaos/scenario), such as the lines that a run has printed.
 // CAIRN_CHAOS_KEEP is a directory for the history of a failed run.
-func TestChaos(t *testing.T) { runChaos(t, 35) }
-
-func runChaos(t *testing.T, defaultSeconds int) {
-	seconds, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_CHAOS_SECONDS"), strconv.Itoa(defaultSeconds)))
+func TestChaos(t *testing.T) {
+	seconds, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_CHAOS_SECONDS"), "35"))
 	if err != nil {
 		t.Fatalf("CAIRN_CHAOS_SECONDS: %v", err)
 	}

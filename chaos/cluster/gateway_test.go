@@ -20,12 +20,8 @@ import (
 
 // The gateway is killed repeatedly under verified load, and clients must notice only a pause. The
 // clients are QEMU's block layer with reconnect-delay, and cairn's own reconnecting client.
-//
-// CAIRN_GATEWAY_KILLS overrides the number of kills.
-func TestGatewayKilled(t *testing.T) { testGatewayKilled(t, 3) }
-
-func testGatewayKilled(t *testing.T, defaultKills uint64) {
-	kills := max(1, int(fromEnv(t, "CAIRN_GATEWAY_KILLS", defaultKills)))
+func TestGatewayKilled(t *testing.T) {
+	kills := testenv.Rounds(t, 3, 100)
 	c := startCluster(t)
 	uri := startVolume(t, c)
 	t.Run("qemu-storage-daemon", func(t *testing.T) {

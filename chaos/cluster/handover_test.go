@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
 // handOverPatience is how long a client redials an export that may be gone permanently.
@@ -13,16 +14,13 @@ const handOverPatience = 3 * time.Second
 
 // TestHandOver hands a volume from host to host under verified load: once undisturbed, and once
 // each while the old holder, the new holder or the metadata leader is killed. No write is lost, no
-// read is stale, and the history is linearizable. CAIRN_HANDOVERS overrides the number of
-// handovers.
-func TestHandOver(t *testing.T) { testHandOver(t, 4) }
-
-func testHandOver(t *testing.T, handovers uint64) {
+// read is stale, and the history is linearizable.
+func TestHandOver(t *testing.T) {
 	c := startCluster(t)
 	l := check.NewLoad(check.Config{Dial: check.PatientNBD(startVolume(t, c), handOverPatience), Seed: 41, Base: areaBase, Blocks: areaBlocks, Conns: 2, Depth: 8, Log: t.Logf})
 	hosts := c.Names("host")
 	moved := 0
-	for n := range int(fromEnv(t, "CAIRN_HANDOVERS", handovers)) {
+	for n := range testenv.Rounds(t, 4, 50) {
 		from, to := hosts[n%len(hosts)], hosts[(n+1)%len(hosts)]
 		stop, done := start(t.Context(), l)
 		awaitOps(t, l, done, 300)

@@ -29,20 +29,6 @@ const (
 // testMaxWait is the timeout of every wait for the cluster.
 const testMaxWait = 2 * time.Minute
 
-// fromEnv reads a number from the environment.
-func fromEnv(t *testing.T, name string, otherwise uint64) uint64 {
-	t.Helper()
-	text := os.Getenv(name)
-	if text == "" {
-		return otherwise
-	}
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
-	return n
-}
-
 // startCluster starts a cluster with extra arguments for `cairn up`, and stops it at the end of the
 // test. If the test failed, it prints the end of every log.
 func startCluster(t *testing.T, args ...string) *Cluster {

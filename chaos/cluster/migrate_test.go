@@ -202,7 +202,7 @@ func TestLongMigrateLive(t *testing.T) {
 	img := guestImage(t)
 	c := startCluster(t)
 	m := startMobile(t, c, img)
-	for n := range fromEnv(t, "CAIRN_MIGRATIONS", 3) {
+	for n := range 3 {
 		to := fmt.Sprintf("host-%d", (n+1)%3+1)
 		before := m.count()
 		var w struct {

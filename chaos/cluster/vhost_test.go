@@ -175,7 +175,7 @@ func TestLongVhostMigratesLive(t *testing.T) {
 	m.plug("fast", "vhost-user", "vdd")
 	m.sh("echo hello > /dev/vdd")
 	m.reread()
-	for n := range fromEnv(t, "CAIRN_MIGRATIONS", 3) {
+	for n := range 3 {
 		m.migrate(fmt.Sprintf("host-%d", (n+1)%3+1))
 	}
 	if got := m.sh("dd if=/dev/vdd count=1 iflag=direct 2>/dev/null | head -c 5"); got != "hello" {

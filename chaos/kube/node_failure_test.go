@@ -1,25 +1,15 @@
 package kube
 
 import (
-	"cmp"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
+	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
 // This file has the scenarios in which a node crashes.
-
-func (r rig) tries() int {
-	n, err := strconv.Atoi(cmp.Or(os.Getenv(triesEnv), "10"))
-	if err != nil || n < 1 {
-		r.t.Fatalf("%s must be a positive number", triesEnv)
-	}
-	return n
-}
 
 // After a crash and a boot, a node's pods return by themselves, with all flushed data. The nodes
 // take turns.
@@ -28,7 +18,7 @@ func (r rig) reboot() {
 		r.apply(claim{name: n.name}.manifest() + "---\n" + r.podManifest(pod{name: n.name, node: n}, "Always"))
 	}
 	var times []time.Duration
-	for try := range r.tries() {
+	for try := range testenv.Rounds(r.t, len(nodes), 10) {
 		n := nodes[try%len(nodes)]
 		spared := r.awaitWrites(n.other().name)
 		before := r.awaitWrites(n.name)
@@ -62,7 +52,7 @@ func (r rig) outOfService() {
 	r.awaitRestart("db", workload.State{})
 	r.kubectl("uncordon", clientNode.name)
 	fromTaint, fromRemoval := map[node][]time.Duration{}, map[node][]time.Duration{}
-	for try := range r.tries() {
+	for try := range testenv.Rounds(r.t, 1, 10) {
 		for _, n := range nodes {
 			before := r.awaitWrites("db")
 			if host := r.volumeOf("db").Holder; before.Node != n.name || n.host != "" && host != n.host {

@@ -29,9 +29,8 @@ const (
 
 // The test's settings.
 const (
-	triesEnv = "CAIRN_KUBE_TRIES" // node failures of each kind
-	keepEnv  = "CAIRN_KUBE_KEEP"  // how long the cluster stays up after the test
-	keptEnv  = "CAIRN_KUBE_DIR"   // the directory of such a cluster, to use instead of a new one
+	keepEnv = "CAIRN_KUBE_KEEP" // how long the cluster stays up after the test
+	keptEnv = "CAIRN_KUBE_DIR"  // the directory of such a cluster, to use instead of a new one
 )
 
 // patience limits each command and each wait. It only catches hangs.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
+	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
 // This file has the scenarios in which nothing fails.
@@ -162,9 +163,10 @@ func (r rig) undelete() {
 	r.startWriter(pod{name: "db", node: hostNode})
 }
 
-// One claim has 200 clones at once, which are made while its pod writes.
+// One claim has many clones at once, which are made while its pod writes.
 func (r rig) clones() {
-	const clones, batch = 200, 10
+	const batch = 10
+	clones := batch * testenv.Rounds(r.t, 2, 20)
 	r.apply(claim{name: "origin", class: "immediate", size: "16Mi", block: true}.manifest())
 	r.startWriter(pod{name: "origin", node: clientNode, block: true, args: []string{"-interval", "2s"}})
 	name := func(i int) string { return fmt.Sprint("clone-", i) }

@@ -11,8 +11,3 @@ func TestLongStorageSurvivesCuts(t *testing.T) {
 	testenv.Long(t)
 	testStorageSurvivesCuts(t, topology.BGP, topology.Static, topology.RIP, topology.OSPF)
 }
-
-func TestLongShortCutHealsUnderOSPF(t *testing.T) {
-	testenv.Long(t)
-	testShortCutUnderOSPF(t, 8)
-}

@@ -101,11 +101,9 @@ func TestRoutingRecoversFromCuts(t *testing.T) {
 
 // A link that returns before OSPF may advertise its loss is used again, however short the outage.
 // Whether BIRD misses it depends on timing, so several labs try.
-func TestShortCutHealsUnderOSPF(t *testing.T) { testShortCutUnderOSPF(t, 2) }
-
-func testShortCutUnderOSPF(t *testing.T, labs int) {
+func TestShortCutHealsUnderOSPF(t *testing.T) {
 	var wg sync.WaitGroup
-	for n := range labs {
+	for n := range testenv.Rounds(t, 2, 8) {
 		wg.Go(func() {
 			t.Run(fmt.Sprint(n), func(t *testing.T) {
 				l := newLab(t, topology.OSPF, 2, 3)

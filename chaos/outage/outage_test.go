@@ -32,7 +32,8 @@ func TestLongOutages(t *testing.T) {
 		testenv.Missing(t, "private network and mount namespaces (%v)", isolateErr)
 	}
 	bin := testenv.Binary(t)
-	for name, rounds := range map[string]int{"kill": 3, "kill-leader": 2, "stop": 1, "cut": 1, "kill-all": 2, "power": 1, "power-one-off": 1, "dead-gateway": 3, "rebuild": 1,
+	for name, rounds := range map[string]int{"kill": testenv.Rounds(t, 1, 3), "kill-leader": testenv.Rounds(t, 1, 2), "kill-all": testenv.Rounds(t, 1, 2),
+		"stop": 1, "cut": 1, "power": 1, "power-one-off": 1, "dead-gateway": 3, "rebuild": 1,
 		"hung-disk": 2, "slow-sync": 1, "used-disk": 2, "repair": 1, "light-rate": 1} {
 		t.Run(name, func(t *testing.T) {
 			var out, talk bytes.Buffer

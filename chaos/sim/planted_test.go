@@ -37,6 +37,8 @@ func TestPlantedPatchesNameTheirTests(t *testing.T) {
 		switch f := b.finder; {
 		case f.test == "":
 			t.Errorf("%s names no test or trap that finds it; see planted/README.md", b.patch)
+		case strings.HasPrefix(f.test, "TestLong"):
+			t.Errorf("%s names %v, which may run only in `make chaos`; name a short test, with a seed if it needs one", b.patch, f)
 		case !declaresTest(t, filepath.Join(repository, f.pkg), f.test),
 			f.trap != "" && !slices.ContainsFunc(scenarios, func(s scenario) bool { return s.trap == f.trap }):
 			t.Errorf("%s names %v, which does not exist", b.patch, f)
@@ -74,10 +76,7 @@ func TestLongPlanted(t *testing.T) {
 	for _, b := range selectedBugs(t) {
 		f := b.finder
 		if binaries[f.pkg] == "" {
-			binaries[f.pkg] = filepath.Join(t.TempDir(), "test")
-			if err := build(binaries[f.pkg], overlay, f.pkg, "test", "-c", "-vet=off"); err != nil {
-				t.Fatal(err)
-			}
+			binaries[f.pkg] = buildTests(t, overlay, f.pkg)
 		}
 		bin := binaries[f.pkg]
 		if controls[f] == nil {
@@ -97,6 +96,36 @@ func TestLongPlanted(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A seed that a patch names reaches a hazard that the usual seeds of its test miss. With these seeds,
+// the suites of a release run every test that TestLongPlanted relies on.
+func TestLongSeedsOfPlantedBugs(t *testing.T) {
+	testenv.Long(t)
+	overlay := overlayOf(t, t.TempDir(), nil)
+	binaries := map[string]string{} // by package
+	for _, b := range selectedBugs(t) {
+		f := b.finder
+		if f.seed == 0 {
+			continue
+		}
+		if binaries[f.pkg] == "" {
+			binaries[f.pkg] = buildTests(t, overlay, f.pkg)
+		}
+		if out, err := f.run(binaries[f.pkg], ""); err != nil {
+			t.Errorf("%v fails, perhaps with the bug of %s: %v\n%s", f, b.patch, err, out)
+		}
+	}
+}
+
+// buildTests returns the test binary of a package.
+func buildTests(t *testing.T, overlay, pkg string) string {
+	t.Helper()
+	bin := filepath.Join(t.TempDir(), "test")
+	if err := build(bin, overlay, pkg, "test", "-c", "-vet=off"); err != nil {
+		t.Fatal(err)
+	}
+	return bin
 }
 
 // advice says what to do about a bug that was not found. With -search, it looks for another seed.

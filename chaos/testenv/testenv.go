@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -121,14 +122,33 @@ func build() (path string, err error) {
 	return path, nil
 }
 
-// Long skips the test unless a suite beyond `make test` runs it. Such a test proves something rare at
-// length, and its name starts with TestLong.
+// Long skips the test unless a suite beyond `make test` runs it. Such a test is slow, and
+// its name starts with TestLong.
 func Long(t testing.TB) {
 	t.Helper()
 	if !strings.HasPrefix(t.Name(), "TestLong") {
 		t.Fatal("the name of a long test must start with TestLong, or `make test-long` does not run it")
 	}
 	if os.Getenv("CAIRN_TEST_LONG") == "" {
-		t.Skip("a long test; `make test-long` runs it")
+		t.Skip("a long test; `make test-long` or `make chaos` runs it")
 	}
+}
+
+// Rounds returns how often a test repeats a fault or a scenario: few times for a release, and many in
+// `make chaos`, which sets CAIRN_TEST_ROUNDS to "many". That variable may also hold a number.
+// The few rounds must still include each kind of fault that the test has.
+func Rounds(t testing.TB, few, many int) int {
+	t.Helper()
+	text := os.Getenv("CAIRN_TEST_ROUNDS")
+	switch text {
+	case "":
+		return few
+	case "many":
+		return many
+	}
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 1 {
+		t.Fatalf(`CAIRN_TEST_ROUNDS is %q: it takes "many" or a positive number`, text)
+	}
+	return n
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -22,10 +21,9 @@ import (
 )
 
 const (
-	vmid         = 100
-	gatewayKills = 3
-	awaitLimit   = 100 * time.Second // generous, for machines under load
-	diskBytes    = 64 << 20
+	vmid       = 100
+	awaitLimit = 100 * time.Second // generous, for machines under load
+	diskBytes  = 64 << 20
 )
 
 // machine is a guest's QEMU process on a node, with the block graph that Proxmox VE 9 builds:
@@ -194,11 +192,7 @@ func TestGuest(t *testing.T) {
 	l := &load{n, m.console()}
 	l.sh(writer)
 	l.awaitProgress("its start")
-	kills := gatewayKills
-	if n, err := strconv.Atoi(os.Getenv("CAIRN_GATEWAY_KILLS")); err == nil {
-		kills = n
-	}
-	for range kills {
+	for range testenv.Rounds(t, 3, 25) {
 		if err := c.Kill(n.host); err != nil {
 			t.Fatal(err)
 		}

@@ -10,13 +10,18 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
 
-// forSeeds runs a test for the seed in CAIRN_BACKUP_SEED, or for seeds 1 to n.
+// forSeeds runs a test for the seed in CAIRN_BACKUP_SEED, or for n seeds, beginning with CAIRN_SIM_SEED or 1.
 func forSeeds(n uint64, run func(seed uint64)) (all bool) {
 	only, _ := strconv.ParseUint(os.Getenv("CAIRN_BACKUP_SEED"), 10, 64)
-	for seed := cmp.Or(only, 1); seed <= cmp.Or(only, n); seed++ {
-		run(seed)
+	if only != 0 {
+		run(only)
+		return false
 	}
-	return only == 0
+	first, _ := strconv.ParseUint(os.Getenv("CAIRN_SIM_SEED"), 10, 64)
+	for i := range n {
+		run(cmp.Or(first, 1) + i)
+	}
+	return true
 }
 
 // config prints the trace of a seed that is replayed.

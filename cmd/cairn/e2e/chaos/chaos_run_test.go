@@ -3,7 +3,6 @@ package chaos_test
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/xml"
 	"errors"
 	"math/rand/v2"
@@ -181,16 +180,11 @@ func lockIsHeld(file string) bool {
 }
 
 // A run that is interrupted or killed at any moment leaves no process, and therefore no mount or
-// network. The next run removes the files of a killed one. CAIRN_CHAOS_INTERRUPTS sets the number
-// of attempts.
+// network. The next run removes the files of a killed one.
 func TestLongChaosRunCleansUpAfterKill(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	testenv.Root(t)
-	times, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_CHAOS_INTERRUPTS"), "3"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	tmp := t.TempDir()
 	runs := func() (locked []string) { // a directory without a lock is empty, and is removed after a minute
 		locked, err := filepath.Glob(filepath.Join(tmp, "*", "lock"))
@@ -199,7 +193,7 @@ func TestLongChaosRunCleansUpAfterKill(t *testing.T) {
 		}
 		return locked
 	}
-	for i := range times {
+	for i := range testenv.Rounds(t, 3, 100) {
 		sig, after := []syscall.Signal{syscall.SIGKILL, syscall.SIGINT, syscall.SIGTERM}[i%3], rand.N(3*time.Second)
 		before := runs()
 		cmd := exec.Command(testkit.Binary(t), "chaos", "run", "testdata/all-at-once.txt", "--report", "", "--seed", strconv.Itoa(i))

@@ -13,7 +13,7 @@ import (
 	"github.com/cairnstore/cairn/internal/release"
 )
 
-// The suites run this test with several seeds, as shards of one long run. CAIRN_LIFECYCLE_PAIRS names
+// The suites choose the seed and the number of steps. CAIRN_LIFECYCLE_PAIRS names
 // the part of the pairs that must meet, such as 1/3.
 func TestLongLifecycle(t *testing.T) {
 	testenv.Long(t)
@@ -47,16 +47,19 @@ func TestLongLifecycleOnSickDisks(t *testing.T) {
 	}
 }
 
-// The 30 rounds have each permanent failure, alone and followed by each other.
+// The first 6 rounds have each permanent failure, and 30 have each alone and followed by each other.
 func TestLongLifecycleWithPermanentFailures(t *testing.T) {
 	testenv.Long(t)
-	status, report, log := lifecycleRun(t, "--permanent-failures", "--seed", cmp.Or(os.Getenv("CAIRN_LIFECYCLE_SEED"), "1"), "--steps", "1200",
+	const roundSteps = 40
+	rounds := testenv.Rounds(t, 6, 30)
+	alone := (rounds + 1) / 6 // rounds 5, 11 and so on have a single failure
+	status, report, log := lifecycleRun(t, "--permanent-failures", "--seed", cmp.Or(os.Getenv("CAIRN_LIFECYCLE_SEED"), "1"), "--steps", strconv.Itoa(rounds*roundSteps),
 		"--jobs", "4", "--patience", "3m", "--shrink", "0")
 	if t.Log(report.Summary()); status != testkit.ExitOK {
 		t.Fatalf("status %d\n%s", status, log)
 	}
-	for step, want := range map[string]int{"lose": 5, "lose-two": 25} {
-		if got := report.Operations[step]; got == nil || got.Done < want {
+	for step, want := range map[string]int{"lose": alone, "lose-two": rounds - alone} {
+		if got := report.Operations[step]; want > 0 && (got == nil || got.Done < want) {
 			t.Errorf("step %s: %+v, want it done %d times", step, got, want)
 		}
 	}
