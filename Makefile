@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := build
 .PHONY: build run demo bench install packages kubernetes dist release console screenshots proto deps lint check \
-  test test-ci test-long test-soak chaos test-status test-save test-race test-packages test-kubernetes test-console-story fuzz clean
+  test test-ci test-long test-release chaos test-status test-soak test-race test-packages test-kubernetes test-console-story fuzz clean
 
 # A static binary runs on any Linux and starts faster. Only the race detector needs cgo.
 export CGO_ENABLED := 0
@@ -44,21 +44,19 @@ bench: deps build # as root: the figures of docs/explanation/performance.md; AGA
 	@for p in minio restic; do command -v $$p || .ci/provide $$p || exit; done >/dev/null
 	PATH="$$PATH:$(CURDIR)/.cache/minio/bin:$(CURDIR)/.cache/restic/bin" $(CAIRN) bench restic --round-trip 50ms --size 1G
 
-test: # every package
+test: # the main tests of every subject
 	$(RUNNER) test
 test-ci: # what .ci/run adds to that
 	$(RUNNER) ci
-test-long: # all the rest; it resumes
+test-long: # what a release needs beyond that; it resumes
 	$(RUNNER) long
-test-soak: # two hours, in which no daemon may leak
-	$(RUNNER) soak
-chaos: # new seeds, and more repetitions
-	$(RUNNER) chaos
-test-status: # which suite last passed on which commit
+test-release: # those three, on one commit; it resumes
+	$(RUNNER) release
+chaos: # repetition and endurance; FOR=30m gives it a time, and SEED replays a failure
+	$(RUNNER) -for '$(or $(FOR),0)' -seed '$(or $(SEED),0)' chaos
+test-status: # what make chaos has covered, and what has passed on this commit
 	$(RUNNER) status
-test-save: # writes that into .ci/passed.tsv, for other clones
-	$(RUNNER) save
-test-race test-packages test-kubernetes test-console-story: # the suites of one subject
+test-soak test-race test-packages test-kubernetes test-console-story: # the suites of one subject
 	$(MAKE) test-long SUITE='$(@:test-%=%)*'
 check: SUITE = lint core unit-*
 check: test # before every commit
@@ -77,7 +75,7 @@ kubernetes: build # the container image and the Helm chart for this machine, in 
 	$(BUILD) kubernetes
 dist: build # everything that is published, with checksums and a bill of materials
 	$(BUILD) dist
-release: test-status # the same, if all suites have passed on these sources
+release: test-status # the same, if make test-release has passed on this commit
 	$(MAKE) dist
 
 proto:

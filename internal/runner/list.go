@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/BurntSushi/toml"
 )
@@ -20,17 +22,18 @@ import (
 // list is the contents of listFile, whose header explains the fields.
 type list struct {
 	Needs    []string
+	Release  []string
 	Indirect []string
 	Tiers    map[string]tier
 	Suites   []*suite `toml:"suite"`
 }
 
 type tier struct {
-	Jobs, Minutes    int
-	SuiteMinutes     int `toml:"suite_minutes"`
-	Timeout          string
-	Env              []string
-	Resume, Optional bool
+	Jobs, Minutes int
+	SuiteMinutes  int `toml:"suite_minutes"`
+	Timeout       string
+	Env           []string
+	Resume, Turns bool
 }
 
 type suite struct {
@@ -40,11 +43,20 @@ type suite struct {
 	Exec, Command         string
 	Flags, Env, Needs     []string
 	Repeat, Idle, Network bool
-	Shards                int
+	Shards, Minutes       int
 
 	timeout string
 	tests   []test   // each must report a result
 	others  []string // names of the tests in the same packages that Run matches, and that are left out
+}
+
+func (s *suite) budget() time.Duration { return time.Duration(s.Minutes) * time.Minute }
+
+// seedVariable stands for a new seed in the environment of a suite.
+const seedVariable = "$SEED"
+
+func (s *suite) takesSeed() bool {
+	return slices.ContainsFunc(s.Env, func(v string) bool { return strings.Contains(v, seedVariable) })
 }
 
 // A test is a top-level test or fuzz target.
@@ -61,6 +73,11 @@ func readList() (*list, error) {
 	if unknown := keys.Undecoded(); len(unknown) > 0 {
 		return nil, fmt.Errorf("%s: unknown keys %v", listFile, unknown)
 	}
+	for name, t := range l.Tiers { // so that no suite is left out of both by mistake
+		if t.Turns == slices.Contains(l.Release, name) {
+			return nil, fmt.Errorf("%s: tier %s must either be needed by a release or take turns", listFile, name)
+		}
+	}
 	all, err := findTests()
 	if err != nil {
 		return nil, err
@@ -73,6 +90,7 @@ func readList() (*list, error) {
 			return nil, fmt.Errorf("%s: suite %q needs a name of its own, and one of the tiers", listFile, s.Name)
 		}
 		names[s.Name], s.timeout, s.Env = true, tier.Timeout, slices.Concat(tier.Env, s.Env)
+		s.Minutes = cmp.Or(s.Minutes, tier.SuiteMinutes)
 		if err := s.take(all, taken, l.Indirect); err != nil {
 			return nil, fmt.Errorf("%s: suite %s: %w", listFile, s.Name, err)
 		}
@@ -206,10 +224,14 @@ func relative(importPath string) string {
 	return path.Clean("./" + strings.TrimPrefix(importPath, modulePath))
 }
 
+func (l *list) suitesOf(tier string) []*suite {
+	return slices.DeleteFunc(slices.Clone(l.Suites), func(s *suite) bool { return s.Tier != tier })
+}
+
 // choose returns the suites of a tier, or those that the options select, narrowed to their tests.
 func (l *list) choose(tier string, o options) (chosen []*suite, err error) {
 	if _, ok := l.Tiers[tier]; !ok {
-		return nil, fmt.Errorf("unknown command %q: use status, save, or one of the tiers %v", tier, slices.Sorted(maps.Keys(l.Tiers)))
+		return nil, fmt.Errorf("unknown command %q: use release, status, or one of the tiers %v", tier, slices.Sorted(maps.Keys(l.Tiers)))
 	}
 	top, subtests, _ := strings.Cut(o.run, "/")
 	run, err := regexp.Compile(top)

@@ -4,10 +4,13 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"slices"
@@ -19,13 +22,14 @@ import (
 
 type runner struct {
 	options
-	tree     tree
-	tier     tier
-	needs    []string // of every suite
+	list     *list
+	commit   string   // at the start of the run
+	noCommit error    // why the sources were not exactly that commit
 	provided sync.Map // name of a prerequisite → func() ([]string, error)
 
-	mu  sync.Mutex // guards out
-	out io.Writer
+	mu     sync.Mutex // guards out and record while suites run
+	out    io.Writer
+	record record
 }
 
 func (r *runner) say(format string, args ...any) {
@@ -35,8 +39,8 @@ func (r *runner) say(format string, args ...any) {
 }
 
 // runAll starts the suites in their order, and prints the summary.
-func (r *runner) runAll(ctx context.Context, suites []*suite) error {
-	began := time.Now()
+func (r *runner) runAll(ctx context.Context, t tier, suites []*suite) error {
+	began := r.now()
 	results, normal, idle := []*result{}, make(chan *result, len(suites)), make(chan *result, len(suites))
 	for _, s := range suites {
 		res := &result{suite: s}
@@ -55,7 +59,7 @@ func (r *runner) runAll(ctx context.Context, suites []*suite) error {
 			}
 		}
 	}
-	jobs := r.tier.Jobs
+	jobs := t.Jobs
 	if !r.isolate { // suites would compete for ports
 		jobs = 1
 	}
@@ -65,10 +69,16 @@ func (r *runner) runAll(ctx context.Context, suites []*suite) error {
 	}
 	work(idle)
 	workers.Wait()
-	return summarize(r.out, results, time.Since(began), r.tier)
+	return summarize(r.out, results, r.now().Sub(began), t)
 }
 
+// maxSeed keeps seeds short enough to type, and far enough apart for suites that count up from them.
+const maxSeed = 1e9
+
 func (r *runner) runOne(ctx context.Context, res *result) {
+	if res.takesSeed() {
+		res.seed = cmp.Or(r.seed, 1+rand.Uint64N(maxSeed))
+	}
 	err := r.execute(ctx, res)
 	if ctx.Err() != nil && len(res.failed) == 0 {
 		return
@@ -78,6 +88,11 @@ func (r *runner) runOne(ctx context.Context, res *result) {
 	}
 	if r.strict && len(res.skipped) > 0 {
 		res.failed = append(res.failed, "nothing may be skipped under CI")
+	}
+	if res.seed != 0 && len(res.failed) == 0 { // a log for each seed would add up
+		if err := os.Rename(res.logFile(), logFile(res.Name, 0)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			res.failed = append(res.failed, err.Error())
+		}
 	}
 	if res.ended = true; r.run == "" && ctx.Err() == nil {
 		if err := r.recordResult(res); err != nil {
@@ -103,13 +118,20 @@ func (r *runner) execute(ctx context.Context, res *result) (err error) {
 	if r.strict { // also for tests in child processes, whose skips are no events
 		env = append(env, "CAIRN_TEST_STRICT=1")
 	}
+	for _, v := range res.Env {
+		env = append(env, strings.ReplaceAll(v, seedVariable, fmt.Sprint(res.seed)))
+	}
 	events := newEvents(res, log, r.say)
 	cmd := inGroup(ctx, r.commandLine(res.suite)...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(os.Environ(), env, res.Env), events, events
-	r.say("%s: started", res.Name)
-	began := time.Now()
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), env...), events, events
+	began := r.now()
+	if res.seed != 0 {
+		r.say("%s: started with seed %d", res.Name, res.seed)
+	} else {
+		r.say("%s: started", res.Name)
+	}
 	err = cmd.Run()
-	if res.wall = time.Since(began); cmd.ProcessState != nil {
+	if res.wall = r.now().Sub(began); cmd.ProcessState != nil {
 		res.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 	}
 	if ctx.Err() == nil {
@@ -160,10 +182,10 @@ const exitUnavailable = 77
 // provideAll returns the environment that describes a suite's prerequisites. Without one of them, Go
 // tests still run, and those that need it skip themselves.
 func (r *runner) provideAll(ctx context.Context, res *result) (env []string, err error) {
-	for _, name := range r.needs {
+	for _, name := range r.list.Needs {
 		go r.provide(ctx, name) // they do not depend on each other; the loop below gets the results
 	}
-	for _, name := range slices.Concat(r.needs, res.Needs) {
+	for _, name := range slices.Concat(r.list.Needs, res.Needs) {
 		more, failure := r.provide(ctx, name)
 		if why, is := errors.AsType[unavailable](failure); !is {
 			env, err = append(env, more...), errors.Join(err, failure)

@@ -7,7 +7,9 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 )
@@ -23,6 +25,8 @@ func TestEveryTestOfTheModuleHasASuite(t *testing.T) {
 }
 
 const tiers = `
+release = ["short", "long"]
+tiers.chaos = {suite_minutes = 10, timeout = "10m", turns = true}
 tiers.short = {jobs = 2, timeout = "10m"}
 tiers.long = {jobs = 1, timeout = "10m", resume = true}
 `
@@ -64,8 +68,42 @@ func project(t *testing.T, suites string, tests ...string) {
 // expect runs a command, whose output and error must match each pattern, or not match one after "!".
 func expect(t *testing.T, name string, o options, ok bool, patterns ...string) {
 	t.Helper()
-	var out strings.Builder
-	err := command(t.Context(), &out, name, o)
+	expectUntil(t, "", name, o, ok, patterns...)
+}
+
+// suiteTime is how long every suite takes on the clock of these tests.
+const suiteTime = 10 * time.Minute
+
+// transcript is the output of a command. Its clock moves when a suite starts.
+type transcript struct {
+	strings.Builder
+	started   atomic.Int64
+	stopAt    string
+	interrupt func()
+}
+
+func (s *transcript) Write(p []byte) (int, error) {
+	if strings.Contains(string(p), ": started") {
+		s.started.Add(1)
+	}
+	if s.stopAt != "" && strings.Contains(string(p), s.stopAt) {
+		s.interrupt()
+	}
+	return s.Builder.Write(p)
+}
+
+func (s *transcript) now() time.Time {
+	return time.Unix(0, 0).Add(time.Duration(s.started.Load()) * suiteTime)
+}
+
+// expectUntil is expect with an interruption when the command prints a text.
+func expectUntil(t *testing.T, stopAt, name string, o options, ok bool, patterns ...string) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	out := transcript{stopAt: stopAt, interrupt: cancel}
+	o.now = out.now
+	err := command(ctx, &out, name, o)
 	if err != nil {
 		out.WriteString(err.Error())
 	}
@@ -86,7 +124,7 @@ func TestRunContinuesAfterEveryKindOfFailure(t *testing.T) {
 		`a TestFails t.Error("wrong sum")`, `a TestPanics panic("oops")`, "a TestUnreached ", "b TestTypo typo()", "c TestPasses ", "c TestLongFails t.Fail()")
 	expect(t, "short", options{}, false, "complaint", "provide broken: exit status 1", "wrong sum", "!wrong sum.*wrong sum", "oops", "undefined: typo",
 		"a: no result for 1 of its tests, such as TestUnreached", "b: no result", `good +passed`, "!TestLongFails", "\n1 passed, 6 failed, 0 skipped\n")
-	expect(t, "status", options{}, false, `bad +short +failed on`, `good +short +current`, `slow +long +not run`)
+	expect(t, "status", options{}, false, `bad +short +FAILED`, `good +short +passed`, `slow +long +not run`)
 	expect(t, "short", options{run: "LongF"}, false, "c TestLongFails", "0 passed, 1 failed")
 	expect(t, "status", options{}, false, `slow +long +not run`)
 }
@@ -102,7 +140,7 @@ func TestSkipsAreListedAndFailUnderCI(t *testing.T) {
 		{name="provided", tier="short", command="test $TOOL = here", needs=["tool"]}`,
 		`a TestPartly t.Run("vm", func(t *testing.T) { t.Skip("needs QEMU") })`)
 	expect(t, "short", options{}, true, `Skipped: needs QEMU\s+a TestPartly/vm`, `Skipped: needs root\s+suite script`, "2 passed, 0 failed, 2 skipped")
-	expect(t, "status", options{}, false, `go +short +not run`, `script +short +not run`)
+	expect(t, "status", options{}, false, `go +short +incomplete`, `script +short +incomplete`)
 	expect(t, "short", options{strict: true}, false, `go +FAILED`, `script +FAILED`, `provided +passed`)
 }
 
@@ -111,96 +149,34 @@ func TestShardsRunEachTestOnce(t *testing.T) {
 	expect(t, "short", options{}, false, `part-1 +passed`, `part-2 +FAILED`, "3 passed, 1 failed")
 }
 
-func TestRunResumesInAnotherClone(t *testing.T) {
-	project(t, `{name="one", tier="long", command="test ! -e .cache/fault"}, {name="two", tier="long", command="true"}`)
-	expect(t, "long", options{suite: "o*"}, true, "!two")
-	expect(t, "save", options{}, true)
-	other := t.TempDir()
-	shell(t, commit+"; git clone -q . "+other)
-
-	write(t, "source", "changed")
-	expect(t, "status", options{}, false, `one +long +outdated`)
-	expect(t, "long", options{}, true, "two: started.*one: started")
-
-	t.Chdir(other)
-	expect(t, "long", options{}, true, "1 of 2 suites", "!one: started", "two: passed")
-	expect(t, "status", options{}, true)
-	write(t, ".cache/fault", "")
-	expect(t, "long", options{suite: "one"}, false)
-	expect(t, "status", options{}, false, `one +long +failed on \w+ +\w{8} `)
-}
-
-func TestLateFixOutdatesOnlyWhatCoversIt(t *testing.T) {
-	project(t, `{name="quick", tier="short", command="true"}, {name="one", tier="long", command="true"},
-		{name="two", tier="long", command="test ! -e .cache/fault"}, {name="go", tier="long", packages=["a"]}`, "a TestA ")
-	expect(t, "long", options{suite: "*"}, true)
-	shell(t, "touch fix; "+commit+" -m 'Retest: o*'")
-	expect(t, "status", options{}, false, "quick +short +outdated", "one +long +outdated", "two +long +carried over", "go +long +carried over")
-	expect(t, "long", options{}, true, "one: passed", "!two: started")
-	expect(t, "short", options{}, true)
-	expect(t, "save", options{}, true)
-	shell(t, commit+"; git branch fixed")
-	expect(t, "status", options{}, true)
-
-	for change, want := range map[string]string{
-		"echo >>go.mod; " + commit + " -m 'Retest: none'":                        "!carried over",
-		"mkdir a/testdata; touch a/testdata/x; " + commit + " -m 'Retest: none'": "two +long +carried over.*go +long +outdated",
-		"touch x":            "!carried over",
-		"touch x; " + commit: "!carried over",
-		"touch x; " + commit + " -m 'Retest: one tow'":                            "!carried over",
-		"touch x; " + commit + "; touch y; " + commit + " -m 'Retest: none'":      "!carried over",
-		"git checkout -q --orphan new; touch x; " + commit + " -m 'Retest: none'": "!carried over",
-		"echo package p >a/a.go; " + commit + " -m 'Retest: none'":                "two +long +carried over.*go +long +outdated",
-	} {
-		t.Log(change)
-		shell(t, change)
-		expect(t, "status", options{}, false, want)
-		shell(t, "git checkout -qf --detach fixed; git clean -qf")
-	}
-
-	write(t, ".cache/fault", "")
-	expect(t, "long", options{suite: "two"}, false)
-	shell(t, "touch x; "+commit+" -m 'Retest: none'")
-	expect(t, "status", options{}, false, "two +long +failed on")
-}
-
-func TestPassOnChangingSourcesIsNotRecorded(t *testing.T) {
-	project(t, `{name="one", tier="long", command="touch source"}`)
-	expect(t, "long", options{}, true, "not recorded: files have changed")
-	shell(t, "rm source")
-	expect(t, "status", options{}, false, "not run")
-}
-
-func TestPassWithFewerSeedsOrWithoutGitIsNotRecorded(t *testing.T) {
-	project(t, `{name="one", tier="long", command="true"}`)
-	expect(t, "long", options{tuned: tuningVariable([]string{"CAIRN_RELEASES=/r", "CAIRN_SIM_SEEDS=1"})}, true, "not recorded: CAIRN_SIM_SEEDS is set")
-	expect(t, "status", options{}, false, "not run")
-	shell(t, "rm -rf .git; touch .git")
-	expect(t, "long", options{}, true, "not recorded: .* needs a git clone", "one: passed")
-}
-
-type writerFunc func([]byte)
-
-func (f writerFunc) Write(p []byte) (int, error) { f(p); return len(p), nil }
-
-func TestInterruptedRunFailsAndKeepsItsPasses(t *testing.T) {
+func TestTierResumesWithTheSuitesThatHaveWaitedLongest(t *testing.T) {
 	project(t, `{name="one", tier="long", command="true"}, {name="two", tier="long", command="true"}`)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	out := writerFunc(func(p []byte) {
-		if strings.Contains(string(p), "two: started") {
-			cancel()
-		}
-	})
-	if command(ctx, out, "long", options{}) == nil {
-		t.Fatal("an interrupted run succeeded")
-	}
-	expect(t, "status", options{}, false, `one +long +current`, `two +long +not run`)
+	expect(t, "long", options{suite: "o*"}, true, "!two")
+	shell(t, "touch source; "+commit)
+	expect(t, "long", options{}, true, "two: started.*one: started")
+	expect(t, "long", options{}, true, "2 of 2 suites", "!started")
+	shell(t, "touch more")
+	expect(t, "long", options{}, true, "0 of 2 suites")
+	expect(t, "long", options{}, true, "0 of 2 suites")
+}
+
+func TestPassOnOtherSourcesOrWithFewerSeedsDoesNotCount(t *testing.T) {
+	project(t, `{name="one", tier="long", command="test ! -e .cache/edit || touch source"}`)
+	expect(t, "long", options{tuned: tuningVariable([]string{"CAIRN_RELEASES=/r", "CAIRN_SIM_SEEDS=1"})}, true, "does not count .* CAIRN_SIM_SEEDS is set")
+	write(t, ".cache/edit", "")
+	expect(t, "long", options{}, true, "does not count .* uncommitted changes")
+	expect(t, "long", options{}, true, "one: passed")
+	shell(t, "rm source")
+	expect(t, "status", options{}, false, "one +long +not run")
+	shell(t, "rm -rf .git; touch .git")
+	expect(t, "long", options{}, true, "one: passed")
+	expect(t, "status", options{}, false, "not a git clone")
 }
 
 func TestMistakesInTheListAndTheArguments(t *testing.T) {
 	project(t, `{name="all", tier="short", packages=["..."]}`, "a TestA ", "b TestB ")
 	expect(t, "medium", options{}, false, "unknown command")
+	expect(t, "short", options{length: time.Hour}, false, "only `make chaos`")
 	expect(t, "short", options{suite: "all none"}, false, "no suite or test matches")
 	expect(t, "short", options{run: "TestC"}, false, "no suite or test matches")
 	expect(t, "short", options{run: "TestA/typo"}, false, "no subtest matches")
@@ -216,4 +192,6 @@ func TestMistakesInTheListAndTheArguments(t *testing.T) {
 		write(t, listFile, tiers+"suite = ["+suites+"]")
 		expect(t, "short", options{}, false, says)
 	}
+	write(t, listFile, tiers+"tiers.forgotten = {jobs = 1}")
+	expect(t, "short", options{}, false, "tier forgotten must either")
 }

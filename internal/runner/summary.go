@@ -15,6 +15,7 @@ import (
 // result is the outcome of one suite.
 type result struct {
 	*suite
+	seed      uint64 // 0 if the suite takes none
 	ended     bool
 	passed    int
 	failed    []string
@@ -25,8 +26,10 @@ type result struct {
 type skip struct{ what, why string }
 
 const (
-	passed = "passed"
-	failed = "FAILED"
+	passed     = "passed"
+	failed     = "FAILED"
+	incomplete = "incomplete" // a test was skipped
+	notRun     = "not run"
 )
 
 func (r *result) verdict() string {
@@ -34,14 +37,22 @@ func (r *result) verdict() string {
 	case len(r.failed) > 0:
 		return failed
 	case !r.ended:
-		return "not run"
+		return notRun
 	case len(r.skipped) > 0:
-		return "incomplete"
+		return incomplete
 	}
 	return passed
 }
 
-func (r *result) logFile() string { return outputDir + "/" + r.Name + ".log" }
+func (r *result) logFile() string { return logFile(r.Name, r.seed) }
+
+// logFile has the seed in its name, so that the log of a failure outlasts the suite's next turn.
+func logFile(suite string, seed uint64) string {
+	if seed != 0 {
+		return fmt.Sprintf("%s/%s.%d.log", outputDir, suite, seed)
+	}
+	return outputDir + "/" + suite + ".log"
+}
 
 var errFailed = errors.New("some tests failed; to repeat one, run `make test RUN=NAME`")
 
@@ -69,8 +80,8 @@ func summarize(out io.Writer, results []*result, took time.Duration, t tier) err
 		if len(r.failed) > 0 {
 			printList(out, fmt.Sprintf("Failed in %s (see %s):", r.Name, r.logFile()), r.failed)
 		}
-		if t.SuiteMinutes > 0 && r.wall.Minutes() > float64(t.SuiteMinutes) {
-			fmt.Fprintf(out, "\n%s took more than %d minutes. If it did so on two idle cores, split it.\n", r.Name, t.SuiteMinutes)
+		if r.Minutes > 0 && r.wall > r.budget() {
+			fmt.Fprintf(out, "\n%s took more than its budget on two idle cores, which is %d minutes.\n", r.Name, r.Minutes)
 		}
 	}
 	fmt.Fprintf(out, "\nThe run took %v.", took.Round(time.Second))
