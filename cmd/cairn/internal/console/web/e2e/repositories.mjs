@@ -1,4 +1,4 @@
-// A repository whose registration is slow, whose backups are damaged, and which has moved.
+// A repository whose registration is slow, whose backups are damaged, and which has moved; and one that is not encrypted.
 import { strict as assert } from "node:assert";
 import { execFileSync } from "node:child_process";
 import { readdirSync, renameSync, writeFileSync } from "node:fs";
@@ -59,11 +59,28 @@ async function loseRepository({ page, dialog, button, field, press, submit, plac
   await far.getByText("unreachable", { exact: true }).waitFor({ state: "detached" });
 }
 
+async function backUpInClear({ page, dialog, button, press, submit, open }, refusals) {
+  log("an encrypted volume goes to an unencrypted repository only if the dialog allows it");
+  cairn("volume", "create", "secret", "--size", "16M", "--encrypt");
+  cairn("repo", "add", "clear", join(base, "clear"), "--hosts", "all", "--no-encrypt");
+  await open("/volumes/secret");
+  await page.getByLabel("Repository", { exact: true }).selectOption("clear");
+  await button("Back up").click();
+  refusals.push(/ 409 /);
+  await press("Back up");
+  await dialog.getByRole("alert").getByText(/secret is encrypted/).waitFor();
+  await dialog.getByLabel("Allow an unencrypted copy").check();
+  await submit("Back up");
+  await open("/backups/clear");
+  await page.getByRole("table", { name: "Backups of volumes" }).getByText("complete", { exact: true }).waitFor();
+}
+
 await withCluster(["--hosts", "1", "--meta-nodes", "1"], async (browser, link) => {
   const { person, refusals, run } = await visitors(browser, link);
   await run(async () => {
     const admin = await person(desktop);
     await admin.page.goto(link);
     await loseRepository(admin, refusals);
+    await backUpInClear(admin, refusals);
   });
 });
