@@ -1,9 +1,9 @@
 // Package access implements role-based access control for the metadata service and the hosts'
 // control service.
 //
-// One table maps every RPC, command and query to the roles that may use it, and anything that is
-// not in the table is denied. [Unary] and [Stream] are gRPC interceptors that enforce the table and
-// per-caller rate limits. [Aliases] hides host names from tenant users.
+// Every RPC, command and query names the roles that may use it in an option of proto/pb/rights.proto,
+// and one without that option is denied. [Unary] and [Stream] are gRPC interceptors that enforce the roles
+// and per-caller rate limits. [Aliases] hides host names from tenant users.
 //
 // The package has no access to the cluster's state. Checks of ownership, such as whether a volume
 // belongs to the caller's tenant, are left to the packages that have it.
@@ -50,8 +50,6 @@ const (
 	work = Operator | Admin
 	own  = work | Tenant // the holder of the state restricts a Tenant to its own objects
 	all  = Host | see
-
-	users = see | Metrics | Tenant | Attach
 )
 
 // RoleOf returns a caller's roles. Three kinds of caller have full access: one without a key, which
@@ -69,234 +67,6 @@ func RoleOf(p keyring.Peer) Role {
 		return all | Node
 	}
 	return 0
-}
-
-// rights maps each RPC, followed by its command or query if it has one, to the roles that may call
-// it.
-var rights = map[string]Role{
-	"Meta/Node":       all,
-	"Meta/Join":       all, // also open to callers that are not yet in the key list
-	"Meta/ChangeKey":  all | users,
-	"Meta/Watch":      Host | see | Tenant, // a Tenant learns that something changed, but not what
-	"Meta/Renew":      Host,
-	"Meta/AddNode":    Admin,
-	"Meta/RemoveNode": Admin,
-	"Meta/Backup":     Admin,
-
-	"Meta/Elect":         Admin,
-	"Meta/SearchAudit":   Admin,
-	"Meta/FinishUpgrade": Admin,
-
-	"Meta/Do/open_session": Host | users,
-	"Meta/Do/note":         Host | work,
-	"Meta/Do/init_cluster": Host | Admin,
-
-	"Meta/Do/record_request": users,
-	"Meta/Do/lock_object":    own,
-
-	"Meta/Do/register_host":    Host,
-	"Meta/Do/register_store":   Host,
-	"Meta/Do/mark_stores":      Host,
-	"Meta/Do/describe_store":   Host,
-	"Meta/Do/dropped_copies":   Host,
-	"Meta/Do/attach":           Host,
-	"Meta/Do/detach":           Host,
-	"Meta/Do/allocate":         Host,
-	"Meta/Do/change_members":   Host,
-	"Meta/Do/move_chunks":      Host,
-	"Meta/Do/hand_over":        Host,
-	"Meta/Do/lend_volume":      Host,
-	"Meta/Do/recover_volume":   Host,
-	"Meta/Do/shrink_volume":    Host,
-	"Meta/Do/prepare_snapshot": Host,
-	"Meta/Do/keep_layer":       Host,
-	"Meta/Do/charge_chunks":    Host,
-	"Meta/Do/prune_layer":      Host,
-	"Meta/Do/begin_rekey":      Host,
-	"Meta/Do/record_keys":      Host,
-	"Meta/Do/bind_vm":          Host | own,
-	"Meta/Do/flatten_volume":   Host | work,
-
-	"Meta/Do/create_volume":   own,
-	"Meta/Do/create_volumes":  own,
-	"Meta/Do/rename_volume":   own,
-	"Meta/Do/resize_volume":   own,
-	"Meta/Do/delete_volume":   own,
-	"Meta/Do/undelete_volume": own,
-	"Meta/Do/force_detach":    own | Attach,
-	"Meta/Do/undo_shrink":     own,
-	"Meta/Do/update_volume":   own,
-	"Meta/Do/set_replicas":    own,
-	"Meta/Do/name_snapshots":  own,
-	"Meta/Do/delete_snapshot": own,
-	"Meta/Do/update_snapshot": own,
-	"Meta/Do/clone_volume":    own,
-	"Meta/Do/rollback_volume": own,
-	"Meta/Do/put_vm":          own,
-	"Meta/Do/delete_vm":       own,
-	"Meta/Do/set_host":        work,
-	"Meta/Do/maintain_host":   work,
-	"Meta/Do/retire_store":    work,
-
-	"Meta/Do/discard_diverged": work,
-
-	"Meta/Do/snapshot_vm":        own,
-	"Meta/Do/delete_vm_snapshot": own,
-	"Meta/Do/rollback_vm":        own,
-	"Meta/Do/assemble_vm":        own,
-	"Meta/Do/undelete_vm":        own,
-	"Meta/Query/vm_snapshots":    Host | see | Tenant,
-	"Meta/Query/deleted_vms":     Host | see | Tenant,
-
-	"Meta/Do/create_task":  own, // depending on its kind (task.go)
-	"Meta/Do/cancel_task":  own,
-	"Meta/Do/update_task":  Host,
-	"Meta/Do/resume_tasks": Admin,
-	"Meta/Do/assign_tasks": 0, // only the leader issues it
-	"Meta/Query/tasks":     Host | see | Tenant,
-	"Meta/Query/task_call": Host,
-
-	"Meta/Do/sign_on":        Node,
-	"Meta/Do/set_role":       Admin,
-	"Meta/Do/revoke_key":     users, // the metadata service restricts all but an Admin to their own keys
-	"Meta/Do/record_key_use": Host | Node,
-	"Meta/Query/credentials": users,
-
-	"Meta/Do/adopt_key":      Admin,
-	"Meta/Do/purge_volume":   Admin,
-	"Meta/Do/trust_volume":   Admin,
-	"Meta/Do/remove_host":    Admin,
-	"Meta/Do/remove_store":   Admin,
-	"Meta/Do/make_token":     Admin,
-	"Meta/Do/revoke_token":   Admin,
-	"Meta/Do/set_retention":  Admin,
-	"Meta/Do/set_tenant":     Admin,
-	"Meta/Do/remove_tenant":  Admin,
-	"Meta/Do/set_placement":  Admin,
-	"Meta/Do/put_network":    Admin,
-	"Meta/Do/delete_network": Admin,
-	"Meta/Do/change_trust":   Admin,
-	"Meta/Do/housekeeping":   0, // only the leader issues these
-	"Meta/Do/lose_host":      0,
-	"Meta/Do/name_witnesses": 0,
-	"Meta/Do/lose_witnesses": Admin,
-	"Meta/Do/begin_epoch":    Host,
-
-	"Meta/Query/volume":          Host | see | Tenant | Attach,
-	"Meta/Query/volumes":         Host | see | Tenant,
-	"Meta/Query/hosts":           Host | see | Tenant | Attach,
-	"Meta/Query/vm":              Host | see | Tenant,
-	"Meta/Query/vms":             Host | see | Tenant,
-	"Meta/Query/cluster":         Host | see,
-	"Meta/Query/gone":            Host | see,
-	"Meta/Query/events":          Host | see | Tenant,
-	"Meta/Query/place_vm":        Host | see | Tenant,
-	"Meta/Query/deleted_volumes": Host | see | Tenant,
-	"Meta/Query/tenants":         Host | see | Tenant,
-	"Meta/Query/networks":        Host | see | Tenant,
-	"Meta/Query/tokens":          Admin,
-	"Meta/Query/waste":           Host | see,
-	"Meta/Query/layers_of":       Host | see,
-	"Meta/Query/place":           Host | see,
-	"Meta/Query/give":            Host | own | Attach, // a host can only check an assignment, not make one
-
-	"HostControl/HostStatus":   Host | see | Tenant,
-	"HostControl/ShowVM":       see | Tenant,
-	"HostControl/InspectVM":    see | Tenant,
-	"HostControl/VolumeStats":  see | Tenant | Attach,
-	"HostControl/SlowRequests": see | Tenant,
-	"HostControl/ShowStore":    see,
-	"HostControl/NetReport":    see,
-	"HostControl/NetEvents":    see,
-
-	"HostControl/UnusedVolume":    Host | own,
-	"HostControl/RecordVolume":    Host | own,
-	"HostControl/HandOverVolume":  Host | work,
-	"HostControl/AttachVolume":    own | Attach,
-	"HostControl/DetachVolume":    own | Attach,
-	"HostControl/VolumeDevice":    work,
-	"HostControl/BorrowVolume":    own,
-	"HostControl/RefreshVolume":   own,
-	"HostControl/ShrinkVolume":    own,
-	"HostControl/FlattenVolume":   own,
-	"HostControl/RekeyVolume":     own,
-	"HostControl/RotateVolumeKey": own,
-	"HostControl/ReclaimVolume":   own,
-	"HostControl/RecoverVolume":   work,
-	"HostControl/FindHeader":      Admin, // a step of trusting a restored volume
-	"HostControl/SurveyVolume":    Admin, // likewise
-	"HostControl/DiffVolume":      own,
-	"HostControl/PrepareCut":      own,
-	"HostControl/HoldCut":         own,
-	"HostControl/ReleaseCut":      own,
-	"HostControl/StartVM":         own,
-	"HostControl/StopVM":          own,
-	"HostControl/PauseVM":         own,
-	"HostControl/RebootVM":        own,
-	"HostControl/PlugNIC":         own,
-	"HostControl/RenewSeed":       own,
-	"HostControl/UnplugNIC":       own,
-	"HostControl/ChangeVM":        own,
-	"HostControl/UnplugVM":        own,
-	"HostControl/VMLog":           own, // a guest's console may contain secrets
-	"HostControl/ReachVM":         own,
-	"HostControl/ExecVM":          own,
-	"HostControl/ResumeVM":        own,
-	"HostControl/CancelMigration": work,
-	"HostControl/LookNow":         Host | work,
-	"HostControl/ScrubStore":      work,
-	"HostControl/FormatStore":     Admin,
-	"HostControl/AddStore":        Admin,
-	"HostControl/GrowStore":       Admin,
-	"HostControl/ReleaseStore":    Admin,
-	"HostControl/AddRoute":        Admin,
-	"HostControl/RemoveRoute":     Admin,
-
-	"HostControl/ListBlockDevices": see,
-
-	"HostControl/PermitKey": Admin,
-	"HostControl/FetchKey":  Host, // with a permit
-
-	"HostControl/ReceiveVM":      Host,
-	"HostControl/ArriveVM":       Host,
-	"HostControl/LandVM":         Host,
-	"HostControl/AbandonVM":      Host,
-	"HostControl/ReadVolume":     Host,
-	"HostControl/ExplainArrival": Host,
-
-	"Meta/Do/put_repository":      Admin,
-	"Meta/Do/delete_repository":   Admin,
-	"Meta/Do/sweep_repository":    0, // only the leader issues it
-	"Meta/Query/repositories":     Host | see | Tenant,
-	"HostControl/ListRepository":  see | Tenant,
-	"HostControl/UseRepository":   own,
-	"HostControl/AttachBackup":    own,
-	"HostControl/SetUpRepository": Admin,
-
-	"Meta/Do/share_image":      work,
-	"Meta/Query/shared_images": see | Tenant,
-
-	"Meta/Do/put_policy":      own,
-	"Meta/Do/delete_policy":   own,
-	"Meta/Do/request_run":     own,
-	"Meta/Do/report_run":      Host,
-	"Meta/Do/schedule_policy": 0, // only the leader issues it
-	"Meta/Query/policies":     Host | see | Tenant,
-
-	"Meta/Do/demote_subject":  work,
-	"Meta/Do/promote_standby": work,
-	"Meta/Do/delete_standby":  work,
-
-	"Meta/Do/put_notify_target":    Admin,
-	"Meta/Do/delete_notify_target": Admin,
-	"Meta/Query/notify_targets":    Admin,
-	"Notifier/SealSecrets":         Admin,
-	"Notifier/TestTarget":          Admin,
-	"Notifier/Exchange":            Node,
-
-	"Grantor/Beat":   Host,
-	"Grantor/Refuse": Node,
-	"Grantor/Heard":  Node,
 }
 
 // MayScrape returns an error if the caller may not read the cluster's metrics.
@@ -337,7 +107,7 @@ func Check(p keyring.Peer, method string, req any) error {
 	if role != 0 && ClosesOwn(p, req) {
 		return nil
 	}
-	if rights[name]&role == 0 && name != "Meta/Join" {
+	if rights()[name]&role == 0 && name != "Meta/Join" {
 		switch {
 		case role == 0 && p.Name == "":
 			return status.Errorf(status.Permission, "this key is not known to the cluster: get a token from an administrator and run `cairn login`")

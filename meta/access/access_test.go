@@ -3,11 +3,14 @@ package access
 import (
 	"testing"
 
+	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // names returns the table key of every RPC, command and query.
@@ -41,18 +44,50 @@ func names() (out []string) {
 	return out
 }
 
-// Every RPC, command and query has a row in the rights table, and every row refers to one.
+// Every RPC, command and query says who may use it, and nothing else does.
 func TestRightsTableIsComplete(t *testing.T) {
 	there := map[string]bool{}
 	for _, n := range names() {
 		there[n] = true
-		if _, ok := rights[n]; !ok {
-			t.Errorf("%s has no line", n)
+		if _, ok := rights()[n]; !ok {
+			t.Errorf("%s needs an option of proto/pb/rights.proto", n)
 		}
 	}
-	for n := range rights {
+	for n := range rights() {
 		if !there[n] {
 			t.Errorf("%s is no call", n)
+		}
+	}
+}
+
+func TestCommandWithoutOptionIsAllowedToNobody(t *testing.T) {
+	file := protodesc.ToFileDescriptorProto(pb.File_proto_pb_meta_proto)
+	for _, m := range file.MessageType {
+		for _, f := range m.Field {
+			if m.GetName() == "Command" && f.GetName() == "note" {
+				f.Options = nil
+			}
+		}
+	}
+	stripped, err := protodesc.NewFile(file, protoregistry.GlobalFiles)
+	if err != nil {
+		t.Fatal(err)
+	}
+	table, original := rightsTable{}, rights
+	table.addService(stripped.Services().ByName("Meta"))
+	rights = func() rightsTable { return table }
+	t.Cleanup(func() { rights = original })
+
+	callers := []keyring.Peer{{Anybody: true}, {Name: "meta/m"}, {Name: "host/h"}, {Name: "local/root", Role: "admin"}, {Name: "tenant/acme/a", Role: "tenant"}}
+	for role := range ByName {
+		callers = append(callers, keyring.Peer{Name: "user/" + role, Role: role})
+	}
+	for _, p := range callers {
+		if err := Check(p, pb.Meta_Do_FullMethodName, &pb.Command{Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}); err != nil {
+			t.Errorf("%q may not open a session: %v", p.Name, err)
+		}
+		if err := Check(p, pb.Meta_Do_FullMethodName, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{}}}); status.Of(err) != status.Permission {
+			t.Errorf("%q gets %v for the command without the option", p.Name, err)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 func TestWeakerRolesHaveNoOtherRights(t *testing.T) {
 	for strong, s := range ByName {
 		for weak, w := range ByName {
-			for call, roles := range rights {
+			for call, roles := range rights() {
 				if state.Includes(strong, weak) && roles&w != 0 && roles&s == 0 {
 					t.Errorf("%s may call %s, but %s may not", weak, call, strong)
 				}

@@ -88,7 +88,7 @@ func asks(whom string, id uint64) []*pb.Command {
 	}
 }
 
-// Every command that the rights table allows for tenant users works on their own objects, and
+// Every command that is allowed to tenant users works on their own objects, and
 // returns the same error for another tenant's objects as for missing ones.
 func TestTenantCommandsReachOnlyOwnObjects(t *testing.T) {
 	covered := map[string]bool{"create_volume": true, "create_volumes": true, "open_session": true} // these name no existing object

@@ -691,7 +691,7 @@ var File_proto_pb_guard_proto protoreflect.FileDescriptor
 
 const file_proto_pb_guard_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/guard.proto\x12\bcairn.v1\"4\n" +
+	"\x14proto/pb/guard.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\"4\n" +
 	"\n" +
 	"GrantorRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -741,11 +741,14 @@ const file_proto_pb_guard_proto_rawDesc = "" +
 	"\n" +
 	"SilentHost\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
-	"\x02ms\x18\x02 \x01(\x03R\x02ms2\xaa\x01\n" +
-	"\aGrantor\x121\n" +
-	"\x04Beat\x12\x13.cairn.v1.GuardBeat\x1a\x14.cairn.v1.GuardGrant\x125\n" +
-	"\x06Refuse\x12\x14.cairn.v1.RefuseHost\x1a\x15.cairn.v1.RefusedHost\x125\n" +
-	"\x05Heard\x12\x16.cairn.v1.HeardRequest\x1a\x14.cairn.v1.HeardReplyB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"\x02ms\x18\x02 \x01(\x03R\x02ms2\xc5\x01\n" +
+	"\aGrantor\x12:\n" +
+	"\x04Beat\x12\x13.cairn.v1.GuardBeat\x1a\x14.cairn.v1.GuardGrant\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12>\n" +
+	"\x06Refuse\x12\x14.cairn.v1.RefuseHost\x1a\x15.cairn.v1.RefusedHost\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\a\x12>\n" +
+	"\x05Heard\x12\x16.cairn.v1.HeardRequest\x1a\x14.cairn.v1.HeardReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\aB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_guard_proto_rawDescOnce sync.Once
@@ -801,6 +804,7 @@ func file_proto_pb_guard_proto_init() {
 	if File_proto_pb_guard_proto != nil {
 		return
 	}
+	file_proto_pb_rights_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -6097,7 +6097,7 @@ var File_proto_pb_host_proto protoreflect.FileDescriptor
 
 const file_proto_pb_host_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
+	"\x13proto/pb/host.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\x1a\x15proto/pb/reason.proto\x1a\x13proto/pb/meta.proto\x1a\x14proto/pb/trust.proto\x1a\x17proto/pb/snapshot.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x19proto/pb/repository.proto\">\n" +
 	"\x12FormatStoreRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05erase\x18\x02 \x01(\bR\x05erase\"\xc9\x01\n" +
@@ -6665,78 +6665,149 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ereceived_bytes\x18\x02 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
-	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xb8\x1e\n" +
-	"\vHostControl\x12J\n" +
-	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\x12B\n" +
-	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\x12J\n" +
-	"\fVolumeDevice\x12\x1d.cairn.v1.VolumeDeviceRequest\x1a\x1b.cairn.v1.VolumeDeviceReply\x12B\n" +
-	"\fBorrowVolume\x12\x17.cairn.v1.BorrowRequest\x1a\x15.cairn.v1.BorrowReply(\x010\x01\x128\n" +
-	"\fUnusedVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12B\n" +
-	"\fRecordVolume\x12\x1d.cairn.v1.RecordVolumeRequest\x1a\x13.cairn.v1.HostReply\x129\n" +
-	"\rRefreshVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12B\n" +
-	"\fShrinkVolume\x12\x1d.cairn.v1.ShrinkVolumeRequest\x1a\x13.cairn.v1.HostReply\x12/\n" +
-	"\aStartVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12.\n" +
-	"\x06StopVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12/\n" +
-	"\aPauseVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x120\n" +
-	"\bResumeVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x120\n" +
-	"\bRebootVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12,\n" +
-	"\x06ShowVM\x12\x0f.cairn.v1.VMRef\x1a\x11.cairn.v1.VMReply\x124\n" +
-	"\aPlugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\x126\n" +
-	"\tUnplugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
-	"\tRenewSeed\x12\x1a.cairn.v1.RenewSeedRequest\x1a\x18.cairn.v1.RenewSeedReply\x126\n" +
-	"\tInspectVM\x12\x0f.cairn.v1.VMRef\x1a\x18.cairn.v1.InspectVMReply\x124\n" +
-	"\bChangeVM\x12\x0f.cairn.v1.VMRef\x1a\x17.cairn.v1.ChangeVMReply\x12:\n" +
-	"\bUnplugVM\x12\x19.cairn.v1.UnplugVMRequest\x1a\x13.cairn.v1.HostReply\x127\n" +
-	"\x05VMLog\x12\x16.cairn.v1.VMLogRequest\x1a\x14.cairn.v1.VMLogReply0\x01\x12?\n" +
-	"\aReachVM\x12\x18.cairn.v1.ReachVMRequest\x1a\x16.cairn.v1.ReachVMReply(\x010\x01\x128\n" +
-	"\x06ExecVM\x12\x17.cairn.v1.ExecVMRequest\x1a\x15.cairn.v1.ExecVMReply\x12A\n" +
-	"\tReceiveVM\x12\x1a.cairn.v1.ReceiveVMRequest\x1a\x18.cairn.v1.ReceiveVMReply\x120\n" +
-	"\bArriveVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x126\n" +
-	"\x06LandVM\x12\x17.cairn.v1.LandVMRequest\x1a\x13.cairn.v1.HostReply\x121\n" +
-	"\tAbandonVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x126\n" +
-	"\x0eExplainArrival\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12H\n" +
-	"\x0fCancelMigration\x12 .cairn.v1.CancelMigrationRequest\x1a\x13.cairn.v1.HostReply\x12/\n" +
-	"\aLookNow\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\x12D\n" +
+	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes2\xd3#\n" +
+	"\vHostControl\x12V\n" +
+	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1b.cairn.v1.AttachVolumeReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x03\x04\x06\b\x12N\n" +
+	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x13.cairn.v1.HostReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x03\x04\x06\b\x12T\n" +
+	"\fVolumeDevice\x12\x1d.cairn.v1.VolumeDeviceRequest\x1a\x1b.cairn.v1.VolumeDeviceReply\"\b\x8a\xf1\x1b\x04\n" +
+	"\x02\x03\x04\x12M\n" +
+	"\fBorrowVolume\x12\x17.cairn.v1.BorrowRequest\x1a\x15.cairn.v1.BorrowReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06(\x010\x01\x12D\n" +
+	"\fUnusedVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x01\x03\x04\x06\x12N\n" +
+	"\fRecordVolume\x12\x1d.cairn.v1.RecordVolumeRequest\x1a\x13.cairn.v1.HostReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x01\x03\x04\x06\x12D\n" +
+	"\rRefreshVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12M\n" +
+	"\fShrinkVolume\x12\x1d.cairn.v1.ShrinkVolumeRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12:\n" +
+	"\aStartVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x129\n" +
+	"\x06StopVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12:\n" +
+	"\aPauseVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12;\n" +
+	"\bResumeVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12;\n" +
+	"\bRebootVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x128\n" +
+	"\x06ShowVM\x12\x0f.cairn.v1.VMRef\x1a\x11.cairn.v1.VMReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x02\x03\x04\x06\x12?\n" +
+	"\aPlugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12A\n" +
+	"\tUnplugNIC\x12\x14.cairn.v1.NICRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12L\n" +
+	"\tRenewSeed\x12\x1a.cairn.v1.RenewSeedRequest\x1a\x18.cairn.v1.RenewSeedReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12B\n" +
+	"\tInspectVM\x12\x0f.cairn.v1.VMRef\x1a\x18.cairn.v1.InspectVMReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x02\x03\x04\x06\x12?\n" +
+	"\bChangeVM\x12\x0f.cairn.v1.VMRef\x1a\x17.cairn.v1.ChangeVMReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12E\n" +
+	"\bUnplugVM\x12\x19.cairn.v1.UnplugVMRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12B\n" +
+	"\x05VMLog\x12\x16.cairn.v1.VMLogRequest\x1a\x14.cairn.v1.VMLogReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x060\x01\x12J\n" +
+	"\aReachVM\x12\x18.cairn.v1.ReachVMRequest\x1a\x16.cairn.v1.ReachVMReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06(\x010\x01\x12C\n" +
+	"\x06ExecVM\x12\x17.cairn.v1.ExecVMRequest\x1a\x15.cairn.v1.ExecVMReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12J\n" +
+	"\tReceiveVM\x12\x1a.cairn.v1.ReceiveVMRequest\x1a\x18.cairn.v1.ReceiveVMReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x129\n" +
+	"\bArriveVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12?\n" +
+	"\x06LandVM\x12\x17.cairn.v1.LandVMRequest\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12:\n" +
+	"\tAbandonVM\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12?\n" +
+	"\x0eExplainArrival\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12R\n" +
+	"\x0fCancelMigration\x12 .cairn.v1.CancelMigrationRequest\x1a\x13.cairn.v1.HostReply\"\b\x8a\xf1\x1b\x04\n" +
+	"\x02\x03\x04\x12:\n" +
+	"\aLookNow\x12\x0f.cairn.v1.VMRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x01\x03\x04\x12M\n" +
 	"\n" +
-	"ReadVolume\x12\x1b.cairn.v1.ReadVolumeRequest\x1a\x19.cairn.v1.ReadVolumeReply\x12F\n" +
-	"\x0eHandOverVolume\x12\x1f.cairn.v1.HandOverVolumeRequest\x1a\x13.cairn.v1.HostReply\x12D\n" +
+	"ReadVolume\x12\x1b.cairn.v1.ReadVolumeRequest\x1a\x19.cairn.v1.ReadVolumeReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12Q\n" +
+	"\x0eHandOverVolume\x12\x1f.cairn.v1.HandOverVolumeRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x01\x03\x04\x12Q\n" +
 	"\n" +
-	"HostStatus\x12\x1b.cairn.v1.HostStatusRequest\x1a\x19.cairn.v1.HostStatusReply\x125\n" +
-	"\tNetReport\x12\x14.cairn.v1.NetRequest\x1a\x12.cairn.v1.NetReply\x125\n" +
-	"\tNetEvents\x12\x14.cairn.v1.NetRequest\x1a\x12.cairn.v1.NetReply\x127\n" +
-	"\bAddRoute\x12\x16.cairn.v1.RouteRequest\x1a\x13.cairn.v1.HostReply\x12:\n" +
-	"\vRemoveRoute\x12\x16.cairn.v1.RouteRequest\x1a\x13.cairn.v1.HostReply\x126\n" +
+	"HostStatus\x12\x1b.cairn.v1.HostStatusRequest\x1a\x19.cairn.v1.HostStatusReply\"\v\x8a\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06\x12@\n" +
+	"\tNetReport\x12\x14.cairn.v1.NetRequest\x1a\x12.cairn.v1.NetReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x02\x03\x04\x12@\n" +
+	"\tNetEvents\x12\x14.cairn.v1.NetRequest\x1a\x12.cairn.v1.NetReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x02\x03\x04\x12@\n" +
+	"\bAddRoute\x12\x16.cairn.v1.RouteRequest\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12C\n" +
+	"\vRemoveRoute\x12\x16.cairn.v1.RouteRequest\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12A\n" +
 	"\n" +
-	"PrepareCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\x123\n" +
-	"\aHoldCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\x126\n" +
+	"PrepareCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12>\n" +
+	"\aHoldCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12A\n" +
 	"\n" +
-	"ReleaseCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\x12M\n" +
-	"\rRecoverVolume\x12\x1e.cairn.v1.RecoverVolumeRequest\x1a\x1c.cairn.v1.RecoverVolumeReply\x129\n" +
-	"\rFlattenVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
-	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12>\n" +
-	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
-	"\tPermitKey\x12\x1a.cairn.v1.PermitKeyRequest\x1a\x18.cairn.v1.PermitKeyReply\x128\n" +
-	"\bFetchKey\x12\x13.cairn.v1.KeyPermit\x1a\x17.cairn.v1.FetchKeyReply\x12<\n" +
+	"ReleaseCut\x12\x14.cairn.v1.CutRequest\x1a\x12.cairn.v1.CutReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12W\n" +
+	"\rRecoverVolume\x12\x1e.cairn.v1.RecoverVolumeRequest\x1a\x1c.cairn.v1.RecoverVolumeReply\"\b\x8a\xf1\x1b\x04\n" +
+	"\x02\x03\x04\x12D\n" +
+	"\rFlattenVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12E\n" +
+	"\vRekeyVolume\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12I\n" +
+	"\x0fRotateVolumeKey\x12\x16.cairn.v1.RekeyRequest\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12J\n" +
+	"\tPermitKey\x12\x1a.cairn.v1.PermitKeyRequest\x1a\x18.cairn.v1.PermitKeyReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12A\n" +
+	"\bFetchKey\x12\x13.cairn.v1.KeyPermit\x1a\x17.cairn.v1.FetchKeyReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12E\n" +
 	"\n" +
-	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\x12>\n" +
-	"\fSurveyVolume\x12\x17.cairn.v1.SurveyRequest\x1a\x15.cairn.v1.SurveyReply\x129\n" +
-	"\rReclaimVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\x12:\n" +
+	"FindHeader\x12\x13.cairn.v1.VolumeRef\x1a\x19.cairn.v1.FindHeaderReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12G\n" +
+	"\fSurveyVolume\x12\x17.cairn.v1.SurveyRequest\x1a\x15.cairn.v1.SurveyReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12D\n" +
+	"\rReclaimVolume\x12\x13.cairn.v1.VolumeRef\x1a\x13.cairn.v1.HostReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06\x12E\n" +
 	"\n" +
-	"DiffVolume\x12\x15.cairn.v1.DiffRequest\x1a\x13.cairn.v1.DiffReply0\x01\x12>\n" +
-	"\vVolumeStats\x12\x13.cairn.v1.VolumeRef\x1a\x1a.cairn.v1.VolumeStatsReply\x12@\n" +
-	"\fSlowRequests\x12\x13.cairn.v1.VolumeRef\x1a\x1b.cairn.v1.SlowRequestsReply\x125\n" +
-	"\tShowStore\x12\x12.cairn.v1.StoreRef\x1a\x14.cairn.v1.StoreReply\x12>\n" +
+	"DiffVolume\x12\x15.cairn.v1.DiffRequest\x1a\x13.cairn.v1.DiffReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x060\x01\x12K\n" +
+	"\vVolumeStats\x12\x13.cairn.v1.VolumeRef\x1a\x1a.cairn.v1.VolumeStatsReply\"\v\x8a\xf1\x1b\a\n" +
+	"\x05\x02\x03\x04\x06\b\x12L\n" +
+	"\fSlowRequests\x12\x13.cairn.v1.VolumeRef\x1a\x1b.cairn.v1.SlowRequestsReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x02\x03\x04\x06\x12@\n" +
+	"\tShowStore\x12\x12.cairn.v1.StoreRef\x1a\x14.cairn.v1.StoreReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x02\x03\x04\x12H\n" +
 	"\n" +
-	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReply\x12A\n" +
-	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReply\x12>\n" +
-	"\bAddStore\x12\x19.cairn.v1.AddStoreRequest\x1a\x17.cairn.v1.AddStoreReply\x12V\n" +
-	"\x10ListBlockDevices\x12!.cairn.v1.ListBlockDevicesRequest\x1a\x1f.cairn.v1.ListBlockDevicesReply\x12A\n" +
-	"\tGrowStore\x12\x1a.cairn.v1.GrowStoreRequest\x1a\x18.cairn.v1.GrowStoreReply\x127\n" +
-	"\fReleaseStore\x12\x12.cairn.v1.StoreRef\x1a\x13.cairn.v1.HostReply\x12G\n" +
-	"\x0eListRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12F\n" +
-	"\rUseRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12H\n" +
-	"\x0fSetUpRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply0\x01\x12G\n" +
-	"\fAttachBackup\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply(\x010\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"ScrubStore\x12\x1b.cairn.v1.ScrubStoreRequest\x1a\x13.cairn.v1.HostReply\"\b\x8a\xf1\x1b\x04\n" +
+	"\x02\x03\x04\x12J\n" +
+	"\vFormatStore\x12\x1c.cairn.v1.FormatStoreRequest\x1a\x14.cairn.v1.StoreReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12G\n" +
+	"\bAddStore\x12\x19.cairn.v1.AddStoreRequest\x1a\x17.cairn.v1.AddStoreReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12a\n" +
+	"\x10ListBlockDevices\x12!.cairn.v1.ListBlockDevicesRequest\x1a\x1f.cairn.v1.ListBlockDevicesReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x02\x03\x04\x12J\n" +
+	"\tGrowStore\x12\x1a.cairn.v1.GrowStoreRequest\x1a\x18.cairn.v1.GrowStoreReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12@\n" +
+	"\fReleaseStore\x12\x12.cairn.v1.StoreRef\x1a\x13.cairn.v1.HostReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12S\n" +
+	"\x0eListRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x02\x03\x04\x060\x01\x12Q\n" +
+	"\rUseRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x060\x01\x12Q\n" +
+	"\x0fSetUpRepository\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x040\x01\x12R\n" +
+	"\fAttachBackup\x12\x18.cairn.v1.RepositoryCall\x1a\x19.cairn.v1.RepositoryReply\"\t\x8a\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06(\x010\x01B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_host_proto_rawDescOnce sync.Once
@@ -7050,6 +7121,7 @@ func file_proto_pb_host_proto_init() {
 	if File_proto_pb_host_proto != nil {
 		return
 	}
+	file_proto_pb_rights_proto_init()
 	file_proto_pb_reason_proto_init()
 	file_proto_pb_meta_proto_init()
 	file_proto_pb_trust_proto_init()

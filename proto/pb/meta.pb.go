@@ -4765,7 +4765,7 @@ type Command_Note struct {
 }
 
 type Command_Housekeeping struct {
-	Housekeeping *Housekeeping `protobuf:"bytes,45,opt,name=housekeeping,proto3,oneof"`
+	Housekeeping *Housekeeping `protobuf:"bytes,45,opt,name=housekeeping,proto3,oneof"` // only the leader issues it
 }
 
 type Command_UndeleteVolume struct {
@@ -4917,7 +4917,7 @@ type Command_SetRole struct {
 }
 
 type Command_RevokeKey struct {
-	RevokeKey *RevokeKey `protobuf:"bytes,1681,opt,name=revoke_key,json=revokeKey,proto3,oneof"`
+	RevokeKey *RevokeKey `protobuf:"bytes,1681,opt,name=revoke_key,json=revokeKey,proto3,oneof"` // the metadata service restricts all but an administrator to their own keys
 }
 
 type Command_RecordKeyUse struct {
@@ -4937,11 +4937,11 @@ type Command_BeginEpoch struct {
 }
 
 type Command_LoseHost struct {
-	LoseHost *LoseHost `protobuf:"bytes,221,opt,name=lose_host,json=loseHost,proto3,oneof"`
+	LoseHost *LoseHost `protobuf:"bytes,221,opt,name=lose_host,json=loseHost,proto3,oneof"` // only the leader issues it
 }
 
 type Command_NameWitnesses struct {
-	NameWitnesses *NameWitnesses `protobuf:"bytes,222,opt,name=name_witnesses,json=nameWitnesses,proto3,oneof"`
+	NameWitnesses *NameWitnesses `protobuf:"bytes,222,opt,name=name_witnesses,json=nameWitnesses,proto3,oneof"` // only the leader issues it
 }
 
 type Command_LoseWitnesses struct {
@@ -4965,7 +4965,7 @@ type Command_UpdateSnapshot struct {
 }
 
 type Command_CreateTask struct {
-	CreateTask *CreateTask `protobuf:"bytes,801,opt,name=create_task,json=createTask,proto3,oneof"`
+	CreateTask *CreateTask `protobuf:"bytes,801,opt,name=create_task,json=createTask,proto3,oneof"` // depending on its kind (meta/access/task.go)
 }
 
 type Command_UpdateTask struct {
@@ -4981,7 +4981,7 @@ type Command_ResumeTasks struct {
 }
 
 type Command_AssignTasks struct {
-	AssignTasks *AssignTasks `protobuf:"bytes,806,opt,name=assign_tasks,json=assignTasks,proto3,oneof"`
+	AssignTasks *AssignTasks `protobuf:"bytes,806,opt,name=assign_tasks,json=assignTasks,proto3,oneof"` // only the leader issues it
 }
 
 type Command_SnapshotVm struct {
@@ -5013,7 +5013,7 @@ type Command_DeleteRepository struct {
 }
 
 type Command_SweepRepository struct {
-	SweepRepository *SweepRepository `protobuf:"bytes,872,opt,name=sweep_repository,json=sweepRepository,proto3,oneof"`
+	SweepRepository *SweepRepository `protobuf:"bytes,872,opt,name=sweep_repository,json=sweepRepository,proto3,oneof"` // only the leader issues it
 }
 
 type Command_PutPolicy struct {
@@ -5033,7 +5033,7 @@ type Command_ReportRun struct {
 }
 
 type Command_SchedulePolicy struct {
-	SchedulePolicy *SchedulePolicy `protobuf:"bytes,894,opt,name=schedule_policy,json=schedulePolicy,proto3,oneof"`
+	SchedulePolicy *SchedulePolicy `protobuf:"bytes,894,opt,name=schedule_policy,json=schedulePolicy,proto3,oneof"` // only the leader issues it
 }
 
 type Command_DemoteSubject struct {
@@ -10992,7 +10992,7 @@ type QueryRequest_Place struct {
 }
 
 type QueryRequest_Give struct {
-	Give *GiveVolume `protobuf:"bytes,230,opt,name=give,proto3,oneof"`
+	Give *GiveVolume `protobuf:"bytes,230,opt,name=give,proto3,oneof"` // a host can only check an assignment, not make one
 }
 
 type QueryRequest_Networks struct {
@@ -14475,7 +14475,7 @@ var File_proto_pb_meta_proto protoreflect.FileDescriptor
 
 const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x12proto/pb/era.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x1bproto/pb/late_replica.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
+	"\x13proto/pb/meta.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\x1a\x15proto/pb/reason.proto\x1a\x16proto/pb/request.proto\x1a\x17proto/pb/snapshot.proto\x1a\x14proto/pb/place.proto\x1a\x13proto/pb/pace.proto\x1a\x14proto/pb/trust.proto\x1a\x12proto/pb/nic.proto\x1a\x18proto/pb/migration.proto\x1a\x13proto/pb/disk.proto\x1a\x12proto/pb/era.proto\x1a\x14proto/pb/guard.proto\x1a\x13proto/pb/task.proto\x1a\x19proto/pb/repository.proto\x1a\x15proto/pb/policy.proto\x1a\x15proto/pb/notify.proto\x1a\x17proto/pb/hardware.proto\x1a\x1bproto/pb/late_replica.proto\x1a\x16proto/pb/version.proto\"\xb4\x02\n" +
 	"\x05Store\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -14864,7 +14864,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\v2\x12.cairn.v1.AuditEndR\x05hosts\"6\n" +
 	"\bAuditEnd\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xa31\n" +
+	"\x06sha256\x18\x02 \x01(\tR\x06sha256\"\xc28\n" +
 	"\aCommand\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12 \n" +
@@ -14882,128 +14882,219 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\n" +
 	"leader_run\x18\xdc$ \x01(\x06B\x04\xf0\xf0\x1b\tR\tleaderRun\x12$\n" +
 	"\n" +
-	"last_admin\x18\xe6$ \x01(\bB\x04\xf0\xf0\x1b\tR\tlastAdmin\x12:\n" +
+	"last_admin\x18\xe6$ \x01(\bB\x04\xf0\xf0\x1b\tR\tlastAdmin\x12I\n" +
 	"\fopen_session\x18\n" +
-	" \x01(\v2\x15.cairn.v1.OpenSessionH\x00R\vopenSession\x12=\n" +
-	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostH\x00R\fregisterHost\x12@\n" +
-	"\x0eregister_store\x18\f \x01(\v2\x17.cairn.v1.RegisterStoreH\x00R\rregisterStore\x12=\n" +
-	"\rcreate_volume\x18\r \x01(\v2\x16.cairn.v1.CreateVolumeH\x00R\fcreateVolume\x12=\n" +
-	"\rrename_volume\x18\x0e \x01(\v2\x16.cairn.v1.RenameVolumeH\x00R\frenameVolume\x12=\n" +
-	"\rresize_volume\x18\x0f \x01(\v2\x16.cairn.v1.ResizeVolumeH\x00R\fresizeVolume\x12=\n" +
-	"\rdelete_volume\x18\x10 \x01(\v2\x16.cairn.v1.DeleteVolumeH\x00R\fdeleteVolume\x12*\n" +
-	"\x06attach\x18\x11 \x01(\v2\x10.cairn.v1.AttachH\x00R\x06attach\x12*\n" +
-	"\x06detach\x18\x12 \x01(\v2\x10.cairn.v1.DetachH\x00R\x06detach\x120\n" +
-	"\ballocate\x18\x13 \x01(\v2\x12.cairn.v1.AllocateH\x00R\ballocate\x12@\n" +
-	"\x0echange_members\x18\x14 \x01(\v2\x17.cairn.v1.ChangeMembersH\x00R\rchangeMembers\x12(\n" +
-	"\x06put_vm\x18\x15 \x01(\v2\x0f.cairn.v1.PutVMH\x00R\x05putVm\x121\n" +
-	"\tdelete_vm\x18\x16 \x01(\v2\x12.cairn.v1.DeleteVMH\x00R\bdeleteVm\x12:\n" +
-	"\finit_cluster\x18\x17 \x01(\v2\x15.cairn.v1.InitClusterH\x00R\vinitCluster\x12.\n" +
-	"\bset_host\x18( \x01(\v2\x11.cairn.v1.SetHostH\x00R\asetHost\x127\n" +
-	"\vremove_host\x18) \x01(\v2\x14.cairn.v1.RemoveHostH\x00R\n" +
-	"removeHost\x124\n" +
+	" \x01(\v2\x15.cairn.v1.OpenSessionB\r\x82\xf1\x1b\t\n" +
+	"\a\x01\x02\x03\x04\x05\x06\bH\x00R\vopenSession\x12F\n" +
+	"\rregister_host\x18\v \x01(\v2\x16.cairn.v1.RegisterHostB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\fregisterHost\x12I\n" +
+	"\x0eregister_store\x18\f \x01(\v2\x17.cairn.v1.RegisterStoreB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\rregisterStore\x12H\n" +
+	"\rcreate_volume\x18\r \x01(\v2\x16.cairn.v1.CreateVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\fcreateVolume\x12H\n" +
+	"\rrename_volume\x18\x0e \x01(\v2\x16.cairn.v1.RenameVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\frenameVolume\x12H\n" +
+	"\rresize_volume\x18\x0f \x01(\v2\x16.cairn.v1.ResizeVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\fresizeVolume\x12H\n" +
+	"\rdelete_volume\x18\x10 \x01(\v2\x16.cairn.v1.DeleteVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\fdeleteVolume\x123\n" +
+	"\x06attach\x18\x11 \x01(\v2\x10.cairn.v1.AttachB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\x06attach\x123\n" +
+	"\x06detach\x18\x12 \x01(\v2\x10.cairn.v1.DetachB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\x06detach\x129\n" +
+	"\ballocate\x18\x13 \x01(\v2\x12.cairn.v1.AllocateB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\ballocate\x12I\n" +
+	"\x0echange_members\x18\x14 \x01(\v2\x17.cairn.v1.ChangeMembersB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\rchangeMembers\x123\n" +
+	"\x06put_vm\x18\x15 \x01(\v2\x0f.cairn.v1.PutVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x05putVm\x12<\n" +
+	"\tdelete_vm\x18\x16 \x01(\v2\x12.cairn.v1.DeleteVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\bdeleteVm\x12D\n" +
+	"\finit_cluster\x18\x17 \x01(\v2\x15.cairn.v1.InitClusterB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x01\x04H\x00R\vinitCluster\x128\n" +
+	"\bset_host\x18( \x01(\v2\x11.cairn.v1.SetHostB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\asetHost\x12@\n" +
+	"\vremove_host\x18) \x01(\v2\x14.cairn.v1.RemoveHostB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\n" +
+	"removeHost\x12=\n" +
 	"\n" +
-	"make_token\x18* \x01(\v2\x13.cairn.v1.MakeTokenH\x00R\tmakeToken\x12:\n" +
-	"\frevoke_token\x18+ \x01(\v2\x15.cairn.v1.RevokeTokenH\x00R\vrevokeToken\x12$\n" +
-	"\x04note\x18, \x01(\v2\x0e.cairn.v1.NoteH\x00R\x04note\x12<\n" +
-	"\fhousekeeping\x18- \x01(\v2\x16.cairn.v1.HousekeepingH\x00R\fhousekeeping\x12C\n" +
-	"\x0fundelete_volume\x18. \x01(\v2\x18.cairn.v1.UndeleteVolumeH\x00R\x0eundeleteVolume\x12:\n" +
-	"\fpurge_volume\x18/ \x01(\v2\x15.cairn.v1.PurgeVolumeH\x00R\vpurgeVolume\x12=\n" +
-	"\rshrink_volume\x180 \x01(\v2\x16.cairn.v1.ShrinkVolumeH\x00R\fshrinkVolume\x127\n" +
-	"\vundo_shrink\x181 \x01(\v2\x14.cairn.v1.UndoShrinkH\x00R\n" +
-	"undoShrink\x12=\n" +
-	"\rupdate_volume\x182 \x01(\v2\x16.cairn.v1.UpdateVolumeH\x00R\fupdateVolume\x128\n" +
-	"\vshare_image\x18\xc0\f \x01(\v2\x14.cairn.v1.ShareImageH\x00R\n" +
-	"shareImage\x124\n" +
+	"make_token\x18* \x01(\v2\x13.cairn.v1.MakeTokenB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\tmakeToken\x12C\n" +
+	"\frevoke_token\x18+ \x01(\v2\x15.cairn.v1.RevokeTokenB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vrevokeToken\x12/\n" +
+	"\x04note\x18, \x01(\v2\x0e.cairn.v1.NoteB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x01\x03\x04H\x00R\x04note\x12B\n" +
+	"\fhousekeeping\x18- \x01(\v2\x16.cairn.v1.HousekeepingB\x04\x82\xf1\x1b\x00H\x00R\fhousekeeping\x12N\n" +
+	"\x0fundelete_volume\x18. \x01(\v2\x18.cairn.v1.UndeleteVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x0eundeleteVolume\x12C\n" +
+	"\fpurge_volume\x18/ \x01(\v2\x15.cairn.v1.PurgeVolumeB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vpurgeVolume\x12F\n" +
+	"\rshrink_volume\x180 \x01(\v2\x16.cairn.v1.ShrinkVolumeB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\fshrinkVolume\x12B\n" +
+	"\vundo_shrink\x181 \x01(\v2\x14.cairn.v1.UndoShrinkB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"undoShrink\x12H\n" +
+	"\rupdate_volume\x182 \x01(\v2\x16.cairn.v1.UpdateVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\fupdateVolume\x12B\n" +
+	"\vshare_image\x18\xc0\f \x01(\v2\x14.cairn.v1.ShareImageB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\n" +
+	"shareImage\x12=\n" +
 	"\n" +
-	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantH\x00R\tsetTenant\x12>\n" +
-	"\rset_retention\x18\xd4\f \x01(\v2\x16.cairn.v1.SetRetentionH\x00R\fsetRetention\x12:\n" +
-	"\ftrust_volume\x184 \x01(\v2\x15.cairn.v1.TrustVolumeH\x00R\vtrustVolume\x12@\n" +
-	"\x0edropped_copies\x185 \x01(\v2\x17.cairn.v1.DroppedCopiesH\x00R\rdroppedCopies\x127\n" +
-	"\vmove_chunks\x18F \x01(\v2\x14.cairn.v1.MoveChunksH\x00R\n" +
-	"moveChunks\x12:\n" +
-	"\fset_replicas\x18G \x01(\v2\x15.cairn.v1.SetReplicasH\x00R\vsetReplicas\x121\n" +
-	"\thand_over\x18H \x01(\v2\x12.cairn.v1.HandOverH\x00R\bhandOver\x12F\n" +
-	"\x10prepare_snapshot\x18< \x01(\v2\x19.cairn.v1.PrepareSnapshotH\x00R\x0fprepareSnapshot\x12@\n" +
-	"\x0ename_snapshots\x18= \x01(\v2\x17.cairn.v1.NameSnapshotsH\x00R\rnameSnapshots\x12C\n" +
-	"\x0fdelete_snapshot\x18> \x01(\v2\x18.cairn.v1.DeleteSnapshotH\x00R\x0edeleteSnapshot\x12:\n" +
-	"\fclone_volume\x18? \x01(\v2\x15.cairn.v1.CloneVolumeH\x00R\vcloneVolume\x12C\n" +
-	"\x0frollback_volume\x18@ \x01(\v2\x18.cairn.v1.RollbackVolumeH\x00R\x0erollbackVolume\x12@\n" +
-	"\x0eflatten_volume\x18A \x01(\v2\x17.cairn.v1.FlattenVolumeH\x00R\rflattenVolume\x127\n" +
-	"\vprune_layer\x18B \x01(\v2\x14.cairn.v1.PruneLayerH\x00R\n" +
-	"pruneLayer\x125\n" +
+	"set_tenant\x183 \x01(\v2\x13.cairn.v1.SetTenantB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\tsetTenant\x12G\n" +
+	"\rset_retention\x18\xd4\f \x01(\v2\x16.cairn.v1.SetRetentionB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\fsetRetention\x12C\n" +
+	"\ftrust_volume\x184 \x01(\v2\x15.cairn.v1.TrustVolumeB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vtrustVolume\x12I\n" +
+	"\x0edropped_copies\x185 \x01(\v2\x17.cairn.v1.DroppedCopiesB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\rdroppedCopies\x12@\n" +
+	"\vmove_chunks\x18F \x01(\v2\x14.cairn.v1.MoveChunksB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"moveChunks\x12E\n" +
+	"\fset_replicas\x18G \x01(\v2\x15.cairn.v1.SetReplicasB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\vsetReplicas\x12:\n" +
+	"\thand_over\x18H \x01(\v2\x12.cairn.v1.HandOverB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\bhandOver\x12O\n" +
+	"\x10prepare_snapshot\x18< \x01(\v2\x19.cairn.v1.PrepareSnapshotB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\x0fprepareSnapshot\x12K\n" +
+	"\x0ename_snapshots\x18= \x01(\v2\x17.cairn.v1.NameSnapshotsB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\rnameSnapshots\x12N\n" +
+	"\x0fdelete_snapshot\x18> \x01(\v2\x18.cairn.v1.DeleteSnapshotB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x0edeleteSnapshot\x12E\n" +
+	"\fclone_volume\x18? \x01(\v2\x15.cairn.v1.CloneVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\vcloneVolume\x12N\n" +
+	"\x0frollback_volume\x18@ \x01(\v2\x18.cairn.v1.RollbackVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x0erollbackVolume\x12K\n" +
+	"\x0eflatten_volume\x18A \x01(\v2\x17.cairn.v1.FlattenVolumeB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x01\x03\x04H\x00R\rflattenVolume\x12@\n" +
+	"\vprune_layer\x18B \x01(\v2\x14.cairn.v1.PruneLayerB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"pruneLayer\x12>\n" +
 	"\n" +
-	"keep_layer\x18\xb4\x06 \x01(\v2\x13.cairn.v1.KeepLayerH\x00R\tkeepLayer\x12>\n" +
-	"\rcharge_chunks\x18\xfe\b \x01(\v2\x16.cairn.v1.ChargeChunksH\x00R\fchargeChunks\x12+\n" +
-	"\abind_vm\x18P \x01(\v2\x10.cairn.v1.BindVMH\x00R\x06bindVm\x12=\n" +
-	"\rset_placement\x18Q \x01(\v2\x16.cairn.v1.SetPlacementH\x00R\fsetPlacement\x12:\n" +
-	"\fretire_store\x18Z \x01(\v2\x15.cairn.v1.RetireStoreH\x00R\vretireStore\x12:\n" +
-	"\fremove_store\x18[ \x01(\v2\x15.cairn.v1.RemoveStoreH\x00R\vremoveStore\x127\n" +
-	"\vmark_stores\x18x \x01(\v2\x14.cairn.v1.MarkStoresH\x00R\n" +
-	"markStores\x12A\n" +
-	"\x0edescribe_store\x18\xd6\b \x01(\v2\x17.cairn.v1.DescribeStoreH\x00R\rdescribeStore\x12@\n" +
-	"\x0ecreate_volumes\x18\\ \x01(\v2\x17.cairn.v1.CreateVolumesH\x00R\rcreateVolumes\x12A\n" +
-	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeH\x00R\rrecoverVolume\x12G\n" +
-	"\x10discard_diverged\x18\x88\x1d \x01(\v2\x19.cairn.v1.DiscardDivergedH\x00R\x0fdiscardDiverged\x128\n" +
-	"\vlend_volume\x18\xbe\x01 \x01(\v2\x14.cairn.v1.LendVolumeH\x00R\n" +
-	"lendVolume\x12;\n" +
-	"\fforce_detach\x18\xbc\x05 \x01(\v2\x15.cairn.v1.ForceDetachH\x00R\vforceDetach\x12>\n" +
-	"\rmaintain_host\x18\xbf\x01 \x01(\v2\x16.cairn.v1.MaintainHostH\x00R\fmaintainHost\x12>\n" +
-	"\rremove_tenant\x18\xb4\x01 \x01(\v2\x16.cairn.v1.RemoveTenantH\x00R\fremoveTenant\x12;\n" +
-	"\fchange_trust\x18\xc8\x01 \x01(\v2\x15.cairn.v1.ChangeTrustH\x00R\vchangeTrust\x12/\n" +
-	"\bset_role\x18\x90\r \x01(\v2\x11.cairn.v1.SetRoleH\x00R\asetRole\x125\n" +
+	"keep_layer\x18\xb4\x06 \x01(\v2\x13.cairn.v1.KeepLayerB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\tkeepLayer\x12G\n" +
+	"\rcharge_chunks\x18\xfe\b \x01(\v2\x16.cairn.v1.ChargeChunksB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\fchargeChunks\x127\n" +
+	"\abind_vm\x18P \x01(\v2\x10.cairn.v1.BindVMB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x03\x04\x06H\x00R\x06bindVm\x12F\n" +
+	"\rset_placement\x18Q \x01(\v2\x16.cairn.v1.SetPlacementB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\fsetPlacement\x12D\n" +
+	"\fretire_store\x18Z \x01(\v2\x15.cairn.v1.RetireStoreB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\vretireStore\x12C\n" +
+	"\fremove_store\x18[ \x01(\v2\x15.cairn.v1.RemoveStoreB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vremoveStore\x12@\n" +
+	"\vmark_stores\x18x \x01(\v2\x14.cairn.v1.MarkStoresB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"markStores\x12J\n" +
+	"\x0edescribe_store\x18\xd6\b \x01(\v2\x17.cairn.v1.DescribeStoreB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\rdescribeStore\x12K\n" +
+	"\x0ecreate_volumes\x18\\ \x01(\v2\x17.cairn.v1.CreateVolumesB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\rcreateVolumes\x12J\n" +
+	"\x0erecover_volume\x18\x96\x01 \x01(\v2\x17.cairn.v1.RecoverVolumeB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\rrecoverVolume\x12Q\n" +
+	"\x10discard_diverged\x18\x88\x1d \x01(\v2\x19.cairn.v1.DiscardDivergedB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\x0fdiscardDiverged\x12A\n" +
+	"\vlend_volume\x18\xbe\x01 \x01(\v2\x14.cairn.v1.LendVolumeB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"lendVolume\x12G\n" +
+	"\fforce_detach\x18\xbc\x05 \x01(\v2\x15.cairn.v1.ForceDetachB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x03\x04\x06\bH\x00R\vforceDetach\x12H\n" +
+	"\rmaintain_host\x18\xbf\x01 \x01(\v2\x16.cairn.v1.MaintainHostB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\fmaintainHost\x12G\n" +
+	"\rremove_tenant\x18\xb4\x01 \x01(\v2\x16.cairn.v1.RemoveTenantB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\fremoveTenant\x12D\n" +
+	"\fchange_trust\x18\xc8\x01 \x01(\v2\x15.cairn.v1.ChangeTrustB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vchangeTrust\x128\n" +
+	"\bset_role\x18\x90\r \x01(\v2\x11.cairn.v1.SetRoleB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\asetRole\x12C\n" +
 	"\n" +
-	"revoke_key\x18\x91\r \x01(\v2\x13.cairn.v1.RevokeKeyH\x00R\trevokeKey\x12?\n" +
-	"\x0erecord_key_use\x18\x92\r \x01(\v2\x16.cairn.v1.RecordKeyUseH\x00R\frecordKeyUse\x128\n" +
-	"\vput_network\x18\x84\x02 \x01(\v2\x14.cairn.v1.PutNetworkH\x00R\n" +
-	"putNetwork\x12A\n" +
-	"\x0edelete_network\x18\x85\x02 \x01(\v2\x17.cairn.v1.DeleteNetworkH\x00R\rdeleteNetwork\x128\n" +
-	"\vbegin_epoch\x18\xdc\x01 \x01(\v2\x14.cairn.v1.BeginEpochH\x00R\n" +
-	"beginEpoch\x122\n" +
-	"\tlose_host\x18\xdd\x01 \x01(\v2\x12.cairn.v1.LoseHostH\x00R\bloseHost\x12A\n" +
-	"\x0ename_witnesses\x18\xde\x01 \x01(\v2\x17.cairn.v1.NameWitnessesH\x00R\rnameWitnesses\x12A\n" +
-	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesH\x00R\rloseWitnesses\x128\n" +
-	"\vbegin_rekey\x18\xc6\x05 \x01(\v2\x14.cairn.v1.BeginRekeyH\x00R\n" +
-	"beginRekey\x128\n" +
-	"\vrecord_keys\x18\xc7\x05 \x01(\v2\x14.cairn.v1.RecordKeysH\x00R\n" +
-	"recordKeys\x122\n" +
-	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyH\x00R\badoptKey\x12D\n" +
-	"\x0fupdate_snapshot\x18\xaa\x06 \x01(\v2\x18.cairn.v1.UpdateSnapshotH\x00R\x0eupdateSnapshot\x128\n" +
-	"\vcreate_task\x18\xa1\x06 \x01(\v2\x14.cairn.v1.CreateTaskH\x00R\n" +
-	"createTask\x128\n" +
-	"\vupdate_task\x18\xa2\x06 \x01(\v2\x14.cairn.v1.UpdateTaskH\x00R\n" +
-	"updateTask\x128\n" +
-	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskH\x00R\n" +
-	"cancelTask\x12;\n" +
-	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksH\x00R\vresumeTasks\x12;\n" +
-	"\fassign_tasks\x18\xa6\x06 \x01(\v2\x15.cairn.v1.AssignTasksH\x00R\vassignTasks\x128\n" +
-	"\vsnapshot_vm\x18\xbe\x06 \x01(\v2\x14.cairn.v1.SnapshotVMH\x00R\n" +
-	"snapshotVm\x12K\n" +
-	"\x12delete_vm_snapshot\x18\xbf\x06 \x01(\v2\x1a.cairn.v1.DeleteVMSnapshotH\x00R\x10deleteVmSnapshot\x128\n" +
-	"\vrollback_vm\x18\xc0\x06 \x01(\v2\x14.cairn.v1.RollbackVMH\x00R\n" +
-	"rollbackVm\x128\n" +
-	"\vassemble_vm\x18\xc1\x06 \x01(\v2\x14.cairn.v1.AssembleVMH\x00R\n" +
-	"assembleVm\x128\n" +
-	"\vundelete_vm\x18\xc2\x06 \x01(\v2\x14.cairn.v1.UndeleteVMH\x00R\n" +
-	"undeleteVm\x12A\n" +
-	"\x0eput_repository\x18\xe6\x06 \x01(\v2\x17.cairn.v1.PutRepositoryH\x00R\rputRepository\x12J\n" +
-	"\x11delete_repository\x18\xe7\x06 \x01(\v2\x1a.cairn.v1.DeleteRepositoryH\x00R\x10deleteRepository\x12G\n" +
-	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryH\x00R\x0fsweepRepository\x125\n" +
+	"revoke_key\x18\x91\r \x01(\v2\x13.cairn.v1.RevokeKeyB\f\x82\xf1\x1b\b\n" +
+	"\x06\x02\x03\x04\x05\x06\bH\x00R\trevokeKey\x12I\n" +
+	"\x0erecord_key_use\x18\x92\r \x01(\v2\x16.cairn.v1.RecordKeyUseB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x01\aH\x00R\frecordKeyUse\x12A\n" +
+	"\vput_network\x18\x84\x02 \x01(\v2\x14.cairn.v1.PutNetworkB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\n" +
+	"putNetwork\x12J\n" +
+	"\x0edelete_network\x18\x85\x02 \x01(\v2\x17.cairn.v1.DeleteNetworkB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\rdeleteNetwork\x12A\n" +
+	"\vbegin_epoch\x18\xdc\x01 \x01(\v2\x14.cairn.v1.BeginEpochB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"beginEpoch\x128\n" +
+	"\tlose_host\x18\xdd\x01 \x01(\v2\x12.cairn.v1.LoseHostB\x04\x82\xf1\x1b\x00H\x00R\bloseHost\x12G\n" +
+	"\x0ename_witnesses\x18\xde\x01 \x01(\v2\x17.cairn.v1.NameWitnessesB\x04\x82\xf1\x1b\x00H\x00R\rnameWitnesses\x12J\n" +
+	"\x0elose_witnesses\x18\xdf\x01 \x01(\v2\x17.cairn.v1.LoseWitnessesB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\rloseWitnesses\x12A\n" +
+	"\vbegin_rekey\x18\xc6\x05 \x01(\v2\x14.cairn.v1.BeginRekeyB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"beginRekey\x12A\n" +
+	"\vrecord_keys\x18\xc7\x05 \x01(\v2\x14.cairn.v1.RecordKeysB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"recordKeys\x12;\n" +
+	"\tadopt_key\x18\xe4\x05 \x01(\v2\x12.cairn.v1.AdoptKeyB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\badoptKey\x12O\n" +
+	"\x0fupdate_snapshot\x18\xaa\x06 \x01(\v2\x18.cairn.v1.UpdateSnapshotB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x0eupdateSnapshot\x12C\n" +
+	"\vcreate_task\x18\xa1\x06 \x01(\v2\x14.cairn.v1.CreateTaskB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"createTask\x12A\n" +
+	"\vupdate_task\x18\xa2\x06 \x01(\v2\x14.cairn.v1.UpdateTaskB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\n" +
+	"updateTask\x12C\n" +
+	"\vcancel_task\x18\xa3\x06 \x01(\v2\x14.cairn.v1.CancelTaskB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"cancelTask\x12D\n" +
+	"\fresume_tasks\x18\xa4\x06 \x01(\v2\x15.cairn.v1.ResumeTasksB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\vresumeTasks\x12A\n" +
+	"\fassign_tasks\x18\xa6\x06 \x01(\v2\x15.cairn.v1.AssignTasksB\x04\x82\xf1\x1b\x00H\x00R\vassignTasks\x12C\n" +
+	"\vsnapshot_vm\x18\xbe\x06 \x01(\v2\x14.cairn.v1.SnapshotVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"snapshotVm\x12V\n" +
+	"\x12delete_vm_snapshot\x18\xbf\x06 \x01(\v2\x1a.cairn.v1.DeleteVMSnapshotB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\x10deleteVmSnapshot\x12C\n" +
+	"\vrollback_vm\x18\xc0\x06 \x01(\v2\x14.cairn.v1.RollbackVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"rollbackVm\x12C\n" +
+	"\vassemble_vm\x18\xc1\x06 \x01(\v2\x14.cairn.v1.AssembleVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"assembleVm\x12C\n" +
+	"\vundelete_vm\x18\xc2\x06 \x01(\v2\x14.cairn.v1.UndeleteVMB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"undeleteVm\x12J\n" +
+	"\x0eput_repository\x18\xe6\x06 \x01(\v2\x17.cairn.v1.PutRepositoryB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\rputRepository\x12S\n" +
+	"\x11delete_repository\x18\xe7\x06 \x01(\v2\x1a.cairn.v1.DeleteRepositoryB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\x10deleteRepository\x12M\n" +
+	"\x10sweep_repository\x18\xe8\x06 \x01(\v2\x19.cairn.v1.SweepRepositoryB\x04\x82\xf1\x1b\x00H\x00R\x0fsweepRepository\x12@\n" +
 	"\n" +
-	"put_policy\x18\xfa\x06 \x01(\v2\x13.cairn.v1.PutPolicyH\x00R\tputPolicy\x12>\n" +
-	"\rdelete_policy\x18\xfb\x06 \x01(\v2\x16.cairn.v1.DeletePolicyH\x00R\fdeletePolicy\x128\n" +
-	"\vrequest_run\x18\xfc\x06 \x01(\v2\x14.cairn.v1.RequestRunH\x00R\n" +
-	"requestRun\x125\n" +
+	"put_policy\x18\xfa\x06 \x01(\v2\x13.cairn.v1.PutPolicyB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\tputPolicy\x12I\n" +
+	"\rdelete_policy\x18\xfb\x06 \x01(\v2\x16.cairn.v1.DeletePolicyB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\fdeletePolicy\x12C\n" +
+	"\vrequest_run\x18\xfc\x06 \x01(\v2\x14.cairn.v1.RequestRunB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
+	"requestRun\x12>\n" +
 	"\n" +
-	"report_run\x18\xfd\x06 \x01(\v2\x13.cairn.v1.ReportRunH\x00R\treportRun\x12D\n" +
-	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyH\x00R\x0eschedulePolicy\x12A\n" +
-	"\x0edemote_subject\x18\x8c\x15 \x01(\v2\x17.cairn.v1.DemoteSubjectH\x00R\rdemoteSubject\x12D\n" +
-	"\x0fpromote_standby\x18\x8d\x15 \x01(\v2\x18.cairn.v1.PromoteStandbyH\x00R\x0epromoteStandby\x12A\n" +
-	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyH\x00R\rdeleteStandby\x12H\n" +
-	"\x11put_notify_target\x18\xe4\x19 \x01(\v2\x19.cairn.v1.PutNotifyTargetH\x00R\x0fputNotifyTarget\x12Q\n" +
-	"\x14delete_notify_target\x18\xe5\x19 \x01(\v2\x1c.cairn.v1.DeleteNotifyTargetH\x00R\x12deleteNotifyTarget\x12,\n" +
-	"\asign_on\x18\xe6\x19 \x01(\v2\x10.cairn.v1.SignOnH\x00R\x06signOn\x12A\n" +
-	"\x0erecord_request\x18\xc8\x1a \x01(\v2\x17.cairn.v1.RecordRequestH\x00R\rrecordRequest\x128\n" +
-	"\vlock_object\x18\xc9\x1a \x01(\v2\x14.cairn.v1.LockObjectH\x00R\n" +
+	"report_run\x18\xfd\x06 \x01(\v2\x13.cairn.v1.ReportRunB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\treportRun\x12J\n" +
+	"\x0fschedule_policy\x18\xfe\x06 \x01(\v2\x18.cairn.v1.SchedulePolicyB\x04\x82\xf1\x1b\x00H\x00R\x0eschedulePolicy\x12K\n" +
+	"\x0edemote_subject\x18\x8c\x15 \x01(\v2\x17.cairn.v1.DemoteSubjectB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\rdemoteSubject\x12N\n" +
+	"\x0fpromote_standby\x18\x8d\x15 \x01(\v2\x18.cairn.v1.PromoteStandbyB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\x0epromoteStandby\x12K\n" +
+	"\x0edelete_standby\x18\x8e\x15 \x01(\v2\x17.cairn.v1.DeleteStandbyB\b\x82\xf1\x1b\x04\n" +
+	"\x02\x03\x04H\x00R\rdeleteStandby\x12Q\n" +
+	"\x11put_notify_target\x18\xe4\x19 \x01(\v2\x19.cairn.v1.PutNotifyTargetB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\x0fputNotifyTarget\x12Z\n" +
+	"\x14delete_notify_target\x18\xe5\x19 \x01(\v2\x1c.cairn.v1.DeleteNotifyTargetB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\x12deleteNotifyTarget\x125\n" +
+	"\asign_on\x18\xe6\x19 \x01(\v2\x10.cairn.v1.SignOnB\a\x82\xf1\x1b\x03\n" +
+	"\x01\aH\x00R\x06signOn\x12O\n" +
+	"\x0erecord_request\x18\xc8\x1a \x01(\v2\x17.cairn.v1.RecordRequestB\f\x82\xf1\x1b\b\n" +
+	"\x06\x02\x03\x04\x05\x06\bH\x00R\rrecordRequest\x12C\n" +
+	"\vlock_object\x18\xc9\x1a \x01(\v2\x14.cairn.v1.LockObjectB\t\x82\xf1\x1b\x05\n" +
+	"\x03\x03\x04\x06H\x00R\n" +
 	"lockObjectB\x04\n" +
 	"\x02op\"%\n" +
 	"\rLoseWitnesses\x12\x14\n" +
@@ -15480,35 +15571,67 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\fMemberResult\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xdc\v\n" +
-	"\fQueryRequest\x12\x18\n" +
-	"\x06volume\x18\x01 \x01(\tH\x00R\x06volume\x12\x1a\n" +
-	"\avolumes\x18\x02 \x01(\bH\x00R\avolumes\x12\x16\n" +
-	"\x05hosts\x18\x03 \x01(\bH\x00R\x05hosts\x12\x10\n" +
-	"\x02vm\x18\x04 \x01(\tH\x00R\x02vm\x12\x12\n" +
-	"\x03vms\x18\x05 \x01(\bH\x00R\x03vms\x12\x1a\n" +
-	"\acluster\x18\x06 \x01(\bH\x00R\acluster\x12+\n" +
-	"\x04gone\x18\a \x01(\v2\x15.cairn.v1.GoneVolumesH\x00R\x04gone\x12*\n" +
-	"\x06events\x18\b \x01(\v2\x10.cairn.v1.EventsH\x00R\x06events\x12.\n" +
-	"\bplace_vm\x18\t \x01(\v2\x11.cairn.v1.PlaceVMH\x00R\aplaceVm\x12)\n" +
-	"\x0fdeleted_volumes\x18( \x01(\bH\x00R\x0edeletedVolumes\x12\x1a\n" +
-	"\atenants\x18) \x01(\bH\x00R\atenants\x12\x18\n" +
-	"\x06tokens\x18* \x01(\bH\x00R\x06tokens\x12#\n" +
-	"\vcredentials\x18\x90\r \x01(\bH\x00R\vcredentials\x12\x16\n" +
-	"\x05waste\x18+ \x01(\fH\x00R\x05waste\x121\n" +
-	"\tlayers_of\x18< \x01(\v2\x12.cairn.v1.LayersOfH\x00R\blayersOf\x12/\n" +
-	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionH\x00R\x05place\x12+\n" +
-	"\x04give\x18\xe6\x01 \x01(\v2\x14.cairn.v1.GiveVolumeH\x00R\x04give\x12\x1d\n" +
-	"\bnetworks\x18\x84\x02 \x01(\bH\x00R\bnetworks\x12?\n" +
-	"\fvm_snapshots\x18\xbe\x06 \x01(\v2\x19.cairn.v1.VMSnapshotQueryH\x00R\vvmSnapshots\x12\"\n" +
-	"\vdeleted_vms\x18\xbf\x06 \x01(\bH\x00R\n" +
-	"deletedVms\x12,\n" +
-	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryH\x00R\x05tasks\x122\n" +
-	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallH\x00R\btaskCall\x12@\n" +
-	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryH\x00R\frepositories\x124\n" +
-	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryH\x00R\bpolicies\x12&\n" +
-	"\rshared_images\x18\xc0\f \x01(\tH\x00R\fsharedImages\x12(\n" +
-	"\x0enotify_targets\x18\xe4\x19 \x01(\bH\x00R\rnotifyTargets\x12*\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9f\x0e\n" +
+	"\fQueryRequest\x12&\n" +
+	"\x06volume\x18\x01 \x01(\tB\f\x82\xf1\x1b\b\n" +
+	"\x06\x01\x02\x03\x04\x06\bH\x00R\x06volume\x12'\n" +
+	"\avolumes\x18\x02 \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\avolumes\x12$\n" +
+	"\x05hosts\x18\x03 \x01(\bB\f\x82\xf1\x1b\b\n" +
+	"\x06\x01\x02\x03\x04\x06\bH\x00R\x05hosts\x12\x1d\n" +
+	"\x02vm\x18\x04 \x01(\tB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\x02vm\x12\x1f\n" +
+	"\x03vms\x18\x05 \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\x03vms\x12&\n" +
+	"\acluster\x18\x06 \x01(\bB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04H\x00R\acluster\x127\n" +
+	"\x04gone\x18\a \x01(\v2\x15.cairn.v1.GoneVolumesB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04H\x00R\x04gone\x127\n" +
+	"\x06events\x18\b \x01(\v2\x10.cairn.v1.EventsB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\x06events\x12;\n" +
+	"\bplace_vm\x18\t \x01(\v2\x11.cairn.v1.PlaceVMB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\aplaceVm\x126\n" +
+	"\x0fdeleted_volumes\x18( \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\x0edeletedVolumes\x12'\n" +
+	"\atenants\x18) \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\atenants\x12!\n" +
+	"\x06tokens\x18* \x01(\bB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\x06tokens\x121\n" +
+	"\vcredentials\x18\x90\r \x01(\bB\f\x82\xf1\x1b\b\n" +
+	"\x06\x02\x03\x04\x05\x06\bH\x00R\vcredentials\x12\"\n" +
+	"\x05waste\x18+ \x01(\fB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04H\x00R\x05waste\x12=\n" +
+	"\tlayers_of\x18< \x01(\v2\x12.cairn.v1.LayersOfB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04H\x00R\blayersOf\x12;\n" +
+	"\x05place\x18P \x01(\v2\x17.cairn.v1.PlaceQuestionB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04H\x00R\x05place\x128\n" +
+	"\x04give\x18\xe6\x01 \x01(\v2\x14.cairn.v1.GiveVolumeB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x03\x04\x06\bH\x00R\x04give\x12*\n" +
+	"\bnetworks\x18\x84\x02 \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\bnetworks\x12L\n" +
+	"\fvm_snapshots\x18\xbe\x06 \x01(\v2\x19.cairn.v1.VMSnapshotQueryB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\vvmSnapshots\x12/\n" +
+	"\vdeleted_vms\x18\xbf\x06 \x01(\bB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\n" +
+	"deletedVms\x129\n" +
+	"\x05tasks\x18\xa1\x06 \x01(\v2\x13.cairn.v1.TaskQueryB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\x05tasks\x12;\n" +
+	"\ttask_call\x18\xa2\x06 \x01(\v2\x12.cairn.v1.TaskCallB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x01H\x00R\btaskCall\x12M\n" +
+	"\frepositories\x18\xe6\x06 \x01(\v2\x19.cairn.v1.RepositoryQueryB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\frepositories\x12A\n" +
+	"\bpolicies\x18\xfa\x06 \x01(\v2\x15.cairn.v1.PolicyQueryB\v\x82\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x06H\x00R\bpolicies\x122\n" +
+	"\rshared_images\x18\xc0\f \x01(\tB\n" +
+	"\x82\xf1\x1b\x06\n" +
+	"\x04\x02\x03\x04\x06H\x00R\fsharedImages\x121\n" +
+	"\x0enotify_targets\x18\xe4\x19 \x01(\bB\a\x82\xf1\x1b\x03\n" +
+	"\x01\x04H\x00R\rnotifyTargets\x12*\n" +
 	"\x04task\x18\xa0\x06 \x01(\v2\x15.cairn.v1.TaskAttemptR\x04task\x12\x1f\n" +
 	"\vwith_chunks\x18\x14 \x01(\bR\n" +
 	"withChunks\x12!\n" +
@@ -15885,23 +16008,36 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"ChunkState\x12\x1b\n" +
 	"\x17CHUNK_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHUNK_STATE_ALLOCATED\x10\x01\x12\x14\n" +
-	"\x10CHUNK_STATE_LIVE\x10\x022\xad\x06\n" +
+	"\x10CHUNK_STATE_LIVE\x10\x022\xa0\a\n" +
 	"\x04Meta\x12)\n" +
 	"\x02Do\x12\x11.cairn.v1.Command\x1a\x10.cairn.v1.Result\x125\n" +
 	"\x05Query\x12\x16.cairn.v1.QueryRequest\x1a\x14.cairn.v1.QueryReply\x126\n" +
-	"\x05Parts\x12\x16.cairn.v1.QueryRequest\x1a\x13.cairn.v1.ReplyPart0\x01\x125\n" +
-	"\x05Renew\x12\x16.cairn.v1.RenewRequest\x1a\x14.cairn.v1.RenewReply\x122\n" +
-	"\x04Node\x12\x15.cairn.v1.NodeRequest\x1a\x13.cairn.v1.NodeReply\x127\n" +
-	"\x05Watch\x12\x16.cairn.v1.WatchRequest\x1a\x14.cairn.v1.WatchReply0\x01\x129\n" +
-	"\aAddNode\x12\x18.cairn.v1.AddNodeRequest\x1a\x14.cairn.v1.NodesReply\x12?\n" +
+	"\x05Parts\x12\x16.cairn.v1.QueryRequest\x1a\x13.cairn.v1.ReplyPart0\x01\x12>\n" +
+	"\x05Renew\x12\x16.cairn.v1.RenewRequest\x1a\x14.cairn.v1.RenewReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x01\x12>\n" +
+	"\x04Node\x12\x15.cairn.v1.NodeRequest\x1a\x13.cairn.v1.NodeReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04\x12D\n" +
+	"\x05Watch\x12\x16.cairn.v1.WatchRequest\x1a\x14.cairn.v1.WatchReply\"\v\x8a\xf1\x1b\a\n" +
+	"\x05\x01\x02\x03\x04\x060\x01\x12B\n" +
+	"\aAddNode\x12\x18.cairn.v1.AddNodeRequest\x1a\x14.cairn.v1.NodesReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12H\n" +
 	"\n" +
-	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x14.cairn.v1.NodesReply\x12E\n" +
-	"\rFinishUpgrade\x12\x1e.cairn.v1.FinishUpgradeRequest\x1a\x14.cairn.v1.NodesReply\x125\n" +
-	"\x05Elect\x12\x16.cairn.v1.ElectRequest\x1a\x14.cairn.v1.NodesReply\x122\n" +
-	"\x04Join\x12\x15.cairn.v1.JoinRequest\x1a\x13.cairn.v1.JoinReply\x12A\n" +
-	"\tChangeKey\x12\x1a.cairn.v1.ChangeKeyRequest\x1a\x18.cairn.v1.ChangeKeyReply\x12:\n" +
-	"\x06Backup\x12\x17.cairn.v1.BackupRequest\x1a\x15.cairn.v1.BackupPiece0\x01\x12:\n" +
-	"\vSearchAudit\x12\x15.cairn.v1.AuditSearch\x1a\x14.cairn.v1.AuditLinesB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x14.cairn.v1.NodesReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12N\n" +
+	"\rFinishUpgrade\x12\x1e.cairn.v1.FinishUpgradeRequest\x1a\x14.cairn.v1.NodesReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12>\n" +
+	"\x05Elect\x12\x16.cairn.v1.ElectRequest\x1a\x14.cairn.v1.NodesReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12>\n" +
+	"\x04Join\x12\x15.cairn.v1.JoinRequest\x1a\x13.cairn.v1.JoinReply\"\n" +
+	"\x8a\xf1\x1b\x06\n" +
+	"\x04\x01\x02\x03\x04\x12P\n" +
+	"\tChangeKey\x12\x1a.cairn.v1.ChangeKeyRequest\x1a\x18.cairn.v1.ChangeKeyReply\"\r\x8a\xf1\x1b\t\n" +
+	"\a\x01\x02\x03\x04\x05\x06\b\x12C\n" +
+	"\x06Backup\x12\x17.cairn.v1.BackupRequest\x1a\x15.cairn.v1.BackupPiece\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x040\x01\x12C\n" +
+	"\vSearchAudit\x12\x15.cairn.v1.AuditSearch\x1a\x14.cairn.v1.AuditLines\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04B&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_meta_proto_rawDescOnce sync.Once
@@ -16504,6 +16640,7 @@ func file_proto_pb_meta_proto_init() {
 	if File_proto_pb_meta_proto != nil {
 		return
 	}
+	file_proto_pb_rights_proto_init()
 	file_proto_pb_reason_proto_init()
 	file_proto_pb_request_proto_init()
 	file_proto_pb_snapshot_proto_init()

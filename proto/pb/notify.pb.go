@@ -679,7 +679,7 @@ var File_proto_pb_notify_proto protoreflect.FileDescriptor
 
 const file_proto_pb_notify_proto_rawDesc = "" +
 	"\n" +
-	"\x15proto/pb/notify.proto\x12\bcairn.v1\"\xea\x02\n" +
+	"\x15proto/pb/notify.proto\x12\bcairn.v1\x1a\x15proto/pb/rights.proto\"\xea\x02\n" +
 	"\fNotifyTarget\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x1a\n" +
@@ -731,12 +731,15 @@ const file_proto_pb_notify_proto_rawDesc = "" +
 	"sentUnixNs\x12&\n" +
 	"\x0ffailing_unix_ns\x18\x03 \x01(\x03R\rfailingUnixNs\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12$\n" +
-	"\rundecryptable\x18\x05 \x01(\bR\rundecryptable2\xd7\x01\n" +
-	"\bNotifier\x12G\n" +
-	"\vSealSecrets\x12\x1c.cairn.v1.SealSecretsRequest\x1a\x1a.cairn.v1.SealSecretsReply\x12D\n" +
+	"\rundecryptable\x18\x05 \x01(\bR\rundecryptable2\xf2\x01\n" +
+	"\bNotifier\x12P\n" +
+	"\vSealSecrets\x12\x1c.cairn.v1.SealSecretsRequest\x1a\x1a.cairn.v1.SealSecretsReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12M\n" +
 	"\n" +
-	"TestTarget\x12\x1b.cairn.v1.TestTargetRequest\x1a\x19.cairn.v1.TestTargetReply\x12<\n" +
-	"\bExchange\x12\x17.cairn.v1.NotifierState\x1a\x17.cairn.v1.NotifierStateB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
+	"TestTarget\x12\x1b.cairn.v1.TestTargetRequest\x1a\x19.cairn.v1.TestTargetReply\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\x04\x12E\n" +
+	"\bExchange\x12\x17.cairn.v1.NotifierState\x1a\x17.cairn.v1.NotifierState\"\a\x8a\xf1\x1b\x03\n" +
+	"\x01\aB&Z$github.com/cairnstore/cairn/proto/pbb\x06proto3"
 
 var (
 	file_proto_pb_notify_proto_rawDescOnce sync.Once
@@ -787,6 +790,7 @@ func file_proto_pb_notify_proto_init() {
 	if File_proto_pb_notify_proto != nil {
 		return
 	}
+	file_proto_pb_rights_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
