@@ -177,22 +177,26 @@ type TaskID struct {
 
 // VolumeSettings are the settings that a volume had when it was backed up.
 type VolumeSettings struct {
-	Replicas uint32            `json:"replicas"`
-	Domain   string            `json:"domain"`
-	Tenant   string            `json:"tenant,omitempty"`
-	Thick    bool              `json:"thick,omitempty"`
-	Key      string            `json:"encryptedWith,omitempty"` // name of the key that wrapped its keys
-	Tags     map[string]string `json:"tags,omitempty"`
-	QoS      VolumeQoS         `json:"qos,omitzero"`
+	_ struct{} `doc:"a volume's settings at the time of a backup"`
+
+	Replicas uint32            `json:"replicas" doc:"number of replicas"`
+	Domain   string            `json:"domain" doc:"its failure domain"`
+	Tenant   string            `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Thick    bool              `json:"thick,omitempty" doc:"whether space is reserved for the whole volume"`
+	Key      string            `json:"encryptedWith,omitempty" doc:"name of the key that wraps the volume's keys; absent if it is not encrypted"`
+	Tags     map[string]string `json:"tags,omitempty" doc:"tags, as names and values"`
+	QoS      VolumeQoS         `json:"qos,omitzero" doc:"limits and reservations of I/O"`
 }
 
 // VolumeQoS are a volume's limits and reservations. Zero means none.
 type VolumeQoS struct {
-	MaxIOPS      uint64 `json:"iopsMax,omitempty"`
-	MinIOPS      uint64 `json:"iopsMin,omitempty"`
-	MaxBandwidth uint64 `json:"bytesPerSecondMax,omitempty"`
-	MinBandwidth uint64 `json:"bytesPerSecondMin,omitempty"`
-	BurstMs      uint32 `json:"burstMs,omitempty"`
+	_ struct{} `doc:"the limits and reservations of a volume at the time of a backup"`
+
+	MaxIOPS      uint64 `json:"iopsMax,omitempty" doc:"IOPS limit of a volume; 0 for none"`
+	MinIOPS      uint64 `json:"iopsMin,omitempty" doc:"IOPS reservation; 0 for none"`
+	MaxBandwidth uint64 `json:"bytesPerSecondMax,omitempty" doc:"throughput limit of a volume; 0 for none"`
+	MinBandwidth uint64 `json:"bytesPerSecondMin,omitempty" doc:"throughput reservation; 0 for none"`
+	BurstMs      uint32 `json:"burstMs,omitempty" doc:"time for which I/O may burst above the limit"`
 }
 
 // Name returns VOLUME@ID.

@@ -14,20 +14,22 @@ import (
 
 // Entry is one line of an audit log.
 type Entry struct {
-	Time    string `json:"time"`
-	Who     string `json:"who"`               // name in the key list; "" if unknown
-	Key     string `json:"key,omitempty"`     // prefix of the key
-	From    string `json:"from,omitempty"`    // remote address; empty for a local caller
-	Process string `json:"process,omitempty"` // user ID and process ID of a local caller
-	For     string `json:"for,omitempty"`     // the user on whose behalf a machine called with its own key
-	Client  string `json:"client,omitempty"`  // address of the client on whose behalf a machine called
-	Ask     string `json:"ask"`               // the RPC, and the command in it
-	Of      string `json:"of,omitempty"`      // the objects that it named
-	With    string `json:"with,omitempty"`    // the values that it set
-	Event   string `json:"event,omitempty"`   // what it added to the event log
-	Outcome string `json:"outcome"`           // "done", "started", or the error
-	Repeats int    `json:"repeats,omitempty"` // the line stands for this many requests that have no line of their own
-	Before  string `json:"before"`            // SHA-256 of the previous line, without its newline; "" for the very first line
+	_ struct{} `doc:"a line of an audit log"`
+
+	Time    string `json:"time" doc:"when it happened, in RFC 3339"`
+	Who     string `json:"who" doc:"the user or machine that asked for it"` // name in the key list; "" if unknown
+	Key     string `json:"key,omitempty" doc:"prefix of the caller's key"`
+	From    string `json:"from,omitempty" doc:"remote address; absent for a local caller"`
+	Process string `json:"process,omitempty" doc:"user ID and process ID of a local caller"`
+	For     string `json:"for,omitempty" doc:"user on whose behalf a machine called with its own key"`
+	Client  string `json:"client,omitempty" doc:"address of the client on whose behalf a machine called"`
+	Ask     string `json:"ask" doc:"the call, and the command in it"`
+	Of      string `json:"of,omitempty" doc:"the objects that the request named"`
+	With    string `json:"with,omitempty" doc:"the values that the request set"`
+	Event   string `json:"event,omitempty" doc:"what the request added to the event log"`
+	Outcome string `json:"outcome" doc:"done, started, or the error"`
+	Repeats int    `json:"repeats,omitempty" doc:"number of requests that this line stands for"`
+	Before  string `json:"before" doc:"SHA-256 of the previous line"` // SHA-256 of the previous line, without its newline; "" for the very first line
 }
 
 // Outcomes other than errors.

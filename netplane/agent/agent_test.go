@@ -90,7 +90,7 @@ func TestRoutesMergesNextHopsPerDestination(t *testing.T) {
 		{Route: netplane.Route{To: netip.MustParsePrefix("10.7.0.0/16"), Hops: []netplane.Hop{{Link: "a"}}}, Protocol: netplane.Protocol, Metric: 176},
 	}
 	got := routes(in, []netplane.Route{{To: netip.MustParsePrefix("10.7.0.0/16")}})
-	want := []Route{{"10.7.0.0/16", "added", 176, []string{"dev a"}}, {"fd00::2/128", "bird", 32, []string{"via fe80::2 dev b", "via fe80::1 dev a"}}}
+	want := []Route{{To: "10.7.0.0/16", Owner: "added", Metric: 176, Hops: []string{"dev a"}}, {To: "fd00::2/128", Owner: "bird", Metric: 32, Hops: []string{"via fe80::2 dev b", "via fe80::1 dev a"}}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
 	}

@@ -20,53 +20,65 @@ import (
 
 // HostReport is the network state of one host.
 type HostReport struct {
-	Host    string           `json:"host"`
-	Network *Report          `json:"network"` // null: cairn does not manage the host's routes
-	Paths   []link.PathState `json:"paths"`
+	_ struct{} `doc:"a host's view of the storage network"`
+
+	Host    string           `json:"host" doc:"name of the host"`
+	Network *Report          `json:"network" doc:"its links and routes; null if cairn does not manage them"`
+	Paths   []link.PathState `json:"paths" doc:"its paths to other hosts"`
 }
 
 // Report is the network state of a node. Its JSON keys appear in `cairn net show -o json`.
 type Report struct {
-	Node     string            `json:"node"`
-	Protocol topology.Protocol `json:"protocol"`
-	Links    []Link            `json:"links"`
-	Sessions []bird.Session    `json:"sessions"`
-	Routes   []Route           `json:"routes"`
-	Problems []string          `json:"problems"`
-	BIRD     BIRD              `json:"bird"`
+	_ struct{} `doc:"the routing state of a host"`
+
+	Node     string            `json:"node" doc:"its name in the topology"`
+	Protocol topology.Protocol `json:"protocol" doc:"its routing protocol"`
+	Links    []Link            `json:"links" doc:"its network interfaces"`
+	Sessions []bird.Session    `json:"sessions" doc:"its routing sessions"`
+	Routes   []Route           `json:"routes" doc:"its routes"`
+	Problems []string          `json:"problems" doc:"one sentence for each problem"`
+	BIRD     BIRD              `json:"bird" doc:"its routing daemon"`
 }
 
 // BIRD is the state of the routing daemon.
 type BIRD struct {
-	Pid      int    `json:"pid"` // 0: not running
-	Restarts int    `json:"restarts"`
-	Why      string `json:"why"` // reason for the last restart
+	_ struct{} `doc:"the state of a host's routing daemon"`
+
+	Pid      int    `json:"pid" doc:"process ID; 0 if it is not running"`
+	Restarts int    `json:"restarts" doc:"how often it was restarted"`
+	Why      string `json:"why" doc:"reason for the last restart"`
 }
 
 // Link is a network interface of the storage network.
 type Link struct {
-	Name    string   `json:"name"`
-	To      string   `json:"to"` // the node at the other end
-	Up      bool     `json:"up"`
-	Carrier bool     `json:"carrier"`
-	Addrs   []string `json:"addrs"`
+	_ struct{} `doc:"a network interface of a host"`
+
+	Name    string   `json:"name" doc:"name"`
+	To      string   `json:"to" doc:"the node at the other end"`
+	Up      bool     `json:"up" doc:"whether it is enabled"`
+	Carrier bool     `json:"carrier" doc:"whether it has a carrier"`
+	Addrs   []string `json:"addrs" doc:"its addresses"`
 }
 
 // Route is a kernel route of the storage network.
 type Route struct {
-	To     string   `json:"to"`
-	Owner  string   `json:"owner"`  // bird, topology, added
-	Metric int      `json:"metric"` // lower is preferred
-	Hops   []string `json:"hops"`
+	_ struct{} `doc:"a route of the storage network"`
+
+	To     string   `json:"to" doc:"the destination"`
+	Owner  string   `json:"owner" doc:"who installed it: bird, topology or added"`
+	Metric int      `json:"metric" doc:"a lower one is preferred"`
+	Hops   []string `json:"hops" doc:"the next hops"`
 }
 
 // Event is a change in a node's network.
 type Event struct {
-	Seq   uint64    `json:"seq"`
-	Time  time.Time `json:"time"`
-	Node  string    `json:"node"`
-	What  string    `json:"what"`
-	Cause string    `json:"cause"`
+	_ struct{} `doc:"a change that a host has seen in the storage network"`
+
+	Seq   uint64    `json:"seq" doc:"sequence number"`
+	Time  time.Time `json:"time" doc:"when it happened, in RFC 3339"`
+	Node  string    `json:"node" doc:"name of the host"`
+	What  string    `json:"what" doc:"what happened"`
+	Cause string    `json:"cause" doc:"what caused it"`
 }
 
 // maxEvents is the number of events that a node keeps.

@@ -144,8 +144,8 @@ to_spine_1_4 BGP        ---        up     12:00:01.000  Established
 to_spine_2_4 BGP        ---        start  12:00:02.000  Active        Socket: Connection refused
 bfd1       BFD        ---        up     12:00:00.000
 `)
-	want := []Session{{"to_spine_1_4", "BGP", "up", "12:00:01.000", "Established"},
-		{"to_spine_2_4", "BGP", "start", "12:00:02.000", "Active Socket: Connection refused"}, {"bfd1", "BFD", "up", "12:00:00.000", ""}}
+	want := []Session{{Name: "to_spine_1_4", Kind: "BGP", State: "up", Since: "12:00:01.000", Info: "Established"},
+		{Name: "to_spine_2_4", Kind: "BGP", State: "start", Since: "12:00:02.000", Info: "Active Socket: Connection refused"}, {Name: "bfd1", Kind: "BFD", State: "up", Since: "12:00:00.000", Info: ""}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("sessions %+v", got)
 	}

@@ -21,11 +21,13 @@ const maxAnswer = 100_000
 
 // Session is a routing session as reported by BIRD.
 type Session struct {
-	Name  string `json:"name"`  // to_PEER_4, rip4, ospf6 …
-	Kind  string `json:"kind"`  // BGP, OSPF, RIP, BFD
-	State string `json:"state"` // up, start, down
-	Since string `json:"since"`
-	Info  string `json:"info"` // Established, Active, …
+	_ struct{} `doc:"a session of a routing protocol"`
+
+	Name  string `json:"name" doc:"name"` // to_PEER_4, rip4, ospf6 …
+	Kind  string `json:"kind" doc:"BGP, OSPF, RIP or BFD"`
+	State string `json:"state" doc:"up, start or down"`
+	Since string `json:"since" doc:"when it began"`
+	Info  string `json:"info" doc:"the protocol's own state, such as Established"`
 }
 
 // Status is the state of a Daemon and its BIRD process.

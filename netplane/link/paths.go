@@ -124,18 +124,20 @@ type path struct {
 
 // PathState is the reported state of a path.
 type PathState struct {
-	Peer   string        `json:"peer"`   // all addresses of the peer
-	Name   string        `json:"name"`   // the path's name: a spine, or "stable"
-	Local  string        `json:"local"`  // "": the kernel's choice
-	Remote string        `json:"remote"` // host:port
-	Alive  bool          `json:"alive"`
-	RTT    time.Duration `json:"rttNs"`
-	Packet int           `json:"packetBytes"`   // 0: not known
-	MTU    int           `json:"mtu,omitempty"` // the largest probe that this host can send; Packet is less if the path loses it
-	Conns  int           `json:"connections"`
-	Since  time.Time     `json:"since"`
+	_ struct{} `doc:"one of a host's paths to another host"`
 
-	LossPercent int `json:"lossPercent,omitempty"` // of the TCP segments sent recently; 0 unless the loss persists
+	Peer   string        `json:"peer" doc:"all addresses of the other host"`
+	Name   string        `json:"name" doc:"stable, or the name of a spine"`
+	Local  string        `json:"local" doc:"local address; empty for the kernel's choice"`
+	Remote string        `json:"remote" doc:"remote address and port"`
+	Alive  bool          `json:"alive" doc:"whether it carries traffic"`
+	RTT    time.Duration `json:"rttNs" doc:"round-trip time"`
+	Packet int           `json:"packetBytes" doc:"size of the largest packet that passes; 0 if it is unknown"`
+	MTU    int           `json:"mtu,omitempty" doc:"size of the largest probe that the host can send; more than packetBytes if the path loses it"`
+	Conns  int           `json:"connections" doc:"number of open connections"`
+	Since  time.Time     `json:"since" doc:"when it began"`
+
+	LossPercent int `json:"lossPercent,omitempty" doc:"share of the recently sent packets that were retransmitted, in percent; absent unless the loss persists"`
 }
 
 // NewPaths returns a prober that has no peers yet.

@@ -1036,7 +1036,7 @@ type ChunkWish struct {
 	Index         uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To            []byte                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	Why           string                 `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"` // one sentence
+	Why           string                 `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1158,11 +1158,11 @@ type PlaceMove struct {
 	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
 	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To            string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	Gain          float64                `protobuf:"fixed64,4,opt,name=gain,proto3" json:"gain,omitempty"`                            // change in the share of its traffic that is local: -1 to 1
-	StayBytes     float64                `protobuf:"fixed64,5,opt,name=stay_bytes,json=stayBytes,proto3" json:"stay_bytes,omitempty"` // network traffic until the horizon without the move
-	MoveBytes     float64                `protobuf:"fixed64,6,opt,name=move_bytes,json=moveBytes,proto3" json:"move_bytes,omitempty"` // the same with the move, including the move itself
-	Step          string                 `protobuf:"bytes,7,opt,name=step,proto3" json:"step,omitempty"`                              // move VM; or data: move data, even, cool, warm
-	Volume        string                 `protobuf:"bytes,8,opt,name=volume,proto3" json:"volume,omitempty"`                          // for a data move
+	Gain          float64                `protobuf:"fixed64,4,opt,name=gain,proto3" json:"gain,omitempty"`
+	StayBytes     float64                `protobuf:"fixed64,5,opt,name=stay_bytes,json=stayBytes,proto3" json:"stay_bytes,omitempty"`
+	MoveBytes     float64                `protobuf:"fixed64,6,opt,name=move_bytes,json=moveBytes,proto3" json:"move_bytes,omitempty"`
+	Step          string                 `protobuf:"bytes,7,opt,name=step,proto3" json:"step,omitempty"`
+	Volume        string                 `protobuf:"bytes,8,opt,name=volume,proto3" json:"volume,omitempty"` // for a data move
 	Chunk         *ChunkWish             `protobuf:"bytes,9,opt,name=chunk,proto3" json:"chunk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1717,7 +1717,7 @@ var File_proto_pb_place_proto protoreflect.FileDescriptor
 
 const file_proto_pb_place_proto_rawDesc = "" +
 	"\n" +
-	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x17proto/pb/hardware.proto\x1a\x18proto/pb/migration.proto\x1a\x16proto/pb/version.proto\"\xaa\x02\n" +
+	"\x14proto/pb/place.proto\x12\bcairn.v1\x1a\x1aproto/pb/description.proto\x1a\x17proto/pb/hardware.proto\x1a\x18proto/pb/migration.proto\x1a\x16proto/pb/version.proto\"\xaa\x02\n" +
 	"\vHostPromise\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x01 \x01(\x04R\tdiskBytes\x12'\n" +
@@ -1823,27 +1823,28 @@ const file_proto_pb_place_proto_rawDesc = "" +
 	"\aheat_of\x18\xc1\x02 \x01(\x04R\x06heatOf\x12\x1b\n" +
 	"\bevacuate\x18\xcc\b \x01(\tR\bevacuate\x12 \n" +
 	"\vrestart_vms\x18\xcd\b \x01(\bR\n" +
-	"restartVms\"W\n" +
-	"\tChunkWish\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\rR\x05index\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\fR\x02to\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\tR\x03why\"X\n" +
+	"restartVms\"\x83\x02\n" +
+	"\tChunkWish\x12=\n" +
+	"\x05index\x18\x01 \x01(\rB'\x9a\xf1\x1b#position of the chunk in its volumeR\x05index\x123\n" +
+	"\x04from\x18\x02 \x01(\fB\x1f\x9a\xf1\x1b\x1bID of the store that has itR\x04from\x125\n" +
+	"\x02to\x18\x03 \x01(\fB%\x9a\xf1\x1b!ID of the store that would get itR\x02to\x12 \n" +
+	"\x03why\x18\x04 \x01(\tB\x0e\x9a\xf1\x1b\n" +
+	"the reasonR\x03why:)\x92\xf1\x1b%a suggested move of a chunk's replica\"X\n" +
 	"\fVolumeWishes\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12+\n" +
-	"\x06wishes\x18\x02 \x03(\v2\x13.cairn.v1.ChunkWishR\x06wishes\"\xe8\x01\n" +
-	"\tPlaceMove\x12\x0e\n" +
-	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\tR\x02to\x12\x12\n" +
-	"\x04gain\x18\x04 \x01(\x01R\x04gain\x12\x1d\n" +
+	"\x06wishes\x18\x02 \x03(\v2\x13.cairn.v1.ChunkWishR\x06wishes\"\xe8\x04\n" +
+	"\tPlaceMove\x12\"\n" +
+	"\x02vm\x18\x01 \x01(\tB\x12\x9a\xf1\x1b\x0ename of the VMR\x02vm\x12(\n" +
+	"\x04from\x18\x02 \x01(\tB\x14\x9a\xf1\x1b\x10the present hostR\x04from\x12 \n" +
+	"\x02to\x18\x03 \x01(\tB\x10\x9a\xf1\x1b\fthe new hostR\x02to\x12V\n" +
+	"\x04gain\x18\x04 \x01(\x01BB\x9a\xf1\x1b>change in the share of the traffic that is local, from -1 to 1R\x04gain\x12T\n" +
 	"\n" +
-	"stay_bytes\x18\x05 \x01(\x01R\tstayBytes\x12\x1d\n" +
+	"stay_bytes\x18\x05 \x01(\x01B5\x9a\xf1\x1b1network traffic in the next hour without the moveR\tstayBytes\x12l\n" +
 	"\n" +
-	"move_bytes\x18\x06 \x01(\x01R\tmoveBytes\x12\x12\n" +
-	"\x04step\x18\a \x01(\tR\x04step\x12\x16\n" +
-	"\x06volume\x18\b \x01(\tR\x06volume\x12)\n" +
-	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishR\x05chunk\"\xab\x03\n" +
+	"move_bytes\x18\x06 \x01(\x01BM\x9a\xf1\x1bInetwork traffic in the next hour with the move, including the move itselfR\tmoveBytes\x12>\n" +
+	"\x04step\x18\a \x01(\tB*\x9a\xf1\x1b&move VM, move data, even, cool or warmR\x04step\x12.\n" +
+	"\x06volume\x18\b \x01(\tB\x16\x9a\xf1\x1b\x12name of the volumeR\x06volume\x12@\n" +
+	"\x05chunk\x18\t \x01(\v2\x13.cairn.v1.ChunkWishB\x15\x9a\xf1\x1b\x11the chunk to moveR\x05chunk:\x1d\x92\xf1\x1b\x19a move of a VM or a chunk\"\xab\x03\n" +
 	"\vPlaceAnswer\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12)\n" +
 	"\x05moves\x18\x02 \x03(\v2\x13.cairn.v1.PlaceMoveR\x05moves\x12/\n" +
@@ -1958,6 +1959,7 @@ func file_proto_pb_place_proto_init() {
 	if File_proto_pb_place_proto != nil {
 		return
 	}
+	file_proto_pb_description_proto_init()
 	file_proto_pb_hardware_proto_init()
 	file_proto_pb_migration_proto_init()
 	file_proto_pb_version_proto_init()

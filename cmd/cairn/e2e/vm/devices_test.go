@@ -11,7 +11,13 @@ import (
 )
 
 // drivesOf describes a VM's CD-ROM drives.
-func drivesOf(vm admin.VM) string { return fmt.Sprint(vm.CDROMs) }
+func drivesOf(vm admin.VM) string {
+	var drives []string
+	for _, d := range vm.CDROMs {
+		drives = append(drives, "{"+d.Name+" "+d.Volume+"}")
+	}
+	return fmt.Sprint(drives)
+}
 
 // A stopped VM's drives, buses, NIC models, boot order and profile can be changed, and copies of the VM
 // have them too.

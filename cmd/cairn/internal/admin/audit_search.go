@@ -32,10 +32,12 @@ const DefaultAuditLines = 200
 
 // AuditResult is the output of `cairn audit -o json`.
 type AuditResult struct {
-	Lines     []AuditLine      `json:"lines"` // newest first
-	Searched  []string         `json:"searched"`
-	Missing   []UnsearchedNode `json:"missing"`
-	NextUntil string           `json:"nextUntil,omitempty"` // continues a search that a limit has ended
+	_ struct{} `doc:"the result of a search of the audit logs"`
+
+	Lines     []AuditLine      `json:"lines" doc:"the matching lines, newest first"`
+	Searched  []string         `json:"searched" doc:"the nodes that answered"`
+	Missing   []UnsearchedNode `json:"missing" doc:"the nodes that did not answer"`
+	NextUntil string           `json:"nextUntil,omitempty" doc:"value of until that continues the search; absent if no older lines are left"`
 }
 
 // Incomplete returns an error if the result could pass for proof that something has not happened, and is none.
@@ -51,14 +53,18 @@ func (r *AuditResult) Incomplete() error {
 
 // AuditLine is a line of a node's audit log.
 type AuditLine struct {
-	Node string `json:"node"`
+	_ struct{} `doc:"a line of a metadata node's audit log"`
+
+	Node string `json:"node" doc:"the node that wrote it"`
 	audit.Entry
 }
 
 // UnsearchedNode is a metadata node whose lines a search lacks.
 type UnsearchedNode struct {
-	Node   string `json:"node"`
-	Reason string `json:"reason"`
+	_ struct{} `doc:"a metadata node whose lines a search lacks"`
+
+	Node   string `json:"node" doc:"its name"`
+	Reason string `json:"reason" doc:"why it was not searched"`
 }
 
 func (r SearchAudit) proto(now time.Time) (q *pb.AuditSearch, err error) {
@@ -121,7 +127,7 @@ func mergeAudit(answers []auditAnswer, last int) (*AuditResult, error) {
 	failure := status.Errorf(status.Invalid, "no metadata node address is configured: specify a local cluster's directory or its metadata nodes")
 	for _, a := range answers {
 		if a.err != nil {
-			out.Missing = append(out.Missing, UnsearchedNode{a.node, a.err.Error()})
+			out.Missing = append(out.Missing, UnsearchedNode{Node: a.node, Reason: a.err.Error()})
 			if status.Of(failure) != status.Permission {
 				failure = fmt.Errorf("no audit log could be searched; metadata node %s: %w", a.node, a.err)
 			}

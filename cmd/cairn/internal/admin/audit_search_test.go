@@ -3,6 +3,7 @@ package admin
 import (
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func TestMergedAuditHasNoHiddenGap(t *testing.T) {
 		for _, l := range r.Lines {
 			got += fmt.Sprint(l.Node, l.At().Unix(), " ")
 		}
-		if got += r.NextUntil; got != c.want || fmt.Sprint(r.Searched, r.Missing) != "[a b] [{c down}]" {
+		if got += r.NextUntil; got != c.want || fmt.Sprint(r.Searched) != "[a b]" || !slices.Equal(r.Missing, []UnsearchedNode{{Node: "c", Reason: "down"}}) {
 			t.Errorf("%q, want %q; searched %v, not %v", got, c.want, r.Searched, r.Missing)
 		}
 	}

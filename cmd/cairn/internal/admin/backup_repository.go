@@ -126,27 +126,29 @@ func AtHome(path string) string {
 
 // Backup is the JSON form of a backup.
 type Backup struct {
-	Volume    string `json:"volume"`
-	VolumeID  uint64 `json:"volumeId,omitempty"`
-	ID        string `json:"id"`
-	Complete  bool   `json:"complete"` // also if it has been damaged since
-	State     string `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
-	Created   string `json:"created"` // time of the snapshot
-	SizeBytes uint64 `json:"sizeBytes"`
-	Chunks    int    `json:"chunks"`       // chunks of 64 MiB that are not all zeros
-	Read      uint64 `json:"readBytes"`    // read from the volume
-	Written   uint64 `json:"writtenBytes"` // not already in the repository
-	Base      string `json:"base,omitempty"`
-	Snapshot  string `json:"snapshot"`
-	ClusterID string `json:"clusterId,omitempty"` // the cluster that created it
-	// Settings are absent from the backups of earlier releases.
-	Settings *backup.VolumeSettings `json:"settings,omitempty"`
-	// Damaged says why the backup cannot be restored. If its index is unreadable, only its volume and ID are known.
-	Damaged string `json:"damaged,omitempty"`
+	_ struct{} `doc:"a backup of a volume"`
 
-	Policy      string   `json:"policy,omitempty"` // the policy that made it
-	Tiers       []string `json:"tiers,omitempty"`
-	LockedUntil string   `json:"lockedUntil,omitempty"` // it cannot be deleted before then; the lock may have been extended
+	Volume    string `json:"volume" doc:"name of the volume"`
+	VolumeID  uint64 `json:"volumeId,omitempty" doc:"ID of the volume"`
+	ID        string `json:"id" doc:"ID among the backups of its volume"`
+	Complete  bool   `json:"complete" doc:"whether it was finished, even if it has been damaged since"`
+	State     string `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
+	Created   string `json:"created" doc:"time of its snapshot"`
+	SizeBytes uint64 `json:"sizeBytes" doc:"size in bytes"`
+	Chunks    int    `json:"chunks" doc:"number of chunks of 64 MiB that are not all zeros"`
+	Read      uint64 `json:"readBytes" doc:"bytes read from the volume"`
+	Written   uint64 `json:"writtenBytes" doc:"bytes that were not in the repository already"`
+	Base      string `json:"base,omitempty" doc:"ID of the backup on which this one builds"`
+	Snapshot  string `json:"snapshot" doc:"name of the snapshot that it was made from"`
+	ClusterID string `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
+	// Settings are absent from the backups of earlier releases.
+	Settings *backup.VolumeSettings `json:"settings,omitempty" doc:"the volume's settings at the time"`
+	// Damaged says why the backup cannot be restored. If its index is unreadable, only its volume and ID are known.
+	Damaged string `json:"damaged,omitempty" doc:"why it cannot be restored"`
+
+	Policy      string   `json:"policy,omitempty" doc:"the policy that made it"`
+	Tiers       []string `json:"tiers,omitempty" doc:"the retention tiers that keep it"`
+	LockedUntil string   `json:"lockedUntil,omitempty" doc:"it cannot be deleted before this time"`
 }
 
 // Name returns VOLUME@ID.

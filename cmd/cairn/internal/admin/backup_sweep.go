@@ -22,8 +22,10 @@ import (
 
 // Swept is the JSON form of the result of a sweep.
 type Swept struct {
-	Freed    int `json:"freedObjects"`
-	Locked   int `json:"lockedObjects"` // unreferenced, but still protected by Object Lock
+	_ struct{} `doc:"the result of a sweep"`
+
+	Freed    int `json:"freedObjects" doc:"objects that were deleted"`
+	Locked   int `json:"lockedObjects" doc:"unreferenced objects that Object Lock still protects"`
 	Doubtful int `json:"doubtfulObjects,omitempty" doc:"unreferenced objects that a missing backup may need"`
 }
 
@@ -72,7 +74,7 @@ func (s *Session) saySwept(swept backup.Swept, repo string) Swept {
 	for _, pinned := range swept.Pinned {
 		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, ids.ShellWord(repo))
 	}
-	return Swept{swept.Freed, swept.Locked, swept.Doubtful}
+	return Swept{Freed: swept.Freed, Locked: swept.Locked, Doubtful: swept.Doubtful}
 }
 
 // abandon keeps the pins of the given cluster, which knows when its own tasks have ended.

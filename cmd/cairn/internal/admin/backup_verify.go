@@ -16,16 +16,20 @@ import (
 
 // Verification is the JSON form of the result of verifying backups.
 type Verification struct {
-	Backups int         `json:"backups"`
-	Objects int         `json:"objects"`
-	Bad     []BadBackup `json:"bad"`
+	_ struct{} `doc:"the result of verifying backups"`
+
+	Backups int         `json:"backups" doc:"number of backups verified"`
+	Objects int         `json:"objects" doc:"number of objects verified"`
+	Bad     []BadBackup `json:"bad" doc:"the damage found"`
 }
 
 // BadBackup is a damaged or missing part of a backup.
 type BadBackup struct {
-	Backup string `json:"backup"` // "" for an index that has been renamed, or is lost with its name
-	Offset uint64 `json:"offset"`
-	Why    string `json:"why"`
+	_ struct{} `doc:"damage in a backup"`
+
+	Backup string `json:"backup" doc:"VOLUME@ID; empty for an index that has been renamed"` // "" for an index that has been renamed, or is lost with its name
+	Offset uint64 `json:"offset" doc:"offset in the volume, in bytes"`
+	Why    string `json:"why" doc:"the reason"`
 }
 
 // verified is the result of verifyBackups.
@@ -124,7 +128,7 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	bad, objects, err := c.verifyIndexes(ctx, c.repo, xs)
 	v.Objects = objects
 	for _, b := range bad {
-		v.Bad = append(v.Bad, BadBackup{b.Backup, b.Offset, b.Why})
+		v.Bad = append(v.Bad, BadBackup{Backup: b.Backup, Offset: b.Offset, Why: b.Why})
 	}
 	if err == nil && !ids.IsSnapshot(q.Name) {
 		if err = c.repo.CheckNoneLost(ctx, q.Name); status.Of(err) == status.Corrupt {

@@ -29,15 +29,17 @@ const (
 
 // Golden is the JSON form of a base image.
 type Golden struct {
-	Name      string   `json:"name"`
-	SizeBytes uint64   `json:"sizeBytes"`
-	Created   string   `json:"created"`
-	From      string   `json:"from"`   // name of the source file
-	Clones    []string `json:"clones"` // volumes that are cloned from it
-	// SharedWith lists the tenants that may use it, or "*" for all. A tenant's users see only their own.
-	SharedWith []string `json:"sharedWith,omitempty"`
+	_ struct{} `doc:"a base image"`
 
-	ETag string `json:"etag,omitempty"`
+	Name      string   `json:"name" doc:"name"`
+	SizeBytes uint64   `json:"sizeBytes" doc:"size in bytes"`
+	Created   string   `json:"created" doc:"when it was created, in RFC 3339"`
+	From      string   `json:"from" doc:"name of the file that it was imported from"`
+	Clones    []string `json:"clones" doc:"volumes that are cloned from it"`
+	// SharedWith lists the tenants that may use it, or "*" for all. A tenant's users see only their own.
+	SharedWith []string `json:"sharedWith,omitempty" doc:"tenants that may use it, or * for all"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // OfImages reports whether v is a base image or a VM's auxiliary volume, which have their own

@@ -18,40 +18,44 @@ import (
 //	capacity = live + reclaimable + free
 //	live     = volumes + deleted volumes + unreferenced
 type Pool struct {
+	_ struct{} `doc:"the use of the cluster's space"`
+
 	Room
-	Retired     uint64       `json:"retiredBytes"`     // live data on retired stores, which Capacity excludes
-	Live        uint64       `json:"liveBytes"`        // readable blocks, over all replicas
-	Reclaimable uint64       `json:"reclaimableBytes"` // used - live; freed by compaction
-	OfVolumes   uint64       `json:"liveOfVolumesBytes"`
-	OfDeleted   uint64       `json:"liveOfDeletedBytes"`
-	OfNobody    uint64       `json:"liveOfNobodyBytes"` // unreferenced: deleted and not yet collected, or written since the query
-	Silent      []string     `json:"silentHosts"`       // unreachable hosts: counted as of their last heartbeat, without a per-volume breakdown
-	Volumes     []PoolVolume `json:"volumes"`
+	Retired     uint64       `json:"retiredBytes" doc:"live data on drained stores"` // live data on retired stores, which Capacity excludes
+	Live        uint64       `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	Reclaimable uint64       `json:"reclaimableBytes" doc:"space that compaction will free"`
+	OfVolumes   uint64       `json:"liveOfVolumesBytes" doc:"live data of volumes"`
+	OfDeleted   uint64       `json:"liveOfDeletedBytes" doc:"live data of deleted volumes"`
+	OfNobody    uint64       `json:"liveOfNobodyBytes" doc:"live data that no volume refers to"`                  // unreferenced: deleted and not yet collected, or written since the query
+	Silent      []string     `json:"silentHosts" doc:"unreachable hosts, which count as of their last heartbeat"` // unreachable hosts: counted as of their last heartbeat, without a per-volume breakdown
+	Volumes     []PoolVolume `json:"volumes" doc:"the use of each volume"`
 }
 
 // Room is the part of the space accounting that the metadata service knows from heartbeats.
 type Room struct {
 	health.Space
-	Capacity uint64 `json:"capacityBytes"` // of the stores that are up and not retired
-	Used     uint64 `json:"usedBytes"`     // segments in use on those stores
-	Index    uint64 `json:"indexBytes"`    // their indexes, outside Capacity
-	Free     uint64 `json:"freeBytes"`     // capacity - used
-	Logical  uint64 `json:"logicalBytes"`  // sum of all volume sizes
-	Placed   uint64 `json:"placedBytes"`   // allocated chunks × replicas
-	Thick    uint64 `json:"thickBytes"`    // reserved for thick volumes
-	Copies   int    `json:"usualCopies"`   // default replica count of a new volume
+	Capacity uint64 `json:"capacityBytes" doc:"space available for data"` // of the stores that are up and not retired
+	Used     uint64 `json:"usedBytes" doc:"size of the segments in use"`
+	Index    uint64 `json:"indexBytes" doc:"disk space of the stores' indexes, outside the capacity"`
+	Free     uint64 `json:"freeBytes" doc:"capacity that is not in use"`
+	Logical  uint64 `json:"logicalBytes" doc:"sum of the volumes' sizes"`
+	Placed   uint64 `json:"placedBytes" doc:"size of the allocated chunks, counting every replica"` // allocated chunks × replicas
+	Thick    uint64 `json:"thickBytes" doc:"space reserved for thick volumes"`
+	Copies   int    `json:"usualCopies" doc:"the usual number of replicas"` // default replica count of a new volume
 
-	ClusterID string `json:"clusterId,omitempty"` // as in the status
+	ClusterID string `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
 }
 
 // PoolVolume is one volume's share of the space.
 type PoolVolume struct {
-	Name    string `json:"name"`
-	Tenant  string `json:"tenant,omitempty"`
-	Logical uint64 `json:"logicalBytes"`
-	Placed  uint64 `json:"placedBytes"`
-	Live    uint64 `json:"liveBytes"` // over all replicas
-	Deleted bool   `json:"deleted"`
+	_ struct{} `doc:"the space that a volume uses"`
+
+	Name    string `json:"name" doc:"name"`
+	Tenant  string `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Logical uint64 `json:"logicalBytes" doc:"its size"`
+	Placed  uint64 `json:"placedBytes" doc:"size of its allocated chunks, counting every replica"`
+	Live    uint64 `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	Deleted bool   `json:"deleted" doc:"whether it is deleted"`
 }
 
 // Pool combines the metadata with the current usage of every store.

@@ -13,20 +13,24 @@ import (
 
 // Chunk is an entry of `cairn volume map -o json`.
 type Chunk struct {
-	Offset uint64      `json:"offset"`
-	Length uint64      `json:"length"`
-	Chunk  uint64      `json:"chunk"`
-	State  string      `json:"state"` // live, allocated (no write acknowledged yet), or keys (the encryption header)
-	Copies []ChunkCopy `json:"copies"`
+	_ struct{} `doc:"an allocated range of a volume"`
+
+	Offset uint64      `json:"offset" doc:"offset in the volume, in bytes"`
+	Length uint64      `json:"length" doc:"length in bytes"`
+	Chunk  uint64      `json:"chunk" doc:"ID of the chunk"`
+	State  string      `json:"state" doc:"live, allocated if no write was acknowledged yet, or keys for the encryption header"`
+	Copies []ChunkCopy `json:"copies" doc:"its replicas"`
 }
 
 // ChunkCopy is one replica of a chunk.
 type ChunkCopy struct {
-	Host     string `json:"host"`
-	Store    string `json:"store"`
-	InSync   bool   `json:"inSync"`
-	Filling  bool   `json:"filling"`            // still being built, so not yet counted as a replica
-	Replaces string `json:"replaces,omitempty"` // the store that it will replace
+	_ struct{} `doc:"a replica of a chunk"`
+
+	Host     string `json:"host" doc:"name of the host"`
+	Store    string `json:"store" doc:"ID of the store"`
+	InSync   bool   `json:"inSync" doc:"whether the replica has all acknowledged writes"`
+	Filling  bool   `json:"filling" doc:"whether it is still being built"` // still being built, so not yet counted as a replica
+	Replaces string `json:"replaces,omitempty" doc:"the store that it will replace"`
 }
 
 // EachChunk calls take once for each chunk of a volume, in order of offset.
@@ -87,23 +91,29 @@ func shortStore(b []byte) string {
 
 // Heat is the output of `cairn top --chunks -o json`.
 type Heat struct {
-	Known   bool        `json:"known"`   // false if the leader's version does not report chunk activity
-	Volumes []HotVolume `json:"volumes"` // most active first
+	_ struct{} `doc:"the most active chunks"`
+
+	Known   bool        `json:"known" doc:"false if the metadata leader's version does not report them"`
+	Volumes []HotVolume `json:"volumes" doc:"the volumes, most active first"`
 }
 
 // HotVolume lists a volume's most active chunks, in order of offset.
 type HotVolume struct {
-	Volume     string     `json:"volume"`
-	SizeBytes  uint64     `json:"sizeBytes"`
-	ChunkBytes uint64     `json:"chunkBytes"`
-	Chunks     []HotChunk `json:"chunks"`
+	_ struct{} `doc:"the active chunks of a volume"`
+
+	Volume     string     `json:"volume" doc:"name of the volume"`
+	SizeBytes  uint64     `json:"sizeBytes" doc:"size in bytes"`
+	ChunkBytes uint64     `json:"chunkBytes" doc:"size of a chunk"`
+	Chunks     []HotChunk `json:"chunks" doc:"the chunks, most active first"`
 }
 
 // HotChunk holds a chunk's I/O counters, which decay with a half-life of ten minutes.
 type HotChunk struct {
-	Offset  uint64 `json:"offset"`
-	Read    uint64 `json:"readBytes"`
-	Written uint64 `json:"writtenBytes"`
+	_ struct{} `doc:"the activity of a chunk, with a half-life of ten minutes"`
+
+	Offset  uint64 `json:"offset" doc:"offset in the volume, in bytes"`
+	Read    uint64 `json:"readBytes" doc:"bytes read"`
+	Written uint64 `json:"writtenBytes" doc:"bytes written"`
 }
 
 // Heat returns the most active chunks of one volume, or of the most active volumes if volume is
@@ -132,7 +142,7 @@ func (s VolumeService) Heat(ctx context.Context, volume string) (*Heat, error) {
 		}
 		w := HotVolume{Volume: v.Name, SizeBytes: v.SizeBytes, ChunkBytes: v.ChunkBytes, Chunks: []HotChunk{}}
 		for _, c := range h.Chunks {
-			w.Chunks = append(w.Chunks, HotChunk{uint64(c.Index) * v.ChunkBytes, uint64(c.Read), uint64(c.Write)})
+			w.Chunks = append(w.Chunks, HotChunk{Offset: uint64(c.Index) * v.ChunkBytes, Read: uint64(c.Read), Written: uint64(c.Write)})
 		}
 		out.Volumes = append(out.Volumes, w)
 	}

@@ -17,16 +17,18 @@ import (
 
 // User is an entry of `cairn user ls -o json`: one credential of a user.
 type User struct {
-	Name      string `json:"name"`
-	Role      string `json:"role"`
-	Until     string `json:"until"` // expiry time; "": never expires
-	ID        string `json:"id"`
-	Kind      string `json:"kind"`      // login, token, local, narrowed, sso or pending; "": from an earlier release
-	Created   string `json:"created"`   // "": unknown
-	CreatedBy string `json:"createdBy"` // the id of the credential with which the user created this token
-	LastUsed  string `json:"lastUsed"`  // "": no use is recorded
+	_ struct{} `doc:"a credential of a user"`
 
-	ETag string `json:"etag,omitempty"` // of the user, with all their credentials
+	Name      string `json:"name" doc:"name of the user"`
+	Role      string `json:"role" enum:"admin,operator,viewer,tenant,metrics,attach" doc:"its role"`
+	Until     string `json:"until" doc:"when it expires; empty for never"`
+	ID        string `json:"id" doc:"ID, which is never reused"`
+	Kind      string `json:"kind" doc:"login, token, local, narrowed, sso or pending; empty if an earlier release created it"`
+	Created   string `json:"created" doc:"when it was created; empty if that is unknown"`
+	CreatedBy string `json:"createdBy" doc:"ID of the credential with which the user created this token"`
+	LastUsed  string `json:"lastUsed" doc:"its last use, up to an hour behind; empty if none is recorded"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"` // of the user, with all their credentials
 }
 
 func timeOrNone(unixNs int64) string {

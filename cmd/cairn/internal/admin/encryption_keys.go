@@ -14,10 +14,12 @@ import (
 
 // EncryptionKey is a row of `cairn key ls`: the hosts that have the same key under a name.
 type EncryptionKey struct {
-	Name        string   `json:"name"`
-	Fingerprint string   `json:"fingerprint"` // "": these hosts have no such key
-	State       string   `json:"state"`       // current, wrong, disputed or missing
-	Hosts       []string `json:"hosts"`
+	_ struct{} `doc:"an encryption key, with the hosts that have it"`
+
+	Name        string   `json:"name" doc:"name"`
+	Fingerprint string   `json:"fingerprint" doc:"identifies the key; empty if these hosts have no key of that name"`
+	State       string   `json:"state" enum:"current,wrong,disputed,missing" doc:"whether it is the cluster's key of that name"`
+	Hosts       []string `json:"hosts" doc:"names of the hosts"`
 }
 
 // EncryptionKeys lists the cluster's encryption keys, and the key that each host has under each
@@ -39,7 +41,7 @@ func (s SecurityService) EncryptionKeys(ctx context.Context) ([]EncryptionKey, e
 			hosts[has] = append(hosts[has], h.Host.Name)
 		}
 		for _, has := range slices.Sorted(maps.Keys(hosts)) {
-			out = append(out, EncryptionKey{name, has, keyState(has, want), hosts[has]})
+			out = append(out, EncryptionKey{Name: name, Fingerprint: has, State: keyState(has, want), Hosts: hosts[has]})
 		}
 	}
 	return out, nil

@@ -16,12 +16,14 @@ import (
 
 // Event is an entry of `cairn events -o json`.
 type Event struct {
-	Seq     uint64 `json:"seq"`
-	Time    string `json:"time"`
-	Who     string `json:"who"`
-	Via     string `json:"via,omitempty"` // the host that acted for the user
-	What    string `json:"what"`
-	Outcome string `json:"outcome"` // "done", or the reason for the failure
+	_ struct{} `doc:"an entry of the event log"`
+
+	Seq     uint64 `json:"seq" doc:"sequence number"`
+	Time    string `json:"time" doc:"when it happened, in RFC 3339"`
+	Who     string `json:"who" doc:"the user or machine that asked for it"`
+	Via     string `json:"via,omitempty" doc:"host that acted for the user"`
+	What    string `json:"what" doc:"what happened"`
+	Outcome string `json:"outcome" doc:"done, or the reason for the failure"`
 }
 
 // ViewEvent converts an event to its JSON form.
@@ -30,7 +32,7 @@ func ViewEvent(e *pb.Event) Event {
 	if e.ForUser != "" {
 		who, via = e.ForUser, e.Who
 	}
-	return Event{e.Seq, units.Time(e.TimeUnixNs), units.Dash(who), via, e.What, cmp.Or(e.Outcome, "done")}
+	return Event{Seq: e.Seq, Time: units.Time(e.TimeUnixNs), Who: units.Dash(who), Via: via, What: e.What, Outcome: cmp.Or(e.Outcome, "done")}
 }
 
 // Author returns the user, with the host that acted for that user.

@@ -20,18 +20,24 @@ type ListHostDevices struct {
 
 // HostDevices are the block devices of a host.
 type HostDevices struct {
-	Devices []HostDevice `json:"devices"`
-	Omitted uint32       `json:"omitted"`
+	_ struct{} `doc:"the block devices of a host"`
+
+	Devices []HostDevice `json:"devices" doc:"at most 512 devices, by name"`
+	Omitted uint32       `json:"omitted" doc:"number of further devices"`
 }
 
 // HostDevice is a drive, a partition or a logical volume.
 type HostDevice struct {
-	health.Disk
-	Device    string `json:"device"`
-	SizeBytes uint64 `json:"sizeBytes"`
-	State     string `json:"state"`
-	Detail    string `json:"detail,omitempty"`
-	Store     string `json:"store,omitempty"`
+	_ struct{} `doc:"a drive, a partition or a logical volume"`
+
+	Path      string `json:"path" doc:"a path that survives a reboot, if it has one"`
+	Model     string `json:"model" doc:"model of the drive; empty if it is unknown"`
+	Serial    string `json:"serial" doc:"serial number of the drive; empty if it is unknown"`
+	Device    string `json:"device" doc:"the kernel's name for it, such as /dev/sdb"`
+	SizeBytes uint64 `json:"sizeBytes" doc:"size of the device"`
+	State     string `json:"state" enum:"free,store,mounted,partitioned,signature,in-use,unusable,unresponsive" doc:"what it holds; a store needs a free device, or one that is partitioned or has a signature and is erased"`
+	Detail    string `json:"detail,omitempty" doc:"more about its state, such as the mount point or the kind of signature"`
+	Store     string `json:"store,omitempty" doc:"ID of the cluster's store on it"`
 }
 
 // Devices lists a host's block devices, and what each one holds.
@@ -60,7 +66,8 @@ func viewHostDevices(rep *pb.ListBlockDevicesReply, hosts []*pb.HostState) *Host
 	}
 	out := &HostDevices{Devices: []HostDevice{}, Omitted: rep.Omitted}
 	for _, d := range rep.Devices {
-		v := HostDevice{Disk: health.ViewDisk(d.Disk), Device: d.Device, SizeBytes: d.SizeBytes, State: d.State, Detail: d.Detail}
+		disk := health.ViewDisk(d.Disk)
+		v := HostDevice{Path: disk.Path, Model: disk.Model, Serial: disk.Serial, Device: d.Device, SizeBytes: d.SizeBytes, State: d.State, Detail: d.Detail}
 		if host, ours := hostOf[string(d.Store)]; ours {
 			v.Store, v.Detail = hex.EncodeToString(d.Store), fmt.Sprintf("%.4x of host %s", d.Store, host)
 		} else if len(d.Store) > 0 {

@@ -23,10 +23,12 @@ type Evacuation struct {
 
 // Departure is the JSON form of what becomes of a VM when its host is evacuated.
 type Departure struct {
-	VM       string `json:"vm"`
-	To       string `json:"to,omitempty"`       // absent if it stays
-	Obstacle string `json:"obstacle,omitempty"` // why it cannot migrate live
-	Failure  string `json:"failure,omitempty"`  // why its last attempt failed
+	_ struct{} `doc:"a VM that has to leave its host"`
+
+	VM       string `json:"vm" doc:"name of the VM"`
+	To       string `json:"to,omitempty" doc:"its new host; absent if it stays"`
+	Obstacle string `json:"obstacle,omitempty" doc:"why it cannot migrate live"`
+	Failure  string `json:"failure,omitempty" doc:"why its last attempt failed"`
 }
 
 func (d Departure) String() string {
@@ -51,7 +53,7 @@ func (s HostService) departures(ctx context.Context, host string, restart bool) 
 		return nil, false, nil
 	}
 	for _, d := range ans.GetDepartures() {
-		out = append(out, Departure{d.Vm, d.To, d.Obstacle, d.Failure})
+		out = append(out, Departure{VM: d.Vm, To: d.To, Obstacle: d.Obstacle, Failure: d.Failure})
 	}
 	return out, ans.GetDeparturesSaid(), err
 }

@@ -18,21 +18,25 @@ import (
 
 // HostLoss is the JSON output of `cairn host lost`.
 type HostLoss struct {
-	Host     string       `json:"host"`
-	Token    string       `json:"token"`    // accepts the loss of data; "" if no volume has to be recovered
-	Declared bool         `json:"declared"` // false in a preview
-	Volumes  []LostVolume `json:"volumes"`
+	_ struct{} `doc:"what the permanent loss of a host means for its volumes"`
+
+	Host     string       `json:"host" doc:"name of the host"`
+	Token    string       `json:"token" doc:"pass it as accept to proceed with this loss; empty if no volume has to be recovered"`
+	Declared bool         `json:"declared" doc:"whether the host has been given up; false in a dry run"`
+	Volumes  []LostVolume `json:"volumes" doc:"the volumes that have a replica on the host, or are attached there"`
 }
 
 // LostVolume is a volume that has a replica on a lost host, or is attached there.
 type LostVolume struct {
-	Volume    string   `json:"volume"`
-	Action    string   `json:"action"`
-	Detach    bool     `json:"detach"`
-	Loss      string   `json:"loss"`
-	Snapshots []string `json:"snapshots"` // that the loss may affect
-	Clones    []string `json:"clones"`
-	Failure   string   `json:"failure"`
+	_ struct{} `doc:"a volume that depends on a lost host"`
+
+	Volume    string   `json:"volume" doc:"name of the volume"`
+	Action    string   `json:"action" enum:"rebuild,recover,wait,delete" doc:"what happens to it; you have to act on wait and delete"`
+	Detach    bool     `json:"detach" doc:"whether it is detached by force"`
+	Loss      string   `json:"loss" doc:"the loss in words; empty if there is none"`
+	Snapshots []string `json:"snapshots" doc:"the snapshots that the loss may affect, as VOLUME@NAME"`
+	Clones    []string `json:"clones" doc:"the clones that the loss may affect, at any depth"`
+	Failure   string   `json:"failure" doc:"why the action has failed; empty if it has not"`
 
 	v         *pb.Volume
 	lostBytes uint64 // of the chunks that have no replica left

@@ -18,20 +18,22 @@ import (
 
 // HostPlatform is the JSON form of what a host has for its VMs.
 type HostPlatform struct {
-	Reported     bool     `json:"reported"`          // false for an older version of cairn, which reports only bridges and keys
-	Problem      string   `json:"problem,omitempty"` // why it can run no VM
-	QEMU         string   `json:"qemu,omitempty"`    // the path of the binary
-	QEMUVersion  string   `json:"qemuVersion,omitempty"`
-	Accelerator  string   `json:"accelerator,omitempty"`
-	MachineTypes []string `json:"machineTypes,omitempty"` // newest first
-	CPUModels    []string `json:"cpuModels,omitempty"`    // best first
-	CPUVendor    string   `json:"cpuVendor,omitempty"`
-	CPUFlags     []string `json:"cpuFlags,omitempty"` // the features that it can give a guest
-	Firmware     []string `json:"firmware,omitempty"` // besides the BIOS
-	TPM          bool     `json:"tpm"`
-	Bridges      []string `json:"bridges,omitempty"`
-	NAT          bool     `json:"nat"`
-	Keys         []string `json:"keys,omitempty"` // the encryption keys that it can use
+	_ struct{} `doc:"what a host can run"`
+
+	Reported     bool     `json:"reported" doc:"false for an older version of cairn, which reports only bridges and keys"`
+	Problem      string   `json:"problem,omitempty" doc:"why it can run no VM"`
+	QEMU         string   `json:"qemu,omitempty" doc:"path of QEMU"`
+	QEMUVersion  string   `json:"qemuVersion,omitempty" doc:"version of QEMU"`
+	Accelerator  string   `json:"accelerator,omitempty" doc:"QEMU's accelerator, such as kvm"`
+	MachineTypes []string `json:"machineTypes,omitempty" doc:"machine types, newest first"`
+	CPUModels    []string `json:"cpuModels,omitempty" doc:"CPU models, best first"`
+	CPUVendor    string   `json:"cpuVendor,omitempty" doc:"the vendor of its CPU"`
+	CPUFlags     []string `json:"cpuFlags,omitempty" doc:"the CPU features that it can give a guest"`
+	Firmware     []string `json:"firmware,omitempty" doc:"firmware besides the BIOS"`
+	TPM          bool     `json:"tpm" doc:"whether it has swtpm"`
+	Bridges      []string `json:"bridges,omitempty" doc:"its bridges"`
+	NAT          bool     `json:"nat" doc:"whether it can give guests NAT"`
+	Keys         []string `json:"keys,omitempty" doc:"encryption keys that it can use"`
 }
 
 func viewPlatform(h *pb.Host) HostPlatform {

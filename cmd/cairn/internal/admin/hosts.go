@@ -23,8 +23,10 @@ import (
 
 // HostCopy is a volume's replica on a host.
 type HostCopy struct {
-	Volume string `json:"volume"`
-	InSync bool   `json:"inSync"`
+	_ struct{} `doc:"a volume's replicas on a host"`
+
+	Volume string `json:"volume" doc:"name of the volume"`
+	InSync bool   `json:"inSync" doc:"whether the replica has all acknowledged writes"`
 }
 
 // Show returns a host with its attached volumes, VMs and replicas.
@@ -44,7 +46,7 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 		}
 		for _, m := range v.Members {
 			if m.Host == name {
-				d.Copies = append(d.Copies, HostCopy{v.Name, m.InSync})
+				d.Copies = append(d.Copies, HostCopy{Volume: v.Name, InSync: m.InSync})
 			}
 		}
 		return nil
@@ -102,15 +104,17 @@ func (s HostService) RevokeToken(ctx context.Context, token string) error {
 
 // HostDetail is the output of `cairn host show -o json`.
 type HostDetail struct {
+	_ struct{} `doc:"a host with what is on it"`
+
 	health.Host
-	Volumes []string   `json:"attached"` // volumes attached on the host
-	VMs     []string   `json:"vms"`
-	Copies  []HostCopy `json:"copies"` // volumes with a replica on the host
+	Volumes []string   `json:"attached" doc:"volumes that it serves"`
+	VMs     []string   `json:"vms" doc:"VMs that are placed on it"`
+	Copies  []HostCopy `json:"copies" doc:"volumes with a replica on it"`
 
-	Platform HostPlatform `json:"platform"`
-	Version  string       `json:"version,omitempty"` // of cairn; empty if the host does not respond
+	Platform HostPlatform `json:"platform" doc:"what it can run"`
+	Version  string       `json:"version,omitempty" doc:"its version of cairn; absent if it does not respond, or is too old to say"`
 
-	Departures []Departure `json:"departures,omitempty"` // while it is being evacuated
+	Departures []Departure `json:"departures,omitempty" doc:"its VMs, while it is being evacuated"`
 }
 
 func (s HostService) maintain(ctx context.Context, op *pb.MaintainHost) error {

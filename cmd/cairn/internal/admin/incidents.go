@@ -18,11 +18,13 @@ import (
 // Incident is a period in which a host was down, with the cluster's automatic reactions in
 // chronological order.
 type Incident struct {
-	Host   string  `json:"host"`
-	Began  string  `json:"began"`
-	Ended  string  `json:"ended,omitempty"` // "": ongoing
-	TookMs int64   `json:"tookMs"`          // so far, if it is ongoing
-	Events []Event `json:"events"`
+	_ struct{} `doc:"an outage of a host"`
+
+	Host   string  `json:"host" doc:"name of the host"`
+	Began  string  `json:"began" doc:"when it began, in RFC 3339"`
+	Ended  string  `json:"ended,omitempty" doc:"when it ended; absent while it lasts"`
+	TookMs int64   `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	Events []Event `json:"events" doc:"the events that followed it"`
 }
 
 // Daemons react a few seconds before a host is declared down, and recovery continues after it

@@ -24,31 +24,37 @@ func HeldBy[R comparable](ctx context.Context, s *Session, name string, call met
 
 // VolumeStats is the output of `cairn volume stats -o json`.
 type VolumeStats struct {
-	Volume      string    `json:"volume"`
-	Connections uint32    `json:"connections"`
-	InFlight    uint64    `json:"inFlight"`
-	FlightBytes uint64    `json:"inFlightBytes"`
-	Ops         []OpStats `json:"ops"`
+	_ struct{} `doc:"the I/O statistics of a volume since it was attached"`
+
+	Volume      string    `json:"volume" doc:"name of the volume"`
+	Connections uint32    `json:"connections" doc:"number of open connections"`
+	InFlight    uint64    `json:"inFlight" doc:"requests in progress"`
+	FlightBytes uint64    `json:"inFlightBytes" doc:"their data"`
+	Ops         []OpStats `json:"ops" doc:"the statistics of each type of request"`
 }
 
 // OpStats holds the statistics of one request type.
 type OpStats struct {
-	Op      string   `json:"op"`
-	Done    uint64   `json:"done"` // including failed requests
-	Failed  uint64   `json:"failed"`
-	Bytes   uint64   `json:"bytes"`
-	MeanUs  uint64   `json:"meanUs"`
-	P50Us   uint64   `json:"p50Us"`
-	P99Us   uint64   `json:"p99Us"`
-	P999Us  uint64   `json:"p999Us"`
-	MaxUs   uint64   `json:"maxUs"`
-	Buckets []Bucket `json:"buckets"`
+	_ struct{} `doc:"the statistics of one type of request"`
+
+	Op      string   `json:"op" doc:"type of the request, such as read, write or flush"`
+	Done    uint64   `json:"done" doc:"completed requests, including failed ones"`
+	Failed  uint64   `json:"failed" doc:"failed requests"`
+	Bytes   uint64   `json:"bytes" doc:"data of the successful requests"`
+	MeanUs  uint64   `json:"meanUs" doc:"mean latency"`
+	P50Us   uint64   `json:"p50Us" doc:"median latency"`
+	P99Us   uint64   `json:"p99Us" doc:"99th percentile of the latency"`
+	P999Us  uint64   `json:"p999Us" doc:"99.9th percentile of the latency"`
+	MaxUs   uint64   `json:"maxUs" doc:"highest latency"`
+	Buckets []Bucket `json:"buckets" doc:"the latency histogram"`
 }
 
 // Bucket counts the requests whose latency is at most MaxUs and above that of the previous bucket.
 type Bucket struct {
-	MaxUs uint64 `json:"maxUs"`
-	Count uint64 `json:"count"`
+	_ struct{} `doc:"a bucket of a latency histogram"`
+
+	MaxUs uint64 `json:"maxUs" doc:"upper bound in microseconds"`
+	Count uint64 `json:"count" doc:"number of requests above the previous bucket's bound"`
 }
 
 // Stats returns the I/O statistics of a volume's NBD clients.

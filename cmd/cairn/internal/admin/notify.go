@@ -30,21 +30,23 @@ func (s *Session) Notifications() NotifyService { return NotifyService{s} }
 
 // NotifyTarget is a target without its secrets.
 type NotifyTarget struct {
-	Name          string   `json:"name"`
-	Kind          string   `json:"kind"`
-	MinSeverity   string   `json:"severity"`
-	Server        string   `json:"server"`
-	TLS           string   `json:"tls,omitempty"`
-	From          string   `json:"from,omitempty"`
-	To            []string `json:"to,omitempty"`
-	User          string   `json:"user,omitempty"`
-	HasCredential bool     `json:"hasCredential"`
-	PrivateCA     bool     `json:"privateCa"`
-	State         string   `json:"state"`
-	LastSent      string   `json:"lastSent,omitempty"`
-	Error         string   `json:"error,omitempty"`
+	_ struct{} `doc:"a target of notifications, without its secrets"`
 
-	ETag string `json:"etag,omitempty"`
+	Name          string   `json:"name" doc:"name of the target"`
+	Kind          string   `json:"kind" doc:"mail or webhook"`
+	MinSeverity   string   `json:"severity" doc:"lowest severity that is sent"`
+	Server        string   `json:"server" doc:"the mail server, or the scheme and host of the webhook"`
+	TLS           string   `json:"tls,omitempty" doc:"encryption of mail: starttls, tls or none"`
+	From          string   `json:"from,omitempty" doc:"mail address of the sender"`
+	To            []string `json:"to,omitempty" doc:"mail addresses of the recipients"`
+	User          string   `json:"user,omitempty" doc:"user name at the mail server"`
+	HasCredential bool     `json:"hasCredential" doc:"whether a password or token is stored"`
+	PrivateCA     bool     `json:"privateCa" doc:"whether its own authorities replace the system's"`
+	State         string   `json:"state" doc:"active, paused or failing"`
+	LastSent      string   `json:"lastSent,omitempty" doc:"when the last notification was delivered; tests do not count"`
+	Error         string   `json:"error,omitempty" doc:"why deliveries fail"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 func viewNotifyTarget(t *pb.NotifyTarget, deliveries []*pb.Delivery) NotifyTarget {
@@ -219,7 +221,9 @@ func (s NotifyService) Remove(ctx context.Context, name string) error {
 
 // NotifyTest is the result of a successful test.
 type NotifyTest struct {
-	Nodes []string `json:"nodes"`
+	_ struct{} `doc:"the result of a successful test message"`
+
+	Nodes []string `json:"nodes" doc:"the metadata nodes whose messages the server has accepted"`
 }
 
 // Test sends a test message, and waits until the server has accepted it.

@@ -15,35 +15,41 @@ import (
 
 // Overview is the cluster's status in a size that depends on neither its volumes nor its hosts.
 type Overview struct {
-	Cluster       string              `json:"cluster"`
-	Problems      []health.Problem    `json:"problems"`
-	ProblemCount  int                 `json:"problemCount"`
-	Hosts         Machines            `json:"hosts"`
-	Meta          Machines            `json:"meta"`
-	Volumes       Counts              `json:"volumes"`
-	Space         health.ReplicaSpace `json:"space"`
-	Trend         *history.Trend      `json:"trend,omitempty"`
-	WithoutBackup health.Names        `json:"withoutRecentBackup"`
-	AgeMs         int64               `json:"ageMs"`
-	Rebuild       *health.Work        `json:"rebuild,omitempty"`
-	Unknown       bool                `json:"unknown,omitempty"`
+	_ struct{} `doc:"the cluster's status in a size that depends on neither its volumes nor its hosts"`
+
+	Cluster       string              `json:"cluster" doc:"name of the cluster"`
+	Problems      []health.Problem    `json:"problems" doc:"the worst 100 problems, one for each cause"`
+	ProblemCount  int                 `json:"problemCount" doc:"number of problems"`
+	Hosts         Machines            `json:"hosts" doc:"the hosts"`
+	Meta          Machines            `json:"meta" doc:"the metadata nodes"`
+	Volumes       Counts              `json:"volumes" doc:"the volumes"`
+	Space         health.ReplicaSpace `json:"space" doc:"the space for volumes with the default number of replicas"`
+	Trend         *history.Trend      `json:"trend,omitempty" doc:"how fast that space fills; absent during the node's first minute"`
+	WithoutBackup health.Names        `json:"withoutRecentBackup" doc:"volumes without a backup by a policy in the last two days, or two of that policy's intervals"`
+	AgeMs         int64               `json:"ageMs" doc:"age of the oldest information in milliseconds; above 0 only in large clusters"`
+	Rebuild       *health.Work        `json:"rebuild,omitempty" doc:"the sum of all rebuilds and drains, in allocated bytes; absent if none is running"`
+	Unknown       bool                `json:"unknown,omitempty" doc:"the metadata service has not replied, so the figures for hosts, volumes, space and backups mean nothing"`
 }
 
 // Machines holds the number of hosts or metadata nodes by state.
 type Machines struct {
-	All    int `json:"all"`
-	Up     int `json:"up"`
-	Silent int `json:"silent"`
+	_ struct{} `doc:"the number of hosts or metadata nodes by state"`
+
+	All    int `json:"all" doc:"all of them"`
+	Up     int `json:"up" doc:"those that are up"`
+	Silent int `json:"silent" doc:"hosts that send heartbeats but do not respond"`
 }
 
 // Counts holds the number of volumes by state.
 type Counts struct {
-	All         int    `json:"all"`
-	Attached    int    `json:"attached"`
-	Healthy     int    `json:"healthy"`
-	Degraded    int    `json:"degraded"`
-	Unavailable int    `json:"unavailable"`
-	Logical     uint64 `json:"logicalBytes"`
+	_ struct{} `doc:"the number of volumes by state"`
+
+	All         int    `json:"all" doc:"all volumes"`
+	Attached    int    `json:"attached" doc:"those that a host serves"`
+	Healthy     int    `json:"healthy" doc:"those with all their replicas"`
+	Degraded    int    `json:"degraded" doc:"those with fewer in-sync replicas than configured"`
+	Unavailable int    `json:"unavailable" doc:"those whose reads or writes wait or fail"`
+	Logical     uint64 `json:"logicalBytes" doc:"sum of the volumes' sizes"`
 }
 
 // CountVolumes counts a cluster's volumes.
@@ -105,18 +111,20 @@ func overviewOf(w *health.Cluster, past *history.Log) *Overview {
 
 // VolumeRow is what a table shows of a volume.
 type VolumeRow struct {
-	ID           uint64            `json:"id"`
-	Name         string            `json:"name"`
-	Health       string            `json:"health"`
-	HealthReason string            `json:"healthReason,omitempty"`
-	SizeBytes    uint64            `json:"sizeBytes"`
-	Allocated    uint64            `json:"allocatedBytes"`
-	Replicas     uint32            `json:"replicas"`
-	Holder       string            `json:"attachedOn,omitempty"`
-	Tenant       string            `json:"tenant,omitempty"`
-	Tags         map[string]string `json:"tags,omitempty"`
-	LastBackup   string            `json:"lastBackup,omitempty"`
-	BackupDue    bool              `json:"backupDue,omitempty"`
+	_ struct{} `doc:"a volume in brief"`
+
+	ID           uint64            `json:"id" doc:"ID, which is never reused"`
+	Name         string            `json:"name" doc:"name"`
+	Health       string            `json:"health" enum:"healthy,degraded,unavailable,unknown" doc:"whether the volume is usable and has all its replicas"`
+	HealthReason string            `json:"healthReason,omitempty" doc:"why it is not healthy"`
+	SizeBytes    uint64            `json:"sizeBytes" doc:"size in bytes"`
+	Allocated    uint64            `json:"allocatedBytes" doc:"size of the allocated chunks, counting one replica"`
+	Replicas     uint32            `json:"replicas" doc:"number of replicas"`
+	Holder       string            `json:"attachedOn,omitempty" doc:"host that serves the volume; absent if it is detached"`
+	Tenant       string            `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Tags         map[string]string `json:"tags,omitempty" doc:"tags, as names and values"`
+	LastBackup   string            `json:"lastBackup,omitempty" doc:"time of its newest good backup by a policy"`
+	BackupDue    bool              `json:"backupDue,omitempty" doc:"whether it holds user data and has no recent backup by a policy"`
 }
 
 // Rows lists all volumes briefly, with their last backups.

@@ -23,31 +23,37 @@ import (
 
 // Explained is the output of `cairn place explain -o json`.
 type Explained struct {
-	VM     string      `json:"vm"`
-	Host   string      `json:"host"`   // where the VM would be placed now; empty if it would wait
-	Reason string      `json:"reason"` // why that host was chosen, or what the VM would wait for
-	Scores []Score     `json:"scores"` // best first; hosts where the VM does not fit come last
-	Steps  []PlaceStep `json:"steps"`  // for a VM that has a host; cheapest first
+	_ struct{} `doc:"why a VM is placed where it is"`
+
+	VM     string      `json:"vm" doc:"name of the VM"`
+	Host   string      `json:"host" doc:"where the VM would be placed now; empty if it would wait"`
+	Reason string      `json:"reason" doc:"why that host was chosen, or what the VM would wait for"`
+	Scores []Score     `json:"scores" doc:"the hosts, best first"` // best first; hosts where the VM does not fit come last
+	Steps  []PlaceStep `json:"steps" doc:"possible next steps of a VM that has a host, cheapest first"`
 }
 
 // Score is a host's placement score.
 type Score struct {
-	Host     string             `json:"host"`
-	Refused  string             `json:"refused,omitempty"`  // why the VM does not fit
-	Obstacle string             `json:"obstacle,omitempty"` // why a running VM cannot migrate live to the host
-	Sum      float64            `json:"sum"`                // sum of weight × value
-	Values   map[string]float64 `json:"values"`
-	Weights  map[string]float64 `json:"weights"`
+	_ struct{} `doc:"a host's placement score"`
+
+	Host     string             `json:"host" doc:"name of the host"`
+	Refused  string             `json:"refused,omitempty" doc:"why the VM does not fit"`
+	Obstacle string             `json:"obstacle,omitempty" doc:"why a running VM cannot migrate live to the host"`
+	Sum      float64            `json:"sum" doc:"sum of the values times their weights"`
+	Values   map[string]float64 `json:"values" doc:"value of each criterion"`
+	Weights  map[string]float64 `json:"weights" doc:"weight of each criterion"`
 }
 
 // PlaceStep is a possible next step for a VM, with its cost.
 type PlaceStep struct {
-	Step       string  `json:"step"`
-	Host       string  `json:"host"`
-	Once       float64 `json:"onceBytes"`
-	Network    float64 `json:"networkBytes"`
-	Impossible string  `json:"impossible,omitempty"` // why the step is impossible
-	Chosen     bool    `json:"chosen"`
+	_ struct{} `doc:"a possible next step for a VM"`
+
+	Step       string  `json:"step" doc:"what would be done"`
+	Host       string  `json:"host" doc:"name of the host"`
+	Once       float64 `json:"onceBytes" doc:"cost of the step itself"`
+	Network    float64 `json:"networkBytes" doc:"network traffic afterwards"`
+	Impossible string  `json:"impossible,omitempty" doc:"why it is impossible"`
+	Chosen     bool    `json:"chosen" doc:"whether the scheduler prefers it"`
 }
 
 // ViewExplain converts the scheduler's explanation to its JSON form.
@@ -61,32 +67,34 @@ func ViewExplain(vm string, ans *pb.PlaceAnswer) Explained {
 		v.Scores = append(v.Scores, x)
 	}
 	for _, s := range ans.Steps {
-		v.Steps = append(v.Steps, PlaceStep{s.Step, s.Host, s.OnceBytes, s.NetworkBytes, s.Impossible, s.Chosen})
+		v.Steps = append(v.Steps, PlaceStep{Step: s.Step, Host: s.Host, Once: s.OnceBytes, Network: s.NetworkBytes, Impossible: s.Impossible, Chosen: s.Chosen})
 	}
 	return v
 }
 
 // Policy is the JSON form of the placement policy.
 type Policy struct {
-	Policy    string             `json:"policy"`
-	Order     string             `json:"order"`
-	AgeMs     int64              `json:"ageMs"`
-	QuantumMs int64              `json:"quantumMs"`
-	DelayMs   int64              `json:"delayMs"`
-	RestartMs int64              `json:"restartMs"` // -1: never
-	Rebalance string             `json:"rebalance"` // off, follow, data, all
-	Moves     uint32             `json:"movesAtOnce"`
-	Bytes     uint64             `json:"bytesAtOnce"`
-	Rate      uint64             `json:"bytesPerSecond"` // of automatic chunk moves
-	CoolMs    int64              `json:"coolAfterMs"`    // -1: never
-	CoolAbove uint32             `json:"coolAbovePercent"`
-	Weights   map[string]float64 `json:"weights"`
+	_ struct{} `doc:"the scheduler's settings"`
 
-	MigrationBandwidth uint64 `json:"migrationBandwidthBytes"` // per second; 0: no limit
+	Policy    string             `json:"policy" enum:"local,min,max,balanced" doc:"how a host is chosen"`
+	Order     string             `json:"order" enum:"fifo,sjf,fair,priority" doc:"order of the queue"`
+	AgeMs     int64              `json:"ageMs" doc:"longest wait behind shorter jobs"`
+	QuantumMs int64              `json:"quantumMs" doc:"time slice of a batch VM"`
+	DelayMs   int64              `json:"delayMs" doc:"time that a VM waits for a host with its data"`
+	RestartMs int64              `json:"restartMs" doc:"time after which the VMs of an unreachable host restart elsewhere; -1 for never"`
+	Rebalance string             `json:"rebalance" enum:"off,follow,data,all" doc:"what is rebalanced automatically"`
+	Moves     uint32             `json:"movesAtOnce" doc:"maximum number of concurrent VM moves"`
+	Bytes     uint64             `json:"bytesAtOnce" doc:"maximum size of the chunks that move concurrently"`
+	Rate      uint64             `json:"bytesPerSecond" doc:"average rate of automatic chunk moves"`
+	CoolMs    int64              `json:"coolAfterMs" doc:"idle time after which a chunk may move to a slow store; -1 for never"`
+	CoolAbove uint32             `json:"coolAbovePercent" doc:"usage of a fast store above which idle chunks move to slow stores"`
+	Weights   map[string]float64 `json:"weights" doc:"weight of each tenant in the fair order"`
 
-	RebuildMin      uint64 `json:"rebuildMinBytes"` // per second and store
-	RebuildMax      uint64 `json:"rebuildMaxBytes"`
-	ComparePeriodMs int64  `json:"comparePeriodMs"`
+	MigrationBandwidth uint64 `json:"migrationBandwidthBytes" doc:"limit for each live migration, per second; 0 for none"`
+
+	RebuildMin      uint64 `json:"rebuildMinBytes" doc:"rebuild rate that each store gets even if guests slow down, per second"`
+	RebuildMax      uint64 `json:"rebuildMaxBytes" doc:"limit for the copies from and to each store, per second"`
+	ComparePeriodMs int64  `json:"comparePeriodMs" doc:"time in which the replicas of every chunk are compared"`
 }
 
 // ViewPolicy converts the policy to its JSON form and fills in the defaults.

@@ -28,23 +28,25 @@ func (s *Session) Repositories() RepositoryService { return RepositoryService{s}
 
 // Repository is the JSON form of a registered repository.
 type Repository struct {
-	Name        string   `json:"name"`
-	URL         string   `json:"url"`
-	Endpoint    string   `json:"endpoint,omitempty"`
-	Region      string   `json:"region,omitempty"`
-	ID          string   `json:"id"`
-	Hosts       []string `json:"hosts"`
-	Tenant      string   `json:"tenant,omitempty"`
-	Encrypted   bool     `json:"encrypted"`
-	LockSeconds int64    `json:"lockSeconds"`              // 0 if backups are not locked
-	Key         string   `json:"credentialsKey,omitempty"` // the hosts' key that protects its credentials
-	Rate        uint64   `json:"bytesPerSecond,omitempty"` // limit of all its tasks together
-	ReadOnly    bool     `json:"readOnly,omitempty"`
-	Problem     string   `json:"problem,omitempty" doc:"why a task could not open it, unless one has used it since"`
-	Created     string   `json:"created"`
-	Swept       string   `json:"swept,omitempty"` // when the last scheduled sweep was started
+	_ struct{} `doc:"a registered backup repository"`
 
-	ETag string `json:"etag,omitempty"`
+	Name        string   `json:"name" doc:"name"`
+	URL         string   `json:"url" doc:"path on the hosts, or s3://BUCKET/PREFIX"`
+	Endpoint    string   `json:"endpoint,omitempty" doc:"endpoint of the S3 service"`
+	Region      string   `json:"region,omitempty" doc:"region of the S3 service"`
+	ID          string   `json:"id" doc:"ID that is stored in the repository"`
+	Hosts       []string `json:"hosts" doc:"hosts that can reach it"`
+	Tenant      string   `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Encrypted   bool     `json:"encrypted" doc:"whether its backups are encrypted"`
+	LockSeconds int64    `json:"lockSeconds" doc:"period for which a backup cannot be deleted; 0 for none"`
+	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects its credentials"`
+	Rate        uint64   `json:"bytesPerSecond,omitempty" doc:"average rate so far"` // limit of all its tasks together
+	ReadOnly    bool     `json:"readOnly,omitempty" doc:"whether the cluster never writes to it"`
+	Problem     string   `json:"problem,omitempty" doc:"why a task could not open it, unless one has used it since"`
+	Created     string   `json:"created" doc:"when it was created, in RFC 3339"`
+	Swept       string   `json:"swept,omitempty" doc:"when the last scheduled sweep was started"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 func viewRepository(r *pb.Repository) Repository {

@@ -64,9 +64,11 @@ var errLockReadOnly = status.Errorf(status.Invalid, "a read-only repository take
 
 // AddedRepository is the JSON form of a repository that has just been registered.
 type AddedRepository struct {
+	_ struct{} `doc:"a repository that has just been registered"`
+
 	Repository
-	New            bool   `json:"new"`                      // the location was empty
-	RecoveryPhrase string `json:"recoveryPhrase,omitempty"` // of a new repository
+	New            bool   `json:"new" doc:"whether the location was empty"`
+	RecoveryPhrase string `json:"recoveryPhrase,omitempty" doc:"opens a new repository without the cluster; it is shown only once"`
 }
 
 // Add registers the repository at a location, and first creates it if the location is empty. By the
@@ -122,7 +124,7 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if err != nil { // the phrase must reach the user all the same
 		view = viewRepository(row)
 	}
-	return &AddedRepository{view, !found.Exists, setup.NewPhrase}, nil
+	return &AddedRepository{Repository: view, New: !found.Exists, RecoveryPhrase: setup.NewPhrase}, nil
 }
 
 // checkAdministrator refuses other callers before the steps that come first mislead them: a tenant's

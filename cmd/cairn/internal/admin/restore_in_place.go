@@ -32,9 +32,11 @@ type RestoreInPlace struct {
 
 // RestoredInPlace is the result of a restore in place.
 type RestoredInPlace struct {
-	Backup   string `json:"backup"`
-	Snapshot string `json:"snapshot"` // VOLUME@NAME or VM@NAME, with the previous contents
-	Undo     string `json:"undo"`     // the command that returns to it
+	_ struct{} `doc:"the result of a restore in place"`
+
+	Backup   string `json:"backup" doc:"the backup that was restored"`
+	Snapshot string `json:"snapshot" doc:"the snapshot with the previous contents"` // VOLUME@NAME or VM@NAME, with the previous contents
+	Undo     string `json:"undo" doc:"the command that returns to it"`
 }
 
 // inPlaceArguments are the arguments of the task. Its scope names the volumes and the VM.

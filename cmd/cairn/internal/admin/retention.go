@@ -10,13 +10,15 @@ import (
 
 // Retention is the JSON form of the minimum undelete period.
 type Retention struct {
-	MinimumSeconds int64 `json:"minimumSeconds"` // 0: none
+	_ struct{} `doc:"the minimum undelete period"`
+
+	MinimumSeconds int64 `json:"minimumSeconds" doc:"the period; 0 for none"`
 }
 
 // Retention returns the period for which only an administrator can destroy what was deleted.
 func (s VolumeService) Retention(ctx context.Context) (Retention, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	return Retention{rep.GetMinimumRetentionSeconds()}, err
+	return Retention{MinimumSeconds: rep.GetMinimumRetentionSeconds()}, err
 }
 
 // SetRetention changes the minimum undelete period.

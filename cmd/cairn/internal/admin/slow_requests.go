@@ -13,27 +13,31 @@ import (
 // SlowRequest is an entry of `cairn why -o json`. Its total latency is queue + before + the slowest
 // replica + after.
 type SlowRequest struct {
-	Ended    string `json:"ended"`
-	Op       string `json:"op"`
-	FUA      bool   `json:"fua,omitempty"`
-	Offset   uint64 `json:"offset"`
-	Length   uint64 `json:"length"`
-	Result   string `json:"result"`
-	TotalUs  uint64 `json:"totalUs"`
-	QueueUs  uint64 `json:"queueUs"`  // read from the client's socket, not yet passed to the engine
-	BeforeUs uint64 `json:"beforeUs"` // in the engine, before any replica was contacted
-	AfterUs  uint64 `json:"afterUs"`  // from the last required reply until completion
-	Replicas []Leg  `json:"replicas"`
+	_ struct{} `doc:"a slow request, with the stages of its latency"`
+
+	Ended    string `json:"ended" doc:"when it completed"`
+	Op       string `json:"op" doc:"type of the request, such as read, write or flush"`
+	FUA      bool   `json:"fua,omitempty" doc:"whether it had to be durable"`
+	Offset   uint64 `json:"offset" doc:"offset in the volume, in bytes"`
+	Length   uint64 `json:"length" doc:"length in bytes"`
+	Result   string `json:"result" doc:"its result"`
+	TotalUs  uint64 `json:"totalUs" doc:"its latency"`
+	QueueUs  uint64 `json:"queueUs" doc:"time before the engine took it"` // read from the client's socket, not yet passed to the engine
+	BeforeUs uint64 `json:"beforeUs" doc:"time in the engine before any replica was contacted"`
+	AfterUs  uint64 `json:"afterUs" doc:"time from the last required reply until completion"`
+	Replicas []Leg  `json:"replicas" doc:"each replica's part"`
 }
 
 // Leg is the part of a request that went to one replica.
 type Leg struct {
-	Host      string `json:"host"`
-	Store     string `json:"store"`
-	Answered  bool   `json:"answered"` // false if the request completed without this replica
-	TimeUs    uint64 `json:"timeUs"`
-	NetworkUs uint64 `json:"networkUs"`
-	StoreUs   uint64 `json:"storeUs"`
+	_ struct{} `doc:"one replica's part in a request"`
+
+	Host      string `json:"host" doc:"name of the host"`
+	Store     string `json:"store" doc:"ID of the store"`
+	Answered  bool   `json:"answered" doc:"false if the request completed without this replica"`
+	TimeUs    uint64 `json:"timeUs" doc:"time until its reply"`
+	NetworkUs uint64 `json:"networkUs" doc:"time in the network"`
+	StoreUs   uint64 `json:"storeUs" doc:"time in the store"`
 }
 
 // ViewSlow converts a slow request to its JSON form.

@@ -54,13 +54,15 @@ type groupMember struct {
 
 // Taken is the JSON form of a newly created snapshot.
 type Taken struct {
-	Snapshots []string `json:"snapshots"`           // each as VOLUME@NAME
-	FlushedMs float64  `json:"flushedMs"`           // flush before the cut, while writes continued
-	CutMs     float64  `json:"cutMs"`               // from the cut until the snapshot was named
-	HeldMs    float64  `json:"heldMs"`              // the longest time for which writes were held
-	Frozen    []string `json:"frozenVMs,omitempty"` // VMs whose file systems were frozen for the snapshot
+	_ struct{} `doc:"the result of a snapshot"`
 
-	NotFrozen map[string]string `json:"notFrozenVMs,omitempty"` // the other running VMs, each with the reason
+	Snapshots []string `json:"snapshots" doc:"the snapshots, as VOLUME@NAME"`
+	FlushedMs float64  `json:"flushedMs" doc:"time of the flush before the cut, while writes continued"`
+	CutMs     float64  `json:"cutMs" doc:"time from the cut until the snapshot was named"`
+	HeldMs    float64  `json:"heldMs" doc:"longest time for which writes were held"`
+	Frozen    []string `json:"frozenVMs,omitempty" doc:"VMs whose file systems were frozen"`
+
+	NotFrozen map[string]string `json:"notFrozenVMs,omitempty" doc:"the other running VMs, each with the reason"`
 }
 
 // CreateSnapshot describes a snapshot of one or more volumes.
@@ -454,20 +456,22 @@ func (s SnapshotService) closeSnapshot(ctx context.Context, name string, force b
 
 // Snapshot is the JSON form of a snapshot.
 type Snapshot struct {
-	Volume    string   `json:"volume"`
-	Name      string   `json:"name"`
-	Layer     uint32   `json:"layer"`
-	SizeBytes uint64   `json:"sizeBytes"`
-	Created   string   `json:"created"`
-	Parent    string   `json:"parent,omitempty"` // the preceding snapshot in the chain, skipping deleted ones
-	Clones    []string `json:"clones"`
-	Owner     string   `json:"owner,omitempty"` // the part of cairn that took it and will delete it; empty for a user's
-	Holds     []string `json:"holds,omitempty"` // who keeps it from being deleted
+	_ struct{} `doc:"a snapshot of a volume"`
 
-	Description string `json:"description,omitempty"` // for a Kubernetes VolumeSnapshot: NAMESPACE/NAME
-	DataLoss    string `json:"dataLoss,omitempty"`    // when a loss was accepted that may have changed it
+	Volume    string   `json:"volume" doc:"name of the volume"`
+	Name      string   `json:"name" doc:"name"`
+	Layer     uint32   `json:"layer" doc:"ID of its layer"`
+	SizeBytes uint64   `json:"sizeBytes" doc:"size in bytes"`
+	Created   string   `json:"created" doc:"when it was created, in RFC 3339"`
+	Parent    string   `json:"parent,omitempty" doc:"the preceding snapshot"` // the preceding snapshot in the chain, skipping deleted ones
+	Clones    []string `json:"clones" doc:"volumes that are cloned from it"`
+	Owner     string   `json:"owner,omitempty" doc:"the part of cairn that took it and will delete it; absent for a user's"`
+	Holds     []string `json:"holds,omitempty" doc:"who keeps it from being deleted"`
 
-	ETag string `json:"etag,omitempty"`
+	Description string `json:"description,omitempty" doc:"its name in the system that asked for it, such as Kubernetes"` // for a Kubernetes VolumeSnapshot: NAMESPACE/NAME
+	DataLoss    string `json:"dataLoss,omitempty" doc:"when a loss was accepted that may have changed it, in RFC 3339"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // SnapshotsOf returns the snapshots of v. clones is the result of SnapshotService.Clones.

@@ -23,10 +23,12 @@ import (
 
 // Network is the output of `cairn net show -o json`.
 type Network struct {
-	Problems []string           `json:"problems"`
-	Hosts    []agent.HostReport `json:"hosts"`
-	Silent   []string           `json:"silent"` // hosts that did not reply
-	Reach    []reachView        `json:"reach"`
+	_ struct{} `doc:"the storage network"`
+
+	Problems []string           `json:"problems" doc:"one sentence for each problem"`
+	Hosts    []agent.HostReport `json:"hosts" doc:"each host's report"`
+	Silent   []string           `json:"silent" doc:"hosts that did not reply"`
+	Reach    []reachView        `json:"reach" doc:"the paths between hosts"`
 
 	Names map[string]string `json:"-"` // host by data address
 
@@ -36,13 +38,15 @@ type Network struct {
 
 // reachView is one path from one host to another.
 type reachView struct {
-	From   string  `json:"from"`
-	To     string  `json:"to"`
-	Path   string  `json:"path"` // "stable", or the name of a spine
-	Alive  bool    `json:"alive"`
-	RTTus  float64 `json:"rttUs"`
-	Packet int     `json:"packetBytes"`
-	Conns  int     `json:"connections"`
+	_ struct{} `doc:"a path from one host to another"`
+
+	From   string  `json:"from" doc:"the reporting host"`
+	To     string  `json:"to" doc:"the other host"`
+	Path   string  `json:"path" doc:"stable, or the name of a spine"`
+	Alive  bool    `json:"alive" doc:"whether it carries traffic"`
+	RTTus  float64 `json:"rttUs" doc:"round-trip time"`
+	Packet int     `json:"packetBytes" doc:"size of the largest packet that passes; 0 if it is unknown"`
+	Conns  int     `json:"connections" doc:"number of open connections"`
 }
 
 // Reports returns the network reports of the named hosts, or of all hosts. An unreachable host is
@@ -133,7 +137,7 @@ func (w *Network) Diagnose() {
 			if to == "" || to == r.Host {
 				continue
 			}
-			w.Reach = append(w.Reach, reachView{r.Host, to, p.Name, p.Alive, float64(p.RTT.Microseconds()), p.Packet, p.Conns})
+			w.Reach = append(w.Reach, reachView{From: r.Host, To: to, Path: p.Name, Alive: p.Alive, RTTus: float64(p.RTT.Microseconds()), Packet: p.Packet, Conns: p.Conns})
 			if p.Name != "stable" && !w.maintenance[to] {
 				sights = append(sights, netplane.Sight{From: r.Host, To: to, Spine: p.Name, Alive: p.Alive, Routed: routed[p.Name]})
 			}

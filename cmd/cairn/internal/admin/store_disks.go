@@ -34,8 +34,10 @@ func (d NewDisk) request() *pb.AddStoreRequest {
 
 // StoreDisk names a store and its disk.
 type StoreDisk struct {
-	ID   string `json:"id"`
-	Host string `json:"host"`
+	_ struct{} `doc:"a store and its disk"`
+
+	ID   string `json:"id" doc:"ID, which is never reused"`
+	Host string `json:"host" doc:"name of the host"`
 	health.Disk
 }
 
@@ -65,7 +67,7 @@ func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 	if err != nil {
 		return nil, err
 	}
-	added, is := &StoreDisk{hex.EncodeToString(rep.Store), d.Host, health.ViewDisk(rep.Disk)}, "is"
+	added, is := &StoreDisk{ID: hex.EncodeToString(rep.Store), Host: d.Host, Disk: health.ViewDisk(rep.Disk)}, "is"
 	if rep.Existed {
 		is = "was already"
 	}
@@ -130,9 +132,11 @@ func namedOrLocal(ctx context.Context, host string, all []*pb.HostState) []strin
 
 // GrownStore is the result of growing a store. The sizes are those of its log.
 type GrownStore struct {
-	Path string `json:"path"`
-	From uint64 `json:"fromSizeBytes"`
-	To   uint64 `json:"toSizeBytes"`
+	_ struct{} `doc:"the result of growing a store"`
+
+	Path string `json:"path" doc:"path of the device or file on its host"`
+	From uint64 `json:"fromSizeBytes" doc:"previous size of its log"`
+	To   uint64 `json:"toSizeBytes" doc:"new size of its log"`
 }
 
 // GrowStore describes the new size of a store.
@@ -154,7 +158,7 @@ func (s StoreService) Grow(ctx context.Context, r GrowStore) (*GrownStore, error
 	if rep.FromBytes == rep.ToBytes {
 		s.Say("store %x already fills its disk; a device must be enlarged first", st.Id[:4])
 	}
-	return &GrownStore{rep.Path, rep.FromBytes, rep.ToBytes}, nil
+	return &GrownStore{Path: rep.Path, From: rep.FromBytes, To: rep.ToBytes}, nil
 }
 
 // storeUsers names the volumes that have a replica on a store.
@@ -230,7 +234,7 @@ func (s StoreService) Remove(ctx context.Context, name string) error {
 	if err := s.forget(ctx, st.Id); err != nil {
 		return err
 	}
-	s.Say("%s", s.removedText(ctx, StoreDisk{hex.EncodeToString(st.Id), st.Host, health.DiskOf(found)}))
+	s.Say("%s", s.removedText(ctx, StoreDisk{ID: hex.EncodeToString(st.Id), Host: st.Host, Disk: health.DiskOf(found)}))
 	if unreleased != nil {
 		s.Say("the configuration of host %s is unchanged: if the host finds the disk again, the store rejoins empty", st.Host)
 	}

@@ -31,8 +31,10 @@ const (
 
 // Replacement is the result of Replace.
 type Replacement struct {
+	_ struct{} `doc:"the store that has replaced another"`
+
 	StoreDisk           // the new store
-	Old       StoreDisk `json:"replaced"`
+	Old       StoreDisk `json:"replaced" doc:"the old store"`
 }
 
 // replaceArguments are the IDs of the two stores.
@@ -232,7 +234,7 @@ func (r *Replacement) describe(ctx context.Context, run *TaskRun) error {
 		if err != nil {
 			return err
 		}
-		*into = StoreDisk{id, d.Host, d.Disk}
+		*into = StoreDisk{ID: id, Host: d.Host, Disk: d.Disk}
 	}
 	return nil
 }

@@ -56,48 +56,54 @@ func (s StoreService) state(ctx context.Context, name string) (*pb.StoreState, e
 
 // StoreDetail is the output of `cairn store show -o json`.
 type StoreDetail struct {
-	ID   string `json:"id"`
-	Host string `json:"host"`
-	ETag string `json:"etag,omitempty"`
+	_ struct{} `doc:"a store with its contents and its scrub"`
+
+	ID   string `json:"id" doc:"ID, which is never reused"`
+	Host string `json:"host" doc:"name of the host"`
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 	health.Disk
-	Drives      []health.Drive    `json:"drives,omitempty"` // their health; empty without smartctl
-	Kind        string            `json:"kind"`             // file, thin file, device
-	Incarnation uint64            `json:"incarnation"`
-	Openings    uint64            `json:"openings"`
-	Size        uint64            `json:"sizeBytes"`
-	Capacity    uint64            `json:"capacityBytes"`
-	Used        uint64            `json:"usedBytes"`
-	Live        uint64            `json:"liveBytes"`
-	State       string            `json:"state"`
-	Note        string            `json:"note"`
-	Retired     bool              `json:"retired"`
-	CopiesLeft  int               `json:"copiesLeft"` // volumes that still have a replica on this store
-	Volumes     map[string]uint64 `json:"volumesLiveBytes"`
-	Scrub       Scrub             `json:"scrub"`
-	Bad         []BadBlocks       `json:"badBlocks"`     // at most 1,000 entries
-	BadCount    uint64            `json:"badBlockCount"` // total number of unreadable blocks
+	Drives      []health.Drive    `json:"drives,omitempty" doc:"health of the drives below it; absent without smartctl"`
+	Kind        string            `json:"kind" doc:"file, thin file or device; empty if its host is unreachable"`
+	Incarnation uint64            `json:"incarnation" doc:"number that changes when the store may have lost data"`
+	Openings    uint64            `json:"openings" doc:"how often it was opened"`
+	Size        uint64            `json:"sizeBytes" doc:"size in bytes"`
+	Capacity    uint64            `json:"capacityBytes" doc:"space available for data"`
+	Used        uint64            `json:"usedBytes" doc:"size of the segments in use"`
+	Live        uint64            `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	State       string            `json:"state" doc:"ok, or what is wrong"`
+	Note        string            `json:"note" doc:"damage that was found when it was opened"`
+	Retired     bool              `json:"retired" doc:"whether it is being drained"`
+	CopiesLeft  int               `json:"copiesLeft" doc:"number of volumes with a replica on it"`
+	Volumes     map[string]uint64 `json:"volumesLiveBytes" doc:"live data of each volume"`
+	Scrub       Scrub             `json:"scrub" doc:"its scrub"`
+	Bad         []BadBlocks       `json:"badBlocks" doc:"the first 1,000 of them"`
+	BadCount    uint64            `json:"badBlockCount" doc:"number of unreadable blocks"`
 }
 
 // Scrub is the state of a store's current or latest scrub.
 type Scrub struct {
-	Running      bool    `json:"running"`
-	Percent      float64 `json:"percent"` // by segment number
-	ReadBytes    uint64  `json:"readBytes"`
-	Verified     uint64  `json:"blocksVerified"`
-	BadBlocks    uint64  `json:"badBlocks"`
-	BadHeads     uint64  `json:"recordsWrittenAnew"`
-	NotRewritten uint64  `json:"recordsNotYetWrittenAnew"`
-	Supers       uint64  `json:"superblocksWrittenAnew"`
-	AgeS         int64   `json:"ageSeconds"` // since the last complete pass; -1: never
-	Pace         uint64  `json:"bytesPerSecond"`
+	_ struct{} `doc:"the state of a store's scrub"`
+
+	Running      bool    `json:"running" doc:"whether a pass is running"`
+	Percent      float64 `json:"percent" doc:"progress of the running pass"` // by segment number
+	ReadBytes    uint64  `json:"readBytes" doc:"bytes read"`
+	Verified     uint64  `json:"blocksVerified" doc:"blocks verified"`
+	BadBlocks    uint64  `json:"badBlocks" doc:"damaged blocks found"`
+	BadHeads     uint64  `json:"recordsWrittenAnew" doc:"damaged records that were repaired"`
+	NotRewritten uint64  `json:"recordsNotYetWrittenAnew" doc:"damaged records that await their repair"`
+	Supers       uint64  `json:"superblocksWrittenAnew" doc:"damaged superblocks that were repaired"`
+	AgeS         int64   `json:"ageSeconds" doc:"time since the last complete pass; -1 for never"`
+	Pace         uint64  `json:"bytesPerSecond" doc:"its read rate"`
 }
 
 // BadBlocks identifies an unreadable block.
 type BadBlocks struct {
-	Volume uint64 `json:"volumeId"`
-	Chunk  uint64 `json:"chunkId"`
-	Layer  uint32 `json:"layer"`
-	Block  uint32 `json:"block"`
+	_ struct{} `doc:"a block that a store cannot read"`
+
+	Volume uint64 `json:"volumeId" doc:"ID of the volume"`
+	Chunk  uint64 `json:"chunkId" doc:"ID of its chunk"`
+	Layer  uint32 `json:"layer" doc:"ID of its layer"`
+	Block  uint32 `json:"block" doc:"number of the block in its chunk"`
 }
 
 // Query requests a store's details from its host.
@@ -147,7 +153,7 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 	}
 	d.BadCount = max(rep.BadBlocks, uint64(len(rep.Bad))) // an older host does not count them
 	for _, b := range rep.Bad {
-		d.Bad = append(d.Bad, BadBlocks{b.VolumeId, b.ChunkId, b.Layer, b.Block})
+		d.Bad = append(d.Bad, BadBlocks{Volume: b.VolumeId, Chunk: b.ChunkId, Layer: b.Layer, Block: b.Block})
 	}
 	return d, nil
 }

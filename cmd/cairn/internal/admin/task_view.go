@@ -14,23 +14,25 @@ import (
 
 // TaskView is the JSON form of a task.
 type TaskView struct {
-	ID         uint64          `json:"id"`
-	Kind       string          `json:"kind"`
-	What       string          `json:"what"`
-	State      string          `json:"state"`            // queued, running, waiting, paused, done, failed, cancelled
-	Reason     string          `json:"reason,omitempty"` // why it does not run, or has failed
-	Who        string          `json:"who"`              // its creator; "" for a policy
-	Policy     string          `json:"policy,omitempty"`
-	Tenant     string          `json:"tenant,omitempty"`
-	Host       string          `json:"host,omitempty"`
-	Attempt    uint32          `json:"attempt"`
-	Step       string          `json:"step,omitempty"`
-	DoneBytes  uint64          `json:"doneBytes"`
-	TotalBytes uint64          `json:"totalBytes"` // 0 if unknown
-	Began      time.Time       `json:"began"`
-	TookMs     int64           `json:"tookMs"` // so far, if it has not ended
-	Log        []string        `json:"log"`
-	Result     json.RawMessage `json:"result,omitempty"`
+	_ struct{} `doc:"a task of the cluster"`
+
+	ID         uint64          `json:"id" doc:"ID, which is never reused"`
+	Kind       string          `json:"kind" doc:"its kind, such as backup"`
+	What       string          `json:"what" doc:"what it does"`
+	State      string          `json:"state" enum:"queued,running,waiting,paused,done,failed,cancelled" doc:"its state"`
+	Reason     string          `json:"reason,omitempty" doc:"why it does not run, or has failed"`
+	Who        string          `json:"who" doc:"the user or machine that asked for it"` // its creator; "" for a policy
+	Policy     string          `json:"policy,omitempty" doc:"the policy that made it"`
+	Tenant     string          `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Host       string          `json:"host,omitempty" doc:"host that runs it"`
+	Attempt    uint32          `json:"attempt" doc:"number of the present attempt"`
+	Step       string          `json:"step,omitempty" doc:"its present step"`
+	DoneBytes  uint64          `json:"doneBytes" doc:"bytes done"`
+	TotalBytes uint64          `json:"totalBytes" doc:"bytes in all; 0 if that is unknown"`
+	Began      time.Time       `json:"began" doc:"when it began, in RFC 3339"`
+	TookMs     int64           `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	Log        []string        `json:"log" doc:"the messages so far"`
+	Result     json.RawMessage `json:"result,omitempty" doc:"its result, which depends on its kind"`
 }
 
 // ViewTask returns the JSON form of a task.

@@ -343,7 +343,9 @@ func (s TaskService) Cancel(ctx context.Context, id uint64) error {
 
 // Resumed is the result of Resume.
 type Resumed struct {
-	WasPaused bool `json:"wasPaused"`
+	_ struct{} `doc:"the result of resuming tasks"`
+
+	WasPaused bool `json:"wasPaused" doc:"whether they were paused"`
 }
 
 // Resume lets the tasks and policies run again that a restore of the metadata has paused.
@@ -352,5 +354,5 @@ func (s TaskService) Resume(ctx context.Context) (Resumed, error) {
 	if err != nil || rep == nil {
 		return Resumed{}, err
 	}
-	return Resumed{rep.GetTasksPaused()}, s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
+	return Resumed{WasPaused: rep.GetTasksPaused()}, s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})
 }

@@ -19,8 +19,10 @@ const EmptyDrive = "-"
 
 // CDROM is the JSON form of a CD-ROM drive.
 type CDROM struct {
-	Name   string `json:"name"`
-	Volume string `json:"volume,omitempty"` // the disc; empty if the drive has none
+	_ struct{} `doc:"a CD-ROM drive"`
+
+	Name   string `json:"name" doc:"name"`
+	Volume string `json:"volume,omitempty" doc:"the disc; absent if the drive is empty"`
 }
 
 // discName returns a name for the disc in a VM's drive number n, which no other volume of the VM has.

@@ -19,12 +19,12 @@ import (
 
 // VMGuest is the JSON form of these settings.
 type VMGuest struct {
-	CDROMs       []CDROM  `json:"cdroms,omitempty"`
-	SATADisks    []string `json:"sataDisks,omitempty"`    // the other disks use virtio
-	Boot         []string `json:"boot,omitempty"`         // volumes, drives and NICs to boot from first
-	Profile      string   `json:"profile,omitempty"`      // windows
-	Timezone     string   `json:"timezone,omitempty"`     // of the hardware clock, if it is not in UTC
-	GenerationID string   `json:"generationId,omitempty"` // changes with a rollback, clone or restore
+	CDROMs       []CDROM  `json:"cdroms,omitempty" doc:"its CD-ROM drives"`
+	SATADisks    []string `json:"sataDisks,omitempty" doc:"its disks on the SATA bus"` // the other disks use virtio
+	Boot         []string `json:"boot,omitempty" doc:"what it boots from first"`
+	Profile      string   `json:"profile,omitempty" doc:"its guest profile"`
+	Timezone     string   `json:"timezone,omitempty" doc:"time zone of its hardware clock"` // of the hardware clock, if it is not in UTC
+	GenerationID string   `json:"generationId,omitempty" doc:"its generation ID"`           // changes with a rollback, clone or restore
 }
 
 func guestView(vm *pb.VM) VMGuest {
@@ -32,7 +32,7 @@ func guestView(vm *pb.VM) VMGuest {
 	vm, _ = state.WithDrives(vm) // shows the drives that fit
 	for _, d := range vm.Sata {
 		if d.Cdrom {
-			w.CDROMs = append(w.CDROMs, CDROM{state.DriveName(len(w.CDROMs)), d.Volume})
+			w.CDROMs = append(w.CDROMs, CDROM{Name: state.DriveName(len(w.CDROMs)), Volume: d.Volume})
 		} else {
 			w.SATADisks = append(w.SATADisks, d.Volume)
 		}

@@ -16,12 +16,14 @@ import (
 // VMHardware is the JSON form of the hardware with which a VM starts. Its first start sets what is
 // empty.
 type VMHardware struct {
-	MachineType string `json:"machineType,omitempty"`
-	CPUModel    string `json:"cpuModel,omitempty"`
-	CPUVendor   string `json:"cpuVendor,omitempty"` // empty if it runs on any
-	CPUFlags    string `json:"cpuFlags,omitempty"`  // changes to the model, as +ssbd,-hle
-	UUID        string `json:"uuid"`
-	Queues      uint32 `json:"queues,omitempty"` // of each virtio disk and NIC
+	_ struct{} `doc:"the virtual hardware that a VM keeps for life"`
+
+	MachineType string `json:"machineType,omitempty" doc:"its QEMU machine type"`
+	CPUModel    string `json:"cpuModel,omitempty" doc:"its CPU model"`
+	CPUVendor   string `json:"cpuVendor,omitempty" doc:"the vendor of the hosts on which it can run; empty for any"`
+	CPUFlags    string `json:"cpuFlags,omitempty" doc:"changes to the model, such as +ssbd,-hle"`
+	UUID        string `json:"uuid" doc:"its UUID"`
+	Queues      uint32 `json:"queues,omitempty" doc:"number of queues of each virtio disk and NIC"`
 }
 
 func hardwareView(hw *pb.VMHardware) *VMHardware {

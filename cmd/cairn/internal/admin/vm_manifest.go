@@ -108,19 +108,21 @@ func readManifest(ctx context.Context, c *repoCall) (any, error) {
 
 // VMBackup is the JSON form of a backup of a VM.
 type VMBackup struct {
-	VM        string   `json:"vm"`
-	ID        string   `json:"id"`
-	Created   string   `json:"created,omitempty"` // time of the snapshot
-	Complete  bool     `json:"complete"`          // it has its manifest and all its volumes' backups, and no damage
+	_ struct{} `doc:"a backup of a VM"`
+
+	VM        string   `json:"vm" doc:"name of the VM"`
+	ID        string   `json:"id" doc:"ID among the backups of its VM"`
+	Created   string   `json:"created,omitempty" doc:"time of its snapshot"`
+	Complete  bool     `json:"complete" doc:"whether it has its manifest and the backups of all its volumes"` // it has its manifest and all its volumes' backups, and no damage
 	State     string   `json:"state" doc:"only a complete one can be restored in full" enum:"complete,damaged,incomplete"`
-	Manifest  bool     `json:"manifest"`          // false while the backup is running, or if it was cut short
-	Damaged   string   `json:"damaged,omitempty"` // why it cannot be restored
-	Volumes   []string `json:"volumes"`           // their backups, as VOLUME@ID
-	Missing   []string `json:"missing,omitempty"` // backups that the manifest names, but that are deleted or damaged
-	SizeBytes uint64   `json:"sizeBytes"`
-	Written   uint64   `json:"writtenBytes"` // not already in the repository
-	Policy    string   `json:"policy,omitempty"`
-	ClusterID string   `json:"clusterId,omitempty"`
+	Manifest  bool     `json:"manifest" doc:"false while it is running, or if it was cut short"`
+	Damaged   string   `json:"damaged,omitempty" doc:"why it cannot be restored"`
+	Volumes   []string `json:"volumes" doc:"the backups of its volumes, as VOLUME@ID"`
+	Missing   []string `json:"missing,omitempty" doc:"backups that it names and that are deleted or damaged"`
+	SizeBytes uint64   `json:"sizeBytes" doc:"size in bytes"`
+	Written   uint64   `json:"writtenBytes" doc:"bytes that were not in the repository already"`
+	Policy    string   `json:"policy,omitempty" doc:"the policy that made it"`
+	ClusterID string   `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
 
 	first *backup.Index // its manifest, or else one of its parts
 }

@@ -16,14 +16,16 @@ import (
 
 // Migration is the JSON form of a completed migration.
 type Migration struct {
-	VM      string  `json:"vm"`
-	From    string  `json:"from"`
-	To      string  `json:"to"`
-	Live    bool    `json:"live"`
-	Seconds float64 `json:"seconds"`             // duration of the whole operation
-	StillMs float64 `json:"stillMs"`             // live migration: downtime, during which the vCPUs were paused
-	Sent    uint64  `json:"sentBytes,omitempty"` // live migration: memory transferred
-	Reason  string  `json:"reason"`
+	_ struct{} `doc:"a completed move of a VM"`
+
+	VM      string  `json:"vm" doc:"name of the VM"`
+	From    string  `json:"from" doc:"its previous host"`
+	To      string  `json:"to" doc:"its new host"`
+	Live    bool    `json:"live" doc:"whether the guest kept running"`
+	Seconds float64 `json:"seconds" doc:"duration of the whole operation"`
+	StillMs float64 `json:"stillMs" doc:"time for which the vCPUs were paused"`    // live migration: downtime, during which the vCPUs were paused
+	Sent    uint64  `json:"sentBytes,omitempty" doc:"memory that was transferred"` // live migration: memory transferred
+	Reason  string  `json:"reason" doc:"why that host was chosen"`
 }
 
 // MigrateVM holds the options of a migration.

@@ -11,16 +11,18 @@ import (
 
 // MigrationProgress is the JSON form of a live migration whose memory is being sent.
 type MigrationProgress struct {
+	_ struct{} `doc:"the progress of a live migration"`
+
 	// Percent is the share of the memory that has been copied at least once. Later passes copy what
 	// the guest has written meanwhile.
-	Percent         uint64 `json:"percent"`
-	Pass            uint32 `json:"pass"`
-	Total           uint64 `json:"totalBytes"`
-	Sent            uint64 `json:"sentBytes"`
-	Remaining       uint64 `json:"remainingBytes"` // in this pass
-	Rate            uint64 `json:"bytesPerSecond"`
-	ThrottlePercent uint32 `json:"throttlePercent"` // of the vCPUs' time that is withheld
-	DowntimeLimitMs uint32 `json:"downtimeLimitMs"`
+	Percent         uint64 `json:"percent" doc:"how much is done"`
+	Pass            uint32 `json:"pass" doc:"number of the pass over the memory"`
+	Total           uint64 `json:"totalBytes" doc:"size of the memory"`
+	Sent            uint64 `json:"sentBytes" doc:"memory sent so far"`
+	Remaining       uint64 `json:"remainingBytes" doc:"memory left in this pass"`
+	Rate            uint64 `json:"bytesPerSecond" doc:"average rate so far"`
+	ThrottlePercent uint32 `json:"throttlePercent" doc:"share of the vCPUs' time that is withheld"`
+	DowntimeLimitMs uint32 `json:"downtimeLimitMs" doc:"the longest pause that it accepts now"`
 }
 
 // progressOf returns nil unless memory is being sent. While QEMU sets a migration up, it reports

@@ -24,33 +24,35 @@ import (
 
 // NIC is the JSON form of a VM's network interface.
 type NIC struct {
-	Name    string   `json:"name"`
-	MAC     string   `json:"mac"`
-	Bridge  string   `json:"bridge,omitempty"` // empty for NAT
-	VLAN    uint32   `json:"vlan,omitempty"`
-	Network string   `json:"network,omitempty"`
-	Addrs   []string `json:"addresses"`
-	Allow   []string `json:"allow,omitempty"` // inbound firewall rules; empty allows everything
+	_ struct{} `doc:"a network interface of a VM"`
 
-	Gateways  []string `json:"gateways,omitempty"`
-	DNS       []string `json:"dns,omitempty"`
-	MTU       uint32   `json:"mtu,omitempty"`
-	Trunks    []string `json:"trunks,omitempty"` // VLANs that the guest tags itself, as 20 or 30-39
-	ExtraMACs []string `json:"extraMACs,omitempty"`
-	Bandwidth uint64   `json:"bandwidthBytes,omitempty"` // limit per second in each direction
+	Name    string   `json:"name" doc:"name"`
+	MAC     string   `json:"mac" doc:"its MAC address"`
+	Bridge  string   `json:"bridge,omitempty" doc:"bridge on the host; absent for NAT"`
+	VLAN    uint32   `json:"vlan,omitempty" doc:"VLAN tag; 0 for none"`
+	Network string   `json:"network,omitempty" doc:"its VM network"`
+	Addrs   []string `json:"addresses" doc:"its IP addresses"`
+	Allow   []string `json:"allow,omitempty" doc:"inbound firewall rules; without any, everything is allowed"`
 
-	Model    string `json:"model,omitempty"`    // e1000e; empty for virtio
-	BootFile string `json:"bootFile,omitempty"` // for network boot
+	Gateways  []string `json:"gateways,omitempty" doc:"default gateways"`
+	DNS       []string `json:"dns,omitempty" doc:"DNS servers"`
+	MTU       uint32   `json:"mtu,omitempty" doc:"MTU in bytes"`
+	Trunks    []string `json:"trunks,omitempty" doc:"VLANs that the guest tags itself, such as 20 or 30-39"`
+	ExtraMACs []string `json:"extraMACs,omitempty" doc:"further MAC addresses that the guest may use"`
+	Bandwidth uint64   `json:"bandwidthBytes,omitempty" doc:"limit of each NIC, per second in each direction"`
+
+	Model    string `json:"model,omitempty" doc:"e1000e; absent for virtio"`
+	BootFile string `json:"bootFile,omitempty" doc:"file for network boot"`
 
 	// The fields below are set for a running VM. The counters start when the tap device is created.
-	ModelInUse string `json:"modelInUse,omitempty"` // virtio or e1000e, if that differs from the model of the next start
+	ModelInUse string `json:"modelInUse,omitempty" doc:"the running guest's model, if it differs"` // virtio or e1000e, if that differs from the model of the next start
 
-	Tap     string `json:"tap,omitempty"`
-	RxBytes uint64 `json:"rxBytes,omitempty"` // received by the guest
-	TxBytes uint64 `json:"txBytes,omitempty"`
-	Forged  uint64 `json:"forged,omitempty"`  // packets dropped because their source address was spoofed
-	Closed  uint64 `json:"closed,omitempty"`  // packets dropped while the host was fenced off the network
-	Limited uint64 `json:"limited,omitempty"` // packets dropped by the bandwidth limit
+	Tap     string `json:"tap,omitempty" doc:"its tap device"`
+	RxBytes uint64 `json:"rxBytes,omitempty" doc:"bytes received by the guest"`
+	TxBytes uint64 `json:"txBytes,omitempty" doc:"bytes sent by the guest"`
+	Forged  uint64 `json:"forged,omitempty" doc:"packets dropped for a spoofed source address"`
+	Closed  uint64 `json:"closed,omitempty" doc:"packets dropped while the host was fenced off the network"`
+	Limited uint64 `json:"limited,omitempty" doc:"packets dropped by the bandwidth limit"`
 }
 
 func nicViews(vm *pb.VM, running []*pb.NICState) (out []NIC) {
@@ -396,24 +398,26 @@ func (s NetworkService) change(ctx context.Context, n *pb.Network, r SetVMNetwor
 
 // VMNetwork is the JSON form of a VM network.
 type VMNetwork struct {
-	Name     string   `json:"name"`
-	Bridge   string   `json:"bridge"`
-	VLAN     uint32   `json:"vlan"`
-	Subnets  []string `json:"subnets"`
-	Ranges   []string `json:"ranges,omitempty"`
-	Gateways []string `json:"gateways,omitempty"`
-	DNS      []string `json:"dns,omitempty"`
-	Tenants  []string `json:"tenants,omitempty"`
+	_ struct{} `doc:"a network for the NICs of VMs"`
 
-	MTU       uint32 `json:"mtu,omitempty"`
-	Bandwidth uint64 `json:"bandwidthBytes,omitempty"` // limit of each NIC, per second in each direction
+	Name     string   `json:"name" doc:"name"`
+	Bridge   string   `json:"bridge" doc:"bridge on the hosts"`
+	VLAN     uint32   `json:"vlan" doc:"VLAN tag; 0 for none"`
+	Subnets  []string `json:"subnets" doc:"its subnets"`
+	Ranges   []string `json:"ranges,omitempty" doc:"ranges from which addresses are assigned"`
+	Gateways []string `json:"gateways,omitempty" doc:"default gateways"`
+	DNS      []string `json:"dns,omitempty" doc:"DNS servers"`
+	Tenants  []string `json:"tenants,omitempty" doc:"tenants that may use it"`
 
-	ETag string `json:"etag,omitempty"`
+	MTU       uint32 `json:"mtu,omitempty" doc:"MTU in bytes"`
+	Bandwidth uint64 `json:"bandwidthBytes,omitempty" doc:"limit of each NIC, per second in each direction"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // NetworkView converts a network to its JSON form.
 func NetworkView(n *pb.Network) VMNetwork {
-	return VMNetwork{n.Name, n.Bridge, n.Vlan, append([]string{}, n.Subnets...), n.Ranges, n.Gateways, n.Dns, n.Tenants, n.Mtu, n.BandwidthBytes, etag.Of(n)}
+	return VMNetwork{Name: n.Name, Bridge: n.Bridge, VLAN: n.Vlan, Subnets: append([]string{}, n.Subnets...), Ranges: n.Ranges, Gateways: n.Gateways, DNS: n.Dns, Tenants: n.Tenants, MTU: n.Mtu, Bandwidth: n.BandwidthBytes, ETag: etag.Of(n)}
 }
 
 // Remove removes a network from which no VM has an address.

@@ -101,14 +101,16 @@ func (s VMService) Undelete(ctx context.Context, r UndeleteVM) (*pb.VM, error) {
 
 // DeletedVM is the JSON form of a VM that can be undeleted.
 type DeletedVM struct {
-	ID      uint64   `json:"id"`
-	Name    string   `json:"name"`
-	Tenant  string   `json:"tenant,omitempty"`
-	CPUs    uint32   `json:"cpus"`
-	Memory  uint64   `json:"memoryBytes"`
-	Disks   []string `json:"disks"`
-	Deleted string   `json:"deleted"`
-	Until   string   `json:"until"` // when it is removed permanently
+	_ struct{} `doc:"a VM that can be undeleted"`
+
+	ID      uint64   `json:"id" doc:"ID, which is never reused"`
+	Name    string   `json:"name" doc:"name"`
+	Tenant  string   `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	CPUs    uint32   `json:"cpus" doc:"number of vCPUs"`
+	Memory  uint64   `json:"memoryBytes" doc:"size of the memory"`
+	Disks   []string `json:"disks" doc:"its volumes"`
+	Deleted string   `json:"deleted" doc:"when it was deleted, in RFC 3339"`
+	Until   string   `json:"until" doc:"when it is removed permanently"`
 }
 
 // Deleted returns the VMs that can be undeleted.

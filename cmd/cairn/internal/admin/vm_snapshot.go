@@ -104,17 +104,19 @@ func needsUpgrade(err error) error {
 
 // VMSnapshot is the JSON form of a snapshot of a VM.
 type VMSnapshot struct {
-	VM      string   `json:"vm"`
-	Name    string   `json:"name"`
-	Created string   `json:"created"`
-	Frozen  bool     `json:"frozen"` // the guest agent had frozen the file systems
-	Owner   string   `json:"owner,omitempty"`
-	CPUs    uint32   `json:"cpus"`
-	Memory  uint64   `json:"memoryBytes"`
-	Disks   []string `json:"disks"`             // by their names at that time
-	Missing []string `json:"missing,omitempty"` // disks that were deleted since, or whose snapshot was
+	_ struct{} `doc:"a snapshot of a VM"`
 
-	ETag string `json:"etag,omitempty"`
+	VM      string   `json:"vm" doc:"name of the VM"`
+	Name    string   `json:"name" doc:"name"`
+	Created string   `json:"created" doc:"when it was created, in RFC 3339"`
+	Frozen  bool     `json:"frozen" doc:"whether the guest agent had frozen the file systems"`
+	Owner   string   `json:"owner,omitempty" doc:"the part of cairn that took it and will delete it; absent for a user's"`
+	CPUs    uint32   `json:"cpus" doc:"number of vCPUs"`
+	Memory  uint64   `json:"memoryBytes" doc:"size of the memory"`
+	Disks   []string `json:"disks" doc:"its volumes, by their names at that time"`
+	Missing []string `json:"missing,omitempty" doc:"volumes that were deleted since, or whose snapshot was"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // ViewVMSnapshot converts a snapshot of a VM to its JSON form.

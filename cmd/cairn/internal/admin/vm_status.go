@@ -23,53 +23,57 @@ import (
 
 // VM is the JSON form of a VM.
 type VM struct {
-	Name    string   `json:"name"`
-	State   string   `json:"state"`   // actual state: running, paused, stopped, …
-	Desired string   `json:"desired"` // desired state
-	Host    string   `json:"host,omitempty"`
-	CPUs    uint32   `json:"cpus"`
-	Memory  uint64   `json:"memoryBytes"`
-	Disks   []string `json:"disks"`
-	NICs    []NIC    `json:"nics,omitempty"`
-	Accel   string   `json:"accel,omitempty"`
-	Pid     int64    `json:"pid,omitempty"`
-	Console string   `json:"console,omitempty"`
-	Display string   `json:"display,omitempty"` // "vnc" if it has a display
-	Log     string   `json:"log,omitempty"`
-	IPs     []string `json:"addresses,omitempty"` // as reported by the guest agent
-	Why     string   `json:"why,omitempty"`       // why it is paused
-	Last    []string `json:"lastLines,omitempty"` // after a crash: the last lines of its console, then of QEMU
+	_ struct{} `doc:"a virtual machine"`
 
-	Hardware        *VMHardware       `json:"hardware,omitempty"`
-	Roles           map[string]string `json:"roles,omitempty"`           // by volume, for those that are no ordinary disks: cdrom, seed, firmware or tpm
-	Transports      map[string]string `json:"transports,omitempty"`      // by volume, for the disks that are defined not to use NBD: vhost-user
-	TransportsInUse map[string]string `json:"transportsInUse,omitempty"` // by volume, while it runs: nbd or vhost-user
-	StaleSeed       bool              `json:"staleSeed,omitempty"`       // its cloud-init seed is renewed at its next start
+	Name    string   `json:"name" doc:"name"`
+	State   string   `json:"state" doc:"its actual state, such as running, paused or stopped"`
+	Desired string   `json:"desired" doc:"the state that it should be in"`
+	Host    string   `json:"host,omitempty" doc:"host that it is placed on"`
+	CPUs    uint32   `json:"cpus" doc:"number of vCPUs"`
+	Memory  uint64   `json:"memoryBytes" doc:"size of the memory"`
+	Disks   []string `json:"disks" doc:"its volumes"`
+	NICs    []NIC    `json:"nics,omitempty" doc:"its network interfaces"`
+	Accel   string   `json:"accel,omitempty" doc:"accelerator of the running QEMU"`
+	Pid     int64    `json:"pid,omitempty" doc:"process ID of its QEMU"`
+	Console string   `json:"console,omitempty" doc:"path of its serial console on its host"`
+	Display string   `json:"display,omitempty" doc:"vnc if it has a display"`
+	Log     string   `json:"log,omitempty" doc:"path of its console's log on its host"`
+	IPs     []string `json:"addresses,omitempty" doc:"IP addresses that the guest agent reports"`
+	Why     string   `json:"why,omitempty" doc:"why it is paused"`
+	Last    []string `json:"lastLines,omitempty" doc:"after a crash, the last lines of its console and of QEMU"`
+
+	Hardware        *VMHardware       `json:"hardware,omitempty" doc:"its virtual hardware"`
+	Roles           map[string]string `json:"roles,omitempty" doc:"the role of each volume that is no ordinary disk: cdrom, seed, firmware or tpm"`
+	Transports      map[string]string `json:"transports,omitempty" doc:"the disks that are defined not to use NBD"`
+	TransportsInUse map[string]string `json:"transportsInUse,omitempty" doc:"the transport of each disk while it runs"`
+	StaleSeed       bool              `json:"staleSeed,omitempty" doc:"whether its cloud-init seed is renewed at its next start"`
 	VMGuest
 
 	// LocalReads is the share of its recent reads, from 0 to 1, that its host has served from its own
 	// stores. It is absent until the VM has read on that host.
-	LocalReads *float64 `json:"localReads,omitempty"`
+	LocalReads *float64 `json:"localReads,omitempty" doc:"share of its reads that are served by its own host, from 0 to 1"`
 
-	Step     string `json:"step,omitempty"`   // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
-	Reason   string `json:"reason,omitempty"` // why it is on this host, or still waiting
-	Class    string `json:"class,omitempty"`  // service or batch
-	Tenant   string `json:"tenant,omitempty"`
-	Restart  string `json:"restart"` // restart policy: always, on-failure, never
-	Priority int32  `json:"priority"`
-	Revision uint64 `json:"revision"`
+	Step     string `json:"step,omitempty" doc:"its scheduling step, such as queued, starting or migrating"` // scheduling step: queued, starting, evicting, migrating, switched, landed, returning
+	Reason   string `json:"reason,omitempty" doc:"why it is on this host, or still waiting"`
+	Class    string `json:"class,omitempty" doc:"service or batch"`
+	Tenant   string `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Restart  string `json:"restart" doc:"whether it restarts if QEMU exits"` // restart policy: always, on-failure, never
+	Priority int32  `json:"priority" doc:"its scheduling priority"`
+	Revision uint64 `json:"revision" doc:"number that rises with each change"`
 
-	Migration *MigrationProgress `json:"migration,omitempty"` // while its memory is being sent
+	Migration *MigrationProgress `json:"migration,omitempty" doc:"progress of its live migration"`
 
-	QEMU *QEMU `json:"qemu,omitempty"` // only on request
+	QEMU *QEMU `json:"qemu,omitempty" doc:"the state of its QEMU, only on request"`
 
-	ETag string `json:"etag,omitempty"`
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // QEMU holds the command line of a VM's QEMU and its replies to status queries.
 type QEMU struct {
-	Command []string                   `json:"command"`
-	Says    map[string]json.RawMessage `json:"says"` // by QMP query name
+	_ struct{} `doc:"the state of a VM's QEMU"`
+
+	Command []string                   `json:"command" doc:"its command line"`
+	Says    map[string]json.RawMessage `json:"says" doc:"its answers, by QMP query"`
 }
 
 func class(vm *pb.VM) string {

@@ -110,10 +110,12 @@ func (s VolumeService) Show(ctx context.Context, name string) (*health.Volume, e
 
 // Attached is the JSON form of an attachment.
 type Attached struct {
-	Volume string `json:"volume"`
-	Host   string `json:"host"`
-	URI    string `json:"uri"` // valid only on the host's machine
-	Device string `json:"device,omitempty"`
+	_ struct{} `doc:"where a volume is served"`
+
+	Volume string `json:"volume" doc:"name of the volume"`
+	Host   string `json:"host" doc:"name of the host"`
+	URI    string `json:"uri" doc:"NBD URI, which is valid only on the host's machine"`
+	Device string `json:"device,omitempty" doc:"the kernel's block device, if there is one"`
 }
 
 // AttachVolume describes where and how to attach a volume.

@@ -19,21 +19,25 @@ type CompareVolume struct {
 
 // Changes is the JSON output of `cairn volume diff`.
 type Changes struct {
-	Volume    string  `json:"volume"`
-	From      string  `json:"from"` // snapshot; empty to list all data
-	To        string  `json:"to"`   // snapshot; empty for the volume's current state
-	FromBytes uint64  `json:"fromSizeBytes"`
-	ToBytes   uint64  `json:"toSizeBytes"`
-	Changed   uint64  `json:"changedBytes"` // total length of the ranges
-	Ranges    []Range `json:"ranges"`
-	Next      uint64  `json:"nextOffset,omitempty"` // of the first range beyond the limit
+	_ struct{} `doc:"the ranges of a volume that changed between two points in time"`
+
+	Volume    string  `json:"volume" doc:"name of the volume"`
+	From      string  `json:"from" doc:"the earlier snapshot; empty if all data is listed"`
+	To        string  `json:"to" doc:"the later snapshot; empty for the current state"`
+	FromBytes uint64  `json:"fromSizeBytes" doc:"size of the volume at the earlier time"`
+	ToBytes   uint64  `json:"toSizeBytes" doc:"size of the volume at the later time"`
+	Changed   uint64  `json:"changedBytes" doc:"total length of the listed ranges"`
+	Ranges    []Range `json:"ranges" doc:"the ranges, in order"`
+	Next      uint64  `json:"nextOffset,omitempty" doc:"offset of the next page; absent on the last one"`
 }
 
 // Range is a range of a volume's bytes.
 type Range struct {
-	Offset uint64 `json:"offset"`
-	Length uint64 `json:"length"`
-	Zero   bool   `json:"zero"` // the range now reads as zeros
+	_ struct{} `doc:"a range of a volume's bytes"`
+
+	Offset uint64 `json:"offset" doc:"offset in the volume, in bytes"`
+	Length uint64 `json:"length" doc:"length in bytes"`
+	Zero   bool   `json:"zero" doc:"whether it now reads as zeros"`
 }
 
 var errEnoughRanges = errors.New("enough ranges are listed")
@@ -63,7 +67,7 @@ func (s VolumeService) Changes(ctx context.Context, r CompareVolume) (*Changes, 
 			v.Next = x.Offset
 			return errEnoughRanges
 		default:
-			v.Ranges, v.Changed = append(v.Ranges, Range{x.Offset, x.Length, x.Zero}), v.Changed+x.Length
+			v.Ranges, v.Changed = append(v.Ranges, Range{Offset: x.Offset, Length: x.Length, Zero: x.Zero}), v.Changed+x.Length
 		}
 		return nil
 	})

@@ -66,29 +66,33 @@ func (s VolumeService) discardDiverged(ctx context.Context, r RecoverVolume) (*R
 
 // Recovery is the JSON output of `cairn volume recover`.
 type Recovery struct {
-	Volume    string            `json:"volume"`
-	Token     string            `json:"token"`
-	Recovered bool              `json:"recovered"` // the replicas are in sync again
-	Copies    []RecoveryReplica `json:"copies"`
-	Chunks    uint64            `json:"chunks"`
-	Unlike    uint64            `json:"unlikeBlocks"`  // blocks that differ between replicas
-	Uncertain []Range           `json:"uncertain"`     // the first ranges of those blocks
-	Dropped   uint64            `json:"droppedBlocks"` // those of them with a newer write that never completed
-	LostBytes uint64            `json:"lostBytes"`
-	Lost      []Range           `json:"lost"` // the first lost ranges
-	Loss      string            `json:"loss"`
-	Snapshots []string          `json:"snapshots"` // that the loss may affect, as VOLUME@NAME
-	Clones    []string          `json:"clones"`    // that it may affect, at any depth
+	_ struct{} `doc:"what a volume without an in-sync replica would lose"`
+
+	Volume    string            `json:"volume" doc:"name of the volume"`
+	Token     string            `json:"token" doc:"pass it as accept to recover with this loss"`
+	Recovered bool              `json:"recovered" doc:"whether the replicas are in sync again"`
+	Copies    []RecoveryReplica `json:"copies" doc:"the replicas"`
+	Chunks    uint64            `json:"chunks" doc:"number of chunks compared"`
+	Unlike    uint64            `json:"unlikeBlocks" doc:"blocks in which the replicas differ"`
+	Uncertain []Range           `json:"uncertain" doc:"the first ranges in which the replicas differ"`
+	Dropped   uint64            `json:"droppedBlocks" doc:"blocks with a newer write that never completed"`
+	LostBytes uint64            `json:"lostBytes" doc:"bytes that no replica has"`
+	Lost      []Range           `json:"lost" doc:"the first lost ranges"`
+	Loss      string            `json:"loss" doc:"the loss in words"`
+	Snapshots []string          `json:"snapshots" doc:"the snapshots that the loss may affect, as VOLUME@NAME"`
+	Clones    []string          `json:"clones" doc:"the clones that the loss may affect, at any depth"`
 }
 
 // RecoveryReplica is a replica that a recovery has examined.
 type RecoveryReplica struct {
-	Store    string `json:"store"`
-	Host     string `json:"host"`
-	Reached  bool   `json:"reached"`
-	InSync   bool   `json:"inSync"`
-	OutSince string `json:"outSince,omitempty"`
-	Behind   bool   `json:"behind"`
+	_ struct{} `doc:"a replica that a recovery has examined"`
+
+	Store    string `json:"store" doc:"ID of the store"`
+	Host     string `json:"host" doc:"name of the host"`
+	Reached  bool   `json:"reached" doc:"whether it was reachable"`
+	InSync   bool   `json:"inSync" doc:"whether the replica has all acknowledged writes"`
+	OutSince string `json:"outSince,omitempty" doc:"when it went out of sync"`
+	Behind   bool   `json:"behind" doc:"whether it missed writes that others have"`
 }
 
 func viewRecovery(name string, r *pb.RecoveryReport) Recovery {

@@ -13,9 +13,11 @@ import (
 
 // Witness is the JSON form of a host whose fencing agent votes on VM failover.
 type Witness struct {
-	Host  string `json:"host"`
-	Heard bool   `json:"heard"` // a majority of the metadata nodes is in contact with its fencing agent
-	Goes  bool   `json:"goes"`  // it is being replaced by other hosts
+	_ struct{} `doc:"a host that votes on VM failover"`
+
+	Host  string `json:"host" doc:"name of the host"`
+	Heard bool   `json:"heard" doc:"whether a majority of the metadata nodes is in contact with its fencing agent"`
+	Goes  bool   `json:"goes" doc:"whether other hosts are replacing it"`
 }
 
 // Witnesses lists the witness hosts.

@@ -18,7 +18,7 @@ func TestHostDetailsAndLoadHistory(t *testing.T) {
 	var login api.Token
 	a.want(http.StatusOK, "POST", "/users", fields{"name": "bob", "tenant": "acme"}, &login)
 	bob := c.browser(t, "")
-	bob.want(http.StatusOK, "POST", "/login", api.Login(login), nil)
+	bob.want(http.StatusOK, "POST", "/login", api.Login{Token: login.Token}, nil)
 	for name, owner := range map[string]*browser{"other": a, "acme.own": bob} {
 		owner.post("/volumes", fields{"name": name, "sizeBytes": 64 << 20})
 		owner.post("/vms", fields{"name": name, "disks": []string{name}})

@@ -122,7 +122,7 @@ func withMessages(ctx context.Context, s *admin.Session, in any, run runFunc) (a
 	}
 	out, err := run(ctx, s, in)
 	if out == any(none{}) {
-		out = Done{log.Log}
+		out = Done{Messages: log.Log}
 	}
 	return out, err
 }

@@ -44,14 +44,16 @@ type Login struct {
 
 // Me describes the caller and the caller's permissions.
 type Me struct {
-	Name    string          `json:"name"` // "": the cluster has no authentication
-	Role    string          `json:"role"`
-	Tenant  string          `json:"tenant,omitempty"`
-	Cluster string          `json:"cluster"`
-	Node    string          `json:"node"`              // the node that serves this request
-	May     map[string]bool `json:"may"`               // by operation name
-	Backups string          `json:"backups,omitempty"` // this node's backup repository
-	SignOn  string          `json:"signOn,omitempty"`  // the address at which this node offers single sign-on
+	_ struct{} `doc:"the caller"`
+
+	Name    string          `json:"name" doc:"name of the user; empty if the cluster has no authentication"`
+	Role    string          `json:"role" doc:"role of the user"`
+	Tenant  string          `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Cluster string          `json:"cluster" doc:"name of the cluster"`
+	Node    string          `json:"node" doc:"the answering node"`
+	May     map[string]bool `json:"may" doc:"whether the caller may use each operation, by its ID"`
+	Backups string          `json:"backups,omitempty" doc:"the answering node's own backup repository"`
+	SignOn  string          `json:"signOn,omitempty" doc:"the address at which the answering node offers single sign-on, if it does"`
 }
 
 func cookieName(of string) string {

@@ -70,10 +70,12 @@ func allowedHost(host string, names []string) bool {
 
 // Failure is the response to a request that was refused or failed.
 type Failure struct {
+	_ struct{} `doc:"the response to a request that was refused or failed"`
+
 	Error struct {
-		Kind string `json:"kind"` // machine-readable, at most two words
-		Text string `json:"text"` // human-readable message
-	} `json:"error"`
+		Kind string `json:"kind" doc:"machine-readable class of the error, at most two words"`
+		Text string `json:"text" doc:"the text"`
+	} `json:"error" doc:"the error"`
 }
 
 // httpCodes maps error kinds to HTTP status codes. Other kinds give 500.

@@ -1,10 +1,9 @@
-// This file derives the JSON schemas of the OpenAPI document from Go types.
+// This file derives the JSON schemas of the OpenAPI document from Go types, which describe
+// themselves in `doc` tags.
 
 package api
 
 import (
-	"cmp"
-	_ "embed"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -13,33 +12,20 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
-)
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
-// fieldDescriptions describes the types of responses and their fields. Those of requests have `doc` tags.
-//
-//go:embed fields.txt
-var fieldDescriptions string
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/proto/pb"
+)
 
 type document struct {
 	paths, schemas object
 	types          map[string]reflect.Type // the Go type of each schema
-	descriptions   map[string]string       // by Type, Type.field or .field
 }
 
 func newDocument() *document {
-	d := &document{paths: object{}, schemas: object{}, types: map[string]reflect.Type{}, descriptions: map[string]string{}}
-	var of string
-	for line := range strings.Lines(fieldDescriptions) {
-		key, text, _ := strings.Cut(strings.TrimSpace(line), ": ")
-		if strings.HasPrefix(line, " ") {
-			key = of + "." + key
-		} else {
-			of = strings.TrimPrefix(key, "*")
-		}
-		d.descriptions[key] = text
-	}
-	return d
+	return &document{paths: object{}, schemas: object{}, types: map[string]reflect.Type{}}
 }
 
 // schema returns the JSON schema of a type.
@@ -73,7 +59,7 @@ func (d *document) schema(t reflect.Type) object {
 	if of := d.types[t.Name()]; of == nil {
 		d.types[t.Name()] = t // registered first, because the type may be recursive
 		s := d.fields(t, t)
-		s["description"], d.schemas[t.Name()] = sentence(d.descriptions[t.Name()]), s
+		s["description"], d.schemas[t.Name()] = sentence(typeDoc(t)), s
 	} else if of != t {
 		panic(fmt.Sprintf("%v and %v would have the same name in the document", of, t)) // a programming error
 	}
@@ -100,7 +86,7 @@ func (d *document) fields(t, outer reflect.Type) object {
 		if s["$ref"] != nil && f.Type.Kind() == reflect.Pointer && !optional {
 			s = object{"oneOf": []any{s, object{"type": "null"}}}
 		}
-		describe(s, cmp.Or(request.Describe(outer, f.Name), d.descriptions[outer.Name()+"."+name], d.descriptions[t.Name()+"."+name], d.descriptions["."+name]))
+		s["description"] = sentence(fieldDoc(outer, f.Name, name))
 		if props[name] = s; !optional && !slices.Contains(required, any(name)) { // it may shadow an embedded field
 			required = append(required, name)
 		}
@@ -112,12 +98,31 @@ func (d *document) fields(t, outer reflect.Type) object {
 	return out
 }
 
-// describe gives a schema its description. A list such as [a|b] at the end of the text is its enum.
-func describe(s object, text string) {
-	if before, list, has := strings.Cut(text, " ["); has && strings.HasSuffix(list, "]") && strings.Contains(list, "|") {
-		text, s["enum"] = before, anys(strings.Split(strings.TrimSuffix(list, "]"), "|"))
+// typeDoc returns the description of a struct: the tag `doc` of its blank first field, or a message's option.
+func typeDoc(t reflect.Type) string {
+	if m := messageOf(t); m != nil {
+		return proto.GetExtension(m.Options(), pb.E_MessageDoc).(string)
 	}
-	s["description"] = sentence(text)
+	if t.NumField() == 0 || t.Field(0).Name != "_" {
+		return ""
+	}
+	return t.Field(0).Tag.Get("doc")
+}
+
+// fieldDoc returns the description of a field of t, whose name in JSON is name.
+func fieldDoc(t reflect.Type, field, name string) string {
+	if m := messageOf(t); m != nil {
+		return proto.GetExtension(m.Fields().ByTextName(name).Options(), pb.E_Doc).(string)
+	}
+	return request.Describe(t, field)
+}
+
+// messageOf returns the descriptor of a protobuf message, or nil for any other type.
+func messageOf(t reflect.Type) protoreflect.MessageDescriptor {
+	if m, is := reflect.New(t).Interface().(proto.Message); is {
+		return m.ProtoReflect().Descriptor()
+	}
+	return nil
 }
 
 // withEnum adds the values of a field's tag `enum` to its schema, with the empty string for a field that

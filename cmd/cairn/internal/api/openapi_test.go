@@ -138,14 +138,12 @@ func bodySchema(o object) object {
 	return o
 }
 
-// Every type, field and parameter has a description, and fields.txt describes nothing else.
+// Every type, field and parameter has a description.
 func TestDocumentDescribesEverything(t *testing.T) {
-	present := map[string]bool{}
 	var check func(what string, s object)
 	check = func(what string, s object) {
 		properties, _ := s["properties"].(object)
 		for name, p := range properties {
-			present[what+"."+name], present["."+name] = true, true
 			if p.(object)["description"] == "" {
 				t.Errorf("%s.%s has no description", what, name)
 			}
@@ -153,8 +151,8 @@ func TestDocumentDescribesEverything(t *testing.T) {
 		}
 	}
 	for name, s := range Document()["components"].(object)["schemas"].(object) {
-		if present[name] = true; s.(object)["description"] == "" {
-			t.Errorf("%s has no description in fields.txt", name)
+		if s.(object)["description"] == "" {
+			t.Errorf("%s has no description: give it a blank first field with the tag doc", name)
 		}
 		check(name, s.(object))
 	}
@@ -167,11 +165,6 @@ func TestDocumentDescribesEverything(t *testing.T) {
 					t.Errorf("parameter %s of %s has no description", p.(object)["name"], path)
 				}
 			}
-		}
-	}
-	for key, text := range newDocument().descriptions {
-		if text != "" && !present[key] && key != "*" && !strings.HasPrefix(key, "#") {
-			t.Errorf("fields.txt describes %s, which is not in the document", key)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 		t.Errorf("the unused tokens are %+v", pending)
 	}
 	bob, ci := c.browser(t, ""), c.browser(t, token.Token)
-	bob.want(http.StatusOK, "POST", "/login", api.Login(login), nil)
+	bob.want(http.StatusOK, "POST", "/login", api.Login{Token: login.Token}, nil)
 	if own := read[[]admin.User](bob, "/users"); len(own) != 1 || own[0].Name != "acme/bob" {
 		t.Errorf("a tenant's user sees %+v", own)
 	}

@@ -35,14 +35,16 @@ var clusterOps = []op{
 
 // Summary is the cluster's status in a size that does not depend on the number of volumes.
 type Summary struct {
-	Cluster  string            `json:"cluster"`
-	Problems []string          `json:"problems"`
-	Evidence []health.Finding  `json:"evidence"`
-	Meta     []health.MetaNode `json:"meta"`
-	Hosts    []health.Host     `json:"hosts"`
-	Volumes  admin.Counts      `json:"volumes"`
-	Space    health.Space      `json:"space"`
-	AgeMs    int64             `json:"ageMs"` // age of the hosts' reports; greater than 0 in large clusters
+	_ struct{} `doc:"the cluster's status without the list of volumes"`
+
+	Cluster  string            `json:"cluster" doc:"name of the cluster"`
+	Problems []string          `json:"problems" doc:"one sentence for each problem"`
+	Evidence []health.Finding  `json:"evidence" doc:"the findings, worst first, including informational ones"`
+	Meta     []health.MetaNode `json:"meta" doc:"the metadata nodes"`
+	Hosts    []health.Host     `json:"hosts" doc:"the hosts"`
+	Volumes  admin.Counts      `json:"volumes" doc:"the volumes"`
+	Space    health.Space      `json:"space" doc:"the space"`
+	AgeMs    int64             `json:"ageMs" doc:"age of the hosts' reports in milliseconds; above 0 only in large clusters"`
 }
 
 type overviewRequest struct {

@@ -15,7 +15,9 @@ import (
 
 // JoinToken admits a new machine.
 type JoinToken struct {
-	Token string `json:"token"`
+	_ struct{} `doc:"a token that admits a new machine"`
+
+	Token string `json:"token" doc:"the token, which is secret"`
 }
 
 var hostOps = []op{
@@ -29,7 +31,7 @@ var hostOps = []op{
 		withFlags[admin.CreateHostToken]("host token"),
 		func(ctx context.Context, s *admin.Session, in admin.CreateHostToken) (*JoinToken, error) {
 			token, err := s.Hosts().CreateToken(ctx, in)
-			return &JoinToken{token}, err
+			return &JoinToken{Token: token}, err
 		}),
 	get("/hosts/{name}/without", "withoutHost", "Show the redundancy that each volume would have left if a host failed now", seeCluster, func(in named) []string { return []string{"host", "show", in.Name, "--if-lost", "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) ([]health.Without, error) {

@@ -13,7 +13,9 @@ import (
 
 // Upgraded is the result of finishing an upgrade.
 type Upgraded struct {
-	StateVersion uint32 `json:"stateVersion"`
+	_ struct{} `doc:"the result of finishing an upgrade"`
+
+	StateVersion uint32 `json:"stateVersion" doc:"the state version now in use"`
 }
 
 var makeToken = []rpc{commandRPC(&pb.Command_MakeToken{MakeToken: &pb.MakeToken{}})}
@@ -27,7 +29,7 @@ var metaOps = []op{
 		withFlags[admin.CreateNodeToken]("meta token"),
 		func(ctx context.Context, s *admin.Session, in admin.CreateNodeToken) (*JoinToken, error) {
 			token, err := s.MetaNodes().CreateToken(ctx, in)
-			return &JoinToken{token}, err
+			return &JoinToken{Token: token}, err
 		}),
 	mutate(http.MethodPost, "/meta", "addMetaNode", "Add a running metadata node to the cluster", []rpc{metaRPC("AddNode")},
 		withFlags[admin.AddNode]("meta add"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Add)),
@@ -36,6 +38,6 @@ var metaOps = []op{
 	mutate(http.MethodPost, "/upgrade/finish", "finishUpgrade", "Enable the new release's features, and give up the rollback", []rpc{metaRPC("FinishUpgrade")}, withFlags[admin.FinishUpgrade]("upgrade finish"),
 		func(ctx context.Context, s *admin.Session, in admin.FinishUpgrade) (Upgraded, error) {
 			version, err := s.Cluster().FinishUpgrade(ctx, in)
-			return Upgraded{version}, err
+			return Upgraded{StateVersion: version}, err
 		}),
 }

@@ -14,7 +14,9 @@ import (
 
 // HostRoute is a route in a host's kernel.
 type HostRoute struct {
-	Host string `json:"host"`
+	_ struct{} `doc:"a route in a host's kernel"`
+
+	Host string `json:"host" doc:"name of the host"`
 	agent.Route
 }
 
@@ -82,7 +84,7 @@ func routes(ctx context.Context, s *admin.Session, in ofHost) (out []HostRoute, 
 			continue
 		}
 		for _, route := range r.Network.Routes {
-			out = append(out, HostRoute{r.Host, route})
+			out = append(out, HostRoute{Host: r.Host, Route: route})
 		}
 	}
 	return out, err

@@ -17,14 +17,18 @@ import (
 
 // Authentication is the cluster's mode of authentication, with the keys that it knows.
 type Authentication struct {
-	Mode string      `json:"mode"`
-	Keys []KeyPrefix `json:"keys"`
+	_ struct{} `doc:"the cluster's mode of authentication"`
+
+	Mode string      `json:"mode" doc:"whether connections without a credential are accepted"`
+	Keys []KeyPrefix `json:"keys" doc:"the valid keys"`
 }
 
 // KeyPrefix identifies the key of a machine or user.
 type KeyPrefix struct {
-	Name   string `json:"name"`
-	Prefix string `json:"keyPrefix"`
+	_ struct{} `doc:"the key of a machine or user"`
+
+	Name   string `json:"name" doc:"name"`
+	Prefix string `json:"keyPrefix" doc:"its first 8 bytes in hexadecimal"`
 }
 
 // AuditEntry is a line of an audit log.
@@ -69,7 +73,7 @@ func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (
 	out := &Authentication{Mode: t.GetMode()}
 	for _, id := range t.GetKeys() {
 		if id.RemovedUnixNs == 0 {
-			out.Keys = append(out.Keys, KeyPrefix{id.Name, hex.EncodeToString(id.Key[:8])})
+			out.Keys = append(out.Keys, KeyPrefix{Name: id.Name, Prefix: hex.EncodeToString(id.Key[:8])})
 		}
 	}
 	return out, err

@@ -12,7 +12,9 @@ import (
 
 // Token is a secret with which a user logs in.
 type Token struct {
-	Token string `json:"token"`
+	_ struct{} `doc:"a token with which a user logs in"`
+
+	Token string `json:"token" doc:"the token, which is secret"`
 }
 
 var userOps = []op{
@@ -27,13 +29,13 @@ var userOps = []op{
 		withFlags[admin.InviteUser]("user add {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.InviteUser) (Token, error) {
 			token, err := s.Users().Invite(ctx, in)
-			return Token{token}, err
+			return Token{Token: token}, err
 		}),
 	mutate(http.MethodPost, "/api-tokens", "createAPIToken", "Create an API token", makeToken,
 		withFlags[admin.NewCredential]("api token {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.NewCredential) (Token, error) {
 			token, err := s.Users().APIToken(ctx, in)
-			return Token{token}, err
+			return Token{Token: token}, err
 		}),
 	mutate(http.MethodPost, "/users/{name}", "setRole", "Change a user's role", []rpc{commandRPC(&pb.Command_SetRole{SetRole: &pb.SetRole{}})},
 		withFlags[admin.SetRole]("user set {Name}"), do((*admin.Session).Users, admin.UserService.SetRole)),

@@ -21,16 +21,20 @@ const anyLibvirt = "1.0.0"
 
 // Text is a log or a document.
 type Text struct {
-	Text string `json:"text"`
+	_ struct{} `doc:"a log or a document"`
+
+	Text string `json:"text" doc:"the text"`
 }
 
 // ProgramResult is the outcome of a program in a guest.
 type ProgramResult struct {
-	Exit      int32  `json:"exitStatus"`
-	Signal    int32  `json:"signal"`
-	Stdout    []byte `json:"stdout"`
-	Stderr    []byte `json:"stderr"`
-	Truncated bool   `json:"truncated"`
+	_ struct{} `doc:"the outcome of a program in a guest"`
+
+	Exit      int32  `json:"exitStatus" doc:"its exit status"`
+	Signal    int32  `json:"signal" doc:"the signal that ended it, or 0"`
+	Stdout    []byte `json:"stdout" doc:"the first 256 KiB of its standard output"`
+	Stderr    []byte `json:"stderr" doc:"the first 256 KiB of its standard error"`
+	Truncated bool   `json:"truncated" doc:"whether there was more output"`
 }
 
 // maxGuestOutput is how much of a log, or of each output of a program, is returned.
@@ -50,7 +54,7 @@ var vmControlOps = []op{
 			var log bytes.Buffer
 			err := s.VMs().Log(ctx, in, &machine.Text{To: &log})
 			log.Next(max(0, log.Len()-maxGuestOutput))
-			return Text{strings.ToValidUTF8(log.String(), "")}, err
+			return Text{Text: strings.ToValidUTF8(log.String(), "")}, err
 		}),
 	mutate(http.MethodPost, "/vms/{name}/exec", "execInVM", "Run a program in a VM through the guest agent", []rpc{hostRPC("ExecVM")},
 		func(in admin.ExecInVM) []string { // other users see the line, and the arguments may be secret
@@ -64,7 +68,7 @@ var vmControlOps = []op{
 		func(ctx context.Context, s *admin.Session, in admin.MachineXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
 			text, err := s.VMs().LibvirtXML(ctx, in)
-			return Text{text}, err
+			return Text{Text: text}, err
 		}),
 }
 

@@ -44,6 +44,6 @@ var volumeSettingOps = []op{
 		func(ctx context.Context, s *admin.Session, in admin.DiskXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
 			text, err := s.Volumes().LibvirtXML(ctx, in)
-			return Text{text}, err
+			return Text{Text: text}, err
 		}),
 }

@@ -35,7 +35,9 @@ var signOnLimit = share.Limit{What: "single sign-on requests in progress", Total
 
 // SignOnStart is the response to the first step of single sign-on.
 type SignOnStart struct {
-	URL string `json:"url"`
+	_ struct{} `doc:"the beginning of a login through the identity provider"`
+
+	URL string `json:"url" doc:"the provider's page to which the browser must go"`
 }
 
 // SignOnReturn is the request of the second step.
@@ -131,7 +133,7 @@ func (s *Server) startSignOn(ctx context.Context, w http.ResponseWriter, r *http
 		return err
 	}
 	http.SetCookie(w, s.newCookie(r, s.attemptCookie(), cookie, int(attemptLasts/time.Second), secure))
-	writeJSON(w, http.StatusOK, SignOnStart{url})
+	writeJSON(w, http.StatusOK, SignOnStart{URL: url})
 	return nil
 }
 

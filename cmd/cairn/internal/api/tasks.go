@@ -40,22 +40,24 @@ const firstRequestID = 1 << 52
 // Task is an operation that this node or the cluster is running or has run. It continues if its
 // caller disconnects.
 type Task struct {
-	ID       uint64    `json:"id"`
-	Who      string    `json:"who"`
-	What     string    `json:"what"`    // the operation's summary
-	Command  string    `json:"command"` // the equivalent command line
-	State    string    `json:"state"`   // running, done, failed
-	Began    time.Time `json:"began"`
-	TookMs   int64     `json:"tookMs"`
-	Log      []string  `json:"log"`
-	Error    string    `json:"error,omitempty"`
-	Progress *Progress `json:"progress,omitempty"`
+	_ struct{} `doc:"an operation that a node or the cluster is running or has run"`
+
+	ID       uint64    `json:"id" doc:"ID, which is never reused"`
+	Who      string    `json:"who" doc:"the user or machine that asked for it"`
+	What     string    `json:"what" doc:"what it does"`
+	Command  string    `json:"command" doc:"the equivalent command line"`
+	State    string    `json:"state" enum:"running,done,failed" doc:"its state"`
+	Began    time.Time `json:"began" doc:"when it began, in RFC 3339"`
+	TookMs   int64     `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	Log      []string  `json:"log" doc:"the messages so far"`
+	Error    string    `json:"error,omitempty" doc:"why it failed"`
+	Progress *Progress `json:"progress,omitempty" doc:"its progress"`
 	// Cluster is the task as `cairn task show` prints it, with its exact state. It is nil for a
 	// request that only this node runs.
-	Cluster *admin.TaskView `json:"cluster,omitempty"`
+	Cluster *admin.TaskView `json:"cluster,omitempty" doc:"the task of the cluster; absent for a request that only one node runs"`
 
 	// Result is the response that the request would have had. Only the credential that made it gets it.
-	Result any `json:"result,omitempty"`
+	Result any `json:"result,omitempty" doc:"the response that its request would have had; only from /tasks/{id} on the same node, with the same credential"`
 
 	by      keyring.Key // the request's credential
 	told    bool        // the caller knows the ID
@@ -70,13 +72,15 @@ type Task struct {
 
 // Progress is the progress of a task.
 type Progress struct {
-	What       string `json:"what"`
-	DoneBytes  int64  `json:"doneBytes"`
-	TotalBytes int64  `json:"totalBytes"`
-	LeftMs     int64  `json:"leftMs"`         // estimated from the rate so far; -1: unknown
-	Rate       int64  `json:"bytesPerSecond"` // average since the start
-	TookMs     int64  `json:"tookMs"`         // so far
-	SaidMs     int64  `json:"estimatedMs"`    // first estimate of the total duration; 0: none
+	_ struct{} `doc:"the progress of a task that copies data"`
+
+	What       string `json:"what" doc:"the present step"`
+	DoneBytes  int64  `json:"doneBytes" doc:"bytes done"`
+	TotalBytes int64  `json:"totalBytes" doc:"bytes in all"`
+	LeftMs     int64  `json:"leftMs" doc:"estimated time until it is complete; -1 if that is unknown"`
+	Rate       int64  `json:"bytesPerSecond" doc:"average rate so far"`
+	TookMs     int64  `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	SaidMs     int64  `json:"estimatedMs" doc:"first estimate of the total duration; 0 if there was none"`
 
 	began time.Time
 	mu    *sync.Mutex
@@ -146,7 +150,7 @@ func (ts *tasks) finish(t *Task, out any, err error) {
 	defer ts.mu.Unlock()
 	t.release()
 	if out == any(none{}) {
-		out = Done{slices.Clone(t.Log)}
+		out = Done{Messages: slices.Clone(t.Log)}
 	}
 	t.out, t.err, t.State, t.TookMs = withoutNulls(out), err, "done", time.Since(t.Began).Milliseconds()
 	if err != nil {
@@ -290,7 +294,9 @@ func (s *Server) runTask(w http.ResponseWriter, r *http.Request, who *caller, o 
 
 // Done is the response of an operation that has no other result.
 type Done struct {
-	Messages []string `json:"messages"`
+	_ struct{} `doc:"the result of an operation that returns no object"`
+
+	Messages []string `json:"messages" doc:"what the equivalent command would have printed, including warnings and the report of a dry run"`
 }
 
 // isDryRun reports whether an input asks for a report instead of the change.

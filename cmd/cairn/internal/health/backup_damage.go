@@ -13,6 +13,8 @@ import (
 
 // DamagedBackups describes the damaged backups of a volume, a VM or the metadata in one repository.
 type DamagedBackups struct {
+	_ struct{} `doc:"the damaged backups of a volume, a VM or the metadata in one repository"`
+
 	Repository string `json:"repository" doc:"name of the registered repository"`
 	Kind       string `json:"kind" doc:"volume, vm or metadata"`
 	Name       string `json:"name" doc:"name under which the repository lists them"`
@@ -31,7 +33,7 @@ func viewDamage(repositories []*pb.RepositoryCondition) (out []DamagedBackups) {
 			} else if d.Metadata {
 				kind = "metadata"
 			}
-			out = append(out, DamagedBackups{c.Repository, kind, name, d.Count, name + "@" + d.Id, d.Why, d.Replaced})
+			out = append(out, DamagedBackups{Repository: c.Repository, Kind: kind, Name: name, Count: d.Count, Newest: name + "@" + d.Id, Why: d.Why, Replaced: d.Replaced})
 		}
 	}
 	return out

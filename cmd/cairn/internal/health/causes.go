@@ -59,17 +59,21 @@ func (c causes) of(v *Volume) (cause string) {
 
 // Problem is a finding together with those that it causes.
 type Problem struct {
+	_ struct{} `doc:"a finding together with those that it causes, and the severity of the worst"`
+
 	Finding               // its severity is that of the worst of them all
-	Effects     []Finding `json:"effects"` // the worst first
-	EffectCount int       `json:"effectCount"`
-	Unavailable Names     `json:"unavailable"`
-	Degraded    Names     `json:"degraded"`
+	Effects     []Finding `json:"effects" doc:"the worst 20 of them"`
+	EffectCount int       `json:"effectCount" doc:"number of the findings that it causes"`
+	Unavailable Names     `json:"unavailable" doc:"the volumes that it makes unavailable"`
+	Degraded    Names     `json:"degraded" doc:"the volumes that it makes degraded"`
 }
 
 // Names is the beginning of a list of names.
 type Names struct {
-	Count int      `json:"count"`
-	First []string `json:"first"`
+	_ struct{} `doc:"the beginning of a list of names"`
+
+	Count int      `json:"count" doc:"length of the whole list"`
+	First []string `json:"first" doc:"the first 20 names"`
 }
 
 // listed is the number of names and effects that an overview lists of each kind.

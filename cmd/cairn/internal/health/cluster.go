@@ -129,10 +129,12 @@ func (h Host) announced(f Finding) Finding {
 
 // Recovered describes the data that a volume may have lost in a forced recovery.
 type Recovered struct {
-	Time  string `json:"time"`
-	Who   string `json:"who"`
-	Token string `json:"token"`
-	Loss  string `json:"loss"`
+	_ struct{} `doc:"a forced recovery whose loss nobody has acknowledged yet"`
+
+	Time  string `json:"time" doc:"when it happened, in RFC 3339"`
+	Who   string `json:"who" doc:"the user or machine that asked for it"`
+	Token string `json:"token" doc:"token of the report that was accepted"`
+	Loss  string `json:"loss" doc:"what may be lost"`
 }
 
 // LeftHealth reports data that has no in-sync replica and needs `cairn volume recover`, and the
@@ -213,24 +215,28 @@ func (s Store) UsageText(bytes uint64) string {
 
 // Origin identifies the snapshot that a clone reads unwritten blocks from.
 type Origin struct {
-	VolumeID uint64 `json:"volumeId"`
-	Layer    uint32 `json:"layer"`
-	Parting  bool   `json:"parting,omitempty"` // the origin belongs to another tenant; the clone is being flattened
+	_ struct{} `doc:"the snapshot from which a clone reads unwritten blocks"`
+
+	VolumeID uint64 `json:"volumeId" doc:"ID of the volume"`
+	Layer    uint32 `json:"layer" doc:"ID of the snapshot's layer"`
+	Parting  bool   `json:"parting,omitempty" doc:"whether it belongs to another tenant, so that the clone is being flattened"`
 }
 
 // Cluster is the cluster as `cairn status -o json` shows it.
 type Cluster struct {
-	Cluster   string     `json:"cluster"`
-	ClusterID string     `json:"clusterId,omitempty"` // random, unlike the name; from state version 7 on
-	Problems  []string   `json:"problems"`            // one sentence for each problem
-	Evidence  []Finding  `json:"evidence"`            // the same in structured form, plus informational findings
-	Meta      []MetaNode `json:"meta"`
-	Hosts     []Host     `json:"hosts"`
-	Volumes   []Volume   `json:"volumes"`
-	Tenants   []Tenant   `json:"tenants"`
-	Work      []Work     `json:"work"` // running and recent tasks, resyncs and rebuilds
+	_ struct{} `doc:"the full status of the cluster"`
 
-	Protection *Protection `json:"protection,omitempty"` // absent if the cluster has no policies
+	Cluster   string     `json:"cluster" doc:"name of the cluster"`
+	ClusterID string     `json:"clusterId,omitempty" doc:"random ID of the cluster, from state version 7 on"`
+	Problems  []string   `json:"problems" doc:"one sentence for each problem"`
+	Evidence  []Finding  `json:"evidence" doc:"the findings, worst first, including informational ones"`
+	Meta      []MetaNode `json:"meta" doc:"the metadata nodes"`
+	Hosts     []Host     `json:"hosts" doc:"the hosts"`
+	Volumes   []Volume   `json:"volumes" doc:"the volumes"`
+	Tenants   []Tenant   `json:"tenants" doc:"the tenants"`
+	Work      []Work     `json:"work" doc:"running and recent tasks, resyncs and rebuilds"`
+
+	Protection *Protection `json:"protection,omitempty" doc:"the protection policies; absent if there are none"`
 
 	Deleted []Volume `json:"-"` // only while Draining
 
@@ -260,27 +266,29 @@ type Cluster struct {
 
 // MetaNode is the observed state of a metadata node.
 type MetaNode struct {
-	ID        string `json:"id"`     // from its configuration
-	Name      string `json:"name"`   // the same as ID
-	Member    string `json:"member"` // identifies this membership; changes when a node with the same id is added again
-	Role      string `json:"role"`   // voter, learner, none
-	Addr      string `json:"addr"`
-	State     string `json:"state"`
-	Leader    bool   `json:"leader"`
-	Term      uint64 `json:"term"`
-	Applied   uint64 `json:"applied"`
-	StateHash string `json:"stateHash"`
-	FreeBytes uint64 `json:"freeBytes"`         // on its disk; 0 if unknown
-	Knows     uint32 `json:"stateVersionKnown"` // 0 if it is unreachable
-	Uses      uint32 `json:"stateVersionInUse"`
-	Detail    string `json:"detail,omitempty"`
-	Heard     string `json:"lastHeard,omitempty"` // of an unreachable node: its last contact with the leader
-	ClockMs   int64  `json:"clockMs"`             // how far its clock is ahead of this machine's
-	Program   string `json:"program"`             // the commit it was built from; empty if unknown
-	Dir       string `json:"dir,omitempty"`
-	WriteMs   uint32 `json:"writeLatencyMs"` // of its Raft log; 0 if unknown or below a millisecond
+	_ struct{} `doc:"a metadata node"`
 
-	Tiebreaker bool `json:"tiebreaker,omitempty"` // unknown while the node is unreachable
+	ID        string `json:"id" doc:"its name"`
+	Name      string `json:"name" doc:"name"`
+	Member    string `json:"member" doc:"identifies its membership, which changes when it is added again"`
+	Role      string `json:"role" doc:"voter, learner or none"`
+	Addr      string `json:"addr" doc:"its API address"`
+	State     string `json:"state" doc:"its Raft state, or unreachable"`
+	Leader    bool   `json:"leader" doc:"whether it is the leader"`
+	Term      uint64 `json:"term" doc:"its Raft term"`
+	Applied   uint64 `json:"applied" doc:"index of the last command that it has applied"`
+	StateHash string `json:"stateHash" doc:"hash of its state"`
+	FreeBytes uint64 `json:"freeBytes" doc:"free space on its disk; 0 if that is unknown"`
+	Knows     uint32 `json:"stateVersionKnown" doc:"highest state version that it supports; 0 if it is unreachable"`
+	Uses      uint32 `json:"stateVersionInUse" doc:"state version of the cluster"`
+	Detail    string `json:"detail,omitempty" doc:"why it is unreachable"`
+	Heard     string `json:"lastHeard,omitempty" doc:"last contact of an unreachable node with the leader"`
+	ClockMs   int64  `json:"clockMs" doc:"how far its clock is ahead of the answering node's"`
+	Program   string `json:"program" doc:"the commit that it was built from; empty if that is unknown"`
+	Dir       string `json:"dir,omitempty" doc:"its directory"`
+	WriteMs   uint32 `json:"writeLatencyMs" doc:"write latency of its Raft log"` // of its Raft log; 0 if unknown or below a millisecond
+
+	Tiebreaker bool `json:"tiebreaker,omitempty" doc:"whether it is the tiebreaker of a cluster with two hosts"` // unknown while the node is unreachable
 
 	DivergedAt uint64 `json:"-"` // the command after which any node last saw it differ from the majority; 0 if none did
 
@@ -292,7 +300,7 @@ type MetaNode struct {
 	CertificateUntilUnixNs int64          `json:"-"`
 
 	AuditTroubles []*pb.AuditTrouble `json:"-"`
-	RunsAsRoot    string             `json:"runsAsRoot,omitempty"` // why it has not switched to its own user
+	RunsAsRoot    string             `json:"runsAsRoot,omitempty" doc:"why it has not switched to its own user"`
 
 	Version string     `json:"-"` // as in Daemon
 	Refused []string   `json:"-"` // names or IP addresses that recently failed to authenticate
@@ -301,34 +309,36 @@ type MetaNode struct {
 
 // Host is the observed state of a host.
 type Host struct {
-	Name       string            `json:"name"`
-	Up         bool              `json:"up"`
-	Drained    bool              `json:"drained"`
-	Away       string            `json:"maintenanceUntil,omitempty"` // its replicas are not rebuilt elsewhere before this time
-	LastSeenMs int64             `json:"lastSeenMs"`
-	Data       string            `json:"dataAddr"`
-	Control    string            `json:"controlAddr"`
-	CPUs       uint32            `json:"cpus"`
-	Memory     uint64            `json:"memoryBytes"`
-	Stores     []Store           `json:"stores"`
-	Labels     map[string]string `json:"labels"`
-	Silent     bool              `json:"silent"`  // sends heartbeats, but does not respond to this machine
-	ClockMs    int64             `json:"clockMs"` // how far its clock is ahead of this machine's; 0 if it does not respond
-	Program    string            `json:"program"` // the commit it was built from; empty if unknown
+	_ struct{} `doc:"a host, which stores data, serves volumes and runs VMs"`
 
-	ETag string `json:"etag,omitempty"`
+	Name       string            `json:"name" doc:"name"`
+	Up         bool              `json:"up" doc:"whether its heartbeats arrive"`
+	Drained    bool              `json:"drained" doc:"whether it is being emptied"`
+	Away       string            `json:"maintenanceUntil,omitempty" doc:"end of its maintenance"` // its replicas are not rebuilt elsewhere before this time
+	LastSeenMs int64             `json:"lastSeenMs" doc:"age of its last heartbeat; -1 if the present leader has had none"`
+	Data       string            `json:"dataAddr" doc:"address of its chunk server"`
+	Control    string            `json:"controlAddr" doc:"address of its control service"`
+	CPUs       uint32            `json:"cpus" doc:"number of CPUs for VMs"`
+	Memory     uint64            `json:"memoryBytes" doc:"memory for VMs"`
+	Stores     []Store           `json:"stores" doc:"its stores"`
+	Labels     map[string]string `json:"labels" doc:"its labels, such as rack and zone"`
+	Silent     bool              `json:"silent" doc:"whether it sends heartbeats but does not respond to the answering node"`
+	ClockMs    int64             `json:"clockMs" doc:"how far its clock is ahead of the answering node's"` // how far its clock is ahead of this machine's; 0 if it does not respond
+	Program    string            `json:"program" doc:"the commit that it was built from; empty if that is unknown"`
 
-	DiskProblems []DiskProblem `json:"diskProblems,omitempty"`
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 
-	VMsOpen     string            `json:"vmsNotIsolated,omitempty"` // why its VMs are not isolated from it
-	KeyTroubles []KeyTrouble      `json:"keyTroubles,omitempty"`
-	VMsTrouble  string            `json:"vmsTrouble,omitempty"` // what its VMs cannot do because of the fencing agent, and why
-	Keys        map[string]string `json:"keys,omitempty"`       // fingerprints of its encryption keys, by name
+	DiskProblems []DiskProblem `json:"diskProblems,omitempty" doc:"configured disks that it does not use"`
 
-	WithoutKVM   string `json:"withoutKvm,omitempty"` // why it cannot use KVM
+	VMsOpen     string            `json:"vmsNotIsolated,omitempty" doc:"why its VMs are not isolated from it"`
+	KeyTroubles []KeyTrouble      `json:"keyTroubles,omitempty" doc:"encryption keys that it cannot use"`
+	VMsTrouble  string            `json:"vmsTrouble,omitempty" doc:"what its VMs cannot do because of the fencing agent"`
+	Keys        map[string]string `json:"keys,omitempty" doc:"fingerprints of its encryption keys, by name"`
+
+	WithoutKVM   string `json:"withoutKvm,omitempty" doc:"why it cannot use KVM"`
 	platform     *pb.HostPlatform
-	VMsRefused   bool   `json:"vmsRefused,omitempty"`   // it starts no VM, for the reason in VMsOpen
-	VMsUnlimited string `json:"vmsUnlimited,omitempty"` // why its VMs have no memory and process limits
+	VMsRefused   bool   `json:"vmsRefused,omitempty" doc:"whether it starts no VM for that reason"`
+	VMsUnlimited string `json:"vmsUnlimited,omitempty" doc:"why its VMs have no memory and process limits"`
 
 	IsolationOptional bool `json:"-"` // require_vm_isolation is not set
 
@@ -347,24 +357,26 @@ type Host struct {
 
 // Store is the observed state of a store.
 type Store struct {
-	ID          string  `json:"id"`
-	Host        string  `json:"host"`
-	Incarnation uint64  `json:"incarnation"`
-	Capacity    uint64  `json:"capacityBytes"`
-	Used        uint64  `json:"usedBytes"`            // segments in use
-	Index       uint64  `json:"indexBytes,omitempty"` // on its disk, in addition to Used
-	Live        uint64  `json:"liveBytes"`            // blocks that can still be read
-	Room        *uint64 `json:"roomBytes,omitempty"`  // space for new blocks; nil if an older host does not report it
-	Class       string  `json:"class"`                // fast, slow
-	State       string  `json:"state"`
-	Retired     bool    `json:"retired"`
-	FillRate    int64   `json:"fillBytesPerSecond"` // the recent rate
-	WatchedMs   int64   `json:"watchedMs"`          // the period over which FillRate was measured
+	_ struct{} `doc:"a store, which is a disk or file of a host"`
+
+	ID          string  `json:"id" doc:"ID, which is never reused"`
+	Host        string  `json:"host" doc:"name of the host"`
+	Incarnation uint64  `json:"incarnation" doc:"number that changes when the store may have lost data"`
+	Capacity    uint64  `json:"capacityBytes" doc:"space available for data"`
+	Used        uint64  `json:"usedBytes" doc:"size of the segments in use"`
+	Index       uint64  `json:"indexBytes,omitempty" doc:"disk space of its index, in addition to usedBytes; absent if the index is in the host's directory"`
+	Live        uint64  `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	Room        *uint64 `json:"roomBytes,omitempty" doc:"space for new blocks; absent on an older host"`
+	Class       string  `json:"class" enum:"fast,slow" doc:"slow is for cold data"`
+	State       string  `json:"state" doc:"ok, down, or what is wrong"`
+	Retired     bool    `json:"retired" doc:"whether it is being drained"`
+	FillRate    int64   `json:"fillBytesPerSecond" doc:"recent growth of its usage"`
+	WatchedMs   int64   `json:"watchedMs" doc:"period over which the growth was measured"`
 
 	Disk
-	Drives    []Drive `json:"drives,omitempty"`     // their health; empty without smartctl
-	Successor string  `json:"replacedBy,omitempty"` // the store that receives its replicas
-	ETag      string  `json:"etag,omitempty"`
+	Drives    []Drive `json:"drives,omitempty" doc:"health of the drives below it; absent without smartctl"`
+	Successor string  `json:"replacedBy,omitempty" doc:"the store that receives its replicas"`
+	ETag      string  `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 
 	condition pb.StoreUsage_Condition `json:"-"` // unspecified if it is down
 
@@ -491,11 +503,13 @@ func FormatTags(tags map[string]string) string {
 
 // QoS holds a volume's limits and reservations; 0 means none.
 type QoS struct {
-	IOPS         uint64 `json:"iopsMax"`
-	Bandwidth    uint64 `json:"bytesPerSecondMax"`
-	BurstMs      uint32 `json:"burstMs"`
-	MinIOPS      uint64 `json:"iopsMin"`
-	MinBandwidth uint64 `json:"bytesPerSecondMin"`
+	_ struct{} `doc:"the limits and reservations of a volume"`
+
+	IOPS         uint64 `json:"iopsMax" doc:"IOPS limit of a volume; 0 for none"`
+	Bandwidth    uint64 `json:"bytesPerSecondMax" doc:"throughput limit of a volume; 0 for none"`
+	BurstMs      uint32 `json:"burstMs" doc:"time for which I/O may burst above the limit"`
+	MinIOPS      uint64 `json:"iopsMin" doc:"IOPS reservation; 0 for none"`
+	MinBandwidth uint64 `json:"bytesPerSecondMin" doc:"throughput reservation; 0 for none"`
 }
 
 // burstOf returns how long I/O may burst above the limit.
@@ -508,45 +522,49 @@ func burstOf(q *QoS) time.Duration {
 
 // Member is a store that holds replicas of a volume.
 type Member struct {
-	Store       string `json:"store"`
-	Host        string `json:"host"`
-	InSync      bool   `json:"inSync"`
-	State       string `json:"state"`
-	JoinedBytes uint64 `json:"joinedBytes"`      // sent by the current or last resync
-	LeftMs      int64  `json:"leftMs,omitempty"` // estimated time until the resync is complete
-	LeftBytes   uint64 `json:"leftBytes,omitempty"`
-	Rate        uint64 `json:"bytesPerSecond,omitempty"`
-	Caught      uint64 `json:"caughtUpPercent,omitempty"`
-	LiveBytes   uint64 `json:"liveBytes"`
-	BadBlocks   uint64 `json:"badBlocks"` // currently unreadable; set only by `cairn status`
-	OutSince    string `json:"outSince,omitempty"`
+	_ struct{} `doc:"a store with replicas of a volume"`
+
+	Store       string `json:"store" doc:"ID of the store"`
+	Host        string `json:"host" doc:"name of the host"`
+	InSync      bool   `json:"inSync" doc:"whether the replica has all acknowledged writes"`
+	State       string `json:"state" doc:"such as in-sync, out, joining or diverged"`
+	JoinedBytes uint64 `json:"joinedBytes" doc:"bytes sent by the current or last resync"`
+	LeftMs      int64  `json:"leftMs,omitempty" doc:"estimated time until it is complete; 0 if that is unknown"`
+	LeftBytes   uint64 `json:"leftBytes,omitempty" doc:"bytes that remain to be copied"`
+	Rate        uint64 `json:"bytesPerSecond,omitempty" doc:"average rate so far"`
+	Caught      uint64 `json:"caughtUpPercent,omitempty" doc:"progress of its resync"`
+	LiveBytes   uint64 `json:"liveBytes" doc:"size of the blocks that can still be read"`
+	BadBlocks   uint64 `json:"badBlocks" doc:"blocks that it cannot read now"` // currently unreadable; set only by `cairn status`
+	OutSince    string `json:"outSince,omitempty" doc:"when it went out of sync"`
 	OutUnixNs   int64  `json:"-"`
 	Older       bool   `json:"-"` // its store may have been restored from an older image
 }
 
 // Tenant is a tenant's usage and quotas.
 type Tenant struct {
-	Name          string `json:"name"`
-	Volumes       uint64 `json:"volumes"`
-	Logical       uint64 `json:"logicalBytes"` // sum of volume sizes, including deleted volumes
-	LogicalQuota  uint64 `json:"logicalQuotaBytes"`
-	CPUQuota      uint32 `json:"cpuQuota"`
-	MemoryQuota   uint64 `json:"memoryQuotaBytes"`
-	Physical      uint64 `json:"physicalBytes"` // chunks × replicas
-	PhysicalQuota uint64 `json:"physicalQuotaBytes"`
-	Deleted       uint64 `json:"deletedBytes"` // the part of Logical that deleted volumes use
+	_ struct{} `doc:"a tenant's usage and quotas; a quota of 0 is none"`
 
-	Stored        *uint64 `json:"storedBytes,omitempty"` // on the stores, with replicas and snapshots; nil if it is not measured
-	VolumeQuota   uint64  `json:"volumeQuota"`
-	Snapshots     uint64  `json:"snapshots"`
-	SnapshotQuota uint64  `json:"snapshotQuota"`
-	VMs           uint64  `json:"vms"` // including stopped and deleted ones
-	VMCountQuota  uint64  `json:"vmQuota"`
-	MaxIOPS       uint64  `json:"iopsMax"`           // for each volume
-	MaxBandwidth  uint64  `json:"bytesPerSecondMax"` // for each volume
-	Key           string  `json:"encryptedWith,omitempty"`
+	Name          string `json:"name" doc:"name"`
+	Volumes       uint64 `json:"volumes" doc:"number of volumes, including deleted ones"`
+	Logical       uint64 `json:"logicalBytes" doc:"sum of the volumes' sizes"` // sum of volume sizes, including deleted volumes
+	LogicalQuota  uint64 `json:"logicalQuotaBytes" doc:"quota for the total size of its volumes"`
+	CPUQuota      uint32 `json:"cpuQuota" doc:"quota for the vCPUs of running and queued VMs"`
+	MemoryQuota   uint64 `json:"memoryQuotaBytes" doc:"quota for the memory of running and queued VMs"`
+	Physical      uint64 `json:"physicalBytes" doc:"size of its allocated chunks, counting every replica"`
+	PhysicalQuota uint64 `json:"physicalQuotaBytes" doc:"quota for physicalBytes and storedBytes"`
+	Deleted       uint64 `json:"deletedBytes" doc:"the part of logicalBytes that deleted volumes use"`
 
-	ETag string `json:"etag,omitempty"`
+	Stored        *uint64 `json:"storedBytes,omitempty" doc:"its data on the stores, with replicas and snapshots; absent if it is not measured"`
+	VolumeQuota   uint64  `json:"volumeQuota" doc:"quota for the number of volumes"`
+	Snapshots     uint64  `json:"snapshots" doc:"number of snapshots"`
+	SnapshotQuota uint64  `json:"snapshotQuota" doc:"quota for the number of snapshots"`
+	VMs           uint64  `json:"vms" doc:"number of VMs, including stopped and deleted ones"`
+	VMCountQuota  uint64  `json:"vmQuota" doc:"quota for the number of VMs"`
+	MaxIOPS       uint64  `json:"iopsMax" doc:"IOPS limit of a volume; 0 for none"`                 // for each volume
+	MaxBandwidth  uint64  `json:"bytesPerSecondMax" doc:"throughput limit of a volume; 0 for none"` // for each volume
+	Key           string  `json:"encryptedWith,omitempty" doc:"key that encrypts its new volumes"`
+
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // VMQuota formats the tenant's vCPU and memory quotas.

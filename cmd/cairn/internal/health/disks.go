@@ -12,13 +12,15 @@ import (
 
 // DiskProblem is a configured disk that its host does not use.
 type DiskProblem struct {
-	Path   string `json:"path"`
-	Model  string `json:"model,omitempty"` // of the device that is at the path now
-	Serial string `json:"serial,omitempty"`
-	Why    string `json:"why"`
-	Remedy string `json:"remedy"`
-	Store  string `json:"store,omitempty"` // the store that was last seen at this path
-	Since  string `json:"since"`
+	_ struct{} `doc:"a configured disk that its host does not use"`
+
+	Path   string `json:"path" doc:"path of the device or file on its host"`
+	Model  string `json:"model,omitempty" doc:"model of the drive; empty if it is unknown"` // of the device that is at the path now
+	Serial string `json:"serial,omitempty" doc:"serial number of the drive; empty if it is unknown"`
+	Why    string `json:"why" doc:"the reason"`
+	Remedy string `json:"remedy" doc:"what to do"`
+	Store  string `json:"store,omitempty" doc:"the store that was last seen at this path"`
+	Since  string `json:"since" doc:"when it began"`
 
 	diskWorks bool
 }

@@ -13,9 +13,9 @@ import (
 
 // Disk identifies the disk of a store. What is not known is empty.
 type Disk struct {
-	Path   string `json:"path"`
-	Model  string `json:"model"`
-	Serial string `json:"serial"`
+	Path   string `json:"path" doc:"path of the device or file on its host"`
+	Model  string `json:"model" doc:"model of the drive; empty if it is unknown"`
+	Serial string `json:"serial" doc:"serial number of the drive; empty if it is unknown"`
 }
 
 // ViewDisk converts the description of a disk, which may be nil.
@@ -76,21 +76,23 @@ func (w *Cluster) storeDisk(id string) Disk {
 
 // Drive is what smartctl last reported about a drive. Values that it lacks are nil.
 type Drive struct {
-	Device      string `json:"device"`
-	Serial      string `json:"serial"`
-	State       string `json:"state"` // ok, warning, failing, unknown
-	Why         string `json:"why,omitempty"`
-	Checked     string `json:"checked"`
-	Temperature *int64 `json:"temperatureCelsius,omitempty"`
-	Wear        *int64 `json:"wearPercent,omitempty"`
-	MediaErrors *int64 `json:"mediaErrors,omitempty"`
-	PowerOn     *int64 `json:"powerOnHours,omitempty"`
+	_ struct{} `doc:"the health of a drive, according to SMART"`
+
+	Device      string `json:"device" doc:"its device"`
+	Serial      string `json:"serial" doc:"serial number of the drive; empty if it is unknown"`
+	State       string `json:"state" enum:"ok,warning,failing,unknown" doc:"overall health"`
+	Why         string `json:"why,omitempty" doc:"the reason"`
+	Checked     string `json:"checked" doc:"when it was last checked"`
+	Temperature *int64 `json:"temperatureCelsius,omitempty" doc:"temperature"`
+	Wear        *int64 `json:"wearPercent,omitempty" doc:"share of its endurance that is used up"`
+	MediaErrors *int64 `json:"mediaErrors,omitempty" doc:"number of media errors"`
+	PowerOn     *int64 `json:"powerOnHours,omitempty" doc:"hours in operation"`
 }
 
 // ViewDrives converts the health reports in a store's usage, which may be nil.
 func ViewDrives(u *pb.StoreUsage) (out []Drive) {
 	for _, h := range u.GetHealth() {
-		out = append(out, Drive{h.Device, h.Serial, h.State, h.Why, units.Time(h.CheckedUnixNs), h.TemperatureCelsius, h.WearPercent, h.MediaErrors, h.PowerOnHours})
+		out = append(out, Drive{Device: h.Device, Serial: h.Serial, State: h.State, Why: h.Why, Checked: units.Time(h.CheckedUnixNs), Temperature: h.TemperatureCelsius, Wear: h.WearPercent, MediaErrors: h.MediaErrors, PowerOn: h.PowerOnHours})
 	}
 	return out
 }

@@ -13,10 +13,12 @@ import (
 
 // KeyUse is a wrapping key that a volume needs.
 type KeyUse struct {
-	Name      string   `json:"name"`
-	Volume    bool     `json:"volume,omitempty"`    // needed for the volume's current data
-	Origin    bool     `json:"origin,omitempty"`    // needed for data that a clone reads from its origins
-	Snapshots []string `json:"snapshots,omitempty"` // the snapshots that need it
+	_ struct{} `doc:"an encryption key that a volume needs"`
+
+	Name      string   `json:"name" doc:"name"`
+	Volume    bool     `json:"volume,omitempty" doc:"whether the current data needs it"`
+	Origin    bool     `json:"origin,omitempty" doc:"whether a clone needs it for the data of its origins"`
+	Snapshots []string `json:"snapshots,omitempty" doc:"the snapshots that need it"`
 }
 
 // noteKeys lists every key that a volume, its snapshots and its origins need.

@@ -117,7 +117,9 @@ func keyMeans(key string, volumes []string) string {
 
 // KeyTrouble is an encryption key that a host cannot use.
 type KeyTrouble struct {
-	Key   string `json:"key"`
-	Why   string `json:"why"`
-	Since string `json:"since"`
+	_ struct{} `doc:"an encryption key that a host cannot use"`
+
+	Key   string `json:"key" doc:"name of the key"`
+	Why   string `json:"why" doc:"the reason"`
+	Since string `json:"since" doc:"when it began"`
 }

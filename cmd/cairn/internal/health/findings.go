@@ -34,15 +34,17 @@ func Rank(severity string) int { return slices.Index([]string{Notice, Warning, C
 
 // Finding is one problem of the cluster, with its evidence.
 type Finding struct {
-	Code     string `json:"code,omitempty"` // names the kind of problem; every warning and critical finding has one, and a test of its advice
-	Severity string `json:"severity"`
-	What     string `json:"what"`
-	Since    string `json:"since,omitempty"` // when it began, or a note that this is unknown
-	Means    string `json:"means,omitempty"` // the impact, and the affected volumes
-	Next     string `json:"next,omitempty"`  // what happens automatically, or what to do
+	_ struct{} `doc:"a problem of the cluster"`
 
-	Object string `json:"object,omitempty"` // what it is about: a kind, such as tenants, or one object, such as hosts/host-1
-	Cause  string `json:"cause,omitempty"`  // the host or store whose failure it reports or results from, in the same form
+	Code     string `json:"code,omitempty" doc:"stable name of the kind of problem, such as host-down; every warning and critical finding has one"`
+	Severity string `json:"severity" enum:"info,notice,warning,critical" doc:"how urgent it is"`
+	What     string `json:"what" doc:"the problem"`
+	Since    string `json:"since,omitempty" doc:"when it began"` // when it began, or a note that this is unknown
+	Means    string `json:"means,omitempty" doc:"its impact"`    // the impact, and the affected volumes
+	Next     string `json:"next,omitempty" doc:"what happens automatically, or what to do; commands are in backquotes, with capitals for what you choose"`
+
+	Object string `json:"object,omitempty" doc:"what it is about: a kind, such as tenants, or one object, such as volumes/db"`
+	Cause  string `json:"cause,omitempty" doc:"the host or store whose failure it reports or results from, such as hosts/host-1"`
 
 	// For notifications:
 	Subject  string   `json:"-"` // tells findings with the same code and object apart

@@ -126,7 +126,7 @@ var hostCases = []findingCase{
 	}, Notice, []string{"attached there: v", "--hand-over"}},
 	{"a key service that does not answer", func(w *Cluster) {
 		w.Hosts[1].Keys = map[string]string{"kms": "service"}
-		w.Hosts[1].KeyTroubles = []KeyTrouble{{"kms", "key kms: /bin/kms has not answered in 10s", "monday"}}
+		w.Hosts[1].KeyTroubles = []KeyTrouble{{Key: "kms", Why: "key kms: /bin/kms has not answered in 10s", Since: "monday"}}
 	}, Warning, []string{"host host-2 cannot use key kms: /bin/kms has not answered", "since monday", "cannot be served there", "every minute"}},
 	{"VMs that are not isolated", func(w *Cluster) { w.Hosts[1].VMsOpen = "no namespaces" }, Notice, []string{"not isolated from host host-2: no namespaces", "escapes from QEMU", "as root"}},
 	{"a cluster that is half secured", func(w *Cluster) { w.Keys = &pb.Trust{Mode: "accept"} }, Notice, []string{"without credentials are still accepted", "secure --require"}},

@@ -14,11 +14,13 @@ import (
 
 // Without describes the effect of losing a host on one volume.
 type Without struct {
-	Volume     string `json:"volume"`
-	Left       int    `json:"copiesLeft"` // the minimum over its chunks and those of its ancestors
-	Served     bool   `json:"attachedThere"`
-	Stops      string `json:"stops,omitempty"` // writes or all
-	QuorumLost bool   `json:"quorumLost,omitempty"`
+	_ struct{} `doc:"what a volume would have left without a host"`
+
+	Volume     string `json:"volume" doc:"name of the volume"`
+	Left       int    `json:"copiesLeft" doc:"the fewest in-sync replicas that any of its chunks would have"` // the minimum over its chunks and those of its ancestors
+	Served     bool   `json:"attachedThere" doc:"whether that host serves it"`
+	Stops      string `json:"stops,omitempty" doc:"the requests that would wait, writes or all; absent if none would"`
+	QuorumLost bool   `json:"quorumLost,omitempty" doc:"whether the metadata quorum would be lost"`
 }
 
 // WithoutHost describes a volume whose risk without a host is r, and reports whether it involves that host.

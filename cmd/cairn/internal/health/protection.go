@@ -18,118 +18,132 @@ import (
 
 // Protection is how policies protect a cluster.
 type Protection struct {
-	Policies []Policy `json:"policies"`
+	_ struct{} `doc:"the state of all protection policies"`
+
+	Policies []Policy `json:"policies" doc:"the policies"`
 	// Volumes lists the volumes that a policy selects, with their newest good points of any policy.
-	Volumes          []ProtectedVolume `json:"volumes"`
-	Unprotected      []string          `json:"unprotected"` // the first 100 volumes that no policy selects
-	UnprotectedCount uint64            `json:"unprotectedCount"`
-	Paused           bool              `json:"pausedByRestore"`
-	Damaged          []DamagedBackups  `json:"damagedBackups,omitempty"`
+	Volumes          []ProtectedVolume `json:"volumes" doc:"the volumes that a policy selects"`
+	Unprotected      []string          `json:"unprotected" doc:"the first 100 volumes that no policy selects"`
+	UnprotectedCount uint64            `json:"unprotectedCount" doc:"number of those volumes"`
+	Paused           bool              `json:"pausedByRestore" doc:"whether all are paused because the metadata was restored"`
+	Damaged          []DamagedBackups  `json:"damagedBackups,omitempty" doc:"the damaged backups in registered repositories"`
 	Unreachable      map[string]string `json:"unreachableRepositories,omitempty" doc:"why a task could not open a registered repository, by its name"`
-	Standbys         []Standby         `json:"standbys,omitempty"`
+	Standbys         []Standby         `json:"standbys,omitempty" doc:"the standbys, including promoted ones"`
 
 	conditions []*pb.RepositoryCondition
 }
 
 // Policy is a protection policy.
 type Policy struct {
-	Name               string            `json:"name"`
-	Owner              string            `json:"owner,omitempty"` // the tenant whose policy it is
-	Volumes            []string          `json:"volumes,omitempty"`
-	VMs                []string          `json:"vms,omitempty"`
-	Without            []string          `json:"without,omitempty"`
-	Tags               map[string]string `json:"tags,omitempty"`
-	Tenant             string            `json:"tenant,omitempty"` // whose volumes and VMs it selects
-	All                bool              `json:"all"`
-	Metadata           bool              `json:"metadata"`
-	EverySeconds       int64             `json:"everySeconds"`
-	Keep               map[string]uint32 `json:"keep,omitempty"`
-	Repository         string            `json:"repository,omitempty"`
-	From               string            `json:"from,omitempty"`
-	FromCluster        string            `json:"fromCluster,omitempty"`
-	BackupEverySeconds int64             `json:"backupEverySeconds,omitempty"`
-	BackupAt           string            `json:"backupAt,omitempty"` // HH:MM in UTC
-	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty"`
-	DrillEverySeconds  int64             `json:"drillEverySeconds,omitempty"`
-	VerifyEverySeconds int64             `json:"verifyEverySeconds,omitempty"`
-	Boot               bool              `json:"boot"`
-	Paused             bool              `json:"paused"`
+	_ struct{} `doc:"a protection policy"`
+
+	Name               string            `json:"name" doc:"name"`
+	Owner              string            `json:"owner,omitempty" doc:"the tenant whose policy it is"`
+	Volumes            []string          `json:"volumes,omitempty" doc:"volumes that it names"`
+	VMs                []string          `json:"vms,omitempty" doc:"VMs that it names"`
+	Without            []string          `json:"without,omitempty" doc:"volumes that its backups leave out"`
+	Tags               map[string]string `json:"tags,omitempty" doc:"it selects the volumes with all these tags"`
+	Tenant             string            `json:"tenant,omitempty" doc:"tenant whose volumes and VMs it selects"`
+	All                bool              `json:"all" doc:"whether it selects all volumes and VMs"`
+	Metadata           bool              `json:"metadata" doc:"whether it backs up the cluster's metadata"`
+	EverySeconds       int64             `json:"everySeconds" doc:"time between runs"`
+	Keep               map[string]uint32 `json:"keep,omitempty" doc:"snapshots to keep, by tier"`
+	Repository         string            `json:"repository,omitempty" doc:"repository for its backups"`
+	From               string            `json:"from,omitempty" doc:"repository of whose backups it keeps standbys"`
+	FromCluster        string            `json:"fromCluster,omitempty" doc:"ID of the cluster that it follows"`
+	BackupEverySeconds int64             `json:"backupEverySeconds,omitempty" doc:"time between backups"`
+	BackupAt           string            `json:"backupAt,omitempty" doc:"time of day at which backups start, as HH:MM in UTC"`
+	KeepBackups        map[string]uint32 `json:"keepBackups,omitempty" doc:"backups to keep, by tier"`
+	DrillEverySeconds  int64             `json:"drillEverySeconds,omitempty" doc:"time between restore drills"`
+	VerifyEverySeconds int64             `json:"verifyEverySeconds,omitempty" doc:"time between verifications of all its backups"`
+	Boot               bool              `json:"boot" doc:"whether a drill of a VM also boots it"`
+	Paused             bool              `json:"paused" doc:"whether its schedule is paused"`
 	// The longer retention that still applies during the 24 hours after a change.
-	FormerKeep        map[string]uint32 `json:"formerKeep,omitempty"`
-	FormerKeepBackups map[string]uint32 `json:"formerKeepBackups,omitempty"`
+	FormerKeep        map[string]uint32 `json:"formerKeep,omitempty" doc:"longer retention of snapshots that applies for a day after a change"`
+	FormerKeepBackups map[string]uint32 `json:"formerKeepBackups,omitempty" doc:"the same for backups"`
 
-	State    string    `json:"state"`             // ok, paused, or its problems
-	Missing  []string  `json:"missing,omitempty"` // volumes and VMs that it names, and that do not exist
-	Subjects []Subject `json:"subjects"`
+	State    string    `json:"state" doc:"ok, paused, or its problems"`
+	Missing  []string  `json:"missing,omitempty" doc:"volumes and VMs that it names and that do not exist"`
+	Subjects []Subject `json:"subjects" doc:"what it protects"`
 
-	ETag string `json:"etag,omitempty"`
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // Subject is a volume, a VM or the metadata under one policy.
 type Subject struct {
-	Kind     string `json:"kind"` // volume, vm, metadata; repository for the scan of a followed one
-	Name     string `json:"name"`
-	Selected bool   `json:"selected"` // otherwise the policy only has points from earlier
-	State    string `json:"state"`
+	_ struct{} `doc:"a volume, a VM or the metadata under one policy"`
+
+	Kind     string `json:"kind" enum:"volume,vm,metadata,repository" doc:"what it is; a repository is one that the policy follows"`
+	Name     string `json:"name" doc:"name"`
+	Selected bool   `json:"selected" doc:"false if the policy only has points from earlier"`
+	State    string `json:"state" doc:"ok, or its problem"`
 	// The newest good points.
-	Snapshot *PointAge `json:"snapshot,omitempty"`
-	Backup   *PointAge `json:"backup,omitempty"`
+	Snapshot *PointAge `json:"snapshot,omitempty" doc:"its newest good snapshot"`
+	Backup   *PointAge `json:"backup,omitempty" doc:"its newest good backup"`
 
-	SnapshotOverdue bool     `json:"snapshotOverdue"`
-	BackupOverdue   bool     `json:"backupOverdue"`
-	Task            uint64   `json:"task,omitempty"`    // of the run that is under way
-	Waiting         string   `json:"waiting,omitempty"` // why that run makes no progress
-	LastRun         *Outcome `json:"lastRun,omitempty"`
-	Runs            uint64   `json:"runs"`
-	MissedRuns      uint64   `json:"missedRuns"`
+	SnapshotOverdue bool     `json:"snapshotOverdue" doc:"whether a snapshot is overdue"`
+	BackupOverdue   bool     `json:"backupOverdue" doc:"whether a backup is overdue"`
+	Task            uint64   `json:"task,omitempty" doc:"ID of the run that is under way"`
+	Waiting         string   `json:"waiting,omitempty" doc:"why that run makes no progress"`
+	LastRun         *Outcome `json:"lastRun,omitempty" doc:"result of the last run"`
+	Runs            uint64   `json:"runs" doc:"number of runs"`
+	MissedRuns      uint64   `json:"missedRuns" doc:"number of runs that were skipped"`
 
-	DrillOverdue bool     `json:"drillOverdue"`
-	DrillBlocked string   `json:"drillBlocked,omitempty"` // why a drill cannot start now
-	DrillTask    uint64   `json:"drillTask,omitempty"`
-	LastDrill    *Outcome `json:"lastDrill,omitempty"`
-	LastPassed   string   `json:"lastPassed,omitempty"` // when a drill last passed
-	NeedsFull    bool     `json:"needsFullBackup"`      // the newest backup is damaged or wrong, and no full one has followed
+	DrillOverdue bool     `json:"drillOverdue" doc:"whether a drill is overdue"`
+	DrillBlocked string   `json:"drillBlocked,omitempty" doc:"why a drill cannot start now"`
+	DrillTask    uint64   `json:"drillTask,omitempty" doc:"ID of the drill that is under way"`
+	LastDrill    *Outcome `json:"lastDrill,omitempty" doc:"result of the last drill"`
+	LastPassed   string   `json:"lastPassed,omitempty" doc:"when a drill last passed"`
+	NeedsFull    bool     `json:"needsFullBackup" doc:"whether its newest backup is damaged or wrong, and no full one has followed"`
 
-	Damage           string   `json:"damage,omitempty"`           // what the repository has recorded about that backup
-	LastVerification *Outcome `json:"lastVerification,omitempty"` // it has failed only if it could not read everything
+	Damage           string   `json:"damage,omitempty" doc:"why its newest backup is damaged"`
+	LastVerification *Outcome `json:"lastVerification,omitempty" doc:"whether the last verification could read everything"`
 
-	Points []RecoveryPoint `json:"points,omitempty"` // only from `cairn protect show`
+	Points []RecoveryPoint `json:"points,omitempty" doc:"its recovery points; only when one policy is requested"`
 }
 
 // PointAge is a recovery point with its age.
 type PointAge struct {
-	Name       string `json:"name"`
-	Created    string `json:"created"`
-	AgeSeconds int64  `json:"ageSeconds"`
+	_ struct{} `doc:"a recovery point and its age"`
+
+	Name       string `json:"name" doc:"name"`
+	Created    string `json:"created" doc:"when it was created, in RFC 3339"`
+	AgeSeconds int64  `json:"ageSeconds" doc:"its age"`
 }
 
 // Outcome is how a run or a drill has ended.
 type Outcome struct {
-	Task     uint64 `json:"task,omitempty"`
-	Ended    string `json:"ended"`
-	Failed   bool   `json:"failed"`
-	Reason   string `json:"reason,omitempty"`
-	Point    string `json:"point,omitempty"`    // the backup that a drill restored
-	Mismatch bool   `json:"mismatch,omitempty"` // that backup is wrong
+	_ struct{} `doc:"the result of a policy's run or drill"`
+
+	Task     uint64 `json:"task,omitempty" doc:"ID of its task"`
+	Ended    string `json:"ended" doc:"when it ended"`
+	Failed   bool   `json:"failed" doc:"whether it failed"`
+	Reason   string `json:"reason,omitempty" doc:"why it failed"`
+	Point    string `json:"point,omitempty" doc:"the backup that a drill restored"`
+	Mismatch bool   `json:"mismatch,omitempty" doc:"whether the restored backup was wrong"`
 }
 
 // RecoveryPoint is a snapshot or a backup that a policy keeps.
 type RecoveryPoint struct {
-	Kind     string   `json:"kind"` // snapshot, backup
-	Name     string   `json:"name"` // with the subject's name at the time, as NAME@POINT
-	Sequence uint64   `json:"sequence"`
-	Created  string   `json:"created"`
-	Tiers    []string `json:"tiers"`
-	State    string   `json:"state"` // good, drilled, bad, incomplete
+	_ struct{} `doc:"a snapshot or backup that a policy has made"`
+
+	Kind     string   `json:"kind" enum:"snapshot,backup" doc:"what it is"`
+	Name     string   `json:"name" doc:"NAME@POINT, with the subject's name at the time"`
+	Sequence uint64   `json:"sequence" doc:"number of the run that made it"`
+	Created  string   `json:"created" doc:"when it was created, in RFC 3339"`
+	Tiers    []string `json:"tiers" doc:"the retention tiers that keep it"`
+	State    string   `json:"state" enum:"good,drilled,bad,incomplete" doc:"whether it can be trusted"`
 }
 
 // ProtectedVolume has a volume's newest good recovery points.
 type ProtectedVolume struct {
-	ID       uint64    `json:"id"`
-	Name     string    `json:"name"`
-	Policies []string  `json:"policies"`
-	Snapshot *PointAge `json:"snapshot,omitempty"`
-	Backup   *PointAge `json:"backup,omitempty"`
+	_ struct{} `doc:"a volume with its newest good recovery points"`
+
+	ID       uint64    `json:"id" doc:"ID, which is never reused"`
+	Name     string    `json:"name" doc:"name"`
+	Policies []string  `json:"policies" doc:"the policies that select it"`
+	Snapshot *PointAge `json:"snapshot,omitempty" doc:"its newest good snapshot"`
+	Backup   *PointAge `json:"backup,omitempty" doc:"its newest good backup"`
 }
 
 // ViewProtection converts the reply to a query about policies.

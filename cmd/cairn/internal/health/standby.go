@@ -11,23 +11,25 @@ import (
 
 // Standby is a volume or VM that also exists in another cluster.
 type Standby struct {
-	ID          string    `json:"id"`   // the same in all clusters
-	Kind        string    `json:"kind"` // vm, volume
-	Name        string    `json:"name"`
-	Tenant      string    `json:"tenant,omitempty"`
-	State       string    `json:"state"` // see package meta/policy
-	Generation  uint64    `json:"generation"`
-	Policy      string    `json:"policy,omitempty"`
-	Source      string    `json:"sourceCluster,omitempty"`
-	Backup      string    `json:"backup,omitempty"` // that Point equals
-	Point       *PointAge `json:"point,omitempty"`  // with the time of the source's snapshot
-	Overdue     bool      `json:"overdue"`
-	Task        uint64    `json:"task,omitempty"`
-	Problem     string    `json:"problem,omitempty"`
-	Successor   string    `json:"successor,omitempty"`
-	Rival       string    `json:"rivalCluster,omitempty"`
-	Unprotected bool      `json:"unprotected"`
-	Omitted     string    `json:"omitted,omitempty"` // settings that were not taken from the source
+	_ struct{} `doc:"a volume or VM that also exists in another cluster"`
+
+	ID          string    `json:"id" doc:"ID that is the same in all clusters"`
+	Kind        string    `json:"kind" enum:"vm,volume" doc:"what it is"`
+	Name        string    `json:"name" doc:"name"`
+	Tenant      string    `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	State       string    `json:"state" enum:"pending,following,ready,deleted,unfollowed,demoting,demoted,active,split-brain" doc:"its role in this cluster"` // see package meta/policy
+	Generation  uint64    `json:"generation" doc:"number that each promotion raises"`
+	Policy      string    `json:"policy,omitempty" doc:"the policy that updates it"`
+	Source      string    `json:"sourceCluster,omitempty" doc:"ID of the cluster that its data comes from"`
+	Backup      string    `json:"backup,omitempty" doc:"ID of the backup that its last complete point equals"`
+	Point       *PointAge `json:"point,omitempty" doc:"its last complete point, with the time of the source's snapshot"`
+	Overdue     bool      `json:"overdue" doc:"whether its data is more than two intervals old"`
+	Task        uint64    `json:"task,omitempty" doc:"ID of the task that is working on it"`
+	Problem     string    `json:"problem,omitempty" doc:"why it is not being updated"`
+	Successor   string    `json:"successor,omitempty" doc:"ID of the cluster to which it was demoted"`
+	Rival       string    `json:"rivalCluster,omitempty" doc:"ID of the other cluster of a split brain"`
+	Unprotected bool      `json:"unprotected" doc:"whether it is active and no policy backs it up"`
+	Omitted     string    `json:"omitted,omitempty" doc:"the VM's settings and disks that were not taken from the source"`
 }
 
 // Label names the standby in a message or a table.

@@ -14,14 +14,16 @@ import (
 
 // Work is a rebuild, move or backup that is running or has ended recently.
 type Work struct {
-	What      string `json:"what"`
-	State     string `json:"state"` // running, done, failed, broken off, unknown
-	LeftBytes uint64 `json:"leftBytes"`
-	Rate      uint64 `json:"bytesPerSecond"`
-	LeftMs    int64  `json:"leftMs"` // estimated from the rate so far; 0 if unknown or finished
-	TookMs    int64  `json:"tookMs"`
-	SaidMs    int64  `json:"estimatedMs"` // the first estimate of the total duration; 0 if there was none
-	Total     bool   `json:"-"`           // it is the sum of all rebuilds
+	_ struct{} `doc:"a running or recent task, resync or rebuild"`
+
+	What      string `json:"what" doc:"what it does"`
+	State     string `json:"state" doc:"such as running, done, failed or broken off"`
+	LeftBytes uint64 `json:"leftBytes" doc:"bytes that remain to be copied"`
+	Rate      uint64 `json:"bytesPerSecond" doc:"average rate so far"`
+	LeftMs    int64  `json:"leftMs" doc:"estimated time until it is complete; 0 if that is unknown"`
+	TookMs    int64  `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	SaidMs    int64  `json:"estimatedMs" doc:"first estimate of the total duration; 0 if there was none"`
+	Total     bool   `json:"-"` // it is the sum of all rebuilds
 }
 
 // WorkOf collects the tasks of all metadata nodes. Every node sees the same rebuilds, so those are

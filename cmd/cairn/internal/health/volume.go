@@ -47,54 +47,56 @@ func (w *Volume) NoteBad(id uint64, said map[string]*pb.HostStatusReply) {
 
 // Volume is a volume as `-o json` shows it.
 type Volume struct {
+	_ struct{} `doc:"a volume"`
+
 	NoUserData bool `json:"-"` // it needs no backup of its own
 
-	ID        uint64   `json:"id"`
-	Name      string   `json:"name"`
-	SizeBytes uint64   `json:"sizeBytes"`
-	Allocated uint64   `json:"allocatedBytes"` // size of the allocated chunks, counting one replica
-	Trimmed   bool     `json:"-"`              // it has empty chunks, which Allocated omits
-	Replicas  uint32   `json:"replicas"`
-	Wanted    uint32   `json:"replicasWanted,omitempty"` // the replica count that it grows to when enough failure domains exist
-	Domain    string   `json:"failureDomain"`
-	Epoch     uint32   `json:"epoch"`
-	Revision  uint64   `json:"revision"`
-	Holder    string   `json:"attachedOn,omitempty"`
-	Borrowed  bool     `json:"borrowed,omitempty"` // attached temporarily for a command or a maintenance session, and detached afterwards
-	Client    string   `json:"client,omitempty"`   // the external client (not a host) that has it open
-	Unleased  bool     `json:"unleased,omitempty"` // another host can serve that client without waiting for a lease to expire
-	Snapshots []string `json:"snapshots"`
-	Origin    *Origin  `json:"origin,omitempty"` // of a clone
-	Merging   int      `json:"layersToMerge"`    // layers of deleted snapshots
-	State     string   `json:"state"`
-	URI       string   `json:"uri,omitempty"`
-	Created   string   `json:"created"`
-	StallUs   uint64   `json:"maxWriteStallUs"` // the longest write latency since the attach
-	Members   []Member `json:"members"`
+	ID        uint64   `json:"id" doc:"ID, which is never reused"`
+	Name      string   `json:"name" doc:"name"`
+	SizeBytes uint64   `json:"sizeBytes" doc:"size in bytes"`
+	Allocated uint64   `json:"allocatedBytes" doc:"size of the allocated chunks, counting one replica"`
+	Trimmed   bool     `json:"-"` // it has empty chunks, which Allocated omits
+	Replicas  uint32   `json:"replicas" doc:"number of replicas"`
+	Wanted    uint32   `json:"replicasWanted,omitempty" doc:"the replica count that it grows to when enough failure domains exist"`
+	Domain    string   `json:"failureDomain" doc:"what separates its replicas: host, rack or zone"`
+	Epoch     uint32   `json:"epoch" doc:"number that rises with each attach"`
+	Revision  uint64   `json:"revision" doc:"number that rises with each change"`
+	Holder    string   `json:"attachedOn,omitempty" doc:"host that serves the volume; absent if it is detached"`
+	Borrowed  bool     `json:"borrowed,omitempty" doc:"whether it is attached only temporarily, for a command, a repair or a comparison"`
+	Client    string   `json:"client,omitempty" doc:"the external client that has it open"`
+	Unleased  bool     `json:"unleased,omitempty" doc:"whether another host can serve its client without waiting for a lease"`
+	Snapshots []string `json:"snapshots" doc:"names of its snapshots"`
+	Origin    *Origin  `json:"origin,omitempty" doc:"the origin of a clone"`
+	Merging   int      `json:"layersToMerge" doc:"layers of deleted snapshots"`
+	State     string   `json:"state" doc:"such as free, attached or deleted"`
+	URI       string   `json:"uri,omitempty" doc:"its NBD URI on its host"`
+	Created   string   `json:"created" doc:"when it was created, in RFC 3339"`
+	StallUs   uint64   `json:"maxWriteStallUs" doc:"longest write latency since it was attached"`
+	Members   []Member `json:"members" doc:"the stores with its replicas"`
 
 	// Health is set in lists and by `volume show`. It is absent for deleted volumes and in the
 	// results of other commands.
-	Health       string `json:"health,omitempty"`       // healthy, degraded, unavailable; Unknown
-	HealthReason string `json:"healthReason,omitempty"` // why it is not healthy
+	Health       string `json:"health,omitempty" enum:"healthy,degraded,unavailable,unknown" doc:"whether the volume is usable and has all its replicas"`
+	HealthReason string `json:"healthReason,omitempty" doc:"why it is not healthy"`
 	assessed     *pb.VolumeHealth
 
-	Tenant   string            `json:"tenant,omitempty"`
-	Tags     map[string]string `json:"tags,omitempty"`
-	Thick    bool              `json:"thick"`
-	Key      string            `json:"encryptedWith,omitempty"` // name of the key that wraps its data key
-	Qos      *QoS              `json:"qos,omitempty"`
-	Deleted  string            `json:"deleted,omitempty"` // time of deletion
-	PurgeAt  string            `json:"purgeAt,omitempty"` // when a deleted volume is removed permanently
-	Shrunk   uint64            `json:"shrunkFromBytes,omitempty"`
-	UndoTill string            `json:"undoUntil,omitempty"`
+	Tenant   string            `json:"tenant,omitempty" doc:"tenant that it belongs to"`
+	Tags     map[string]string `json:"tags,omitempty" doc:"tags, as names and values"`
+	Thick    bool              `json:"thick" doc:"whether space is reserved for the whole volume"`
+	Key      string            `json:"encryptedWith,omitempty" doc:"name of the key that wraps the volume's keys; absent if it is not encrypted"`
+	Qos      *QoS              `json:"qos,omitempty" doc:"limits and reservations of I/O"`
+	Deleted  string            `json:"deleted,omitempty" doc:"when it was deleted, in RFC 3339"`
+	PurgeAt  string            `json:"purgeAt,omitempty" doc:"when a deleted volume is removed permanently"`
+	Shrunk   uint64            `json:"shrunkFromBytes,omitempty" doc:"its size before a shrink that can be undone"`
+	UndoTill string            `json:"undoUntil,omitempty" doc:"until when the shrink can be undone"`
 
-	Keys           []KeyUse `json:"requiredKeys,omitempty"`         // every wrapping key that it, its snapshots or its origins need
-	KeysUnverified bool     `json:"keysUnverified,omitempty"`       // Keys has not been compared with the headers yet
-	Rekeying       bool     `json:"rekeying,omitempty"`             // a rekey has not rewritten every block yet
-	PartlyPlain    bool     `json:"partlyUnencrypted,omitempty"`    // has blocks that were written before it was encrypted
-	PlainSnapshots []string `json:"unencryptedSnapshots,omitempty"` // of an encrypted volume
+	Keys           []KeyUse `json:"requiredKeys,omitempty" doc:"every key that it, its snapshots or its origins need"`
+	KeysUnverified bool     `json:"keysUnverified,omitempty" doc:"whether requiredKeys has yet to be compared with the headers"`
+	Rekeying       bool     `json:"rekeying,omitempty" doc:"whether a rekey has yet to rewrite some blocks"`
+	PartlyPlain    bool     `json:"partlyUnencrypted,omitempty" doc:"whether it has blocks from before it was encrypted"`
+	PlainSnapshots []string `json:"unencryptedSnapshots,omitempty" doc:"snapshots from before it was encrypted"`
 
-	HeaderAuthenticated bool `json:"headerAuthenticated,omitempty"` // hosts refuse an encryption header that a store has changed
+	HeaderAuthenticated bool `json:"headerAuthenticated,omitempty" doc:"whether hosts refuse an encryption header that a store has changed"`
 
 	counts state.SnapshotCounts
 	layers int
@@ -106,19 +108,19 @@ type Volume struct {
 	tailNotRekeyed bool // a rekey skipped the part that a shrink cut off
 	wasPlain       bool // it held data before it was encrypted
 
-	Recovered *Recovered `json:"recovered,omitempty"` // until `cairn volume trust`
-	DataLoss  string     `json:"dataLoss,omitempty"`  // when a loss was last accepted for it, or for the snapshot that it was cloned from
+	Recovered *Recovered `json:"recovered,omitempty" doc:"its last forced recovery"` // until `cairn volume trust`
+	DataLoss  string     `json:"dataLoss,omitempty" doc:"when a loss was last accepted for it, or for the snapshot that it was cloned from, in RFC 3339"`
 
-	lost        uint64               `json:"-"`                // chunks without an in-sync replica, according to its gateway
-	errorCount  uint64               `json:"-"`                // client requests that failed
-	lastErrorAt int64                `json:"-"`                // time of the last failure, in Unix nanoseconds
-	lastError   string               `json:"-"`                // the error of the last failure
-	attachment  *pb.AttachmentStatus `json:"-"`                // what its gateway reports; nil if it was not queried
-	full        uint64               `json:"-"`                // writes that are waiting for free space
-	fullOn      []string             `json:"-"`                // the hosts whose stores are full
-	Closed      bool                 `json:"closed,omitempty"` // restored from a metadata backup, and waiting for `cairn volume trust`
+	lost        uint64               `json:"-"` // chunks without an in-sync replica, according to its gateway
+	errorCount  uint64               `json:"-"` // client requests that failed
+	lastErrorAt int64                `json:"-"` // time of the last failure, in Unix nanoseconds
+	lastError   string               `json:"-"` // the error of the last failure
+	attachment  *pb.AttachmentStatus `json:"-"` // what its gateway reports; nil if it was not queried
+	full        uint64               `json:"-"` // writes that are waiting for free space
+	fullOn      []string             `json:"-"` // the hosts whose stores are full
+	Closed      bool                 `json:"closed,omitempty" doc:"whether it was restored from a metadata backup and has yet to be trusted"`
 
-	ETag string `json:"etag,omitempty"`
+	ETag string `json:"etag,omitempty" doc:"identifies the object and its settings, for If-Match"`
 }
 
 // Admin fills in the volume's administrative settings and health from its metadata record.
@@ -131,7 +133,7 @@ func (w *Volume) Admin(v *pb.Volume) {
 	w.Client, w.Unleased = v.Client, v.Unleased
 	w.Health, w.HealthReason, w.assessed = v.Health.GetState(), v.Health.GetReason(), v.Health
 	if q := v.Qos; q != nil {
-		w.Qos = &QoS{q.IopsMax, q.BytesPerSecondMax, q.BurstMs, q.IopsMin, q.BytesPerSecondMin}
+		w.Qos = &QoS{IOPS: q.IopsMax, Bandwidth: q.BytesPerSecondMax, BurstMs: q.BurstMs, MinIOPS: q.IopsMin, MinBandwidth: q.BytesPerSecondMin}
 	}
 	if v.DeletedUnixNs > 0 {
 		w.Deleted, w.PurgeAt, w.State = units.Time(v.DeletedUnixNs), units.Time(v.PurgeUnixNs), "deleted"
@@ -140,7 +142,7 @@ func (w *Volume) Admin(v *pb.Volume) {
 		w.UndoTill = units.Time(v.UndoUnixNs)
 	}
 	if r := v.Recovered; r != nil {
-		w.Recovered = &Recovered{units.Time(r.UnixNs), r.Who, r.Token, r.Loss}
+		w.Recovered = &Recovered{Time: units.Time(r.UnixNs), Who: r.Who, Token: r.Token, Loss: r.Loss}
 	}
 	if v.DataLoss != nil {
 		w.DataLoss = units.Time(v.DataLoss.UnixNs)

@@ -12,18 +12,22 @@ import (
 
 // Space is what the stores that are up and not retired can hold.
 type Space struct {
-	Raw        uint64         `json:"rawBytes"`    // their size
-	Usable     uint64         `json:"usableBytes"` // what they take in all, counting every replica
-	ByReplicas []ReplicaSpace `json:"byReplicas"`  // from 1 replica up to the number of hosts with stores, at most 5
+	_ struct{} `doc:"the cluster's space"`
+
+	Raw        uint64         `json:"rawBytes" doc:"size of the stores on their disks"`
+	Usable     uint64         `json:"usableBytes" doc:"what the stores take in all, counting every replica"`
+	ByReplicas []ReplicaSpace `json:"byReplicas" doc:"the space for each number of replicas, from 1 to at most 5"` // from 1 replica up to the number of hosts with stores, at most 5
 }
 
 // ReplicaSpace is the space for volumes with one replica count, as their users count it.
 type ReplicaSpace struct {
-	Replicas  int      `json:"replicas"`
-	Effective uint64   `json:"effectiveBytes"` // what would fit if the stores were empty
-	Writable  uint64   `json:"writableBytes"`  // new data that still fits
-	LimitedBy []string `json:"limitedBy"`      // hosts that are full then, fullest first; empty if all are
-	Degraded  bool     `json:"degraded"`       // too few hosts are up, so new data gets fewer replicas
+	_ struct{} `doc:"the space for volumes with a number of replicas"`
+
+	Replicas  int      `json:"replicas" doc:"number of replicas"`
+	Effective uint64   `json:"effectiveBytes" doc:"data that would fit if the stores were empty"`
+	Writable  uint64   `json:"writableBytes" doc:"new data that still fits"`
+	LimitedBy []string `json:"limitedBy" doc:"hosts that would be full first; empty if all would"` // hosts that are full then, fullest first; empty if all are
+	Degraded  bool     `json:"degraded" doc:"whether too few hosts are up for all replicas"`       // too few hosts are up, so new data gets fewer replicas
 }
 
 const listedReplicas = 5

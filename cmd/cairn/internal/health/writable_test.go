@@ -33,7 +33,7 @@ func TestSpaceOf(t *testing.T) {
 	} {
 		hosts := hostsWithRoom(800, 800, 50)
 		c.change(hosts)
-		if got := fmt.Sprint(SpaceOf(hosts)); got != c.want {
+		if got := strings.ReplaceAll(fmt.Sprint(SpaceOf(hosts)), "{} ", ""); got != c.want { // without the blank fields
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}

@@ -27,13 +27,15 @@ type LoadCounts struct {
 
 // Load is the average use of CPU, memory and network over an interval. Unknown values are nil.
 type Load struct {
-	At         int64    `json:"at"`
-	Seconds    float32  `json:"seconds"`
-	CPU        *float32 `json:"cpuPercent,omitempty"`
-	MemoryUsed *float32 `json:"memoryUsedBytes,omitempty"`
-	Memory     *float32 `json:"memoryBytes,omitempty"`
-	Received   *float32 `json:"receivedBytesPerSecond,omitempty"`
-	Sent       *float32 `json:"sentBytesPerSecond,omitempty"`
+	_ struct{} `doc:"the use of CPU, memory and network in an interval; unknown values are absent"`
+
+	At         int64    `json:"at" doc:"end of the interval, in Unix seconds"`
+	Seconds    float32  `json:"seconds" doc:"length of the interval"`
+	CPU        *float32 `json:"cpuPercent,omitempty" doc:"busy share of all CPUs; for a VM, of its vCPUs, which QEMU's own work can take above 100"`
+	MemoryUsed *float32 `json:"memoryUsedBytes,omitempty" doc:"memory that is not available; for a VM, the resident memory of its QEMU"`
+	Memory     *float32 `json:"memoryBytes,omitempty" doc:"memory of the machine, or of the guest"`
+	Received   *float32 `json:"receivedBytesPerSecond,omitempty" doc:"incoming traffic of the physical interfaces, or of a VM's bridged NICs"`
+	Sent       *float32 `json:"sentBytesPerSecond,omitempty" doc:"outgoing traffic, likewise"`
 }
 
 // loadPoint is a Load as it is kept and saved.
@@ -139,7 +141,7 @@ func (cs loadCharts) points(key string, now, seconds int64) []Load {
 	if s := cs[key]; s != nil {
 		for _, p := range s.points(now, seconds) {
 			v := p.Values
-			out = append(out, Load{p.At, p.Seconds, known(v[cpuPercent]), known(v[memoryUsed]), known(v[memoryTotal]), known(v[received]), known(v[sent])})
+			out = append(out, Load{At: p.At, Seconds: p.Seconds, CPU: known(v[cpuPercent]), MemoryUsed: known(v[memoryUsed]), Memory: known(v[memoryTotal]), Received: known(v[received]), Sent: known(v[sent])})
 		}
 	}
 	return out

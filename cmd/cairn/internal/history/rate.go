@@ -26,21 +26,23 @@ type Space struct{ Used, Capacity uint64 }
 
 // Rate is the average I/O per second over an interval, with the space at its end.
 type Rate struct {
-	At         int64   `json:"at"`      // end of the interval, in Unix seconds
-	Seconds    float32 `json:"seconds"` // length of the interval
-	Reads      float32 `json:"readsPerSecond"`
-	Writes     float32 `json:"writesPerSecond"`
-	ReadBytes  float32 `json:"readBytesPerSecond"`
-	WriteBytes float32 `json:"writeBytesPerSecond"`
-	ReadUs     float32 `json:"readUs"` // mean latency
-	WriteUs    float32 `json:"writeUs"`
+	_ struct{} `doc:"the I/O of an interval, and the space at its end"`
 
-	ReadP50Us  float32 `json:"readP50Us,omitempty"`
-	ReadP99Us  float32 `json:"readP99Us,omitempty"`
-	WriteP50Us float32 `json:"writeP50Us,omitempty"`
-	WriteP99Us float32 `json:"writeP99Us,omitempty"`
-	Used       float32 `json:"usedBytes,omitempty"`
-	Capacity   float32 `json:"capacityBytes,omitempty"`
+	At         int64   `json:"at" doc:"end of the interval, in Unix seconds"`
+	Seconds    float32 `json:"seconds" doc:"length of the interval"`
+	Reads      float32 `json:"readsPerSecond" doc:"read IOPS"`
+	Writes     float32 `json:"writesPerSecond" doc:"write IOPS"`
+	ReadBytes  float32 `json:"readBytesPerSecond" doc:"read throughput"`
+	WriteBytes float32 `json:"writeBytesPerSecond" doc:"write throughput"`
+	ReadUs     float32 `json:"readUs" doc:"mean read latency"`
+	WriteUs    float32 `json:"writeUs" doc:"mean write latency"`
+
+	ReadP50Us  float32 `json:"readP50Us,omitempty" doc:"median read latency; in a 5-minute point the highest of its intervals; for a store, of its own requests to the device"`
+	ReadP99Us  float32 `json:"readP99Us,omitempty" doc:"99th percentile of the read latency, likewise"`
+	WriteP50Us float32 `json:"writeP50Us,omitempty" doc:"median write latency; in a 5-minute point the highest of its intervals; for a store, of its own requests to the device"`
+	WriteP99Us float32 `json:"writeP99Us,omitempty" doc:"99th percentile of the write latency, likewise"`
+	Used       float32 `json:"usedBytes,omitempty" doc:"space in use; for a volume, its data on all replicas"`
+	Capacity   float32 `json:"capacityBytes,omitempty" doc:"capacity; for the cluster, at the default number of replicas"`
 }
 
 // Minus returns the I/O since an earlier sample. If the counters were reset in between, that is all of c.

@@ -24,20 +24,22 @@ type Store struct {
 
 // Rebuild is a current or past resync of a replica, or the evacuation or rebuild of a store.
 type Rebuild struct {
-	Volume  string `json:"volume"` // "" if all data moves off the store
-	Host    string `json:"host"`
-	Store   string `json:"store"`
-	Lost    bool   `json:"lost"`  // the store is offline, and its data is rebuilt from other replicas
-	State   string `json:"state"` // running, done, broken off, unknown
-	Began   int64  `json:"began"` // Unix seconds
-	TookMs  int64  `json:"tookMs"`
-	Bytes   uint64 `json:"sentBytes"`
-	Percent uint64 `json:"percent"`
-	LeftMs  int64  `json:"leftMs"`      // estimated from the rate so far; 0 if unknown or finished
-	SaidMs  int64  `json:"estimatedMs"` // the first estimate of the total duration; 0 if there was none
+	_ struct{} `doc:"a resync of a replica, or the drain or rebuild of a store"`
 
-	LeftBytes uint64 `json:"leftBytes"`      // for a resync, assuming that the remaining chunks differ as much as the earlier ones
-	Rate      uint64 `json:"bytesPerSecond"` // average since it began
+	Volume  string `json:"volume" doc:"name of the volume; empty if all data moves off the store"`
+	Host    string `json:"host" doc:"name of the host"`
+	Store   string `json:"store" doc:"ID of the store"`
+	Lost    bool   `json:"lost" doc:"whether the store is offline, so that its data comes from other replicas"`
+	State   string `json:"state" enum:"running,done,broken off,unknown" doc:"its state"`
+	Began   int64  `json:"began" doc:"when it began, in Unix seconds"`
+	TookMs  int64  `json:"tookMs" doc:"duration, or the time so far if it has not ended"`
+	Bytes   uint64 `json:"sentBytes" doc:"bytes copied so far"`
+	Percent uint64 `json:"percent" doc:"how much is done"`
+	LeftMs  int64  `json:"leftMs" doc:"estimated time until it is complete; 0 if that is unknown"`
+	SaidMs  int64  `json:"estimatedMs" doc:"first estimate of the total duration; 0 if there was none"`
+
+	LeftBytes uint64 `json:"leftBytes" doc:"bytes that remain to be copied"` // for a resync, assuming that the remaining chunks differ as much as the earlier ones
+	Rate      uint64 `json:"bytesPerSecond" doc:"average rate so far"`
 }
 
 // note records the progress. left and all may be in any common unit.

@@ -12,9 +12,11 @@ const (
 
 // Trend is the growth of the space in use, for volumes with the default number of replicas.
 type Trend struct {
-	ObservedSeconds int64 `json:"observedSeconds"`
-	BytesPerDay     int64 `json:"bytesPerDay"`
-	FullInSeconds   int64 `json:"fullInSeconds,omitempty"`
+	_ struct{} `doc:"the growth of the space in use"`
+
+	ObservedSeconds int64 `json:"observedSeconds" doc:"the period that was observed, at most a week"`
+	BytesPerDay     int64 `json:"bytesPerDay" doc:"growth; negative if the usage shrinks"`
+	FullInSeconds   int64 `json:"fullInSeconds,omitempty" doc:"time until no space is left at that rate; absent if that is more than ten years"`
 }
 
 // Trend returns the cluster's growth up to now, and how long free bytes last at that rate. It returns

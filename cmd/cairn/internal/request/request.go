@@ -14,6 +14,8 @@
 //	sample   value in the OpenAPI document's example of the command
 //	typical  the example has this field although it is optional
 //
+// The type of a response has `doc` and `enum` tags too, and its own description in the `doc` tag of a blank first field.
+//
 // The forms of a flag are:
 //
 //	size, rate   a number of bytes, or of bytes per second, with a unit
