@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/internal/resolve"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -28,6 +29,8 @@ const (
 
 // SetAuthentication changes the cluster's mode of authentication.
 type SetAuthentication struct {
+	request.Acts
+
 	Mode      string `json:"mode" enum:"accept,require" doc:"whether connections without a credential are accepted or rejected"`
 	Reconnect bool   `json:"reconnect,omitempty" flag:"reconnect" doc:"close unauthenticated connections, one machine at a time, and wait until none is left"`
 }

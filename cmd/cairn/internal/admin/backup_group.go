@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -18,6 +19,8 @@ import (
 
 // CreateBackup describes a backup of one or more volumes.
 type CreateBackup struct {
+	request.Acts
+
 	Volumes []string `json:"volumes" doc:"volumes, which are snapshotted at the same instant"`
 	// Location is, for Create, where Open looks, as the user wrote it; it may be empty.
 	Location string `json:"-" path:"name" doc:"name of the repository"`

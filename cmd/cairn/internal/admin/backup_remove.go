@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -28,6 +29,8 @@ func CheckBackupNames(names []string) error {
 
 // RemoveBackups holds the options for deleting backups.
 type RemoveBackups struct {
+	request.Removes
+
 	BreakLock bool `json:"-"`
 	Force     bool `json:"-" query:"force" flag:"force" doc:"also delete backups that a policy keeps, except its newest good one; needs the admin role"`
 }

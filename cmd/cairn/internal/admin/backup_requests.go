@@ -7,6 +7,7 @@ import (
 	"cmp"
 
 	"github.com/cairnstore/cairn/chunk/copier"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -62,6 +63,8 @@ func (o RestoreOptions) arguments(from, name string, tenant *string) (RestoreBac
 
 // RestoreNewVolume describes the restore of a backup to a new volume.
 type RestoreNewVolume struct {
+	request.Creates `unless:"into"`
+
 	Backup string  `json:"backup" doc:"VOLUME@ID, or VOLUME for its latest backup"`
 	Name   string  `json:"name" doc:"name of the new volume"`
 	Tenant *string `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the volume, or '' for none (default: the original's)"`
@@ -70,6 +73,8 @@ type RestoreNewVolume struct {
 
 // RestoreNewVM describes the restore of a backup to a new VM.
 type RestoreNewVM struct {
+	request.Creates `unless:"into"`
+
 	Backup       string `json:"backup" doc:"VM@ID, or VM for its latest backup"`
 	Name         string `json:"name,omitempty" doc:"name of the new VM (default: the original's)"`
 	NewAddresses bool   `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/copier"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
@@ -31,6 +32,8 @@ type Swept struct {
 
 // SweepRepository holds the options of a sweep. It is also the stored arguments of its task.
 type SweepRepository struct {
+	request.Acts
+
 	BreakLock bool `json:"-"`
 	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"give up on backups of which only data is left, on killed sweeps, and on other clusters' restores of deleted backups; only if the repository is complete, and no other sweep or deletion is running or suspended"`
 }

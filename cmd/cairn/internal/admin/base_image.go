@@ -9,7 +9,6 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
@@ -52,6 +51,8 @@ func OfImages(v *pb.Volume) bool {
 
 // ImportImage describes a new base image.
 type ImportImage struct {
+	request.Creates
+
 	Name     string `json:"name" doc:"name"`
 	Path     string `json:"url" sample:"https://example.net/debian.qcow2" doc:"HTTP or HTTPS URL without a password or a query, which a host downloads"`
 	SHA256   string `json:"sha256,omitempty" flag:"sha256" doc:"expected SHA-256 checksum of the file"`
@@ -156,14 +157,21 @@ func (s ImageService) Each(ctx context.Context, take func(Golden)) error {
 	return s.eachShared(ctx, "", each)
 }
 
+// RemoveImage names the image to delete.
+type RemoveImage struct {
+	request.Removes `kind:"image"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove removes a base image that has no clones.
-func (s ImageService) Remove(ctx context.Context, name string, keep time.Duration) error {
-	v, err := s.find(ctx, name)
+func (s ImageService) Remove(ctx context.Context, r RemoveImage) error {
+	v, err := s.find(ctx, r.Name)
 	if err != nil {
 		return err
 	}
 	if s.Meta.ForTenant() && v.Tenant == "" {
 		return status.Errorf(status.Permission, "image %s is only shared with your tenant: ask an operator to remove it", v.Name)
 	}
-	return s.Volumes().Remove(ctx, RemoveVolume{Name: name, Keep: request.Span(keep)})
+	return s.Volumes().Remove(ctx, RemoveVolume{Name: r.Name, Keep: request.Span(DefaultKeep)})
 }

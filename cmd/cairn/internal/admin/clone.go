@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -14,6 +15,8 @@ import (
 
 // CloneSnapshot describes a new volume that starts as a copy-on-write clone of a snapshot.
 type CloneSnapshot struct {
+	request.Creates
+
 	Volume    string  `json:"-" path:"name" doc:"name"`
 	Snapshot  string  `json:"-" path:"snapshot" doc:"snapshot name"`
 	Name      string  `json:"name" doc:"name of the new volume"`
@@ -33,6 +36,8 @@ func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume
 
 // FlattenVolume names a clone to flatten.
 type FlattenVolume struct {
+	request.Acts
+
 	Name          string `json:"-" path:"name" doc:"name"`
 	DropSnapshots bool   `json:"dropSnapshots,omitempty" flag:"drop-snapshots" doc:"delete the snapshots that backups, policies and rollbacks own; the next backup then reads the whole volume"`
 }

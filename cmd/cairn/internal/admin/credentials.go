@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -98,6 +99,8 @@ func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Comm
 
 // SetRole changes a user's role.
 type SetRole struct {
+	request.Sets `kind:"user"`
+
 	Name  string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
 	Role  string `json:"role" flag:"role" enum:"viewer,operator,admin,metrics,attach" doc:"new role: admin, attach, metrics, operator, viewer"`
 	Force bool   `json:"force,omitempty" flag:"force" doc:"even if no administrator remains"`
@@ -117,6 +120,8 @@ func (s UserService) SetRole(ctx context.Context, r SetRole) error {
 
 // RevokeCredential names a credential to revoke.
 type RevokeCredential struct {
+	request.Removes `kind:"credential"`
+
 	ID    string `json:"-" path:"id" doc:"ID of a credential, API token or unused login token"`
 	Force bool   `json:"-" query:"force" flag:"force" doc:"even if no administrator remains"`
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -87,6 +88,8 @@ func keyState(has, want string) string {
 
 // AdoptKey names a host's encryption key.
 type AdoptKey struct {
+	request.Acts
+
 	Name string `json:"-" path:"name" doc:"name"`
 	Host string `json:"host" flag:"host,required" doc:"host that has the correct key"`
 }

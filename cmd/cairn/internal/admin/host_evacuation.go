@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -16,6 +17,8 @@ import (
 
 // Evacuation holds the options of a drain or a maintenance.
 type Evacuation struct {
+	request.Acts
+
 	Name         string `json:"-" path:"name" doc:"name"`
 	AllowRestart bool   `json:"allowRestart,omitempty" flag:"allow-restart" doc:"shut down the VMs that cannot migrate live, and start them on other hosts"`
 	DryRun       bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"only report what would move and what would stay"`

@@ -7,6 +7,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/internal/risk"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -15,6 +16,8 @@ import (
 
 // LoseHost names a host that will not return.
 type LoseHost struct {
+	request.Acts
+
 	Name   string `json:"-" path:"name" doc:"name"`
 	DryRun bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"only report what would happen to each volume"`
 	Accept string `json:"accept,omitempty" flag:"accept" doc:"token of the preview whose data loss you accept"`

@@ -17,6 +17,8 @@ import (
 
 // Maintenance describes a planned downtime of a host's machine.
 type Maintenance struct {
+	request.Acts
+
 	Evacuation
 	For          request.Span `json:"for,omitempty" flag:"for" typical:"true" sample:"30m" doc:"duration of the maintenance, such as 30m or 2h"`
 	End          bool         `json:"end,omitempty" flag:"end" doc:"end the maintenance now"`

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -151,6 +152,8 @@ func (s HostService) Resume(ctx context.Context, name string) error {
 
 // RemoveHost names a host that leaves the cluster.
 type RemoveHost struct {
+	request.Removes `kind:"host"`
+
 	Name      string `json:"-" path:"name" doc:"name"`
 	ForgetKey bool   `json:"-" query:"forgetKey" flag:"forget-key" doc:"remove it although no other host has an encryption key that volumes need"`
 }
@@ -167,6 +170,8 @@ func (s HostService) Remove(ctx context.Context, r RemoveHost) error {
 
 // CreateHostToken describes a join token for hosts.
 type CreateHostToken struct {
+	request.Acts
+
 	Uses         uint32   `json:"uses,omitempty" flag:"uses" default:"1" doc:"number of hosts that may join with the token"`
 	ValidSeconds uint32   `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the token"`
 	Host         string   `json:"for,omitempty" flag:"for" doc:"existing host that gets a new key"`

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -12,6 +13,8 @@ import (
 
 // ShareImage describes who may use an image.
 type ShareImage struct {
+	request.Sets `kind:"image"`
+
 	Name    string   `json:"-" path:"name" doc:"name"`
 	Tenants []string `json:"tenants,omitempty" flag:"tenant,list" doc:"tenants that may use it"`
 	All     bool     `json:"all,omitempty" flag:"all" doc:"share it with all tenants, including future ones"`

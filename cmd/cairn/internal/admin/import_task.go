@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/image"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -22,6 +23,8 @@ import (
 
 // ImportVolume describes the volume that an import creates.
 type ImportVolume struct {
+	request.Creates
+
 	Name      string `json:"name" doc:"name"`
 	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"size of the volume (default: the size of the image)"`
 	Replicas  uint32 `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -16,6 +17,8 @@ import (
 
 // CreateNodeToken describes a join token for a metadata node.
 type CreateNodeToken struct {
+	request.Acts
+
 	Replaces     string `json:"for,omitempty" flag:"for" doc:"name of the dead node that the new node reuses"`
 	ValidSeconds uint32 `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the token"`
 }
@@ -27,6 +30,8 @@ func (s MetaNodeService) CreateToken(ctx context.Context, r CreateNodeToken) (st
 
 // AddNode describes a new metadata node.
 type AddNode struct {
+	request.Creates `unless:"replace"`
+
 	API     string `json:"api" flag:"api,required" sample:"10.0.0.4:7100" doc:"API address of the new node, which must be running"`
 	Replace string `json:"replace,omitempty" flag:"replace" doc:"dead node that the new node replaces"`
 }
@@ -59,9 +64,16 @@ func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
 	return err
 }
 
+// RemoveNode names the metadata node to remove.
+type RemoveNode struct {
+	request.Removes `kind:"metadata node"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove permanently removes a metadata node.
-func (s MetaNodeService) Remove(ctx context.Context, name string) error {
-	nodes, err := s.Meta.RemoveNode(ctx, name)
+func (s MetaNodeService) Remove(ctx context.Context, r RemoveNode) error {
+	nodes, err := s.Meta.RemoveNode(ctx, r.Name)
 	if err == nil {
 		s.reportQuorum(nodes)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -214,9 +215,16 @@ func (s NotifyService) changed(ctx context.Context, old *pb.NotifyTarget, r Noti
 	return rep.Target, status.New(status.Kind(rep.Status), rep.Detail)
 }
 
+// RemoveNotifyTarget names the target to remove.
+type RemoveNotifyTarget struct {
+	request.Removes `kind:"notification target"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove removes a target.
-func (s NotifyService) Remove(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{Name: name}}})
+func (s NotifyService) Remove(ctx context.Context, r RemoveNotifyTarget) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{Name: r.Name}}})
 }
 
 // NotifyTest is the result of a successful test.

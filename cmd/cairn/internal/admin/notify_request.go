@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -37,18 +38,24 @@ type NotifySettings struct {
 
 // AddNotifyTarget requests a new target.
 type AddNotifyTarget struct {
+	request.Creates
+
 	Name string `json:"name" doc:"name of the target"`
 	NotifySettings
 }
 
 // SetNotifyTarget requests a change of a target.
 type SetNotifyTarget struct {
+	request.Sets `kind:"notification target"`
+
 	Name string `json:"-" path:"name" doc:"name of the target"`
 	NotifySettings
 }
 
 // TestNotifyTarget requests a test message.
 type TestNotifyTarget struct {
+	request.Acts
+
 	Name     string `json:"-" path:"name" doc:"name of the target"`
 	AllNodes bool   `json:"allNodes,omitempty" flag:"all-nodes" doc:"send one message from each metadata node, not only from the leader"`
 }

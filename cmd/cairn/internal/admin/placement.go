@@ -148,6 +148,8 @@ func tieringRule(v Policy) string {
 
 // SetPlacement changes the scheduler's settings. A nil field keeps its value.
 type SetPlacement struct {
+	request.Sets `kind:"placement"`
+
 	Policy     *string `json:"policy,omitempty" flag:"policy" typical:"true" enum:"near-data,fewest-hosts,most-headroom,even,local,min,max,balanced" doc:"placement policy: near-data (or local), fewest-hosts (min), most-headroom (max) or even (balanced)"`
 	Order      *string `json:"order,omitempty" flag:"order" enum:"first-come,shortest-first,fair,priority,fifo,sjf" doc:"queue order: first-come (or fifo), shortest-first (sjf), fair (round-robin by tenant weight) or priority"`
 	Age        *uint64 `json:"ageMs,omitempty" flag:"age,ms" doc:"longest wait behind shorter jobs, for shortest-first (default 1h)"`
@@ -203,6 +205,8 @@ func msOr[N uint64 | int64](given *N, otherwise int64) int64 {
 
 // Rebalance limits the moves of one rebalancing.
 type Rebalance struct {
+	request.Acts
+
 	DryRun bool   `json:"dryRun,omitempty" flag:"dry-run" doc:"show the plan and its cost without changing anything"`
 	Data   bool   `json:"data,omitempty" flag:"data" doc:"move only data, not VMs"`
 	Moves  uint32 `json:"moves,omitempty" flag:"moves" doc:"maximum number of VMs to move (default 16)"`

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -31,6 +32,8 @@ const (
 
 // SetPolicy describes changes to a policy. A nil field keeps its value, and an empty one clears it.
 type SetPolicy struct {
+	request.Creates `kind:"policy"`
+
 	Name               string     `json:"-" path:"name" doc:"name of the policy"`
 	Volumes            []string   `json:"volumes,omitempty" flag:"volume,list" doc:"volumes to protect, separated by commas"`
 	VMs                []string   `json:"vms,omitempty" flag:"vm,list" doc:"VMs to protect, separated by commas"`
@@ -283,6 +286,8 @@ func (s PolicyService) Pause(ctx context.Context, name string, paused bool) (*he
 
 // RemovePolicy describes the removal of a policy.
 type RemovePolicy struct {
+	request.Removes `kind:"policy"`
+
 	Name          string `json:"-" path:"name" doc:"name of the policy"`
 	DropSnapshots bool   `json:"-" query:"dropSnapshots" flag:"drop-snapshots" doc:"also delete the policy's snapshots"`
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -22,6 +23,8 @@ const policyPoll, policyPollPerSubject = 250 * time.Millisecond, 2 * time.Millis
 
 // RequestRuns asks for a run, or a drill, of a policy's subjects.
 type RequestRuns struct {
+	request.Acts
+
 	Policy string   `json:"-" path:"name" doc:"name of the policy"`
 	Names  []string `json:"names,omitempty" doc:"volumes, VMs or metadata (default: all that the policy selects)"`
 	Drill  bool     `json:"-"`

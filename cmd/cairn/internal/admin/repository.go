@@ -14,6 +14,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -120,6 +121,8 @@ func (s RepositoryService) query(ctx context.Context, q *pb.RepositoryQuery) (*p
 
 // RemoveRepository names a repository whose registration ends.
 type RemoveRepository struct {
+	request.Removes `kind:"repository"`
+
 	Name      string `json:"-" path:"name" doc:"name"`
 	ForgetKey bool   `json:"-" query:"forgetKey" flag:"forget-key" doc:"delete the cluster's copy of an encrypted repository's key; only its recovery phrase or passphrase then opens it"`
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -42,6 +43,8 @@ func (a RepoConnection) passphrase() *backup.Passphrase {
 
 // AddRepository describes a repository to register.
 type AddRepository struct {
+	request.Creates
+
 	Name        string   `json:"name" doc:"name of the repository"`
 	URL         string   `json:"url" doc:"an absolute path on the hosts, or s3://BUCKET[/PREFIX]"`
 	Hosts       []string `json:"hosts" flag:"hosts,list" doc:"hosts that can reach the repository and run its tasks, separated by commas, or \"all\" for the current ones"`
@@ -299,6 +302,8 @@ func (s RepositoryService) checkHosts(ctx context.Context, row *pb.Repository) e
 
 // SetRepository describes changes to a registered repository. Nil or empty fields stay as they are.
 type SetRepository struct {
+	request.Sets `kind:"repository" unless:"credentials url key"`
+
 	Name        string   `json:"-" path:"name" doc:"name of the repository"`
 	Hosts       []string `json:"hosts,omitempty" flag:"hosts,list" doc:"hosts that can reach the repository and run its tasks, separated by commas, or \"all\" for the current ones"`
 	Tenant      *string  `json:"tenant,omitempty" flag:"tenant" doc:"tenant whose users may use the repository; it then takes only that tenant's volumes; '' for none"`

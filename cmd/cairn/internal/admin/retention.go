@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -23,6 +24,8 @@ func (s VolumeService) Retention(ctx context.Context) (Retention, error) {
 
 // SetRetention changes the minimum undelete period.
 type SetRetention struct {
+	request.Sets `kind:"retention"`
+
 	MinimumSeconds *uint32 `json:"minimumSeconds" flag:"minimum,seconds" doc:"the new period, such as 12h or 7d; 0 for none"`
 }
 

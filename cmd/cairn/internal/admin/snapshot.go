@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -67,6 +68,8 @@ type Taken struct {
 
 // CreateSnapshot describes a snapshot of one or more volumes.
 type CreateSnapshot struct {
+	request.Creates
+
 	Volumes []string `json:"volumes" doc:"volumes to snapshot at the same instant"`
 	Name    string   `json:"name,omitempty" flag:"name" doc:"name of the snapshot (default: the current time)"`
 }
@@ -334,6 +337,8 @@ type SnapshotKey struct {
 
 // RemoveSnapshots describes the deletion of snapshots.
 type RemoveSnapshots struct {
+	request.Removes `kind:"snapshot"`
+
 	Snapshots []string `json:"-"` // each as VOLUME@NAME
 	Wait      bool     `json:"-" query:"wait" flag:"wait" doc:"wait until the space is reclaimed"`
 	Force     bool     `json:"-" query:"force" flag:"force" doc:"delete even if a client is reading the snapshot"`

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -17,6 +18,8 @@ import (
 
 // SnapshotHold names a hold on a snapshot.
 type SnapshotHold struct {
+	request.Sets `kind:"snapshot"`
+
 	Volume   string `json:"-" path:"name" doc:"name"`
 	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
 	Hold     string `json:"hold,omitempty" flag:"name" default:"keep" doc:"name of the hold"`

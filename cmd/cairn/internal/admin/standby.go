@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
@@ -29,6 +30,8 @@ func (s *Session) Standbys() StandbyService { return StandbyService{s} }
 
 // Promote selects the standbys to promote.
 type Promote struct {
+	request.Acts
+
 	Names []string `json:"names,omitempty" doc:"VMs or volumes"`
 	All   bool     `json:"all,omitempty" flag:"all" doc:"all standbys, except those that were deleted at the source or demoted here"`
 	Force bool     `json:"force,omitempty" flag:"force" doc:"use the last complete point, without a final backup; this does not stop the other cluster"`
@@ -36,6 +39,8 @@ type Promote struct {
 
 // Demote selects the volumes and VMs to demote.
 type Demote struct {
+	request.Acts
+
 	Names      []string `json:"names,omitempty" doc:"stopped VMs or detached volumes"`
 	All        bool     `json:"all,omitempty" flag:"all" doc:"all VMs and volumes that a policy backs up, or that were promoted here"`
 	To         string   `json:"to,omitempty" flag:"to" doc:"id of the cluster that takes over"`
@@ -88,6 +93,8 @@ func mayHaveOwnData(s *pb.Standby) bool {
 
 // RemoveStandby describes the deletion of a standby.
 type RemoveStandby struct {
+	request.Removes `kind:"standby"`
+
 	Name  string `json:"-" path:"name" doc:"name of the standby"`
 	Force bool   `json:"-" query:"force" flag:"force" doc:"also if it was demoted, and still holds this cluster's own data"`
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -176,17 +177,33 @@ func (s RoutingService) Query(ctx context.Context, h *pb.Host, into any, call me
 	return nil
 }
 
+// AddRoute describes a static route.
+type AddRoute struct {
+	request.Creates
+
+	Host  string `json:"-" path:"name" doc:"name"`
+	Route string `json:"route" sample:"10.255.0.9 via 10.101.1.0 dev s1" doc:"the route as ip-route(8) writes it: DESTINATION [via ADDRESS] dev LINK [nexthop …]"`
+}
+
 // AddRoute adds a persistent static route on a host, or replaces the route to that destination.
-func (s RoutingService) AddRoute(ctx context.Context, host, route string) error {
+func (s RoutingService) AddRoute(ctx context.Context, r AddRoute) error {
 	if s.ifNotExists() {
-		return s.ensureRoute(ctx, host, route, func() error { return s.AddRoute(ctx, host, route) })
+		return s.ensureRoute(ctx, r.Host, r.Route, func() error { return s.AddRoute(ctx, r) })
 	}
-	return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.AddRoute, &pb.RouteRequest{Route: route})
+	return metaclient.TellHost(ctx, s.Meta, r.Host, pb.HostControlClient.AddRoute, &pb.RouteRequest{Route: r.Route})
+}
+
+// RemoveRoute names the static route to remove.
+type RemoveRoute struct {
+	request.Removes
+
+	Host string `json:"-" path:"name" doc:"name"`
+	To   string `json:"-" query:"to" typical:"true" sample:"10.255.0.9" doc:"destination of the route; required"`
 }
 
 // RemoveRoute removes a host's static route to a destination.
-func (s RoutingService) RemoveRoute(ctx context.Context, host, destination string) error {
-	rep, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RemoveRoute, &pb.RouteRequest{Route: destination})
+func (s RoutingService) RemoveRoute(ctx context.Context, r RemoveRoute) error {
+	rep, err := metaclient.OnHost(ctx, s.Meta, r.Host, pb.HostControlClient.RemoveRoute, &pb.RouteRequest{Route: r.To})
 	if status.Kind(rep.GetStatus()) == status.NotFound && s.ifExists() {
 		s.noteUnchanged()
 		return nil

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -43,6 +44,8 @@ type StoreDisk struct {
 
 // AddStore describes a new store.
 type AddStore struct {
+	request.Creates
+
 	Host string `json:"-" path:"name" flag:"host" doc:"host that has the disk, if it is not this machine"`
 	NewDisk
 }
@@ -141,6 +144,8 @@ type GrownStore struct {
 
 // GrowStore describes the new size of a store.
 type GrowStore struct {
+	request.Acts
+
 	Name      string `json:"-" path:"name" doc:"name"`
 	SizeBytes uint64 `json:"sizeBytes,omitempty" flag:"size,size" doc:"new size of the file; not allowed for a device"`
 }
@@ -215,9 +220,16 @@ func (s StoreService) CheckEmpty(ctx context.Context, id []byte) error {
 	return u.held(st)
 }
 
+// RemoveStore names the store to remove.
+type RemoveStore struct {
+	request.Removes `kind:"store"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove takes an empty, retired store out of its host and out of the cluster.
-func (s StoreService) Remove(ctx context.Context, name string) error {
-	found, err := s.state(ctx, name)
+func (s StoreService) Remove(ctx context.Context, r RemoveStore) error {
+	found, err := s.state(ctx, r.Name)
 	if err != nil {
 		return err
 	}

@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // FormatStore names a disk that gets an empty store.
 type FormatStore struct {
+	request.Acts
+
 	Host  string `json:"-" path:"name" flag:"host,required" doc:"host that has the disk"`
 	Path  string `json:"path" sample:"/dev/sdb" doc:"path of a [[store]] in the host's configuration"`
 	Erase bool   `json:"erase,omitempty" flag:"erase" doc:"destroy the data on the disk"`

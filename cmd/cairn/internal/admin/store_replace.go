@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -42,6 +43,8 @@ type replaceArguments struct{ Old, New string }
 
 // ReplaceStore describes the replacement of a disk.
 type ReplaceStore struct {
+	request.Acts
+
 	Old  string `json:"-" path:"name" doc:"name"`
 	Host string `json:"host,omitempty" flag:"host" doc:"host that has the disk, if it is not this machine"`
 	NewDisk

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/internal/risk"
@@ -172,6 +173,8 @@ func viewScrub(s *pb.ScrubState) Scrub {
 
 // ScrubStore describes a scrub.
 type ScrubStore struct {
+	request.Acts
+
 	Name string `json:"-" path:"name" doc:"name"`
 	Pace uint64 `json:"bytesPerSecond,omitempty" flag:"pace,rate" default:"32M" doc:"read rate in bytes per second"`
 	Wait bool   `json:"wait,omitempty" flag:"wait" doc:"wait for the result, and fail if damage is found"`
@@ -264,6 +267,8 @@ func (s StoreService) AcceptLoss(ctx context.Context, name string) error {
 
 // RetireStore describes the drain of a store.
 type RetireStore struct {
+	request.Sets `kind:"store"`
+
 	Name       string `json:"-" path:"name" doc:"name"`
 	Undo       bool   `json:"undo,omitempty" flag:"undo" doc:"return the store to service"`
 	AcceptLoss bool   `json:"acceptLoss,omitempty" flag:"accept-loss" doc:"give up the blocks that no replica can read; needs the admin role"`

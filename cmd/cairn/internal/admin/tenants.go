@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -47,6 +48,8 @@ func (s TenantService) named(ctx context.Context, name string) (*pb.Tenant, erro
 // SetTenant describes changes to a tenant. A nil field keeps its current value, and zero
 // removes the quota.
 type SetTenant struct {
+	request.Creates `kind:"tenant"`
+
 	Name string `json:"-" path:"name" doc:"name"`
 	TenantLimits
 }
@@ -68,6 +71,8 @@ type TenantLimits struct {
 
 // CreateTenant describes a new tenant.
 type CreateTenant struct {
+	request.Creates
+
 	Name string `json:"name" doc:"name"`
 	TenantLimits
 }
@@ -114,9 +119,16 @@ func (s TenantService) Set(ctx context.Context, r SetTenant) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: op}})
 }
 
+// RemoveTenant names the tenant to remove.
+type RemoveTenant struct {
+	request.Removes `kind:"tenant"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove removes a tenant that has no volumes.
-func (s TenantService) Remove(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{Tenant: name}}})
+func (s TenantService) Remove(ctx context.Context, r RemoveTenant) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{Tenant: r.Name}}})
 }
 
 // checkKnown refuses a name that may be a misspelt tenant's, under which a new volume would escape that

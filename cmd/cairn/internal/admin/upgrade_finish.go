@@ -10,12 +10,15 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // FinishUpgrade describes the last step of an upgrade.
 type FinishUpgrade struct {
+	request.Acts
+
 	Force bool `json:"force,omitempty" flag:"force" doc:"finish even if a host is down, runs another release, or has not passed its test of I/O"`
 
 	Decline []string `json:"decline,omitempty" flag:"decline,list" sample:"undelete-period" doc:"safe defaults that the cluster may go without: authentication, undelete-period, vm-isolation, fencing or cpu-mitigations"`

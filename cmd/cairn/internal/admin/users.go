@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -58,12 +59,16 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permit
 
 // InviteUser describes a single-use login token for a user.
 type InviteUser struct {
+	request.Creates
+
 	NewCredential
 	ValidSeconds uint32 `json:"validSeconds,omitempty" flag:"valid,seconds" default:"24h" doc:"lifetime of the login token"`
 }
 
 // NewCredential describes the credential of a user, or an API token.
 type NewCredential struct {
+	request.Creates
+
 	Name       string `json:"name" doc:"name of the user, without the tenant's"`
 	Role       string `json:"role,omitempty" flag:"role,nonempty" shown:"viewer" enum:"viewer,operator,admin,metrics,attach" doc:"role: admin, attach, metrics, operator, viewer"`
 	Tenant     string `json:"tenant,omitempty" flag:"tenant" doc:"tenant that the user belongs to, instead of a role"`
@@ -230,6 +235,8 @@ func userName(listed string) (name string, is bool) {
 
 // RemoveUser names a user to remove.
 type RemoveUser struct {
+	request.Removes `kind:"user"`
+
 	Name  string `json:"-" path:"name" doc:"name of the user; for a tenant's user TENANT/NAME, with the slash written as %2F"`
 	Force bool   `json:"-" query:"force" flag:"force" doc:"even if no administrator remains"`
 }

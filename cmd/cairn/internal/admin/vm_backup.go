@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -21,6 +22,8 @@ import (
 
 // BackUpVM describes a backup of a VM. It is also the arguments of a task of the kind "vm-backup".
 type BackUpVM struct {
+	request.Acts
+
 	VM string `json:"vm" doc:"VM to back up"`
 	BackupOptions
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"data disks to leave out, separated by commas; a restore creates them empty"`

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -98,6 +99,8 @@ func (s VMService) setDrives(ctx context.Context, c deviceChange, images []strin
 
 // InsertDisc names an image and the drive to put it into.
 type InsertDisc struct {
+	request.Acts
+
 	VM    string `json:"-" path:"name" doc:"name of the VM"`
 	Image string `json:"image" doc:"ISO image to insert"`
 	Drive string `json:"drive,omitempty" flag:"drive" sample:"cdrom1" doc:"drive, such as cdrom1 (default: the first empty drive, or the only drive)"`
@@ -119,6 +122,8 @@ func (s VMService) InsertDisc(ctx context.Context, r InsertDisc) error {
 
 // EjectDisc names the drive to empty.
 type EjectDisc struct {
+	request.Sets `kind:"guest"`
+
 	VM    string `json:"-" path:"name" doc:"name of the VM"`
 	Drive string `json:"drive,omitempty" flag:"drive" sample:"cdrom1" doc:"drive, such as cdrom1 (default: the only drive with a disc)"`
 }

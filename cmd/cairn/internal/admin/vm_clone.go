@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -32,6 +33,8 @@ type VMCopy struct {
 
 // CloneVM describes a new VM that starts as a copy-on-write clone of another.
 type CloneVM struct {
+	request.Creates
+
 	VM       string `json:"-" path:"name" doc:"name of the VM"`
 	Snapshot string `json:"snapshot,omitempty" doc:"snapshot to clone (default: the VM's present state)"`
 	Name     string `json:"name" doc:"name of the new VM"`

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -16,6 +17,8 @@ import (
 
 // CreateVM describes a new VM, and the volumes to create for it.
 type CreateVM struct {
+	request.Creates
+
 	Name   string   `json:"name" doc:"name of the VM"`
 	Volume string   `json:"volume,omitempty" flag:"volume" doc:"volume for the first disk"`
 	Image  string   `json:"image,omitempty" flag:"image" typical:"true" doc:"image to clone as the first disk; the clone is named by --volume (default: the VM's name)"`

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -42,6 +43,8 @@ func (s VMService) setDesired(ctx context.Context, name, desired, host string, q
 
 // StartVM describes the start of a VM.
 type StartVM struct {
+	request.Sets `kind:"guest"`
+
 	VM     string `json:"-" path:"name" doc:"name of the VM"`
 	Host   string `json:"host,omitempty" flag:"host" doc:"host to start on (default: the host with enough capacity that has most of the VM's data)"`
 	NoWait bool   `json:"noWait,omitempty" flag:"no-wait" doc:"fail instead of waiting in the queue"`

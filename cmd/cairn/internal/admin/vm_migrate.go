@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -30,6 +31,8 @@ type Migration struct {
 
 // MigrateVM holds the options of a migration.
 type MigrateVM struct {
+	request.Acts
+
 	VM            string `json:"-" path:"name" doc:"name of the VM"`
 	To            string `json:"to,omitempty" flag:"to" doc:"target host (default: the best other host; see \"cairn place explain\")"`
 	Cold          bool   `json:"cold,omitempty" flag:"cold" doc:"shut the guest down and start it on the target host"`

@@ -18,6 +18,8 @@ import (
 
 // NICChange describes new settings of a NIC. A nil field changes nothing.
 type NICChange struct {
+	request.Sets `kind:"guest"`
+
 	VM        string    `json:"-" path:"name" doc:"name of the VM"`
 	NIC       string    `json:"-" path:"nic" doc:"name of the NIC, such as nic0"`
 	Allow     *[]string `json:"allow,omitempty" flag:"allow,list" doc:"allowed inbound traffic: tcp:PORT, udp:PORT-PORT or icmp, each with an optional @SUBNET of sources; any@SUBNET; none; or all, which removes the rules; may be repeated"`

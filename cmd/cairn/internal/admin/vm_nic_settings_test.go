@@ -86,7 +86,7 @@ func TestRefusedMTUIsNotKept(t *testing.T) {
 
 func TestMigratingVMKeepsItsNIC(t *testing.T) {
 	s, m := withOneVM(t, &pb.VMQueue{Step: state.StepMigrating, NextHost: "host-2"})
-	if s.RemoveNIC(t.Context(), "web", "nic0") == nil || s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", Allow: &[]string{"icmp"}}) == nil {
+	if s.RemoveNIC(t.Context(), RemoveNIC{VM: "web", NIC: "nic0"}) == nil || s.SetNIC(t.Context(), NICChange{VM: "web", NIC: "nic0", Allow: &[]string{"icmp"}}) == nil {
 		t.Error("a NIC was changed during the migration")
 	}
 	m.mu.Lock()

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -240,6 +241,8 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 
 // AddNIC describes a new NIC of a VM.
 type AddNIC struct {
+	request.Creates
+
 	VM  string `json:"-" path:"name" doc:"name of the VM"`
 	NIC string `json:"nic" sample:"network=lan" doc:"the NIC as in cairn vm nic add, such as network=lan,allow=tcp:22"`
 	Crossing
@@ -288,22 +291,30 @@ func noNIC(vm, card string) error {
 	return status.Errorf(status.NotFound, "VM %s has no NIC %q: `cairn vm show %s` lists them", vm, card, vm)
 }
 
+// RemoveNIC names the NIC to remove.
+type RemoveNIC struct {
+	request.Removes `kind:"NIC" part:"true"`
+
+	VM  string `json:"-" path:"name" doc:"name"`
+	NIC string `json:"-" path:"nic" doc:"name of the NIC, such as nic0"`
+}
+
 // RemoveNIC removes a NIC from a VM. A running guest must release it first.
-func (s VMService) RemoveNIC(ctx context.Context, name, card string) error {
-	vm, err := s.Get(ctx, name)
+func (s VMService) RemoveNIC(ctx context.Context, r RemoveNIC) error {
+	vm, err := s.Get(ctx, r.VM)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(checkChangeable(vm), deleteNIC(vm, card)); err != nil {
+	if err := cmp.Or(checkChangeable(vm), deleteNIC(vm, r.NIC)); err != nil {
 		return err
 	}
 	if vm.Host != "" {
-		err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.UnplugNIC, &pb.NICRequest{Vm: name, Nic: card})
+		err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.UnplugNIC, &pb.NICRequest{Vm: r.VM, Nic: r.NIC})
 		if err != nil && status.Of(err) != status.NotFound { // NotFound: the running VM does not have it
 			return err
 		}
 	}
-	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, card) })
+	vm, had, err := s.changeNICs(ctx, r.VM, func(vm *pb.VM) error { return deleteNIC(vm, r.NIC) })
 	if err != nil {
 		return err
 	}
@@ -339,6 +350,8 @@ func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.
 
 // SetVMNetwork describes changes to a VM network. A nil field changes nothing.
 type SetVMNetwork struct {
+	request.Creates `kind:"network"`
+
 	Name      string   `json:"-" path:"name" doc:"name of the network"`
 	Bridge    *string  `json:"bridge" flag:"bridge" doc:"bridge on the hosts that carries the network"`
 	VLAN      *uint32  `json:"vlan,omitempty" flag:"vlan" doc:"VLAN ID, 1 to 4094 (default: untagged)"`
@@ -420,7 +433,14 @@ func NetworkView(n *pb.Network) VMNetwork {
 	return VMNetwork{Name: n.Name, Bridge: n.Bridge, VLAN: n.Vlan, Subnets: append([]string{}, n.Subnets...), Ranges: n.Ranges, Gateways: n.Gateways, DNS: n.Dns, Tenants: n.Tenants, MTU: n.Mtu, Bandwidth: n.BandwidthBytes, ETag: etag.Of(n)}
 }
 
+// RemoveVMNetwork names the network to remove.
+type RemoveVMNetwork struct {
+	request.Removes `kind:"network"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Remove removes a network from which no VM has an address.
-func (s NetworkService) Remove(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNetwork{DeleteNetwork: &pb.DeleteNetwork{Name: name}}})
+func (s NetworkService) Remove(ctx context.Context, r RemoveVMNetwork) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNetwork{DeleteNetwork: &pb.DeleteNetwork{Name: r.Name}}})
 }

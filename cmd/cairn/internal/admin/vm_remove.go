@@ -16,6 +16,8 @@ import (
 
 // RemoveVM describes the deletion of a VM.
 type RemoveVM struct {
+	request.Removes `kind:"VM"`
+
 	VM        string       `json:"-" path:"name" doc:"name of the VM"`
 	Keep      request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the VM can be undeleted, such as 12h or 7d"`
 	Now       bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
@@ -83,6 +85,8 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 
 // UndeleteVM describes the return of a deleted VM.
 type UndeleteVM struct {
+	request.Acts
+
 	VM           string   `json:"-" path:"name" doc:"name of the VM, or id:N"`
 	Name         string   `json:"name,omitempty" flag:"name" doc:"new name of the VM (default: its old name)"`
 	Without      []string `json:"without,omitempty" flag:"without,list" doc:"volumes to leave out"`

@@ -19,6 +19,8 @@ import (
 
 // StopVM describes the shutdown of a VM.
 type StopVM struct {
+	request.Sets `kind:"guest"`
+
 	VM      string        `json:"-" path:"name" doc:"name of the VM"`
 	Force   bool          `json:"force,omitempty" flag:"force" doc:"force the VM off without a guest shutdown"`
 	Timeout *request.Span `json:"timeout,omitempty" flag:"timeout" shown:"1m0s" doc:"time for the guest to shut down; only if you give it, the VM is then forced off"`
@@ -176,6 +178,8 @@ func (s VMService) movedOn(ctx context.Context, was *pb.VM) (bool, error) {
 
 // RebootVM describes the reboot of a VM.
 type RebootVM struct {
+	request.Acts
+
 	VM      string        `json:"-" path:"name" doc:"name of the VM"`
 	Timeout *request.Span `json:"timeout,omitempty" flag:"timeout" shown:"1m0s" doc:"time for the guest to shut down; only if you give it, the VM is then reset"`
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -21,6 +22,8 @@ import (
 
 // SnapshotVM describes a snapshot of a VM to take.
 type SnapshotVM struct {
+	request.Creates
+
 	VM    string `json:"-" path:"name" doc:"name of the VM"`
 	Name  string `json:"name,omitempty" flag:"name" doc:"name of the snapshot (default: the current time)"`
 	Owner string `json:"-"` // as in pb.Layer; "" for a user's
@@ -157,10 +160,18 @@ func (s VMService) ListSnapshots(ctx context.Context, vm string) ([]VMSnapshot, 
 	return views, nil
 }
 
+// RemoveVMSnapshot names the snapshot to delete.
+type RemoveVMSnapshot struct {
+	request.Removes `kind:"VM snapshot"`
+
+	VM       string `json:"-" path:"name" doc:"name"`
+	Snapshot string `json:"-" path:"snapshot" doc:"snapshot name"`
+}
+
 // RemoveSnapshot deletes a snapshot of a VM with those of its volumes, and starts to reclaim their
 // space. It refuses if a client is reading one of them.
-func (s VMService) RemoveSnapshot(ctx context.Context, vm, name string) error {
-	snap, err := s.SnapshotNamed(ctx, vm, name)
+func (s VMService) RemoveSnapshot(ctx context.Context, r RemoveVMSnapshot) error {
+	snap, err := s.SnapshotNamed(ctx, r.VM, r.Snapshot)
 	if err != nil {
 		return err
 	}
@@ -171,14 +182,14 @@ func (s VMService) RemoveSnapshot(ctx context.Context, vm, name string) error {
 			continue
 		}
 		if err == nil {
-			err = s.Meta.Unused(ctx, ids.SnapshotName(v.Name, name), "")
+			err = s.Meta.Unused(ctx, ids.SnapshotName(v.Name, r.Snapshot), "")
 		}
 		if err != nil {
 			return err
 		}
 		volumes = append(volumes, v.Name)
 	}
-	if err := s.markSnapshotDeleted(ctx, vm, name); err != nil {
+	if err := s.markSnapshotDeleted(ctx, r.VM, r.Snapshot); err != nil {
 		return err
 	}
 	for _, volume := range volumes {
@@ -195,6 +206,8 @@ func (s VMService) markSnapshotDeleted(ctx context.Context, vm, name string) err
 
 // RollbackVM describes a rollback of a VM.
 type RollbackVM struct {
+	request.Acts
+
 	VM           string   `json:"-" path:"name" doc:"name of the VM"`
 	Snapshot     string   `json:"-" path:"snapshot" doc:"snapshot name"`
 	Without      []string `json:"without,omitempty" flag:"without,list" doc:"volumes that are not rolled back"`

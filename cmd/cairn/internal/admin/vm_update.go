@@ -27,6 +27,8 @@ func nonEmpty(words []string) []string {
 
 // SetVM describes changes to a VM. A nil field changes nothing.
 type SetVM struct {
+	request.Sets `kind:"guest"`
+
 	VM      string  `json:"-" path:"name" doc:"name of the VM"`
 	Display *string `json:"display,omitempty" flag:"display" enum:"vnc" doc:"display type: vnc, which \"cairn vm display\" shows, or an empty string for the serial console only"`
 	VMSettings
@@ -140,6 +142,8 @@ func (s VMService) changeMachine(ctx context.Context, vm *pb.VM) (later []string
 
 // AddVMDisk describes a new disk of a VM.
 type AddVMDisk struct {
+	request.Creates `kind:"guest"`
+
 	VM        string `json:"-" path:"name" doc:"name of the VM"`
 	Volume    string `json:"volume" doc:"volume to add as a disk"`
 	Role      string `json:"as,omitempty" flag:"as" enum:"tpm,firmware,seed,cdrom" doc:"role in which the volume replaces a stopped VM's own, and is deleted with the VM: tpm, firmware, seed or cdrom"`
@@ -208,6 +212,8 @@ func (s VMService) checkSharedMemory(ctx context.Context, name, volume string) e
 
 // SetVMDisk describes changes to a VM's disk.
 type SetVMDisk struct {
+	request.Sets `kind:"guest"`
+
 	VM        string `json:"-" path:"name" doc:"name of the VM"`
 	Volume    string `json:"-" path:"volume" doc:"volume of the disk"`
 	Transport string `json:"transport,omitempty" flag:"transport" typical:"true" enum:"nbd,vhost-user" doc:"transport of the disk: nbd or vhost-user"`
@@ -266,6 +272,8 @@ func (s VMService) plainDiskName(ctx context.Context, volume string) (string, er
 
 // RemoveVMDisk names a disk that leaves a VM.
 type RemoveVMDisk struct {
+	request.Removes `kind:"disk" part:"true"`
+
 	VM     string `json:"-" path:"name" doc:"name of the VM"`
 	Volume string `json:"-" path:"volume" doc:"volume to remove from the VM"`
 	Force  bool   `json:"-" query:"force" flag:"force" doc:"remove it from a running guest that has no agent to confirm that it is unmounted"`

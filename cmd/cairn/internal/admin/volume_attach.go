@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -120,6 +121,8 @@ type Attached struct {
 
 // AttachVolume describes where and how to attach a volume.
 type AttachVolume struct {
+	request.Sets `kind:"attachment" unless:"armed device host-device takeover force"`
+
 	Name       string `json:"-" path:"name" doc:"name"`
 	Host       string `json:"host,omitempty" flag:"host" doc:"host to attach on (default: the current host, else this machine, else a host with a replica)"`
 	HandOver   bool   `json:"handOver,omitempty" flag:"hand-over" doc:"make the current host flush and release the volume, without waiting for its lease to expire"`

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -16,6 +17,8 @@ import (
 
 // CreateVolume describes a new volume.
 type CreateVolume struct {
+	request.Creates
+
 	Name      string            `json:"name" doc:"name"`
 	SizeBytes uint64            `json:"sizeBytes" flag:"size,size,required" doc:"size of the volume, such as 512M, 10G or 1T; a multiple of 4096 bytes"`
 	Replicas  uint32            `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5 (default 3; with fewer failure domains, the rest are added when domains become available)"`

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -52,6 +53,8 @@ func (s VolumeService) detach(ctx context.Context, name string) error {
 
 // DetachVolume describes how to detach a volume.
 type DetachVolume struct {
+	request.Sets `kind:"attachment" unless:"host force"`
+
 	Name  string `json:"-" path:"name" doc:"name"`
 	Host  string `json:"host,omitempty" flag:"host" doc:"host to detach from; also cancels an armed attachment there"`
 	Force bool   `json:"force,omitempty" flag:"force" doc:"detach even if a client is using the volume, or writes are waiting for space or offline stores"`

@@ -38,6 +38,8 @@ const DefaultKeep = 24 * time.Hour
 // ResizeVolume describes a change of a volume's size. The fields after SizeBytes apply only
 // to shrinking.
 type ResizeVolume struct {
+	request.Sets `kind:"volume" unless:"drop-snapshots"`
+
 	Name          string       `json:"-" path:"name" doc:"name"`
 	Relative      bool         `json:"relative,omitempty" doc:"sizeBytes is an amount to add"`
 	SizeBytes     uint64       `json:"sizeBytes" flag:"size,size,required" doc:"new size, such as 200G, or amount to add, such as +10G"`
@@ -151,6 +153,8 @@ func (s VolumeService) shrink(ctx context.Context, v *pb.Volume, r *pb.ShrinkVol
 
 // UndoShrink names a volume that was shrunk.
 type UndoShrink struct {
+	request.Acts
+
 	Name   string `json:"-" path:"name" doc:"name"`
 	Forget bool   `json:"forget,omitempty" flag:"forget" doc:"make the shrink permanent now instead"`
 }
@@ -172,6 +176,8 @@ const removeRetries = 10
 
 // RemoveVolume describes the deletion of a volume.
 type RemoveVolume struct {
+	request.Removes `kind:"volume"`
+
 	Name  string       `json:"-" path:"name" doc:"name"`
 	Keep  request.Span `json:"-" query:"keep" flag:"keep" default:"24h" doc:"period during which the volume can be undeleted, such as 12h or 7d"`
 	Now   bool         `json:"-" query:"now" flag:"now" doc:"delete permanently: at once for an administrator, otherwise after the minimum undelete period"`
@@ -225,6 +231,8 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 
 // UndeleteVolume names a deleted volume to restore.
 type UndeleteVolume struct {
+	request.Acts
+
 	Name    string `json:"-" path:"name" doc:"name"`
 	NewName string `json:"name,omitempty" flag:"name" doc:"new name of the volume (default: its old name)"`
 }
@@ -234,9 +242,16 @@ func (s VolumeService) Undelete(ctx context.Context, r UndeleteVolume) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{Volume: r.Name, Name: r.NewName}}})
 }
 
+// PurgeVolume names the deleted volume to purge.
+type PurgeVolume struct {
+	request.Removes `kind:"deleted volume"`
+
+	Name string `json:"-" path:"name" doc:"name"`
+}
+
 // Purge permanently removes a deleted volume before its retention period ends.
-func (s VolumeService) Purge(ctx context.Context, name string) error {
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_PurgeVolume{PurgeVolume: &pb.PurgeVolume{Volume: name}}})
+func (s VolumeService) Purge(ctx context.Context, r PurgeVolume) error {
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_PurgeVolume{PurgeVolume: &pb.PurgeVolume{Volume: r.Name}}})
 }
 
 // tailRemovalWait is the timeout for the incremental removal of a shrunk volume's tail.

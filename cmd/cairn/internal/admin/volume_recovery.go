@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -13,6 +14,8 @@ import (
 
 // RecoverVolume describes the recovery of a volume that has no in-sync replica.
 type RecoverVolume struct {
+	request.Acts
+
 	Name    string   `json:"-" path:"name" doc:"name"`
 	Accept  string   `json:"accept,omitempty" flag:"accept" doc:"token of the report whose data loss you accept; without it nothing changes"`
 	Without []string `json:"without,omitempty" flag:"without,list" doc:"in-sync store that is unreachable and permanently lost"`

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -13,6 +14,8 @@ import (
 
 // RekeyVolume names a volume that gets a new key.
 type RekeyVolume struct {
+	request.Acts
+
 	Name      string `json:"-" path:"name" doc:"name"`
 	WrappedBy string `json:"key,omitempty" flag:"encrypt,joined" doc:"name of the [[key]] that wraps the volume's keys (default: the current one, or \"default\")"`
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -20,6 +21,8 @@ type TrustOptions struct {
 
 // TrustVolumes describes how to trust volumes that are named.
 type TrustVolumes struct {
+	request.Acts
+
 	TrustOptions
 	Parents map[uint32]uint32 `json:"parents,omitempty" flag:"parent" doc:"LAYER=PARENT, if the stores do not show whether the volume was rolled back; the error lists the choices"`
 	Header  bool              `json:"header,omitempty" flag:"header" doc:"accept an encryption header that does not match the metadata's record"`

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -51,6 +52,8 @@ func valueOr[T any](p *T, fallback T) T {
 
 // UpdateVolume describes changes to a volume. Zero fields change nothing.
 type UpdateVolume struct {
+	request.Sets `kind:"volume" tells:"true"`
+
 	Name       string            `json:"-" path:"name" doc:"name"`
 	Replicas   uint32            `json:"replicas,omitempty" flag:"replicas" doc:"number of replicas, 1 to 5"`
 	Tenant     *string           `json:"tenant,omitempty" flag:"tenant" doc:"tenant that owns the volume; empty for none"`

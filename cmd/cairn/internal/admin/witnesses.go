@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -44,6 +45,8 @@ func (s HostService) Witnesses(ctx context.Context) ([]Witness, error) {
 
 // LoseWitnesses names witnesses that will not return.
 type LoseWitnesses struct {
+	request.Acts `only:"lost"`
+
 	Hosts []string `json:"hosts" flag:"lost,list" doc:"witnesses whose machines are permanently off; one that is merely partitioned could let a VM run twice"`
 }
 

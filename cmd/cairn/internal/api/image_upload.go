@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
@@ -29,6 +30,8 @@ type upload interface {
 }
 
 type imageUpload struct {
+	request.Creates
+
 	named
 	File     string `json:"-" query:"file" typical:"true" doc:"name of the file, whose suffix gives its format, and which the image records as its source"`
 	Format   string `json:"-" query:"format" flag:"format" sample:"qcow2" doc:"format of the image, such as qcow2 or raw.gz; raw imports the bytes unchanged (default: the one that the file's name stands for, or raw)"`

@@ -24,6 +24,7 @@ type op struct {
 	summary      string // one-line description
 	requires     []rpc  // the cluster calls that it makes; the caller must be allowed all of them
 	in, out      reflect.Type
+	repeats      request.Repeats       // as the input declares
 	command      func(in any) []string // builds the equivalent command line
 	run          func(ctx context.Context, s *admin.Session, in any) (any, error)
 
@@ -50,7 +51,8 @@ func mutate[In, Out any](method, path, name, does string, asks []rpc, command fu
 }
 
 func newOp[In, Out any](method, path, name, does string, asks []rpc, command func(In) []string, run func(context.Context, *admin.Session, In) (Out, error)) op {
-	return op{method: method, path: path, name: name, summary: does, requires: asks, in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](),
+	repeats, _ := request.RepeatsOf(reflect.TypeFor[In]())
+	return op{method: method, path: path, name: name, summary: does, requires: asks, in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), repeats: repeats,
 		command: func(in any) []string { return command(*in.(*In)) },
 		run: func(ctx context.Context, s *admin.Session, in any) (any, error) {
 			out, err := run(ctx, s, *in.(*In))

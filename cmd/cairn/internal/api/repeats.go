@@ -17,39 +17,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// creations lists the operations that take ifNotExists. Their services compare the existing object.
-var creations = strings.Fields(`createVolume cloneVolume takeSnapshot importImage uploadImage restoreVolume restoreFromRepository
-	createVM cloneVM restoreVM takeVMSnapshot addNIC addDisk setNetwork addRepository addStore addRoute addMetaNode
-	createTenant setTenant setPolicy addUser createAPIToken addNotifyTarget`)
-
-// removals lists the operations that take ifExists, each with the object that it removes. Where that is
-// not given, the service looks for it.
-var removals = map[string]admin.Object{
-	"removeVolume":     {Kind: "volume", Name: "{name}"},
-	"purgeVolume":      {Kind: "deleted volume", Name: "{name}"},
-	"removeSnapshot":   {Kind: "snapshot", Name: "{name}@{snapshot}"},
-	"removeImage":      {Kind: "image", Name: "{name}"},
-	"removeVM":         {Kind: "VM", Name: "{name}"},
-	"removeVMSnapshot": {Kind: "VM snapshot", Name: "{name}@{snapshot}"},
-	"removeNIC":        {Kind: "NIC", Name: "{name}/{nic}"},
-	"removeDisk":       {Kind: "disk", Name: "{name}/{volume}"},
-	"removeNetwork":    {Kind: "network", Name: "{name}"},
-	"removePolicy":     {Kind: "policy", Name: "{name}"},
-	"removeRepository": {Kind: "repository", Name: "{name}"},
-	"removeStandby":    {Kind: "standby", Name: "{name}"},
-	"removeTenant":     {Kind: "tenant", Name: "{name}"},
-	"removeUser":       {Kind: "user", Name: "{name}"},
-	"revokeCredential": {Kind: "credential", Name: "{id}"},
-	"removeHost":       {Kind: "host", Name: "{name}"},
-	"removeStore":      {Kind: "store", Name: "{name}"},
-	"removeMetaNode":   {Kind: "metadata node", Name: "{name}"},
-	"removeRoute":      {},
-	"removeBackup":     {},
-	"removeVMBackup":   {},
-
-	"removeNotifyTarget": {Kind: "notification target", Name: "{name}"},
-}
-
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
 
 // Headers of responses.
@@ -63,10 +30,10 @@ type runFunc = func(ctx context.Context, s *admin.Session, in any) (any, error)
 
 // repeatParameter returns the query parameter with which an operation accepts work that is done already, or "".
 func (o *op) repeatParameter() string {
-	if _, removes := removals[o.name]; removes {
+	switch {
+	case o.repeats.Removes:
 		return "ifExists"
-	}
-	if slices.Contains(creations, o.name) {
+	case o.repeats.Creates:
 		return "ifNotExists"
 	}
 	return ""
@@ -125,8 +92,7 @@ func (s *Server) prepareRepeats(r *http.Request, who *caller, o *op, in any, bod
 
 // tolerate applies ifExists or ifNotExists.
 func (o *op) tolerate(r *http.Request) {
-	object, removes := removals[o.name]
-	name := pathParameter.ReplaceAllStringFunc(object.Name, func(p string) string { return r.PathValue(strings.Trim(p, "{}")) })
+	removes, object := o.repeats.Removes, o.removedObject(r)
 	run, command, flag := o.run, o.command, "--if-not-exists"
 	if removes {
 		flag = "--if-exists"
@@ -142,7 +108,7 @@ func (o *op) tolerate(r *http.Request) {
 			out, err = run(ctx, s, in)
 			changed = !s.Repeat.Unchanged
 		} else {
-			changed, err = s.RemoveIfExists(ctx, object.Kind, []string{name}, isPermanent(in), func([]string) (err error) {
+			changed, err = s.RemoveIfExists(ctx, object.Kind, []string{object.Name}, isPermanent(in), func([]string) (err error) {
 				if out, err = run(ctx, s, in); err != nil {
 					out = emptyResult(o.out)
 				}
@@ -154,6 +120,22 @@ func (o *op) tolerate(r *http.Request) {
 		}
 		return out, err
 	}
+}
+
+// removedObject returns the object that the parameters of r's path name, if o removes one of a known kind.
+func (o *op) removedObject(r *http.Request) admin.Object {
+	if !o.repeats.Removes {
+		return admin.Object{}
+	}
+	var names []string
+	for _, p := range pathParameter.FindAllString(o.path, -1) {
+		names = append(names, r.PathValue(strings.Trim(p, "{}")))
+	}
+	separator := "@"
+	if o.repeats.Part {
+		separator = "/"
+	}
+	return admin.Object{Kind: o.repeats.Kind, Name: strings.Join(names, separator)}
 }
 
 // isPermanent reports whether a request for a removal allows no undelete.

@@ -29,10 +29,7 @@ var imageOps = []op{
 			return request.Words("image import {Name} {Path}", &in)
 		}, do((*admin.Session).Images, admin.ImageService.ImportOnHost)),
 	mutate(http.MethodDelete, "/images/{name}", "removeImage", "Delete an image that has no clones; it can be undeleted for a day", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		func(in named) []string { return []string{"image", "rm", in.Name} },
-		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.Images().Remove(ctx, in.Name, admin.DefaultKeep)
-		}),
+		withFlags[admin.RemoveImage]("image rm {Name}"), do((*admin.Session).Images, admin.ImageService.Remove)),
 	mutate(http.MethodPost, "/images/{name}/share", "shareImage", "Let tenants create VMs and clones from an image", sharesImage,
 		withFlags[admin.ShareImage]("image share {Name}"), do((*admin.Session).Images, admin.ImageService.Share)),
 	mutate(http.MethodDelete, "/images/{name}/share", "unshareImage", "Stop sharing an image; its clones keep working", sharesImage,

@@ -34,7 +34,7 @@ var metaOps = []op{
 	mutate(http.MethodPost, "/meta", "addMetaNode", "Add a running metadata node to the cluster", []rpc{metaRPC("AddNode")},
 		withFlags[admin.AddNode]("meta add"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Add)),
 	mutate(http.MethodDelete, "/meta/{name}", "removeMetaNode", "Permanently remove a metadata node", []rpc{metaRPC("RemoveNode")},
-		withFlags[named]("meta remove {Name}"), byName((*admin.Session).MetaNodes, admin.MetaNodeService.Remove)),
+		withFlags[admin.RemoveNode]("meta remove {Name}"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Remove)),
 	mutate(http.MethodPost, "/upgrade/finish", "finishUpgrade", "Enable the new release's features, and give up the rollback", []rpc{metaRPC("FinishUpgrade")}, withFlags[admin.FinishUpgrade]("upgrade finish"),
 		func(ctx context.Context, s *admin.Session, in admin.FinishUpgrade) (Upgraded, error) {
 			version, err := s.Cluster().FinishUpgrade(ctx, in)

@@ -34,7 +34,7 @@ var notifyOps = []op{
 		call((*admin.Session).Notifications, admin.NotifyService.Test)),
 	mutate(http.MethodDelete, "/notification-targets/{name}", "removeNotifyTarget", "Remove a notification target",
 		[]rpc{commandRPC(&pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{}})},
-		withFlags[named]("notify rm {Name}"), byName((*admin.Session).Notifications, admin.NotifyService.Remove)),
+		withFlags[admin.RemoveNotifyTarget]("notify rm {Name}"), do((*admin.Session).Notifications, admin.NotifyService.Remove)),
 }
 
 // withNotifyFiles adds placeholders for the settings that the command reads from files.

@@ -27,16 +27,6 @@ type ofHost struct {
 	Host string `json:"-" query:"host" doc:"return only results for this host"`
 }
 
-type newRoute struct {
-	named
-	Route string `json:"route" sample:"10.255.0.9 via 10.101.1.0 dev s1" doc:"the route as ip-route(8) writes it: DESTINATION [via ADDRESS] dev LINK [nexthop …]"`
-}
-
-type oldRoute struct {
-	named
-	To string `json:"-" query:"to" typical:"true" sample:"10.255.0.9" doc:"destination of the route; required"`
-}
-
 type networkEventsAfter struct {
 	named
 	After uint64 `json:"-" query:"after" doc:"return only events with a higher sequence number; a restarted host counts from 1 again"`
@@ -59,21 +49,21 @@ var routingOps = []op{
 			return events, err
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/routes", "addRoute", "Add or replace a persistent static route on a host", []rpc{hostRPC("AddRoute")},
-		func(in newRoute) []string {
-			return append([]string{"route", "add", "--host", in.Name}, strings.Fields(in.Route)...)
+		func(in admin.AddRoute) []string {
+			return append([]string{"route", "add", "--host", in.Host}, strings.Fields(in.Route)...)
 		},
-		func(ctx context.Context, s *admin.Session, in newRoute) (none, error) {
+		func(ctx context.Context, s *admin.Session, in admin.AddRoute) (none, error) {
 			if _, err := agent.ParseRoute(strings.Fields(in.Route)); err != nil {
 				return none{}, err
 			}
-			return none{}, s.Routing().AddRoute(ctx, in.Name, in.Route)
+			return none{}, s.Routing().AddRoute(ctx, in)
 		}),
-	mutate(http.MethodDelete, "/hosts/{name}/routes", "removeRoute", "Remove a static route from a host", []rpc{hostRPC("RemoveRoute")}, withFlags[oldRoute]("route rm --host {Name} {To}"),
-		func(ctx context.Context, s *admin.Session, in oldRoute) (none, error) {
+	mutate(http.MethodDelete, "/hosts/{name}/routes", "removeRoute", "Remove a static route from a host", []rpc{hostRPC("RemoveRoute")}, withFlags[admin.RemoveRoute]("route rm --host {Host} {To}"),
+		func(ctx context.Context, s *admin.Session, in admin.RemoveRoute) (none, error) {
 			if _, err := agent.ParseDestination(in.To); err != nil {
 				return none{}, err
 			}
-			return none{}, s.Routing().RemoveRoute(ctx, in.Name, in.To)
+			return none{}, s.Routing().RemoveRoute(ctx, in)
 		}),
 }
 

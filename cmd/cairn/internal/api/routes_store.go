@@ -46,7 +46,7 @@ var storeOps = []op{
 	mutate(http.MethodPost, "/stores/{name}/retire", "retireStore", "Drain a store: move its replicas to other stores", retireStore,
 		withFlags[admin.RetireStore]("store retire {Name}"), do((*admin.Session).Stores, admin.StoreService.Retire)),
 	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a drained store from its host and from the cluster", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},
-		withFlags[named]("store rm {Name}"), byName((*admin.Session).Stores, admin.StoreService.Remove)),
+		withFlags[admin.RemoveStore]("store rm {Name}"), do((*admin.Session).Stores, admin.StoreService.Remove)),
 	mutate(http.MethodPost, "/stores/{name}/resume", "resumeStore", "Return a drained store to service", retireStore, withFlags[named]("store resume {Name}"),
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
 			return none{}, s.Stores().Retire(ctx, admin.RetireStore{Name: in.Name, Undo: true})

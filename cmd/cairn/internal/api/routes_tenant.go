@@ -23,5 +23,5 @@ var tenantOps = []op{
 	mutate(http.MethodPost, "/tenants/{name}", "setTenant", "Change the given quotas and limits of a tenant, and create it if it does not exist", setTenant,
 		withFlags[admin.SetTenant]("tenant set {Name}"), ifAnyOption(do((*admin.Session).Tenants, admin.TenantService.Set))),
 	mutate(http.MethodDelete, "/tenants/{name}", "removeTenant", "Remove a tenant that has no volumes", []rpc{commandRPC(&pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{}})},
-		withFlags[named]("tenant rm {Name}"), byName((*admin.Session).Tenants, admin.TenantService.Remove)),
+		withFlags[admin.RemoveTenant]("tenant rm {Name}"), do((*admin.Session).Tenants, admin.TenantService.Remove)),
 }

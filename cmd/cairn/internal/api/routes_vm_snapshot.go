@@ -35,10 +35,7 @@ var vmSnapshotOps = []op{
 		}),
 	mutate(http.MethodDelete, "/vms/{name}/snapshots/{snapshot}", "removeVMSnapshot", "Delete a snapshot of a VM and reclaim its space",
 		[]rpc{commandRPC(&pb.Command_DeleteVmSnapshot{DeleteVmSnapshot: &pb.DeleteVMSnapshot{}})},
-		withFlags[oneSnapshot]("vm snapshot rm {Name}@{Snapshot}"),
-		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
-			return none{}, s.VMs().RemoveSnapshot(ctx, in.Name, in.Snapshot)
-		}),
+		withFlags[admin.RemoveVMSnapshot]("vm snapshot rm {VM}@{Snapshot}"), do((*admin.Session).VMs, admin.VMService.RemoveSnapshot)),
 	mutate(http.MethodPost, "/vms/{name}/snapshots/{snapshot}/rollback", "rollbackVM", "Roll a VM back to a snapshot",
 		[]rpc{commandRPC(&pb.Command_RollbackVm{RollbackVm: &pb.RollbackVM{}})},
 		withFlags[admin.RollbackVM]("vm rollback {VM}@{Snapshot}"), do((*admin.Session).VMs, admin.VMService.Rollback)),

@@ -21,7 +21,7 @@ var volumeRescueOps = []op{
 	mutate(http.MethodPost, "/volumes/{name}/undo-shrink", "undoShrink", "Undo a shrink, restoring the volume's size and data", []rpc{commandRPC(&pb.Command_UndoShrink{UndoShrink: &pb.UndoShrink{}})},
 		withFlags[admin.UndoShrink]("volume undo-shrink {Name}"), do((*admin.Session).Volumes, admin.VolumeService.UndoShrink)),
 	mutate(http.MethodPost, "/volumes/{name}/purge", "purgeVolume", "Permanently remove a deleted volume now", []rpc{commandRPC(&pb.Command_PurgeVolume{PurgeVolume: &pb.PurgeVolume{}})},
-		withFlags[named]("volume purge {Name}"), byName((*admin.Session).Volumes, admin.VolumeService.Purge)),
+		withFlags[admin.PurgeVolume]("volume purge {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Purge)),
 	get("/retention", "retention", "Show the minimum undelete period", seeTenants, fixedCommand[none]("volume", "retention", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (admin.Retention, error) {
 			return s.Volumes().Retention(ctx)

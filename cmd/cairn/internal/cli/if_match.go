@@ -50,8 +50,8 @@ func addCondition(c *command.Cluster, cmd *cobra.Command, kind string) {
 	tag, run := cmd.Flags().String("if-match", "", `do nothing unless the `+kind+` still has this "etag", as shown by -o json`), cmd.RunE
 	command.Local(cmd, "it is the header If-Match", "if-match")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		how := propertiesOf(cmd).repeats
-		switch takesList := how != nil && how.Removes && !how.Part; {
+		how, _ := command.RepeatsOf(cmd)
+		switch takesList := how.Removes && !how.Part; {
 		case !cmd.Flags().Changed("if-match"):
 			return run(cmd, args)
 		case *tag == "":

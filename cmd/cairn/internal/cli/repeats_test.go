@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,10 +12,11 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// changeNothing lists the commands that need no repeats in commands.go, by reason. A word covers every command
+// changeNothing lists the commands that need not say how they repeat, by reason. A word covers every command
 // that begins or ends with it.
 var changeNothing = map[string][]string{
 	"they only read":                          {"ls", "show", "status", "df", "events", "top", "why", "version", "xml", "diff", "map", "stats", "explain", "simulate", "verify", "dump", "logs", "audit", "check", "here", "wait", "pv", "devices", "recovery"},
@@ -28,15 +28,14 @@ var changeNothing = map[string][]string{
 
 func TestEveryCommandDeclaresHowItRepeats(t *testing.T) {
 	exempt := slices.Concat(slices.Collect(maps.Values(changeNothing))...)
-	unused := maps.Clone(commands)
 	command.Walk(RootCommand(), func(cmd *cobra.Command) {
-		name := repeatName(cmd)
-		how, declared := repeatsOf(cmd)
-		if delete(unused, name); cmd.Hidden || cmd.HasSubCommands() {
+		name := testkit.PrimaryName(cmd)
+		how, declared := command.RepeatsOf(cmd)
+		if cmd.Hidden || cmd.HasSubCommands() {
 			return
 		}
 		if !declared && !slices.ContainsFunc(exempt, func(s string) bool { return strings.HasPrefix(name, s+" ") || strings.HasSuffix(" "+name, " "+s) }) {
-			t.Errorf("`%s` does not say how it repeats: give it repeats in commands.go, or add it to changeNothing", name)
+			t.Errorf("`%s` does not say how it repeats: embed a marker such as request.Acts in its request, or add it to changeNothing", name)
 		}
 		if how.Kind != "" && !admin.IsObjectKind(how.Kind) {
 			t.Errorf("`%s` has the unknown kind %q", name, how.Kind)
@@ -52,6 +51,11 @@ func TestEveryCommandDeclaresHowItRepeats(t *testing.T) {
 			t.Errorf("`%s` needs --if-not-exists or --if-exists", cmd.CommandPath())
 		}
 	})
+}
+
+func TestPropertiesBelongToCommands(t *testing.T) {
+	unused := maps.Clone(commands)
+	command.Walk(RootCommand(), func(cmd *cobra.Command) { delete(unused, testkit.PrimaryName(cmd)) })
 	for name := range unused {
 		t.Errorf("there is no command `%s`", name)
 	}
@@ -70,14 +74,14 @@ func TestRoutesRepeatLikeTheirCommands(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			how, declared := repeatsOf(cmd)
+			how, declared := command.RepeatsOf(cmd)
 			if !declared && !slices.Contains([]string{"verify", "exec"}, cmd.Name()) {
-				t.Errorf("`%s` has a changing route, but no repeats in commands.go", line)
+				t.Errorf("`%s` has a changing route, but does not say how it repeats", line)
 			}
 			other := slices.ContainsFunc(how.Unless, func(flag string) bool { return strings.Contains(line, "--"+flag) })
 			for parameter, want := range map[string]bool{"ifNotExists": how.Creates && !other, "ifExists": how.Removes} {
 				if has := strings.Contains(fmt.Sprint(operation["parameters"]), "name:"+parameter); has != want {
-					t.Errorf("%s and `%s` disagree about %s: see api/repeats.go", operation["operationId"], line, parameter)
+					t.Errorf("%s and `%s` disagree about %s: give them the same request", operation["operationId"], line, parameter)
 				}
 			}
 		}
@@ -95,9 +99,4 @@ func TestErrorsAreJSONOnlyOnRequest(t *testing.T) {
 			t.Errorf("%s: %q", args, &got)
 		}
 	}
-}
-
-func repeatsOf(cmd *cobra.Command) (how command.Repeats, declared bool) {
-	row := commands[repeatName(cmd)]
-	return *cmp.Or(row.repeats, acts), row.repeats != nil
 }

@@ -86,7 +86,7 @@ Get started:
 	addSynonyms(root)
 	command.Walk(root, readDecimal)
 	resolveIDs(c, root)
-	addRepeats(c, root)
+	command.Walk(root, c.Repeatable)
 	addConditions(c, root)
 	addConfirmations(root)
 	guardMachineCommands(c, root)

@@ -14,6 +14,7 @@
 //	sample   value in the OpenAPI document's example of the command
 //	typical  the example has this field although it is optional
 //
+// A request that changes something also says how it repeats, by embedding [Acts], [Sets], [Creates] or [Removes].
 // The type of a response has `doc` and `enum` tags too, and its own description in the `doc` tag of a blank first field.
 //
 // The forms of a flag are:

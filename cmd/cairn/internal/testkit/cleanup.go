@@ -58,7 +58,7 @@ func removeVMs(ctx context.Context, s *admin.Session) error {
 	}
 	networks, err := s.Networks().List(ctx)
 	for _, n := range networks {
-		errs = found(errs, "network", n.Name, s.Networks().Remove(ctx, n.Name))
+		errs = found(errs, "network", n.Name, s.Networks().Remove(ctx, admin.RemoveVMNetwork{Name: n.Name}))
 	}
 	return errors.Join(errs, err)
 }
@@ -70,7 +70,7 @@ func removeVolumes(ctx context.Context, s *admin.Session) error {
 	}
 	deleted, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}})
 	for _, v := range deleted.GetVolumes() {
-		errs = found(errs, "deleted volume", v.Name, s.Volumes().Purge(ctx, fmt.Sprint("id:", v.Id)))
+		errs = found(errs, "deleted volume", v.Name, s.Volumes().Purge(ctx, admin.PurgeVolume{Name: fmt.Sprint("id:", v.Id)}))
 	}
 	return errors.Join(errs, err)
 }
@@ -78,7 +78,7 @@ func removeVolumes(ctx context.Context, s *admin.Session) error {
 func removeTenants(ctx context.Context, s *admin.Session) error {
 	tenants, errs := s.Tenants().List(ctx)
 	for _, t := range tenants {
-		errs = found(errs, "tenant", t.Name, s.Tenants().Remove(ctx, t.Name))
+		errs = found(errs, "tenant", t.Name, s.Tenants().Remove(ctx, admin.RemoveTenant{Name: t.Name}))
 	}
 	return errs
 }

@@ -79,6 +79,7 @@ func repoUpgrade(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var breakLock bool
 	cmd := &cobra.Command{
 		Use: "upgrade REPO", Short: "Upgrade a repository to the newest format", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Upgrade a repository to format 4, which needs far fewer requests and uploads less for small changes.
 Existing backups stay restorable. The next backup of each volume writes all its data, so the repository
 needs room for that. Earlier releases of cairn refuse the repository afterwards, and the upgrade cannot
@@ -116,6 +117,7 @@ func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var o admin.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "encrypt REPO", Short: "Create an encrypted repository, or encrypt an existing one", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Create an encrypted backup repository and print its recovery phrase. Someone with access to the
 storage can then read neither the data nor the names of volumes. If you lose both the passphrase and
 the recovery phrase, the backups are lost, so print the phrase and keep it in a safe place.
@@ -153,6 +155,7 @@ func repoPassphrase(pass *command.Passphrase) *cobra.Command {
 	var o admin.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "passphrase REPO", Short: "Change the passphrase of an encrypted repository", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Change the passphrase of an encrypted repository. You need the old passphrase or the recovery phrase.
 The recovery phrase does not change.
 

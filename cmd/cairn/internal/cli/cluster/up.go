@@ -93,10 +93,11 @@ const downGrace = 15 * time.Second
 // Down returns `cairn down`.
 func Down(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
-		Example: "  cairn down\n  cairn down --dir /srv/cairn",
-		Use:     "down",
-		Short:   "Stop a local cluster and keep its data",
-		Args:    cobra.NoArgs,
+		Example:     "  cairn down\n  cairn down --dir /srv/cairn",
+		Use:         "down",
+		Short:       "Stop a local cluster and keep its data",
+		Annotations: command.Acts(),
+		Args:        cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			was, err := local.Down(cmd.Context(), c.LocalDir())
 			if err == nil && !was {

@@ -55,7 +55,7 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 	r := admin.Upgrade{Rollback: rollback}
 	var line, undo string
 	var done *admin.Upgraded
-	cmd.Args = cobra.NoArgs
+	cmd.Args, cmd.Annotations = cobra.NoArgs, command.Acts()
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case strings.TrimSpace(line) == "" && !r.DryRun:

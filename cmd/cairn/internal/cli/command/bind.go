@@ -3,6 +3,7 @@
 package command
 
 import (
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,7 +16,7 @@ import (
 )
 
 // Bind gives cmd a flag for each field of *r that has the tag `flag`, except for the flags named, and returns cmd.
-// Package request describes the tags.
+// The command repeats as r says. Package request describes the tags.
 func Bind(cmd *cobra.Command, r any, except ...string) *cobra.Command {
 	for o := range request.Options(r) {
 		if o.Flag == "" || slices.Contains(except, o.Flag) {
@@ -29,6 +30,9 @@ func Bind(cmd *cobra.Command, r any, except ...string) *cobra.Command {
 		if cmd.Flags().AddFlag(f); o.Has("required") {
 			Must(cmd.MarkFlagRequired(o.Flag))
 		}
+	}
+	if how, declared := request.RepeatsOf(reflect.TypeOf(r).Elem()); declared {
+		cmd.Annotations = annotate(cmd.Annotations, how)
 	}
 	if r, can := r.(interface{ Validate() error }); can && cmd.PreRunE == nil {
 		cmd.PreRunE = func(*cobra.Command, []string) error { return r.Validate() }

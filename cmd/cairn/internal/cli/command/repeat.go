@@ -5,6 +5,8 @@ package command
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -13,28 +15,46 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Repeats declares what a second run of a command does. The zero value is an action that has an effect
-// each time, or whose effect cannot be observed: it always reports a change.
-type Repeats struct {
-	// Creates adds --if-not-exists. The command's service compares the existing object; see admin.Repeat.
-	Creates bool
-	// Removes adds --if-exists. Without Kind, the service looks for the object.
-	Removes bool
-	// Kind is the kind of admin.Object that the command removes, or that shows everything that it changes.
-	// Each argument of a removal names one; otherwise the first does.
-	Kind string
-	// Part means that the first two arguments together name the object.
-	Part bool
-	// Unless lists the flags with which the command does something else, which always counts as a change.
-	Unless []string
-	// Only names the flag without which the command only reads.
-	Only string
-	// Tells makes the command say so if it has changed nothing, in place of its confirmation.
-	Tells bool
+// repeatsKey is the annotation that holds a command's request.Repeats, as JSON.
+const repeatsKey = "cairn.repeats"
+
+// Acts returns the annotations of a command that has no request, and repeats like request.Acts. Any other
+// command learns from [Bind] how it repeats.
+func Acts() map[string]string { return annotate(nil, request.Repeats{}) }
+
+// Sets is like Acts, for request.Sets.
+func Sets(kind string) map[string]string { return annotate(nil, request.Repeats{Kind: kind}) }
+
+// Creates is like Acts, for request.Creates.
+func Creates() map[string]string { return annotate(nil, request.Repeats{Creates: true}) }
+
+// Removes is like Acts, for request.Removes without a kind.
+func Removes() map[string]string { return annotate(nil, request.Repeats{Removes: true}) }
+
+// annotate returns a command's annotations, which may be nil, together with how it repeats.
+func annotate(annotations map[string]string, how request.Repeats) map[string]string {
+	if annotations[repeatsKey] != "" {
+		panic("a command says twice how it repeats") // a programming error
+	}
+	text, err := json.Marshal(how)
+	Must(err)
+	all := map[string]string{repeatsKey: string(text)}
+	maps.Copy(all, annotations)
+	return all
+}
+
+// RepeatsOf returns how cmd repeats, and whether it says so. One that does not changes nothing.
+func RepeatsOf(cmd *cobra.Command) (how request.Repeats, declared bool) {
+	text, declared := cmd.Annotations[repeatsKey]
+	if declared {
+		Must(json.Unmarshal([]byte(text), &how))
+	}
+	return how, declared
 }
 
 type repeatKey struct{}
@@ -45,8 +65,12 @@ func RepeatOf(ctx context.Context) *admin.Repeat {
 	return cmp.Or(r, &admin.Repeat{})
 }
 
-// Repeatable adds the flags that how asks for to cmd, and -o if it lacks that.
-func (c *Cluster) Repeatable(cmd *cobra.Command, how Repeats) {
+// Repeatable adds the flags for repeats to a command that changes something, and -o if it lacks that.
+func (c *Cluster) Repeatable(cmd *cobra.Command) {
+	how, declared := RepeatsOf(cmd)
+	if !declared {
+		return
+	}
 	r, run := &admin.Repeat{}, cmd.RunE
 	if cmd.Flags().Lookup("output") == nil {
 		new(output.Flag).On(cmd)
@@ -70,12 +94,12 @@ func (c *Cluster) Repeatable(cmd *cobra.Command, how Repeats) {
 type repeatedRun struct {
 	cluster *Cluster
 	cmd     *cobra.Command
-	Repeats
+	request.Repeats
 	*admin.Repeat
 }
 
 func (r repeatedRun) run(args []string, run func([]string) error) (err error) {
-	json, other := output.Of(r.cmd).JSON(), slices.IndexFunc(r.Unless, r.cmd.Flags().Changed)
+	asJSON, other := output.Of(r.cmd).JSON(), slices.IndexFunc(r.Unless, r.cmd.Flags().Changed)
 	dryRun, _ := r.cmd.Flags().GetBool("dry-run") // false for a command without the flag
 	same, do := func() bool { return dryRun }, func() error { return run(args) }
 	switch {
@@ -86,13 +110,13 @@ func (r repeatedRun) run(args []string, run func([]string) error) (err error) {
 	case other >= 0 || r.Kind == "":
 	case r.IfExists:
 		do = func() error { return r.removeIfExists(args, run) }
-	case !r.Removes && (json || r.Tells):
+	case !r.Removes && (asJSON || r.Tells):
 		if same, err = r.watch(admin.Object{Kind: r.Kind, Name: strings.Join(args[:min(1, len(args))], "")}); err != nil {
 			return err
 		}
 	}
 	changed := sync.OnceValue(func() bool { return r.Changed || !r.Unchanged && !same() })
-	if json {
+	if asJSON {
 		err = output.WithChanged(changed, do)
 	} else {
 		err = do()

@@ -56,8 +56,9 @@ func Command() *cobra.Command {
 	c := &cobra.Command{Use: "config", Short: "Create and validate configuration files"}
 	c.AddCommand(sampleCommand(), newConfigCommand(), command.Alias("create", "cairn config new", newConfigCommand()))
 	c.AddCommand(out.On(check), command.WithFile(&cobra.Command{
-		Use:   "key FILE",
-		Short: "Generate an encryption key file",
+		Use:         "key FILE",
+		Short:       "Generate an encryption key file",
+		Annotations: command.Creates(),
 		Long: "Generate an encryption key file, which wraps the keys of encrypted volumes. Copy it to every host\n" +
 			"that serves such volumes, and add it to the host's configuration as a [[key]].\n" +
 			"\nKeep a copy in a safe place. Without this file, the encrypted volumes are lost.",

@@ -21,8 +21,9 @@ func newConfigCommand() *cobra.Command {
 	var l config.Layout
 	var to string
 	cmd := &cobra.Command{
-		Use:   "new --machines A,B,C --to DIRECTORY",
-		Short: "Generate the configuration and keys of a new cluster",
+		Use:         "new --machines A,B,C --to DIRECTORY",
+		Short:       "Generate the configuration and keys of a new cluster",
+		Annotations: command.Creates(),
 		Long: `Generate the configuration and keys of a new cluster. For each machine A, DIRECTORY/A contains the
 files for /etc/cairn on that machine. Encrypted volumes need volume.key, so keep a copy of it in a
 safe place.

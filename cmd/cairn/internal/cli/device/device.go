@@ -33,8 +33,9 @@ func deviceAttach(d *deviceService) *cobra.Command {
 	var socket, force bool
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
-		Use:   "attach VOLUME|URI",
-		Short: "Attach a volume as a block device on this machine and print its path",
+		Use:         "attach VOLUME|URI",
+		Short:       "Attach a volume as a block device on this machine and print its path",
+		Annotations: command.Acts(),
 		Long: `Attach a volume as a block device on this machine and print its path. The machine does not have to be
 a host, but you must be logged in ("cairn login").
 
@@ -122,7 +123,8 @@ func deviceDetach(d *deviceService) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "detach VOLUME|DEVICE", Short: "Detach a volume or block device; unmount it first", Args: cobra.ExactArgs(1),
-		Example: "  umount /srv && cairn device detach db\n  cairn device detach /dev/nbd0",
+		Annotations: command.Removes(),
+		Example:     "  umount /srv && cairn device detach db\n  cairn device detach /dev/nbd0",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()

@@ -41,7 +41,8 @@ instead, which moves no replicas.`,
 func hostResumeCommand(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "resume NAME", Short: "Return a host to service after a drain or maintenance", Args: cobra.ExactArgs(1),
-		Example: "  cairn host resume host-2",
+		Annotations: command.Sets("host"),
+		Example:     "  cairn host resume host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Hosts().Resume(ctx, args[0])
 		}),
@@ -54,8 +55,9 @@ const banWait = 2 * time.Minute
 func hostBanCommand(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "ban NAME", Short: "Permanently ban a compromised host and serve its volumes elsewhere", Args: cobra.ExactArgs(1),
-		Example: "  cairn host ban host-2",
-		RunE:    c.Run(banWait, func(ctx context.Context, s *admin.Session, args []string) error { return s.Hosts().Ban(ctx, args[0]) }),
+		Annotations: command.Acts(),
+		Example:     "  cairn host ban host-2",
+		RunE:        c.Run(banWait, func(ctx context.Context, s *admin.Session, args []string) error { return s.Hosts().Ban(ctx, args[0]) }),
 	}
 }
 

@@ -59,8 +59,9 @@ func hostJoinCommand() *cobra.Command {
 	var h config.NewHost
 	var noStart, erase bool
 	cmd := &cobra.Command{
-		Use:   "join TOKEN",
-		Short: "Add this machine to an existing cluster as a host",
+		Use:         "join TOKEN",
+		Short:       "Add this machine to an existing cluster as a host",
+		Annotations: command.Creates(),
 		Long: `Add this machine to an existing cluster as a host. Run the command as root on the new machine, with a
 token from "cairn host token". If TOKEN is -, it is read from standard input.
 

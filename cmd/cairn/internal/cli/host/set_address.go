@@ -15,8 +15,9 @@ func hostSetAddressCommand() *cobra.Command {
 	var nodes []string
 	var dir string
 	cmd := &cobra.Command{
-		Use:   "set-address ADDRESS",
-		Short: "Move this machine's host and metadata node to another address",
+		Use:         "set-address ADDRESS",
+		Short:       "Move this machine's host and metadata node to another address",
+		Annotations: command.Acts(),
 		Long: `Move this machine's host and metadata node, or the one that it has, to another address. Run the
 command as root on that machine, preferably while it has both addresses. It also moves the package's
 single-machine cluster off 127.0.0.1, so that other machines can join.

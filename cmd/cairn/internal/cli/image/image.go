@@ -71,11 +71,13 @@ func imageList(c *command.Cluster) *cobra.Command {
 }
 
 func imageRemove(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RemoveImage
+	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Delete an image that has no clones; it can be undeleted for a day", Args: cobra.ExactArgs(1),
 		Example: "  cairn image rm debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Images().Remove(ctx, args[0], command.Keep)
+			r.Name = args[0]
+			return s.Images().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 }

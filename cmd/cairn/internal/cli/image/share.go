@@ -31,7 +31,8 @@ that way, but cannot change or delete it. The command replaces the image's earli
 func imageUnshare(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "unshare NAME", Short: "Stop sharing an image; its clones keep working", Args: cobra.ExactArgs(1),
-		Example: "  cairn image unshare debian-11",
+		Annotations: command.Sets("image"),
+		Example:     "  cairn image unshare debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Images().Unshare(ctx, args[0])
 		}),

@@ -78,8 +78,9 @@ func metaRestoreCommand() *cobra.Command {
 	var repo string
 	var check, fromConfig, alone bool
 	cmd := &cobra.Command{
-		Use:   "restore FILE --config FILE",
-		Short: "Restore a metadata node from a backup",
+		Use:         "restore FILE --config FILE",
+		Short:       "Restore a metadata node from a backup",
+		Annotations: command.Acts(),
 		Long: `Restore a metadata node's directory from a backup. This is the last resort, for when a majority of
 the nodes' directories is lost.
 

@@ -20,8 +20,9 @@ func metaJoinCommand() *cobra.Command {
 	var replace string
 	var noStart bool
 	cmd := &cobra.Command{
-		Use:   "join TOKEN",
-		Short: "Add this machine to an existing cluster as a metadata node",
+		Use:         "join TOKEN",
+		Short:       "Add this machine to an existing cluster as a metadata node",
+		Annotations: command.Acts(),
 		Long: `Add this machine to an existing cluster as a metadata node. Run the command as root on the new
 machine, with a token from "cairn meta token". If TOKEN is -, it is read from standard input.
 

@@ -41,7 +41,8 @@ For a node that is already a member, the command records its new address.`,
 }
 
 func metaRemoveCommand(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RemoveNode
+	return command.Bind(&cobra.Command{
 		Use:   "remove NAME",
 		Short: "Permanently remove a metadata node from the cluster",
 		Long: `Permanently remove a metadata node, whether it is running or dead. The command is refused if too few
@@ -49,9 +50,10 @@ of the other nodes are reachable. The node's directory cannot be used again.`,
 		Example: "  cairn meta remove meta-2",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(admin.MembershipWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.MetaNodes().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.MetaNodes().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 }
 
 func metaTokenCommand(c *command.Cluster) *cobra.Command {

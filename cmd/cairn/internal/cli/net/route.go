@@ -29,7 +29,7 @@ func Route(c *command.Cluster) *cobra.Command {
 }
 
 func routeAddCommand(c *command.Cluster) *cobra.Command {
-	var host string
+	var r admin.AddRoute
 	cmd := &cobra.Command{
 		Use:   "add --host HOST DESTINATION [via ADDRESS] dev LINK [nexthop …]",
 		Short: "Add or replace a persistent static route on a host",
@@ -41,13 +41,14 @@ func routeAddCommand(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Routing().AddRoute(ctx, host, strings.Join(args, " "))
+				r.Route = strings.Join(args, " ")
+				return s.Routing().AddRoute(ctx, r)
 			})
 		},
 	}
-	hostFlag(cmd, &host)
+	hostFlag(command.Bind(cmd, &r), &r.Host)
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) {
-		return map[string]string{"host": host, "route": strings.Join(args, " ")}, nil
+		return map[string]string{"host": r.Host, "route": strings.Join(args, " ")}, nil
 	})
 }
 
@@ -57,7 +58,7 @@ func hostFlag(cmd *cobra.Command, host *string) {
 }
 
 func routeRemoveCommand(c *command.Cluster) *cobra.Command {
-	var host string
+	var r admin.RemoveRoute
 	cmd := &cobra.Command{
 		Use: "rm --host HOST DESTINATION", Short: "Remove a static route",
 		Example: "  cairn route rm --host host-1 10.255.0.9",
@@ -67,11 +68,12 @@ func routeRemoveCommand(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Routing().RemoveRoute(ctx, host, args[0])
+				r.To = args[0]
+				return s.Routing().RemoveRoute(ctx, r)
 			})
 		},
 	}
-	hostFlag(cmd, &host)
+	hostFlag(command.Bind(cmd, &r), &r.Host)
 	return cmd
 }
 

@@ -18,21 +18,23 @@ import (
 
 // Command returns `cairn notify`.
 func Command(c *command.Cluster) *cobra.Command {
+	var r admin.RemoveNotifyTarget
 	cmd := &cobra.Command{Use: "notify", Short: "Send problems by mail or to a webhook"}
-	cmd.AddCommand(add(c), list(c), set(c), test(c), &cobra.Command{
+	cmd.AddCommand(add(c), list(c), set(c), test(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a notification target", Args: cobra.ExactArgs(1),
 		Example: "  cairn notify rm ops",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Notifications().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Notifications().Remove(ctx, r)
 		}),
-	})
+	}, &r))
 	return cmd
 }
 
 func add(c *command.Cluster) *cobra.Command {
 	var r admin.AddNotifyTarget
 	var out output.Flag
-	return out.On(withSettings(&r.NotifySettings, &cobra.Command{
+	return out.On(withSettings(&r, &r.NotifySettings, &cobra.Command{
 		Use: "add NAME", Short: "Add mail recipients or a webhook as a notification target", Args: cobra.ExactArgs(1),
 		Long: "Add a target that gets a message when a finding of `cairn status` appears, worsens or clears. Mail needs\n" +
 			"--smtp, --from and --to; a webhook needs --url-file. Passwords, URLs and tokens are stored encrypted.",
@@ -52,7 +54,7 @@ func add(c *command.Cluster) *cobra.Command {
 func set(c *command.Cluster) *cobra.Command {
 	var r admin.SetNotifyTarget
 	var out output.Flag
-	return out.On(withSettings(&r.NotifySettings, &cobra.Command{
+	return out.On(withSettings(&r, &r.NotifySettings, &cobra.Command{
 		Use: "set NAME", Short: "Change or pause a notification target", Args: cobra.ExactArgs(1),
 		Long:    "Change the settings that you name. If you change the server, --tls or --ca-file, give the secrets again.",
 		Example: "  cairn notify set ops --to ann@example.com,bob@example.com\n  cairn notify set ops --paused\n  cairn notify set ops --paused=false",
@@ -67,8 +69,8 @@ func set(c *command.Cluster) *cobra.Command {
 	}))
 }
 
-// withSettings adds the flags of r. Secrets come from files, because other users can see a command's arguments.
-func withSettings(r *admin.NotifySettings, cmd *cobra.Command) *cobra.Command {
+// withSettings adds the flags of the request r, which embeds settings. Secrets come from files, because other users can see a command's arguments.
+func withSettings(r any, settings *admin.NotifySettings, cmd *cobra.Command) *cobra.Command {
 	file := func(flag string, into **string, usage string) {
 		path, run := cmd.Flags().String(flag, "", usage), cmd.RunE
 		command.Local(cmd, "the request holds the file's contents", flag)
@@ -83,10 +85,10 @@ func withSettings(r *admin.NotifySettings, cmd *cobra.Command) *cobra.Command {
 			return run(cmd, args)
 		}
 	}
-	file("password-file", &r.Password, "file with the password at the mail server, or - for standard input")
-	file("url-file", &r.URL, "file with the URL of the webhook, or - for standard input")
-	file("token-file", &r.Token, "file with a bearer token for the webhook, or - for standard input; empty for none")
-	file("ca-file", &r.CA, "PEM file with the certificate authorities to trust; empty for the system's")
+	file("password-file", &settings.Password, "file with the password at the mail server, or - for standard input")
+	file("url-file", &settings.URL, "file with the URL of the webhook, or - for standard input")
+	file("token-file", &settings.Token, "file with a bearer token for the webhook, or - for standard input; empty for none")
+	file("ca-file", &settings.CA, "PEM file with the certificate authorities to trust; empty for the system's")
 	return command.Bind(cmd, r)
 }
 

@@ -24,7 +24,7 @@ func Command(c *command.Cluster) *cobra.Command {
 
 func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
 	var out output.Flag
-	cmd.Args = cobra.ExactArgs(1)
+	cmd.Args, cmd.Annotations = cobra.ExactArgs(1), command.Sets("policy")
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		w, err := s.Policies().Pause(ctx, args[0], paused)
 		if err != nil {

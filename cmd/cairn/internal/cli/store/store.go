@@ -205,7 +205,8 @@ To return the store to service, run "cairn store resume".`,
 func storeResumeCommand(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "resume STORE", Short: "Return a drained store to service", Args: cobra.ExactArgs(1),
-		Example: "  cairn store resume 63978029",
+		Annotations: command.Sets("store"),
+		Example:     "  cairn store resume 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Stores().Retire(ctx, admin.RetireStore{Name: args[0], Undo: true})
 		}),
@@ -213,7 +214,8 @@ func storeResumeCommand(c *command.Cluster) *cobra.Command {
 }
 
 func storeRemoveCommand(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.RemoveStore
+	return command.Bind(&cobra.Command{
 		Use: "rm STORE", Short: "Remove a drained store from the cluster", Args: cobra.ExactArgs(1),
 		Long: `Remove a store that is drained and holds no replicas. Its host closes it and deletes it from its
 configuration file, without a restart. The disk is not erased, and a store file is not deleted.
@@ -221,7 +223,8 @@ configuration file, without a restart. The disk is not erased, and a store file 
 If the host is down, its configuration stays, and the store rejoins empty if the host finds it again.`,
 		Example: "  cairn store drain 63978029\n  cairn store rm 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Stores().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Stores().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 }

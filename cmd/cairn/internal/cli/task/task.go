@@ -154,6 +154,7 @@ func cancel(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	return out.On(&cobra.Command{
 		Use: "cancel ID", Short: "Cancel a task, and remove what it has created", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Cancel a task, and remove the volumes, VMs and snapshots that it has created so far. This also works
 while the task's host is down. A rekey that has already changed the key finishes in the background.`,
 		Example: "  cairn task cancel 12",
@@ -177,6 +178,7 @@ func resume(c *command.Cluster) *cobra.Command {
 	var out output.Flag
 	return out.On(&cobra.Command{
 		Use: "resume", Short: "Resume tasks and policies after a metadata restore", Args: cobra.NoArgs,
+		Annotations: command.Acts(),
 		Long: `Resume the tasks and policies that "cairn meta restore" has paused.
 
 Do this only if the original cluster no longer runs. Otherwise both would write to the same backup

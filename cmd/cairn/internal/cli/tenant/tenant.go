@@ -19,6 +19,7 @@ import (
 
 // Command returns `cairn tenant`.
 func Command(c *command.Cluster) *cobra.Command {
+	var r admin.RemoveTenant
 	cmd := &cobra.Command{Use: "tenant", Short: "Manage tenants and their quotas"}
 	var out output.Flag
 	ls := &cobra.Command{
@@ -41,13 +42,14 @@ physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for ea
 		}),
 	}
 	out.On(ls)
-	rm := &cobra.Command{
+	rm := command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a tenant that has no volumes", Args: cobra.ExactArgs(1),
 		Example: "  cairn tenant rm acme",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Tenants().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Tenants().Remove(ctx, r)
 		}),
-	}
+	}, &r)
 	cmd.AddCommand(ls, tenantSet(c, false), tenantCreate(c), rm)
 	return cmd
 }

@@ -23,6 +23,7 @@ func Login() *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
 		Use: "login TOKEN", Short: "Log in to a cluster with a login token", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Create a credential for a cluster on this machine, using a token from "cairn user add". If TOKEN is
 -, it is read from standard input. The token contains the cluster's addresses, so later commands do
 not need --meta.
@@ -60,6 +61,7 @@ func Logout(c *command.Cluster) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "logout", Short: "Revoke and delete your credential on this machine", Args: cobra.NoArgs,
+		Annotations: command.Acts(),
 		Long: `Revoke and delete your credential on this machine. Your credentials on other machines and your API
 tokens stay valid.`,
 		Example: "  cairn logout",

@@ -19,6 +19,7 @@ import (
 )
 
 func nic(c *command.Cluster) *cobra.Command {
+	var removal admin.RemoveNIC
 	var out output.Flag
 	var r admin.AddNIC
 	add := out.On(&cobra.Command{
@@ -33,12 +34,13 @@ func nic(c *command.Cluster) *cobra.Command {
 			return out.Show(w, nil, [][]string{{w.Name, w.String()}})
 		}),
 	})
-	rm := &cobra.Command{
+	rm := command.Bind(&cobra.Command{
 		Use: "rm VM NIC", Short: "Remove a NIC from a VM", Args: cobra.ExactArgs(2), Example: "  cairn vm nic rm web nic1",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().RemoveNIC(ctx, args[0], args[1])
+			removal.VM, removal.NIC = args[0], args[1]
+			return s.VMs().RemoveNIC(ctx, removal)
 		}),
-	}
+	}, &removal)
 	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, command.Bind(add, &r), nicSet(c), rm)
 }
 
@@ -64,12 +66,14 @@ or --boot-file at its next start.`,
 }
 
 func network(c *command.Cluster) *cobra.Command {
-	return command.Group(&cobra.Command{Use: "network", Short: "Manage the networks that assign addresses to NICs"}, networkSet(c), networkCreate(c), networkList(c), &cobra.Command{
+	var r admin.RemoveVMNetwork
+	return command.Group(&cobra.Command{Use: "network", Short: "Manage the networks that assign addresses to NICs"}, networkSet(c), networkCreate(c), networkList(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a network that no VM uses", Args: cobra.ExactArgs(1), Example: "  cairn vm network rm lan",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Networks().Remove(ctx, args[0])
+			r.Name = args[0]
+			return s.Networks().Remove(ctx, r)
 		}),
-	})
+	}, &r))
 }
 
 func networkSet(c *command.Cluster) *cobra.Command {

@@ -86,7 +86,8 @@ func yesNo(b bool) string {
 }
 
 func snapshotRemove(c *command.Cluster) *cobra.Command {
-	cmd := &cobra.Command{
+	var r admin.RemoveVMSnapshot
+	cmd := command.Bind(&cobra.Command{
 		Use: "rm VM@SNAPSHOT…", Short: "Delete snapshots of VMs and reclaim their space", Args: cobra.MinimumNArgs(1),
 		Long:    "Delete snapshots of VMs, each with the snapshots of all its volumes. A snapshot that has clones is not deleted.",
 		Example: "  cairn vm snapshot rm web@before-upgrade",
@@ -94,7 +95,8 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 			for _, arg := range args {
 				vm, name, err := admin.WantVMSnapshot(arg)
 				if err == nil {
-					err = s.VMs().RemoveSnapshot(ctx, vm, name)
+					r.VM, r.Snapshot = vm, name
+					err = s.VMs().RemoveSnapshot(ctx, r)
 				}
 				if err != nil {
 					return err
@@ -102,7 +104,7 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 			}
 			return nil
 		}),
-	}
+	}, &r)
 	return command.WithResult(cmd, func(_ context.Context, args []string) (any, error) { return map[string][]string{"removed": args}, nil })
 }
 

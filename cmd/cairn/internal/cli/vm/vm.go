@@ -129,6 +129,7 @@ func reboot(c *command.Cluster) *cobra.Command {
 func reset(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "reset NAME", Short: "Hard-reset a VM", Args: cobra.ExactArgs(1), Example: "  cairn vm reset web",
+		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.VMs().Reset(ctx, args[0])
 		}),
@@ -138,6 +139,7 @@ func reset(c *command.Cluster) *cobra.Command {
 func simple(c *command.Cluster, use, short string, run func(admin.VMService, context.Context, string) error) *cobra.Command {
 	return &cobra.Command{
 		Use: use + " NAME", Short: short, Args: cobra.ExactArgs(1), Example: "  cairn vm " + use + " web",
+		Annotations: command.Sets("guest"),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return run(s.VMs(), ctx, args[0])
 		}),

@@ -16,6 +16,7 @@ import (
 func Rollback(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Use: "rollback VOLUME@SNAPSHOT", Short: "Roll a detached volume back to a snapshot", Args: cobra.ExactArgs(1),
+		Annotations: command.Acts(),
 		Long: `Roll a detached volume back to a snapshot, including its size at that time. Its previous
 contents are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lists. Roll back to that
 snapshot to undo the rollback, or delete it to free its space.`,

@@ -46,11 +46,13 @@ func volumeUndelete(c *command.Cluster) *cobra.Command {
 }
 
 func volumePurge(c *command.Cluster) *cobra.Command {
-	return &cobra.Command{
+	var r admin.PurgeVolume
+	return command.Bind(&cobra.Command{
 		Use: "purge NAME|id:N", Short: "Permanently remove a deleted volume now", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume purge id:7",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().Purge(ctx, args[0])
+			r.Name = args[0]
+			return s.Volumes().Purge(ctx, r)
 		}),
-	}
+	}, &r)
 }

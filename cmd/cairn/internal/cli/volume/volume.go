@@ -149,6 +149,7 @@ func volumeRename(c *command.Cluster) *cobra.Command {
 	return &cobra.Command{
 		Example: "  cairn volume rename db db-old",
 		Use:     "rename NAME NEW", Short: "Rename a detached volume", Args: cobra.ExactArgs(2),
+		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			return s.Volumes().Rename(ctx, args[0], args[1])
 		}),

@@ -89,9 +89,9 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	a, b := s.path("a"), s.path("b")
 	h, stores := s.fromFile(a), (&admin.Session{Meta: s.admin, Say: t.Logf}).Stores()
 	old := s.probe(a).Label.ID.String()
-	s.refused(stores.Remove(t.Context(), old), status.Conflict, "in service")
+	s.refused(stores.Remove(t.Context(), admin.RemoveStore{Name: old}), status.Conflict, "in service")
 	s.must(stores.Retire(t.Context(), admin.RetireStore{Name: old}))
-	s.refused(stores.Remove(t.Context(), old), status.Held, "the only one")
+	s.refused(stores.Remove(t.Context(), admin.RemoveStore{Name: old}), status.Held, "the only one")
 
 	// The host died after it had created the store, and before it changed its configuration.
 	s.must(h.disks.with(t.Context(), func() error {
@@ -101,7 +101,7 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	for range 2 {
 		s.must(s.add(&pb.AddStoreRequest{Path: b, SizeBytes: 256 << 20, Thin: true}))
 	}
-	s.must(stores.Remove(t.Context(), old))
+	s.must(stores.Remove(t.Context(), admin.RemoveStore{Name: old}))
 	s.write("host-1")
 	s.must(h.Close())
 	if !bytes.Contains(s.content(filepath.Join(h.cfg.Dir, "seen-1")), id[:]) {

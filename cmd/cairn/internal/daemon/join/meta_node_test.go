@@ -68,9 +68,9 @@ func TestRemovedNodesLoseTheirKeys(t *testing.T) {
 		all[n].NoStart = n == 4
 		must(t, all[n].JoinMeta(ctx, config.NewNode{Token: all[1].metaToken(""), Name: fmt.Sprint("meta-", n), Address: address}, ""))
 	}
-	must(t, all[3].root().MetaNodes().Remove(ctx, "meta-3"))
-	must(t, all[1].root().MetaNodes().Remove(ctx, "meta-1"))
-	must(t, all[2].root().MetaNodes().Remove(ctx, "meta-4"))
+	must(t, all[3].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-3"}))
+	must(t, all[1].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-1"}))
+	must(t, all[2].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-4"}))
 	all[2].wantVoters("meta-2@127.79.7.2")
 	trust, _, err := all[2].root().Security().Trust(ctx)
 	must(t, err)
