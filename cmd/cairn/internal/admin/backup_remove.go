@@ -216,3 +216,32 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 	}
 	return found, nil
 }
+
+// removeListed removes those of the named backups that listed finds. A repository that cannot be read is an error.
+func (r RepoRef) removeListed(ctx context.Context, names []string, listed func(context.Context, string) (bool, error), remove func(names []string) error) error {
+	var present []string
+	for _, name := range names {
+		switch is, err := listed(ctx, name); {
+		case err != nil:
+			return err
+		case is:
+			present = append(present, name)
+		default:
+			r.Say("backup %s does not exist", name)
+		}
+	}
+	if len(present) == 0 {
+		r.noteUnchanged()
+		return nil
+	}
+	return remove(present)
+}
+
+func (r RepoRef) hasBackup(ctx context.Context, name string) (bool, error) {
+	volume, id := ids.ParseName(name)
+	if kind, _ := (&backup.Index{Volume: volume}).Document(); kind != "" { // Backups does not list it, so the removal decides
+		return true, nil
+	}
+	all, err := r.Backups(ctx, volume)
+	return slices.ContainsFunc(all, func(b Backup) bool { return b.ID == id }), err
+}

@@ -9,11 +9,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -244,4 +246,52 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 		return adviseSalvage(err)
 	}
 	return err
+}
+
+var errSalvageAgain = status.Errorf(status.Invalid, "--if-not-exists cannot be combined with --salvage, whose result may be incomplete")
+
+// restored compares a volume with the options of a restore.
+func (d *differences) restored(v *pb.Volume, r RestoreBackup, sizeBytes uint64) {
+	d.volume("", v, &pb.CreateVolume{SizeBytes: sizeBytes, Replicas: r.Replicas, WrappedBy: r.Key, Tags: r.Tags})
+	d.given("tenant", v.Tenant, r.Tenant)
+	if r.Unencrypted {
+		d.compare("encryption key", v.WrappedBy, "")
+	}
+}
+
+func (r RepoRef) ensureRestored(ctx context.Context, req RestoreBackup, restore func() error) error {
+	if req.Salvage {
+		return errSalvageAgain
+	}
+	what := "volume " + req.Name
+	return ensureDone(r.Session, what, func() error {
+		v, err := r.Volumes().complete(ctx, req.Name)
+		if err != nil {
+			return err
+		}
+		b, err := r.choose(ctx, req.Backup)
+		if err != nil {
+			return err
+		}
+		var d differences
+		d.restored(v, req, b.SizeBytes)
+		return cmp.Or(d.err(what), checkRestored(what, b.Name(), v))
+	}, restore)
+}
+
+// checkRestored requires one of the volumes to be a complete restore of the backup VOLUME@ID.
+func checkRestored(what, backup string, volumes ...*pb.Volume) error {
+	why := "was not restored from " + backup
+	original, _ := ids.ParseName(backup)
+	for _, v := range volumes {
+		switch from := v.Tags[restoredFrom]; {
+		case from == backup && v.Tags[salvagedTag] == backup:
+			why = "was salvaged from " + backup + " with losses"
+		case from == backup:
+			return nil
+		case strings.HasPrefix(from, original+"@"):
+			why = fmt.Sprintf("was restored from %s, not from %s", from, backup)
+		}
+	}
+	return otherSource(what, why)
 }

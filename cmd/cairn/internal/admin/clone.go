@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -126,4 +127,25 @@ func (s VolumeService) FlattenClones(ctx context.Context, v *pb.Volume, layer ui
 		}
 	}
 	return nil
+}
+
+func (s SnapshotService) ensureClone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {
+	what := "volume " + r.Name
+	return ensure(s.Session, what, func() (*pb.Volume, error) {
+		v, err := s.Volumes().complete(ctx, r.Name)
+		if err != nil {
+			return nil, err
+		}
+		var d differences
+		d.given("tenant", v.Tenant, r.Tenant)
+		d.given("encryption key", v.WrappedBy, r.WrappedBy)
+		err = s.Volumes().compareOrigin(ctx, &d, v, r.Volume, r.Snapshot)
+		return v, cmp.Or(err, d.err(what))
+	}, func() (*pb.Volume, error) {
+		v, err := s.Clone(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		return v, s.Volumes().recordOrigin(ctx, v.Name, r.Volume, r.Snapshot)
+	})
 }

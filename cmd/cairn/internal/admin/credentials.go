@@ -4,11 +4,13 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
@@ -208,4 +210,67 @@ func (s UserService) warnOfOtherRole(t *pb.Trust, listed, role string) {
 	if has, name := state.RoleOfName(t, nil, listed, time.Now().UnixNano()), state.UserName(listed); has != "" && has != role {
 		s.Say("the new credential has the role %s, and %s keeps those with the role %s", role, name, has)
 	}
+}
+
+// credentialsThat returns the matching credentials and unused login tokens, or errAbsent.
+func (s *Session) credentialsThat(ctx context.Context, match func(User) bool) (found []User, err error) {
+	all, err := s.Users().List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	pending, err := s.Users().Pending(ctx)
+	for _, u := range append(all, pending...) {
+		if u.LastUsed, u.ETag = "", ""; match(u) {
+			found = append(found, u)
+		}
+	}
+	switch {
+	case len(found) == 0: // only an administrator sees them all
+		return nil, cmp.Or(err, errAbsent)
+	case status.Of(err) == status.Permission:
+		return found, nil
+	}
+	return found, err
+}
+
+func (s *Session) readUser(ctx context.Context, name string) (any, error) {
+	if err := s.Users().checkSignOnName(ctx, name); err != nil {
+		return nil, err
+	}
+	return s.credentialsThat(ctx, func(u User) bool { return u.Name == name })
+}
+
+// accountsOf returns each user's credentials, without what their use changes. Unlike readUser, it leaves out login
+// tokens, which only administrators see.
+func accountsOf(credentials []User) map[string][]User {
+	accounts := map[string][]User{}
+	for _, u := range credentials {
+		u.LastUsed, u.ETag = "", ""
+		accounts[u.Name] = append(accounts[u.Name], u)
+	}
+	return accounts
+}
+
+// tagAccounts gives each credential the tag of its user's account.
+func tagAccounts(credentials []User) {
+	tags := map[string]string{}
+	for name, account := range accountsOf(credentials) {
+		tags[name], _ = etag.Hash(account) // it holds only strings
+	}
+	for i, u := range credentials {
+		credentials[i].ETag = tags[u.Name]
+	}
+}
+
+func (s *Session) readAccount(ctx context.Context, name string) (any, error) {
+	all, err := s.Users().List(ctx)
+	account := accountsOf(all)[name]
+	if account == nil {
+		err = cmp.Or(err, errAbsent)
+	}
+	return account, err
+}
+
+func (s *Session) readCredential(ctx context.Context, id string) (any, error) {
+	return s.credentialsThat(ctx, func(u User) bool { return u.ID == id })
 }

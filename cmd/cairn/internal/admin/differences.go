@@ -102,3 +102,10 @@ func sortedItems(l protoreflect.List) string {
 	slices.Sort(items)
 	return strings.Join(slices.Compact(items), ",")
 }
+
+// tenant notes an object that belongs to a tenant although the request names none.
+func (d *differences) tenant(s *Session, has, want string) {
+	if want == "" && !s.Meta.ForTenant() {
+		d.compare("tenant", has, want)
+	}
+}

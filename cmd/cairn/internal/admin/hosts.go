@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -205,4 +206,9 @@ func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string
 		return "", err
 	}
 	return token, nil
+}
+
+func (s *Session) readHost(ctx context.Context, name string) (any, error) {
+	h, err := lookedUp(s.Meta.Host(ctx, name))
+	return etag.HostSettings(h), err
 }

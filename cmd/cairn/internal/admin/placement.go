@@ -217,3 +217,8 @@ type Rebalance struct {
 func (s PlacementService) Rebalance(ctx context.Context, r Rebalance) (*pb.PlaceAnswer, error) {
 	return s.Query(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
 }
+
+func (s *Session) readPlacement(ctx context.Context, _ string) (any, error) {
+	answer, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+	return answer.GetSettings(), err
+}

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -348,4 +349,10 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 		return status.Errorf(status.Of(err), "policy %s is paused but not removed: %w", name, err)
 	}
 	return nil
+}
+
+func (s *Session) readPolicy(ctx context.Context, name string) (any, error) {
+	rep, err := lookedUp(s.Policies().one(ctx, name, false))
+	p, err := firstThat(rep.GetPolicies().GetPolicies(), err, func(p *pb.ProtectionPolicy) bool { return p.Name == name })
+	return etag.Settings(p), err
 }

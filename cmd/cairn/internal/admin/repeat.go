@@ -8,8 +8,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/proto/ids"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -143,40 +143,6 @@ func (s *Session) existing(ctx context.Context, kind string, names []string) (pr
 	return present, nil
 }
 
-// removeListed removes those of the named backups that listed finds. A repository that cannot be read is an error.
-func (r RepoRef) removeListed(ctx context.Context, names []string, listed func(context.Context, string) (bool, error), remove func(names []string) error) error {
-	var present []string
-	for _, name := range names {
-		switch is, err := listed(ctx, name); {
-		case err != nil:
-			return err
-		case is:
-			present = append(present, name)
-		default:
-			r.Say("backup %s does not exist", name)
-		}
-	}
-	if len(present) == 0 {
-		r.noteUnchanged()
-		return nil
-	}
-	return remove(present)
-}
-
-func (r RepoRef) hasBackup(ctx context.Context, name string) (bool, error) {
-	volume, id := ids.ParseName(name)
-	if kind, _ := (&backup.Index{Volume: volume}).Document(); kind != "" { // Backups does not list it, so the removal decides
-		return true, nil
-	}
-	all, err := r.Backups(ctx, volume)
-	return slices.ContainsFunc(all, func(b Backup) bool { return b.ID == id }), err
-}
-
-func (r RepoRef) hasVMBackup(ctx context.Context, name string) (bool, error) {
-	found, err := r.VMBackups(ctx, name)
-	return len(found) > 0 || !ids.IsSnapshot(name), err // the removal refuses a name without an ID
-}
-
 // observe calls change, and notes if that has left an object as it was.
 func (s *Session) observe(ctx context.Context, o Object, change func() error) error {
 	before, _ := s.Fingerprint(ctx, o) // without one, it counts as changed
@@ -185,6 +151,32 @@ func (s *Session) observe(ctx context.Context, o Object, change func() error) er
 	}
 	if after, err := s.Fingerprint(ctx, o); err == nil && after == before {
 		s.noteUnchanged()
+	}
+	return nil
+}
+
+// keepIfSame is for operations that create or replace a record. It accepts has, and refuses to change it to want.
+func (s *Session) keepIfSame(what string, has, want proto.Message) error {
+	var d differences
+	d.fields("", has, want)
+	d.removed(has, want)
+	return ensureDone(s, what, func() error { return d.err(what) }, nil)
+}
+
+// checkGone refuses if an absent object still exists in another form, which the request was meant to destroy.
+func (s *Session) checkGone(ctx context.Context, kind string, absent []string, permanent bool) error {
+	switch {
+	case len(absent) == 0:
+	case kind == "deleted volume":
+		live, err := s.existing(ctx, "volume", absent)
+		if len(live) == 0 {
+			return err
+		}
+		return status.Errorf(status.Conflict, "volume %s is not deleted, so it was not purged: to delete it permanently, run `cairn volume rm %[1]s --now`", live[0])
+	case kind == "volume" && permanent:
+		return s.checkVolumesGone(ctx, absent)
+	case kind == "VM" && permanent:
+		return s.checkVMsGone(ctx, absent)
 	}
 	return nil
 }

@@ -232,3 +232,8 @@ func openRegistered(ctx context.Context, keys *vault.Vault, row *pb.Repository, 
 	}
 	return repo.AsOf(asOf)
 }
+
+func (s *Session) readRepository(ctx context.Context, name string) (any, error) {
+	row, err := lookedUp(s.Repositories().get(ctx, name))
+	return etag.Settings(row), err
+}

@@ -449,3 +449,21 @@ func (s RepositoryService) setUp(ctx context.Context, host *pb.Host, op string, 
 	}
 	return RepoRef{Session: s.Session}.askHost(ctx, host, op, setup, nil, result)
 }
+
+// ensureAdded compares neither credentials nor the passphrase, which only the hosts can read.
+func (s RepositoryService) ensureAdded(ctx context.Context, r AddRepository, want *pb.Repository) (*AddedRepository, error) {
+	what := "repository " + r.Name
+	return ensure(s.Session, what, func() (*AddedRepository, error) {
+		row, err := lookedUp(s.get(ctx, r.Name))
+		if err != nil {
+			return nil, err
+		}
+		var d differences
+		d.fields("", row, withoutFields(want, "wrapped_by encrypted read_only"))
+		d.compare("encrypted", row.Encrypted, !r.Unencrypted)
+		d.compare("read-only", row.ReadOnly, r.ReadOnly)
+		d.given("credentials key", cmp.Or(row.WrappedBy, r.Key), r.Key)
+		d.tenant(s.Session, row.Tenant, r.Tenant)
+		return &AddedRepository{Repository: viewRepository(row)}, d.err(what)
+	}, func() (*AddedRepository, error) { return s.Add(ctx, r) })
+}

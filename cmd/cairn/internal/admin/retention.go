@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Retention is the JSON form of the minimum undelete period.
@@ -39,3 +40,13 @@ func (s VolumeService) SetRetention(ctx context.Context, r SetRetention) error {
 
 // keptLonger explains why something was not deleted as soon as was asked.
 const keptLonger = "; it is kept that long because of the cluster's minimum undelete period (`cairn volume retention`)"
+
+// boundByMinimum reports whether the minimum undelete period is known to apply to the caller.
+func (s *Session) boundByMinimum(ctx context.Context) bool {
+	_, err := s.Users().Pending(ctx) // only administrators may
+	return status.Of(err) == status.Permission
+}
+
+func (s *Session) readRetention(ctx context.Context, _ string) (any, error) {
+	return s.Volumes().Retention(ctx)
+}

@@ -381,3 +381,11 @@ func (s StandbyService) isBorrowed(ctx context.Context, subject *pb.PolicySubjec
 		return v.GetBorrowed()
 	})
 }
+
+func (s *Session) readStandby(ctx context.Context, name string) (any, error) {
+	all, _, err := s.Standbys().List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return lookedUp(findStandby(all, name))
+}

@@ -210,3 +210,25 @@ func (s RoutingService) RemoveRoute(ctx context.Context, r RemoveRoute) error {
 	}
 	return err
 }
+
+func (s RoutingService) ensureRoute(ctx context.Context, host, route string, add func() error) error {
+	want, err := agent.ParseRoute([]string{route})
+	if err != nil {
+		return err
+	}
+	what := fmt.Sprintf("the route to %s on host %s", want.To, host)
+	return ensureDone(s.Session, what, func() error {
+		reports, err := s.Reports(ctx, []string{host})
+		if err != nil || reports[0].Network == nil {
+			return cmp.Or(err, errAbsent)
+		}
+		has, err := firstThat(reports[0].Network.Routes, nil, func(r agent.Route) bool { return r.Owner == "added" && r.To == want.To.String() })
+		var hops []string
+		for _, hop := range want.Hops {
+			hops = append(hops, hop.String())
+		}
+		var d differences
+		d.compare("list of next hops", slices.Sorted(slices.Values(has.Hops)), slices.Sorted(slices.Values(hops)))
+		return cmp.Or(err, d.err(what))
+	}, add)
+}

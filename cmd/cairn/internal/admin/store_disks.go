@@ -293,3 +293,25 @@ func removalAdvice(gone health.Disk, h health.Host) string {
 	}
 	return "its disk on host " + h.Name + " is safe to remove: " + gone.Label()
 }
+
+// ensureAdded leaves the comparison to the host, which also completes an interrupted addition.
+func (s StoreService) ensureAdded(ctx context.Context, r AddStore) (added *StoreDisk, err error) {
+	err = s.observe(ctx, Object{"stores", r.Host}, func() (err error) {
+		added, err = s.Add(ctx, r)
+		return err
+	})
+	if status.Of(err) == status.Exists {
+		err = status.New(status.Conflict, err.Error())
+	}
+	return added, err
+}
+
+// readStores returns which stores of a host are in use.
+func (s *Session) readStores(ctx context.Context, host string) (any, error) {
+	h, err := s.Meta.Host(ctx, host)
+	var all []*pb.Store
+	for _, st := range h.GetStores() {
+		all = append(all, st.Store) // with its life, which counts how often it was opened
+	}
+	return all, err
+}

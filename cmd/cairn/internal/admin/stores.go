@@ -305,3 +305,8 @@ func (s StoreService) Retire(ctx context.Context, r RetireStore) error {
 	s.Say("store %x is draining; replicas of %s will move to other stores: check the progress with `cairn store show %x`", st.Id[:4], units.Count(left, "volume"), st.Id[:4])
 	return nil
 }
+
+func (s *Session) readStore(ctx context.Context, name string) (any, error) {
+	st, err := lookedUp(s.Stores().Find(ctx, name))
+	return etag.Settings(st), err
+}

@@ -140,3 +140,29 @@ func (s TenantService) checkKnown(ctx context.Context, name string) error {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
 	return cmp.Or(err, state.CheckTenant(rep.GetTenants(), name, true))
 }
+
+func (s TenantService) ensureTenant(ctx context.Context, r SetTenant, want *pb.SetTenant) error {
+	what := "tenant " + r.Name
+	return ensureDone(s.Session, what, func() error {
+		has, err := s.tenant(ctx, r.Name)
+		if err != nil {
+			return err
+		}
+		var d differences
+		if d.fields("", has, want); len(d) == 0 { // fields cannot see a zero in these two
+			d.given("logical quota", has.LogicalQuotaBytes, r.LogicalBytes)
+			d.given("physical quota", has.PhysicalQuotaBytes, r.PhysicalBytes)
+		}
+		return d.err(what)
+	}, func() error { return s.Set(ctx, r) })
+}
+
+func (s *Session) tenant(ctx context.Context, name string) (*pb.Tenant, error) {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
+	return firstThat(rep.GetTenants(), err, func(t *pb.Tenant) bool { return t.Name == name })
+}
+
+func (s *Session) readTenant(ctx context.Context, name string) (any, error) {
+	t, err := s.tenant(ctx, name)
+	return etag.Settings(t), err
+}

@@ -249,3 +249,43 @@ func (s UserService) Remove(ctx context.Context, r RemoveUser) error {
 	}
 	return s.changeUser(ctx, name, &pb.Command{LastAdmin: r.Force, Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{name}}}})
 }
+
+// ensureInvited compares the role of the user, which may be stronger than that of one credential.
+func (s UserService) ensureInvited(ctx context.Context, r InviteUser) (string, error) {
+	_, err := r.token(0)
+	if err == nil && r.Role != "" {
+		err = s.CheckRole(ctx, r.Name, r.Role)
+	}
+	if status.Of(err) == status.Exists {
+		err = status.New(status.Conflict, err.Error())
+	}
+	if err != nil {
+		return "", err
+	}
+	return s.ensureCredential(ctx, r.NewCredential, "", func() (string, error) { return s.Invite(ctx, r) })
+}
+
+// ensureCredential returns "" instead of a new token if the user has a valid credential of the given
+// kind. For "", that is any credential or unused login token.
+func (s UserService) ensureCredential(ctx context.Context, r NewCredential, kind string, create func() (string, error)) (string, error) {
+	op, err := r.token(0)
+	if err != nil {
+		return "", err
+	}
+	name, role := state.UserName(op.Name), r.Role
+	what := "a credential of user " + name
+	return ensure(s.Session, what, func() (string, error) {
+		if _, err := s.Pending(ctx); err != nil { // only administrators may add users
+			return "", err
+		}
+		found, err := s.credentialsThat(ctx, func(u User) bool {
+			until, never := time.Parse(time.RFC3339, u.Until)
+			return u.Name == name && (kind == "" || u.Kind == kind) && (never != nil || until.After(time.Now()))
+		})
+		var d differences
+		if err == nil && !slices.ContainsFunc(found, func(u User) bool { return u.Role == role }) {
+			d.given("role", found[0].Role, role)
+		}
+		return "", cmp.Or(err, d.err(what))
+	}, create)
+}

@@ -263,3 +263,54 @@ func (s VMService) dropUncloned(ctx context.Context, snap *pb.VMSnapshot) {
 		s.Say("warning: snapshots named %s may be left on the volumes of VM %s: %v", snap.Name, snap.Vm.Name, err)
 	}
 }
+
+// compareCopy compares the options that clones and restores share.
+func (s VMService) compareCopy(ctx context.Context, d *differences, vm *pb.VM, hostname string, nics []*pb.NIC, noNICs bool) error {
+	if d.nics(vm, nics, noNICs); hostname == "" || state.VolumeWithRole(vm, state.RoleSeed) == "" {
+		return nil
+	}
+	return s.compareSeed(ctx, d, vm, seed.Seed{Hostname: hostname})
+}
+
+// eachClonedDisk calls take with the name of each data disk that a clone gets, and that of its parent.
+func (s VMService) eachClonedDisk(ctx context.Context, r CloneVM, take func(name, parent string) error) error {
+	original, err := s.Get(ctx, r.VM)
+	if err != nil {
+		return err
+	}
+	if r.Snapshot != "" {
+		snap, err := s.SnapshotNamed(ctx, r.VM, r.Snapshot)
+		if err != nil {
+			return err
+		}
+		original = snap.Vm
+	}
+	names := volumeNamesFor(original, r.Name)
+	for _, parent := range state.VolumesOf(original) {
+		if err == nil && original.Roles[parent] == "" && !slices.Contains(r.Without, parent) {
+			err = take(names[parent], parent)
+		}
+	}
+	return err
+}
+
+func (s VMService) ensureClone(ctx context.Context, r CloneVM) (*pb.VM, error) {
+	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error {
+		d.given("tenant", vm.GetNeeds().GetTenant(), r.Tenant)
+		err := s.eachClonedDisk(ctx, r, func(name, parent string) error {
+			d.disk(vm, name, "", "", "")
+			disk, err := s.Meta.Volume(ctx, name)
+			if err != nil {
+				return err
+			}
+			return s.Volumes().compareOrigin(ctx, d, disk, parent, r.Snapshot)
+		})
+		return cmp.Or(err, s.compareCopy(ctx, d, vm, r.Hostname, r.nics, r.NoNICs))
+	}, func() (*pb.VM, error) {
+		vm, err := s.Clone(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		return vm, s.eachClonedDisk(ctx, r, func(name, parent string) error { return s.Volumes().recordOrigin(ctx, name, parent, r.Snapshot) })
+	})
+}

@@ -6,13 +6,18 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/machine"
+	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
 // CreateVM describes a new VM, and the volumes to create for it.
@@ -106,4 +111,101 @@ func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
 		return s.define(ctx, vm, r.Transport, r.Bus, nil)
 	}
 	return s.createWithVolumes(ctx, vm, r)
+}
+
+// ensureVM creates a VM unless a complete one exists, in which compare finds no difference.
+func (s VMService) ensureVM(ctx context.Context, name string, compare func(*differences, *pb.VM) error, create func() (*pb.VM, error)) (*pb.VM, error) {
+	what := "VM " + name
+	return ensure(s.Session, what, func() (*pb.VM, error) {
+		vm, err := lookedUp(s.Get(ctx, name))
+		switch {
+		case err != nil:
+			return nil, err
+		case vm.Owner != "":
+			return nil, unfinished(what, "it belongs to "+vm.Owner)
+		case vm.StaleSeed != nil && !vm.StaleSeed.NicsOnly:
+			return nil, unfinished(what, "its cloud-init seed is still the original's")
+		}
+		var d differences
+		err = compare(&d, vm)
+		return vm, cmp.Or(d.err(what), err)
+	}, create)
+}
+
+func (s VMService) ensureNew(ctx context.Context, r CreateVM, nics []*pb.NIC) (*pb.VM, error) {
+	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error { return s.compareNew(ctx, d, vm, r, nics) }, func() (*pb.VM, error) {
+		vm, err := s.Create(ctx, r)
+		if err != nil || r.Image == "" {
+			return vm, err
+		}
+		return vm, s.Volumes().recordOrigin(ctx, vm.Volume, r.Image, "")
+	})
+}
+
+// cleared notes the settings of vm to which the request gives an empty value.
+func (d *differences) cleared(vm *pb.VM, r VMSettings) {
+	has := proto.CloneOf(vm)
+	has.Hardware, has.PublicBoot = nil, false // the state sets them
+	maps.DeleteFunc(has.GetNeeds().GetLabels(), func(_, value string) bool { return value == "" })
+	applied := proto.CloneOf(has)
+	r.applyTo(applied)
+	d.removed(has, applied)
+}
+
+// cpu compares a model and its flags. The state replaces the default model, and adds flags to it.
+func (d *differences) cpu(has, want *pb.VMHardware) {
+	flags := slices.Clone(has.GetCpuFlags())
+	if cmp.Or(want.CpuModel, state.DefaultHardware) == state.DefaultHardware {
+		flags = slices.DeleteFunc(flags, func(f string) bool { return !slices.Contains(want.CpuFlags, f) })
+	} else {
+		d.compare("CPU model", has.GetCpuModel(), want.CpuModel)
+	}
+	list := func(all []string) string { return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), ",") }
+	d.compare("list of CPU flags", list(flags), list(want.CpuFlags))
+}
+
+// compareNew compares vm with the definition and the volumes of a new VM. It may have further disks and NICs.
+func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r CreateVM, nics []*pb.NIC) (err error) {
+	want := &pb.VM{Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{}}
+	d.cleared(vm, r.VMSettings)
+	r.LocalTimezone = "" // a default, which depends on the caller's machine
+	if r.applyTo(want); r.CPUModel != nil {
+		d.cpu(vm.Hardware, want.Hardware)
+		withoutFields(want.Hardware, "cpu_model cpu_flags")
+	}
+	if want.Hardware.GetMachineType() == state.DefaultHardware { // the state has replaced it
+		want.Hardware.MachineType = ""
+	}
+	has := proto.CloneOf(vm)
+	has.Needs = cmp.Or(has.Needs, &pb.VMNeeds{})
+	has.Needs.Restart, has.Needs.Domain = cmp.Or(has.Needs.Restart, state.RestartAlways), cmp.Or(has.Needs.Domain, "host")
+	d.fields("", has, withoutFields(proto.Clone(want), "boot"))
+	d.tenant(s.Session, has.Needs.Tenant, want.GetNeeds().GetTenant())
+	order := func(vm *pb.VM) string { return strings.ReplaceAll(strings.Join(vm.Boot, ","), state.BootDevice, "") }
+	d.given("boot order", order(vm), order(want))
+	d.given("TPM", state.VolumeWithRole(vm, state.RoleTPM) != "", r.TPM)
+	d.given("number of CD-ROM drives", len(slices.DeleteFunc(has.Sata, func(dev *pb.SATADevice) bool { return !dev.Cdrom })), len(r.CDROMs))
+	d.nics(vm, nics, false)
+	for i, disk := range append([]string{cmp.Or(r.Volume, r.Name)}, r.Disks...) {
+		if disk, err = s.Meta.ResolveVolume(ctx, disk); err != nil {
+			return err
+		}
+		if d.disk(vm, disk, "", r.Transport, r.Bus); i == 0 {
+			d.compare("first disk", vm.Volume, disk)
+		}
+	}
+	if r.Image == "" {
+		return nil
+	}
+	disk, err := s.Meta.Volume(ctx, vm.Volume)
+	if err != nil {
+		return err
+	}
+	d.volume("the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
+	content, err := r.content(cmp.Or(r.Hostname, seed.HostnameOf(r.Name)))
+	content.Hostname = r.Hostname
+	if err != nil {
+		return err
+	}
+	return cmp.Or(s.Volumes().compareOrigin(ctx, d, disk, r.Image, ""), s.compareSeed(ctx, d, vm, content))
 }

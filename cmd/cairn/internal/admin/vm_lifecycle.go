@@ -209,3 +209,19 @@ func (s VMService) switchState(ctx context.Context, name, desired string, call m
 	}
 	return s.setDesired(ctx, vm.Name, desired, vm.Host, nil)
 }
+
+// ensureRunning starts a VM unless its host reports that it runs.
+func (s VMService) ensureRunning(ctx context.Context, r StartVM) error {
+	r.IfNotRunning = false
+	running := func() bool {
+		vm, err := s.Get(ctx, r.VM)
+		return err == nil && vm.Desired == "running" && cmp.Or(r.Host, vm.Host) == vm.Host && s.View(ctx, vm).State == "running"
+	}
+	if running() {
+		s.noteUnchanged()
+		s.Say("VM %s is already running", r.VM)
+	} else if err := s.Start(ctx, r); status.Of(err) != status.Exists || !running() {
+		return err
+	}
+	return nil
+}

@@ -289,3 +289,8 @@ func (s VMService) ExpireBackup(ctx context.Context, repo *backup.Repo, vm, id s
 	}
 	return nil
 }
+
+func (r RepoRef) hasVMBackup(ctx context.Context, name string) (bool, error) {
+	found, err := r.VMBackups(ctx, name)
+	return len(found) > 0 || !ids.IsSnapshot(name), err // the removal refuses a name without an ID
+}

@@ -444,3 +444,12 @@ type RemoveVMNetwork struct {
 func (s NetworkService) Remove(ctx context.Context, r RemoveVMNetwork) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNetwork{DeleteNetwork: &pb.DeleteNetwork{Name: r.Name}}})
 }
+
+func (s *Session) network(ctx context.Context, name string) (*pb.Network, error) {
+	all, err := s.Networks().List(ctx)
+	return firstThat(all, err, func(n *pb.Network) bool { return n.Name == name })
+}
+
+func (s *Session) readNetwork(ctx context.Context, name string) (any, error) {
+	return s.network(ctx, name)
+}

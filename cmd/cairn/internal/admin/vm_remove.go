@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -126,4 +127,32 @@ func (s VMService) Deleted(ctx context.Context) ([]DeletedVM, error) {
 			Disks: state.VolumesOf(d.Vm), Deleted: units.Time(d.DeletedUnixNs), Until: units.Time(d.PurgeUnixNs)})
 	}
 	return views, needsUpgrade(err)
+}
+
+// checkVMsGone is checkVolumesGone for VMs.
+func (s *Session) checkVMsGone(ctx context.Context, names []string) error {
+	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVms{DeletedVms: true}})
+	if status.Of(needsUpgrade(err)) == status.Unsupported { // such a cluster keeps none
+		return nil
+	}
+	deleted := rep.GetDeletedVms()
+	slices.SortFunc(deleted, func(a, b *pb.DeletedVM) int { return cmp.Compare(b.DeletedUnixNs, a.DeletedUnixNs) })
+	for _, name := range names {
+		i := slices.IndexFunc(deleted, func(d *pb.DeletedVM) bool { return d.Vm.Name == name || byID(d.Vm.Id) == name })
+		if i < 0 {
+			continue
+		}
+		kept, err := s.Volumes().Retention(ctx)
+		if err != nil {
+			return err
+		}
+		d := deleted[i]
+		left := time.Until(time.Unix(0, d.PurgeUnixNs)) - time.Minute // clocks differ
+		if kept.MinimumSeconds == 0 || left.Seconds() > float64(kept.MinimumSeconds) || !s.boundByMinimum(ctx) {
+			return status.Errorf(status.Conflict, "VM %s is already deleted, but can be undeleted until %s: to delete it permanently, run `cairn vm undelete %s`, then `cairn vm rm %[1]s --now`",
+				d.Vm.Name, units.Time(d.PurgeUnixNs), byID(d.Vm.Id))
+		}
+		s.Say("VM %s can be undeleted until %s%s", name, units.Time(d.PurgeUnixNs), keptLonger)
+	}
+	return err
 }

@@ -365,3 +365,22 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	}
 	return vm, s.warnOfHostNeeds(ctx, vm)
 }
+
+func (r RepoRef) ensureRestoredVM(ctx context.Context, req RestoreVM, restore func() (*pb.VM, error)) (*pb.VM, error) {
+	if req.Salvage {
+		return nil, errSalvageAgain
+	}
+	m, original, err := r.chooseManifest(ctx, &req)
+	if err != nil {
+		return nil, err
+	}
+	return r.VMs().ensureVM(ctx, req.Name, func(d *differences, vm *pb.VM) error {
+		disk, err := r.Meta.Volume(ctx, vm.Volume)
+		if err := cmp.Or(err, r.VMs().checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
+			return err
+		}
+		d.fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})
+		d.restored(disk, req.RestoreBackup, 0)
+		return r.VMs().compareCopy(ctx, d, vm, req.Hostname, req.NICs, req.NoNICs)
+	}, restore)
+}

@@ -217,3 +217,25 @@ func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
 	}
 	return nil
 }
+
+// checkRestoredDisks is checkRestored for each volume of a VM's backup that holds the guest's data.
+func (s VMService) checkRestoredDisks(ctx context.Context, vm, original *pb.VM, m vmManifest, without []string) error {
+	var volumes []*pb.Volume
+	for _, name := range state.VolumesOf(vm) {
+		v, err := s.Meta.Volume(ctx, name)
+		if err != nil {
+			return err
+		}
+		volumes = append(volumes, v)
+	}
+	var all []error
+	for _, d := range m.Disks {
+		if role := original.Roles[d.Name]; role != state.RoleSeed && role != state.RoleCDROM && !d.leftOut() && !slices.Contains(without, d.Name) {
+			all = append(all, checkRestored("VM "+vm.Name, d.Backup, volumes...))
+		}
+	}
+	if len(all) == 0 {
+		return otherSource("VM "+vm.Name, "the restore includes no disk by which to recognize it")
+	}
+	return cmp.Or(all...)
+}

@@ -226,3 +226,22 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 	}
 	return false, status.Errorf(status.Conflict, "the cloud-init seed %s is being changed by other commands: retry", req.Volume)
 }
+
+// compareSeed reads a VM's seed, which its creation writes last.
+func (s VMService) compareSeed(ctx context.Context, d *differences, vm *pb.VM, want seed.Seed) error {
+	volume := state.VolumeWithRole(vm, state.RoleSeed)
+	if volume == "" {
+		return unfinished("VM "+vm.Name, "it has no cloud-init seed")
+	}
+	return s.Volumes().withDevice(ctx, volume, func(dev Reader) error {
+		img := make([]byte, min(dev.Size(), seed.ImageMax))
+		if _, err := dev.ReadAt(img, 0); err != nil {
+			return err
+		}
+		if seed.Blank(img) {
+			return unfinished("VM "+vm.Name, "its cloud-init seed is empty")
+		}
+		*d = append(*d, want.Differences(img)...)
+		return nil
+	})
+}

@@ -324,3 +324,28 @@ func (s VMService) reportRetired(volumes []*pb.Volume) {
 		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s", v.Name, v.Id, units.Time(v.PurgeUnixNs))
 	}
 }
+
+func (s VMService) ensureSnapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
+	if r.Name == "" {
+		return nil, errUnnamedSnapshot
+	}
+	what := "snapshot " + ids.SnapshotName(r.VM, r.Name)
+	return ensure(s.Session, what, func() (*pb.VMSnapshot, error) {
+		snap, err := s.vmSnapshot(ctx, r.VM, r.Name)
+		var d differences
+		d.compare("owner", snap.GetOwner(), r.Owner)
+		return snap, cmp.Or(err, d.err(what))
+	}, func() (*pb.VMSnapshot, error) { return s.Snapshot(ctx, r) })
+}
+
+func (s *Session) vmSnapshot(ctx context.Context, vm, name string) (*pb.VMSnapshot, error) {
+	if _, err := s.VMs().Get(ctx, vm); err != nil {
+		return nil, err
+	}
+	return lookedUp(s.VMs().SnapshotNamed(ctx, vm, name))
+}
+
+func (s *Session) readVMSnapshot(ctx context.Context, name string) (any, error) {
+	vm, snapshot := ids.ParseName(name)
+	return s.vmSnapshot(ctx, vm, snapshot)
+}

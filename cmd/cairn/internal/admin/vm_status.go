@@ -217,3 +217,33 @@ func (s VMService) Inspect(ctx context.Context, vm *pb.VM) (*QEMU, error) {
 	}
 	return q, nil
 }
+
+func (s *Session) readVM(ctx context.Context, name string) (any, error) {
+	vm, err := lookedUp(s.VMs().Get(ctx, name))
+	return etag.Settings(vm), err
+}
+
+// readGuest returns a VM's definition together with what runs on its host, because a command may only
+// apply a definition that an interrupted one has left.
+func (s *Session) readGuest(ctx context.Context, name string) (any, error) {
+	vm, err := lookedUp(s.VMs().Get(ctx, name))
+	if withoutFields(vm, "revision start_pending"); vm.GetHost() == "" {
+		return vm, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, viewWait)
+	defer cancel()
+	w := s.VMs().View(ctx, vm)
+	running, err := s.VMs().Inspect(ctx, vm)
+	if err != nil || strings.HasPrefix(w.State, "unknown") {
+		return nil, status.Errorf(status.Unknown, "the state of VM %s on host %s is unknown", name, vm.Host)
+	}
+	var disks []struct {
+		Qdev     string
+		Inserted struct{ File string }
+	}
+	err = json.Unmarshal(running.Says["query-block"], &disks)
+	for _, query := range []string{"query-block", "query-blockstats", "query-pci"} { // the guest itself changes these
+		delete(running.Says, query)
+	}
+	return []any{vm, w.State, w.Pid, w.TransportsInUse, running, disks}, err
+}

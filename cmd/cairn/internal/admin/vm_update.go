@@ -361,3 +361,46 @@ func (s VMService) keepRemoved(ctx context.Context, vm *pb.VM, volume string) (t
 	snapshots, err := s.SnapshotsOf(ctx, vm.Name)
 	return time.Duration(state.RetiredKeepSeconds(snapshots, v.GetId())) * time.Second, err
 }
+
+func (d *differences) disk(vm *pb.VM, volume, role, transport, bus string) {
+	if !slices.Contains(state.VolumesOf(vm), volume) {
+		*d = append(*d, "disk "+volume+" is missing")
+		return
+	}
+	on := state.BusVirtio
+	if slices.ContainsFunc(vm.Sata, func(dev *pb.SATADevice) bool { return dev.Volume == volume }) {
+		on = state.BusSATA
+	}
+	d.compare("the role of "+volume, vm.Roles[volume], role)
+	d.given("the bus of "+volume, on, bus)
+	d.given("the transport of "+volume, cmp.Or(vm.Transports[volume], state.TransportNBD), transport)
+}
+
+// ensureDisk also adds a disk that is defined already, which completes an interrupted hot-plug.
+func (s VMService) ensureDisk(ctx context.Context, r AddVMDisk) error {
+	name, volume := r.VM, r.Volume
+	vm, err := s.Get(ctx, name)
+	if err == nil {
+		volume, err = s.Meta.ResolveVolume(ctx, volume)
+	}
+	if err != nil {
+		return err
+	}
+	var d differences
+	if slices.Contains(state.VolumesOf(vm), volume) {
+		d.disk(vm, volume, r.Role, r.Transport, r.Bus)
+	}
+	if len(d) > 0 {
+		return d.err("this disk of VM " + name)
+	}
+	return s.observe(ctx, Object{"guest", name}, func() error { return s.AddDisk(ctx, r) })
+}
+
+func (s *Session) readDisk(ctx context.Context, name string) (any, error) {
+	name, volume, _ := strings.Cut(name, "/")
+	vm, err := s.VMs().Get(ctx, name)
+	if err == nil {
+		volume, err = lookedUp(s.Meta.ResolveVolume(ctx, volume))
+	}
+	return firstThat(append(vm.GetDisks(), vm.GetVolume()), err, func(disk string) bool { return disk == volume })
+}

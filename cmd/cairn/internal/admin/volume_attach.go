@@ -219,3 +219,11 @@ func (s VolumeService) Arm(ctx context.Context, name, host string, takeover, for
 	}
 	return rep.GetUri(), host, err
 }
+
+func (s *Session) readAttachment(ctx context.Context, name string) (any, error) {
+	if ids.IsSnapshot(name) {
+		return nil, status.Errorf(status.Unsupported, "the metadata does not record where snapshot %s is attached", name)
+	}
+	v, err := s.liveVolume(ctx, name)
+	return withoutFields(v, etag.VolumeContent), err
+}

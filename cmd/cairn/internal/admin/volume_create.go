@@ -5,12 +5,16 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -117,4 +121,69 @@ func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result,
 		case <-time.After(firstHostPoll):
 		}
 	}
+}
+
+// complete returns a volume, unless something is still filling it.
+func (s VolumeService) complete(ctx context.Context, name string) (*pb.Volume, error) {
+	if err := state.CheckName("volume", name); err != nil {
+		return nil, err
+	}
+	v, err := s.liveVolume(ctx, name)
+	switch {
+	case err != nil:
+		return nil, err
+	case v.Unfinished || v.Tags[state.UnfinishedTag] != "" || v.Tags[restoringTag] != "":
+		return nil, unfinished("volume "+name, "an import or a restore has not completed")
+	case v.Owner != "":
+		return nil, unfinished("volume "+name, "it belongs to "+v.Owner)
+	}
+	return v, nil
+}
+
+// volume compares the settings that want gives.
+func (d *differences) volume(prefix string, v *pb.Volume, want *pb.CreateVolume) {
+	v = proto.CloneOf(v)
+	v.Qos, v.Replicas = state.OwnQos(v), max(v.Replicas, v.ReplicasWanted)
+	if v.Tags[imageTag] != "" && want.Tags[imageTag] == "" {
+		*d = append(*d, "it is an image")
+	}
+	d.fields(prefix, v, want)
+}
+
+// ensureMany creates those of the volumes that are missing, and none if another one differs.
+func (s VolumeService) ensureMany(ctx context.Context, names []string, r CreateVolume) ([]*pb.Volume, error) {
+	var all []*pb.Volume
+	var missing []string
+	find := func() error {
+		all, missing = nil, nil
+		for _, r.Name = range names {
+			v, err := s.complete(ctx, r.Name)
+			if errors.Is(err, errAbsent) {
+				missing = append(missing, r.Name)
+				continue
+			} else if err != nil {
+				return status.New(status.Of(err), err.Error()) // a creation completes nothing
+			}
+			var d differences
+			want := r.proto()
+			want.Domain = r.Domain // without its default
+			d.volume("", v, want)
+			d.tenant(s.Session, v.Tenant, r.Tenant)
+			d.removed(state.OwnQos(v), cmp.Or(r.QoSChange.applyTo(state.OwnQos(v)), state.OwnQos(v)))
+			if all = append(all, v); len(d) > 0 {
+				return d.err("volume " + r.Name)
+			}
+		}
+		if len(missing) > 0 {
+			return errAbsent
+		}
+		return nil
+	}
+	err := ensureDone(s.Session, "volume "+units.Some(names), find, func() error {
+		made, err := s.CreateMany(ctx, missing, r)
+		all = append(all, made...)
+		return err
+	})
+	slices.SortFunc(all, func(a, b *pb.Volume) int { return slices.Index(names, a.Name) - slices.Index(names, b.Name) })
+	return all, err
 }

@@ -5,6 +5,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -366,4 +367,30 @@ func (s VolumeService) checkNotReplaced(ctx context.Context, id uint64, name str
 		abort(err)
 	}
 	return err
+}
+
+// ensureImported compares a.Source with what the import of the volume has recorded.
+func (s VolumeService) ensureImported(ctx context.Context, a importArgs, from string, create func() error) error {
+	what, want := "volume "+a.Name, &pb.CreateVolume{SizeBytes: a.SizeBytes, Replicas: a.Replicas, WrappedBy: a.Key}
+	if a.Image {
+		what, want.Tags = "image "+a.Name, map[string]string{imageTag: fileName(from)}
+	}
+	return ensureDone(s.Session, what, func() error {
+		v, err := s.complete(ctx, a.Name)
+		if err != nil {
+			return err
+		}
+		if a.Image && v.Tags[imageTag] == "" {
+			return unfinished(what, "it is only a volume")
+		}
+		var d differences
+		d.volume("", v, want)
+		d.tenant(s.Session, v.Tenant, "")
+		return cmp.Or(d.err(what), checkImported(what, v, a.Source))
+	}, func() error {
+		if err := s.Unnamed(ctx, a.Name); err != nil {
+			return err
+		}
+		return create()
+	})
 }

@@ -5,10 +5,13 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // QoSChange changes a volume's QoS limits and reservations. A nil field keeps its current
@@ -135,4 +138,21 @@ func (s VolumeService) SetReplicas(ctx context.Context, name string, replicas ui
 // Rename renames a detached volume.
 func (s VolumeService) Rename(ctx context.Context, name, newName string) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: name, Name: newName}}})
+}
+
+// liveVolume returns a volume that is not deleted, which id:N also finds.
+func (s *Session) liveVolume(ctx context.Context, name string) (*pb.Volume, error) {
+	v, err := lookedUp(s.Meta.Volume(ctx, name))
+	if v.GetDeletedUnixNs() != 0 {
+		return nil, errAbsent
+	}
+	return v, err
+}
+
+func (s *Session) readVolume(ctx context.Context, name string) (any, error) {
+	if ids.IsSnapshot(name) {
+		return nil, status.Errorf(status.Invalid, "%s names a snapshot, not a volume: see `cairn snapshot --help`", name)
+	}
+	v, err := s.liveVolume(ctx, name)
+	return etag.Settings(v), err
 }

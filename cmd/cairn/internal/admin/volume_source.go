@@ -4,20 +4,17 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"net/url"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -98,45 +95,6 @@ func checkImported(what string, v *pb.Volume, want map[string]string) error {
 		return otherSource(what, fmt.Sprintf("its %s is %s, not %s", noun, has, want[tag]))
 	}
 	return nil
-}
-
-// checkRestored requires one of the volumes to be a complete restore of the backup VOLUME@ID.
-func checkRestored(what, backup string, volumes ...*pb.Volume) error {
-	why := "was not restored from " + backup
-	original, _ := ids.ParseName(backup)
-	for _, v := range volumes {
-		switch from := v.Tags[restoredFrom]; {
-		case from == backup && v.Tags[salvagedTag] == backup:
-			why = "was salvaged from " + backup + " with losses"
-		case from == backup:
-			return nil
-		case strings.HasPrefix(from, original+"@"):
-			why = fmt.Sprintf("was restored from %s, not from %s", from, backup)
-		}
-	}
-	return otherSource(what, why)
-}
-
-// checkRestoredDisks is checkRestored for each volume of a VM's backup that holds the guest's data.
-func (s VMService) checkRestoredDisks(ctx context.Context, vm, original *pb.VM, m vmManifest, without []string) error {
-	var volumes []*pb.Volume
-	for _, name := range state.VolumesOf(vm) {
-		v, err := s.Meta.Volume(ctx, name)
-		if err != nil {
-			return err
-		}
-		volumes = append(volumes, v)
-	}
-	var all []error
-	for _, d := range m.Disks {
-		if role := original.Roles[d.Name]; role != state.RoleSeed && role != state.RoleCDROM && !d.leftOut() && !slices.Contains(without, d.Name) {
-			all = append(all, checkRestored("VM "+vm.Name, d.Backup, volumes...))
-		}
-	}
-	if len(all) == 0 {
-		return otherSource("VM "+vm.Name, "the restore includes no disk by which to recognize it")
-	}
-	return cmp.Or(all...)
 }
 
 // cloneRecord returns the sourceTag of a clone. It uses ids, because names can be reused.

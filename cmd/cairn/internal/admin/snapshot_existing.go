@@ -1,0 +1,60 @@
+// This file finds an existing snapshot, and compares it with the request to create it.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+var errUnnamedSnapshot = status.Errorf(status.Invalid, "a snapshot without a name is always new: give it a name, or omit --if-not-exists")
+
+// ensureTaken accepts a snapshot of several volumes only if it is one point in time.
+func (s SnapshotService) ensureTaken(ctx context.Context, name string, volumes []string) (*Taken, error) {
+	if name == "" {
+		return nil, errUnnamedSnapshot
+	}
+	return ensure(s.Session, "snapshot "+name, func() (*Taken, error) {
+		var d differences
+		var first *pb.Layer
+		taken := &Taken{}
+		for _, volume := range volumes {
+			l, err := s.snapshotLayer(ctx, volume, name)
+			switch first = cmp.Or(first, l); {
+			case errors.Is(err, errAbsent):
+				d = append(d, "it does not include volume "+volume)
+			case err != nil:
+				return nil, err
+			case l.CreatedUnixNs != first.CreatedUnixNs:
+				d = append(d, "that of volume "+volume+" was taken at another time")
+			default:
+				d.compare("owner", l.Owner, "")
+			}
+			taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(volume, name))
+		}
+		if first == nil {
+			return nil, errAbsent
+		}
+		return taken, d.err("snapshot " + name)
+	}, func() (*Taken, error) { return s.CreateOwned(ctx, name, volumes, "") })
+}
+
+func (s *Session) snapshotLayer(ctx context.Context, volume, name string) (*pb.Layer, error) {
+	v, err := s.Meta.Volume(ctx, volume)
+	return firstThat(v.GetLayers(), err, func(l *pb.Layer) bool { return l.Name == name && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT })
+}
+
+func (s *Session) readSnapshot(ctx context.Context, name string) (any, error) {
+	volume, snapshot, err := WantSnapshot(name)
+	if err != nil {
+		return nil, err
+	}
+	l, err := s.snapshotLayer(ctx, volume, snapshot)
+	return etag.Settings(l), err
+}

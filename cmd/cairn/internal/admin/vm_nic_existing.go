@@ -1,0 +1,94 @@
+// This file finds an existing NIC, and compares it with the request to add it.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// nics compares a VM's first NICs with want. With none, it must have no NIC.
+func (d *differences) nics(vm *pb.VM, want []*pb.NIC, none bool) {
+	if none || len(vm.Nics) < len(want) {
+		d.compare("number of NICs", len(vm.Nics), len(want))
+		return
+	}
+	for i, n := range want {
+		d.nic(vm.Nics[i], n)
+	}
+}
+
+// canonicalAddress gives an IP address, which may have a prefix length, its usual spelling.
+func canonicalAddress(text string) string {
+	host, _, _ := strings.Cut(text, "/")
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return addr.String() + text[len(host):]
+	}
+	return text
+}
+
+func (d *differences) nic(has, want *pb.NIC) {
+	for _, addr := range want.Addrs { // the state adds prefix lengths, and addresses of the other family
+		if !slices.ContainsFunc(has.Addrs, func(a string) bool { return strings.HasPrefix(canonicalAddress(a)+"/", canonicalAddress(addr)+"/") }) {
+			d.compare(has.Name+"'s address", cmp.Or(strings.Join(has.Addrs, ","), "none"), addr)
+		}
+	}
+	if want.Network == "" && want.Vlan == 0 {
+		d.compare(has.Name+"'s vlan", has.Vlan, 0)
+	}
+	d.given(has.Name+"'s MAC address", has.Mac, strings.ToLower(want.Mac))
+	skip := "addrs mac"
+	if opensNIC(want.Allow) && len(has.Allow) == 0 {
+		skip += " allow"
+	}
+	d.fields(has.Name+"'s ", has, withoutFields(proto.Clone(want), skip))
+}
+
+// ensureNIC identifies a NIC by its MAC address if the request has one, and otherwise by its network.
+func (s VMService) ensureNIC(ctx context.Context, name string, want *pb.NIC, add func() (NIC, error)) (NIC, error) {
+	what := "this NIC of VM " + name
+	return ensure(s.Session, what, func() (NIC, error) {
+		vm, err := s.Get(ctx, name)
+		for _, n := range vm.GetNics() {
+			sameNetwork := want.Network != "" && n.Network == want.Network || n.Bridge == want.Bridge && n.Vlan == want.Vlan
+			if !strings.EqualFold(n.Mac, want.Mac) && (want.Mac != "" || !sameNetwork) {
+				continue
+			}
+			var d differences
+			if d.nic(n, want); len(d) == 0 {
+				return nicViews(&pb.VM{Nics: []*pb.NIC{n}}, nil)[0], s.checkPlugged(ctx, vm, n.Name)
+			}
+			err = d.err(what)
+		}
+		return NIC{}, cmp.Or(err, errAbsent)
+	}, add)
+}
+
+// checkPlugged refuses a NIC that is in the definition of a running VM, but not in its guest.
+func (s VMService) checkPlugged(ctx context.Context, vm *pb.VM, nic string) error {
+	if vm.Host == "" {
+		return nil
+	}
+	rep, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ShowVM, &pb.VMRef{Vm: vm.Name})
+	for _, n := range rep.GetNics() {
+		if n.GetNic().GetName() == nic {
+			return nil
+		}
+	}
+	return cmp.Or(err, status.Errorf(status.Conflict, "%s is defined, but the running VM %s does not have it: stop and start the VM, or remove the NIC and retry", nic, vm.Name))
+}
+
+func (s *Session) readNIC(ctx context.Context, name string) (any, error) {
+	name, nic, _ := strings.Cut(name, "/")
+	vm, err := s.VMs().Get(ctx, name)
+	return firstThat(vm.GetNics(), err, func(n *pb.NIC) bool { return n.Name == nic })
+}

@@ -1,0 +1,59 @@
+// This file finds deleted volumes, and keeps a permanent removal with --if-exists from succeeding while their
+// data is still there.
+
+package admin
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+)
+
+// hadName reports whether name, which may be id:N, refers to a deleted volume.
+func hadName(v *pb.Volume, name string) bool {
+	return v.Name == name || strings.HasPrefix(name+".", byID(v.Id)+".")
+}
+
+// checkVolumesGone accepts the last deleted volume of each name if the caller's --now would have kept it too.
+func (s *Session) checkVolumesGone(ctx context.Context, names []string) error {
+	last, hasClones := map[string]*pb.Volume{}, map[uint64]bool{}
+	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
+		hasClones[v.GetOrigin().GetVolumeId()] = true
+		for _, name := range names {
+			if hadName(v, name) && v.DeletedUnixNs > last[name].GetDeletedUnixNs() {
+				last[name] = v
+			}
+		}
+		return nil
+	})
+	for _, name := range names {
+		switch v := last[name]; {
+		case err != nil || v == nil || v.PurgeUnixNs <= max(v.DeletedUnixNs, time.Now().UnixNano()):
+		case v.Prolonged && (hasClones[v.Id] || s.boundByMinimum(ctx)):
+			s.Say("volume %s can be undeleted until %s%s", name, units.Time(v.PurgeUnixNs), keptLonger)
+		default:
+			return status.Errorf(status.Conflict, "volume %s is already deleted, but can be undeleted until %s: an administrator can delete it permanently with `cairn volume purge %s`",
+				name, units.Time(v.PurgeUnixNs), byID(v.Id))
+		}
+	}
+	return err
+}
+
+func (s *Session) readDeletedVolume(ctx context.Context, name string) (any, error) {
+	var found []uint64
+	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
+		if hadName(v, name) {
+			found = append(found, v.Id)
+		}
+		return nil
+	})
+	if len(found) == 0 {
+		err = cmp.Or(err, errAbsent)
+	}
+	return found, err
+}
