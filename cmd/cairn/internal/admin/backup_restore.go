@@ -250,9 +250,9 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 
 var errSalvageAgain = status.Errorf(status.Invalid, "--if-not-exists cannot be combined with --salvage, whose result may be incomplete")
 
-// restored compares a volume with the options of a restore.
-func (d *differences) restored(v *pb.Volume, r RestoreBackup, sizeBytes uint64) {
-	d.volume("", v, &pb.CreateVolume{SizeBytes: sizeBytes, Replicas: r.Replicas, WrappedBy: r.Key, Tags: r.Tags})
+// compareRestored compares a volume with the options of a restore.
+func compareRestored(d *differences, v *pb.Volume, r RestoreBackup, sizeBytes uint64) {
+	compareSettings(d, "", v, &pb.CreateVolume{SizeBytes: sizeBytes, Replicas: r.Replicas, WrappedBy: r.Key, Tags: r.Tags})
 	d.given("tenant", v.Tenant, r.Tenant)
 	if r.Unencrypted {
 		d.compare("encryption key", v.WrappedBy, "")
@@ -274,7 +274,7 @@ func (r RepoRef) ensureRestored(ctx context.Context, req RestoreBackup, restore 
 			return err
 		}
 		var d differences
-		d.restored(v, req, b.SizeBytes)
+		compareRestored(&d, v, req, b.SizeBytes)
 		return cmp.Or(d.err(what), checkRestored(what, b.Name(), v))
 	}, restore)
 }

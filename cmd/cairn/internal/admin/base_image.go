@@ -176,7 +176,9 @@ func (s ImageService) Remove(ctx context.Context, r RemoveImage) error {
 	return s.Volumes().Remove(ctx, RemoveVolume{Name: r.Name, Keep: request.Span(DefaultKeep)})
 }
 
-func (s *Session) readImage(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["image"] = objectKind{read: readImage} }
+
+func readImage(ctx context.Context, s *Session, name string) (any, error) {
 	v, err := lookedUp(s.Images().find(ctx, name))
 	return etag.Settings(v), err
 }

@@ -233,7 +233,13 @@ func (s *Session) credentialsThat(ctx context.Context, match func(User) bool) (f
 	return found, err
 }
 
-func (s *Session) readUser(ctx context.Context, name string) (any, error) {
+func init() {
+	objectKinds["user"] = objectKind{read: readUser}
+	objectKinds["account"] = objectKind{read: readAccount}
+	objectKinds["credential"] = objectKind{read: readCredential}
+}
+
+func readUser(ctx context.Context, s *Session, name string) (any, error) {
 	if err := s.Users().checkSignOnName(ctx, name); err != nil {
 		return nil, err
 	}
@@ -262,7 +268,7 @@ func tagAccounts(credentials []User) {
 	}
 }
 
-func (s *Session) readAccount(ctx context.Context, name string) (any, error) {
+func readAccount(ctx context.Context, s *Session, name string) (any, error) {
 	all, err := s.Users().List(ctx)
 	account := accountsOf(all)[name]
 	if account == nil {
@@ -271,6 +277,6 @@ func (s *Session) readAccount(ctx context.Context, name string) (any, error) {
 	return account, err
 }
 
-func (s *Session) readCredential(ctx context.Context, id string) (any, error) {
+func readCredential(ctx context.Context, s *Session, id string) (any, error) {
 	return s.credentialsThat(ctx, func(u User) bool { return u.ID == id })
 }

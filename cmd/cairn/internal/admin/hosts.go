@@ -208,7 +208,9 @@ func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string
 	return token, nil
 }
 
-func (s *Session) readHost(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["host"] = objectKind{read: readHost} }
+
+func readHost(ctx context.Context, s *Session, name string) (any, error) {
 	h, err := lookedUp(s.Meta.Host(ctx, name))
 	return etag.HostSettings(h), err
 }

@@ -40,12 +40,9 @@ func (s *Session) Matches(ctx context.Context, o Object, tags []string) (bool, e
 
 // whole returns the volume or VM of a snapshot, or else o.
 func (o Object) whole() Object {
-	name, _ := ids.ParseName(o.Name)
-	switch o.Kind {
-	case "snapshot":
-		return Object{"volume", name}
-	case "VM snapshot":
-		return Object{"VM", name}
+	if parent := objectKinds[o.Kind].parent; parent != "" {
+		name, _ := ids.ParseName(o.Name)
+		return Object{parent, name}
 	}
 	return o
 }

@@ -123,7 +123,9 @@ func (s MetaNodeService) reportQuorum(nodes []*pb.NodeReply) {
 // MembershipWait is the timeout for adding or removing a node, which may have to catch up first.
 const MembershipWait = 2 * time.Minute
 
-func (s *Session) readMetaNode(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["metadata node"] = objectKind{read: readMetaNode} }
+
+func readMetaNode(ctx context.Context, s *Session, name string) (any, error) {
 	all, err := s.Meta.Members(ctx)
 	n, err := firstThat(all, err, func(n *pb.NodeReply) bool { return slices.Contains([]string{n.Name, n.Id, n.Addr}, name) })
 	return []string{n.GetId(), n.GetAddr(), n.GetRole()}, err

@@ -163,7 +163,9 @@ func (s NotifyService) asRequested(ctx context.Context, r AddNotifyTarget) (Noti
 	return viewNotifyTarget(has, nil), d.err("notification target " + r.Name)
 }
 
-func (s *Session) readNotifyTarget(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["notification target"] = objectKind{read: readNotifyTarget} }
+
+func readNotifyTarget(ctx context.Context, s *Session, name string) (any, error) {
 	return lookedUp(s.Notifications().target(ctx, name))
 }
 

@@ -20,7 +20,7 @@ type Object struct{ Kind, Name string }
 func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, shortWait)
 	defer cancel()
-	settings, err := objectReaders[o.Kind](s, ctx, o.Name)
+	settings, err := objectKinds[o.Kind].read(ctx, s, o.Name)
 	if err != nil {
 		return "", err
 	}
@@ -28,18 +28,19 @@ func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
 }
 
 // IsObjectKind reports whether Fingerprint supports a kind.
-func IsObjectKind(kind string) bool { return objectReaders[kind] != nil }
+func IsObjectKind(kind string) bool { return objectKinds[kind].read != nil }
 
-// objectReaders return whole records, less the fields that change in normal operation.
-var objectReaders = map[string]func(*Session, context.Context, string) (any, error){
-	"volume": (*Session).readVolume, "image": (*Session).readImage, "attachment": (*Session).readAttachment,
-	"deleted volume": (*Session).readDeletedVolume, "snapshot": (*Session).readSnapshot, "retention": (*Session).readRetention,
-	"VM": (*Session).readVM, "guest": (*Session).readGuest, "VM snapshot": (*Session).readVMSnapshot,
-	"NIC": (*Session).readNIC, "disk": (*Session).readDisk, "network": (*Session).readNetwork, "placement": (*Session).readPlacement,
-	"policy": (*Session).readPolicy, "repository": (*Session).readRepository, "standby": (*Session).readStandby,
-	"tenant": (*Session).readTenant, "user": (*Session).readUser, "account": (*Session).readAccount, "credential": (*Session).readCredential,
-	"host": (*Session).readHost, "store": (*Session).readStore, "stores": (*Session).readStores, "metadata node": (*Session).readMetaNode,
-	"notification target": (*Session).readNotifyTarget,
+// objectKinds has the kinds of Object by name. The file of each subject adds its own in init.
+var objectKinds = map[string]objectKind{}
+
+type objectKind struct {
+	// read returns the whole record, less the fields that change in normal operation, or errAbsent.
+	read func(ctx context.Context, s *Session, name string) (any, error)
+	// checkGone, if set, refuses if an absent object still exists in another form, which its removal was meant to
+	// destroy. permanent says that the removal allows no undelete.
+	checkGone func(ctx context.Context, s *Session, absent []string, permanent bool) error
+	// parent is the kind of PARENT, for an object that is named PARENT@NAME and shares its lock.
+	parent string
 }
 
 // withoutFields clears the fields of m, which may be nil, that names lists with blanks between them.

@@ -218,7 +218,9 @@ func (s PlacementService) Rebalance(ctx context.Context, r Rebalance) (*pb.Place
 	return s.Query(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
 }
 
-func (s *Session) readPlacement(ctx context.Context, _ string) (any, error) {
+func init() { objectKinds["placement"] = objectKind{read: readPlacement} }
+
+func readPlacement(ctx context.Context, s *Session, _ string) (any, error) {
 	answer, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
 	return answer.GetSettings(), err
 }

@@ -351,7 +351,9 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 	return nil
 }
 
-func (s *Session) readPolicy(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["policy"] = objectKind{read: readPolicy} }
+
+func readPolicy(ctx context.Context, s *Session, name string) (any, error) {
 	rep, err := lookedUp(s.Policies().one(ctx, name, false))
 	p, err := firstThat(rep.GetPolicies().GetPolicies(), err, func(p *pb.ProtectionPolicy) bool { return p.Name == name })
 	return etag.Settings(p), err

@@ -111,8 +111,10 @@ func (s *Session) RemoveIfExists(ctx context.Context, kind string, names []strin
 		return false, err
 	}
 	absent := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(present, name) })
-	if err := s.checkGone(ctx, kind, absent, permanent); err != nil {
-		return false, err
+	if checkGone := objectKinds[kind].checkGone; checkGone != nil && len(absent) > 0 {
+		if err := checkGone(ctx, s, absent, permanent); err != nil {
+			return false, err
+		}
 	}
 	if changed = len(present) > 0; changed {
 		names = present
@@ -161,22 +163,4 @@ func (s *Session) keepIfSame(what string, has, want proto.Message) error {
 	d.fields("", has, want)
 	d.removed(has, want)
 	return ensureDone(s, what, func() error { return d.err(what) }, nil)
-}
-
-// checkGone refuses if an absent object still exists in another form, which the request was meant to destroy.
-func (s *Session) checkGone(ctx context.Context, kind string, absent []string, permanent bool) error {
-	switch {
-	case len(absent) == 0:
-	case kind == "deleted volume":
-		live, err := s.existing(ctx, "volume", absent)
-		if len(live) == 0 {
-			return err
-		}
-		return status.Errorf(status.Conflict, "volume %s is not deleted, so it was not purged: to delete it permanently, run `cairn volume rm %[1]s --now`", live[0])
-	case kind == "volume" && permanent:
-		return s.checkVolumesGone(ctx, absent)
-	case kind == "VM" && permanent:
-		return s.checkVMsGone(ctx, absent)
-	}
-	return nil
 }

@@ -233,7 +233,9 @@ func openRegistered(ctx context.Context, keys *vault.Vault, row *pb.Repository, 
 	return repo.AsOf(asOf)
 }
 
-func (s *Session) readRepository(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["repository"] = objectKind{read: readRepository} }
+
+func readRepository(ctx context.Context, s *Session, name string) (any, error) {
 	row, err := lookedUp(s.Repositories().get(ctx, name))
 	return etag.Settings(row), err
 }

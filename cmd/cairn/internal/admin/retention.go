@@ -47,6 +47,8 @@ func (s *Session) boundByMinimum(ctx context.Context) bool {
 	return status.Of(err) == status.Permission
 }
 
-func (s *Session) readRetention(ctx context.Context, _ string) (any, error) {
+func init() { objectKinds["retention"] = objectKind{read: readRetention} }
+
+func readRetention(ctx context.Context, s *Session, _ string) (any, error) {
 	return s.Volumes().Retention(ctx)
 }

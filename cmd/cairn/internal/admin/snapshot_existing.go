@@ -50,7 +50,9 @@ func (s *Session) snapshotLayer(ctx context.Context, volume, name string) (*pb.L
 	return firstThat(v.GetLayers(), err, func(l *pb.Layer) bool { return l.Name == name && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT })
 }
 
-func (s *Session) readSnapshot(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["snapshot"] = objectKind{read: readSnapshot, parent: "volume"} }
+
+func readSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	volume, snapshot, err := WantSnapshot(name)
 	if err != nil {
 		return nil, err

@@ -382,7 +382,9 @@ func (s StandbyService) isBorrowed(ctx context.Context, subject *pb.PolicySubjec
 	})
 }
 
-func (s *Session) readStandby(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["standby"] = objectKind{read: readStandby} }
+
+func readStandby(ctx context.Context, s *Session, name string) (any, error) {
 	all, _, err := s.Standbys().List(ctx)
 	if err != nil {
 		return nil, err

@@ -306,8 +306,10 @@ func (s StoreService) ensureAdded(ctx context.Context, r AddStore) (added *Store
 	return added, err
 }
 
+func init() { objectKinds["stores"] = objectKind{read: readStores} }
+
 // readStores returns which stores of a host are in use.
-func (s *Session) readStores(ctx context.Context, host string) (any, error) {
+func readStores(ctx context.Context, s *Session, host string) (any, error) {
 	h, err := s.Meta.Host(ctx, host)
 	var all []*pb.Store
 	for _, st := range h.GetStores() {

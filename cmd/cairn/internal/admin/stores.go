@@ -306,7 +306,9 @@ func (s StoreService) Retire(ctx context.Context, r RetireStore) error {
 	return nil
 }
 
-func (s *Session) readStore(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["store"] = objectKind{read: readStore} }
+
+func readStore(ctx context.Context, s *Session, name string) (any, error) {
 	st, err := lookedUp(s.Stores().Find(ctx, name))
 	return etag.Settings(st), err
 }

@@ -162,7 +162,9 @@ func (s *Session) tenant(ctx context.Context, name string) (*pb.Tenant, error) {
 	return firstThat(rep.GetTenants(), err, func(t *pb.Tenant) bool { return t.Name == name })
 }
 
-func (s *Session) readTenant(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["tenant"] = objectKind{read: readTenant} }
+
+func readTenant(ctx context.Context, s *Session, name string) (any, error) {
 	t, err := s.tenant(ctx, name)
 	return etag.Settings(t), err
 }

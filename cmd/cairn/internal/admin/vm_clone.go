@@ -266,7 +266,7 @@ func (s VMService) dropUncloned(ctx context.Context, snap *pb.VMSnapshot) {
 
 // compareCopy compares the options that clones and restores share.
 func (s VMService) compareCopy(ctx context.Context, d *differences, vm *pb.VM, hostname string, nics []*pb.NIC, noNICs bool) error {
-	if d.nics(vm, nics, noNICs); hostname == "" || state.VolumeWithRole(vm, state.RoleSeed) == "" {
+	if compareNICs(d, vm, nics, noNICs); hostname == "" || state.VolumeWithRole(vm, state.RoleSeed) == "" {
 		return nil
 	}
 	return s.compareSeed(ctx, d, vm, seed.Seed{Hostname: hostname})
@@ -298,7 +298,7 @@ func (s VMService) ensureClone(ctx context.Context, r CloneVM) (*pb.VM, error) {
 	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error {
 		d.given("tenant", vm.GetNeeds().GetTenant(), r.Tenant)
 		err := s.eachClonedDisk(ctx, r, func(name, parent string) error {
-			d.disk(vm, name, "", "", "")
+			compareDisk(d, vm, name, "", "", "")
 			disk, err := s.Meta.Volume(ctx, name)
 			if err != nil {
 				return err

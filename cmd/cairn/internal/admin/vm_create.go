@@ -1,4 +1,4 @@
-// This file turns the request for a new VM into its definition.
+// This file turns the request for a new VM into its definition, and compares an existing VM with it.
 
 package admin
 
@@ -142,8 +142,8 @@ func (s VMService) ensureNew(ctx context.Context, r CreateVM, nics []*pb.NIC) (*
 	})
 }
 
-// cleared notes the settings of vm to which the request gives an empty value.
-func (d *differences) cleared(vm *pb.VM, r VMSettings) {
+// compareCleared notes the settings of vm to which the request gives an empty value.
+func compareCleared(d *differences, vm *pb.VM, r VMSettings) {
 	has := proto.CloneOf(vm)
 	has.Hardware, has.PublicBoot = nil, false // the state sets them
 	maps.DeleteFunc(has.GetNeeds().GetLabels(), func(_, value string) bool { return value == "" })
@@ -152,8 +152,8 @@ func (d *differences) cleared(vm *pb.VM, r VMSettings) {
 	d.removed(has, applied)
 }
 
-// cpu compares a model and its flags. The state replaces the default model, and adds flags to it.
-func (d *differences) cpu(has, want *pb.VMHardware) {
+// compareCPU compares a model and its flags. The state replaces the default model, and adds flags to it.
+func compareCPU(d *differences, has, want *pb.VMHardware) {
 	flags := slices.Clone(has.GetCpuFlags())
 	if cmp.Or(want.CpuModel, state.DefaultHardware) == state.DefaultHardware {
 		flags = slices.DeleteFunc(flags, func(f string) bool { return !slices.Contains(want.CpuFlags, f) })
@@ -167,10 +167,10 @@ func (d *differences) cpu(has, want *pb.VMHardware) {
 // compareNew compares vm with the definition and the volumes of a new VM. It may have further disks and NICs.
 func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r CreateVM, nics []*pb.NIC) (err error) {
 	want := &pb.VM{Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{}}
-	d.cleared(vm, r.VMSettings)
+	compareCleared(d, vm, r.VMSettings)
 	r.LocalTimezone = "" // a default, which depends on the caller's machine
 	if r.applyTo(want); r.CPUModel != nil {
-		d.cpu(vm.Hardware, want.Hardware)
+		compareCPU(d, vm.Hardware, want.Hardware)
 		withoutFields(want.Hardware, "cpu_model cpu_flags")
 	}
 	if want.Hardware.GetMachineType() == state.DefaultHardware { // the state has replaced it
@@ -185,12 +185,12 @@ func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r 
 	d.given("boot order", order(vm), order(want))
 	d.given("TPM", state.VolumeWithRole(vm, state.RoleTPM) != "", r.TPM)
 	d.given("number of CD-ROM drives", len(slices.DeleteFunc(has.Sata, func(dev *pb.SATADevice) bool { return !dev.Cdrom })), len(r.CDROMs))
-	d.nics(vm, nics, false)
+	compareNICs(d, vm, nics, false)
 	for i, disk := range append([]string{cmp.Or(r.Volume, r.Name)}, r.Disks...) {
 		if disk, err = s.Meta.ResolveVolume(ctx, disk); err != nil {
 			return err
 		}
-		if d.disk(vm, disk, "", r.Transport, r.Bus); i == 0 {
+		if compareDisk(d, vm, disk, "", r.Transport, r.Bus); i == 0 {
 			d.compare("first disk", vm.Volume, disk)
 		}
 	}
@@ -201,7 +201,7 @@ func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r 
 	if err != nil {
 		return err
 	}
-	d.volume("the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
+	compareSettings(d, "the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
 	content, err := r.content(cmp.Or(r.Hostname, seed.HostnameOf(r.Name)))
 	content.Hostname = r.Hostname
 	if err != nil {

@@ -16,14 +16,14 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// nics compares a VM's first NICs with want. With none, it must have no NIC.
-func (d *differences) nics(vm *pb.VM, want []*pb.NIC, none bool) {
+// compareNICs compares a VM's first NICs with want. With none, it must have no NIC.
+func compareNICs(d *differences, vm *pb.VM, want []*pb.NIC, none bool) {
 	if none || len(vm.Nics) < len(want) {
 		d.compare("number of NICs", len(vm.Nics), len(want))
 		return
 	}
 	for i, n := range want {
-		d.nic(vm.Nics[i], n)
+		compareNIC(d, vm.Nics[i], n)
 	}
 }
 
@@ -36,7 +36,7 @@ func canonicalAddress(text string) string {
 	return text
 }
 
-func (d *differences) nic(has, want *pb.NIC) {
+func compareNIC(d *differences, has, want *pb.NIC) {
 	for _, addr := range want.Addrs { // the state adds prefix lengths, and addresses of the other family
 		if !slices.ContainsFunc(has.Addrs, func(a string) bool { return strings.HasPrefix(canonicalAddress(a)+"/", canonicalAddress(addr)+"/") }) {
 			d.compare(has.Name+"'s address", cmp.Or(strings.Join(has.Addrs, ","), "none"), addr)
@@ -64,7 +64,7 @@ func (s VMService) ensureNIC(ctx context.Context, name string, want *pb.NIC, add
 				continue
 			}
 			var d differences
-			if d.nic(n, want); len(d) == 0 {
+			if compareNIC(&d, n, want); len(d) == 0 {
 				return nicViews(&pb.VM{Nics: []*pb.NIC{n}}, nil)[0], s.checkPlugged(ctx, vm, n.Name)
 			}
 			err = d.err(what)
@@ -87,7 +87,9 @@ func (s VMService) checkPlugged(ctx context.Context, vm *pb.VM, nic string) erro
 	return cmp.Or(err, status.Errorf(status.Conflict, "%s is defined, but the running VM %s does not have it: stop and start the VM, or remove the NIC and retry", nic, vm.Name))
 }
 
-func (s *Session) readNIC(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["NIC"] = objectKind{read: readNIC} }
+
+func readNIC(ctx context.Context, s *Session, name string) (any, error) {
 	name, nic, _ := strings.Cut(name, "/")
 	vm, err := s.VMs().Get(ctx, name)
 	return firstThat(vm.GetNics(), err, func(n *pb.NIC) bool { return n.Name == nic })

@@ -450,6 +450,8 @@ func (s *Session) network(ctx context.Context, name string) (*pb.Network, error)
 	return firstThat(all, err, func(n *pb.Network) bool { return n.Name == name })
 }
 
-func (s *Session) readNetwork(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["network"] = objectKind{read: readNetwork} }
+
+func readNetwork(ctx context.Context, s *Session, name string) (any, error) {
 	return s.network(ctx, name)
 }

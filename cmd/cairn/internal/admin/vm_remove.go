@@ -130,7 +130,10 @@ func (s VMService) Deleted(ctx context.Context) ([]DeletedVM, error) {
 }
 
 // checkVMsGone is checkVolumesGone for VMs.
-func (s *Session) checkVMsGone(ctx context.Context, names []string) error {
+func checkVMsGone(ctx context.Context, s *Session, names []string, permanent bool) error {
+	if !permanent {
+		return nil
+	}
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVms{DeletedVms: true}})
 	if status.Of(needsUpgrade(err)) == status.Unsupported { // such a cluster keeps none
 		return nil

@@ -380,7 +380,7 @@ func (r RepoRef) ensureRestoredVM(ctx context.Context, req RestoreVM, restore fu
 			return err
 		}
 		d.fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})
-		d.restored(disk, req.RestoreBackup, 0)
+		compareRestored(d, disk, req.RestoreBackup, 0)
 		return r.VMs().compareCopy(ctx, d, vm, req.Hostname, req.NICs, req.NoNICs)
 	}, restore)
 }

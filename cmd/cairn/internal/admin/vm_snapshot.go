@@ -345,7 +345,9 @@ func (s *Session) vmSnapshot(ctx context.Context, vm, name string) (*pb.VMSnapsh
 	return lookedUp(s.VMs().SnapshotNamed(ctx, vm, name))
 }
 
-func (s *Session) readVMSnapshot(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["VM snapshot"] = objectKind{read: readVMSnapshot, parent: "VM"} }
+
+func readVMSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	vm, snapshot := ids.ParseName(name)
 	return s.vmSnapshot(ctx, vm, snapshot)
 }

@@ -218,14 +218,19 @@ func (s VMService) Inspect(ctx context.Context, vm *pb.VM) (*QEMU, error) {
 	return q, nil
 }
 
-func (s *Session) readVM(ctx context.Context, name string) (any, error) {
+func init() {
+	objectKinds["VM"] = objectKind{read: readVM, checkGone: checkVMsGone}
+	objectKinds["guest"] = objectKind{read: readGuest}
+}
+
+func readVM(ctx context.Context, s *Session, name string) (any, error) {
 	vm, err := lookedUp(s.VMs().Get(ctx, name))
 	return etag.Settings(vm), err
 }
 
 // readGuest returns a VM's definition together with what runs on its host, because a command may only
 // apply a definition that an interrupted one has left.
-func (s *Session) readGuest(ctx context.Context, name string) (any, error) {
+func readGuest(ctx context.Context, s *Session, name string) (any, error) {
 	vm, err := lookedUp(s.VMs().Get(ctx, name))
 	if withoutFields(vm, "revision start_pending"); vm.GetHost() == "" {
 		return vm, err

@@ -362,7 +362,7 @@ func (s VMService) keepRemoved(ctx context.Context, vm *pb.VM, volume string) (t
 	return time.Duration(state.RetiredKeepSeconds(snapshots, v.GetId())) * time.Second, err
 }
 
-func (d *differences) disk(vm *pb.VM, volume, role, transport, bus string) {
+func compareDisk(d *differences, vm *pb.VM, volume, role, transport, bus string) {
 	if !slices.Contains(state.VolumesOf(vm), volume) {
 		*d = append(*d, "disk "+volume+" is missing")
 		return
@@ -388,7 +388,7 @@ func (s VMService) ensureDisk(ctx context.Context, r AddVMDisk) error {
 	}
 	var d differences
 	if slices.Contains(state.VolumesOf(vm), volume) {
-		d.disk(vm, volume, r.Role, r.Transport, r.Bus)
+		compareDisk(&d, vm, volume, r.Role, r.Transport, r.Bus)
 	}
 	if len(d) > 0 {
 		return d.err("this disk of VM " + name)
@@ -396,7 +396,9 @@ func (s VMService) ensureDisk(ctx context.Context, r AddVMDisk) error {
 	return s.observe(ctx, Object{"guest", name}, func() error { return s.AddDisk(ctx, r) })
 }
 
-func (s *Session) readDisk(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["disk"] = objectKind{read: readDisk} }
+
+func readDisk(ctx context.Context, s *Session, name string) (any, error) {
 	name, volume, _ := strings.Cut(name, "/")
 	vm, err := s.VMs().Get(ctx, name)
 	if err == nil {

@@ -220,7 +220,9 @@ func (s VolumeService) Arm(ctx context.Context, name, host string, takeover, for
 	return rep.GetUri(), host, err
 }
 
-func (s *Session) readAttachment(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["attachment"] = objectKind{read: readAttachment} }
+
+func readAttachment(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {
 		return nil, status.Errorf(status.Unsupported, "the metadata does not record where snapshot %s is attached", name)
 	}

@@ -140,8 +140,8 @@ func (s VolumeService) complete(ctx context.Context, name string) (*pb.Volume, e
 	return v, nil
 }
 
-// volume compares the settings that want gives.
-func (d *differences) volume(prefix string, v *pb.Volume, want *pb.CreateVolume) {
+// compareSettings compares the settings that want gives.
+func compareSettings(d *differences, prefix string, v *pb.Volume, want *pb.CreateVolume) {
 	v = proto.CloneOf(v)
 	v.Qos, v.Replicas = state.OwnQos(v), max(v.Replicas, v.ReplicasWanted)
 	if v.Tags[imageTag] != "" && want.Tags[imageTag] == "" {
@@ -167,7 +167,7 @@ func (s VolumeService) ensureMany(ctx context.Context, names []string, r CreateV
 			var d differences
 			want := r.proto()
 			want.Domain = r.Domain // without its default
-			d.volume("", v, want)
+			compareSettings(&d, "", v, want)
 			d.tenant(s.Session, v.Tenant, r.Tenant)
 			d.removed(state.OwnQos(v), cmp.Or(r.QoSChange.applyTo(state.OwnQos(v)), state.OwnQos(v)))
 			if all = append(all, v); len(d) > 0 {

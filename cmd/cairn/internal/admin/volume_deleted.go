@@ -20,7 +20,10 @@ func hadName(v *pb.Volume, name string) bool {
 }
 
 // checkVolumesGone accepts the last deleted volume of each name if the caller's --now would have kept it too.
-func (s *Session) checkVolumesGone(ctx context.Context, names []string) error {
+func checkVolumesGone(ctx context.Context, s *Session, names []string, permanent bool) error {
+	if !permanent {
+		return nil
+	}
 	last, hasClones := map[string]*pb.Volume{}, map[uint64]bool{}
 	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
 		hasClones[v.GetOrigin().GetVolumeId()] = true
@@ -44,7 +47,11 @@ func (s *Session) checkVolumesGone(ctx context.Context, names []string) error {
 	return err
 }
 
-func (s *Session) readDeletedVolume(ctx context.Context, name string) (any, error) {
+func init() {
+	objectKinds["deleted volume"] = objectKind{read: readDeletedVolume, checkGone: checkPurged}
+}
+
+func readDeletedVolume(ctx context.Context, s *Session, name string) (any, error) {
 	var found []uint64
 	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
 		if hadName(v, name) {
@@ -56,4 +63,13 @@ func (s *Session) readDeletedVolume(ctx context.Context, name string) (any, erro
 		err = cmp.Or(err, errAbsent)
 	}
 	return found, err
+}
+
+// checkPurged refuses to take a volume that has not even been deleted for a purged one.
+func checkPurged(ctx context.Context, s *Session, names []string, _ bool) error {
+	live, err := s.existing(ctx, "volume", names)
+	if len(live) == 0 {
+		return err
+	}
+	return status.Errorf(status.Conflict, "volume %s is not deleted, so it was not purged: to delete it permanently, run `cairn volume rm %[1]s --now`", live[0])
 }

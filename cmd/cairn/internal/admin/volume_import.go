@@ -384,7 +384,7 @@ func (s VolumeService) ensureImported(ctx context.Context, a importArgs, from st
 			return unfinished(what, "it is only a volume")
 		}
 		var d differences
-		d.volume("", v, want)
+		compareSettings(&d, "", v, want)
 		d.tenant(s.Session, v.Tenant, "")
 		return cmp.Or(d.err(what), checkImported(what, v, a.Source))
 	}, func() error {

@@ -149,7 +149,9 @@ func (s *Session) liveVolume(ctx context.Context, name string) (*pb.Volume, erro
 	return v, err
 }
 
-func (s *Session) readVolume(ctx context.Context, name string) (any, error) {
+func init() { objectKinds["volume"] = objectKind{read: readVolume, checkGone: checkVolumesGone} }
+
+func readVolume(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {
 		return nil, status.Errorf(status.Invalid, "%s names a snapshot, not a volume: see `cairn snapshot --help`", name)
 	}
