@@ -41,7 +41,7 @@ type Repository struct {
 	Encrypted   bool     `json:"encrypted" doc:"whether its backups are encrypted"`
 	LockSeconds int64    `json:"lockSeconds" doc:"period for which a backup cannot be deleted; 0 for none"`
 	Key         string   `json:"credentialsKey,omitempty" doc:"the hosts' key that protects its credentials"`
-	Rate        uint64   `json:"bytesPerSecond,omitempty" doc:"average rate so far"` // limit of all its tasks together
+	Rate        uint64   `json:"bytesPerSecond,omitempty" doc:"bandwidth limit of all its tasks together; absent for none"`
 	ReadOnly    bool     `json:"readOnly,omitempty" doc:"whether the cluster never writes to it"`
 	Problem     string   `json:"problem,omitempty" doc:"why a task could not open it, unless one has used it since"`
 	Created     string   `json:"created" doc:"when it was created, in RFC 3339"`
