@@ -81,12 +81,10 @@ const (
 	ReadOnly        = uint16(1 << 1)
 	SendFlush       = uint16(1 << 2)
 	SendFUA         = uint16(1 << 3)
-	Rotational      = uint16(1 << 4)
 	SendTrim        = uint16(1 << 5)
 	SendWriteZeroes = uint16(1 << 6)
 	SendDF          = uint16(1 << 7)
 	CanMultiConn    = protocol.NEGOTIATION_REPLY_FLAGS_CAN_MULTI_CONN
-	SendResize      = uint16(1 << 9)
 	SendCache       = uint16(1 << 10)
 	SendFastZero    = uint16(1 << 11)
 )
@@ -121,7 +119,6 @@ const (
 	TypeOffsetHole  = uint16(2)
 	TypeBlockStatus = uint16(5)
 	TypeError       = typeErrorBit | 1
-	TypeErrorOffset = typeErrorBit | 2
 
 	typeErrorBit = uint16(1 << 15)
 )

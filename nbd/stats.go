@@ -44,9 +44,6 @@ var classes = [...]OpClass{CmdRead: ClassRead, CmdWrite: ClassWrite, CmdDisc: Cl
 // Histogram counts durations.
 type Histogram = latency.Histogram
 
-// Buckets is the number of buckets of a Histogram.
-const Buckets = latency.Buckets
-
 // BucketMaxUs returns the largest value of bucket i, in µs.
 func BucketMaxUs(i int) uint64 { return latency.BucketMaxUs(i) }
 

@@ -13,7 +13,6 @@ const (
 	StructuredSize  = 20
 	DataHeadSize    = StructuredSize + 8 // header and offset of a chunk of data
 	ExtentSize      = 8
-	StatusHeadSize  = StructuredSize + 4 // header and context id of a chunk of extents
 	errorPrefixSize = 6
 )
 

@@ -17,8 +17,6 @@ type Config struct {
 	Rival  Rival            // "" for none
 	Sample int              // hosts sampled per decision; 0 means all
 	Seed   uint64
-	// Weights overrides the policy's scoring weights, for experiments. It may be nil.
-	Weights []placement.Weighted
 }
 
 // Result holds the measurements of a replay.
@@ -119,9 +117,6 @@ func newReplay(t *Trace, cfg Config) (*replay, error) {
 		}
 	}
 	r.sched = placement.NewScheduler(r.fleet, cfg.Policy, cfg.Sample, cfg.Seed)
-	if cfg.Weights != nil {
-		r.sched.Weights = cfg.Weights
-	}
 	if cfg.Rival != "" {
 		r.res.Policy = string(cfg.Rival)
 		r.rival = newRival(cfg.Rival, r)

@@ -27,7 +27,6 @@ type snapshots struct {
 	seed    uint64
 	round   int
 	client  int // client number in the history
-	taken   int
 }
 
 // run takes snapshots until ctx ends.
@@ -65,7 +64,6 @@ func (s *snapshots) one(ctx context.Context, name string, rng *rand.Rand) error 
 	if _, err := s.ask(ctx, "volume", "snapshot", "rm", full); err != nil {
 		return err
 	}
-	s.taken++
 	return s.grow(ctx)
 }
 

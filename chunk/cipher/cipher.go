@@ -226,9 +226,6 @@ func (r *Ring) Open(c ids.ChunkID, at ids.Block, v ids.Version, tag *wire.Tag, b
 	return false
 }
 
-// Knows reports whether the writer of a version has a row.
-func (r *Ring) Knows(v ids.Version) bool { return r.aead(v) != nil }
-
 // Sound reports whether the block that Open has just rejected has a valid checksum, which means
 // that the store returned exactly what it was given.
 func (r *Ring) Sound(volume ids.VolumeID, e *wire.Entry) bool {

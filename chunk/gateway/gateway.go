@@ -65,9 +65,7 @@ type Config struct {
 	HasDevice func(name string) bool             // whether an export has a client of RetryingExports; may be nil
 	OnClosed  func(name string)                  // an export has ended, so its connections must be closed; may be nil
 	Resized   func(name string, size uint64)     // a volume has grown; may be nil
-	Stall     time.Duration                      // see volume.Config
 	Grace     time.Duration                      // see volume.Config
-	Copies    int64                              // limit for all background copies, in bytes per second; 0: 1 GiB, or a store's maximum if that is higher
 	Renew     time.Duration                      // lease renewal interval; 0: 2 s
 	Views     string                             // file that records attached snapshots across restarts; "": none
 	Survivors string                             // file that records across restarts which volumes have clients; "": none

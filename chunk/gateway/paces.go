@@ -4,7 +4,6 @@
 package gateway
 
 import (
-	"cmp"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -132,7 +131,7 @@ func (p *paces) set(to *pb.Paces) {
 // setPaces applies the cluster's rates to the stores and to this host's total.
 func (g *Gateway) setPaces(to *pb.Paces) {
 	g.paces.set(to)
-	g.budget.setRate(cmp.Or(g.cfg.Copies, max(defaultCopyBudget, int64(to.GetRebuildMaxBytes()))))
+	g.budget.setRate(max(defaultCopyBudget, int64(to.GetRebuildMaxBytes())))
 }
 
 // paceReport describes the background work of the given volumes for a heartbeat.

@@ -102,7 +102,7 @@ func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, g
 	v.outside.unleased.Store(vol.Client != "")
 	v.ctx, v.cancel = context.WithCancel(g.ctx)
 	v.links = newLinkWorker(v)
-	cfg.Host, cfg.Volume, cfg.Stall = g.cfg.Host, vol, g.cfg.Stall
+	cfg.Host, cfg.Volume = g.cfg.Host, vol
 	cfg.Cache = g.cfg.CacheSize > 0 && !cfg.ReadOnly // a backup reads its snapshot once
 	cfg.Paces = &volumePaces{paces: g.paces}
 	cfg.Grace, cfg.Budget, cfg.Writer = g.cfg.Grace, g.budget, [2]uint64{rand.Uint64(), rand.Uint64()}

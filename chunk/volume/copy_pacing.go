@@ -3,7 +3,6 @@
 package volume
 
 import (
-	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -27,9 +26,9 @@ type Paces interface {
 // copyLimit returns the volume's own limit for copies, in bytes per second.
 func (c *Config) copyLimit() int64 {
 	if c.Paces != nil {
-		return cmp.Or(c.CopyRate, math.MaxInt64)
+		return math.MaxInt64
 	}
-	return cmp.Or(c.CopyRate, 256<<20)
+	return 256 << 20
 }
 
 // mayCopy reports whether a background transfer may send a run of n bytes now. If not, the transfer

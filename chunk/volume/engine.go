@@ -59,7 +59,6 @@ type Config struct {
 	SealWait time.Duration     // how long an attach waits for more members once it has enough (default 1.5 s)
 	Flush    time.Duration     // interval of automatic flushes while there are unflushed writes (default 1 s)
 	Grace    time.Duration     // the chunks of a member that is out of sync for longer are rebuilt elsewhere (default 10 min)
-	CopyRate int64             // limit for joins and backfills, in bytes per second (default 256 MiB; none with Paces)
 	Recover  *Recovery         // run a recovery instead of an attach (recovery.go)
 	Writer   [2]uint64         // random id of this engine; stores accept one writer per epoch (epoch_seal.go). 0: not sent
 	Budget   Budget            // shared by the engines of a host; nil: no host-wide limit

@@ -12,7 +12,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
 	"slices"
@@ -23,7 +22,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	gstatus "google.golang.org/grpc/status"
 
@@ -48,9 +46,8 @@ const (
 
 // Config configures a client.
 type Config struct {
-	Addrs []string    // API addresses of the metadata nodes, in any order
-	TLS   *tls.Config // for a proxy in front of the nodes; if nil, Keys secures the connections
-	Who   string      // user or host name for the event log
+	Addrs []string // API addresses of the metadata nodes, in any order
+	Who   string   // user or host name for the event log
 	// Keys holds the credential of a machine or user. Without one, the client reaches this user's
 	// nodes on this machine through their local sockets, and other nodes unencrypted.
 	Keys *keyring.Ring
@@ -86,7 +83,7 @@ type Client struct {
 // New returns a client. It connects on the first request.
 func New(cfg Config) *Client {
 	keys := cfg.Keys
-	if keys == nil && cfg.TLS == nil {
+	if keys == nil {
 		keys = keyring.OfDaemon(cfg.Addrs)
 	}
 	return &Client{cfg: cfg, keys: keys, slots: make(chan struct{}, maxSessions), conns: map[string]*grpc.ClientConn{}, order: slices.Clone(cfg.Addrs), learned: time.Now()}
@@ -116,9 +113,6 @@ func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
 		return conn, nil
 	}
 	creds := c.keys.Credentials(keyring.AnyMeta)
-	if c.cfg.TLS != nil {
-		creds = credentials.NewTLS(c.cfg.TLS)
-	}
 	conn, err := c.newConn(addr, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(c.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: time.Second,
 			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}}),
@@ -138,7 +132,7 @@ func (c *Client) newConn(addr string, options ...grpc.DialOption) (*grpc.ClientC
 
 // dial connects to a daemon of the cluster.
 func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
-	if c.cfg.Keys == nil && c.cfg.TLS == nil {
+	if c.cfg.Keys == nil {
 		if conn, err := keyring.DialLocal(ctx, addr); err == nil {
 			return conn, nil
 		}

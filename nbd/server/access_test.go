@@ -141,13 +141,14 @@ func TestTLSCertificatesAreReloaded(t *testing.T) {
 
 // Clients of a restricted socket may open its exports regardless of Config.Allow, and see no
 // others.
-func TestServeOnlyRestrictsExports(t *testing.T) {
+func TestServeWhereRestrictsExports(t *testing.T) {
 	m := newMemory(1 << 20)
 	s := serve(t, server.Config{Exports: exports{"mine": m, "other": m}, Default: "other", Allow: func(server.Identity, string) server.Access { return server.AccessRead }})
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := server.ListenUnix(server.Socket{Path: path})
 	must(t, err)
-	go func() { _ = s.ServeOnly(l, []string{"mine", "none"}) }() // until the server closes
+	only := func(export string) bool { return export == "mine" || export == "none" }
+	go func() { _ = s.ServeWhere(l, only) }() // until the server closes
 	ctx := context.Background()
 	if names, err := client.List(ctx, nbd.UnixURI("", path), nil); err != nil || !slices.Equal(names, []string{"mine"}) {
 		t.Errorf("it lists %q, %v", names, err)

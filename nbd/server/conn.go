@@ -201,7 +201,7 @@ func (c *conn) tlsRule() nbd.TLSRule {
 	switch {
 	case c.s.cfg.TLS == nil:
 		return nbd.TLSNone
-	case c.far && !c.s.cfg.Plain:
+	case c.far:
 		return nbd.TLSRequired
 	}
 	return nbd.TLSOffered

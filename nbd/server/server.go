@@ -30,7 +30,6 @@ import (
 type Config struct {
 	Exports volume.Exports
 	TLS     *tls.Config // if set, TLS is offered, and required on TCP beyond loopback
-	Plain   bool        // allow TCP beyond loopback without TLS, for a trusted network
 	Default string      // export for the empty name; if "", the empty name is looked up
 	// Allow returns a client's access to an export. If it is nil, all clients have full access. It
 	// is called before Exports.Open, so that a client cannot learn whether a forbidden export
@@ -118,12 +117,7 @@ func setDefault[T int | time.Duration](v *T, d T) {
 // l. It returns ErrClosed after Close.
 func (s *Server) Serve(l net.Listener) error { return s.serve(l, nil) }
 
-// ServeOnly is like Serve, but any client of l may open the given exports and cannot see others.
-func (s *Server) ServeOnly(l net.Listener, exports []string) error {
-	return s.ServeWhere(l, func(export string) bool { return slices.Contains(exports, export) })
-}
-
-// ServeWhere is like ServeOnly, for a set of exports that changes.
+// ServeWhere is like Serve, but any client of l may open the exports that only accepts, and cannot see others.
 func (s *Server) ServeWhere(l net.Listener, only func(export string) bool) error {
 	return s.serve(l, fullWhere(only))
 }
@@ -168,9 +162,9 @@ func (s *Server) serve(l net.Listener, only func(export string) Access) error {
 
 // admit registers a listener, unless it would serve a network in clear text.
 func (s *Server) admit(l net.Listener) error {
-	if beyondLoopback(l.Addr()) && s.cfg.TLS == nil && !s.cfg.Plain {
-		return status.Errorf(status.Permission, "NBD on %s would be readable on the network: provide a TLS certificate, listen on loopback or a unix "+
-			"socket, or declare the network trusted", l.Addr())
+	if beyondLoopback(l.Addr()) && s.cfg.TLS == nil {
+		return status.Errorf(status.Permission, "NBD on %s would be readable on the network: provide a TLS certificate, or listen on loopback or a "+
+			"unix socket", l.Addr())
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -43,9 +43,6 @@ type Block uint32
 // never attached.
 type Epoch uint32
 
-// Revision is a volume's membership revision; only a Raft commit changes it.
-type Revision uint64
-
 // Incarnation distinguishes successive contents of a store with the same identity. It changes when
 // the store is reformatted or restored from an image.
 type Incarnation uint64

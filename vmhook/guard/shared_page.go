@@ -24,8 +24,7 @@ import (
 // Page is memory shared by a host's guard and the host process. Like the guests, it outlives both
 // processes but not a reboot. It is not backed by a disk.
 type Page struct {
-	path string
-	b    []byte
+	b []byte
 }
 
 // The words of a page.
@@ -67,7 +66,7 @@ func OpenPage(cluster, dir string) (*Page, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot share memory with the fencing agent: %w", err)
 	}
-	p := &Page{path: path}
+	p := &Page{}
 	if err = f.Truncate(pageBytes); err == nil {
 		p.b, err = unix.Mmap(int(f.Fd()), 0, pageBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	}

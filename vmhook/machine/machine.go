@@ -382,9 +382,6 @@ func (m *Machine) awaitEnd() {
 	}
 }
 
-// Name returns the machine's name.
-func (m *Machine) Name() string { return m.spec.Name }
-
 // Spec returns the specification that the machine was started from, including later changes.
 func (m *Machine) Spec() Spec {
 	m.mu.Lock()

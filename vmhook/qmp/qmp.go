@@ -29,8 +29,8 @@ const (
 	// LineMaxBytes bounds one message; the longest real ones
 	// (query-qmp-schema) have about 200 KiB.
 	LineMaxBytes = 8 << 20
-	// EventsMax limits the unread events. The oldest are dropped and counted (see Dropped), because
-	// an unread event must never block a reply.
+	// EventsMax limits the unread events. The oldest are dropped, because an unread event must
+	// never block a reply.
 	EventsMax = 256
 	// PendingMax limits the unanswered commands, including abandoned ones. QEMU 7.2 queues 8 and
 	// then stops reading.
@@ -100,7 +100,6 @@ type Client struct {
 	// entry stays even if its caller has given up, because QEMU still has the command.
 	pending map[uint64]chan message
 	nextID  uint64
-	dropped uint64
 	err     error // why the connection ended; set before done is closed
 	ended   bool
 }
@@ -178,13 +177,6 @@ func (c *Client) Version() string { return c.version }
 
 // Events returns the channel of events. It is closed when the connection is.
 func (c *Client) Events() <-chan Event { return c.events }
-
-// Dropped returns the number of events that were lost because they were not read.
-func (c *Client) Dropped() uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.dropped
-}
 
 // Done returns a channel that is closed when the connection has ended. Err returns the reason.
 func (c *Client) Done() <-chan struct{} { return c.done }
@@ -387,9 +379,6 @@ func (c *Client) offer(e Event) {
 		}
 		select {
 		case <-c.events:
-			c.mu.Lock()
-			c.dropped++
-			c.mu.Unlock()
 		default:
 		}
 	}

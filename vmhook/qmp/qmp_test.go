@@ -197,9 +197,6 @@ func TestClientDropsUnreadEvents(t *testing.T) {
 	if err := c.Do(testContext(t), "x", nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	if got := c.Dropped(); got != extra {
-		t.Errorf("%d events dropped, want %d", got, extra)
-	}
 	if e := <-c.Events(); e.Name != fmt.Sprintf("E%d", extra) {
 		t.Errorf("oldest event kept: %s", e.Name)
 	}

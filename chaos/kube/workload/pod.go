@@ -13,11 +13,8 @@ import (
 	"time"
 )
 
-// The names under which `.ci/provide kubernetes` packs the commands writer and pause.
-const (
-	Image      = "cairn.test/writer:1"
-	PauseImage = "cairn.test/pause:1"
-)
+// Image is the name under which `.ci/provide kubernetes` packs the command writer.
+const Image = "cairn.test/writer:1"
 
 // Pod is one run of a container.
 type Pod struct {
