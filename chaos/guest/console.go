@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -31,11 +32,12 @@ const (
 )
 
 const (
-	lineBytes     = 1024 // of base64: a terminal line holds 4,095
-	dialEvery     = 50 * time.Millisecond
-	loginEvery    = 2 * time.Second // a booting guest loses input
-	loginEveryMax = 10 * time.Second
+	lineBytes = 1024 // of base64: a terminal line holds 4,095
+	dialEvery = 50 * time.Millisecond
 )
+
+// loginBackoff spaces the attempts to log in, because a booting guest loses input.
+var loginBackoff = retry.Backoff{First: 2 * time.Second, Max: 10 * time.Second}
 
 // Console is a connection to a guest's serial port. Only one program can use the port at a time. A
 // Console is not safe for concurrent use.
@@ -117,7 +119,7 @@ func (c *Console) read() {
 // Login starts the command loop that Run needs, whether the guest is booting, at a prompt, or still
 // in the loop of an earlier program.
 func (c *Console) Login(ctx context.Context) error {
-	wait := loginEvery
+	wait := loginBackoff.First
 	for {
 		var nonce [8]byte
 		_, _ = rand.Read(nonce[:]) // crypto/rand.Read never fails (Go 1.24)
@@ -138,7 +140,7 @@ func (c *Console) Login(ctx context.Context) error {
 		if ctx.Err() != nil || !errors.Is(err, status.Timeout) {
 			return fmt.Errorf("no shell on the guest's console: %w", err)
 		}
-		wait = min(2*wait, loginEveryMax)
+		wait = loginBackoff.Next(wait)
 	}
 }
 

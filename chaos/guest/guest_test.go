@@ -262,7 +262,7 @@ func person(t *testing.T, ctx context.Context, socket string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for wait := loginEvery; ; wait *= 2 { // as in Login: the guest's shell can miss an interrupt
+	for wait := loginBackoff.First; ; wait *= 2 { // as in Login: the guest's shell can miss an interrupt
 		if err := c.Send(ctx, []byte("\x03\n")); err != nil {
 			t.Fatal(err)
 		}

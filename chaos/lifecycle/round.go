@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 )
 
 // A rule is one of the things that the test checks.
@@ -212,7 +213,8 @@ func final(err error) error {
 // eventually repeats a check until it passes, and returns its last error if it does not.
 func (r *round) eventually(ctx context.Context, check func() error) error {
 	end := time.Now().Add(r.patience)
-	for pause := 20 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
+	for pause := backoff.First; ; pause = backoff.Next(pause) {
 		err := check()
 		if f, ok := errors.AsType[finalError](err); ok {
 			return f.error

@@ -8,18 +8,20 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // These timings mirror chunk/client.
 const (
-	pingEvery    = 300 * time.Millisecond
-	silentPings  = 4
-	dialTimeout  = time.Second
-	backoffFirst = 10 * time.Millisecond
-	backoffMax   = 500 * time.Millisecond
-	quickEvery   = time.Second
+	pingEvery   = 300 * time.Millisecond
+	silentPings = 4
+	dialTimeout = time.Second
+	quickEvery  = time.Second
 )
+
+// redial spaces the dials of a link.
+var redial = retry.Backoff{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // path is the network between one gateway's host and one store's host. A blocked direction queues
 // messages in order until it reopens.
@@ -88,7 +90,7 @@ func (l *link) failed(why string) {
 		l.p.lost(why)
 	}
 	if !l.closed {
-		l.delay = min(max(2*l.delay, backoffFirst), backoffMax)
+		l.delay = redial.Next(l.delay)
 		l.dial(l.delay)
 	}
 }
@@ -140,7 +142,7 @@ func (l *link) down(c *conn, why string) {
 	if w.now-l.quick >= quickEvery || l.quick == 0 {
 		l.delay, l.quick = 0, w.now
 	} else {
-		l.delay = min(max(2*l.delay, backoffFirst), backoffMax)
+		l.delay = redial.Next(l.delay)
 	}
 	l.dial(l.delay)
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -58,13 +59,14 @@ const (
 	defaultPing    = 300 * time.Millisecond
 	silentPings    = 4
 	defaultAttempt = time.Second // one dial and Hello
-	backoffFirst   = 10 * time.Millisecond
-	backoffMax     = 500 * time.Millisecond
 	quickEvery     = time.Second // a lost connection is redialed immediately, but at most this often
 	// maxConnect is the timeout of the TCP handshake, which tries all paths repeatedly. A peer
 	// whose kernel has not responded by then is unreachable.
 	maxConnect = 500 * time.Millisecond
 )
+
+// redialBackoff spaces the dials of a link.
+var redialBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // defaultHold limits the bytes queued in a link: its outbox, and the requests held back by the
 // window. A link that exceeds it closes its connection. The engine's own limit on operations in
@@ -170,17 +172,17 @@ func (r *refusals) persists(why error) bool {
 		return false
 	}
 	now := time.Now()
-	if refusal.served || now.Sub(r.last) > 2*backoffMax {
+	if refusal.served || now.Sub(r.last) > 2*redialBackoff.Max {
 		r.first = now
 	}
 	r.last = now
-	return now.Sub(r.first) >= backoffMax
+	return now.Sub(r.first) >= redialBackoff.Max
 }
 
 // next doubles a backoff delay within its bounds. It subtracts up to a quarter as jitter, so that
 // links that lost the same server do not reconnect in lockstep.
 func next(d time.Duration) time.Duration {
-	d = min(max(2*d, backoffFirst), backoffMax)
+	d = redialBackoff.Next(d)
 	return d - rand.N(d/4)
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -57,10 +58,8 @@ func (v *Volume) logForged() {
 	}
 }
 
-const (
-	unlockRetry = time.Second // doubles with each failure, up to unlockMost
-	unlockMost  = 10 * time.Second
-)
+// unlockBackoff spaces the attempts to unlock a volume.
+var unlockBackoff = retry.Backoff{First: time.Second, Max: 10 * time.Second}
 
 // untilEnded returns a context that is canceled when the volume's epoch ends.
 func (v *Volume) untilEnded() (context.Context, context.CancelFunc) {
@@ -85,7 +84,7 @@ func (v *Volume) unlock(vol *pb.Volume) {
 	unrecorded := vol.WrappedBy != "" && !vol.WasPlain && v.engine.NeverEncrypted()
 	v.mu.Unlock()
 	row := o.NewRow(ids.MakeVersion(v.epoch, 0))
-	for pause, told := unlockRetry, ""; ctx.Err() == nil; pause = min(2*pause, unlockMost) {
+	for pause, told := unlockBackoff.First, ""; ctx.Err() == nil; pause = unlockBackoff.Next(pause) {
 		keys, err := v.openKeys(o, vol.WrappedBy, row)
 		switch {
 		case err == nil:
@@ -108,7 +107,7 @@ func (v *Volume) unlock(vol *pb.Volume) {
 			v.g.log.Warn("cannot unlock an encrypted volume for writing", "volume", v.name, "err", err)
 		}
 		if told = err.Error(); v.refused() == nil { // serving without the header row; writes are waiting for the next attempt
-			pause = unlockRetry
+			pause = unlockBackoff.First
 		} else if v.locked.err == nil {
 			v.locked.err = err
 			close(v.locked.refused)

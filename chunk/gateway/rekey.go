@@ -191,7 +191,7 @@ func (r renewal) CancelRenew() {
 // Retry implements cipher.Writer.
 func (r renewal) Retry(err error) bool {
 	r.v.g.log.Warn("cannot write a new key to the encryption header yet", "volume", r.v.name, "err", err)
-	return linux.Sleep(r.ctx, unlockRetry) == nil
+	return linux.Sleep(r.ctx, unlockBackoff.First) == nil
 }
 
 // finishRekey does steps 4 and 5. It skips blocks that have the newest key.

@@ -14,14 +14,14 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-const (
-	watchSilence = 10 * time.Second // switch nodes after this much silence; a node sends a reply every 3 s
-	watchPause   = 100 * time.Millisecond
-	watchMost    = 2 * time.Second // longest pause between attempts
-)
+const watchSilence = 10 * time.Second // switch nodes after this much silence; a node sends a reply every 3 s
+
+// watchBackoff spaces the attempts to watch a node.
+var watchBackoff = retry.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}
 
 // Watch calls fn with the changes after a revision (0 for new changes only), in order, from any
 // reachable node, until ctx ends or fn returns an error. A reply with Resync means that changes may
@@ -29,7 +29,7 @@ const (
 // node still remembers. A recently started node remembers little, so Watch tries the others before
 // it accepts a resync. A caller without permission gets an error.
 func (c *Client) Watch(ctx context.Context, after uint64, fn func(*pb.WatchReply) error) error {
-	pause, vain := watchPause, 0
+	pause, vain := watchBackoff.First, 0
 	turn := rand.IntN(1 << 16) // spreads watchers over the nodes
 	for {
 		addrs := c.addrs()
@@ -49,9 +49,9 @@ func (c *Client) Watch(ctx context.Context, after uint64, fn func(*pb.WatchReply
 		case c.keys.ShutOut() && !strings.HasPrefix(c.keys.Name(), keyring.AnyHost) && !strings.HasPrefix(c.keys.Name(), keyring.AnyMeta): // a machine may be readmitted
 			return errShutOut(c.keys.Name())
 		case heard:
-			pause, vain = watchPause, 0
+			pause, vain = watchBackoff.First, 0
 		default:
-			pause = min(2*pause, watchMost)
+			pause = watchBackoff.Next(pause)
 		}
 		turn++
 		t := time.NewTimer(pause)

@@ -11,13 +11,13 @@ import (
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 )
 
-const (
-	defaultMigrationsMax = 4               // concurrent VM moves
-	retryFirst           = 5 * time.Second // after a failed migration; doubles with each failure
-	retryMax             = 10 * time.Minute
-)
+const defaultMigrationsMax = 4 // concurrent VM moves
+
+// migrationBackoff delays the next migration of a VM after one has failed.
+var migrationBackoff = retry.Backoff{First: 5 * time.Second, Max: 10 * time.Minute}
 
 // evacuate plans moves for the VMs of hosts that are drained, in maintenance or shutting down, a few
 // at a time.
@@ -131,9 +131,9 @@ func (as *attempts) settle(kv state.KV, now time.Duration) {
 }
 
 func (a *attempt) fail(vm *pb.VM, now time.Duration) {
-	a.next = now + min(retryFirst<<min(a.failures, 16), retryMax)
+	a.next = now + migrationBackoff.After(a.failures)
 	if state.MigrationCancelled(vm) {
-		a.next = now + retryMax
+		a.next = now + migrationBackoff.Max
 	}
 	others := slices.DeleteFunc(slices.Clone(a.failed.Hosts), func(h string) bool { return h == a.to })
 	a.failed = FailedMoves{Hosts: append(others, a.to), Reason: vm.GetQueue().GetReason()}

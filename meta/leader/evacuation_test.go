@@ -35,13 +35,13 @@ func TestFailedMigrationsBackOff(t *testing.T) {
 			t.Fatalf("after %q, it does not wait for %v", reason, wait)
 		}
 	}
-	fail("h2", "first", retryFirst)
-	fail("h3", "second", 2*retryFirst)
-	fail("h2", "third", 4*retryFirst)
+	fail("h2", "first", migrationBackoff.First)
+	fail("h3", "second", 2*migrationBackoff.First)
+	fail("h2", "third", 4*migrationBackoff.First)
 	if got := as.failed(vm()); !slices.Equal(got.Hosts, []string{"h3", "h2"}) || got.Reason != "third" {
 		t.Errorf("failed moves: %v", got)
 	}
-	fail("h4", state.CancelledBy+"ann", retryMax)
+	fail("h4", state.CancelledBy+"ann", migrationBackoff.Max)
 	do(&pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: "h1", Seconds: 60}}})
 	if as.settle(kv, now); len(as.by) > 0 {
 		t.Errorf("a new maintenance remembers %v", as.failed(vm()))

@@ -37,7 +37,7 @@ func TestHostThatShutsDownIsEvacuated(t *testing.T) {
 			t.Errorf("after {%v}, it takes no VMs: %v, and %v leave", req, got, placer.asked)
 		}
 	}
-	tn.attempts.by = map[string]*attempt{"vm-h1": {from: sourceOf(kv, "h1"), next: now + retryMax}} // a move was cancelled earlier
+	tn.attempts.by = map[string]*attempt{"vm-h1": {from: sourceOf(kv, "h1"), next: now + migrationBackoff.Max}} // a move was cancelled earlier
 	expect(&pb.RenewRequest{ShuttingDown: true, Evacuate: true}, true, "vm-h1")
 	expect(&pb.RenewRequest{ShuttingDown: true}, true)
 	expect(&pb.RenewRequest{}, false)

@@ -17,15 +17,17 @@ import (
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
-	redialMin   = 2 * time.Millisecond // doubles up to redialMax
-	redialMax   = 500 * time.Millisecond
 	silentAfter = time.Second
 	warnEvery   = time.Minute // a guest must not be able to flood the log
 )
+
+// redialBackoff spaces the connections to a front end.
+var redialBackoff = retry.Backoff{First: 2 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // DeviceConfig describes one disk of one guest.
 type DeviceConfig struct {
@@ -102,18 +104,18 @@ func (d *Device) Close() {
 
 func (d *Device) run(ctx context.Context) {
 	defer close(d.done)
-	wait := redialMin
+	wait := redialBackoff.First
 	for n := uint64(1); ; n++ {
 		began := time.Now()
 		err := d.connect(ctx, n)
 		d.update(func() { d.trouble = err })
-		if time.Since(began) > redialMax {
-			wait = redialMin
+		if time.Since(began) > redialBackoff.Max {
+			wait = redialBackoff.First
 		}
 		if linux.Sleep(ctx, wait) != nil {
 			return
 		}
-		wait = min(2*wait, redialMax)
+		wait = redialBackoff.Next(wait)
 	}
 }
 

@@ -187,7 +187,7 @@ func TestStopEndsRetries(t *testing.T) {
 	r.await("it drains", func() bool { return r.dev.Status().Draining })
 	r.vol.with(func() { r.vol.fail, r.vol.kept = status.NoSpace, nil })
 	r.vol.perform(ops[0])
-	time.Sleep(10 * retryMin)
+	time.Sleep(10 * requestBackoff.First)
 	r.vol.with(func() {
 		if len(r.vol.kept) > 0 {
 			t.Error("the request was submitted again")

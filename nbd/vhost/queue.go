@@ -8,6 +8,7 @@ import (
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -27,12 +28,10 @@ import (
 // The guest never sees an error of the volume, which most file systems would answer by dropping data.
 // The request is held and tried again for as long as the queue runs.
 
-const (
-	retryMin = 10 * time.Millisecond // doubles up to retryMax
-	retryMax = 4 * time.Second
+const keptSegments = 64 // a longer list is not kept for the next request
 
-	keptSegments = 64 // a longer list is not kept for the next request
-)
+// requestBackoff spaces the attempts of a held request.
+var requestBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: 4 * time.Second}
 
 // queue is a running virtqueue. Fields with no other stated owner belong to the worker.
 type queue struct {
@@ -310,7 +309,7 @@ func (q *queue) hold(r *request, kind status.Kind) {
 	if q.held = append(q.held, r); len(q.held) > 1 {
 		return // the retry is scheduled
 	}
-	time.AfterFunc(min(retryMin<<min(r.failures-1, 10), retryMax), func() {
+	time.AfterFunc(requestBackoff.After(r.failures-1), func() {
 		select {
 		case <-q.exited:
 			return

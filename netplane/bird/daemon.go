@@ -21,21 +21,23 @@ import (
 
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Timeouts and intervals. A BIRD that exits is noticed at once, and one that hangs within
 // watchEvery + answerIn.
 const (
-	checkIn      = 10 * time.Second // bird -p
-	readyIn      = 5 * time.Second  // from exec to the first reply on the socket
-	readyEvery   = 10 * time.Millisecond
-	watchEvery   = 400 * time.Millisecond
-	answerIn     = 500 * time.Millisecond
-	stopIn       = 3 * time.Second // a graceful stop
-	restartFirst = 50 * time.Millisecond
-	restartMax   = 2 * time.Second
+	checkIn    = 10 * time.Second // bird -p
+	readyIn    = 5 * time.Second  // from exec to the first reply on the socket
+	readyEvery = 10 * time.Millisecond
+	watchEvery = 400 * time.Millisecond
+	answerIn   = 500 * time.Millisecond
+	stopIn     = 3 * time.Second // a graceful stop
 )
+
+// restartBackoff spaces the attempts to start BIRD again.
+var restartBackoff = retry.Backoff{First: 50 * time.Millisecond, Max: 2 * time.Second}
 
 // Config configures a Daemon.
 type Config struct {
@@ -212,7 +214,7 @@ func (d *Daemon) supervise(p *running) {
 	defer close(d.done)
 	t := time.NewTicker(watchEvery)
 	defer t.Stop()
-	wait := restartFirst
+	wait := restartBackoff.First
 	for {
 		var why error
 		select {
@@ -227,7 +229,7 @@ func (d *Daemon) supervise(p *running) {
 				err = d.nudge(out)
 			}
 			if err == nil {
-				wait = restartFirst
+				wait = restartBackoff.First
 				continue
 			} else {
 				why = errors.Join(fmt.Errorf("BIRD does not respond: %w", err), d.kill(p))
@@ -291,7 +293,7 @@ func (d *Daemon) relaunch(wait *time.Duration) (*running, bool) {
 		d.note(err)
 		select {
 		case <-time.After(*wait):
-			*wait = min(2**wait, restartMax)
+			*wait = restartBackoff.Next(*wait)
 		case <-d.quit:
 			d.closed = d.cleanUp()
 			return nil, false

@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/proto/retry"
 )
 
-// acceptPauseMax is the longest pause while file descriptors or memory are exhausted.
-const acceptPauseMax = time.Second
+// acceptBackoff spaces the attempts while file descriptors or memory are exhausted.
+var acceptBackoff = retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 
 // temporaryErrors are the errors of accept(2) that resolve themselves: closing connections frees
 // descriptors and memory, and a client that has already disconnected is harmless.
@@ -40,7 +42,7 @@ func Accept(l net.Listener, stop <-chan struct{}, busy func(err error, again tim
 		if !passes && !(errors.As(err, &ne) && ne.Timeout()) {
 			return err
 		}
-		pause = min(max(2*pause, 5*time.Millisecond), acceptPauseMax)
+		pause = acceptBackoff.Next(pause)
 		busy(err, pause)
 		select {
 		case <-time.After(pause):

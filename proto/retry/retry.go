@@ -1,5 +1,7 @@
 // Package retry repeats failed work with backoff, and lists the work that is still failing.
 //
+// A Backoff computes the pauses of any loop.
+//
 // A Set schedules the pauses and keeps the last error of each piece of work for status reports. It
 // starts no goroutines and does not decide which errors are final: the work returns nil for those.
 package retry
@@ -14,11 +16,8 @@ import (
 	"time"
 )
 
-// The pause before an attempt doubles from firstPause up to maxPause.
-const (
-	firstPause = 200 * time.Millisecond
-	maxPause   = 10 * time.Second
-)
+// pauses spaces the attempts of a Set.
+var pauses = Backoff{First: 200 * time.Millisecond, Max: 10 * time.Second}
 
 // Work names a piece of work, such as attaching the volume "db".
 type Work struct{ Kind, Name string }
@@ -52,7 +51,7 @@ func (s *Set) Try(ctx context.Context, w Work, do func() error) (repeat func()) 
 		return nil
 	}
 	return func() {
-		for pause := firstPause; ; pause = min(2*pause, maxPause) {
+		for pause := pauses.First; ; pause = pauses.Next(pause) {
 			select {
 			case <-time.After(pause):
 			case <-woken:

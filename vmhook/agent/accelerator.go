@@ -11,15 +11,14 @@ import (
 
 	"github.com/cairnstore/cairn/internal/cpuspec"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/vmhook/kvm"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
-// A failed probe is repeated, because the module may load late, and a busy host can miss the probe's deadline.
-const (
-	reprobeFirst = 2 * time.Second // doubles
-	reprobeMax   = time.Minute
-)
+// reprobeBackoff spaces the probes after one has failed. The module may load late, and a busy host can
+// miss the probe's deadline.
+var reprobeBackoff = retry.Backoff{First: 2 * time.Second, Max: time.Minute}
 
 type accelerator struct {
 	probe   func(context.Context) kvm.Result // nil: the accelerator is configured
@@ -56,7 +55,7 @@ func (x *accelerator) retry() (final bool) {
 
 // awaitKVM repeats a failed probe, and updates the platform when one succeeds.
 func (a *Agent) awaitKVM(ctx context.Context) {
-	for wait := reprobeFirst; linux.Sleep(ctx, wait) == nil; wait = min(2*wait, reprobeMax) {
+	for wait := reprobeBackoff.First; linux.Sleep(ctx, wait) == nil; wait = reprobeBackoff.Next(wait) {
 		if a.accel.last.Load() != nil && a.accel.retry() {
 			a.Platform(ctx)
 			return

@@ -11,15 +11,17 @@ import (
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
-	againFirst = time.Second // delay before the first restart; doubles with each exit
-	againMax   = time.Minute
 	endsMax    = 5 // this many exits within endsWithin mark the VM as crashed
 	endsWithin = 10 * time.Minute
 )
+
+// restartBackoff delays a restart, by more with each exit.
+var restartBackoff = retry.Backoff{First: time.Second, Max: time.Minute}
 
 // End describes the exit of a machine that this host did not stop.
 type End struct {
@@ -93,7 +95,7 @@ func (k *Keeper) afterEnd(vm *pb.VM, end End) (host string, q *pb.VMQueue) {
 		delete(k.ended, vm.Name)
 		return "", &pb.VMQueue{CrashedOn: k.cfg.Host, Reason: shorten(fmt.Sprintf("crashed: exited %d times within %v; last exit: %s", endsMax, endsWithin, end.Why))}
 	}
-	wait := min(againFirst<<(len(e.at)-1), againMax)
+	wait := restartBackoff.After(len(e.at) - 1)
 	e.next = now.Add(wait)
 	k.ended[vm.Name] = e
 	return k.cfg.Host, &pb.VMQueue{Step: state.StepStarting, Reason: shorten(fmt.Sprintf("ended; restarting in %v: %s", wait, end.Why))}

@@ -85,7 +85,7 @@ func TestRestartTriggersHeartbeatAfterBackoff(t *testing.T) {
 	h.put("a", 1, "me", false, nil)
 	now, looks := time.UnixMilli(0), make(chan struct{}, 1)
 	k := New(Config{Host: "me", Machines: h, Meta: h, Look: func() { looks <- struct{}{} }, Now: func() time.Time {
-		now = now.Add(againFirst) // the backoff is over by the next call
+		now = now.Add(restartBackoff.First) // the backoff is over by the next call
 		return now
 	}})
 	if err := k.Ended(context.Background(), "a", End{Why: "killed"}); err != nil {

@@ -11,20 +11,22 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
-	buttonEvery    = 2 * time.Second  // a guest that is still booting misses the power button
-	quitTimeout    = 3 * time.Second  // for QEMU to exit on its own
-	killTimeout    = 10 * time.Second // for a killed QEMU to exit
-	hangTimeout    = 3 * time.Second  // after this, a command is assumed to be blocked on a dead server
-	retryEvery     = 200 * time.Millisecond
-	healBackoff    = 250 * time.Millisecond // doubles up to healBackoffMax
-	healBackoffMax = 4 * time.Second
-	healQuiet      = 10 * time.Second // the backoff resets after this long without an error
-	probeTimeout   = time.Second      // for checking that a disk's server is listening
+	buttonEvery  = 2 * time.Second  // a guest that is still booting misses the power button
+	quitTimeout  = 3 * time.Second  // for QEMU to exit on its own
+	killTimeout  = 10 * time.Second // for a killed QEMU to exit
+	hangTimeout  = 3 * time.Second  // after this, a command is assumed to be blocked on a dead server
+	retryEvery   = 200 * time.Millisecond
+	healQuiet    = 10 * time.Second // healBackoff starts again after this long without an error
+	probeTimeout = time.Second      // for checking that a disk's server is listening
 )
+
+// healBackoff spaces the attempts of the healer.
+var healBackoff = retry.Backoff{First: 250 * time.Millisecond, Max: 4 * time.Second}
 
 // Stop stops the machine and returns when QEMU has exited. Only force cuts the guest's power. Otherwise
 // Stop asks the guest to power off, and leaves it running if ctx ends first: with status.Timeout at its deadline.
@@ -215,7 +217,7 @@ func (m *Machine) healer() {
 			attempt = 0
 		}
 		for m.needsHeal() {
-			if linux.Sleep(m.ctx, min(healBackoff<<min(attempt, 10), healBackoffMax)) != nil {
+			if linux.Sleep(m.ctx, healBackoff.After(attempt)) != nil {
 				return
 			}
 			if err := m.healOnce(attempt); err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -20,11 +21,10 @@ type Ran struct {
 	Withheld bool   `json:"out-truncated"`
 }
 
-const (
-	execFirst = 10 * time.Millisecond // initial polling interval; doubles up to execMost
-	execMost  = time.Second
-	execWait  = 10 * time.Second // for a reply; the program may keep the guest busy
-)
+const execWait = 10 * time.Second // for a reply; the program may keep the guest busy
+
+// execBackoff spaces the polls for the exit of a program.
+var execBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}
 
 // Exec runs a program through the guest agent and waits for it to exit. If ctx ends first, the
 // program keeps running.
@@ -52,7 +52,7 @@ func (m *Machine) Exec(ctx context.Context, argv []string, input []byte) (r Ran,
 	if err := tell("guest-exec", ask, &started); err != nil {
 		return r, err
 	}
-	for wait := execFirst; ; wait = min(2*wait, execMost) {
+	for wait := execBackoff.First; ; wait = execBackoff.Next(wait) {
 		if linux.Sleep(ctx, wait) != nil {
 			return r, status.Errorf(status.Timeout, "%s is still running in the guest of VM %s as process %d; use a longer --timeout", argv[0], m.spec.Name, started.PID)
 		}

@@ -15,14 +15,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 )
 
 const (
 	settleWait = 500 * time.Millisecond // after a change, for the rest of a package's files
 	pollEvery  = 30 * time.Second       // if inotify is unavailable
-	retryFirst = 2 * time.Second        // after QEMU has failed, as while its libraries are upgraded; doubles
-	retryMax   = 10 * time.Minute
 )
+
+// probeBackoff spaces the probes after QEMU has failed, as while its libraries are upgraded.
+var probeBackoff = retry.Backoff{First: 2 * time.Second, Max: 10 * time.Minute}
 
 // Tracker caches the result of System.Probe until a relevant file or the accelerator changes. It is safe for
 // concurrent use.
@@ -78,7 +80,7 @@ func (t *Tracker) refresh(ctx context.Context) (p *pb.HostPlatform, failed, prob
 func (t *Tracker) Watch(ctx context.Context, report func(*pb.HostPlatform) error) {
 	dirs := newDirWatch()
 	defer dirs.close()
-	for wait := retryFirst; ; {
+	for wait := probeBackoff.First; ; {
 		var again <-chan time.Time
 		if dirs.add(t.system.files()) != nil { // before the probe, so that no change is missed
 			again = time.After(pollEvery)
@@ -88,11 +90,11 @@ func (t *Tracker) Watch(ctx context.Context, report func(*pb.HostPlatform) error
 		case ctx.Err() != nil:
 			return
 		case report(p) != nil:
-			again = time.After(retryFirst)
+			again = time.After(probeBackoff.First)
 		case failed:
-			again, wait = time.After(wait), min(2*wait, retryMax)
+			again, wait = time.After(wait), probeBackoff.Next(wait)
 		default:
-			wait = retryFirst
+			wait = probeBackoff.First
 		}
 		select {
 		case <-ctx.Done():

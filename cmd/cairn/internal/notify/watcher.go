@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/retry"
 )
 
 const (
@@ -23,10 +24,10 @@ const (
 	resolveAfter   = 30 * time.Second // until an all-clear or an improvement counts; see settleAfter
 	flapWithin     = time.Hour
 	maxFlaps       = 3
-
-	firstRetry = 10 * time.Second // doubles with each failure
-	lastRetry  = 5 * time.Minute
 )
+
+// sendBackoff spaces the attempts to send a message.
+var sendBackoff = retry.Backoff{First: 10 * time.Second, Max: 5 * time.Minute}
 
 // Watcher times the changes for one target. Replacing it with a new one only delays messages.
 type Watcher struct {
@@ -72,7 +73,7 @@ func (w *Watcher) Step(o Observation, r Record, now time.Time, send func(Message
 	version := max(now.UnixNano(), r.Attempt.Version+1)
 	var partial PartialError
 	if err := send(m); err != nil && !errors.As(err, &partial) {
-		w.retryPause = min(max(2*w.retryPause, firstRetry), lastRetry)
+		w.retryPause = sendBackoff.Next(w.retryPause)
 		w.retryAt = now.Add(w.retryPause)
 		r.Attempt = Attempt{version, r.Attempt.Sent, cmp.Or(r.Attempt.Failing, now.UnixNano()), Line(err.Error(), maxSummary)}
 		return r

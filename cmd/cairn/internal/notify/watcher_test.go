@@ -167,7 +167,7 @@ func TestFailedDeliveryIsRetried(t *testing.T) {
 		t.Fatalf("%d attempts: %+v", r.attempts, r.record)
 	}
 	r.refusal = nil
-	r.run(lastRetry, failed, own).want("new stores/a")
+	r.run(sendBackoff.Max, failed, own).want("new stores/a")
 	r.refusal = errors.New("busy")
 	r.run(time.Hour, failed, down).run(time.Hour, failed).refusal = nil
 	r.run(time.Hour, failed).want("") // it only says that something was missed

@@ -20,6 +20,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -36,10 +37,11 @@ import (
 // A disk that fails at any stage does not stop the host. The failure is reported and retried. Nor
 // does one that hangs: see disk_calls.go.
 
-const (
-	probeEvery    = time.Second // for a disk that is not in use; a change triggers an immediate attempt
-	maxDiskRetry  = time.Minute // between attempts on a disk that has not changed
-	maxLabelRetry = 10 * time.Second
+const probeEvery = time.Second // for a disk that is not in use; a change triggers an immediate attempt
+
+var (
+	diskBackoff  = retry.Backoff{First: probeEvery, Max: time.Minute} // between attempts on a disk that has not changed
+	labelBackoff = retry.Backoff{First: probeEvery / 4, Max: 10 * time.Second}
 )
 
 // hostDisk is one [[store]] of the configuration.
@@ -317,7 +319,7 @@ func (h *Host) report(d *hostDisk, err error) {
 		}
 		return
 	}
-	if d.retry = min(max(2*d.retry, probeEvery), maxDiskRetry); status.Of(err) == status.Unavailable {
+	if d.retry = diskBackoff.Next(d.retry); status.Of(err) == status.Unavailable {
 		d.retry = 0 // waiting for a reply, not for the administrator
 	}
 	d.retryAt = time.Now().Add(d.retry)
@@ -405,7 +407,7 @@ func (h *Host) retryDisk(ctx context.Context, d *hostDisk) error {
 // labelStores waits until the cluster has an id, and writes it to the stores that are in use by
 // then.
 func (h *Host) labelStores(ctx context.Context) {
-	for wait := probeEvery / 4; linux.Sleep(ctx, wait) == nil; wait = min(2*wait, maxLabelRetry) {
+	for wait := labelBackoff.First; linux.Sleep(ctx, wait) == nil; wait = labelBackoff.Next(wait) {
 		done := false
 		err := h.disks.with(ctx, func() error {
 			c, err := h.viewCluster(ctx)

@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -66,11 +67,11 @@ func (h *Host) watchPeers(ctx context.Context) {
 	if config.IsLoopback(h.cfg.Data) {
 		return
 	}
-	longest := peersEvery
+	backoff := retry.Backoff{First: time.Second, Max: peersEvery}
 	if len(link.SplitAddrs(h.cfg.Data)) == 1 {
-		longest = peersEverySingle
+		backoff.Max = peersEverySingle
 	}
-	for pause := time.Second; ; pause = min(2*pause, longest) { // hosts often start together
+	for pause := backoff.First; ; pause = backoff.Next(pause) { // hosts often start together
 		if rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}}); err == nil {
 			for i, o := range rep.Hosts {
 				if i < maxPeers && o.Host.Name != h.cfg.Name {

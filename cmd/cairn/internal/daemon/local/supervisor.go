@@ -21,19 +21,22 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/together"
 )
 
 const (
-	stableAfter  = 500 * time.Millisecond // a child that ran at least this long is restarted immediately
-	restartAfter = 100 * time.Millisecond // any other child is restarted after this delay
-	restartCap   = 5 * time.Second        // the delay grows to this while a child keeps failing before it is ready
-	readyWait    = 30 * time.Second
-	startTries   = 5 // after this many failed starts, the cluster stops waiting for a child
-	stopWait     = 30 * time.Second
-	endWait      = 5 * time.Second // for a process that has died, as the end of its output shows
+	stableAfter = 500 * time.Millisecond // a child that ran at least this long is restarted immediately
+	readyWait   = 30 * time.Second
+	startTries  = 5 // after this many failed starts, the cluster stops waiting for a child
+	stopWait    = 30 * time.Second
+	endWait     = 5 * time.Second // for a process that has died, as the end of its output shows
 )
+
+// restartBackoff delays the restart of a child that ran for less than stableAfter. The delay grows only
+// while the child keeps failing before it is ready.
+var restartBackoff = retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Second}
 
 // supervisor runs one process per node, and restarts a process that exits unless run/NAME.hold
 // exists.
@@ -221,14 +224,14 @@ func (c *child) stop() error {
 // supervise restarts the process until it is stopped.
 func (c *child) supervise() {
 	defer close(c.done)
-	ctx, wait, vain := c.ctx, restartAfter, 0 // vain counts the exits before it was ready
+	ctx, wait, vain := c.ctx, restartBackoff.First, 0 // vain counts the exits before it was ready
 	if err := os.Remove(c.holdFile()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		c.l.say("%s: %v", c.name, err)
 	}
 	for ctx.Err() == nil {
 		if _, err := os.Stat(c.holdFile()); err == nil {
 			c.closeSocket() // a held node must look dead to clients
-			linux.Sleep(ctx, restartAfter/2)
+			linux.Sleep(ctx, restartBackoff.First/2)
 			continue
 		}
 		began := time.Now()
@@ -243,7 +246,7 @@ func (c *child) supervise() {
 			case vain < startTries:
 				c.l.say("%s exited (%v) and was restarted", c.name, err)
 			case vain == startTries:
-				c.l.say("%v\n%s is retried every %v; the cluster continues without it.", c.why(), c.name, restartCap)
+				c.l.say("%v\n%s is retried every %v; the cluster continues without it.", c.why(), c.name, restartBackoff.Max)
 				c.giveUp.Do(func() { close(c.broken) })
 			}
 			linux.Sleep(ctx, now)
@@ -260,9 +263,9 @@ func restartWaits(wait, lived time.Duration, served bool) (now, next time.Durati
 	case lived > stableAfter:
 		wait = 0
 	case served:
-		wait = min(wait, restartAfter)
+		wait = min(wait, restartBackoff.First)
 	}
-	return wait, min(max(2*wait, restartAfter), restartCap)
+	return wait, restartBackoff.Next(wait)
 }
 
 // openSocket opens the socket that the process inherits, unless it is open, and returns its file
