@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -54,7 +53,7 @@ func TestImportRefusesBadImages(t *testing.T) {
 	if v := testkit.Decode[health.Volume](t, n.OK("volume", "show", "odd", "-o", "json")); v.SizeBytes != 3<<20+4096 {
 		t.Fatalf("3 MiB and a byte became %d bytes", v.SizeBytes)
 	}
-	if got := n.Image("odd"); !bytes.Equal(got[:3<<20+1], data[:3<<20+1]) || !admin.IsZero(got[3<<20+1:][:4095]) {
+	if got := n.Image("odd"); !bytes.Equal(got[:3<<20+1], data[:3<<20+1]) || !bytes.Equal(got[3<<20+1:][:4095], make([]byte, 4095)) {
 		t.Fatal("the odd image shows something else")
 	}
 	for _, format := range []string{"qcow2", "vmdk"} {

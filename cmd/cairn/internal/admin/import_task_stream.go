@@ -96,7 +96,7 @@ func replacePiece(from io.ReaderAt, to io.WriterAt, buf []byte, off int64) error
 	switch {
 	case bytes.Equal(old, buf):
 		return nil
-	case bytes.Count(old, zeroBlock[:1]) == len(old):
+	case bytes.Count(old, []byte{0}) == len(old):
 		return writePiece(to, buf, off)
 	}
 	_, err := to.WriteAt(buf, off)

@@ -4,7 +4,6 @@
 package admin
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -290,11 +289,6 @@ func writePiece(dev io.WriterAt, buf []byte, off int64) error {
 	_, err := copier.Sparse{To: dev, Block: ids.BlockSize}.WriteAt(buf, off)
 	return err
 }
-
-var zeroBlock [ids.BlockSize]byte
-
-// IsZero reports whether b, which must not be longer than a block, is all zeros.
-func IsZero(b []byte) bool { return bytes.Equal(b, zeroBlock[:len(b)]) }
 
 // pieceBuffers holds buffers of imagePiece bytes.
 var pieceBuffers = sync.Pool{New: func() any { return new([imagePiece]byte) }}

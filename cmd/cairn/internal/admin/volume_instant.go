@@ -154,7 +154,7 @@ type digestReader struct {
 // ReadAt implements io.ReaderAt.
 func (d *digestReader) ReadAt(p []byte, off int64) (int, error) {
 	n, err := d.Reader.ReadAt(p, off)
-	if err == nil && bytes.Count(p, zeroBlock[:1]) < len(p) {
+	if err == nil && bytes.Count(p, []byte{0}) < len(p) {
 		d.sum.Add(maphash.Comparable(d.seed, [2]uint64{uint64(off), maphash.Bytes(d.seed, p)}))
 	}
 	return n, err
