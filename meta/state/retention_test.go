@@ -154,7 +154,7 @@ func TestQuotaPressureDoesNotEndMinimumRetention(t *testing.T) {
 	c.ok(commandOf(&pb.UpdateVolume{Volume: "v", Tenant: new("acme"), SetTags: map[string]string{AuxiliaryTag: "none"}}))
 	c.ok(byOperator(removeVolume("v", 0)))
 	c.rejected(byOperator(encrypted("w", "acme", "")), status.NoSpace, "deleted but not yet purged")
-	c.ok(encrypted("w", "acme", ""))
+	c.rejected(encrypted("w", "acme", ""), status.NoSpace, "deleted but not yet purged")
 }
 
 func TestMinimumRetentionKeepsVMs(t *testing.T) {

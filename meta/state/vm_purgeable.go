@@ -22,10 +22,16 @@ func (a *apply) isPurgeable(v *pb.Volume) bool {
 		!a.isProtected(v) && a.afterClones(v) == 0
 }
 
+// yields reports whether a purgeable volume gives way to a command that has not asked for its end. Within the
+// minimum undelete period its data does not, even for an administrator.
+func (a *apply) yields(v *pb.Volume) bool {
+	return FormatOf(a.kv) < SafeguardsFormat || a.now >= v.DeletedUnixNs+MinimumRetention(a.kv)*1e9 || !a.mayHaveData(v)
+}
+
 // purgeableClones returns the clones of a volume if all of them are purgeable, and otherwise nil.
 func (a *apply) purgeableClones(v *pb.Volume) []*pb.Volume {
 	clones := a.cloneVolumes(v)
-	if slices.ContainsFunc(clones, func(c *pb.Volume) bool { return !a.isPurgeable(c) }) {
+	if slices.ContainsFunc(clones, func(c *pb.Volume) bool { return !a.isPurgeable(c) || !a.yields(c) }) {
 		return nil
 	}
 	return clones
@@ -54,7 +60,9 @@ func (a *apply) doWithinQuota(cmd *pb.Command) (*pb.Result, error) {
 	if status.Of(refusal) != status.NoSpace {
 		return res, refusal
 	}
-	spare := slices.DeleteFunc(a.purgeableInQuota(cmd), func(v *pb.Volume) bool { return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 })
+	spare := slices.DeleteFunc(a.purgeableInQuota(cmd), func(v *pb.Volume) bool {
+		return v.PurgeUnixNs-v.DeletedUnixNs > retiredKeepSeconds*1e9 || !a.yields(v)
+	})
 	slices.SortStableFunc(spare, func(x, y *pb.Volume) int {
 		return cmp.Or(cmp.Compare(y.SizeBytes, x.SizeBytes), cmp.Compare(x.DeletedUnixNs, y.DeletedUnixNs))
 	})

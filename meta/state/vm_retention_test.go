@@ -122,6 +122,21 @@ func TestDeletedAuxiliaryVolumesYieldTheirPhysicalQuota(t *testing.T) {
 	c.audit()
 }
 
+// An administrator who needs quota has not asked to end the undelete period of a TPM's keys.
+func TestDeletedAuxiliaryDataDoesNotYieldWithinTheMinimum(t *testing.T) {
+	c := newVMCluster(t)
+	c.raise(Format)
+	c.ok(commandOf(&pb.SetRetention{MinimumSeconds: retiredKeepSeconds}))
+	c.ok(commandOf(&pb.SetTenant{Tenant: "acme", LogicalQuotaBytes: 5 << 20}))
+	tpm := c.ok(attach("acme.web-tpm", "host-1", false)).Volume
+	c.ok(allocate(tpm, tpm.Epoch, 0))
+	c.ok(detachOf(tpm))
+	c.ok(dropVM(webVM, retiredKeepSeconds))
+	c.ok(newDisk("acme.a")) // the other two are empty
+	c.ok(newDisk("acme.b"))
+	c.refused(newDisk("acme.c"), status.NoSpace, "quota")
+}
+
 // A user's restore gets the quota of deleted auxiliary volumes, and a policy's drill does not.
 func TestDeletedAuxiliaryVolumesDoNotYieldToDrills(t *testing.T) {
 	for _, policy := range []string{"", "nightly"} {
