@@ -64,6 +64,7 @@ var layers = map[string]int{
 	"cmd/cairn/internal/daemon/peers": 4,
 	"cmd/cairn/internal/readonly":     4,
 	"cmd/cairn/internal/notify":       4,
+	"cmd/cairn/internal/rescue":       4,
 
 	"cmd/cairn/internal/daemon/notifier": 5,
 
@@ -81,7 +82,6 @@ var layers = map[string]int{
 	"netplane/agent":   4,
 	"nbd/kernel":       4,
 
-	"cmd/cairn/internal/rescue":         3,
 	"cmd/cairn/internal/health":         3,
 	"cmd/cairn/internal/daemon/metrics": 3,
 	"cmd/cairn/internal/daemon/drive":   3,
@@ -97,7 +97,7 @@ var layers = map[string]int{
 	"chunk/backup":                      3,
 	"chunk/image":                       3,
 	"chunk/gc":                          3,
-	"chunk/survey":                      2,
+	"chunk/survey":                      3,
 	"nbd/server":                        3,
 	"nbd/vhost":                         3,
 	"netplane/bird":                     3,

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -83,10 +84,12 @@ func (s *survey) checkRecords() error {
 func (s *survey) startFrom(r *Record) {
 	old, v, rec := s.Volume, proto.CloneOf(s.Volume), proto.CloneOf(r.Volume)
 	v.SizeBytes, v.ShrunkFrom, v.Replicas, v.Top, v.LastLayer, v.Layers = rec.SizeBytes, rec.ShrunkFrom, rec.Replicas, rec.Top, rec.LastLayer, rec.Layers
-	for i, l := range v.Layers { // a record omits holds, descriptions, and all owners but a rollback, whose snapshot a user can take over
-		if b := s.backupLayer(l.Id); b != nil && b.State == l.State && b.Name == l.Name && (b.Owner != "rollback" || l.Owner == b.Owner) {
+	for i, l := range v.Layers { // a record omits descriptions, the holds of tasks and policies, and all owners but a rollback, whose snapshot a user can take over
+		if b := s.backupLayer(l.Id); b != nil && b.State == l.State && b.Name == l.Name && (b.Owner != state.OwnerRollback || l.Owner == b.Owner) {
 			v.Layers[i] = proto.CloneOf(b)
 			v.Layers[i].HasParent, v.Layers[i].Parent = l.HasParent, l.Parent
+			holds := slices.Concat(l.Holds, slices.DeleteFunc(v.Layers[i].Holds, func(h string) bool { return slices.Contains(l.Holds, h) }))
+			v.Layers[i].Holds = holds[:min(len(holds), state.MaxHolds)] // the records of 1.2.0 have none
 		}
 	}
 	s.Volume = v

@@ -88,3 +88,14 @@ func TestHeldSnapshotOfARollbackStaysTheUsers(t *testing.T) {
 		}
 	}
 }
+
+// Without its hold, a policy's snapshot would expire.
+func TestHoldFromAfterTheBackupStays(t *testing.T) {
+	in := restored("s").both(written(0, 1, 1), written(1, 2, 2)).with(func(in *Input) {
+		in.Volume.Layers[0].Owner, in.Volume.Layers[0].Holds = "policy:nightly", []string{"both", "task:1"}
+	})
+	res, err := Reconcile(*in.recorded(func(r *Record) { r.Volume.Layers[0].Holds = []string{"later", "both"} }))
+	if err != nil || !slices.Equal(res.Found.Layers[0].Holds, []string{"later", "both", "task:1"}) {
+		t.Errorf("the result is %v, %v", res, err)
+	}
+}

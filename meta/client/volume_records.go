@@ -43,6 +43,10 @@ func recordsChanged(cmd *pb.Command, res *pb.Result) (rows []*pb.Volume, names [
 		if cmd.GetUpdateVolume().Tenant != nil {
 			return []*pb.Volume{res.Volume}, nil, false
 		}
+	case *pb.Command_UpdateSnapshot:
+		if hold := cmd.GetUpdateSnapshot().Hold; hold != "" && state.IsUsersHold(hold) {
+			return []*pb.Volume{res.Volume}, nil, false
+		}
 	case *pb.Command_NameSnapshots, *pb.Command_DeleteVm:
 		return res.Volumes, nil, false
 	case *pb.Command_UndeleteVm:

@@ -52,8 +52,8 @@ func OwnerKind(owner string) string {
 	return kind
 }
 
-// usersHold reports whether a holder is a name that a user has chosen.
-func usersHold(holder string) bool { return !strings.Contains(holder, ":") }
+// IsUsersHold reports whether a holder is a name that a user has chosen.
+func IsUsersHold(holder string) bool { return !strings.Contains(holder, ":") }
 
 func checkOwner(owner string) error {
 	kind, name, named := strings.Cut(owner, ":")
@@ -69,10 +69,10 @@ func checkHolds(holds []string) error {
 		return status.Errorf(status.TooBig, "a snapshot can have at most %d holds: release one first", MaxHolds)
 	}
 	for _, h := range holds {
-		if usersHold(h) && !validName(h) {
+		if IsUsersHold(h) && !validName(h) {
 			return badName("hold", h)
 		}
-		if !usersHold(h) && checkOwner(h) != nil {
+		if !IsUsersHold(h) && checkOwner(h) != nil {
 			return badName("hold", h)
 		}
 	}
@@ -91,7 +91,7 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 	if l.Owner == OwnerExport {
 		return a.renewExport(v, l, op)
 	}
-	if l.Owner == OwnerRollback && op.Hold != "" && usersHold(op.Hold) { // it becomes the user's
+	if l.Owner == OwnerRollback && op.Hold != "" && IsUsersHold(op.Hold) { // it becomes the user's
 		if err := a.checkShare(v, "", len(v.Layers)); err != nil {
 			return nil, err
 		}
@@ -111,10 +111,10 @@ func (a *apply) updateSnapshot(op *pb.UpdateSnapshot) (*pb.Result, error) {
 		l.Owner = *op.Owner
 	}
 	put(a.kv, key(tVolume, v.Id), v)
-	if op.Release != "" && usersHold(op.Release) {
+	if op.Release != "" && IsUsersHold(op.Release) {
 		a.event("snapshot %s of %s: hold %s released", l.Name, v.Name, op.Release)
 	}
-	if op.Hold != "" && usersHold(op.Hold) {
+	if op.Hold != "" && IsUsersHold(op.Hold) {
 		a.event("snapshot %s of %s: hold %s added", l.Name, v.Name, op.Hold)
 	}
 	return &pb.Result{Volume: v}, nil
@@ -136,7 +136,7 @@ func CheckNotHeld(v *pb.Volume, l *pb.Layer) error {
 // of tasks and policies do not outlast the volume.
 func checkNoUsersHolds(v *pb.Volume) error {
 	for _, l := range v.Layers {
-		if i := slices.IndexFunc(l.Holds, usersHold); i >= 0 {
+		if i := slices.IndexFunc(l.Holds, IsUsersHold); i >= 0 {
 			return CheckNotHeld(v, &pb.Layer{Name: l.Name, Holds: l.Holds[i : i+1]})
 		}
 	}

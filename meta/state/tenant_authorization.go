@@ -181,7 +181,7 @@ func (s scope) owner(owner string) error {
 // holders allows only the holds that users name.
 func (s scope) holders(holders ...string) error {
 	for _, h := range holders {
-		if !usersHold(h) {
+		if !IsUsersHold(h) {
 			return s.adminOnly("changing the holds of tasks and policies")
 		}
 	}

@@ -59,7 +59,7 @@ func Essentials(v *pb.Volume) *pb.Volume {
 	}
 	for _, l := range v.Layers {
 		out.Layers = append(out.Layers, &pb.Layer{Id: l.Id, HasParent: l.HasParent, Parent: l.Parent, State: l.State, Name: l.Name, SizeBytes: l.SizeBytes,
-			CreatedUnixNs: l.CreatedUnixNs, OverCut: l.OverCut})
+			CreatedUnixNs: l.CreatedUnixNs, OverCut: l.OverCut, Holds: slices.DeleteFunc(slices.Clone(l.Holds), func(h string) bool { return !state.IsUsersHold(h) })})
 		if l.Owner == state.OwnerRollback { // otherwise it would come back as a user's
 			out.Layers[len(out.Layers)-1].Owner = l.Owner
 		}

@@ -83,6 +83,12 @@ func TestRecordKeepsTheSnapshotOfARollbackHidden(t *testing.T) {
 	}
 }
 
+func TestRecordHasTheHoldsOfUsers(t *testing.T) {
+	if got := Essentials(&pb.Volume{Layers: []*pb.Layer{{Holds: []string{"task:1", "audit"}}}}).Layers[0].Holds; len(got) != 1 || got[0] != "audit" {
+		t.Error(got)
+	}
+}
+
 func TestRecordSaysThatAMemberIsLate(t *testing.T) {
 	v := &pb.Volume{Members: []*pb.Member{{Late: &pb.LateReplica{Diverged: 7}}}}
 	if got := Essentials(v); !proto.Equal(got, v) {
