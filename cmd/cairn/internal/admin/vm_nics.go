@@ -376,7 +376,7 @@ func (s NetworkService) Set(ctx context.Context, r SetVMNetwork) (VMNetwork, err
 	return s.change(ctx, &pb.Network{Name: r.Name}, r)
 }
 
-// Replace is Set, but resets the settings that r leaves out. It does not take a VLAN or a bandwidth limit away like that.
+// Replace is Set, but resets the settings that r leaves out. It does not take a VLAN, a bandwidth limit or subnets away like that.
 func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork, error) {
 	all, err := s.List(ctx)
 	if err != nil {
@@ -384,7 +384,14 @@ func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork,
 	}
 	compares := s.Repeat != nil && s.Repeat.IfNotExists // then change replaces nothing
 	for _, n := range all {
-		if n.Name == r.Name && !compares && (n.Vlan != 0 && r.VLAN == nil || n.BandwidthBytes != 0 && r.Bandwidth == nil) {
+		if n.Name != r.Name || compares {
+			continue
+		}
+		if len(n.Subnets) > 0 && r.Subnets == nil {
+			return VMNetwork{}, status.Errorf(status.Invalid, "the request leaves out the subnets of network %s, without which new NICs may use any IP address: "+
+				"repeat them (%s), or give an empty list to remove them", n.Name, strings.Join(n.Subnets, ", "))
+		}
+		if n.Vlan != 0 && r.VLAN == nil || n.BandwidthBytes != 0 && r.Bandwidth == nil {
 			return VMNetwork{}, status.Errorf(status.Invalid, "network %s has a VLAN or a bandwidth limit that the request leaves out: repeat vlan (%d) and bandwidthBytes (%d), or give 0 to remove them",
 				n.Name, n.Vlan, n.BandwidthBytes)
 		}

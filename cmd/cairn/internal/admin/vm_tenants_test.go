@@ -22,7 +22,8 @@ func (m twoTenants) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryRep
 	if strings.HasSuffix(v.Name, "iso") {
 		v.Tags = map[string]string{imageTag: "x.iso"}
 	}
-	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}}, &pb.Network{Name: "tagged", Bridge: "br2", Vlan: 5})
+	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}}, &pb.Network{Name: "tagged", Bridge: "br2", Vlan: 5},
+		&pb.Network{Name: "addressed", Bridge: "br3", Subnets: []string{"10.0.9.0/24"}})
 	return rep, err
 }
 
@@ -76,6 +77,17 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
+	}
+}
+
+// Without subnets, new NICs get no address, and may send from any.
+func TestNetworkKeepsOmittedSubnets(t *testing.T) {
+	s, m := withTwoVMs(t)
+	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
+	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "addressed", Bridge: new("br3")})
+	wantRefusal(t, err, status.Invalid, "10.0.9.0/24")
+	if n, err := networks.Replace(t.Context(), SetVMNetwork{Name: "addressed", Bridge: new("br3"), Subnets: []string{}}); err != nil || len(n.Subnets) > 0 {
+		t.Errorf("got %+v, %v", n, err)
 	}
 }
 
