@@ -258,8 +258,11 @@ func (d *daemon) writeConfig(config machines.Config) error {
 	if config["bridges"] == nil {
 		delete(config, "guard")
 	}
-	for _, key := range []string{"metrics", "http", "boot_dirs", "require_vm_isolation"} {
+	for _, key := range []string{"metrics", "http", "boot_dirs"} {
 		delete(config, key)
+	}
+	if config["require_vm_isolation"] != nil { // the guests are the test's own
+		config["require_vm_isolation"] = false
 	}
 	config["log_format"] = "text"
 	return config.Write(d.configFile())

@@ -3480,42 +3480,41 @@ func (x *VolumeUsage) GetLiveBytes() uint64 {
 }
 
 type HostStatusReply struct {
-	state               protoimpl.MessageState `protogen:"open.v1"`
-	Status              uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
-	Detail              string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	Host                string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	Attachments         []*AttachmentStatus    `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
-	Stores              []*StoreUsage          `protobuf:"bytes,5,rep,name=stores,proto3" json:"stores,omitempty"`
-	Volumes             []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"` // stored bytes of each volume on this host's stores
-	Session             string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
-	DiskProblems        []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
-	AttachedSnapshots   uint32                 `protobuf:"varint,820,opt,name=attached_snapshots,json=attachedSnapshots,proto3" json:"attached_snapshots,omitempty"`
-	UnixNs              int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                                           // its clock
-	Program             string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                                        // the commit it was built from
-	Version             string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                                       // as in NodeReply
-	Trust               uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                                           // the number of its trust list
-	Plain               []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                                            // addresses of peers that are connected without a key
-	Bad                 []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                                                // unreadable blocks of each volume and store
-	VmsOpen             string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                                         // why its VMs are not isolated from it; empty if they are
-	VmsRefused          bool                   `protobuf:"varint,1720,opt,name=vms_refused,json=vmsRefused,proto3" json:"vms_refused,omitempty"`                              // it starts no VM, for the reason in vms_open
-	VmIsolationOptional bool                   `protobuf:"varint,3950,opt,name=vm_isolation_optional,json=vmIsolationOptional,proto3" json:"vm_isolation_optional,omitempty"` // it would start VMs that it cannot isolate
-	VmsUnlimited        string                 `protobuf:"bytes,1721,opt,name=vms_unlimited,json=vmsUnlimited,proto3" json:"vms_unlimited,omitempty"`                         // why its VMs have no memory and process limits; empty if they have
-	Machines            []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                                      // VMs that run here
-	KnowsMachines       bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"`                      // false for an older host, or while it is still adopting its VMs
-	Nbd                 string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                                                // the unix socket of its NBD server
-	Armed               []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                                            // volumes with an armed attachment here
-	Keys                []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                                              // keys that it cannot use
-	VmsTrouble          string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`                                // how its fencing agent restricts its VMs, and why; empty if it does not
-	Retries             []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                                        // start-up work that has failed so far
-	MachineReports      *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"`                   // as in RenewRequest
-	ShuttingDown        bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`                        // its machine is shutting down or rebooting
-	AuditTroubles       []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
-	Devices             []*DeviceCounters      `protobuf:"bytes,1850,rep,name=devices,proto3" json:"devices,omitempty"`                                  // only with with_io
-	WithoutKvm          string                 `protobuf:"bytes,2500,opt,name=without_kvm,json=withoutKvm,proto3" json:"without_kvm,omitempty"`          // why it cannot use KVM
-	GuestFailures       []*GuestFailure        `protobuf:"bytes,2501,rep,name=guest_failures,json=guestFailures,proto3" json:"guest_failures,omitempty"` // of the last hour; the latest of each VM
-	Loads               []*LoadCounters        `protobuf:"bytes,2600,rep,name=loads,proto3" json:"loads,omitempty"`                                      // only with with_io
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Status            uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	Detail            string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Host              string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	Attachments       []*AttachmentStatus    `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	Stores            []*StoreUsage          `protobuf:"bytes,5,rep,name=stores,proto3" json:"stores,omitempty"`
+	Volumes           []*VolumeUsage         `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"` // stored bytes of each volume on this host's stores
+	Session           string                 `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"` // of its gateway
+	DiskProblems      []*DiskProblem         `protobuf:"bytes,730,rep,name=disk_problems,json=diskProblems,proto3" json:"disk_problems,omitempty"`
+	AttachedSnapshots uint32                 `protobuf:"varint,820,opt,name=attached_snapshots,json=attachedSnapshots,proto3" json:"attached_snapshots,omitempty"`
+	UnixNs            int64                  `protobuf:"varint,110,opt,name=unix_ns,json=unixNs,proto3" json:"unix_ns,omitempty"`                         // its clock
+	Program           string                 `protobuf:"bytes,111,opt,name=program,proto3" json:"program,omitempty"`                                      // the commit it was built from
+	Version           string                 `protobuf:"bytes,1130,opt,name=version,proto3" json:"version,omitempty"`                                     // as in NodeReply
+	Trust             uint64                 `protobuf:"varint,201,opt,name=trust,proto3" json:"trust,omitempty"`                                         // the number of its trust list
+	Plain             []string               `protobuf:"bytes,200,rep,name=plain,proto3" json:"plain,omitempty"`                                          // addresses of peers that are connected without a key
+	Bad               []*BadCount            `protobuf:"bytes,112,rep,name=bad,proto3" json:"bad,omitempty"`                                              // unreadable blocks of each volume and store
+	VmsOpen           string                 `protobuf:"bytes,113,opt,name=vms_open,json=vmsOpen,proto3" json:"vms_open,omitempty"`                       // why its VMs are not isolated from it; empty if they are
+	VmsRefused        bool                   `protobuf:"varint,1720,opt,name=vms_refused,json=vmsRefused,proto3" json:"vms_refused,omitempty"`            // it starts no VM, for the reason in vms_open
+	VmsUnlimited      string                 `protobuf:"bytes,1721,opt,name=vms_unlimited,json=vmsUnlimited,proto3" json:"vms_unlimited,omitempty"`       // why its VMs have no memory and process limits; empty if they have
+	Machines          []string               `protobuf:"bytes,114,rep,name=machines,proto3" json:"machines,omitempty"`                                    // VMs that run here
+	KnowsMachines     bool                   `protobuf:"varint,115,opt,name=knows_machines,json=knowsMachines,proto3" json:"knows_machines,omitempty"`    // false for an older host, or while it is still adopting its VMs
+	Nbd               string                 `protobuf:"bytes,210,opt,name=nbd,proto3" json:"nbd,omitempty"`                                              // the unix socket of its NBD server
+	Armed             []string               `protobuf:"bytes,211,rep,name=armed,proto3" json:"armed,omitempty"`                                          // volumes with an armed attachment here
+	Keys              []*KeyTrouble          `protobuf:"bytes,290,rep,name=keys,proto3" json:"keys,omitempty"`                                            // keys that it cannot use
+	VmsTrouble        string                 `protobuf:"bytes,212,opt,name=vms_trouble,json=vmsTrouble,proto3" json:"vms_trouble,omitempty"`              // how its fencing agent restricts its VMs, and why; empty if it does not
+	Retries           []*Retry               `protobuf:"bytes,740,rep,name=retries,proto3" json:"retries,omitempty"`                                      // start-up work that has failed so far
+	MachineReports    *MachineReports        `protobuf:"bytes,1500,opt,name=machine_reports,json=machineReports,proto3" json:"machine_reports,omitempty"` // as in RenewRequest
+	ShuttingDown      bool                   `protobuf:"varint,1400,opt,name=shutting_down,json=shuttingDown,proto3" json:"shutting_down,omitempty"`      // its machine is shutting down or rebooting
+	AuditTroubles     []*AuditTrouble        `protobuf:"bytes,1640,rep,name=audit_troubles,json=auditTroubles,proto3" json:"audit_troubles,omitempty"`
+	Devices           []*DeviceCounters      `protobuf:"bytes,1850,rep,name=devices,proto3" json:"devices,omitempty"`                                  // only with with_io
+	WithoutKvm        string                 `protobuf:"bytes,2500,opt,name=without_kvm,json=withoutKvm,proto3" json:"without_kvm,omitempty"`          // why it cannot use KVM
+	GuestFailures     []*GuestFailure        `protobuf:"bytes,2501,rep,name=guest_failures,json=guestFailures,proto3" json:"guest_failures,omitempty"` // of the last hour; the latest of each VM
+	Loads             []*LoadCounters        `protobuf:"bytes,2600,rep,name=loads,proto3" json:"loads,omitempty"`                                      // only with with_io
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HostStatusReply) Reset() {
@@ -3663,13 +3662,6 @@ func (x *HostStatusReply) GetVmsOpen() string {
 func (x *HostStatusReply) GetVmsRefused() bool {
 	if x != nil {
 		return x.VmsRefused
-	}
-	return false
-}
-
-func (x *HostStatusReply) GetVmIsolationOptional() bool {
-	if x != nil {
-		return x.VmIsolationOptional
 	}
 	return false
 }
@@ -6421,8 +6413,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\vVolumeUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\x04R\bvolumeId\x12\x1d\n" +
 	"\n" +
-	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\x89\n" +
-	"\n" +
+	"live_bytes\x18\x02 \x01(\x04R\tliveBytes\"\xd4\t\n" +
 	"\x0fHostStatusReply\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -6441,8 +6432,7 @@ const file_proto_pb_host_proto_rawDesc = "" +
 	"\x03bad\x18p \x03(\v2\x12.cairn.v1.BadCountR\x03bad\x12\x19\n" +
 	"\bvms_open\x18q \x01(\tR\avmsOpen\x12 \n" +
 	"\vvms_refused\x18\xb8\r \x01(\bR\n" +
-	"vmsRefused\x123\n" +
-	"\x15vm_isolation_optional\x18\xee\x1e \x01(\bR\x13vmIsolationOptional\x12$\n" +
+	"vmsRefused\x12$\n" +
 	"\rvms_unlimited\x18\xb9\r \x01(\tR\fvmsUnlimited\x12\x1a\n" +
 	"\bmachines\x18r \x03(\tR\bmachines\x12%\n" +
 	"\x0eknows_machines\x18s \x01(\bR\rknowsMachines\x12\x11\n" +

@@ -92,7 +92,7 @@ func (a *Agent) requireCage(program string) string {
 	if a.cageless, a.limitless = cageless, limitless; cageless == "" {
 		return ""
 	}
-	return fmt.Sprintf("require_vm_isolation is set, and QEMU cannot be isolated: %.300s", cageless)
+	return fmt.Sprintf("QEMU cannot be isolated, and require_vm_isolation is not false: %.300s", cageless)
 }
 
 // tryCage returns why QEMU cannot run in a sandbox, or else why it gets no limits there.

@@ -83,7 +83,7 @@ func (f fixtureCluster) refusesFinish(says string) {
 // finish declines the defaults that the second release lacks.
 func (f fixtureCluster) finish() {
 	f.T.Helper()
-	f.ok("upgrade", "finish", "--decline", "undelete-period,vm-isolation")
+	f.ok("upgrade", "finish", "--decline", "undelete-period")
 }
 
 // finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
@@ -183,7 +183,6 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 				t.Fatalf("%+v", r)
 			}
 			f.refusesFinish("cairn volume retention --minimum")
-			f.refusesFinish("require_vm_isolation = true")
 			f.finishUpgrade()
 		} else {
 			f.Start("host-1")

@@ -50,7 +50,7 @@ func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
 	}
 	u.Fails("cairn upgrade finish", "vm", "set", "m", "--cpu", "host")
 	u.OK("vm", "migrate", "m", "--to", "host-2")
-	u.OK("upgrade", "finish", "--decline", "undelete-period,vm-isolation,cpu-mitigations")
+	u.OK("upgrade", "finish", "--decline", "undelete-period,cpu-mitigations")
 	testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
 	u.OK("vm", "stop", "m", "--force")
 	v.AddDisks("e", "f", "g", "h", "i")

@@ -81,7 +81,6 @@ func (x *hostReports) mergeInto(views []health.Host) map[string]*pb.HostStatusRe
 		out[w.Name] = rep
 		w.ClockMs, w.Program, w.Answers, w.VMsOpen, w.VMsTrouble = x.clocks[w.Name], rep.Program, true, rep.VmsOpen, rep.VmsTrouble
 		w.VMsRefused, w.VMsUnlimited, w.WithoutKVM = rep.VmsRefused, rep.VmsUnlimited, rep.WithoutKvm
-		w.IsolationOptional = rep.VmIsolationOptional
 		for _, k := range rep.Keys {
 			w.KeyTroubles = append(w.KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
 		}

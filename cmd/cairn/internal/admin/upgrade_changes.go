@@ -87,6 +87,8 @@ func comingChanges(c *health.Cluster, repositories []Repository, order string) (
 		namesWhere(c.Tenants, func(t health.Tenant) (string, bool) { return t.Name, t.Key != "" }))
 
 	add("`cairn vm stop`, `cairn vm reboot` and cold moves leave a guest (%s) running that has not shut down after a minute: give scripts --timeout or --force", vms(func(*pb.VM) bool { return true }))
+	add("hosts that cannot isolate QEMU (%s) start and receive no VMs, unless their configuration has `require_vm_isolation = false`",
+		namesWhere(c.Hosts, func(h health.Host) (string, bool) { return h.Name, h.VMsOpen != "" && !h.VMsRefused }))
 	if order == "priority" {
 		changes = append(changes, "a VM is not preempted if its guest has not shut down after a minute")
 	}

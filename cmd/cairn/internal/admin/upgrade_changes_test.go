@@ -16,13 +16,13 @@ func TestUpgradeNamesTheChangesThatApply(t *testing.T) {
 	got := strings.Join(comingChanges(&health.Cluster{
 		Volumes: []health.Volume{{Name: "secret", Key: "default", Domain: "rack"}, {Name: "db", Tags: map[string]string{restoredFrom: "db@1"}, Client: "laptop"},
 			{Name: "debian", Tags: map[string]string{imageTag: "debian.raw"}, Holder: "h"}},
-		Hosts:      []health.Host{{Name: "h", Stores: []health.Store{{}}}},
+		Hosts:      []health.Host{{Name: "h", Stores: []health.Store{{}}, VMsOpen: "no namespaces"}},
 		Tenants:    []health.Tenant{{Name: "acme", Key: "acme"}, {Name: "free"}},
 		VMs:        append(c.Vms, &pb.VM{Name: "bare"}),
 		Protection: &health.Protection{Policies: []health.Policy{{Name: "nightly", Missing: []string{"volume gone"}}, {Name: "whole"}}},
 	}, []Repository{{Name: "nas"}, {Name: "vault", Encrypted: true}, {Name: "theirs", ReadOnly: true}}, "priority"), "\n") + "\n"
 	for _, want := range []string{"encrypted volumes (secret)", "back up to them: nas\n", "--abandon", "does not exist (nightly)", "originals (db)", "images (debian)",
-		"machine (db)", "have that label: h\n", "have keys: acme\n", "--timeout", "not preempted", "TPM (web)"} {
+		"machine (db)", "have that label: h\n", "have keys: acme\n", "--timeout", "not preempted", "isolate QEMU (h)", "TPM (web)"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is missing from\n%s", want, got)
 		}

@@ -21,7 +21,7 @@ type FinishUpgrade struct {
 
 	Force bool `json:"force,omitempty" flag:"force" doc:"finish even if a host is down, runs another release, or has not passed its test of I/O"`
 
-	Decline []string `json:"decline,omitempty" flag:"decline,list" sample:"undelete-period" doc:"safe defaults that the cluster may go without: authentication, undelete-period, vm-isolation, fencing or cpu-mitigations"`
+	Decline []string `json:"decline,omitempty" flag:"decline,list" sample:"undelete-period" doc:"safe defaults that the cluster may go without: authentication, undelete-period, fencing or cpu-mitigations"`
 }
 
 // Validate refuses unknown names.

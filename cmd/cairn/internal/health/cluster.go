@@ -340,8 +340,6 @@ type Host struct {
 	VMsRefused   bool   `json:"vmsRefused,omitempty" doc:"whether it starts no VM for that reason"`
 	VMsUnlimited string `json:"vmsUnlimited,omitempty" doc:"why its VMs have no memory and process limits"`
 
-	IsolationOptional bool `json:"-"` // require_vm_isolation is not set
-
 	features  []string
 	snapshots int         // attached here
 	Version   string      `json:"-"` // as in Daemon

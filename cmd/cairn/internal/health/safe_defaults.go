@@ -14,7 +14,7 @@ import (
 )
 
 // SafeDefaults names the protections that a new cluster has.
-var SafeDefaults = []string{"authentication", "undelete-period", "vm-isolation", "fencing", "cpu-mitigations"}
+var SafeDefaults = []string{"authentication", "undelete-period", "fencing", "cpu-mitigations"}
 
 // MissingDefault is a protection that a cluster lacks.
 type MissingDefault struct {
@@ -33,16 +33,6 @@ func (w *Cluster) MissingDefaults(undeleteSeconds int64) (out []MissingDefault) 
 	if undeleteSeconds == 0 {
 		out = append(out, MissingDefault{Name: "undelete-period", What: "users can destroy volumes at once",
 			Remedy: "run `cairn volume retention --minimum 1d`", Needs: state.RetentionFormat})
-	}
-	var lax []string
-	for _, h := range w.Hosts {
-		if h.IsolationOptional {
-			lax = append(lax, h.Name)
-		}
-	}
-	if len(lax) > 0 {
-		out = append(out, MissingDefault{Name: "vm-isolation", What: "these hosts start VMs even if they cannot isolate them: " + units.Some(lax),
-			Remedy: "put `require_vm_isolation = true` at the top of each host.toml, and restart the host"})
 	}
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
 		out = append(out, MissingDefault{Name: "fencing", What: "a VM of these hosts can run twice after a failover: " + units.Some(w.Unguarded),

@@ -20,13 +20,13 @@ func TestMissingDefaults(t *testing.T) {
 		t.Fatalf("a new cluster lacks %+v", missing)
 	}
 
-	w.Open, w.Hosts[1].IsolationOptional, w.Unguarded = true, true, []string{"host-1"}
+	w.Open, w.Unguarded = true, []string{"host-1"}
 	w.VMs = append(w.VMs, &pb.VM{Name: "old", Hardware: &pb.VMHardware{CpuModel: "EPYC"}})
 	missing := w.MissingDefaults(0)
 	if !slices.EqualFunc(missing, SafeDefaults, func(d MissingDefault, name string) bool { return d.Name == name }) {
 		t.Fatalf("an old cluster lacks only %+v", missing)
 	}
-	for i, suffix := range map[int]string{2: ": host-2", 3: ": host-1", 4: ": old"} {
+	for i, suffix := range map[int]string{2: ": host-1", 3: ": old"} {
 		if !strings.HasSuffix(missing[i].What, suffix) {
 			t.Errorf("%q does not end with %q", missing[i].What, suffix)
 		}

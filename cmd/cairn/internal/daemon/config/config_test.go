@@ -24,6 +24,18 @@ func TestLoadAcceptsEditorEncodings(t *testing.T) {
 	}
 }
 
+func TestOmittedIsolationIsRequired(t *testing.T) {
+	for line, want := range map[string]bool{"": true, "require_vm_isolation = true": true, "require_vm_isolation = false": false} {
+		path, c := filepath.Join(t.TempDir(), "host.toml"), Host{}
+		if err := os.WriteFile(path, []byte(line+"\nname = \"h\"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := Load(path, &c); err != nil || c.MustIsolate() != want {
+			t.Errorf("%q: %v, %v", line, c.MustIsolate(), err)
+		}
+	}
+}
+
 const hostToml = `
 name = "h"
 dir = "/d"

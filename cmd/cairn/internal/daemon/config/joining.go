@@ -73,14 +73,12 @@ type NewHost struct {
 	Labels        map[string]string
 	Store, Size   string      // without a size, a store file is thin and may fill most of its disk
 	Keys          []vault.Key // with files only
-	MayRollBack   bool        // the cluster's upgrade is unfinished, so the previous release must accept the file
 }
 
 var (
-	nameLine      = regexp.MustCompile(`(?m)^(name *= *)"[^"]*"`)
-	dirLine       = regexp.MustCompile(`(?m)^(dir *= *)"[^"]*"`)
-	isolationLine = regexp.MustCompile(`(?m)^require_vm_isolation = `)
-	tokenLine     = regexp.MustCompile(`(?m)^# (join_token = ).*$`)
+	nameLine  = regexp.MustCompile(`(?m)^(name *= *)"[^"]*"`)
+	dirLine   = regexp.MustCompile(`(?m)^(dir *= *)"[^"]*"`)
+	tokenLine = regexp.MustCompile(`(?m)^# (join_token = ).*$`)
 )
 
 // Text returns the host's configuration: the sample, filled in.
@@ -100,9 +98,6 @@ func (n *NewHost) Text() (string, error) {
 	set(dirLine, strconv.Quote(n.Dir))
 	text = WithMeta(text, n.Meta)
 	set(tokenLine, strconv.Quote(n.Token))
-	if n.MayRollBack {
-		text = isolationLine.ReplaceAllString(text, "# $0")
-	}
 	text += "\n[labels]                    # failure domains, such as rack and zone\n"
 	for _, k := range slices.Sorted(maps.Keys(n.Labels)) {
 		text += fmt.Sprintf("%q = %q\n", k, n.Labels[k])

@@ -20,7 +20,7 @@ type VMs struct {
 	Bridges      []string `toml:"bridges,omitempty"`       // bridges for VM NICs; requires a fencing agent
 	UserNICs     bool     `toml:"user_nics,omitempty"`     // allows NAT NICs
 
-	RequireVMIsolation bool `toml:"require_vm_isolation,omitempty"` // refuses VMs if QEMU cannot be isolated
+	RequireVMIsolation *bool `toml:"require_vm_isolation,omitempty"` // see MustIsolate
 
 	users cage.Users `toml:"-"`
 }
@@ -31,6 +31,9 @@ const defaultUIDs = "2100000000-2100065535"
 
 // uidMax is the highest valid uid; the next value means "none" to the kernel.
 const uidMax = 1<<32 - 2
+
+// MustIsolate reports whether the host refuses VMs if it cannot isolate QEMU. Only an explicit false turns that off.
+func (c *VMs) MustIsolate() bool { return c.RequireVMIsolation == nil || *c.RequireVMIsolation }
 
 func (c *VMs) check() error {
 	if c.QEMU != "" && !filepath.IsAbs(c.QEMU) {

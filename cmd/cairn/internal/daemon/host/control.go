@@ -367,7 +367,7 @@ func (c *control) HostStatus(ctx context.Context, r *pb.HostStatusRequest) (*pb.
 		names, reports := c.h.machineReports()
 		return &pb.HostStatusReply{Host: c.h.cfg.Name, Machines: names, KnowsMachines: reports != nil, ShuttingDown: c.h.shutdown.begun.Load()}, nil
 	}
-	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), VmsRefused: c.h.vms.Refuses(), VmIsolationOptional: !c.h.cfg.RequireVMIsolation && !c.h.cfg.Generated, VmsUnlimited: c.h.vms.Unlimited(), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
+	rep := &pb.HostStatusReply{Host: c.h.cfg.Name, Stores: c.h.usage(), Session: c.h.gw.Session(), UnixNs: time.Now().UnixNano(), Program: build.Program(), VmsOpen: c.h.vms.Open(ctx), VmsRefused: c.h.vms.Refuses(), VmsUnlimited: c.h.vms.Unlimited(), Plain: c.h.keys.Plain(), Trust: c.h.keys.Number(), Nbd: c.h.cfg.NBD, Armed: c.h.gw.Armed(), VmsTrouble: c.h.vmsTrouble(linux.SinceBoot())}
 	rep.Version, rep.ShuttingDown = build.Version(), c.h.shutdown.begun.Load()
 	rep.Machines, rep.MachineReports = c.h.machineReports()
 	rep.KnowsMachines = rep.MachineReports != nil

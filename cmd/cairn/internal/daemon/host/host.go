@@ -417,7 +417,7 @@ func (h *Host) serveControl() error {
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
 	h.guestNews.changed = make(chan struct{}, 1)
 	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, OnNews: h.guestNews.add, Here: h.hasVM, OnStartDisk: h.gw.NewClient, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, RelayTPM: h.relaysTPM, Listen: h.listenMemory, Dial: h.dialMemory,
-		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.RequireVMIsolation, Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
+		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.MustIsolate(), Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.
 	h.grpc = grpc.NewServer(grpc.Creds(h.keys.CredentialsWithProtocol(keyring.SecondProtocol{Protocol: metaclient.ExportProtocol, Serve: h.external.serve})), grpc.ChainUnaryInterceptor(knownUnary, h.audit.Unary, access.Unary, h.outdatedUnary, h.tenantUnary, h.taskUnary, h.resolveUnary, h.eventUnary), grpc.ChainStreamInterceptor(knownStream, h.audit.Stream, access.Stream, h.tenantStream, h.taskStream, h.resolveStream),

@@ -159,24 +159,12 @@ func (m *Machine) configureHost(ctx context.Context, h *config.NewHost, t *pb.Ti
 	if h.Keys, err = m.settleKeys(state.FingerprintsOf(hosts), fetched); err != nil {
 		return nil, err
 	}
-	if h.MayRollBack = upgradeUnfinished(c.Nodes(ctx)); h.MayRollBack {
-		m.Say("the cluster can still roll back to a release without require_vm_isolation: uncomment that line in host.toml after `cairn upgrade finish`")
-	}
 	if erase {
 		if err := m.erase(disk, h); err != nil {
 			return nil, err
 		}
 	}
 	return m.writeConfig(h)
-}
-
-// isolationFormat is the state version from which no release without require_vm_isolation can run.
-const isolationFormat = 7
-
-// upgradeUnfinished reports whether the leader uses the state version of an earlier release. A new
-// cluster has version 1 for a moment.
-func upgradeUnfinished(nodes []*pb.NodeReply) bool {
-	return slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.FormatInUse > 1 && n.FormatInUse < isolationFormat })
 }
 
 // enrolled reports whether a configured host is enrolled in the cluster of a ticket.

@@ -186,16 +186,3 @@ func TestJoin(t *testing.T) {
 		})
 	})
 }
-
-// The previous release does not start with a setting that it does not know.
-func TestHostThatJoinsDuringAnUpgradeCanRollBack(t *testing.T) {
-	for version, required := range map[uint32]bool{1: true, 6: false, 7: true} {
-		nodes := []*pb.NodeReply{{FormatInUse: 5}, {Leader: true, FormatInUse: version}}
-		h := config.NewHost{Name: "host-2", Cluster: "garage", Meta: []string{"10.0.0.1:7100"}, Address: "10.0.0.2", Dir: "/var/lib/cairn/host",
-			Store: "/dev/sdb", MayRollBack: upgradeUnfinished(nodes)}
-		cfg, text, err := render(&h)
-		if err != nil || cfg.RequireVMIsolation != required || strings.Contains(text, "\nrequire_vm_isolation") != required {
-			t.Errorf("state version %d: %v\n%s", version, err, text)
-		}
-	}
-}
