@@ -31,16 +31,6 @@ func drawImport(g *generator) []string {
 	return all(g.newVolume(), g.size(), g.oneOf(g.replicas...), g.key(), g.number(1_000_000))
 }
 
-// createOldRepository creates the unregistered repository as the releases do, unless it exists.
-func (r *round) createOldRepository(context.Context) error {
-	if err := os.Mkdir(r.repository(), 0o700); errors.Is(err, os.ErrExist) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(r.repository(), "cairn-backup"), []byte(`{"format":"cairn-backup","version":1}`+"\n"), 0o600)
-}
-
 func (r *round) repository() string { return filepath.Join(r.dir, "repository") }
 
 func planBackup(r *round, a []string) *command {
@@ -49,9 +39,6 @@ func planBackup(r *round, a []string) *command {
 		return nil
 	}
 	c := &command{args: r.decrypting("volume", "backup", "create", v.name, r.repository()), volumes: a[:1], promised: !r.seen(a[0]).Parting, busy: true}
-	if r.hasProtection && len(r.hosts) != 4 { // the other rounds have the backup create it
-		c.setup = r.createOldRepository
-	}
 	if a[2] == "full" {
 		c.args = append(c.args, "--full")
 	}

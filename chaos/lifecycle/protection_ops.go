@@ -147,8 +147,8 @@ func planTaskImport(r *round, a []string) *command {
 	return c
 }
 
-// planRepositoryUpgrade upgrades the unregistered repository, whose backups must stay readable. A
-// killed backup may have left it locked.
+// planRepositoryUpgrade upgrades the unregistered repository, which has the newest format and must stay as
+// it is.
 func planRepositoryUpgrade(r *round, _ []string) *command {
 	_, err := os.Stat(r.repository())
 	return when(err == nil, &command{args: []string{"repo", "upgrade", r.repository()}, volumes: []string{},

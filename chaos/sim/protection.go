@@ -30,7 +30,7 @@ func (w *world) protect() {
 		w.note(who, what, func() string { return text }, uint64(crc32.ChecksumIEEE([]byte(text))))
 	}
 	cfg := protection.Config{Seed: w.cfg.Seed/protectEvery + 1, Rounds: min(max(w.cfg.Steps/stepsPerRound, 1), maxRounds), Note: note}
-	cfg.Unpacked, cfg.Damage = cfg.Seed%7 < 3, cfg.Seed%11 > 6
+	cfg.Damage = cfg.Seed%11 > 6
 	if v := protection.Run(cfg, w.reached); v != nil {
 		w.violate(v.Invariant, "%s", v.Text)
 	}

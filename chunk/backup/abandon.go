@@ -1,41 +1,24 @@
-// This file ends what killed sweeps, lost clusters and lost backups have left in a repository. Only an
+// This file ends what lost clusters and lost backups have left in a repository. Only an
 // administrator can know that they will not return.
 
 package backup
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"maps"
 	"slices"
-	"time"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Abandoned is the result of Abandon.
-type Abandoned struct{ Sweeps, Pins, Backups int }
+type Abandoned struct{ Pins, Backups int }
 
-// Abandon declares that no sweep is running, and that no task outside the given cluster is restoring
-// a deleted backup. It removes the pins of such tasks, and lets a sweep remove the lists of unfinished
-// sweeps a week later. Backups respect the lists until then, so a sweep that is running after all does
-// no harm if it ends within that week. Abandon also gives up the backups of which only packs are left.
+// Abandon declares that the repository is complete, that no earlier release writes to it, and that no task outside
+// the given cluster is restoring a deleted backup. It removes the pins of such tasks, gives up the backups that
+// have neither an index nor a receipt, and takes the inventory.
 func (r *Repo) Abandon(ctx context.Context, cluster string) (done Abandoned, err error) {
-	sweeps, err := r.sweeps(ctx)
-	if err != nil {
-		return done, err
-	}
-	for _, name := range slices.Sorted(maps.Keys(sweeps)) {
-		if f := sweeps[name]; f.finished == "" && f.abandoned == "" {
-			if err := r.putEmpty(ctx, fmt.Sprintf("%s%s.abandoned-%d", condemnedDir, name, max(0, r.now().Unix()))); err != nil {
-				return done, err
-			}
-			done.Sweeps++
-		}
-	}
 	if done.Pins, err = r.abandonPins(ctx, cluster); err == nil {
-		done.Backups, err = r.abandonOrphans(ctx)
+		done.Backups, err = r.abandonLost(ctx)
 	}
 	return done, err
 }
@@ -65,20 +48,46 @@ func (r *Repo) abandonPins(ctx context.Context, cluster string) (removed int, er
 	return removed, nil
 }
 
-// removeAbandoned removes the list of a sweep that was abandoned a week ago. If the sweep has finished
-// since, its list stays for a week from then.
-func (r *Repo) removeAbandoned(ctx context.Context, sweep string, f sweepFiles) (err error) {
-	if f.abandoned == "" || r.now().Sub(time.Unix(f.abandonedAt, 0)) <= keepCondemned {
-		return nil
+// abandonLost records the lost backups as deleted, and returns their number. Then it writes a new inventory.
+// Storage that is too full for that loses the unused data at once.
+func (r *Repo) abandonLost(ctx context.Context) (int, error) {
+	tags, err := r.lostTags(ctx)
+	if err != nil {
+		return 0, err
 	}
-	if f.finished == "" {
-		err = r.remove(ctx, condemnedDir+sweep)
+	inv, err := r.newInventory(ctx)
+	if err != nil {
+		return 0, err
 	}
-	if err == nil {
-		err = r.remove(ctx, f.abandoned)
+	record := func() error {
+		for _, tag := range tags {
+			if err := r.putEmpty(ctx, deletedDir+tag); err != nil {
+				return err
+			}
+		}
+		return r.putJSON(ctx, inventoryName, inv, 0)
 	}
-	if errors.Is(err, ErrLocked) {
-		return nil
+	if err = record(); isFull(err) {
+		if _, err = r.sweep(ctx, SweepOptions{deleted: tags, inventory: inv}); err == nil {
+			err = record()
+		}
 	}
-	return err
+	return len(tags), err
+}
+
+// lostTags returns the sorted tags of the backups that only their packs or the inventory name.
+func (r *Repo) lostTags(ctx context.Context) (tags []string, err error) {
+	inv, err := r.getInventory(ctx)
+	if inv != nil {
+		tags, err = r.orphans(ctx, "", inv.Tags, func(string) {})
+	}
+	if err != nil {
+		return nil, err
+	}
+	packs, err := r.orphansOf(ctx, "", func(string) bool { return true })
+	for _, name := range packs {
+		tags = append(tags, name[:backupTagLength])
+	}
+	slices.Sort(tags)
+	return slices.Compact(tags), err
 }

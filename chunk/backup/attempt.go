@@ -15,7 +15,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A repository cannot stop a process that was given up for dead from writing. So from format 3 on each
+// A repository cannot stop a process that was given up for dead from writing. So each
 // attempt at a backup has its own files, and only the highest counts:
 //
 //	running/NAME/ID@N            attempt N is running; attempt 1 has no suffix
@@ -92,17 +92,8 @@ func (a attempts) top() indexFile {
 	return a[0]
 }
 
-// counted returns the indexes of a backup that a listing shows. In the older formats, a backup that
-// was killed at its very end has two.
-func (r *Repo) counted(a attempts) attempts {
-	switch {
-	case a.top().state == stateDropped:
-		return nil
-	case r.Format() >= attemptFormat && len(a) > 0:
-		return a[:1]
-	}
-	return a
-}
+// counts reports whether a listing shows the backup, by its highest file.
+func (a attempts) counts() bool { return len(a) > 0 && a[0].state != stateDropped }
 
 // indexFiles lists the files of each backup of a volume, or of all volumes. Entries are listed first,
 // so that a backup that completes meanwhile is not missed.
@@ -161,7 +152,7 @@ func (r *Repo) completeFile(ctx context.Context, volume, id string) (indexFile, 
 }
 
 // Begin records that a backup has started, so that it can be resumed. A command must hold the
-// volume's lock. A task, from format 3 on, needs no lock but gives its attempt; Begin and Create fail with
+// volume's lock. A task needs no lock but gives its attempt; Begin and Create fail with
 // status.Fenced once a later attempt has begun or the backup has been dropped.
 //
 // A later attempt takes the place of an earlier one even if that has completed. So it must not take
@@ -171,22 +162,14 @@ func (r *Repo) Begin(ctx context.Context, x *Index) error {
 	if f, ok := parseIndexFile(indexFile{x.Volume, x.ID, 1, stateRunning}.path()); !ok || f.id != x.ID {
 		return status.Errorf(status.Invalid, "%q is not a valid name for a backup", x.Name())
 	}
-	if err := r.CheckLockPeriod(); err != nil {
+	if err := r.CheckTakesBackups(); err != nil {
 		return err
 	}
-	if x.Version = Version; r.Format() >= packedFormat {
-		x.Version = packedIndexVersion
+	x.Version = packedIndexVersion
+	if err := r.beginAttempt(ctx, x); err != nil {
+		return err
 	}
-	if r.Format() >= attemptFormat {
-		if err := r.beginAttempt(ctx, x); err != nil {
-			return err
-		}
-		return r.prepareMarks(x.Volume)
-	}
-	if x.Attempt = 0; x.Chunks == nil {
-		x.Chunks, x.Left = map[uint32]string{}, nil
-	}
-	return r.putIndex(ctx, stateRunning, x)
+	return r.prepareMarks(x.Volume)
 }
 
 // beginAttempt writes an entry without progress. From then on, sweeps respect the attempt, and
@@ -221,16 +204,13 @@ func (r *Repo) errOutranked(x *Index, top indexFile) error {
 // Drop deletes an incomplete backup. It keeps a complete one, even if a later attempt has begun since.
 // If x gives an attempt, later attempts are not affected.
 func (r *Repo) Drop(ctx context.Context, x *Index) error {
-	if r.Format() < attemptFormat {
-		return r.remove(ctx, indexFile{x.Volume, x.ID, 1, stateRunning}.path())
-	}
 	a, err := r.attemptsOf(ctx, x.Volume, x.ID)
 	attempt := cmp.Or(x.Attempt, a.top().attempt)
 	if err != nil || a.top().state != stateRunning || attempt == 0 || a.top().attempt > attempt {
 		return err
 	}
 	if _, ok := a.succeeded(); ok {
-		return r.reinstate(ctx, &Index{Version: Version, Volume: x.Volume, ID: x.ID, Attempt: attempt + 1})
+		return r.reinstate(ctx, &Index{Volume: x.Volume, ID: x.ID, Attempt: attempt + 1})
 	}
 	return r.markDropped(ctx, indexFile{x.Volume, x.ID, attempt, stateDropped}, a)
 }

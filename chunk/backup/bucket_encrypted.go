@@ -19,13 +19,11 @@ import (
 //	volumes/NAME/ID   as sealed/volumes/…/… with encrypted names; likewise all others
 //
 // An object is a nonce (12 bytes), the content in AES-256-GCM, and its tag (16). Its key is derived
-// from its name, so one object cannot be substituted for another. In format 2, a name under data/
-// only ever has one content, so its nonce is zero. In format 3 it can have several encodings.
+// from its name, so one object cannot be substituted for another.
 type encryptedBucket struct {
 	Bucket
 	key
 	pieces, contents, names, nameSums []byte // subkeys of key
-	randomNonces                      bool   // under data/ too
 }
 
 const (
@@ -34,7 +32,7 @@ const (
 )
 
 func newEncryptedBucket(b Bucket, k key) *encryptedBucket {
-	return &encryptedBucket{b, k, k.derive("names of pieces"), k.derive("contents"), k.derive("names"), k.derive("sums of names"), false}
+	return &encryptedBucket{b, k, k.derive("names of pieces"), k.derive("contents"), k.derive("names"), k.derive("sums of names")}
 }
 
 // nameText encodes names with characters that every file system accepts.
@@ -93,9 +91,7 @@ func (s *encryptedBucket) Put(ctx context.Context, name string, data []byte) err
 func (s *encryptedBucket) seal(buf []byte, name string, data []byte) []byte {
 	gcm := newGCM(mac(s.contents, []byte(name)))
 	out := append(buf[:0], make([]byte, gcm.NonceSize())...)
-	if s.randomNonces || !strings.HasPrefix(name, dataDir) {
-		rand.Read(out) // never fails
-	}
+	rand.Read(out) // never fails
 	return gcm.Seal(out, out, data, nil)
 }
 

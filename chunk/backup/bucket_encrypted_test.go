@@ -54,6 +54,7 @@ func marked(t *testing.T, r *Repo, size int) (xs []*Index, shows [][]byte) {
 	if err := r.Begin(ctx, x); err != nil {
 		t.Fatal(err)
 	}
+	takeInventory(t, r)
 	return xs, shows
 }
 
@@ -134,27 +135,19 @@ func TestEncryptedRepoHidesContentAndNames(t *testing.T) {
 	}
 }
 
-// In format 2, writing the same piece twice stores the same bytes. Another repository stores different ones.
-func TestEncryptedPiecesAreDeterministic(t *testing.T) {
-	ctx, k := t.Context(), newKey()
-	a, b, other := newMemory(), newMemory(), newMemory()
-	for bucket, k := range map[*memory]key{a: k, b: k, other: newKey()} {
-		if _, _, err := (&objectWriter{r: &Repo{b: newEncryptedBucket(bucket, k)}}).put(ctx, []byte(markContent)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	same := func(x, y *memory) bool { return maps.EqualFunc(x.objects, y.objects, bytes.Equal) }
-	if !same(a, b) || same(a, other) {
-		t.Error("what is stored does not follow from key and content alone")
-	}
-}
-
 // A flipped bit, a truncated object and a substituted object are each detected and named.
 func TestVerifyReportsDamagedEncryptedObjects(t *testing.T) {
+	looseAndPacked(t, testVerifyReportsDamagedEncryptedObjects)
+}
+
+func testVerifyReportsDamagedEncryptedObjects(t *testing.T, format int) {
 	ctx := t.Context()
 	b := newMemory()
-	r := &Repo{b: newEncryptedBucket(b, newKey())}
-	marked(t, r, 2*PieceBytes+4096)
+	r, d := newRepoOfFormat(t, b, format, "secret"), twoPieces()
+	base := backUp(t, r, d, "1", nil)
+	d.write(5, []byte(markContent))
+	backUp(t, r, d, "2", base)
+	ok(t, r.putIndex(ctx, stateRunning, &Index{Version: base.Version, Volume: "db", ID: "3"}))
 	all := func() error {
 		l, err := r.List(ctx, "")
 		if err != nil {
@@ -172,7 +165,9 @@ func TestVerifyReportsDamagedEncryptedObjects(t *testing.T) {
 	if err := all(); err != nil {
 		t.Fatal(err)
 	}
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b.objects)), func(name string) bool { return strings.HasPrefix(name, sealedDir+receiptDir) }) // empty
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b.objects)), func(name string) bool {
+		return strings.HasPrefix(name, formatName) || name == r.stored(inventoryName) // no part of a backup
+	})
 	for i, name := range names {
 		good := b.objects[name]
 		bad := map[string][]byte{"empty": {}, "cut off": good[:len(good)-1], "longer": append(bytes.Clone(good), 0), "another one": b.objects[names[(i+1)%len(names)]]}
@@ -180,6 +175,9 @@ func TestVerifyReportsDamagedEncryptedObjects(t *testing.T) {
 			flipped := bytes.Clone(good)
 			flipped[at] ^= 1 << (at % 8)
 			bad[fmt.Sprint("flipped at ", at)] = flipped
+		}
+		if packAt(name) != "" { // nothing reads beyond the end of a pack
+			delete(bad, "longer")
 		}
 		for what, data := range bad {
 			b.objects[name] = data
@@ -307,13 +305,23 @@ func TestRecoveryPhraseRestoresLostRecord(t *testing.T) {
 // A conversion that is killed at any operation and restarted loses nothing, and leaves nothing
 // readable.
 func TestConversionKilledAtEveryStep(t *testing.T) {
-	ctx := t.Context()
-	plain := newMemory()
-	r, err := Open(ctx, plain, true, nil)
-	if err != nil {
-		t.Fatal(err)
+	looseAndPacked(t, testConversionKilledAtEveryStep)
+}
+
+func testConversionKilledAtEveryStep(t *testing.T, format int) {
+	ctx, plain := t.Context(), newMemory()
+	r := newRepoOfFormat(t, plain, format, "")
+	var shows [][]byte
+	if format == packedFormat {
+		_, shows = marked(t, r, 8192)
+	} else {
+		for _, id := range []string{"1", "2"} {
+			shows = append(shows, []byte(markContent+id))
+			putLoose(t, r, &Index{Volume: markVolume, ID: id, Snapshot: markSnapshot}, []byte(markContent+id))
+		}
+		ok(t, r.putIndex(ctx, stateRunning, &Index{Version: Version, Volume: markVolume, ID: "3"}))
+		takeInventory(t, r)
 	}
-	_, shows := marked(t, r, 8192)
 	for n := 0; ; n++ {
 		b := newMemory()
 		maps.Copy(b.objects, plain.objects)
@@ -344,8 +352,8 @@ func TestConversionKilledAtEveryStep(t *testing.T) {
 		if found := readable(b); len(found) > 0 {
 			t.Fatalf("killed at operation %d, gone on with: the storage reads %v", n, found)
 		}
-		if running, err := r.Running(ctx, ""); err != nil || len(running) != 1 || b.countData() != plain.countData() || b.objects[nextName] != nil {
-			t.Fatalf("killed at operation %d: %d running, %d objects after %d, %v", n, len(running), b.countData(), plain.countData(), err)
+		if running, err := r.Running(ctx, ""); err != nil || len(running) != 1 || b.countData() != len(shows) || b.objects[nextName] != nil {
+			t.Fatalf("killed at operation %d: %d running, %d objects, %v", n, len(running), b.countData(), err)
 		}
 		if !killed {
 			if n < 30 {
@@ -366,7 +374,7 @@ func TestLockFailsAfterConcurrentConversion(t *testing.T) {
 	if _, err := encrypt(t.Context(), b, "secret"); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := plain.Lock(t.Context(), "v", "me", false); status.Of(err) != status.Conflict || len(b.objects) != 2 {
+	if _, _, err := plain.Lock(t.Context(), "v", "me", false); status.Of(err) != status.Conflict || len(b.objects) != 3 {
 		t.Errorf("%d objects, %v", len(b.objects), err)
 	}
 }

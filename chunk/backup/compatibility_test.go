@@ -3,10 +3,13 @@ package backup
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -14,103 +17,120 @@ import (
 
 const passphrase, recovery = "a passphrase", "469261-067245-509138-229486-008552-699254-104045-639086"
 
-// A repository written by release 28b529c can be read, resumed and encrypted. One encrypted by the
-// first release that supported encryption opens with its passphrase and its recovery phrase.
-func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
-	ctx := t.Context()
+// fixtures are the repositories of the releases. Each has two backups of db, and an interrupted third.
+var fixtures = []struct {
+	dir string
+	p   *Passphrase
+}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}, {"format3", nil}, {"format3-encrypted", given(passphrase)},
+	{"format4", nil}, {"format4-encrypted", given(passphrase)}}
+
+// forAllFixtures runs a test on a copy of each. Its function open fails unless the two backups are intact.
+func forAllFixtures(t *testing.T, test func(t *testing.T, b *Dir, open func() *Repo)) {
 	shows := [][]byte{append(bytes.Repeat([]byte("a"), 4096), make([]byte, 4096)...), append(bytes.Repeat([]byte("a"), 4096), bytes.Repeat([]byte("b"), 4096)...)}
-	for _, c := range []struct {
-		is string
-		p  *Passphrase
-	}{{"format1", nil}, {"format2", given(passphrase)}, {"format2", given(recovery)}, {"format3", nil}, {"format3-encrypted", given(passphrase)},
-		{"format4", nil}, {"format4-encrypted", given(passphrase)}} {
-		dir := t.TempDir()
-		if err := os.CopyFS(dir, os.DirFS("testdata/"+c.is)); err != nil {
-			t.Fatal(err)
-		}
-		b, err := OpenDir(dir, true)
-		if err != nil {
-			t.Fatal(err)
-		}
-		whole := func(p *Passphrase) *Repo {
-			t.Helper()
-			r, err := Open(ctx, b, true, p)
-			if err != nil {
-				t.Fatal(err)
-			}
-			xs, err := r.Backups(ctx, "db")
-			if err != nil || len(xs) < 2 || xs[1].Base != xs[0].ID || xs[1].Written != 8192 {
-				t.Fatalf("%s: %+v, %v", c.is, xs, err)
-			}
-			for i, want := range shows {
-				if !bytes.Equal(restored(t, r, xs[i]), want) {
-					t.Errorf("%s: %s shows something else", c.is, xs[i].Name())
+	for _, c := range fixtures {
+		t.Run(c.dir, func(t *testing.T) {
+			dir := t.TempDir()
+			ok(t, os.CopyFS(dir, os.DirFS("testdata/"+c.dir)))
+			b, err := OpenDir(dir, true)
+			ok(t, err)
+			test(t, b, func() *Repo {
+				t.Helper()
+				r, err := Open(t.Context(), b, true, cmp.Or(c.p, &Passphrase{Ask: func(context.Context, string) (string, error) { return passphrase, nil }}))
+				ok(t, err)
+				xs, err := r.Backups(t.Context(), "db")
+				if err != nil || len(xs) < 2 || xs[1].Base != xs[0].ID || xs[1].Written != 8192 {
+					t.Fatalf("%+v, %v", xs, err)
 				}
-			}
-			return r
+				for i, want := range shows {
+					mustHold(t, r, xs[i], want)
+				}
+				if bad := verifyAll(t, r); len(bad) > 0 {
+					t.Errorf("%+v", bad)
+				}
+				return r
+			})
+		})
+	}
+}
+
+func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
+	forAllFixtures(t, func(t *testing.T, b *Dir, open func() *Repo) {
+		ctx, r := t.Context(), open()
+		if !strings.Contains(t.Name(), fmt.Sprint("format", r.Format())) {
+			t.Errorf("it has format %d", r.Format())
 		}
-		r := whole(c.p)
-		running, err := r.Running(ctx, "db")
-		if err != nil || len(running) != 1 {
-			t.Fatalf("%s: %d running, %v", c.is, len(running), err)
+		takeInventory(t, r)
+		_, err := removeLocked(t, r)
+		ok(t, err)
+		l, err := open().List(ctx, "")
+		if ok(t, err); len(l.Running) != 1 {
+			t.Errorf("%d are running", len(l.Running))
 		}
-		base, err := r.Find(ctx, "db")
-		d := &disk{data: make([]byte, 8192), dirty: Dirty{}}
-		d.write(0, []byte("c"))
-		if err := errors.Join(err, r.Begin(ctx, running[0]), r.Create(ctx, running[0], base, d.dirty, d, func(int64) {})); err != nil {
-			t.Fatal(err)
+		mustFreeAll(t, r, namesOf(l.all())...)
+		if format, _, err := FormatOf(ctx, b); err != nil || format != r.Format() {
+			t.Errorf("it has become format %d: %v", format, err)
 		}
-		if again := whole(c.p); fmt.Sprint("format", again.Format()) != c.is[:7] {
-			t.Errorf("%s has become format %d", c.is, again.Format())
-		}
-		if _, err := encrypt(ctx, b, passphrase); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := os.Stat(filepath.Join(dir, "volumes")); !errors.Is(err, os.ErrNotExist) {
+	})
+}
+
+func TestEncryptRepositoriesOfEarlierReleases(t *testing.T) {
+	forAllFixtures(t, func(t *testing.T, b *Dir, open func() *Repo) {
+		ctx, plain := t.Context(), open()
+		takeInventory(t, plain)
+		_, err := encrypt(ctx, b, passphrase)
+		ok(t, err)
+		if _, err := os.Stat(filepath.Join(b.path, "volumes")); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the folders of volumes are still there: %v", err)
 		}
-		r = whole(given(passphrase))
-		if last, err := r.Find(ctx, "db"); err != nil || !bytes.Equal(restored(t, r, last), d.data) {
-			t.Errorf("%s: what was gone on with: %+v, %v", c.is, last, err)
+		if r := open(); !plain.Encrypted() {
+			if loose, err := r.names(ctx, dataDir, isLoose); err != nil || len(loose) > 0 || r.Format() != CurrentFormat {
+				t.Errorf("format %d has %v, %v", r.Format(), loose, err)
+			}
+			resumeFixture(t, r)
 		}
-	}
+	})
+}
+
+// resumeFixture completes the interrupted backup.
+func resumeFixture(t *testing.T, r *Repo) (x *Index, data []byte) {
+	l, err := r.List(t.Context(), "db")
+	ok(t, err)
+	base, x := l.Complete[1], l.Running[0]
+	d := &disk{data: restored(t, r, base), dirty: Dirty{}}
+	d.write(0, []byte("c"))
+	ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, base, d.dirty, d, func(int64) {})))
+	mustHold(t, r, x, d.data)
+	return x, d.data
 }
 
 // An upgrade changes only the record. Old backups stay readable, an interrupted one resumes, and new
 // ones share nothing with them. A process that opened the repository before must not write to it.
 func TestUpgrade(t *testing.T) {
-	ctx := t.Context()
-	for fixture, p := range map[string]*Passphrase{"format1": nil, "format2": given(passphrase), "format3": nil} {
-		dir := t.TempDir()
-		ok(t, os.CopyFS(dir, os.DirFS("testdata/"+fixture)))
-		b, err := OpenDir(dir, true)
-		ok(t, err)
-		open := func() *Repo {
-			r, err := Open(ctx, b, false, p)
-			ok(t, err)
-			return r
-		}
-		earlier := open()
+	forAllFixtures(t, func(t *testing.T, _ *Dir, open func() *Repo) {
+		ctx, earlier := t.Context(), open()
 		if _, err := earlier.Sweep(ctx, SweepOptions{}); (status.Of(err) == status.Unsupported) != (earlier.Format() < attemptFormat) {
-			t.Errorf("%s is swept without a lock: %v", fixture, err)
+			t.Errorf("a sweep without a lock: %v", err)
 		}
 		ok(t, open().Upgrade(ctx))
 		r := open()
 		id := r.Identity().ID
 		if ok(t, r.Upgrade(ctx)); id == "" || id != cmp.Or(earlier.Identity().ID, id) || open().Identity().ID != id {
-			t.Errorf("%s: the ID %q does not last", fixture, id)
+			t.Errorf("the ID %q does not last", id)
 		}
-		if _, _, err := earlier.Lock(ctx, "db", "me", false); status.Of(err) != status.Conflict {
-			t.Errorf("%s is written in its old format: %v", fixture, err)
+		if _, err := removeLocked(t, earlier); (status.Of(err) == status.Conflict) != (earlier.Format() < CurrentFormat) {
+			t.Errorf("it is written in its old format: %v", err)
 		}
-		l, err := r.List(ctx, "db")
+		l, err := r.List(ctx, "")
 		ok(t, err)
-		d, x := &disk{data: restored(t, r, l.Complete[0])}, l.Running[0]
-		ok(t, errors.Join(r.Begin(ctx, x), r.Create(ctx, x, nil, Dirty{0: 1}, d, func(int64) {})))
-		if freed, err := removeLocked(t, r, namesOf(l.Complete)...); err != nil || freed != 4 || x.Written != 8192 || !bytes.Equal(restored(t, r, x), d.data) {
-			t.Errorf("%s: wrote %d bytes, freed %d objects: %v", fixture, x.Written, freed, err)
+		x, data := resumeFixture(t, r)
+		takeInventory(t, r)
+		_, err = removeLocked(t, r, namesOf(slices.Concat(l.Complete, l.Documents))...)
+		left, _ := r.names(ctx, dataDir, isLoose)
+		lists, _ := r.names(ctx, condemnedDir, func(string) bool { return true })
+		if mustHold(t, r, x, data); err != nil || len(left)+len(lists) > 0 {
+			t.Errorf("%v and %v are left: %v", left, lists, err)
 		}
-	}
+	})
 }
 
 // An index keeps the number of metadata restores under the same key, and an older one has none.
@@ -145,5 +165,21 @@ func TestCompressedIndexAndMarkOfFormat4(t *testing.T) {
 	var got [1]byte
 	if _, err := r.NewReader(t.Context(), x).ReadAt(got[:], 199*ChunkBytes); err != nil || got[0] != 200 || x.Damage != "it differs from its snapshot" {
 		t.Errorf("read %v, %v; the damage is %q", got, err, x.Damage)
+	}
+}
+
+// The fixture lists the backups of format4.
+func TestInventoryFixture(t *testing.T) {
+	ctx, dir := t.Context(), t.TempDir()
+	fixture, err := os.ReadFile("testdata/inventory")
+	ok(t, errors.Join(err, os.CopyFS(dir, os.DirFS("testdata/format4")), os.WriteFile(filepath.Join(dir, inventoryName), fixture, 0o600)))
+	b, err := OpenDir(dir, true)
+	ok(t, err)
+	r, err := Open(ctx, b, false, nil)
+	ok(t, err)
+	ok(t, r.checkNoneDoubtful(ctx))
+	takeInventory(t, r)
+	if written, err := os.ReadFile(filepath.Join(dir, inventoryName)); err != nil || !bytes.Equal(written, fixture) {
+		t.Errorf("it is now written as %q: %v", written, err)
 	}
 }

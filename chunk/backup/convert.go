@@ -13,10 +13,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Conversion turns an unencrypted repository, or an empty bucket, into an encrypted repository:
+// Conversion turns an unencrypted repository, or an empty bucket, into an encrypted repository of the
+// current format:
 //
 //  1. The new format record is written as cairn-backup-next.
-//  2. An encrypted copy of each object is written. The unencrypted objects remain authoritative.
+//  2. An encrypted copy of each backup is written. The unencrypted objects remain authoritative.
 //  3. All encrypted objects are read back and verified.
 //  4. The new record replaces the old one. From here on only the encrypted objects are valid.
 //  5. The unencrypted objects are removed.
@@ -32,22 +33,6 @@ type Conversion struct {
 // Convert prepares the encryption of a bucket. If the bucket is already encrypted, passphrase must
 // be its passphrase.
 func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, error) {
-	return ConvertOlderIf(ctx, b, passphrase, nil)
-}
-
-// ConvertOlderIf is Convert, but an empty bucket gets format 2 if older, which
-// may be nil, returns true.
-func ConvertOlderIf(ctx context.Context, b Bucket, passphrase string, older func() bool) (*Conversion, error) {
-	return ConvertOrInit(ctx, b, passphrase, func() int {
-		if older != nil && older() {
-			return encryptedVersion
-		}
-		return CurrentFormat
-	})
-}
-
-// ConvertOrInit is Convert, but an empty bucket gets the format that newFormat returns, unless it is nil.
-func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat func() int) (*Conversion, error) {
 	now, err := findRecord(ctx, b)
 	if was, _ := orHidden(ctx, b, now, err); was != nil && was.hidden != nil {
 		return nil, was.hidden
@@ -62,8 +47,9 @@ func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat f
 	if err != nil && status.Of(err) != status.NotFound {
 		return nil, err
 	}
-	if now != nil {
-		if err := newRepo(b, now, key{}).CheckNoneLost(ctx, ""); err != nil { // the conversion would delete its data
+	if now != nil { // the conversion would delete the data of a missing backup
+		plain := newRepo(b, now, key{})
+		if err := cmp.Or(plain.CheckNoneLost(ctx, ""), plain.checkNoneDoubtful(ctx)); err != nil {
 			return nil, err
 		}
 	}
@@ -77,14 +63,8 @@ func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat f
 	if nerr == nil {
 		k, nerr = next.open(b.String(), passphrase)
 	}
-	format := CurrentFormat
-	if now != nil {
-		format = now.Version // an older repository keeps its generation
-	} else if newFormat != nil {
-		format = min(newFormat(), format)
-	}
-	if nerr == nil && now != nil && next.Version != max(format, encryptedVersion) {
-		nerr = status.NotFound // it was upgraded after an interrupted conversion
+	if nerr == nil && next.Version != CurrentFormat {
+		nerr = status.NotFound // an earlier release has begun it
 	}
 	switch status.Of(nerr) {
 	case status.OK:
@@ -93,7 +73,7 @@ func ConvertOrInit(ctx context.Context, b Bucket, passphrase string, newFormat f
 		if next, err = newRecord(k, passphrase); err != nil {
 			return nil, err
 		}
-		next.upgrade(format)
+		next.upgrade(CurrentFormat)
 		if err := next.put(ctx, b, nextName); err != nil {
 			return nil, err
 		}
@@ -140,7 +120,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
 		return nil
 	}
-	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir}
+	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir, inventoryName}
 	if c.Plain == nil {
 		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
 	} else {
@@ -160,7 +140,7 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 			return err
 		}
 	}
-	if err := c.abandonPlainPacks(ctx); err != nil {
+	if err := c.abandonPlainData(ctx); err != nil {
 		return err
 	}
 	pins, err := (&Repo{b: c.bucket}).names(ctx, "locks/", pinPath.MatchString) // each holds an unencrypted index
@@ -172,18 +152,22 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if err != nil {
 		return err
 	}
-	if err := c.Encrypted.prepare(ctx); err != nil {
+	if err := c.Encrypted.prepare(); err != nil {
 		return err
 	}
-	_, err = c.Encrypted.freeSpace(ctx)
+	swept, err := c.Encrypted.freeSpace(ctx)
+	if err == nil && swept.Doubtful > 0 { // as after a conversion that an earlier release has not finished
+		err = status.Errorf(status.Conflict, "%s is encrypted, but keeps unreferenced objects that may not be, because a backup may be missing: "+
+			"if the repository is complete, delete them with `cairn repo sweep %s --abandon`", c.bucket, ids.ShellWord(c.bucket.String()))
+	}
 	return err
 }
 
-// abandonPlainPacks lets a sweep free the unencrypted packs, unless the conversion had finished before.
-func (c *Conversion) abandonPlainPacks(ctx context.Context) error {
+// abandonPlainData lets a sweep free the unencrypted data, unless the conversion had finished before.
+func (c *Conversion) abandonPlainData(ctx context.Context) error {
 	converting, err := c.bucket.Has(ctx, nextName)
 	if err == nil && converting {
-		_, err = c.Encrypted.abandonOrphans(ctx)
+		_, err = c.Encrypted.abandonLost(ctx)
 	}
 	return err
 }
@@ -206,7 +190,6 @@ func removeAll(ctx context.Context, b Bucket, prefix string) error {
 
 // copy writes all backups to the encrypted repository and verifies them.
 func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
-	lists, pieces := map[string]string{}, map[string]string{"": ""} // old name → new name
 	plain, err := c.Plain.everyIndex(ctx, func(*Index) {})
 	if err != nil {
 		return err
@@ -232,13 +215,11 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 		}
 		for _, x := range xs {
 			y := *x
-			y.Chunks, y.Avoids = map[uint32]string{}, nil
-			if x.packed() {
-				err = packed.convert(ctx, x, &y)
-			} else {
-				err = c.convertLoose(ctx, x, &y, lists, pieces, step)
-			}
-			if err != nil {
+			y.Version, y.Chunks = packedIndexVersion, map[uint32]string{}
+			if where == stateRunning { // it loses its progress
+				y.takeProgress(&Index{})
+				step(x.Bytes())
+			} else if err := packed.convert(ctx, x, &y); err != nil {
 				return fmt.Errorf("cannot encrypt backup %s: %w; run `cairn backup verify` to list all damaged objects", x.Name(), err)
 			}
 			if m, err := c.Plain.getMark(ctx, x.Name()); err != nil {

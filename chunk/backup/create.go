@@ -33,9 +33,8 @@ type backupRun struct {
 	siblings    []attempts      // the volume's backups when the run began
 	sparse      map[string]bool // see sparsePacks
 	locker      *packLocker     // of the last round, if that has locked packs
-	condemned   condemned
-	now         int64 // the storage's time before this round; only in an immutable repository
-	trusted     bool  // the last round has locked objects without reading them
+	now         int64           // the storage's time before this round; only in an immutable repository
+	trusted     bool            // the last round has locked objects without reading them
 
 	mu sync.Mutex // guards x and step during a round
 }
@@ -64,12 +63,12 @@ func (r *Repo) Create(ctx context.Context, x, base *Index, dirty Dirty, from io.
 var errSourceDamaged = errors.New("its base is damaged")
 
 func (r *Repo) newBackupRun(x, base *Index, dirty Dirty, from io.ReaderAt, step func(int64)) *backupRun {
-	return &backupRun{r: r, x: x, base: base, dirty: dirty, from: from, step: step, began: r.now(), found: r.newDamage(), condemned: condemned{}}
+	return &backupRun{r: r, x: x, base: base, dirty: dirty, from: from, step: step, began: r.now(), found: r.newDamage()}
 }
 
 func (b *backupRun) run(ctx context.Context) error {
 	r, x := b.r, b.x
-	if r.Format() >= attemptFormat && !b.independent {
+	if !b.independent {
 		if complete, err := b.resume(ctx); err != nil {
 			return err
 		} else if complete && slices.Contains(withID(b.siblings, x.ID), x.file(stateRunning)) {
@@ -78,12 +77,8 @@ func (b *backupRun) run(ctx context.Context) error {
 			return nil
 		}
 	}
-	plan, copyRound, lockRound := b.planLoose, b.copyLooseRound, b.lockLooseRound
-	if x.packed() {
-		plan, copyRound, lockRound = b.planPacked, b.packRound, b.lockPacksRound
-	}
 	if x.Left == nil {
-		if err := plan(ctx); err != nil {
+		if err := b.planPacked(ctx); err != nil {
 			return err
 		}
 		x.Left.Repairing = b.independent
@@ -93,17 +88,16 @@ func (b *backupRun) run(ctx context.Context) error {
 		if err := b.prepareRound(ctx); err != nil {
 			return err
 		}
-		round := copyRound
+		round := b.packRound
 		if len(x.Left.Read) == 0 && b.r.needsOwnPack(x) {
 			round = b.ownPackRound
 		} else if len(x.Left.Read) == 0 {
-			if round = lockRound; len(x.Left.Lock) == 0 {
+			if round = b.lockPacksRound; len(x.Left.Lock) == 0 {
 				return b.publish(ctx)
 			}
 			b.trusted = x.Left.SafeUntilUnix > b.now+int64(maxClockSkew.Seconds())
 		}
-		// A sweep may be waiting, or may then free what earlier attempts have left.
-		if !first || len(b.condemned) > 0 || x.packed() && x.Attempt > 1 {
+		if !first || x.Attempt > 1 { // a sweep may then free what earlier attempts have left
 			if err := r.putIndex(ctx, stateRunning, x); err != nil {
 				return err
 			}
@@ -116,12 +110,12 @@ func (b *backupRun) run(ctx context.Context) error {
 
 // hasProgress reports whether another attempt can continue from an entry.
 func (x *Index) hasProgress() bool {
-	return x.Left != nil && !x.Left.Unconfirmed || x.Left == nil && len(x.Done) > 0
+	return x.Left != nil && !x.Left.Unconfirmed
 }
 
 // takeProgress replaces the work that x has done with that of another attempt.
 func (x *Index) takeProgress(from *Index) {
-	x.Chunks, x.Done, x.Left, x.Avoids = from.Chunks, from.Done, from.Left, from.Avoids
+	x.Chunks, x.Done, x.Left = from.Chunks, from.Done, from.Left
 	x.Read, x.Written, x.Stored, x.LockedUntilUnix = from.Read, from.Written, from.Stored, from.LockedUntilUnix
 	if x.Chunks == nil {
 		x.Chunks = map[uint32]string{}
@@ -133,9 +127,6 @@ func (x *Index) takeProgress(from *Index) {
 // complete already.
 func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 	r, x := b.r, b.x
-	if err := b.condemned.load(ctx, r); err != nil { // first, so that no sweep begins and ends unseen
-		return false, err
-	}
 	b.siblings, err = r.indexFiles(ctx, x.Volume)
 	if err = cmp.Or(err, r.checkRecord(ctx)); err != nil {
 		return false, err
@@ -176,11 +167,10 @@ func (b *backupRun) resume(ctx context.Context) (complete bool, err error) {
 
 // takeOver continues from was, the content of a file, unless its packs may be gone.
 func (b *backupRun) takeOver(ctx context.Context, f indexFile, was *Index) error {
-	if b.x.takeProgress(was); b.x.packed() {
-		if claimed, err := b.claim(ctx, f); !claimed {
-			b.x.takeProgress(&Index{})
-			return err
-		}
+	b.x.takeProgress(was)
+	if claimed, err := b.claim(ctx, f); !claimed {
+		b.x.takeProgress(&Index{})
+		return err
 	}
 	return b.confirmLocks(ctx)
 }
@@ -188,17 +178,13 @@ func (b *backupRun) takeOver(ctx context.Context, f indexFile, was *Index) error
 // sameSource reports whether x can continue the attempt y. The content of a document may differ between
 // attempts.
 func (x *Index) sameSource(y *Index) bool {
-	sameWay := x.Base == y.Base && x.Rewrite == y.Rewrite || y.packed() && y.Left != nil && y.Left.From == ""
+	sameWay := x.Base == y.Base && x.Rewrite == y.Rewrite || y.Left != nil && y.Left.From == ""
 	return sameWay && x.Version == y.Version && x.VolumeID == y.VolumeID && x.CutUnixNs == y.CutUnixNs && x.Restores == y.Restores && x.SizeBytes == y.SizeBytes && !isDocument(x.Volume)
 }
 
-// prepareRound checks that the backup may go on, and adds the work that sweeps and the passing of time
-// have caused.
+// prepareRound checks that the backup may go on, and adds the work that the passing of time has caused.
 func (b *backupRun) prepareRound(ctx context.Context) error {
 	r, x := b.r, b.x
-	if r.Format() < attemptFormat {
-		return r.checkRecord(ctx)
-	}
 	if _, err := b.checkCounts(ctx, stateRunning); err != nil {
 		return err
 	}
@@ -206,9 +192,6 @@ func (b *backupRun) prepareRound(ctx context.Context) error {
 		if err := r.checkNotConverting(ctx); err != nil {
 			return err
 		}
-	}
-	if err := b.avoidCondemned(ctx); err != nil {
-		return err
 	}
 	return b.chooseDate(ctx)
 }
@@ -222,14 +205,7 @@ func (b *backupRun) checkCounts(ctx context.Context, state fileState) (attempts,
 	return a, err
 }
 
-// chunkCopy is the part of a chunk that one round reads.
-type chunkCopy struct {
-	chunk  uint32
-	pieces uint64
-	list   string // the chunk's new value in the index
-}
-
-func (x *Index) recordCopy(cc *chunkCopy) {
+func (x *Index) recordCopy(cc *packedCopy) {
 	c, list := cc.chunk, cc.list
 	if delete(x.Chunks, c); list != "" {
 		x.Chunks[c] = list
@@ -307,14 +283,12 @@ func (b *backupRun) publish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if r.Format() >= attemptFormat {
-		a, err := b.checkCounts(ctx, stateComplete)
-		if err == nil {
-			err = r.removeOutranked(ctx, a)
-		}
-		if err != nil {
-			return err
-		}
+	a, err := b.checkCounts(ctx, stateComplete)
+	if err == nil {
+		err = r.removeOutranked(ctx, a)
+	}
+	if err != nil {
+		return err
 	}
 	if repairing && why == "" {
 		if err := r.removeMark(ctx, x.Name()); err != nil {

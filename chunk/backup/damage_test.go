@@ -6,9 +6,7 @@ func TestDamageAffectsOnlyBackupsWithTheSamePiece(t *testing.T) {
 	b := newMemory()
 	r := newLooseRepoIn(t, b, "")
 	other, same, newest := backUpText(t, r, "1", "one"), backUpText(t, r, "2", "two"), backUpText(t, r, "3", "two")
-	pieces, err := r.list(t.Context(), newest, 0)
-	ok(t, err)
-	b.objects[objectPath(pieces[0])] = []byte("damaged")
+	b.objects[firstPiece(t, r, newest).path()] = []byte("damaged")
 	damage, err := r.FindDamage(t.Context(), []*Index{newest}, func(int64) {})
 	ok(t, err)
 	for x, want := range map[*Index]bool{other: false, same: true} {

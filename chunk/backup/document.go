@@ -40,16 +40,13 @@ func (x *Index) Document() (kind, name string) {
 }
 
 // PutDocument stores a document as x, whose Volume comes from DocumentName. It fails unless the
-// backups in x.Parts are complete, and locks them for as long as the document. It requires format 3 or 4.
+// backups in x.Parts are complete, and locks them for as long as the document.
 func (r *Repo) PutDocument(ctx context.Context, x *Index, content []byte) error {
 	return r.PutDocumentFrom(ctx, x, bytes.NewReader(content), int64(len(content)), func(int64) {})
 }
 
 // PutDocumentFrom is PutDocument for content that is not in memory.
 func (r *Repo) PutDocumentFrom(ctx context.Context, x *Index, content io.ReaderAt, size int64, step func(int64)) error {
-	if err := r.needAttemptFormat("hold backups of VMs or of the metadata"); err != nil {
-		return err
-	}
 	if !isDocument(x.Volume) {
 		return status.Errorf(status.Invalid, "%q is not a valid name for a document", x.Volume)
 	}

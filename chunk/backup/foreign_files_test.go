@@ -17,27 +17,18 @@ import (
 
 // forAllFormats runs a test on a repository of each format in a directory.
 func forAllFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
-	for _, format := range []string{"1", "2", "3", "3 encrypted", "4", "4 encrypted"} {
+	for _, format := range []string{"1", "2 encrypted", "3", "3 encrypted", "4", "4 encrypted"} {
 		t.Run(format, func(t *testing.T) {
 			dir := t.TempDir()
 			d, err := OpenDir(dir, true)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r := &Repo{b: d}
-			switch format {
-			case "2":
-				r = &Repo{b: newEncryptedBucket(d, newKey())}
-			case "3":
-				r = newLooseRepoIn(t, d, "")
-			case "3 encrypted":
-				r = newLooseRepoIn(t, d, "secret")
-			case "4":
-				r = newRepoIn(t, d, "")
-			case "4 encrypted":
-				r = newRepoIn(t, d, "secret")
+			passphrase := ""
+			if strings.HasSuffix(format, "encrypted") {
+				passphrase = "secret"
 			}
-			test(t, r, dir)
+			test(t, newRepoOfFormat(t, d, int(format[0]-'0'), passphrase), dir)
 		})
 	}
 }
@@ -47,11 +38,7 @@ func backUpText(t *testing.T, r *Repo, id, text string) *Index {
 	t.Helper()
 	d := &disk{data: make([]byte, 4096), dirty: Dirty{}}
 	d.write(0, []byte(text))
-	x := &Index{Volume: "db", ID: id, SizeBytes: 4096}
-	if err := errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, nil, d.dirty, d, func(int64) {})); err != nil {
-		t.Fatal(err)
-	}
-	return x
+	return backUp(t, r, d, id, nil)
 }
 
 func writeFile(t *testing.T, path, text string) {
@@ -210,10 +197,7 @@ func TestAnIndexBehindABrokenLinkIsDamaged(t *testing.T) {
 // Encryption deletes the unencrypted objects, so it must not overlook a backup.
 func TestConversionRefusesADamagedIndex(t *testing.T) {
 	b := newMemory()
-	r, err := Open(t.Context(), b, true, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newRepoIn(t, b, "")
 	backUpText(t, r, "1", "one")
 	b.objects["volumes/db/1"] = []byte("garbage")
 	if _, err := encrypt(t.Context(), b, "secret"); status.Of(err) != status.Corrupt || b.objects["volumes/db/1"] == nil {
@@ -223,11 +207,8 @@ func TestConversionRefusesADamagedIndex(t *testing.T) {
 
 // A name given for removal cannot reach an object that is not an index.
 func TestRemoveStaysAmongIndexes(t *testing.T) {
-	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
+	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		backUpText(t, r, "1", "one")
-		if r.Format() < attemptFormat {
-			writeFile(t, filepath.Join(dir, formatName), `{"format":"cairn-backup","version":1}`)
-		}
 		for _, name := range []string{"..@" + formatName, "db@../../" + formatName, "db@", "db@2"} {
 			if _, err := removeLocked(t, r, name); status.Of(err) != status.NotFound {
 				t.Errorf("%s: %v", name, err)
@@ -252,6 +233,7 @@ func TestSymbolicLinksAreFollowed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	takeInventory(t, r)
 	backUpText(t, r, "1", "one")
 	indexes := filepath.Join(link, "volumes", "db")
 	if err := errors.Join(os.Rename(indexes, moved), os.Symlink(moved, indexes)); err != nil {
@@ -278,17 +260,22 @@ func (f fullDisk) Put(ctx context.Context, name string, data []byte) error {
 	return f.Bucket.Put(ctx, name, data)
 }
 
+func onFullDisk(r *Repo) *Repo {
+	full := &Repo{b: fullDisk{r.b}, rec: r.rec}
+	if s, ok := r.b.(*encryptedBucket); ok {
+		full.b = newEncryptedBucket(fullDisk{s.Bucket}, s.key)
+	}
+	return full
+}
+
 // Backups can be removed on a full disk, and a backup is still kept out meanwhile.
 func TestRemoveOnAFullDisk(t *testing.T) {
 	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		backUpText(t, r, "1", "one")
-		for _, id := range []string{"2", "3"} { // more objects than the name of a list holds
+		for _, id := range []string{"2", "3"} {
 			backUpText(t, r, id, "backup "+id)
 		}
-		full := &Repo{b: fullDisk{r.b}, rec: r.rec}
-		if s, ok := r.b.(*encryptedBucket); ok {
-			full.b = newEncryptedBucket(fullDisk{s.Bucket}, s.key)
-		}
+		full := onFullDisk(r)
 		ctx, l, err := full.Lock(t.Context(), "", "test", false)
 		if err != nil {
 			t.Fatal(err)

@@ -44,6 +44,16 @@ func (r *Repo) needAttemptFormat(to string) error {
 	return status.Errorf(status.Unsupported, "%s has format %d, which cannot %s: run `cairn repo upgrade %s`", r.b, r.Format(), to, ids.ShellWord(r.b.String()))
 }
 
+// CheckTakesBackups fails if the repository has an old format, or a lock period that cannot be trusted. An upgrade
+// is never implied: the next backups upload all their data, and an earlier release may share the repository.
+func (r *Repo) CheckTakesBackups() error {
+	if r.Format() < CurrentFormat {
+		return status.Errorf(status.Unsupported, "%s has format %d, which takes no new backups: run `cairn repo upgrade %s`, by the repository's name if it is registered; "+
+			"the next backup of each volume then writes all its data", r.b, r.Format(), ids.ShellWord(r.b.String()))
+	}
+	return r.checkLockPeriod()
+}
+
 // OpenKnown opens a repository for reading and writing, and fails unless it is the expected one. It
 // never creates a repository. The lock period of want applies whatever the storage says. If want has
 // none and the storage has one, the repository takes no backups.
@@ -102,7 +112,6 @@ type InitOptions struct {
 	Recovery   string        // from NewRecoveryPhrase; if empty, a new one is chosen
 	Passphrase string        // if empty, only the recovery phrase opens the repository
 	Lock       time.Duration // see SetLock
-	Format     int           // 0 for CurrentFormat; of 1 and 2, encryption decides
 }
 
 // Init creates a repository in an empty bucket.
@@ -124,7 +133,7 @@ func Init(ctx context.Context, b Bucket, o InitOptions) (r *Repo, err error) {
 	if _, err := orHidden(ctx, b, was, err); err == nil {
 		return nil, status.Errorf(status.Exists, "%s holds a repository, although its files are hidden: open it, or use another location", b)
 	}
-	rec.upgrade(min(cmp.Or(o.Format, CurrentFormat), CurrentFormat))
+	rec.upgrade(CurrentFormat)
 	r = newRepo(b, rec, k)
 	if o.Lock != 0 {
 		return r, r.SetLock(ctx, o.Lock)
@@ -132,7 +141,7 @@ func Init(ctx context.Context, b Bucket, o InitOptions) (r *Repo, err error) {
 	if err := r.putRecord(ctx); err != nil {
 		return nil, err
 	}
-	return r, r.prepare(ctx)
+	return r, r.prepare()
 }
 
 // putRecord writes the record, and then its copy.
@@ -143,20 +152,15 @@ func (r *Repo) putRecord(ctx context.Context) error {
 	return r.rec.put(ctx, r.raw(), copyName)
 }
 
-// prepare creates the directories in which a sweep must be able to put empty files when the disk is
-// full.
-func (r *Repo) prepare(ctx context.Context) error {
-	d, ok := r.raw().(*Dir)
-	if !ok || r.Format() < attemptFormat {
-		return nil
-	}
-	if r.Format() >= packedFormat {
+// prepare creates the directory in which a removal must be able to put its lock when the disk is full.
+func (r *Repo) prepare() error {
+	if d, ok := r.raw().(*Dir); ok {
 		return d.makeEmptyDirs(r.stored("locks/"))
 	}
-	return d.makeEmptyDirs(r.stored(condemnedDir), r.stored("locks/"))
+	return nil
 }
 
-// Upgrade turns the repository into one of CurrentFormat, which earlier releases refuse. Only the record
+// Upgrade turns the repository into one of CurrentFormat, which releases before 1.2.0 refuse. Only the record
 // changes, and the next backup of each volume writes all its data.
 // The caller must hold the lock on the whole repository, and must not use r concurrently.
 func (r *Repo) Upgrade(ctx context.Context) error {
@@ -176,8 +180,6 @@ func (r *Repo) Upgrade(ctx context.Context) error {
 			return err
 		}
 	}
-	if r.rec = *rec; r.Encrypted() {
-		r.b.(*encryptedBucket).randomNonces = true
-	}
-	return r.prepare(ctx)
+	r.rec = *rec
+	return r.prepare()
 }

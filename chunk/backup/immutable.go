@@ -43,9 +43,9 @@ func (r *Repo) Immutable() bool { return r.rec.LockSeconds > 0 }
 // or 0. Anybody with the storage's credentials may have changed it.
 func (r *Repo) FormerLock() time.Duration { return time.Duration(r.rec.formerLock) * time.Second }
 
-// CheckLockPeriod fails if the lock period may be an intruder's. A short one would leave backups
+// checkLockPeriod fails if the lock period may be an intruder's. A short one would leave backups
 // unprotected, and a long one cannot be undone.
-func (r *Repo) CheckLockPeriod() error {
+func (r *Repo) checkLockPeriod() error {
 	if r.rec.lockDoubt == "" {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (b *backupRun) chooseDate(ctx context.Context) error {
 		x.LockedUntilUnix = 0
 		return nil
 	}
-	if err := r.CheckLockPeriod(); err != nil { // a resumed backup may not have called Begin
+	if err := r.checkLockPeriod(); err != nil { // a resumed backup may not have called Begin
 		return err
 	}
 	first := b.now == 0
@@ -330,7 +330,7 @@ func (r *Repo) RenewLock(ctx context.Context, x *Index) (time.Time, error) {
 
 // RenewLockWithProgress is RenewLock that calls step with 0 after each chunk.
 func (r *Repo) RenewLockWithProgress(ctx context.Context, x *Index, step func(int64)) (time.Time, error) {
-	if err := cmp.Or(r.checkWritable(), r.CheckLockPeriod()); err != nil || !r.Immutable() {
+	if err := cmp.Or(r.checkWritable(), r.checkLockPeriod()); err != nil || !r.Immutable() {
 		return time.Time{}, err
 	}
 	now, err := r.storageTime(ctx)

@@ -57,21 +57,18 @@ func ransack(t *testing.T, b *S3) (deleted int) {
 }
 
 // On a real S3 server, nothing that the repository's own credentials can do destroys a locked backup,
-// not even one that reuses objects from before the lock.
-func TestLongImmutableBackupsOnS3(t *testing.T) {
-	looseAndPacked(t, func(t *testing.T, format int) {
-		onS3Servers(t, func(t *testing.T, server S3Config) { checkImmutableBackups(t, server, format) })
-	})
-}
+// not even one that reuses objects from before the lock, or one of format 3 whose lock was renewed.
+func TestLongImmutableBackupsOnS3(t *testing.T) { onS3Servers(t, checkImmutableBackups) }
 
-func checkImmutableBackups(t *testing.T, server S3Config, format int) {
+func checkImmutableBackups(t *testing.T, server S3Config) {
 	ctx := t.Context()
 	b, plain := s3Buckets(t, server)
 	if _, err := Init(ctx, plain, InitOptions{Lock: day}); status.Of(err) != status.Unsupported || checkEmpty(ctx, plain) != nil {
 		t.Errorf("a bucket without Object Lock: %v", err)
 	}
-	r, err := Init(ctx, b, InitOptions{Passphrase: "secret", Format: format})
-	ok(t, err)
+	r := newLooseRepoIn(t, b, "secret")
+	loose := backUpText(t, r, "0", "of format 3")
+	ok(t, r.Upgrade(ctx))
 	d := &disk{data: make([]byte, ChunkBytes+PieceBytes), dirty: Dirty{}}
 	d.write(0, []byte("inherited"))
 	d.write(ChunkBytes, []byte("replaced"))
@@ -80,21 +77,23 @@ func checkImmutableBackups(t *testing.T, server S3Config, format int) {
 	ok(t, r.SetLock(ctx, day))
 	d.write(ChunkBytes, []byte("new data"))
 	locked := backUp(t, r, d, "3", unlocked)
-	same := backUpText(t, r, "4", "found by its name")
+	backUpText(t, r, "4", "found by its name")
 	ok(t, r.PutDocument(ctx, &Index{Volume: DocumentName(DocumentVM, "web"), ID: "3", Parts: []string{locked.Name()}}, []byte("manifest")))
-	if left := time.Until(time.Unix(locked.LockedUntilUnix, 0)); left < day-time.Hour || left > day*4/3 || (same.Written != 0) != same.packed() {
-		t.Errorf("locked for %v; %d bytes were written again", left, same.Written)
+	if left := time.Until(time.Unix(locked.LockedUntilUnix, 0)); left < day-time.Hour || left > day*4/3 {
+		t.Errorf("locked for %v", left)
 	}
 	if err := r.Expire(ctx, locked.Name()); !errors.Is(err, ErrLocked) {
 		t.Errorf("a locked backup expires: %v", err)
 	}
 	ok(t, r.Expire(ctx, unlocked.Name()))
-	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != map[int]int{attemptFormat: 2}[format] { // a piece and a list; their pack is still needed
+	if s, err := r.Sweep(ctx, SweepOptions{}); err != nil || s.Freed != 0 || s.Doubtful != 0 { // its pack is still needed
 		t.Errorf("swept %+v, %v", s, err)
 	}
 	ok(t, r.SetLock(ctx, 3*day))
-	if until, err := r.RenewLock(ctx, locked); err != nil || time.Until(until) < 3*day-time.Hour {
-		t.Errorf("renewed until %v, %v", until, err)
+	for _, x := range []*Index{loose, locked} {
+		if until, err := r.RenewLock(ctx, x); err != nil || time.Until(until) < 3*day-time.Hour {
+			t.Errorf("%s is renewed until %v, %v", x.Name(), until, err)
+		}
 	}
 	before := time.Now() // the server has this clock, but its Date header is up to two seconds old
 
@@ -104,7 +103,7 @@ func checkImmutableBackups(t *testing.T, server S3Config, format int) {
 		}
 	}
 	ok(t, (&record{Format: formatName, Version: Version}).put(ctx, b, formatName))
-	r, err = Open(ctx, b, false, given("secret"))
+	r, err := Open(ctx, b, false, given("secret"))
 	ok(t, err)
 	for now := before; !now.After(before.Add(time.Second)); { // the storage's times are in seconds
 		now, err = b.Now(ctx)
@@ -115,11 +114,14 @@ func checkImmutableBackups(t *testing.T, server S3Config, format int) {
 	ok(t, err)
 	l, err := then.List(ctx, "")
 	ok(t, err)
-	if got := strings.Join(namesOf(l.all()), " "); got != "db@3 db@4 vm=web@3" {
+	if got := strings.Join(namesOf(l.all()), " "); got != "db@0 db@3 db@4 vm=web@3" {
 		t.Fatalf("listed %s", got)
 	}
 	manifest, err := then.ReadDocument(ctx, l.Documents[0])
-	if !bytes.Equal(restored(t, then, l.Complete[0]), d.data) || string(manifest) != "manifest" {
+	if !bytes.HasPrefix(restored(t, then, l.Complete[0]), []byte("of format 3")) {
+		t.Error("the backup of format 3 has changed")
+	}
+	if !bytes.Equal(restored(t, then, l.Complete[1]), d.data) || string(manifest) != "manifest" {
 		t.Errorf("the VM has changed: %v", err)
 	}
 	if x, err := r.Find(ctx, "db@4"); err != nil || !bytes.HasPrefix(restored(t, r, x), []byte("found by its name")) {

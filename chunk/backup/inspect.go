@@ -18,6 +18,15 @@ func Inspect(ctx context.Context, b Bucket) (exists, encrypted bool, err error) 
 	return err == nil, err == nil && rec.encrypted(), err
 }
 
+// FormatOf returns the format and the ID of the repository in a bucket. It needs no key.
+func FormatOf(ctx context.Context, b Bucket) (format int, id string, err error) {
+	rec, err := findRecord(ctx, b)
+	if err != nil {
+		return 0, "", err
+	}
+	return rec.Version, rec.ID, nil
+}
+
 // IsRecovery reports whether the text given in advance is a recovery phrase, possibly mistyped.
 func (p *Passphrase) IsRecovery() bool { return p != nil && isRecovery(p.Text) }
 

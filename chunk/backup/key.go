@@ -118,12 +118,9 @@ func (rec *record) encrypted() bool {
 	return rec.Version == encryptedVersion || rec.Version >= attemptFormat && rec.Argon2 != nil
 }
 
-// upgrade turns the record into one of a later format. The ID of an encrypted repository follows from its
+// upgrade turns the record into one of format 3 or 4. The ID of an encrypted repository follows from its
 // key, so that a lost record can be recreated.
 func (rec *record) upgrade(format int) {
-	if format < attemptFormat {
-		return
-	}
 	id := make([]byte, 16)
 	rand.Read(id) // never fails
 	if rec.encrypted() {

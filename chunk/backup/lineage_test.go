@@ -11,7 +11,7 @@ import (
 )
 
 func TestReadOnlyRepositorySendsNoWrite(t *testing.T) {
-	for _, o := range []InitOptions{{}, {Format: attemptFormat}, {Lock: 24 * time.Hour}} {
+	for _, o := range []InitOptions{{}, {Lock: 24 * time.Hour}} {
 		ctx, d := t.Context(), twoPieces()
 		_, writer, s := watched(t, o, nil)
 		x := backUp(t, writer, d, "1", nil)

@@ -49,7 +49,7 @@ func (r *Repo) scanWith(ctx context.Context, volume string, wanted func(indexFil
 	if err != nil {
 		return l, err
 	}
-	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !slices.ContainsFunc(r.counted(a), wanted) }), each)
+	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !a.counts() || !wanted(a.top()) }), each)
 }
 
 func (r *Repo) loadAll(ctx context.Context, volume string, all []attempts, each func(*Index)) (l Listing, err error) {
@@ -90,48 +90,48 @@ func (r *Repo) loadAll(ctx context.Context, volume string, all []attempts, each 
 // load adds one backup to l. If a file is gone, the backup was completed or removed meanwhile, and is
 // looked up again. A file that is missing but still listed is a broken link, and counts as damaged.
 func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
-	before := *l
-	for _, f := range r.counted(files) {
-		x, err := r.getIndex(ctx, f.path())
-		if status.Of(err) == status.NotFound {
-			now, listErr := r.attemptsOf(ctx, f.volume, f.id)
-			if listErr != nil {
-				return listErr
-			}
-			if missing, err := r.isMissing(ctx, f.volume, f.id, now); err != nil {
-				return err
-			} else if missing {
-				l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, r.errMissingIndex(f.name())})
-				return nil
-			}
-			if !slices.Contains(now, f) {
-				*l = before
-				l.vanished = l.vanished || len(r.counted(now)) == 0
-				return r.load(ctx, now, l)
-			}
-			err = status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", f.path(), r.b)
-			l.unreadable = append(l.unreadable, f.path())
+	if !files.counts() {
+		return nil
+	}
+	f := files.top()
+	x, err := r.getIndex(ctx, f.path())
+	if status.Of(err) == status.NotFound {
+		now, listErr := r.attemptsOf(ctx, f.volume, f.id)
+		if listErr != nil {
+			return listErr
 		}
-		if err == nil && x.ID == f.id && x.file(f.state).attempt != f.attempt {
-			err = status.Errorf(status.Corrupt, "%s/%s was renamed: it is the index of attempt %d", r.b, f.path(), x.Attempt)
-		}
-		switch {
-		case status.Of(err) == status.Corrupt:
-			if backupID.MatchString(f.id) || f.attempt > 1 || r.Encrypted() {
-				l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, err})
-			}
-		case err != nil:
+		if missing, err := r.isMissing(ctx, f.volume, f.id, now); err != nil {
 			return err
-		case x.ID != f.id: // a copy or a link
-			l.misplaced = append(l.misplaced, f.path())
-		case f.state == stateRunning:
-			l.Running = append(l.Running, x)
-			l.earlier = append(l.earlier, files[1:]...)
-		case isDocument(x.Volume):
-			l.Documents = append(l.Documents, x)
-		default:
-			l.Complete = append(l.Complete, x)
+		} else if missing {
+			l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, r.errMissingIndex(f.name())})
+			return nil
 		}
+		if !slices.Contains(now, f) {
+			l.vanished = l.vanished || !now.counts()
+			return r.load(ctx, now, l)
+		}
+		err = status.Errorf(status.Corrupt, "the index %s in %s is listed but cannot be read: if it is a link, make its target available", f.path(), r.b)
+		l.unreadable = append(l.unreadable, f.path())
+	}
+	if err == nil && x.ID == f.id && x.file(f.state).attempt != f.attempt {
+		err = status.Errorf(status.Corrupt, "%s/%s was renamed: it is the index of attempt %d", r.b, f.path(), x.Attempt)
+	}
+	switch {
+	case status.Of(err) == status.Corrupt:
+		if backupID.MatchString(f.id) || f.attempt > 1 || r.Encrypted() {
+			l.Damaged = append(l.Damaged, Damaged{f.volume, f.id, err})
+		}
+	case err != nil:
+		return err
+	case x.ID != f.id: // a copy or a link
+		l.misplaced = append(l.misplaced, f.path())
+	case f.state == stateRunning:
+		l.Running = append(l.Running, x)
+		l.earlier = append(l.earlier, files[1:]...)
+	case isDocument(x.Volume):
+		l.Documents = append(l.Documents, x)
+	default:
+		l.Complete = append(l.Complete, x)
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ func (r *Repo) ListSome(ctx context.Context, volume string, choose func(ids []st
 	}
 	chosen := append(choose(complete), last.id)
 	wanted := func(f indexFile) bool { return !isComplete(f) || slices.Contains(chosen, f.id) }
-	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !slices.ContainsFunc(r.counted(a), wanted) }), func(*Index) {})
+	return r.loadAll(ctx, volume, slices.DeleteFunc(all, func(a attempts) bool { return !a.counts() || !wanted(a.top()) }), func(*Index) {})
 }
 
 // everyIndex is List for callers that must not overlook a backup. each is as in scanWith.

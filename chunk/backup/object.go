@@ -18,8 +18,8 @@ import (
 //
 //	objectMagic (4), encoding (1), salt (4, little endian), the content as it is or as a zstd frame
 //
-// With salt 0 it has the same name as in the older formats, so an upgraded repository shares its old
-// objects. Their content may begin with anything: the name decides which reading is right.
+// Only format 3 has salts other than 0, which give an object another name. A repository of that format may have
+// older objects too. Their content may begin with anything: the name decides which reading is right.
 const (
 	objectMagic  = "\x89CB3"
 	headerBytes  = len(objectMagic) + 1 + 4
@@ -56,9 +56,9 @@ func (r *Repo) salted(name string, salt uint32) string {
 	return r.nameOf(binary.LittleEndian.AppendUint32([]byte("salt "+name), salt))
 }
 
-// encodeObject returns an object of format 3, in buf if that is large enough.
-func encodeObject(buf, data []byte, salt uint32) []byte {
-	head := binary.LittleEndian.AppendUint32(append(append(buf[:0], objectMagic...), encodingZstd), salt)
+// encodeObject returns the encoded form of data, in buf if that is large enough.
+func encodeObject(buf, data []byte) []byte {
+	head := binary.LittleEndian.AppendUint32(append(append(buf[:0], objectMagic...), encodingZstd), 0)
 	if out := compressor().EncodeAll(data, head); len(out) < headerBytes+len(data) {
 		return out
 	}

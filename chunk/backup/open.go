@@ -41,20 +41,6 @@ func (p *Passphrase) of(ctx context.Context, repo string) (string, error) {
 // unless a passphrase is given: an attacker who controls the storage could otherwise cause the next
 // backup to be written unencrypted.
 func Open(ctx context.Context, b Bucket, create bool, p *Passphrase) (*Repo, error) {
-	return openOrInit(ctx, b, create, p, func() int { return CurrentFormat })
-}
-
-// OpenOlder is Open with create, but a new repository gets format 1.
-func OpenOlder(ctx context.Context, b Bucket, p *Passphrase) (*Repo, error) {
-	return OpenOrInit(ctx, b, p, func() int { return Version })
-}
-
-// OpenOrInit is Open with create, but a new repository gets the format that newFormat returns.
-func OpenOrInit(ctx context.Context, b Bucket, p *Passphrase, newFormat func() int) (*Repo, error) {
-	return openOrInit(ctx, b, true, p, newFormat)
-}
-
-func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, newFormat func() int) (*Repo, error) {
 	rec, err := findRecord(ctx, b)
 	given := p != nil && p.Text != ""
 	kind := status.Of(err)
@@ -71,7 +57,7 @@ func openOrInit(ctx context.Context, b Bucket, create bool, p *Passphrase, newFo
 		if given {
 			return nil, cmp.Or(checkEmpty(ctx, b), status.Errorf(status.NotFound, "%s is empty: run `cairn repo encrypt %s` to create an encrypted repository and print its recovery phrase", b, ids.ShellWord(b.String())))
 		}
-		r, initErr := Init(ctx, b, InitOptions{Format: newFormat()})
+		r, initErr := Init(ctx, b, InitOptions{})
 		if status.Of(initErr) != status.Exists {
 			return r, initErr
 		}
@@ -107,9 +93,7 @@ func openRecord(ctx context.Context, b Bucket, rec *record, p *Passphrase) (*Rep
 // newRepo returns the repository that a record describes. k is its key, if it is encrypted.
 func newRepo(b Bucket, rec *record, k key) *Repo {
 	if rec.encrypted() {
-		s := newEncryptedBucket(b, k)
-		s.randomNonces = rec.Version >= attemptFormat
-		b = s
+		b = newEncryptedBucket(b, k)
 	}
 	return &Repo{b: b, rec: *rec, unwritten: new(sync.Map)}
 }
@@ -127,13 +111,9 @@ func openWithoutRecord(ctx context.Context, b Bucket, recovery string, why error
 	if err != nil || len(l.all()) == 0 { // the key does not match the contents
 		return nil, why
 	}
-	sweeps, err := r.sweeps(ctx)
-	if err != nil {
-		return nil, err
-	}
 	if slices.ContainsFunc(l.all(), (*Index).packed) {
 		rec.upgrade(packedFormat)
-	} else if len(sweeps) > 0 || slices.ContainsFunc(l.all(), func(x *Index) bool { return x.Attempt > 0 }) {
+	} else if slices.ContainsFunc(l.all(), func(x *Index) bool { return x.Attempt > 0 }) {
 		rec.upgrade(attemptFormat)
 	}
 	r = newRepo(b, rec, k)

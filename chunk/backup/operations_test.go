@@ -26,26 +26,26 @@ func ok(t *testing.T, err error) {
 	}
 }
 
-// backUp makes a backup of volume db.
+// backUp makes a backup of volume db, without an order. In an old format, it stands for an earlier release.
 func backUp(t *testing.T, r *Repo, d *disk, id string, base *Index) *Index {
 	t.Helper()
 	x := &Index{Volume: "db", ID: id, SizeBytes: uint64(len(d.data))}
-	ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, base, d.dirty, d, func(int64) {})))
+	if r.Format() < CurrentFormat {
+		putLoose(t, r, x, d.data)
+		takeInventory(t, r)
+	} else {
+		ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, base, d.dirty, d, func(int64) {})))
+	}
 	d.dirty = Dirty{}
 	return x
 }
 
+// newRepoIn returns a repository with an inventory, so that sweeps free the backups of backUp.
 func newRepoIn(t *testing.T, b Bucket, passphrase string) *Repo {
 	t.Helper()
 	r, err := Init(t.Context(), b, InitOptions{Passphrase: passphrase})
 	ok(t, err)
-	return r
-}
-
-func newLooseRepoIn(t *testing.T, b Bucket, passphrase string) *Repo {
-	t.Helper()
-	r, err := Init(t.Context(), b, InitOptions{Passphrase: passphrase, Format: attemptFormat})
-	ok(t, err)
+	takeInventory(t, r)
 	return r
 }
 
@@ -67,13 +67,18 @@ func (m *memory) countData() (n int) {
 	return n
 }
 
+func withSalt(object []byte, salt byte) []byte {
+	object[len(objectMagic)+1] = salt
+	return object
+}
+
 // Objects are compressed if that helps. No flipped bit changes their content unnoticed, and an old
 // object may begin like a new one.
 func TestObjectEncoding(t *testing.T) {
 	r, noise := &Repo{b: newMemory()}, make([]byte, 300)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
 	for most, data := range map[int][]byte{100: bytes.Repeat([]byte("text "), 200), len(noise) + headerBytes: noise} {
-		raw, name := encodeObject(nil, data, 2), r.salted(r.nameOf(data), 2)
+		raw, name := withSalt(encodeObject(nil, data), 2), r.salted(r.nameOf(data), 2)
 		if got, err := r.decodeObject(name, raw, nil); err != nil || !bytes.Equal(got, data) || len(raw) > most {
 			t.Fatalf("%d bytes are stored in %d: %v", len(data), len(raw), err)
 		}
@@ -90,47 +95,18 @@ func TestObjectEncoding(t *testing.T) {
 	}
 }
 
-// Writing a piece again repairs it, and never repeats a nonce.
+// A backup with Rewrite shares nothing with its base, and never repeats a nonce.
 func TestRewrite(t *testing.T) {
-	b := newMemory()
-	r := newLooseRepoIn(t, b, "secret")
-	first := backUpText(t, r, "1", "one")
-	before := maps.Clone(b.objects)
-	for name := range b.objects {
-		if strings.HasPrefix(name, dataDir) {
-			b.objects[name] = []byte("damaged")
-		}
-	}
+	b, d := newMemory(), noisyDisk(4096)
+	r := newRepoIn(t, b, "secret")
+	first := backUp(t, r, d, "1", nil)
+	old := firstPiece(t, r, first).path()
+	nonce := b.objects[old][:12]
+	b.objects[old] = []byte("damaged")
 	x := &Index{Volume: "db", ID: "2", SizeBytes: 4096, Rewrite: true}
-	ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, first, Dirty{}, bytes.NewReader(append([]byte("one"), zeros[3:4096]...)), func(int64) {})))
-	if !bytes.HasPrefix(restored(t, r, first), []byte("one")) {
-		t.Error("the first backup has changed")
-	}
-	for name, was := range before {
-		if strings.HasPrefix(name, dataDir) && bytes.Equal(was[:12], b.objects[name][:12]) {
-			t.Errorf("%s has the same nonce twice", name)
-		}
-	}
-}
-
-func TestAFullBackupRepairsTheObjectsThatItShares(t *testing.T) {
-	for _, passphrase := range []string{"", "secret"} {
-		b := newMemory()
-		r := newLooseRepoIn(t, b, passphrase)
-		first := backUpText(t, r, "1", "one")
-		if x := backUpText(t, r, "2", "one"); x.Written > 0 {
-			t.Errorf("%d intact bytes were written again", x.Written)
-		}
-		for name := range b.objects {
-			if strings.HasPrefix(name, dataDir) {
-				b.objects[name] = []byte("damaged")
-			}
-		}
-		for _, x := range []*Index{backUpText(t, r, "3", "one"), first} {
-			if !bytes.HasPrefix(restored(t, r, x), []byte("one")) {
-				t.Errorf("backup %s has other data", x.Name())
-			}
-		}
+	ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, first, Dirty{}, d, func(int64) {})))
+	if mustHold(t, r, x, d.data); bytes.HasPrefix(b.objects[firstPiece(t, r, x).path()], nonce) {
+		t.Error("the piece has the same nonce twice")
 	}
 }
 
@@ -144,13 +120,14 @@ func (b badSectors) Get(ctx context.Context, name string) ([]byte, error) {
 	return b.Bucket.Get(ctx, name)
 }
 
-func TestAFullBackupReplacesUnreadableObjects(t *testing.T) {
-	r := newLooseRepoIn(t, newMemory(), "")
-	backUpText(t, r, "1", "one")
-	r.b = badSectors{r.b}
-	if x := backUpText(t, r, "2", "one"); x.Written == 0 {
-		t.Error("the unreadable piece was not written again")
-	}
+func TestUnreadableDataIsDamage(t *testing.T) {
+	looseAndPacked(t, func(t *testing.T, format int) {
+		r := newRepoOfFormat(t, newMemory(), format, "")
+		backUpText(t, r, "1", "one")
+		r.b = badSectors{r.b}
+		verifyAll(t, r)
+		mustBeDamaged(t, r, "db@1")
+	})
 }
 
 // slowDisk takes a second for each piece, and fails after a number of them.
@@ -417,7 +394,7 @@ func TestImmutableBackups(t *testing.T) {
 	for n := 1; n <= 12; n++ {
 		b.Time = b.Time.Add(day)
 		d.write(ChunkBytes, []byte{byte(n)})
-		if x = backUp(t, r, d, fmt.Sprint(n), x); locks != n/10*2 { // a piece and a list
+		if x = backUp(t, r, d, fmt.Sprint(n), x); locks != n/10*2 { // two packs
 			t.Fatalf("after %d days, %d locks were extended", n, locks)
 		}
 	}
@@ -449,7 +426,7 @@ func TestTwoFirstBackups(t *testing.T) {
 	b.other = func() { newRepoIn(t, b.memory, "") }
 	r, err := Open(t.Context(), b, true, nil)
 	ok(t, err)
-	delete(b.objects, formatName)
+	clear(b.objects)
 	newRepoIn(t, b.memory, "") // a third one has found it empty too
 	backUpText(t, r, "1", "one")
 }
@@ -463,7 +440,7 @@ func FuzzObject(f *testing.F) {
 			t.Errorf("under another name: %v", err)
 		}
 		if len(raw) <= PieceBytes {
-			if got, err := r.decodeObject(r.salted(r.nameOf(raw), 1), encodeObject(nil, raw, 1), nil); err != nil || !bytes.Equal(got, raw) {
+			if got, err := r.decodeObject(r.salted(r.nameOf(raw), 1), withSalt(encodeObject(nil, raw), 1), nil); err != nil || !bytes.Equal(got, raw) {
 				t.Errorf("%x is read as %x, %v", raw, got, err)
 			}
 		}
@@ -473,25 +450,17 @@ func FuzzObject(f *testing.F) {
 	})
 }
 
-// Another backup keeps all of a deleted base but one chunk, which a sample does not reach.
 func TestDeletedBaseIsNotShared(t *testing.T) {
-	_, r, _ := watched(t, InitOptions{Format: attemptFormat}, nil)
-	from, all := snapshot{}, Dirty{}
-	for c := range uint32(2 * sampledChunks) {
-		from[uint64(c)*ChunkBytes], all[c] = byte(1+c), 1
-	}
-	create := func(id string, base *Index, dirty Dirty) *Index {
-		x := &Index{Volume: "db", ID: id, SizeBytes: 2 * sampledChunks * ChunkBytes}
-		ok(t, errors.Join(r.Begin(t.Context(), x), r.Create(t.Context(), x, base, dirty, from, func(int64) {})))
-		return x
-	}
-	base := create("1", nil, all)
-	delete(all, 1)
-	create("2", nil, all)
+	r, d := newRepoIn(t, newMemory(), ""), twoPieces()
+	base := backUp(t, r, d, "1", nil)
 	_, err := removeLocked(t, r, base.Name())
 	ok(t, err)
-	to := snapshot{}
-	if ok(t, r.Restore(t.Context(), create("3", base, nil), nil, to, nil)); !maps.Equal(to, from) {
-		t.Errorf("the backup holds %v", to)
+	mustHold(t, r, backUp(t, r, d, "2", base), d.data)
+}
+
+func namesOf(xs []*Index) (names []string) {
+	for _, x := range xs {
+		names = append(names, x.Name())
 	}
+	return names
 }

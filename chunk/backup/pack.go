@@ -17,7 +17,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A pack is a sequence of pieces and lists, each encoded and encrypted like an object of format 3.
+// A pack is a sequence of pieces and lists, each encoded (object.go) and encrypted singly.
 // Its name is VOLUME-BACKUP-ATTEMPT-RANDOM-NUMBER, where the first two are hashes. The number has a leading
 // zero if the backup has an order.
 const (
@@ -40,6 +40,8 @@ func packPath(name string) string {
 func (r *Repo) backupTag(x *Index) string {
 	return (r.nameOf([]byte("volume " + x.Volume))[:volumeTagLength] + "-" + r.nameOf([]byte("backup "+x.Name())))[:backupTagLength]
 }
+
+func isTag(text string) bool { return packName.MatchString(text + "-1-aaaaaaaaaaaa-0") }
 
 // writerOf returns the tag and the attempt of the backup that wrote a pack.
 func writerOf(pack string) (tag string, attempt uint64) {
@@ -196,7 +198,7 @@ func (p piece) fitsPack() bool {
 
 // appendPiece appends the stored form of a piece or a list to out.
 func (r *Repo) appendPiece(out, scratch []byte, name string, data []byte) []byte {
-	object := encodeObject(scratch, data, 0)
+	object := encodeObject(scratch, data)
 	if s, ok := r.b.(*encryptedBucket); ok {
 		object = s.seal(out[len(out):], objectPath(name), object)
 	}

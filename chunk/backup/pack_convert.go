@@ -1,4 +1,4 @@
-// This file encrypts backups of format 4: each is backed up again, with its predecessor as the base.
+// This file encrypts backups of any format: each is backed up again, with its predecessor as the base.
 
 package backup
 
@@ -25,18 +25,14 @@ func (c *Conversion) newPackConversion(ctx context.Context, step func(int64)) (*
 	return p, err
 }
 
-// convert gives y the encrypted chunks of x. An incomplete backup loses its progress.
+// convert gives y the encrypted chunks of the complete backup x.
 func (p *packConversion) convert(ctx context.Context, x, y *Index) (err error) {
 	defer p.step(x.Bytes())
-	if x.Left != nil {
-		y.takeProgress(&Index{})
-		return nil
-	}
 	if p.plain == nil || p.plain.Volume != x.Volume {
 		p.plain, p.encrypted = &Index{}, &Index{}
 	}
 	defer func() { p.plain, p.encrypted = x, y }()
-	if was := p.done[x.Name()]; was != nil && was.Damage == "" && was.Attempt == x.Attempt && x.sameSource(was) {
+	if was := p.done[x.Name()]; was != nil && was.Damage == "" && was.Attempt == x.Attempt && y.sameSource(was) {
 		if missing, err := p.Encrypted.missingPacks(ctx, was.packs()); err != nil || len(missing) == 0 {
 			y.Chunks = was.Chunks
 			return err

@@ -17,7 +17,9 @@ const maxSaveInterval = time.Minute
 
 // packedCopy is the part of a chunk that one round reads.
 type packedCopy struct {
-	chunkCopy
+	chunk    uint32
+	pieces   uint64
+	list     string // the chunk's new value in the index
 	old, ref chunkRef
 	stale    map[string]bool // packs whose pieces are written again
 	load     func() error    // fills slots from the old list, once
@@ -58,13 +60,13 @@ func (b *backupRun) packRound(ctx context.Context) error {
 	}
 	for _, cc := range copies {
 		cc.resolve(w.sizes)
-		x.recordCopy(&cc.chunkCopy)
+		x.recordCopy(cc)
 	}
 	return nil
 }
 
 func (b *backupRun) newPackedCopy(ctx context.Context, c uint32) *packedCopy {
-	cc := &packedCopy{chunkCopy: chunkCopy{chunk: c}, old: b.x.ref(c)}
+	cc := &packedCopy{chunk: c, old: b.x.ref(c)}
 	cc.stale = cc.old.stalePacks(b.sparse)
 	cc.changed = cc.stale[cc.old.list().pack]
 	cc.load = sync.OnceValue(func() error {

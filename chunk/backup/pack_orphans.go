@@ -16,18 +16,18 @@ import (
 // means depends on its backup:
 //
 //   - It had an order, which the pack's name shows. Then it is lost, and a sweep deletes nothing.
-//   - It had none, and may be lost or deleted. Unless other backups use all such packs, a sweep keeps every pack of
-//     a backup without an order, because the lost one may share them.
+//   - It had none, and may be lost or deleted. A sweep keeps the data that it may share: see toDelete.
 //
-// Abandon declares that those backups are deleted. A backup with an order always has a pack of its own.
+// Abandon declares that those backups are deleted. Each backup of this release that has data has a pack of its own.
 
-// deletedDir has an empty file for the tag of each deleted backup, for as long as one of its packs exists.
+// deletedDir has an empty file for the tag of each deleted backup, for as long as one of its packs exists or
+// the inventory lists it.
 const deletedDir = "deleted/"
 
 // isOrdered reports whether the backup that wrote a pack had an order. Then its number has a leading zero.
 func isOrdered(pack string) bool {
 	number := pack[strings.LastIndex(pack, "-")+1:]
-	return len(number) > 1 && number[0] == '0'
+	return len(pack) > backupTagLength && len(number) > 1 && number[0] == '0'
 }
 
 // ownsPack reports whether a backup uses a pack that it has written.
@@ -43,7 +43,7 @@ func (r *Repo) ownsPack(x *Index) bool {
 
 // needsOwnPack reports whether a backup, as of an unchanged volume, has data but would leave no orphan.
 func (r *Repo) needsOwnPack(x *Index) bool {
-	return x.packed() && x.Order != 0 && len(x.Chunks) > 0 && !r.ownsPack(x)
+	return len(x.Chunks) > 0 && !r.ownsPack(x)
 }
 
 // ownPackRound writes the list of the backup's first chunk again.
@@ -67,9 +67,6 @@ func (b *backupRun) ownPackRound(ctx context.Context) error {
 
 // recordDeletion precedes the removal of a backup's last file.
 func (r *Repo) recordDeletion(ctx context.Context, f indexFile) error {
-	if r.Format() < packedFormat {
-		return nil
-	}
 	return r.putEmpty(ctx, deletedDir+r.tagOf(f))
 }
 
@@ -78,7 +75,7 @@ func (r *Repo) tagOf(f indexFile) string { return r.backupTag(&Index{Volume: f.v
 // deletions returns the tags that have a record.
 func (r *Repo) deletions(ctx context.Context) (tags []string, err error) {
 	err = r.listNames(ctx, deletedDir, func(path string) error {
-		if tag := path[len(deletedDir):]; packName.MatchString(tag + "-1-aaaaaaaaaaaa-0") { // other files are not cairn's
+		if tag := path[len(deletedDir):]; isTag(tag) { // other files are not cairn's
 			tags = append(tags, tag)
 		}
 		return nil
@@ -86,9 +83,9 @@ func (r *Repo) deletions(ctx context.Context) (tags []string, err error) {
 	return tags, err
 }
 
-// orphans returns those among some packs of a volume, or of any volumes, which the caller has listed before. A
-// listing can miss a file that is being replaced, and another sweep removes a record after the packs. So it looks
-// twice, and then for the packs. It passes the tag of each backup that exists to each.
+// orphans returns those among some packs of a volume, or of any volumes, which the caller has listed before. Tags from
+// the inventory may stand among them. A listing can miss a file that is being replaced, and another sweep removes a
+// record after the packs. So it looks twice, and then for the packs. It passes the tag of each backup that exists to each.
 func (r *Repo) orphans(ctx context.Context, volume string, packs []string, each func(tag string)) ([]string, error) {
 	left := map[string]packUse{}
 	for _, name := range packs {
@@ -114,7 +111,9 @@ func (r *Repo) orphans(ctx context.Context, volume string, packs []string, each 
 			return known
 		})
 	}
-	swept, err := r.missingPacks(ctx, left)
+	listed := maps.Clone(left)
+	maps.DeleteFunc(listed, func(name string, _ packUse) bool { return len(name) == backupTagLength })
+	swept, err := r.missingPacks(ctx, listed)
 	for _, name := range swept {
 		delete(left, name)
 	}
@@ -146,16 +145,25 @@ func (r *Repo) orphansOf(ctx context.Context, volume string, wanted func(pack st
 	return packs, err
 }
 
+// lostPacks is orphansOf, except during a conversion, when the packs may be those of the other repository.
+func (r *Repo) lostPacks(ctx context.Context, volume string, wanted func(pack string) bool) ([]string, error) {
+	lost, err := r.orphansOf(ctx, volume, wanted)
+	if err != nil || len(lost) == 0 {
+		return nil, err
+	}
+	if converting, err := r.raw().Has(ctx, nextName); err != nil || converting {
+		return nil, err
+	}
+	return lost, nil
+}
+
 // CheckNoneLost fails with status.Corrupt if only the data is left of a backup of a volume, or of any volume.
 func (r *Repo) CheckNoneLost(ctx context.Context, volume string) error {
-	lost, err := r.orphansOf(ctx, volume, isOrdered)
-	if err != nil || len(lost) == 0 {
-		return err
+	lost, err := r.lostPacks(ctx, volume, isOrdered)
+	if len(lost) > 0 {
+		return r.errLost(lost[0])
 	}
-	if converting, err := r.raw().Has(ctx, nextName); err != nil || converting { // the packs may be those of the other repository
-		return err
-	}
-	return r.errLost(lost[0])
+	return err
 }
 
 func (r *Repo) errLost(pack string) error {
@@ -163,44 +171,17 @@ func (r *Repo) errLost(pack string) error {
 		"complete; if it is, give that backup up with `cairn repo sweep REPO --abandon`, by the repository's name if it is registered", r.b, packPath(pack))
 }
 
-// abandonOrphans records the backups of all orphans as deleted, and returns their number. Storage that is
-// too full for that loses the unused ones at once.
-func (r *Repo) abandonOrphans(ctx context.Context) (int, error) {
-	tags, err := r.orphansOf(ctx, "", func(string) bool { return true })
-	for i, name := range tags {
-		tags[i] = name[:backupTagLength]
-	}
-	tags = slices.Compact(tags)
-	record := func() (err error) {
-		for _, tag := range tags {
-			if err == nil {
-				err = r.putEmpty(ctx, deletedDir+tag)
-			}
-		}
-		return err
-	}
-	if err != nil {
-		return 0, err
-	}
-	if err = record(); isFull(err) {
-		if _, err = r.sweep(ctx, SweepOptions{deleted: tags}); err == nil {
-			err = record()
-		}
-	}
-	return len(tags), err
-}
-
-// findOrphans follows mark. A backup that mark has not seen may have returned since, and even have passed its packs
-// on before it was deleted. So mark runs again after any news of such a backup.
+// findOrphans follows mark, and also returns the tags of the missing backups of the inventory. A backup that mark has
+// not seen may have returned since, and even have passed its packs on before it was deleted. So mark runs
+// again after any news of such a backup.
 func (p *packSweep) findOrphans(ctx context.Context) ([]string, error) {
 	settled := map[string]bool{} // packs of deleted backups
 	for range maxPasses {
-		var suspects []string
-		for name, needed := range p.needed {
-			if (!needed || isOrdered(name)) && !p.seen[name[:backupTagLength]] && !settled[name] {
-				suspects = append(suspects, name)
-			}
+		suspects := slices.Collect(maps.Keys(p.needed))
+		if p.inventory != nil {
+			suspects = append(suspects, p.inventory.Tags...)
 		}
+		suspects = slices.DeleteFunc(suspects, func(name string) bool { return p.seen[name[:backupTagLength]] || settled[name] })
 		exists := map[string]bool{}
 		orphans, err := p.r.orphans(ctx, "", suspects, func(tag string) { exists[tag] = true })
 		if err != nil || len(orphans) == len(suspects) {
@@ -217,23 +198,32 @@ func (p *packSweep) findOrphans(ctx context.Context) ([]string, error) {
 	return nil, status.Errorf(status.Unavailable, "indexes keep vanishing from %s and returning: check its storage", p.r.b)
 }
 
-// toDelete returns the sorted paths of the packs that no backup needs, not even one without an index.
-func (p *packSweep) toDelete(ctx context.Context) ([]string, error) {
+// toDelete returns the sorted paths of the packs that no backup needs, not even one without an index, and whether
+// a backup without an order may be missing. That is so in every repository until its first inventory, and keeps only
+// the data without an order. Afterwards it is a sign of a loss, and keeps everything.
+func (p *packSweep) toDelete(ctx context.Context) (paths []string, doubt bool, err error) {
 	orphans, err := p.findOrphans(ctx)
-	unneeded := p.unneeded()
-	if err != nil || len(orphans) == 0 {
-		return unneeded, err
+	if err == nil && p.outdated && p.inventory != nil { // the next sweep may not see that backup
+		p.inventory, err = nil, p.r.remove(ctx, inventoryName)
+	}
+	if err != nil {
+		return nil, false, err
 	}
 	if i := slices.IndexFunc(orphans, isOrdered); i >= 0 {
-		return nil, p.r.errLost(orphans[i])
+		return nil, false, p.r.errLost(orphans[i])
 	}
-	all := len(unneeded)
-	unneeded = slices.DeleteFunc(unneeded, func(path string) bool { return !isOrdered(packAt(path)) })
-	p.Doubtful = all - len(unneeded)
-	return unneeded, nil
+	paths = p.unneeded()
+	all := len(paths)
+	if p.inventory == nil {
+		paths = slices.DeleteFunc(paths, isUnordered)
+	} else if len(orphans) > 0 {
+		paths = nil
+	}
+	p.Doubtful = all - len(paths)
+	return paths, p.inventory == nil || len(orphans) > 0, nil
 }
 
-// removeDeletions removes those of the records whose packs are gone. They were listed before the packs.
+// removeDeletions removes those of the records that nothing needs any more. They were listed before the packs.
 func (p *packSweep) removeDeletions(ctx context.Context, tags, freed []string) error {
 	inUse := map[string]bool{}
 	for name := range p.needed {
@@ -242,7 +232,7 @@ func (p *packSweep) removeDeletions(ctx context.Context, tags, freed []string) e
 		}
 	}
 	for _, tag := range tags {
-		if p.alive(); !inUse[tag] {
+		if p.alive(); !inUse[tag] && !p.inventory.has(tag) {
 			if err := p.r.remove(ctx, deletedDir+tag); err != nil {
 				return err
 			}

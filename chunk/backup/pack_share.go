@@ -1,4 +1,4 @@
-// This file lets a backup of format 4 share the packs of another, while sweeps are running.
+// This file lets a backup share the packs of another, while sweeps are running.
 
 package backup
 
@@ -81,7 +81,7 @@ func (b *backupRun) unfinishedSource(ctx context.Context, complete *Index) (sour
 		}
 	}
 	for _, u := range slices.SortedFunc(slices.Values(l.Running), ByOrder) {
-		if u.packed() && u.hasProgress() && u.Left != nil && u.Left.From == nameOrNone(complete) && len(u.Chunks) > 0 && (u.Rewrite || !b.x.Rewrite) {
+		if u.packed() && u.hasProgress() && u.Left.From == nameOrNone(complete) && len(u.Chunks) > 0 && (u.Rewrite || !b.x.Rewrite) {
 			source = u
 		}
 	}

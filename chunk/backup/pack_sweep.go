@@ -29,11 +29,18 @@ type packSweep struct {
 	read    map[indexFile]bool // complete backups
 	seen    map[string]bool    // the tags of the backups that were read, or deleted before the sweep
 
-	loose, writingLoose bool // the repository has data of an older format, or a running backup of one
+	outdated bool // the inventory overlooks a backup
+	loose    looseSweep
 }
 
-func (s *sweepRun) sweepPacks(ctx context.Context) error {
-	p := &packSweep{sweepRun: s, needed: map[string]bool{}, absent: map[string]packUse{}, writers: map[string]uint64{}, read: map[indexFile]bool{}, seen: map[string]bool{}}
+func (s *sweepRun) sweepPacks(ctx context.Context) (err error) {
+	p := &packSweep{sweepRun: s, needed: map[string]bool{}, absent: map[string]packUse{}, writers: map[string]uint64{}, read: map[indexFile]bool{}, seen: map[string]bool{},
+		loose: looseSweep{listed: objectSet{}}}
+	if s.inventory == nil {
+		if s.inventory, err = s.r.getInventory(ctx); err != nil {
+			return err
+		}
+	}
 	deletions, err := s.r.deletions(ctx)
 	if err != nil {
 		return err
@@ -44,8 +51,8 @@ func (s *sweepRun) sweepPacks(ctx context.Context) error {
 	err = s.listData(ctx, func(path string) {
 		if name := packAt(path); name != "" {
 			p.needed[name] = false
-		} else if dataPath.MatchString(path) {
-			p.loose = true
+		} else if isLoose(path) {
+			p.loose.listed[objectKey(path[len(dataDir)+3:])] = struct{}{}
 		}
 	})
 	if err != nil {
@@ -54,7 +61,7 @@ func (s *sweepRun) sweepPacks(ctx context.Context) error {
 	if err := p.mark(ctx); err != nil {
 		return errUndetermined(err)
 	}
-	unneeded, err := p.toDelete(ctx)
+	unneeded, doubt, err := p.toDelete(ctx)
 	if err != nil {
 		return errUndetermined(err)
 	}
@@ -68,10 +75,10 @@ func (s *sweepRun) sweepPacks(ctx context.Context) error {
 	if err := s.deleteFiles(ctx, unneeded); err != nil {
 		return err
 	}
-	if err := p.removeDeletions(ctx, deletions, unneeded); err != nil || !p.loose || p.writingLoose {
+	if err := p.removeDeletions(ctx, deletions, unneeded); err != nil {
 		return err
 	}
-	return s.deleteUnreferenced(ctx) // no new backup uses them
+	return p.sweepLoose(ctx, doubt)
 }
 
 func (p *packSweep) mark(ctx context.Context) error {
@@ -79,7 +86,10 @@ func (p *packSweep) mark(ctx context.Context) error {
 		if pass == maxPasses {
 			return status.Errorf(status.Unavailable, "backups keep being deleted from %s while they are read: try again", p.r.b)
 		}
-		l, err := p.r.scanWith(ctx, "", func(f indexFile) bool { return !p.read[f] }, p.keep)
+		l, err := p.r.scanWith(ctx, "", func(f indexFile) bool { return !p.read[f] }, func(x *Index) {
+			p.outdated = p.outdated || p.r.overlooks(p.inventory, x)
+			p.keep(x)
+		})
 		if err == nil && (pass == 0 || len(l.Damaged) > 0) {
 			err = p.r.checkNoneOverlooked(ctx, l)
 		}
@@ -118,7 +128,10 @@ func (p *packSweep) keep(x *Index) {
 				p.absent[name] = use
 			}
 		}
-		x.Chunks, p.loose = nil, p.loose || !x.packed()
+		if !x.packed() {
+			p.loose.users = append(p.loose.users, new(*x))
+		}
+		x.Chunks = nil
 	})
 }
 
@@ -138,7 +151,9 @@ func (p *packSweep) note(l Listing) {
 		} else if !seen {
 			p.writers[tag] = x.Attempt
 		}
-		p.writingLoose = p.writingLoose || !x.packed() && (x.Task != 0 || !p.exclusive)
+		if !x.packed() && (x.Task != 0 || !p.exclusive) && !slices.Contains(p.Incomplete, x.Name()) {
+			p.Incomplete = append(p.Incomplete, x.Name())
+		}
 	}
 }
 

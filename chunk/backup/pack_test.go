@@ -27,6 +27,7 @@ func watched(t *testing.T, o InitOptions, before func(what, name string) error) 
 	s = NewMemStorage(o.Lock != 0, time.Now())
 	other, err := Init(t.Context(), s.Direct(), o)
 	ok(t, err)
+	takeInventory(t, other)
 	other.Simulate(func() time.Time { return s.Time }, new(Repo).randomName)
 	r = new(*other)
 	r.b = &MemBucket{s, func(what, name string, do func() error) error {
@@ -143,11 +144,11 @@ func TestBackupReusesAnUnfinishedOrSimilarOne(t *testing.T) {
 }
 
 // atEveryRequest calls test repeatedly. Its function meddle is to run before a later request of r each time.
-func atEveryRequest(t *testing.T, format int, test func(r, other *Repo, s *MemStorage, meddle *func())) {
+func atEveryRequest(t *testing.T, test func(r, other *Repo, s *MemStorage, meddle *func())) {
 	for at, left := 0, -1; left < 0; at++ {
 		var meddle func()
 		left = at
-		r, other, s := watched(t, InitOptions{Format: format}, func(_, _ string) error {
+		r, other, s := watched(t, InitOptions{}, func(_, _ string) error {
 			if left--; left == -1 {
 				meddle()
 			}
@@ -167,9 +168,9 @@ func twoPieces() *disk {
 
 func TestSweepKeepsPacksWhoseReferenceMoves(t *testing.T) {
 	ctx := t.Context()
-	atEveryRequest(t, packedFormat, func(r, other *Repo, _ *MemStorage, meddle *func()) {
+	atEveryRequest(t, func(r, other *Repo, _ *MemStorage, meddle *func()) {
 		d := twoPieces()
-		x := backUp(t, other, d, "1", backUp(t, other, d, "0", nil))
+		x := putUnchanged(t, other, backUp(t, other, d, "0", nil), "1")
 		ok(t, other.Expire(ctx, "db@0")) // only references keep the packs of a deleted backup
 		*meddle = func() {
 			x = backUp(t, other, d, "2", x)
@@ -184,7 +185,7 @@ func TestSweepKeepsPacksWhoseReferenceMoves(t *testing.T) {
 // The sweep decides at one request of the backup, and its deletions arrive when that is complete.
 func TestBackupClaimsThePacksOfItsBase(t *testing.T) {
 	ctx := t.Context()
-	atEveryRequest(t, packedFormat, func(r, other *Repo, s *MemStorage, meddle *func()) {
+	atEveryRequest(t, func(r, other *Repo, s *MemStorage, meddle *func()) {
 		d, sweeper := twoPieces(), new(*other)
 		base := backUp(t, other, d, "1", nil)
 		var late []func() error
@@ -222,7 +223,8 @@ func TestSweepReadsEachIndexOnceAndNoList(t *testing.T) {
 
 func TestRestoreOverOtherData(t *testing.T) {
 	looseAndPacked(t, func(t *testing.T, format int) {
-		_, r, _ := watched(t, InitOptions{Format: format}, nil)
+		r := newRepoOfFormat(t, newMemory(), format, "")
+		r.Simulate(time.Now, new(Repo).randomName) // one write at a time
 		d := &disk{data: make([]byte, 6<<20+512), dirty: Dirty{}}
 		d.write(0, noise(0, 3<<20))
 		x, want := backUp(t, r, d, "1", nil), bytes.Clone(d.data)

@@ -44,6 +44,7 @@ func mustBeCorrupt(t *testing.T, what string, err error, want string) {
 func TestMissingIndexIsNotADeletion(t *testing.T) {
 	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
 		ctx := t.Context()
+		ok(t, r.Upgrade(ctx))
 		backUpAs(t, r, &Index{ID: "1"}, "one")
 		x := backUpAs(t, r, &Index{ID: "2"}, "two")
 		index, _, _ := r.Traces(x)
@@ -99,6 +100,7 @@ func TestPacksProveALostBackup(t *testing.T) {
 // Release 1.2.0 writes no receipts, and deletes a backup by removing its index.
 func TestSweepKeepsWhatAnEarlierReleaseMayHaveDeleted(t *testing.T) {
 	r, ctx := repoInTempDir(t), t.Context()
+	ok(t, r.remove(ctx, inventoryName))
 	backUpText(t, r, "1", "one")
 	index, _, _ := r.Traces(backUpText(t, r, "2", "two"))
 	hide(t, r.String(), index)

@@ -22,7 +22,7 @@ func (r *Repo) Adopt(ctx context.Context, x *Index, name string) error {
 	if err := r.Begin(ctx, x); err != nil {
 		return err
 	}
-	if old.packed() && old.hasProgress() { // loose objects are found by their content
+	if old.packed() && old.hasProgress() {
 		if err := r.newBackupRun(x, nil, nil, nil, func(int64) {}).takeOver(ctx, old.file(stateRunning), &old); err != nil && status.Of(err) != status.Corrupt {
 			return err
 		}

@@ -37,7 +37,7 @@ func TestFindOrdersBackupsByClusterTime(t *testing.T) {
 // A volume's backups are found after it is renamed, and an interrupted one moves to the new name.
 func TestRenamedVolumeFindsItsBackups(t *testing.T) {
 	ctx := context.Background()
-	r := &Repo{b: newMemory()}
+	r := newRepoIn(t, newMemory(), "")
 	put := func(where fileState, x Index) {
 		t.Helper()
 		x.Version = Version

@@ -15,6 +15,7 @@
 //	damaged/NAME/ID              the mark of a damaged backup
 //	receipts/NAME/ID@ORDER       the proof that a backup should exist
 //	deleted/TAG                  the record that a backup's packs may be freed
+//	inventory                    the backups from before there were receipts
 //	retired/…                    notes that volumes or VMs were deleted or demoted
 //	locks/ID                     a lock of a command, or the pin of a restore
 //
@@ -22,11 +23,12 @@
 // chunk that is not all zeros, and the list has the hashes of the chunk's pieces. Each index is
 // therefore self-contained, and unchanged data is shared between backups.
 //
-// Format 4 keeps pieces of 64 KiB in packs (pack*.go). The older formats have a loose object for each
-// MiB, named by its content (loose*.go). Format 1 is unencrypted, and format 2 is the same, encrypted: see
-// encryptedBucket and [Conversion]. In both, locks keep backups and removals apart. From format 3 on, there are
-// compression (object.go), attempts that need no lock (attempt.go), a sweep that runs while backups
-// do (sweep.go), documents (document.go) and immutability (immutable.go).
+// Backups are written in format 4, which keeps pieces of 64 KiB in packs (pack*.go). It has compression
+// (object.go), attempts that need no lock (attempt.go), a sweep that runs while backups do (sweep.go),
+// documents (document.go), immutability (immutable.go) and encryption (encryptedBucket and [Conversion]).
+//
+// Formats 1 to 3 have a loose object for each MiB, named by its content. Their backups are read, locked and
+// deleted (legacy*.go), also in a repository that has been upgraded. No new one is made.
 //
 // # Crash consistency
 //
@@ -56,7 +58,7 @@ const (
 	encryptedVersion = 2
 	attemptFormat    = 3 // this and later ones are encrypted or not
 	packedFormat     = 4
-	CurrentFormat    = packedFormat // the format of new repositories
+	CurrentFormat    = packedFormat // the only one that takes backups
 
 	packedIndexVersion = 2
 )
@@ -122,7 +124,7 @@ type Index struct {
 	Tiers    []string `json:"tiers,omitempty"`
 	VM       string   `json:"vm,omitempty"`
 	Parts    []string `json:"parts,omitempty"`       // the backups that a document describes, as VOLUME@ID
-	Rewrite  bool     `json:"rewrite,omitempty"`     // objects are written even if they exist
+	Rewrite  bool     `json:"rewrite,omitempty"`     // it shares no data with other backups
 	Stored   uint64   `json:"storedBytes,omitempty"` // size of the new pieces after compression
 
 	// Order sorts the backups of one name, whatever the clocks said; see Follow. It is 0 for as long as
@@ -139,13 +141,11 @@ type Index struct {
 	// LockedUntilUnix is the date until which the backup was made immutable. RenewLock may have
 	// extended it.
 	LockedUntilUnix int64 `json:"lockedUntilUnix,omitempty"`
-	// Avoids lists the sweeps that cannot delete any object of the backup.
-	Avoids []string `json:"avoids,omitempty"`
 	// Left is the work that remains. It is nil in a complete backup, and before Create has run.
 	Left *Work `json:"left,omitempty"`
 
-	// Similar names a backup, as VOLUME@ID, whose pieces are reused where they are equal. It counts only in
-	// format 4, and if there is no base.
+	// Similar names a backup, as VOLUME@ID, whose pieces are reused where they are equal. It counts only if
+	// there is no base.
 	Similar string `json:"-"`
 	// Damage says why a complete backup cannot be restored in full. It is empty unless damage was found.
 	Damage string `json:"-"`
@@ -267,7 +267,7 @@ func (r *Repo) putJSON(ctx context.Context, path string, v any, lockUntil int64)
 	raw = append(raw, '\n')
 	raw = append(raw, sumLine+r.nameOf(raw)+"\n"...)
 	size := int64(len(raw))
-	if r.Format() >= packedFormat && size > compressJSONFrom {
+	if r.Format() == packedFormat && size > compressJSONFrom {
 		if raw = compressor().EncodeAll(raw, nil); size > maxJSONBytes || len(raw) > maxIndexBytes-maxPieceOverhead {
 			return status.Errorf(status.TooBig, "the index %s would have %s, which is too large to be read: back the volume up with --full, or divide it", path, ids.FormatSize(uint64(size)))
 		}

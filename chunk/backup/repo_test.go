@@ -112,9 +112,7 @@ func restored(t *testing.T, r *Repo, x *Index) []byte {
 // Each backup of a disk that is written, grown, shrunk and zeroed restores to its content at the
 // time. Removing backups in any order leaves the others intact, and removing the last leaves no
 // data.
-func TestRestoreMatchesEveryBackup(t *testing.T) { looseAndPacked(t, testRestoreMatchesEveryBackup) }
-
-func testRestoreMatchesEveryBackup(t *testing.T, format int) {
+func TestRestoreMatchesEveryBackup(t *testing.T) {
 	ctx := context.Background()
 	seeds := uint64(3)
 	if testing.Short() {
@@ -123,13 +121,11 @@ func testRestoreMatchesEveryBackup(t *testing.T, format int) {
 	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		b := newMemory()
-		r, err := Init(ctx, b, InitOptions{Format: format})
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := newRepoIn(t, b, "")
 		d := &disk{data: make([]byte, 2*ChunkBytes+5*PieceBytes+8192), dirty: Dirty{}}
 		shows := map[string][]byte{}
 		var base *Index
+		var err error
 		for i := range 5 {
 			for range rng.IntN(6) {
 				buf := bytes.Repeat([]byte{byte(rng.IntN(4))}, 1+rng.IntN(2*PieceBytes))
@@ -185,9 +181,7 @@ func testRestoreMatchesEveryBackup(t *testing.T, format int) {
 
 // A backup that is killed at any operation resumes and restores correctly, and the previous backup
 // is intact at all times.
-func TestBackupKilledAtEveryStep(t *testing.T) { looseAndPacked(t, testBackupKilledAtEveryStep) }
-
-func testBackupKilledAtEveryStep(t *testing.T, format int) {
+func TestBackupKilledAtEveryStep(t *testing.T) {
 	ctx := context.Background()
 	step := 1
 	if testing.Short() {
@@ -195,10 +189,7 @@ func testBackupKilledAtEveryStep(t *testing.T, format int) {
 	}
 	for n := 0; ; n += step {
 		b := newMemory()
-		r, err := Init(ctx, b, InitOptions{Format: format})
-		if err != nil {
-			t.Fatal(err)
-		}
+		r := newRepoIn(t, b, "")
 		d := &disk{data: make([]byte, ChunkBytes+3*PieceBytes), dirty: Dirty{}}
 		backup := func(id string, base *Index) error {
 			x := &Index{Volume: "v", ID: id, SizeBytes: uint64(len(d.data))}
@@ -240,12 +231,8 @@ func testBackupKilledAtEveryStep(t *testing.T, format int) {
 		if !bytes.Equal(restored(t, r, base), first) {
 			t.Fatalf("killed at operation %d: the first backup shows something else", n)
 		}
-		running, err := r.Running(ctx, "v")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := r.Remove(ctx, nil); (err == nil) != (len(running) == 0 || format == packedFormat) {
-			t.Fatalf("killed at operation %d, %d running: removing says %v", n, len(running), err)
+		if _, err := r.Remove(ctx, nil); err != nil {
+			t.Fatalf("killed at operation %d: removing says %v", n, err)
 		}
 		if err := backup("2", base); err != nil {
 			t.Fatalf("killed at operation %d, gone on with: %v", n, err)
@@ -260,23 +247,22 @@ func testBackupKilledAtEveryStep(t *testing.T, format int) {
 // Each flipped bit, missing object and unknown version is reported by name, and no damaged data is
 // restored.
 func TestVerifyAndRestoreReportDamage(t *testing.T) {
+	looseAndPacked(t, testVerifyAndRestoreReportDamage)
+}
+
+func testVerifyAndRestoreReportDamage(t *testing.T, format int) {
 	ctx := context.Background()
 	dir, err := OpenDir(t.TempDir(), true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := Init(ctx, dir, InitOptions{Format: attemptFormat})
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newRepoOfFormat(t, dir, format, "")
 	d := &disk{data: make([]byte, 3*PieceBytes), dirty: Dirty{}}
 	d.write(PieceBytes, []byte("something that is long enough to be in the middle of the compressed piece: 0123456789 ABCDEFGHIJKLMNOPQRSTUVWXYZ"))
-	x := &Index{Volume: "v", ID: "1", SizeBytes: uint64(len(d.data))}
-	if err := errors.Join(r.Begin(ctx, x), r.Create(ctx, x, nil, d.dirty, d, func(int64) {})); err != nil {
-		t.Fatal(err)
-	}
+	x := backUp(t, r, d, "1", nil)
+	ok(t, r.remove(ctx, inventoryName)) // no restore needs it
 	var names []string
-	if err := dir.List(ctx, "", func(n string) error { names = append(names, n); return nil }); err != nil || len(names) != 4 {
+	if err := dir.List(ctx, "", func(n string) error { names = append(names, n); return nil }); err != nil || len(names) != 2+r.filesFor(1) {
 		t.Fatalf("objects %v, %v", names, err)
 	}
 	for _, n := range names {
@@ -393,11 +379,5 @@ func TestRestoreResumesAfterKill(t *testing.T) {
 	}
 	if wrote := 1000 - int(h.left.Load()); wrote != all-most+1 {
 		t.Fatalf("%d pieces were written then, of %d after %d", wrote, all, most)
-	}
-}
-
-func looseAndPacked(t *testing.T, test func(t *testing.T, format int)) {
-	for _, format := range []int{attemptFormat, packedFormat} {
-		t.Run(fmt.Sprint(format), func(t *testing.T) { test(t, format) })
 	}
 }

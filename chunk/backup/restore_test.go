@@ -69,18 +69,3 @@ func TestLimitedBackupAndRestore(t *testing.T) {
 		took("the resumed restore", 2*time.Second)
 	})
 }
-
-func TestUncompressedObjectSurvivesTheNextRead(t *testing.T) {
-	w := &objectWriter{r: repoInTempDir(t)}
-	var got [][]byte
-	for _, text := range []string{"one", "two"} {
-		name, _, err := w.put(t.Context(), []byte(text))
-		ok(t, err)
-		data, err := w.r.object(t.Context(), name, nil)
-		ok(t, err)
-		got = append(got, data)
-	}
-	if string(slices.Concat(got...)) != "onetwo" {
-		t.Errorf("%q", got)
-	}
-}

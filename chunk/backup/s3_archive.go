@@ -56,12 +56,3 @@ func (c *archiveCheck) found(ctx context.Context, step func()) bool {
 	}
 	return c.archived
 }
-
-// samplePiece chooses the piece of a chunk by which a backup of an older format checks its base. In S3 it is
-// random, for the same reason.
-func (r *Repo) samplePiece(pieces []piece) piece {
-	if _, ok := r.raw().(*S3); ok {
-		return pieces[rand.IntN(len(pieces))]
-	}
-	return pieces[len(pieces)/2]
-}

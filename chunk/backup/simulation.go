@@ -21,21 +21,16 @@ func (r *Repo) Simulate(now func() time.Time, random func() string) {
 // InitEncrypted creates a repository with a given key and no passphrase, which saves the time that
 // Init spends on deriving a key from one.
 func (s *MemStorage) InitEncrypted(ctx context.Context, master [16]byte) (*Repo, error) {
-	return s.InitEncryptedAs(ctx, master, CurrentFormat)
-}
-
-// InitEncryptedAs is InitEncrypted with a format.
-func (s *MemStorage) InitEncryptedAs(ctx context.Context, master [16]byte, format int) (*Repo, error) {
 	cost := argonCost
 	cost.Salt = make([]byte, 16)
 	rec := &record{Format: formatName, Version: encryptedVersion, Argon2: &cost, Key: make([]byte, 32), Check: key(master).derive("check")}
-	rec.upgrade(format)
+	rec.upgrade(CurrentFormat)
 	r := newRepo(s.Direct(), rec, master)
 	return r, r.putRecord(ctx)
 }
 
-// Files returns the names in the storage of everything that a complete backup needs, and the object
-// names of its pieces by offset.
+// Files returns the names in the storage of everything that a complete backup needs, and the
+// locations of its pieces by offset.
 func (r *Repo) Files(ctx context.Context, x *Index) (files []string, pieces map[uint64]string, err error) {
 	files, pieces = []string{formatName, r.stored(x.file(stateComplete).path())}, map[uint64]string{}
 	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
@@ -45,9 +40,7 @@ func (r *Repo) Files(ctx context.Context, x *Index) (files []string, pieces map[
 			return files, pieces, err
 		}
 		for _, p := range some {
-			if files, pieces[p.off] = append(files, p.path()), p.name; p.pack != "" {
-				pieces[p.off] = fmt.Sprintln(p.name, p.size, p.pack, p.at, p.stored)
-			}
+			files, pieces[p.off] = append(files, p.path()), fmt.Sprintln(p.name, p.size, p.pack, p.at, p.stored)
 		}
 	}
 	return files, pieces, nil
@@ -59,13 +52,12 @@ func (r *Repo) Traces(x *Index) (index, receiptName string, inPacks bool) {
 	return r.stored(x.file(stateComplete).path()), r.stored(receipt{x.Volume, x.ID, x.Order}.path()), x.packed() && len(x.Chunks) > 0
 }
 
-// ReadObject reads and verifies a piece that Files has named, and reports whether its name has a salt.
-func (r *Repo) ReadObject(ctx context.Context, name string) (data []byte, salted bool, err error) {
+// ReadPiece reads and verifies a piece that Files has located.
+func (r *Repo) ReadPiece(ctx context.Context, location string) (data []byte, err error) {
 	var p piece
-	if _, err := fmt.Sscan(name, &p.name, &p.size, &p.pack, &p.at, &p.stored); err == nil {
-		lost, err := r.fetch(ctx, []piece{p}, func(_ uint64, content []byte) error { data = bytes.Clone(content); return nil })
-		return data, false, cmp.Or(err, r.newDamage().add(lost))
+	if _, err := fmt.Sscan(location, &p.name, &p.size, &p.pack, &p.at, &p.stored); err != nil {
+		return nil, err
 	}
-	data, err = r.object(ctx, name, nil)
-	return data, err == nil && r.nameOf(data) != name, err
+	lost, err := r.fetch(ctx, []piece{p}, func(_ uint64, content []byte) error { data = bytes.Clone(content); return nil })
+	return data, cmp.Or(err, r.newDamage().add(lost))
 }

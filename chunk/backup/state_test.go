@@ -52,7 +52,7 @@ func TestDamageIsRecordedForAllThatShareIt(t *testing.T) {
 		d.write(PieceBytes-1, []byte("x"))
 		backUp(t, r, d, "3", second)
 		want, p := []string{"db@1", "db@2"}, firstPiece(t, r, first)
-		if r.Format() >= attemptFormat {
+		if r.Format() == CurrentFormat {
 			ok(t, r.PutDocument(ctx, &Index{Volume: "vm=web", ID: "2", Parts: []string{"db@2"}}, []byte("manifest")))
 			want = append(want, "vm=web@2")
 		}
@@ -86,11 +86,12 @@ func TestSweepNoticesMissingDataAndTheNextBackupIsWhole(t *testing.T) {
 		_, err := removeLocked(t, r)
 		ok(t, err)
 		mustBeDamaged(t, r, "db@1")
+		ok(t, r.Upgrade(t.Context()))
 		mustHold(t, r, backUp(t, r, d, "2", x), d.data)
 	})
 }
 
-// A stalled operation finds an expired backup's data gone, and records that after a new backup has written it again.
+// A stalled operation finds an expired backup's data gone, and records that after an earlier release has written it again.
 func TestObjectThatWasWrittenAgainIsNotDamage(t *testing.T) {
 	r := newLooseRepoIn(t, newMemory(), "")
 	x := backUpText(t, r, "1", "text")
@@ -112,16 +113,14 @@ func TestSweepNamesTheBackupWithAMissingList(t *testing.T) {
 }
 
 func TestBackupThatRunsDuringAVerificationIsWholeOrMarked(t *testing.T) {
-	looseAndPacked(t, func(t *testing.T, format int) {
-		atEveryRequest(t, format, func(r, other *Repo, _ *MemStorage, meddle *func()) {
-			d := twoPieces()
-			base := backUp(t, other, d, "1", nil)
-			*meddle = func() { flipBit(t, other, firstPiece(t, other, base)); verifyAll(t, other) }
-			x, err := other.Find(t.Context(), backUp(t, r, d, "2", base).Name())
-			if ok(t, err); x.Damage == "" {
-				mustHold(t, other, x, d.data)
-			}
-		})
+	atEveryRequest(t, func(r, other *Repo, _ *MemStorage, meddle *func()) {
+		d := twoPieces()
+		base := backUp(t, other, d, "1", nil)
+		*meddle = func() { flipBit(t, other, firstPiece(t, other, base)); verifyAll(t, other) }
+		x, err := other.Find(t.Context(), backUp(t, r, d, "2", base).Name())
+		if ok(t, err); x.Damage == "" {
+			mustHold(t, other, x, d.data)
+		}
 	})
 }
 
@@ -184,14 +183,16 @@ func TestEmptiedVersionedBucket(t *testing.T) {
 }
 
 func TestBackupNoticesThatItsBaseHasLostItsData(t *testing.T) {
-	forAllFormats(t, func(t *testing.T, r *Repo, dir string) {
-		d := twoPieces()
+	for _, passphrase := range []string{"", "secret"} {
+		dir, err := OpenDir(t.TempDir(), true)
+		ok(t, err)
+		r, d := newRepoIn(t, dir, passphrase), twoPieces()
 		x := backUp(t, r, d, "1", nil)
-		ok(t, os.RemoveAll(filepath.Join(dir, dataDir)))
-		d.write(PieceBytes, []byte("new")) // so that the next backup does not make the first whole
+		ok(t, os.RemoveAll(filepath.Join(dir.path, dataDir)))
+		d.write(PieceBytes, []byte("new"))
 		mustHold(t, r, backUp(t, r, d, "2", x), d.data)
 		mustBeDamaged(t, r, "db@1")
-	})
+	}
 }
 
 // The failed backup has written the pack. Neither a later backup nor its own next attempt may rely on it.

@@ -7,8 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,14 +19,12 @@ import (
 type SweepOptions struct {
 	// Ended reports whether a task is known to have ended. Its entries and pins are then removed.
 	Ended func(context.Context, TaskID) (bool, error)
-	// In format 3, Waiting is called repeatedly with the incomplete backups that the sweep waits for. An error ends
-	// the sweep. An interrupted backup holds it up until it is resumed or dropped.
-	Waiting func([]*Index) error
 	// Step is called whenever the sweep makes progress, never concurrently.
 	Step func()
 
-	exclusive bool     // the caller holds the lock on the repository, so only tasks can be running
-	deleted   []string // the tags of deleted backups, which may have no record
+	exclusive bool       // the caller holds the lock on the repository, so only tasks can be running
+	deleted   []string   // the tags of deleted backups, which may have no record
+	inventory *inventory // if there is no room to write it
 }
 
 func (o SweepOptions) ended(ctx context.Context, task TaskID) (bool, error) {
@@ -42,17 +38,18 @@ func (o SweepOptions) ended(ctx context.Context, task TaskID) (bool, error) {
 type Swept struct {
 	Freed    int      // objects that were deleted
 	Locked   int      // unreferenced objects that are still immutable
-	Doubtful int      // unreferenced packs that stay, because a backup without an order may be lost
+	Doubtful int      // unreferenced objects that stay, because a backup without an order may be missing
 	Pinned   []string // expired backups whose data stays, because they are being restored
+	// Incomplete names the backups that an earlier release may still be making. They keep all loose objects.
+	Incomplete []string
 }
 
 type sweepRun struct {
 	r *Repo
 	SweepOptions
 	Swept
-	found          *Damage
-	listed, absent objectSet  // the loose objects that exist, and the needed ones that may not
-	mu             sync.Mutex // guards Swept, Step and the marks while lists are read or objects deleted
+	found *Damage
+	mu    sync.Mutex // guards Swept, Step and the marks while lists are read or objects deleted
 }
 
 // Sweep deletes the objects that no backup needs. It marks the backups that lack one. It requires
@@ -66,17 +63,8 @@ func (r *Repo) Sweep(ctx context.Context, o SweepOptions) (Swept, error) {
 
 func (r *Repo) sweep(ctx context.Context, o SweepOptions) (_ Swept, err error) {
 	s := &sweepRun{r: r, SweepOptions: o, found: r.newDamage()}
-	if r.Format() >= attemptFormat {
-		err = s.removeAbandoned(ctx)
-	}
-	switch {
-	case err != nil:
-	case r.Format() >= packedFormat:
+	if err = s.removeAbandoned(ctx); err == nil {
 		err = s.sweepPacks(ctx)
-	case r.Format() == attemptFormat:
-		err = s.sweepCondemned(ctx)
-	default: // the lock keeps all backups out
-		err = s.deleteUnreferenced(ctx)
 	}
 	if err = cmp.Or(err, s.found.record(ctx, nil, s.alive)); err == nil {
 		err = r.removeMarks(ctx)
@@ -105,10 +93,10 @@ func (s *sweepRun) progress(f func()) {
 }
 
 // removeAbandoned drops the backups of tasks that have ended, and removes the files of earlier
-// attempts, sweeps and probes.
+// attempts and probes.
 func (s *sweepRun) removeAbandoned(ctx context.Context) error {
 	r := s.r
-	if _, err := s.running(ctx); err != nil {
+	if err := s.dropEnded(ctx); err != nil {
 		return err
 	}
 	all, err := r.indexFiles(ctx, "")
@@ -120,35 +108,17 @@ func (s *sweepRun) removeAbandoned(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	sweeps, err := r.sweeps(ctx)
-	if err != nil {
-		return err
-	}
-	for _, name := range slices.Sorted(maps.Keys(sweeps)) {
-		if f := sweeps[name]; f.finished != "" && r.now().Sub(time.Unix(f.finishedAt, 0)) > keepCondemned {
-			err := r.remove(ctx, condemnedDir+name)
-			if err == nil {
-				err = r.remove(ctx, f.finished)
-			}
-			if err != nil && !errors.Is(err, ErrLocked) {
-				return err
-			}
-		}
-		if err := r.removeAbandoned(ctx, name, sweeps[name]); err != nil {
-			return err
-		}
-	}
 	return r.removeProbes(ctx)
 }
 
-// running returns the incomplete backups, after dropping those whose task has ended.
-func (s *sweepRun) running(ctx context.Context) (xs []*Index, err error) {
+// dropEnded drops the incomplete backups whose task has ended.
+func (s *sweepRun) dropEnded(ctx context.Context) error {
 	l, err := s.r.scan(ctx, "", func(f indexFile) bool { return f.state == stateRunning })
-	if err == nil && len(l.Damaged) > 0 {
-		err = errUndetermined(s.r.errDamaged(l.Damaged[0]))
-	}
 	if err != nil {
-		return nil, err
+		return err
+	}
+	if len(l.Damaged) > 0 {
+		return errUndetermined(s.r.errDamaged(l.Damaged[0]))
 	}
 	for _, x := range l.Running {
 		ended, err := s.ended(ctx, TaskID{x.ClusterUUID, x.Task})
@@ -156,11 +126,10 @@ func (s *sweepRun) running(ctx context.Context) (xs []*Index, err error) {
 			err = s.r.Drop(ctx, x)
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
-		xs = append(xs, x) // a later attempt may have taken its place: the next call tells
 	}
-	return xs, nil
+	return nil
 }
 
 func errUndetermined(err error) error {

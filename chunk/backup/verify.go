@@ -56,7 +56,7 @@ func (d *Damage) verdict(ctx context.Context, x *Index, step func()) ([]Bad, err
 		return nil, err
 	case len(bad) > 0:
 		a, err := d.r.attemptsOf(ctx, x.Volume, x.ID)
-		if len(d.r.counted(a)) == 0 {
+		if !a.counts() {
 			return nil, err
 		}
 		if x.Damage = cmp.Or(x.Damage, bad[0].Why); d.r.isUnwritten(x.Name()) {

@@ -69,14 +69,12 @@ func (w *world) verifyWith(p *process, r *backup.Repo, volume string) error {
 	return nil
 }
 
-// vouchFor checks a backup that was just reported, if its base was verified. In format 3, changed data
-// may reuse an object unread that belonged to no backup, and so was not verified.
+// vouchFor checks a backup that was just reported, if its base was verified.
 func (w *world) vouchFor(x *backup.Index) {
 	if w.byName[x.Name()].harms != w.harms { // its own objects may have been harmed, and no verification reads those yet
 		return
 	}
-	base := x.Volume + "@" + x.Base
-	if w.vouched[base] && (!w.cfg.Unpacked || maps.Equal(w.byName[base].data, w.byName[x.Name()].data)) {
+	if w.vouched[x.Volume+"@"+x.Base] {
 		w.vouched[x.Name()] = true
 		w.reached["backup on a verified base"]++
 		w.checkVouched()

@@ -188,16 +188,8 @@ func (w *world) ended(id backup.TaskID) bool {
 }
 
 func (w *world) sweepWith(r *backup.Repo, ended func(backup.TaskID) bool) error {
-	polls := 0
 	s, err := r.Sweep(w.ctx, backup.SweepOptions{
 		Ended: func(_ context.Context, id backup.TaskID) (bool, error) { return ended(id), nil },
-		Waiting: func([]*backup.Index) error {
-			w.reached["waiting sweep"]++
-			if polls++; polls > 10 {
-				return errors.New("gave up")
-			}
-			return nil
-		},
 	})
 	if w.reached["freed object"] += s.Freed; s.Doubtful > 0 && !w.attacked && w.vanished == 0 {
 		w.fail("a sweep keeps %d packs, although no backup is missing", s.Doubtful)

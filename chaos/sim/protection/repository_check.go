@@ -97,14 +97,12 @@ func (w *world) compare(r *backup.Repo, x *backup.Index) []string {
 	for _, off := range slices.Sorted(maps.Keys(pieces)) {
 		name := pieces[off]
 		if _, known := w.pieces[name]; !known {
-			data, salted, err := r.ReadObject(w.ctx, name)
+			data, err := r.ReadPiece(w.ctx, name)
 			if w.excused(err) {
 				return files
 			}
 			w.must(err)
-			if w.pieces[name] = data[0]; salted {
-				w.reached["salted name"]++
-			}
+			w.pieces[name] = data[0]
 		}
 		got[off] = w.pieces[name]
 	}

@@ -40,24 +40,9 @@ func report(t *testing.T, seed uint64, v *Violation) {
 	}
 }
 
-// script runs in a repository of format 3.
-func script(t *testing.T, seed uint64, do func(*world)) {
-	t.Helper()
-	scriptIn(t, Config{Unpacked: true}, seed, do)
-}
-
-func scriptIn(t *testing.T, like Config, seed uint64, do func(*world)) {
+func script(t *testing.T, like Config, seed uint64, do func(*world)) {
 	t.Helper()
 	report(t, seed, play(config(t, seed, like), map[string]int{}, do))
-}
-
-func inBothFormats(t *testing.T, test func(t *testing.T, like Config)) {
-	for name, like := range map[string]Config{"format3": {Unpacked: true}, "format4": {}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, like)
-		})
-	}
 }
 
 func runSeeds(t *testing.T, n uint64, like Config, wanted ...string) {
@@ -85,13 +70,7 @@ func TestLongRepositorySeeds(t *testing.T) {
 }
 
 func testRepositorySeeds(t *testing.T, n uint64) {
-	inBothFormats(t, func(t *testing.T, like Config) {
-		wanted := []string{"backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "freed object", "renewal", "restore after an attack"}
-		if like.Unpacked {
-			wanted = append(wanted, "waiting sweep", "salted name")
-		}
-		runSeeds(t, n, like, wanted...)
-	})
+	runSeeds(t, n, Config{}, "backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "freed object", "renewal", "restore after an attack")
 }
 
 func TestPolicySeeds(t *testing.T) {
@@ -101,10 +80,7 @@ func TestPolicySeeds(t *testing.T) {
 func TestLongPolicySeeds(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	inBothFormats(t, func(t *testing.T, like Config) {
-		like.Rounds = 500
-		testPolicySeeds(t, 20, like)
-	})
+	testPolicySeeds(t, 20, Config{Rounds: 500})
 }
 
 func testPolicySeeds(t *testing.T, n uint64, like Config) {
@@ -123,10 +99,7 @@ func TestLongDamageSeeds(t *testing.T) {
 }
 
 func testDamageSeeds(t *testing.T, n uint64) {
-	inBothFormats(t, func(t *testing.T, like Config) {
-		like.Damage = true
-		runSeeds(t, n, like, "damage found by a verification", "backup on a verified base", "backup after damage")
-	})
+	runSeeds(t, n, Config{Damage: true}, "damage found by a verification", "backup on a verified base", "backup after damage")
 }
 
 func TestVanishingFileSeeds(t *testing.T) {
@@ -140,20 +113,11 @@ func TestLongVanishingFileSeeds(t *testing.T) {
 }
 
 func testVanishingFileSeeds(t *testing.T, n uint64) {
-	inBothFormats(t, func(t *testing.T, like Config) {
-		wanted := []string{"vanished index", "returned index", "sweep that meets a missing backup", "missing backup given up"}
-		if like.Vanish = true; !like.Unpacked {
-			wanted = append(wanted, "vanished index and receipt")
-		}
-		runSeeds(t, n, like, wanted...)
-	})
+	runSeeds(t, n, Config{Vanish: true}, "vanished index", "vanished index and receipt", "returned index", "sweep that meets a missing backup", "missing backup given up")
 }
 
 func TestLongPolicySeedsWithDamage(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	inBothFormats(t, func(t *testing.T, like Config) {
-		like.Damage, like.Rounds = true, 100
-		runSeeds(t, 4, like, "damaged recovery point", "expiry by a policy")
-	})
+	runSeeds(t, 4, Config{Damage: true, Rounds: 100}, "damaged recovery point", "expiry by a policy")
 }

@@ -12,9 +12,7 @@ import (
 
 // Each kind of process is stopped before each of its requests, while others do whole operations. Then
 // it is killed, or wakes up.
-func TestProcessesStoppedAtEveryStep(t *testing.T) { inBothFormats(t, testProcessesStoppedAtEveryStep) }
-
-func testProcessesStoppedAtEveryStep(t *testing.T, like Config) {
+func TestProcessesStoppedAtEveryStep(t *testing.T) {
 	victims := []func(w *world, last *backupTask) *process{
 		func(w *world, _ *backupTask) *process { return w.attempt(w.newTask()) },
 		func(w *world, _ *backupTask) *process { return w.sweep() },
@@ -22,7 +20,7 @@ func testProcessesStoppedAtEveryStep(t *testing.T, like Config) {
 		(*world).restore,
 	}
 	stop := func(seed uint64, victim, step int, kill bool) (ended bool) {
-		scriptIn(t, like, seed, func(w *world) {
+		script(t, Config{}, seed, func(w *world) {
 			for range 3 {
 				w.finish(w.attempt(w.newTask()))
 			}
@@ -70,18 +68,15 @@ func (w *world) unchanged() *backupTask {
 }
 
 // A backup is frozen at each step while its base expires, and all traces of the sweep vanish.
-func TestBaseExpiresAtEveryStep(t *testing.T) { inBothFormats(t, testBaseExpiresAtEveryStep) }
-
-func testBaseExpiresAtEveryStep(t *testing.T, like Config) {
+func TestBaseExpiresAtEveryStep(t *testing.T) {
 	stop := func(step int) (ended bool) {
-		scriptIn(t, like, 1, func(w *world) {
+		script(t, Config{}, 1, func(w *world) {
 			w.finish(w.attempt(w.unchanged()))
 			p := w.attempt(w.unchanged())
 			ended = w.run(p, step)
 			w.finish(w.expire(w.tasks[0]))
 			for range 2 {
 				w.finish(w.sweep())
-				w.storage.Time = w.storage.Time.Add(8 * day) // a finished sweep's list stays for a week
 			}
 			w.converge()
 		})
@@ -92,41 +87,17 @@ func testBaseExpiresAtEveryStep(t *testing.T, like Config) {
 	}
 }
 
-// While a sweep lists the indexes for the last time, a backup begins and its base expires, so that the
-// sweep sees neither. The base has used a name that the sweep has condemned.
-func TestBaseHandsOnACondemnedName(t *testing.T) {
-	script(t, 1, func(w *world) {
-		base, sweep := w.attempt(w.unchanged()), w.sweep()
-		w.runUntil(base, "put volumes/")
-		w.runUntil(sweep, "put condemned/")
-		w.runUntil(sweep, "list running/")
-		w.finish(base)
-		for range 2 {
-			w.runUntil(sweep, "list volumes/")
-		}
-		w.runUntil(w.attempt(w.unchanged()), "put volumes/")
-		w.finish(w.expire(w.tasks[0]))
-		if w.finish(sweep); w.reached["freed object"] == 0 {
-			t.Error("the sweep has seen one of the backups")
-		}
-		w.converge()
-	})
-}
-
 // A sweep keeps the objects of a complete attempt while the empty entry of the next one hides it.
 func TestSweepKeepsAHiddenAttempt(t *testing.T) {
-	script(t, 1, func(w *world) {
+	script(t, Config{}, 1, func(w *world) {
 		task := w.unchanged()
-		first, sweep := w.attempt(task), w.sweep()
+		first := w.attempt(task)
 		w.runUntil(first, "put volumes/")
-		w.runUntil(sweep, "put condemned/")
 		second := w.attempt(task)
 		w.finish(first)
-		for range 2 {
-			w.runUntil(sweep, "list running/")
-		}
-		w.runUntil(second, "list condemned/")
-		w.finish(sweep)
+		w.runUntil(second, "put running/")
+		w.run(second, 1)
+		w.finish(w.sweep())
 		w.converge()
 	})
 }
@@ -135,12 +106,13 @@ func TestSweepKeepsAHiddenAttempt(t *testing.T) {
 // had made.
 func TestDropKeepsAnAttemptThatSucceeded(t *testing.T) {
 	for _, seed := range []uint64{1, 3} {
-		script(t, seed, func(w *world) {
+		script(t, Config{}, seed, func(w *world) {
 			task := w.unchanged()
 			w.finish(w.attempt(task))
 			task.expiring = true // it is hidden for a while
 			again := w.attempt(task)
-			w.runUntil(again, "list condemned/")
+			w.runUntil(again, "put running/")
+			w.run(again, 1)
 			w.finish(w.sweep())
 			task.expiring = false
 			w.check()
@@ -149,22 +121,10 @@ func TestDropKeepsAnAttemptThatSucceeded(t *testing.T) {
 	}
 }
 
-// A sweep that gives up waiting leaves no list for every backup to read.
-func TestSweepThatGivesUpLeavesNoList(t *testing.T) {
-	script(t, 1, func(w *world) {
-		w.runUntil(w.attempt(w.unchanged()), "put volumes/")
-		w.finish(w.sweep())
-		if lists := w.storage.Names("condemned/"); w.reached["waiting sweep"] == 0 || len(lists) > 0 {
-			t.Errorf("after %d waits, %v are left", w.reached["waiting sweep"], lists)
-		}
-		w.converge()
-	})
-}
-
 // A backup's files return at each step of a sweep, or vanish then. It shares the data of a deleted one.
 func TestFilesComeAndGoAtEveryStep(t *testing.T) {
 	stop := func(step int, returns, withReceipt bool) (ended bool) {
-		scriptIn(t, Config{Vanish: true}, 1, func(w *world) {
+		script(t, Config{Vanish: true}, 1, func(w *world) {
 			base, next := w.unchanged(), w.unchanged()
 			base.SizeBytes, next.SizeBytes, next.data = 2*backup.PieceBytes, 2*backup.PieceBytes, snapshot{0: 1, backup.PieceBytes: 2}
 			w.finish(w.attempt(base))
@@ -191,26 +151,23 @@ func TestFilesComeAndGoAtEveryStep(t *testing.T) {
 
 // A backup is frozen at each step while a verification finds its base damaged, and the other way round.
 func TestBaseIsFoundDamagedAtEveryStep(t *testing.T) {
-	inBothFormats(t, func(t *testing.T, like Config) {
-		like.Damage = true
-		stop := func(seed uint64, step int) (ended bool) {
-			scriptIn(t, like, seed, func(w *world) {
-				w.finish(w.attempt(w.unchanged()))
-				w.harm()
-				both := []*process{w.attempt(w.unchanged()), w.verify()}
-				ended = w.run(both[seed%2], step)
-				w.finish(both[1-seed%2])
-				if w.finishAll(); w.tasks[1].reported != nil {
-					w.vouchFor(w.tasks[1].reported)
-				}
-				w.converge()
-			})
-			return ended
-		}
-		forSeeds(4, func(seed uint64) {
-			for step := 1; !stop(seed, step); {
-				step++
+	stop := func(seed uint64, step int) (ended bool) {
+		script(t, Config{Damage: true}, seed, func(w *world) {
+			w.finish(w.attempt(w.unchanged()))
+			w.harm()
+			both := []*process{w.attempt(w.unchanged()), w.verify()}
+			ended = w.run(both[seed%2], step)
+			w.finish(both[1-seed%2])
+			if w.finishAll(); w.tasks[1].reported != nil {
+				w.vouchFor(w.tasks[1].reported)
 			}
+			w.converge()
 		})
+		return ended
+	}
+	forSeeds(4, func(seed uint64) {
+		for step := 1; !stop(seed, step); {
+			step++
+		}
 	})
 }

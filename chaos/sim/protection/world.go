@@ -23,11 +23,10 @@ const (
 
 // Config describes a run.
 type Config struct {
-	Seed     uint64
-	Rounds   int  // of the policies under faults, about 25 minutes each; 0: no clusters
-	Unpacked bool // the repository has format 3
-	Damage   bool // it loses and damages objects, and is verified; it then has no Object Lock
-	Vanish   bool // its indexes vanish and return; it then has no Object Lock, and needs no Rounds
+	Seed   uint64
+	Rounds int  // of the policies under faults, about 25 minutes each; 0: no clusters
+	Damage bool // it loses and damages objects, and is verified; it then has no Object Lock
+	Vanish bool // its indexes vanish and return; it then has no Object Lock, and needs no Rounds
 	// Note, unless it is nil, receives every event, with the time that has passed at the storage.
 	Note func(at time.Duration, who, what, text string)
 }
@@ -119,15 +118,13 @@ func (w *world) createRepository() {
 	w.storage = backup.NewMemStorage(w.immutable(), firstDay)
 	var r *backup.Repo
 	var err error
-	format := backup.CurrentFormat
-	if w.cfg.Unpacked {
-		format = 3
-	}
 	if w.cfg.Seed%4 == 0 {
-		r, err = w.storage.InitEncryptedAs(w.ctx, [16]byte{byte(w.cfg.Seed)}, format)
+		r, err = w.storage.InitEncrypted(w.ctx, [16]byte{byte(w.cfg.Seed)})
 	} else {
-		r, err = backup.Init(w.ctx, w.storage.Direct(), backup.InitOptions{Format: format})
+		r, err = backup.Init(w.ctx, w.storage.Direct(), backup.InitOptions{})
 	}
+	w.must(err)
+	_, err = r.Abandon(w.ctx, "") // so that the backups without an order are freed too
 	if w.must(err); w.immutable() {
 		r.Simulate(w.hostTime, w.randomName)
 		w.must(r.SetLock(w.ctx, w.lock))

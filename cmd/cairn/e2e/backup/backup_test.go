@@ -90,14 +90,13 @@ func dataObjects(t *testing.T, root string) (files []string) {
 	return files
 }
 
-// A volume in use is backed up to a directory of format 3 and to S3. The second backup is incremental and reads
+// A volume in use is backed up to a directory and to S3. The second backup is incremental and reads
 // only the changes. Both can be restored, corruption is reported and never restored, and deleting a
 // backup keeps the objects that newer ones need.
 func TestLongBackupAndRestore(t *testing.T) {
 	testenv.Long(t)
 	stored := s3Server(t)
 	n := testkit.Up(t, testkit.Dir(t))
-	initFormat3(n, n.Beside("repo"))
 	for _, c := range []struct{ repo, files string }{{n.Beside("repo"), n.Beside("repo")}, {"s3://disks/cluster/1", stored}} {
 		n.OK("volume", "create", "v", "--size", "200M")
 		uri := n.OK("volume", "attach", "v")
@@ -108,7 +107,7 @@ func TestLongBackupAndRestore(t *testing.T) {
 		write("write -P 1 3M 20M")
 		write("write -P 2 190M 10M")
 		first, one := n.Image("v"), n.OK("volume", "backup", "v", c.repo)
-		older, packed := dataObjects(t, c.files), c.files == stored
+		older := dataObjects(t, c.files)
 		write("write -P 3 5000k 8k")
 		write("write -z -u 191M 2M")
 		n.OK("volume", "resize", "v", "--size", "300M")
@@ -134,7 +133,7 @@ func TestLongBackupAndRestore(t *testing.T) {
 		n.OK("volume", "backup", "verify", c.repo)
 		before := len(dataObjects(t, c.files))
 		n.OK("volume", "backup", "rm", c.repo, one)
-		if after := len(dataObjects(t, c.files)); (after >= before) != packed { // the first pack is still needed
+		if after := len(dataObjects(t, c.files)); after != before { // the first pack is still needed
 			t.Fatalf("%d objects, before the removal %d", after, before)
 		}
 		restored(two, second)

@@ -10,22 +10,17 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
-// A registered repository of format 3 takes backups until it is upgraded. Then one bit flips.
-func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
+func TestBackupWithAFlippedBitIsSalvaged(t *testing.T) {
 	t.Parallel()
 	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1")
 	nas, image, data := n.Beside("nas"), n.Beside("source"), make([]byte, 2<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
-	initFormat3(n, nas)
 	n.Must(os.WriteFile(image, data, 0o600))
 	n.OK("volume", "import", "db", image)
 	n.OK("repo", "add", "nas", nas, "--hosts", "all", "--no-encrypt")
-	loose := backUp(n, "db", "nas")
-	n.OK("repo", "upgrade", "nas")
 	backUp(n, "db", "nas")
 	packs, err := filepath.Glob(nas + "/data/*-*/*")
 	if err != nil || len(packs) != 1 {
@@ -50,16 +45,7 @@ func TestUpgradedRepositoryIsSalvaged(t *testing.T) {
 			t.Errorf("other data was salvaged from %s: %v", repo, err)
 		}
 	}
-	for _, name := range []string{loose.Name(), backUp(n, "copy", "nas").Name()} {
-		if !bytes.Equal(backupImage(n, "nas", name), data) {
-			t.Errorf("%s holds other data", name)
-		}
+	if !bytes.Equal(backupImage(n, "nas", backUp(n, "copy", "nas").Name()), data) {
+		t.Error("the next backup holds other data")
 	}
-}
-
-func initFormat3(n *testkit.Cluster, path string) {
-	dir, err := backup.OpenDir(path, true)
-	n.Must(err)
-	_, err = backup.Init(n.T.Context(), dir, backup.InitOptions{Format: 3})
-	n.Must(err)
 }

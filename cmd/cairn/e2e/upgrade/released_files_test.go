@@ -89,29 +89,15 @@ func (f fixtureCluster) finish() {
 // finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
 func (f fixtureCluster) finishUpgrade() {
 	f.T.Helper()
-	if err := os.WriteFile(f.path("phrase"), []byte("correct horse battery staple"), 0o600); err != nil {
-		f.T.Fatal(err)
-	}
-	hasFormat := func(repo string, format int) {
-		if record := testkit.Tool(f.T, "cat", f.path(repo+"/cairn-backup")); !strings.Contains(record, fmt.Sprintf(`"version":%d`, format)) {
-			f.T.Errorf("want format %d: %s", format, record)
-		}
-	}
 	f.ok("backup", "create", "plain", f.path("early"))
-	hasFormat("early", 1)
-	f.ok("repo", "encrypt", f.path("sealed"), "--passphrase-file", f.path("phrase"))
-	hasFormat("sealed", 2)
 	for _, finished := range []bool{false, true} {
-		for _, args := range [][]string{{"status"}, {"repo", "upgrade", f.path("early")}, {"repo", "add", "offsite", f.path("early"), "--hosts", "host-1"}, {"snapshot", "hold", "plain@first"}} {
+		for _, args := range [][]string{{"status"}, {"repo", "add", "offsite", f.path("early"), "--hosts", "host-1"}, {"snapshot", "hold", "plain@first"}} {
 			if r := testkit.Run(f.T, testkit.Binary(f.T), append(args, "--meta", fixtureMeta)...); strings.Contains(r.Out+r.Err, "cairn upgrade finish") == finished {
 				f.T.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
 			}
 		}
 		f.finish()
 	}
-	hasFormat("early", 4)
-	f.ok("backup", "create", "plain", f.path("late"))
-	hasFormat("late", 4)
 	f.checkContents()
 }
 

@@ -27,6 +27,7 @@ func repoOperations() map[string]repoOperation {
 		"inspect":  {RepoSetUp, inspectLocation},
 		"register": {RepoSetUp, prepareRepository},
 
+		"format":      {RepoList, func(_ context.Context, c *repoCall) (any, error) { return c.repo.Format(), nil }},
 		"salvage":     {RepoUse, salvageBackup},
 		"upgrade":     {RepoSetUp, upgradeRegistered},
 		"vm-list":     {RepoList, listVMBackups},

@@ -9,8 +9,8 @@ import (
 
 // EncryptRepo creates an encrypted repository, converts an unencrypted one, or resumes an
 // interrupted conversion. No other process may write to the repository meanwhile. It does not
-// contact the cluster. newFormat is as in backup.ConvertOrInit.
-func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, o PassphraseOption, newFormat func() int) (*backup.Repo, error) {
+// contact the cluster.
+func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string, force bool, o PassphraseOption) (*backup.Repo, error) {
 	b, err := openBucket(repo, true)
 	if err != nil {
 		return nil, err
@@ -20,7 +20,7 @@ func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string,
 			return nil, cmp.Or(err, refusal)
 		}
 	}
-	c, err := backup.ConvertOrInit(ctx, b, passphrase, newFormat)
+	c, err := backup.Convert(ctx, b, passphrase)
 	if err != nil {
 		return nil, err
 	}

@@ -54,6 +54,9 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	if err != nil {
 		return err
 	}
+	if err := repo.CheckTakesBackups(); err != nil { // before an interrupted backup is discarded
+		return err
+	}
 	g := &groupBackup{BackupService: s, backupArguments: backupArguments{Full: r.Full, Rate: r.Rate}, steps: steps, repo: repo}
 	if slices.Sort(names); len(slices.Compact(slices.Clone(names))) != len(names) { // locking in sorted order prevents deadlocks
 		return status.Errorf(status.Invalid, "a volume is specified twice")
@@ -135,7 +138,7 @@ func (g *groupBackup) begin(ctx context.Context, of []backupSource, deferred boo
 		if o.v, err = g.Meta.Volume(ctx, byID(o.v.Id)); err != nil {
 			return err
 		}
-		x, _, err := g.indexFor(o, g.part(i).in(g.repo))
+		x, _, err := g.indexFor(o, g.part(i))
 		if err != nil {
 			return err
 		}

@@ -187,6 +187,7 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	var found []*backup.Index
+	unordered := false
 	var last error // reported only if nothing else is wrong
 	for _, name := range names {
 		volume, id := ids.ParseName(name)
@@ -200,7 +201,7 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 			if err := e.check(x, c.limited); err != nil {
 				return nil, err
 			}
-			last = cmp.Or(last, e.checkNotLastGood(x, l))
+			last, unordered = cmp.Or(last, e.checkNotLastGood(x, l)), unordered || x.Order == 0
 			found = append(found, &backup.Index{Volume: x.Volume, VolumeID: x.VolumeID, Snapshot: x.Snapshot, CutUnixNs: x.CutUnixNs})
 		case !slices.ContainsFunc(l.Damaged, func(d backup.Damaged) bool { return d.ID == id }):
 			return nil, fmt.Errorf("nothing was deleted: %w", errNoBackup(c.name, name))
@@ -212,6 +213,12 @@ func expireBackups(ctx context.Context, c *repoCall) (any, error) {
 	for i, name := range names {
 		if err := c.repo.Expire(ctx, name); err != nil && status.Of(err) != status.NotFound {
 			return nil, fmt.Errorf("%d of %s deleted, but not %s: %w", i, units.Count(len(names), "backup"), name, err)
+		}
+	}
+	if unordered {
+		if has, err := c.repo.HasInventory(ctx); err == nil && !has { // otherwise the sweep says so
+			c.Say("warning: sweeps keep the data of backups from before the upgrade to 1.3: if the repository is complete and no earlier release writes to it, "+
+				"free it with `cairn repo sweep %s --abandon`", c.name)
 		}
 	}
 	return found, nil

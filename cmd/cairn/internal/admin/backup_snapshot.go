@@ -34,12 +34,6 @@ type SnapshotBackup struct {
 	begun     bool   // this command has written its entry
 }
 
-// in returns r for a repository. In format 4 a full backup shares nothing, which its entry must record.
-func (r SnapshotBackup) in(repo *backup.Repo) SnapshotBackup {
-	r.Rewrite = r.Rewrite || r.Full && repo.Format() > thirdReleaseFormat
-	return r
-}
-
 // CopySnapshot backs up a snapshot, incrementally from the newest backup in the repository whose
 // snapshot is intact. If it is repeated, it resumes, or returns the complete backup. It deletes
 // no snapshot.
@@ -64,7 +58,6 @@ const baseTries = 3
 
 // copyFromAnyBase starts over if the base's snapshot is deleted. A command must hold the volume's lock.
 func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (*backup.Index, error) {
-	r = r.in(repo)
 	for try := 1; ; try++ {
 		v, err := s.Meta.Volume(ctx, byID(r.Volume))
 		if err != nil {
@@ -139,8 +132,8 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	case state.LossAffects(o.v, l):
 		return nil, false, errSnapshotChanged(o.v, r.Snapshot)
 	}
-	rewrite := r.Rewrite || was != nil && was.Rewrite
-	x = o.newIndex(r.ID, l, r.Full || rewrite)
+	rewrite := r.Rewrite || r.Full || was != nil && was.Rewrite
+	x = o.newIndex(r.ID, l, rewrite)
 	x.Rewrite, x.Policy, x.Sequence, x.Tiers, x.VM = rewrite, r.Policy, r.Sequence, r.Tiers, r.VM
 	if r.VM == "" {
 		x.Lineage = lineageOf(o.cluster, policy.OfVolume(o.v), o.v.Lineage, r.successor)
@@ -154,7 +147,7 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	if s.run != nil {
 		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
 	} else if was != nil && was.Task == 0 && x.Base == was.Base && x.Rewrite == was.Rewrite && intactSnapshotOf(o.v, was) != nil {
-		x = was // the oldest formats continue from it
+		x = was // this command may have begun it
 	}
 	return x, false, nil
 }

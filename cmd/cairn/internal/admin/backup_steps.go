@@ -49,7 +49,7 @@ func (g *groupBackup) snapshot(ctx context.Context) (err error) {
 			return g.steps.Commit(ctx, "copy", g.at)
 		}
 	}
-	if err := g.repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
+	if err := g.repo.CheckTakesBackups(); err != nil { // before there is a snapshot to leave behind
 		return err
 	}
 	if g.at.ID, err = unusedBackupID(ctx, g.repo, names...); err != nil {

@@ -35,7 +35,7 @@ type SweepRepository struct {
 	request.Acts
 
 	BreakLock bool `json:"-"`
-	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"give up on backups of which only data is left, on killed sweeps, and on other clusters' restores of deleted backups; only if the repository is complete, and no other sweep or deletion is running or suspended"`
+	Abandon   bool `json:"abandon,omitempty" flag:"abandon" doc:"declare the repository complete: give up on backups of which only data is left and on other clusters' restores of deleted backups, and let sweeps free data from before the upgrade to 1.3"`
 }
 
 // Sweep deletes the objects that no backup needs: in a task if the repository is registered, and
@@ -71,8 +71,11 @@ func (s *Session) saySwept(swept backup.Swept, repo string) Swept {
 		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
 	}
 	if swept.Doubtful > 0 {
-		s.Say("warning: kept %s, because some belong to backups that are missing, or that release 1.2.0 or an earlier one has deleted: if the repository is complete, "+
+		s.Say("warning: kept %s, because a backup from before the upgrade to 1.3 may be missing: if the repository is complete and no earlier release writes to it, "+
 			"free them with `cairn repo sweep %s --abandon`", units.Count(swept.Doubtful, "unreferenced object"), ids.ShellWord(repo))
+	}
+	for _, name := range swept.Incomplete {
+		s.Say("unreferenced objects of the old formats stay while backup %s is incomplete: if no earlier release is making it, delete it with `cairn backup rm %s %[1]s`", name, ids.ShellWord(repo))
 	}
 	for _, pinned := range swept.Pinned {
 		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, ids.ShellWord(repo))
@@ -84,17 +87,10 @@ func (s *Session) saySwept(swept backup.Swept, repo string) Swept {
 func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(string, ...any)) error {
 	done, err := repo.Abandon(ctx, cluster)
 	if err == nil {
-		say("%s, %s and %s abandoned", units.Count(done.Backups, "backup"), units.Count(done.Sweeps, "unfinished sweep"), units.Count(done.Pins, "restore"))
+		say("%s and %s abandoned", units.Count(done.Backups, "backup"), units.Count(done.Pins, "restore"))
 	}
 	return err
 }
-
-// A sweep waits this long for incomplete backups to take note of it: first until it drops those that
-// are not being worked on, and then until it gives up its place among the host's tasks.
-const (
-	sweepDropsAfter = 20 * time.Second
-	sweepPatience   = time.Minute
-)
 
 func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	s, name := run.Backups(), run.Task().Scope.GetRepository()
@@ -135,20 +131,7 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.expectNewestPoints(ctx, repo); err != nil {
 		return nil, s.outsideCause(err)
 	}
-	var since time.Time // of the current wait
-	stepsThen := -1
-	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive, Waiting: func(running []*backup.Index) error {
-		if steps != stepsThen {
-			since, stepsThen = time.Now(), steps
-		}
-		switch waited := time.Since(since); {
-		case waited > sweepPatience:
-			return Postpone(status.Errorf(status.Held, "backup %s is incomplete: wait for it, or delete it with `cairn backup rm %s %[1]s`", running[0].Name(), name))
-		case waited > sweepDropsAfter:
-			return s.dropStalled(ctx, repo, running)
-		}
-		return nil
-	}})
+	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive})
 	if err != nil {
 		return nil, s.outsideCause(err)
 	}
@@ -156,28 +139,6 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 		_, err = run.reportRun(ctx, &pb.ReportRun{DoubtfulObjects: new(uint64(swept.Doubtful))})
 	}
 	return s.saySwept(swept, name), cmp.Or(GiveUp(unrenewed), err)
-}
-
-// dropStalled drops the incomplete backups of this cluster's attempts that have ended. Their tasks may
-// be waiting for the very space that the sweep frees. The next attempts reuse the objects.
-func (s BackupService) dropStalled(ctx context.Context, repo *backup.Repo, running []*backup.Index) error {
-	cluster, err := s.clusterUUID(ctx)
-	if err != nil {
-		return err
-	}
-	for _, x := range running {
-		if x.Task == 0 || x.ClusterUUID != cluster {
-			continue
-		}
-		t, err := s.Tasks().Get(ctx, x.Task)
-		if err == nil && (t.State != pb.TaskState_TASK_STATE_RUNNING || uint64(t.Attempt) > x.Attempt) {
-			err = repo.Drop(ctx, x)
-		}
-		if err != nil && status.Of(err) != status.NotFound {
-			return err
-		}
-	}
-	return nil
 }
 
 // renewNewestLocks keeps the newest backup of each of this cluster's volumes and VMs locked, also if

@@ -104,7 +104,8 @@ func TestTotalOfARestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	data, dirty := make([]byte, 3*piece+tail), backup.Dirty{}
-	data[0], data[3*piece] = 1, 2
+	copy(data, bytes.Repeat([]byte{1}, piece))
+	data[3*piece] = 2
 	dirty.Add(0, uint64(len(data)))
 	x := &backup.Index{Volume: "db", ID: "1", SizeBytes: uint64(len(data))}
 	if err = repo.Begin(t.Context(), x); err == nil {

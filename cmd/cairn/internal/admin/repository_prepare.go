@@ -27,7 +27,7 @@ type repoSetup struct {
 	Stored      bool           `json:"stored"` // start from the secrets of the registered row
 	Credentials *S3Credentials `json:"credentials,omitempty"`
 	Passphrase  string         `json:"passphrase,omitempty"`
-	Format      int            `json:"format,omitempty"` // to create it with
+	Format      int            `json:"format,omitempty"` // a host of 1.2.0 creates format 3 without it
 	Create      bool           `json:"create"`
 	NewPhrase   string         `json:"newPhrase,omitempty"` // the recovery phrase to create it with; "" for an unencrypted one
 	Volatile    bool           `json:"volatile,omitempty"`  // accept a directory that linux.CheckPersistent refuses
@@ -111,6 +111,9 @@ func prepareRepository(ctx context.Context, c *repoCall) (any, error) {
 	if why := repo.Hidden(); why != nil {
 		c.Say("warning: %v", why)
 	}
+	if !row.ReadOnly && repo.Format() < backup.CurrentFormat {
+		c.Say("warning: the repository has format %d, and takes no backups until you run `cairn repo upgrade %s`", repo.Format(), row.Name)
+	}
 	is := repo.Identity()
 	row.Id, row.LockSeconds, secrets.Key = is.ID, units.Seconds(is.Lock), is.Key
 	if err := sealSecrets(ctx, c.Vault, row, secrets); err != nil {
@@ -129,8 +132,7 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 	case err != nil:
 		return nil, err
 	case setup.Create:
-		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock,
-			Format: max(setup.Format, thirdReleaseFormat)})
+		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock})
 	case setup.Stored:
 		return openKnown(ctx, b, c.row, secrets)
 	}

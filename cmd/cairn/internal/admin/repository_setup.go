@@ -426,11 +426,7 @@ func (s RepositoryService) changeLock(ctx context.Context, row *pb.Repository, p
 
 // prepare makes a host open or create the repository, and returns row with its id and secrets.
 func (s RepositoryService) prepare(ctx context.Context, host *pb.Host, row *pb.Repository, setup repoSetup) (_ *pb.Repository, err error) {
-	if setup.Create {
-		if setup.Format, err = s.Cluster().RepositoryFormat(ctx); err != nil {
-			return nil, err
-		}
-	}
+	setup.Format = backup.CurrentFormat
 	var encoded []byte
 	if err := s.setUp(ctx, host, "register", row, setup, &encoded); err != nil {
 		return nil, err

@@ -54,7 +54,8 @@ type upgrader struct {
 	begun   string          // the machine that the scratch volume names; "" if there is none
 	stopped time.Time       // the latest time at which this run or an earlier one may have stopped a host
 
-	skipped map[volumeReplica]bool // those of SkipResync that have not been seen in sync; cluster lacks them
+	skipped   map[volumeReplica]bool // those of SkipResync that have not been seen in sync; cluster lacks them
+	unchecked []Repository           // whose format is not known yet; nil before the first check
 }
 
 // Upgrade changes one machine after another, and stops at the first failure.
@@ -71,6 +72,9 @@ func (s ClusterService) Upgrade(ctx context.Context, r Upgrade) (*Upgraded, erro
 	}
 	for {
 		if err := u.awaitHeartbeats(ctx); err != nil {
+			return nil, err
+		}
+		if err := u.checkRepositories(ctx); err != nil {
 			return nil, err
 		}
 		m, ok := u.next(done.Machines)

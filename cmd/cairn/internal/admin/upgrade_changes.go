@@ -70,7 +70,7 @@ func comingChanges(c *health.Cluster, repositories []Repository, order string) (
 	if len(encrypted) > 0 {
 		add("these repositories are unencrypted, so check the jobs that back up to them: %s", repos(func(r Repository) bool { return !r.Encrypted }))
 	}
-	add("sweeps of %s keep the data of backups that were deleted before the upgrade, until you run `cairn repo sweep NAME --abandon`", repos(func(Repository) bool { return true }))
+	add("sweeps of %s free no data from before the upgrade until you run `cairn repo sweep NAME --abandon`", repos(func(Repository) bool { return true }))
 	add("`cairn protect run` and `cairn protect drill` fail for policies that name what does not exist (%s): correct them with `cairn protect set`",
 		namesWhere(protection.Policies, func(p health.Policy) (string, bool) { return p.Name, len(p.Missing) > 0 }))
 	add("volumes that have replaced their originals (%s) share a name with those in repositories, so a restore needs NAME@ID until their next backup",

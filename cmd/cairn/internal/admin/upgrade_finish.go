@@ -79,7 +79,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	}
 	if repositories, _ := s.Repositories().List(ctx); u.cluster.StateVersion() < orderedState { // a sweep gives the same advice
 		for _, r := range slices.DeleteFunc(repositories, func(r Repository) bool { return r.ReadOnly }) {
-			s.Say("sweeps keep the data of the backups that were deleted before the upgrade: if repository %s is complete, run `cairn repo sweep %[1]s --abandon` once", r.Name)
+			s.Say("sweeps free no data from before the upgrade: if repository %s is complete and no earlier release writes to it, run `cairn repo sweep %[1]s --abandon` once", r.Name)
 		}
 	}
 	for _, d := range missing {

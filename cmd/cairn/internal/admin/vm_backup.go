@@ -78,8 +78,8 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volum
 	if err != nil {
 		return made, err
 	}
-	if repo.Identity().ID == "" {
-		return made, status.Errorf(status.Unsupported, "%s has format %d, which cannot hold backups of VMs: run `cairn repo upgrade %[1]s`, after which earlier releases refuse it", repo, repo.Format())
+	if err := repo.CheckTakesBackups(); err != nil {
+		return made, err
 	}
 	err = WithLock(ctx, repo, manifestName(vm.Name), s.Who, s.Say, r.BreakLock, func(ctx context.Context) (err error) {
 		if err = s.dropInterrupted(ctx, repo, vm, r.BreakLock); err == nil {
@@ -198,7 +198,7 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 			return snap, run.Commit(ctx, "copy", *id)
 		}
 	}
-	if err := repo.CheckLockPeriod(); err != nil { // before there is a snapshot to leave behind
+	if err := repo.CheckTakesBackups(); err != nil { // before there is a snapshot to leave behind
 		return nil, err
 	}
 	var err error

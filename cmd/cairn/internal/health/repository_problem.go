@@ -35,8 +35,8 @@ func (w *Protection) doubtfulFindings() (out []Finding) {
 		if c.DoubtfulObjects > 0 {
 			out = append(out, Finding{Code: "repository-doubtful-objects", Subject: c.Repository, Severity: Notice,
 				What:  fmt.Sprintf("sweeps keep %s in repository %s", units.Count(int(c.DoubtfulObjects), "unreferenced object"), c.Repository),
-				Means: "some belong to backups that are missing, or that release 1.2.0 or an earlier one has deleted; their space is not freed",
-				Next:  fmt.Sprintf("if the repository is mounted and complete, run `cairn repo sweep %s --abandon`", c.Repository)})
+				Means: "a backup from before the upgrade to 1.3 may be missing, and may need them; their space is not freed",
+				Next:  fmt.Sprintf("if the repository is mounted and complete, and no earlier release writes to it, run `cairn repo sweep %s --abandon`", c.Repository)})
 		}
 	}
 	return out

@@ -55,10 +55,9 @@ func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
 a task that runs alongside backups and restores. This command starts a sweep now.
 
-A sweep keeps the data of backups that are missing, but not known to be deleted. A lost cluster keeps the
-data of the backups that it was restoring. In format 3 a killed sweep leaves a list that every backup
-reads. --abandon ends all three. Use it only if the repository is complete, and while no other sweep and
-no "cairn backup rm" is running or suspended, on any machine.` + command.RepoHelp,
+A sweep keeps the data of backups that are missing, but not known to be deleted, and at first all data
+from before the upgrade to 1.3. A lost cluster keeps the data of the backups that it was restoring.
+--abandon ends all three. Use it only if the repository is complete, and no earlier release writes to it.` + command.RepoHelp,
 		Example: "  cairn repo sweep offsite",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
@@ -80,35 +79,16 @@ func repoUpgrade(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upgrade REPO", Short: "Upgrade a repository to the newest format", Args: cobra.ExactArgs(1),
 		Annotations: command.Acts(),
-		Long: `Upgrade a repository to format 4, which needs far fewer requests and uploads less for small changes.
-Existing backups stay restorable. The next backup of each volume writes all its data, so the repository
-needs room for that. Earlier releases of cairn refuse the repository afterwards, and the upgrade cannot
-be undone.` + command.RepoHelp,
+		Long: `Upgrade a repository to format 4, the only one that takes new backups. Existing backups stay restorable.
+The next backup of each volume writes all its data, so the repository needs room for that. Releases
+before 1.2.0 refuse the repository afterwards, and the upgrade cannot be undone.` + command.RepoHelp,
 		Example: "  cairn repo upgrade /mnt/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if newestFormat(cmd.Context(), c) < backup.CurrentFormat {
-				return admin.ErrMayDowngrade
-			}
 			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
 		},
 	}
 	command.BreakLockFlag(cmd, &breakLock)
 	return cmd
-}
-
-// clusterWait limits a question to the cluster by a command that also works without one.
-const clusterWait = 5 * time.Second
-
-// newestFormat returns the newest format of repositories, or an older one for the sake of a cluster that responds.
-func newestFormat(ctx context.Context, c *command.Cluster) (format int) {
-	err := c.With(ctx, clusterWait, func(ctx context.Context, s *admin.Session) (err error) {
-		format, err = s.Cluster().RepositoryFormat(ctx)
-		return err
-	})
-	if err != nil {
-		return backup.CurrentFormat
-	}
-	return format
 }
 
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
@@ -124,7 +104,8 @@ the recovery phrase, the backups are lost, so print the phrase and keep it in a 
 
 An existing unencrypted repository keeps all its backups, and they stay incremental. Each is
 rewritten encrypted and verified before the unencrypted data is removed, which temporarily takes
-twice the space. To resume after an interruption, even kill -9, run the same command again.` + locationHelp,
+twice the space. A repository of an old format is upgraded. To resume after an interruption, even
+kill -9, run the same command again.` + locationHelp,
 		Example: "  cairn repo encrypt /mnt/backup\n  cairn repo encrypt s3://disks/cluster-1 --passphrase-file /etc/cairn/passphrase",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given, err := pass.Get()
@@ -137,7 +118,7 @@ twice the space. To resume after an interruption, even kill -9, run the same com
 					return err
 				}
 			}
-			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, o, func() int { return newestFormat(cmd.Context(), c) })
+			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
 			if err != nil {
 				return err
 			}
