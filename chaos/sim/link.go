@@ -165,7 +165,7 @@ func (l *link) send(gen uint64, reqs []*wire.Request) {
 		return
 	}
 	for _, q := range reqs {
-		l.conn.toServer = append(l.conn.toServer, l.n.downgradeRequest(copyRequest(q)))
+		l.conn.toServer = append(l.conn.toServer, copyRequest(q))
 	}
 	l.conn.pumpServer()
 }
@@ -266,7 +266,6 @@ func (c *conn) Replies(rs []*wire.Reply) {
 	}
 	for _, r := range rs {
 		r := *r
-		c.n.downgradeReply(&r)
 		r.Data = slices.Clone(r.Data)
 		c.toClient = append(c.toClient, &r)
 	}

@@ -29,7 +29,7 @@ func (w *world) scatterTrims() map[blockKey]memBlock {
 	return all.blocks
 }
 
-// The stores list single blocks, as older releases do, in pages of different lengths.
+// The stores list single blocks, in pages of different lengths.
 func TestAttachHoldsOnePageAndOnePlan(t *testing.T) {
 	const planLimit = 4
 	for seed := range uint64(12) {

@@ -72,7 +72,7 @@ func (e *Engine) compareChunk(k *catchUp, c *chunk, sources []*replica) {
 	q := wire.Request{Kind: wire.Digest, Chunk: c.id, Count: e.perChunk, Limit: k.from}
 	e.pair(k, c, sources[0], q, func(mine, theirs *wire.Reply) {
 		ranges := e.differingRanges([]*wire.Reply{mine, theirs})
-		if len(ranges) > 2 && k.r.ranges && sources[0].ranges {
+		if len(ranges) > 2 {
 			e.copyWhole(k, c, sources, ranges)
 		} else {
 			e.copyRanges(k, c, sources, ranges)

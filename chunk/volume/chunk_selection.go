@@ -27,14 +27,14 @@ func (e *Engine) listChunks(r *replica, q wire.Request, found map[ids.ChunkID]bo
 }
 
 // selectMergeChunks starts a merge on the chunks in which any member has entries of the source layer, and on
-// all chunks of older stores. That layer takes no writes, so the list stays complete.
+// all chunks of those that cannot be asked. That layer takes no writes, so the list stays complete.
 //
 // Each member is flushed after its answer, which also advances its mark. An interrupted merge may have
 // emptied a chunk without making that durable, and a power loss would put the blocks back into a
 // layer that is gone.
 func (e *Engine) selectMergeChunks(rc *reclaim) {
 	found := map[ids.ChunkID]bool{}
-	asked := slices.DeleteFunc(slices.Clone(e.replicas), func(r *replica) bool { return !r.readable() || !r.ranges })
+	asked := slices.DeleteFunc(slices.Clone(e.replicas), func(r *replica) bool { return !r.readable() })
 	unknown := func(r *replica) bool { return r.inSync && !slices.Contains(asked, r) }
 	live := func() bool { return e.reclaim == rc }
 	answered := func() {

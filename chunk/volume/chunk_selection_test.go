@@ -26,20 +26,12 @@ func (s *stage) deleteSmallSnapshot() traffic {
 }
 
 func TestMergeVisitsOnlyChunksWithTheLayer(t *testing.T) {
-	for older, chunks := range map[bool]int{false: 1, true: wideChunks} {
-		s := wideStage(t)
-		if older {
-			s.servers[2].tamper = withoutRanges
-			s.gates[0].kill()
-			s.do([]string{"attach", "host-1"})
-		}
-		s.smallSnapshot()
-		got := s.deleteSmallSnapshot()
-		if got.requests[wire.Merge] != hosts*chunks || got.requests[wire.Flush] < got.requests[wire.Chunks] {
-			t.Errorf("with an older store: %v; %+v, want %d chunks merged, and a flush after each list", older, got, chunks)
-		}
-		s.identical()
+	s := wideStage(t)
+	s.smallSnapshot()
+	if got := s.deleteSmallSnapshot(); got.requests[wire.Merge] != hosts || got.requests[wire.Flush] < got.requests[wire.Chunks] {
+		t.Errorf("%+v, want one chunk merged, and a flush after each list", got)
 	}
+	s.identical()
 }
 
 // Two stores list nothing, as if an interrupted merge had finished on them.
@@ -53,5 +45,3 @@ func TestMergeVisitsChunkThatOneMemberLists(t *testing.T) {
 		t.Errorf("%+v, want one chunk merged", got)
 	}
 }
-
-func withoutRanges(r *wire.Reply) { r.Flags &^= wire.FlagRanges }

@@ -55,7 +55,7 @@ func (e *Engine) writesDurably(j *job) bool {
 		return false
 	}
 	for _, r := range j.c.replicas {
-		if r.required() && (!r.inSync || !r.syncsWrites || r.backfilling > 0) {
+		if r.required() && (!r.inSync || r.backfilling > 0) {
 			return false
 		}
 	}

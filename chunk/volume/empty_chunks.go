@@ -132,7 +132,7 @@ func (e *Engine) measure(c *chunk) {
 		s.left--
 		if rep.Status != status.OK || !c.retainedBy(r) {
 			e.rescanEmpties(emptiesRetry)
-		} else if len(rep.Digests) > 0 { // older stores do not tell
+		} else if len(rep.Digests) > 0 {
 			s.found = append(s.found, measured{c, rep.Digests[0] == 0})
 		}
 	})

@@ -204,8 +204,6 @@ func (e *Engine) MayRenew() error {
 		return status.New(status.NoSpace, "no space to write the volume's encryption header; free some space first")
 	case e.counter >= ids.MaxCounter-2*renewAhead:
 		return status.New(status.Unavailable, "the volume has run out of write versions in this epoch; detach it and attach it again")
-	case slices.ContainsFunc(e.replicas, func(r *replica) bool { return r.required() && !r.tags }):
-		return status.New(status.Unavailable, "one of the volume's stores has not responded yet, or "+noTags)
 	}
 	return nil
 }
@@ -360,9 +358,6 @@ func (e *Engine) open(ring *cipher.Ring, vol ids.VolumeID, q *wire.Request, rep 
 	return true
 }
 
-// noTags is the reason why a store cannot hold replicas of an encrypted volume.
-const noTags = "the store's host runs a cairn version that cannot store encrypted blocks; upgrade it"
-
 // WhyUnnamed explains why I/O fails on an encrypted volume whose key metadata does not name.
 const WhyUnnamed = "the volume is encrypted, but the metadata was restored from a backup that predates the encryption, " +
 	"and the volume was opened without its keys; restore that backup again, and trust the volume while " +
@@ -375,13 +370,6 @@ func (e *Engine) Unnamed() bool { return e.crypt.unnamed }
 // tagged reports whether any of the entries is encrypted.
 func tagged(es []wire.Entry) bool {
 	return slices.ContainsFunc(es, func(en wire.Entry) bool { return en.Tag != wire.Tag{} })
-}
-
-// keepsTags records from a seal reply whether the store supports encryption tags, and reports
-// whether it can hold replicas of this volume.
-func (e *Engine) keepsTags(r *replica, sealed *wire.Reply) bool {
-	r.tags = sealed.Flags&wire.FlagTags != 0
-	return r.tags || !e.crypt.on
 }
 
 // layersOf returns the layers that a read consults.

@@ -103,21 +103,6 @@ func TestDetachWithoutKeys(t *testing.T) {
 	}
 }
 
-// A store whose version cannot keep tags gets no replica of an encrypted volume.
-func TestEncryptionExcludesStoresWithoutTags(t *testing.T) {
-	w := newWorld(t, 3)
-	w.encrypt()
-	w.stores[2].old = true
-	w.attach()
-	w.write(3, 9)
-	w.until("written", w.idle)
-	if w.vol.Members[2].InSync || len(w.stores[2].blocks) > 0 || w.e.replicas[2].why != noTags {
-		t.Errorf("in sync: %v, with %d blocks: %s", w.vol.Members[2].InSync, len(w.stores[2].blocks), w.e.replicas[2].why)
-	}
-	w.stores[2].old = false
-	w.converge()
-}
-
 // A block with a valid checksum but a wrong tag is read from another replica, and is an error if
 // there is none. Clients never read data that the writer did not write.
 func TestEncryptionRejectsForgedBlocks(t *testing.T) {

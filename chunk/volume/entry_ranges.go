@@ -23,19 +23,6 @@ func subrange(en wire.Entry, from, to ids.Block) wire.Entry {
 	return en
 }
 
-// entriesFor returns the entries in a form that r understands: an older store needs one for each block.
-func entriesFor(r *replica, es []wire.Entry) (out []wire.Entry) {
-	if r.ranges || !slices.ContainsFunc(es, isRange) {
-		return es
-	}
-	for _, en := range es {
-		for b := en.Block; b < en.End(); b++ {
-			out = append(out, subrange(en, b, b+1))
-		}
-	}
-	return out
-}
-
 func isRange(en wire.Entry) bool { return en.More > 0 }
 
 // alignRanges splits the ranges in two lists of one chunk until any two entries, in whichever layers,

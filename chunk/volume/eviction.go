@@ -95,13 +95,13 @@ func (e *Engine) evict(c *chunk, r *replica) {
 	x := &eviction{c: c, r: r, at: e.now, bytes: uint64(e.perChunk) * ids.BlockSize}
 	e.full.evictions = append(e.full.evictions, x)
 	e.call(r, &wire.Request{Kind: wire.Stat, Chunk: c.id}, func(rep *wire.Reply) {
-		if x.phase = evictionDue; rep.Status == status.OK && len(rep.Digests) > 0 { // older stores do not tell
+		if x.phase = evictionDue; rep.Status == status.OK && len(rep.Digests) > 0 {
 			x.bytes = rep.Digests[0] * ids.BlockSize
 		}
 	})
 }
 
-// askEvictions returns the requests for the next command. An older leader refuses a wish without a target.
+// askEvictions returns the requests for the next command.
 func (e *Engine) askEvictions() (moves []*pb.ChunkMove) {
 	for _, x := range e.full.evictions {
 		if x.phase == evictionDue && len(moves) < relocationsAtOnce/2 {

@@ -162,17 +162,12 @@ func TestSyncDoesNotCoverALaterWrite(t *testing.T) {
 	}
 }
 
-// A host may return with an earlier release while a durable write is in flight.
+// Only a reply that says so counts as durable.
 func TestCommitOnAStoreThatIgnoresTheFlag(t *testing.T) {
 	w := committing(t)
-	w.stores[2].syncsWrites = false
-	w.commit4K(0, 50)
-	w.restart(2)
-	w.roundTrips()
-	w.plainWrite(0, 51)
-	w.roundTrips()
-	if log := w.stores[0].log; waitsForDisk(&log[len(log)-1]) {
-		t.Error("only some replicas sync, so they look slow")
+	w.stores[2].ignoresSync = true
+	if trips := w.commit4K(0, 50); trips != 2 {
+		t.Errorf("%d round trips, want one for the flush too", trips)
 	}
 }
 
@@ -181,7 +176,7 @@ func TestFlushOfASupersededWriterFails(t *testing.T) {
 		"after a durable write": func() *world { return committing(t) },
 		"with one unflushed replica": func() *world {
 			w := committing(t)
-			w.stores[2].syncsWrites = false
+			w.stores[2].ignoresSync = true
 			w.plainWrite(0, 50)
 			w.roundTrips()
 			return w

@@ -23,13 +23,12 @@ import (
 //  5. A write that was sent cannot be withdrawn, so stores always accept it. They report low space
 //     long before they are full, and keep a reserve for writes in flight.
 //
-// Older store versions report nothing until they are full. A write that finds such a store full
-// waits (fullState), and the store then counts as having no space for new blocks.
+// A store can still run out without warning, as when the file system under it fills up. A write that
+// finds it full waits (fullState).
 
 // space is what the engine knows about a replica's free space.
 type space struct {
 	room    wire.Room     // as last reported
-	guessed bool          // room is inferred: an older store version refused a write
 	lacks   bool          // a write found that only this store lacks space
 	since   time.Duration // when lacks was set
 	out     bool          // the store was excluded for lack of space
@@ -42,7 +41,7 @@ func (e *Engine) noteRoom(r *replica, rep *wire.Reply) {
 	if w == wire.RoomUnknown {
 		return
 	}
-	r.space.room, r.space.guessed = w, false
+	r.space.room = w
 	if w <= e.plenty() {
 		r.space.lacks = false
 	}
@@ -198,10 +197,7 @@ type fullState struct {
 	evictions []*eviction // ≤ evictionsMax
 }
 
-func (e *Engine) isFull(r *replica, j *job, rep *wire.Reply) {
-	if rep.Room() == wire.RoomUnknown {
-		r.space.room, r.space.guessed = wire.RoomInPlace, true
-	}
+func (e *Engine) isFull(j *job) {
 	if j.done || j.full {
 		return
 	}
@@ -215,14 +211,6 @@ func (e *Engine) isFull(r *replica, j *job, rep *wire.Reply) {
 func (e *Engine) notFull(j *job) {
 	j.full = false
 	e.full.jobs = slices.DeleteFunc(e.full.jobs, func(o *job) bool { return o == j })
-	if len(e.full.jobs) > 0 {
-		return
-	}
-	for _, r := range e.replicas { // an older store version that accepted the last write has space again
-		if r.space.guessed {
-			r.space = space{out: r.space.out}
-		}
-	}
 }
 
 // fullOn returns the hosts whose stores have not accepted the waiting writes.

@@ -14,7 +14,7 @@ import (
 func filledUp(t *testing.T, seed uint64) *world {
 	w := filled(t, seed, 4)
 	for _, s := range w.stores {
-		s.full, s.mute = true, false
+		s.full, s.sudden = true, false
 	}
 	w.write(0, 49)
 	w.flush()
@@ -122,15 +122,15 @@ func TestFullStoreReserveForSnapshotOverwrites(t *testing.T) {
 	}
 }
 
-// Stores of an older version do not report their space, so the write that finds them full waits.
+// The stores run out without warning, so the write that finds them full waits.
 // Meanwhile existing blocks can be overwritten and new blocks are refused.
 //
 // Safeguards: isFull, notFull and retryFull.
-func TestFullStoreOfOlderVersion(t *testing.T) {
+func TestSuddenlyFullStore(t *testing.T) {
 	for seed := range uint64(50) {
 		w := filled(t, seed, 4)
 		for _, s := range w.stores {
-			s.full, s.mute = true, true
+			s.full, s.sudden = true, true
 		}
 		sent := w.write(5, 50)
 		w.until("found full", func() bool { return len(w.e.full.jobs) > 0 })
@@ -172,7 +172,7 @@ func TestFullStoreAloneIsExcluded(t *testing.T) {
 		}
 		w.write(5, 51)
 		w.until("written", w.idle)
-		if !w.stores[1].mute && len(w.metas) == 0 {
+		if !w.stores[1].sudden && len(w.metas) == 0 {
 			w.write(6, 51) // it could not have reported being full earlier
 			w.until("written", w.idle)
 		}
@@ -184,7 +184,7 @@ func TestFullStoreAloneIsExcluded(t *testing.T) {
 		if len(w.metas) != n {
 			w.fail("the full store came and went")
 		}
-		if w.stores[1].full = false; seed%2 == 0 && !w.stores[1].mute {
+		if w.stores[1].full = false; seed%2 == 0 && !w.stores[1].sudden {
 			for _, s := range w.stores {
 				s.tight = true
 			}
@@ -201,7 +201,7 @@ func TestFullStoreAloneIsExcluded(t *testing.T) {
 //
 // Safeguard: joinCatchUp.
 func TestFullStoreCanJoin(t *testing.T) {
-	for seed := range uint64(6) { // seeds without older store versions
+	for seed := range uint64(6) { // seeds without sudden stores
 		w := filled(t, seed, 4)
 		w.fall(1)
 		w.until("excluded", func() bool { return !w.vol.Members[1].InSync })

@@ -92,10 +92,6 @@ func (e *Engine) beginJoin(r *replica) {
 		if e.epochReused(r, rep) {
 			return
 		}
-		if !e.keepsTags(r, rep) {
-			e.abortJoin(r, noTags)
-			return
-		}
 		if e.stillFull(r) {
 			e.abortJoin(r, noRoom)
 			return

@@ -86,7 +86,7 @@ func (e *Engine) identicalUpTo(r *replica, jn *join) ids.Version {
 func (e *Engine) selectJoinChunks(r *replica, jn *join) {
 	since, uncompared := e.identicalUpTo(r, jn), r.history.uncompared
 	r.history = memberHistory{diverged: true} // until it is added
-	if since == 0 || !r.ranges {
+	if since == 0 {
 		return
 	}
 	witnesses, asked := e.witnesses(jn)
@@ -117,10 +117,9 @@ func (e *Engine) selectJoinChunks(r *replica, jn *join) {
 func (e *Engine) witnesses(jn *join) (byChunk, distinct []*replica) {
 	byChunk = make([]*replica, len(jn.queue))
 	for i, c := range jn.queue {
-		sources := e.slowSourcesLast(e.sources(c, jn.from))
-		if k := slices.IndexFunc(sources, func(s *replica) bool { return s.ranges }); k >= 0 {
-			if byChunk[i] = sources[k]; !slices.Contains(distinct, sources[k]) {
-				distinct = append(distinct, sources[k])
+		if sources := e.slowSourcesLast(e.sources(c, jn.from)); len(sources) > 0 {
+			if byChunk[i] = sources[0]; !slices.Contains(distinct, sources[0]) {
+				distinct = append(distinct, sources[0])
 			}
 		}
 	}

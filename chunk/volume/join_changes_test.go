@@ -75,7 +75,6 @@ func TestResyncComparesAllChunksInDoubt(t *testing.T) {
 		"failed list": func(s *stage, _ *server) {
 			s.servers[0].tamperWith(wire.Chunks, func(r *wire.Reply) { r.Status, r.Digests = status.Unavailable, nil })
 		},
-		"older joiner": func(_ *stage, n *server) { n.tamper = withoutRanges },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := wideStage(t)
@@ -85,17 +84,6 @@ func TestResyncComparesAllChunksInDoubt(t *testing.T) {
 				t.Errorf("%+v, want all chunks compared", got)
 			}
 		})
-	}
-}
-
-func TestResyncFromOlderStoresComparesAllChunks(t *testing.T) {
-	s := wideStage(t)
-	s.servers[0].tamper, s.servers[1].tamper = withoutRanges, withoutRanges
-	s.gates[0].kill()
-	s.do([]string{"attach", "host-1"})
-	s.missWrite()
-	if got := s.resync(); got.requests[wire.Digest] < 2*wideChunks || got.requests[wire.Chunks] != 1 {
-		t.Errorf("%+v, want all chunks compared, and only the joiner asked for changes", got)
 	}
 }
 

@@ -213,7 +213,7 @@ func (e *Engine) announceMerge(rc *reclaim) {
 			case rep.Status != status.OK:
 				e.reclaimFailed(r, rep)
 				return
-			case q.Kind == wire.Stat && len(rep.Digests) < len(rc.sizes): // an older store, which merges only upward
+			case q.Kind == wire.Stat && len(rep.Digests) < len(rc.sizes): // without sizes, upward is always right
 				rc.down = false
 			case q.Kind == wire.Stat:
 				for i := range rc.sizes {

@@ -178,6 +178,9 @@ func TestRepairsThatDoNotHelpLeaveAMergePaused(t *testing.T) {
 		s, attempts := w.stores[2], 0
 		s.tells = true
 		s.tamper = func(q *wire.Request, r *wire.Reply) {
+			if q.Kind == wire.Chunks { // as if the merge had failed before it moved anything
+				r.Digests = []uint64{uint64(w.key(2).chunk)}
+			}
 			if q.Kind == wire.Merge {
 				r.Status, r.Block = failure, 1
 				s.bad[w.blockIn(1, 2)] = true
@@ -219,15 +222,15 @@ func TestRecoveryDropsOvertakenBlocks(t *testing.T) {
 	}
 }
 
-// These stores do not report the sizes of layers, like those of earlier releases.
-func TestMergeGoesUpOnOlderStores(t *testing.T) {
+// These stores do not report the sizes of layers.
+func TestMergeGoesUpWithoutSizes(t *testing.T) {
 	w := twoSnapshots(t, 1)
 	w.layer(0).State, w.layer(0).MayStay = pb.LayerState_LAYER_STATE_DELETED, true
 	w.step(&Refresh{Volume: w.known()})
 	w.until("pruned", func() bool { return w.layer(0) == nil })
 	for _, s := range w.stores {
 		if slices.ContainsFunc(s.log, func(q wire.Request) bool { return q.Kind == wire.MergeDown }) {
-			w.fail("an older store was sent a request that it does not know")
+			w.fail("a layer of unknown size was merged down")
 		}
 	}
 }

@@ -345,7 +345,7 @@ func TestMembershipConflictWaitsForUpdate(t *testing.T) {
 	}
 }
 
-// A detach cannot finish while a write waits for space on stores of an older version. If it is
+// A detach cannot finish while a write waits for space on stores that ran out suddenly. If it is
 // canceled, the volume keeps serving. If it is forced, that write fails, the volume is released,
 // and the next writer finds all acknowledged writes.
 //
@@ -354,7 +354,7 @@ func TestDetachOnFullStore(t *testing.T) {
 	for seed := range uint64(50) {
 		w := filled(t, seed, 4)
 		for _, s := range w.stores {
-			s.full, s.mute = true, true
+			s.full, s.sudden = true, true
 		}
 		var got status.Kind
 		sent := w.write(5, 50)

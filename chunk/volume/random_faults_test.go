@@ -55,7 +55,7 @@ func TestRandomFaultsOfAllKinds(t *testing.T) {
 				w.attach()
 			case 4:
 				w.stores[i].full = !w.stores[i].full
-				w.stores[i].tight = !w.stores[i].tight && !w.stores[i].mute
+				w.stores[i].tight = !w.stores[i].tight && !w.stores[i].sudden
 			case 5:
 				w.powerLoss(i)
 			case 6:

@@ -118,8 +118,6 @@ func (e *Engine) recoverSeal(r *replica) {
 		switch {
 		case e.recovery.begun:
 		case rep.Status == status.OK && e.epochReused(r, rep):
-		case rep.Status == status.OK && !e.keepsTags(r, rep):
-			r.lost, r.why = true, noTags
 		case rep.Status == status.OK:
 			r.sealed, r.incarnation = true, rep.Incarnation
 			r.resetMark(rep)

@@ -60,7 +60,7 @@ func TestEncryptionServesReadsWithoutSpaceForHeader(t *testing.T) {
 	w.attach()
 	w.until("attached", func() bool { return w.e.state == Serving })
 	for _, s := range w.stores {
-		s.full, s.mute = true, true
+		s.full, s.sudden = true, true
 	}
 	w.step(&Keys{Own: w.ring(), Pending: true})
 	w.step(&Submit{Ops: []*Op{{Kind: OpWrite, Header: true, Off: w.e.HeaderOffset(), Len: ids.BlockSize, Data: make([]byte, ids.BlockSize)}}})

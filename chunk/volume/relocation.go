@@ -32,7 +32,7 @@ type relocations struct {
 
 const (
 	planEvery         = time.Second
-	releaseEvery      = 10 * time.Second // an older metadata service ignores the request
+	releaseEvery      = 10 * time.Second
 	planWaitMax       = time.Minute
 	backfillsPlanned  = 32  // kept small, so that later moves are planned with newer information
 	backfillsStalled  = 256 // so many that wait for an unreadable block do not delay the others

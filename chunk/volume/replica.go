@@ -24,35 +24,32 @@ type replica struct {
 	incarnation ids.Incarnation
 	local       bool // on this gateway's host
 
-	foreign         bool                    // not a member (any more): an origin's store, used only for reads
-	absentUntil     time.Duration           // origin's store: its host responds but the store is not open or has stopped, so avoid it until then
-	attestedOver    map[ids.VolumeID]uint64 // per origin: the connection over which generations were requested
-	inSync          bool                    // as committed at e.revision
-	up              bool                    // connection gen is ready
-	sealed          bool                    // the store has acknowledged this epoch's seal over that connection
-	lost            bool                    // the gateway could not reach it
-	intact          bool                    // from the seal reply
-	met             bool                    // this engine has sealed it before
-	durable         ids.Version
-	highest         ids.Version // from the seal reply
-	settled         ids.Version // durable version that it has logged since this epoch began to serve
-	mark            mark        // log position that it has reported durable (log_marks.go)
-	lastDrop        uint64      // highest log position at which it has reported a dropped chunk
-	rolledBack      string      // why its log is known to end before mark; "": no sign of that
-	gen             uint64
-	tags            bool // its cairn version stores encryption tags
-	tellsUnreadable bool // its cairn version distinguishes a failed read from a wrong checksum
-	ranges          bool // its cairn version supports wire.FlagRanges
-	doubt           bool // it lost power or failed a flush while in sync, and may lack accepted writes
-	excluding       bool // to be excluded as soon as the rules and metadata allow
-	why             string
-	bouncedAt       time.Duration // when it last failed or its connection was closed on purpose
-	join            *join
-	joinAfter       time.Duration // backoff: earliest start of the next join
-	joinTries       int           // failed joins since the last success
-	joinedBytes     uint64
-	history         memberHistory
-	late            late
+	foreign      bool                    // not a member (any more): an origin's store, used only for reads
+	absentUntil  time.Duration           // origin's store: its host responds but the store is not open or has stopped, so avoid it until then
+	attestedOver map[ids.VolumeID]uint64 // per origin: the connection over which generations were requested
+	inSync       bool                    // as committed at e.revision
+	up           bool                    // connection gen is ready
+	sealed       bool                    // the store has acknowledged this epoch's seal over that connection
+	lost         bool                    // the gateway could not reach it
+	intact       bool                    // from the seal reply
+	met          bool                    // this engine has sealed it before
+	durable      ids.Version
+	highest      ids.Version // from the seal reply
+	settled      ids.Version // durable version that it has logged since this epoch began to serve
+	mark         mark        // log position that it has reported durable (log_marks.go)
+	lastDrop     uint64      // highest log position at which it has reported a dropped chunk
+	rolledBack   string      // why its log is known to end before mark; "": no sign of that
+	gen          uint64
+	doubt        bool // it lost power or failed a flush while in sync, and may lack accepted writes
+	excluding    bool // to be excluded as soon as the rules and metadata allow
+	why          string
+	bouncedAt    time.Duration // when it last failed or its connection was closed on purpose
+	join         *join
+	joinAfter    time.Duration // backoff: earliest start of the next join
+	joinTries    int           // failed joins since the last success
+	joinedBytes  uint64
+	history      memberHistory
+	late         late
 
 	merging     int           // outstanding merge requests
 	mergeFrom   ids.LayerID   // out of sync: the first layer created since; 0 if unknown
@@ -66,9 +63,8 @@ type replica struct {
 	damage      damage
 	unflushed   bool // it has repaired blocks that may not be durable
 
-	disk        durability
-	announced   announcement
-	syncsWrites bool // its cairn version supports wire.FlagDurable
+	disk      durability
+	announced announcement
 
 	lossAccepted bool // an administrator lets its chunks move without the blocks that it cannot read
 	readFailures int  // joins that ended because a source's disk failed a read, since the last success
@@ -227,7 +223,6 @@ func (e *Engine) replies(ev *Replies) {
 		r.queue.noteReply(e.now-s.at, rep)
 		e.noteRoom(r, rep)
 		r.advance(rep)
-		r.classifyFailure(rep)
 		r.noteSeal(rep)
 		if s.job != nil && rep.Flags&wire.FlagYielding == 0 {
 			e.noteWriteLatency(r, s, rep)
@@ -307,10 +302,6 @@ func (e *Engine) seal(r *replica) {
 			return
 		}
 		if e.epochReused(r, rep) {
-			return
-		}
-		if !e.keepsTags(r, rep) {
-			e.exclude(r, noTags)
 			return
 		}
 		r.intact, r.durable = rep.Flags&wire.FlagIntact != 0, rep.Durable

@@ -209,19 +209,6 @@ func testMoveReadsBack(t *testing.T, replicas int) {
 	w.must(2, 2)
 }
 
-// An older store reports a failed read as a wrong checksum.
-func TestMoveFromOlderStoreWaitsForReadErrorsToPass(t *testing.T) {
-	w := drainable(t, 1, 1)
-	w.stores[0].old = true
-	w.serving()
-	w.stores[0].bad[w.key(2)] = true
-	w.drainStore(0)
-	w.settleFor(time.Minute)
-	delete(w.stores[0].bad, w.key(2))
-	w.until("moved", func() bool { return w.left[0] })
-	w.must(2, 2)
-}
-
 func TestRebuildCompletesIfAnotherReplicaHasThePoisonedBlock(t *testing.T) {
 	w := drainable(t, 1, 3)
 	w.e.compareAt = never

@@ -52,7 +52,7 @@ func (e *Engine) askDamage() {
 		r.damage.asked = true
 		e.call(r, &wire.Request{Kind: wire.Damaged}, func(rep *wire.Reply) {
 			r.damage.asked = false
-			if rep.Status == status.OK && r.readable() && r.damage.active == 0 { // older store versions lack this request; reads still repair them
+			if rep.Status == status.OK && r.readable() && r.damage.active == 0 {
 				e.beginRepairs(r, rep.Entries)
 			}
 		})

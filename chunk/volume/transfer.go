@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -77,19 +76,11 @@ func unreadable(rep *wire.Reply) bool {
 	return rep.Kind == wire.Read && rep.Status == status.Corrupt && rep.Flags&wire.FlagUnreadable != 0
 }
 
-// noteSeal takes the store's features and the state of its log from a reply, if that is to a Seal.
+// noteSeal takes the state of the store's log from a reply, if that is to a Seal.
 func (r *replica) noteSeal(rep *wire.Reply) {
 	if rep.Kind == wire.Seal && rep.Status == status.OK {
-		r.tellsUnreadable, r.ranges = rep.Flags&wire.FlagUnreadable != 0, rep.Flags&wire.FlagRanges != 0
-		r.syncsWrites, r.announced.version, r.highest = rep.Flags&wire.FlagDurable != 0, rep.Durable, rep.Version
+		r.announced.version, r.highest = rep.Durable, rep.Version
 		r.history.diverged = r.history.diverged || !r.logContinues(rep)
-	}
-}
-
-// classifyFailure marks every corrupt read from an older store as unreadable, because it may be.
-func (r *replica) classifyFailure(rep *wire.Reply) {
-	if rep.Status == status.Corrupt && !r.tellsUnreadable {
-		rep.Flags |= wire.FlagUnreadable
 	}
 }
 
@@ -113,20 +104,14 @@ func runs(es []wire.Entry) (out [][]wire.Entry) {
 	return out
 }
 
-// cost returns the bytes that the pacer is charged for a run. One without data costs its entries, but
+// runCost returns the bytes that the pacer is charged for a run. One without data costs its entries, but
 // at least the block that it takes in the target's log.
-func (t *transfer) cost(run []wire.Entry) int {
+func runCost(run []wire.Entry) int {
 	const entryBytes = 32
 	if run[0].Kind == wire.EntryData {
 		return len(run) * ids.BlockSize
 	}
-	n := len(run)
-	if slices.ContainsFunc(t.to, func(r *replica) bool { return !r.ranges }) {
-		for _, en := range run {
-			n += int(en.More)
-		}
-	}
-	return max(n*entryBytes, ids.BlockSize)
+	return max(len(run)*entryBytes, ids.BlockSize)
 }
 
 func sameRun(a, b wire.Entry) bool {
@@ -145,7 +130,7 @@ func (e *Engine) runTransfer(t *transfer) {
 			if run[0].Kind == wire.EntryData {
 				n = e.pace.Piece(e.now, n)
 			}
-			if !e.mayCopy(t, t.cost(run[:n])) {
+			if !e.mayCopy(t, runCost(run[:n])) {
 				return
 			}
 			if n < len(run) {
@@ -297,7 +282,7 @@ func (e *Engine) install(t *transfer, es []wire.Entry, data []byte) {
 	}
 	left := len(t.to)
 	for _, r := range t.to {
-		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: entriesFor(r, es), Data: data}
+		q := &wire.Request{Kind: wire.Install, Chunk: es[0].Chunk, Layer: es[0].Layer, Limit: t.limit, Entries: es, Data: data}
 		if c := e.chunks.withID(q.Chunk); c != nil {
 			q.Durable = c.label()
 			e.noteInstall(r, c, es)

@@ -15,7 +15,7 @@ import (
 // injection.
 type memStore struct {
 	yielding    bool // replies to writes have wire.FlagYielding
-	syncsWrites bool // it supports wire.FlagDurable
+	ignoresSync bool // it does not sync a write with wire.FlagDurable
 
 	tells          bool // it was scrubbed and reports its bad blocks
 	id             ids.StoreID
@@ -37,8 +37,8 @@ type memStore struct {
 	hung    bool // accepts requests without replying
 	full    bool // only existing blocks can be overwritten
 	tight   bool // no space for new blocks, but for overwrites after a snapshot
-	old     bool // its version keeps no tags
-	mute    bool // it does not report its free space, like older versions
+	sudden  bool // it learns that it is full only from a write, which it refuses even if it is placed
+	refused bool // that has happened
 	failing bool // its disk fails all reads
 	gen     uint64
 	session uint64 // the connection that sealed last; requests on earlier ones are refused
@@ -54,7 +54,7 @@ type memBlock struct {
 
 func newMemStore(i int) *memStore {
 	return &memStore{id: ids.StoreID{byte(i + 1)}, incarnation: 1, blocks: map[blockKey]memBlock{}, durable: map[blockKey]memBlock{},
-		bad: map[blockKey]bool{}, generations: map[ids.ChunkID]uint64{}, intact: true, page: 3, up: true, syncsWrites: true}
+		bad: map[blockKey]bool{}, generations: map[ids.ChunkID]uint64{}, intact: true, page: 3, up: true}
 }
 
 // loseVolatile simulates a power loss: each unflushed block keeps either its durable or its latest
@@ -97,15 +97,6 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		r.Status, r.Epoch = status.Fenced, s.epoch
 		return r
 	}
-	if !s.mute {
-		r.Flags = uint16(wire.RoomNew)
-		switch {
-		case s.full:
-			r.Flags = uint16(wire.RoomInPlace)
-		case s.tight:
-			r.Flags = uint16(wire.RoomShadow)
-		}
-	}
 	switch {
 	case q.Flags&wire.FlagBackfill != 0 && (q.Version == 0 || q.Version > s.droppedAt):
 		delete(s.dropped, q.Chunk)
@@ -120,12 +111,12 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 		r.Epoch = s.epoch
 	case wire.Flush, wire.Settle:
 		s.durableVersion = max(s.durableVersion, q.Durable)
-		if q.Flags&wire.FlagNoSync == 0 || !s.syncsWrites {
+		if q.Flags&wire.FlagNoSync == 0 {
 			s.durable = maps.Clone(s.blocks)
 		}
 		s.intact = s.intact || q.Kind == wire.Settle
 	case wire.Write, wire.Zero:
-		if s.write(q, r); s.syncsWrites && q.Flags&wire.FlagDurable != 0 && r.Status == status.OK {
+		if s.write(q, r); !s.ignoresSync && q.Flags&wire.FlagDurable != 0 && r.Status == status.OK {
 			s.durable, s.durableVersion = maps.Clone(s.blocks), max(s.durableVersion, q.Limit)
 			r.Flags |= wire.FlagDurable
 		}
@@ -152,26 +143,43 @@ func (s *memStore) do(q *wire.Request) *wire.Reply {
 				r.Entries = append(r.Entries, s.blocks[k].en)
 			}
 		}
+	case wire.Chunks:
+		s.listChunks(q, r)
 	case wire.Layers:
 		s.layers(q)
 	case wire.Merge:
 		s.merge(q, r)
 	}
+	r.Flags |= uint16(s.room(r))
 	if s.tamper != nil {
 		s.tamper(q, r)
 	}
 	return r
 }
 
+func (s *memStore) room(r *wire.Reply) wire.Room {
+	switch s.refused = s.full && (s.refused || r.Status == status.NoSpace); {
+	case s.full && (s.refused || !s.sudden):
+		return wire.RoomInPlace
+	case s.tight:
+		return wire.RoomShadow
+	}
+	return wire.RoomNew
+}
+
+func (s *memStore) listChunks(q *wire.Request, r *wire.Reply) {
+	for k, b := range s.blocks {
+		if q.Version != 0 && b.en.Version > q.Version || q.Version == 0 && k.layer == q.Layer {
+			r.Digests = append(r.Digests, uint64(k.chunk))
+		}
+	}
+	slices.Sort(r.Digests)
+	r.Digests = slices.Compact(r.Digests)
+}
+
 func (s *memStore) seal(q *wire.Request, r *wire.Reply) {
 	s.epoch = q.Epoch
 	r.Durable, r.Incarnation = s.durableVersion, s.incarnation
-	if !s.old {
-		r.Flags |= wire.FlagTags | wire.FlagUnreadable
-	}
-	if s.syncsWrites {
-		r.Flags |= wire.FlagDurable
-	}
 	for _, b := range s.blocks {
 		r.Version = max(r.Version, b.en.Version)
 	}
@@ -299,7 +307,7 @@ func (s *memStore) write(q *wire.Request, r *wire.Reply) {
 // refuses reports whether there is no space for a request. Overwrites and writes with FlagPlaced
 // are accepted.
 func (s *memStore) refuses(q *wire.Request) bool {
-	if !s.full || len(q.Data) == 0 || !s.mute && q.Flags&wire.FlagPlaced != 0 {
+	if !s.full || len(q.Data) == 0 || !s.sudden && q.Flags&wire.FlagPlaced != 0 {
 		return false
 	}
 	for i := range q.Count {
@@ -388,8 +396,11 @@ func (s *memStore) install(q *wire.Request, r *wire.Reply) {
 				return
 			}
 		}
-		if k := (blockKey{en.Chunk, en.Layer, en.Block}); !s.gone(en.Layer) && s.blocks[k].en.Version < q.Limit {
-			s.put(k, b)
+		for at := en.Block; at < en.End(); at++ {
+			b.en = subrange(en, at, at+1)
+			if k := (blockKey{en.Chunk, en.Layer, at}); !s.gone(en.Layer) && s.blocks[k].en.Version < q.Limit {
+				s.put(k, b)
+			}
 		}
 	}
 }

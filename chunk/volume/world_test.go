@@ -86,8 +86,7 @@ func (w *world) addStores(n int) {
 	w.stores, w.vol.Members, w.copies = nil, nil, uint32(n)
 	for i := range n {
 		s := newMemStore(i)
-		s.mute = w.seed%8 >= 6 && i > 0
-		s.syncsWrites = !s.mute
+		s.sudden = w.seed%8 >= 6 && i > 0
 		w.stores = append(w.stores, s)
 		w.vol.Members = append(w.vol.Members, &pb.Member{Store: s.id[:], Incarnation: 1, Host: fmt.Sprint("host-", i+1), InSync: true})
 	}

@@ -216,7 +216,7 @@ func (e *Engine) accepted(r *replica, j *job, pos int, rep *wire.Reply) {
 		if f := j.c.backfills[pos]; f != nil && !f.asked {
 			e.failBackfill(f, "no space")
 		} else if r.inSync {
-			e.isFull(r, j, rep)
+			e.isFull(j)
 		} else {
 			e.abortJoin(r, "no space")
 		}

@@ -21,8 +21,8 @@
 //
 // # Versions
 //
-// Version 1 is this layout. The layer chain after the entries and the tags (FlagTags) were added
-// later, and older servers refuse frames that contain them.
+// Version 1 is this layout. A store sets FlagTags, FlagUnreadable, FlagDurable and FlagRanges in each
+// reply to Seal, because gateways of release 1.2.0 use those features only then.
 //
 // # Tags
 //
@@ -32,10 +32,6 @@
 // part:
 //
 //	sums (4 × n) | tags (16 × n) | entries ((32 + 16) × m) | chain or detail
-//
-// A store that supports tags sets FlagTags in its reply to Seal. Other stores are never sent a tag,
-// because they would reject the frame as malformed and close the connection. Frames without tags
-// are encoded as they were before tags existed.
 package wire
 
 import (
@@ -123,7 +119,7 @@ const (
 	// List returns the entries of Chunk in [Block, Block+Count), by layer and block, or TooBig if
 	// they exceed MaxEntries. It may omit the layers below Layer. Fenced, unless FlagFrozen. With
 	// FlagFrozen and Chunk = 0, it returns in Digests the volume's chunks, each followed by the
-	// generation of this store's replica (older servers return none).
+	// generation of this store's replica.
 	List Kind = 10
 	// Install gives blocks of Chunk exactly the state of Entries (data, zero or
 	// hole; Data holds the blocks of EntryData in order) wherever the stored
@@ -134,11 +130,10 @@ const (
 	// different content when a replica of it moves to this store again. Epoch must be at or above
 	// the sealed epoch.
 	Drop Kind = 12
-	// Stat returns the epoch the volume is sealed at in Reply.Epoch (an older
-	// server: 0) and its live blocks in Reply.Count64 (all volumes and the store's
-	// totals have their own calls in chunk/store). With FlagEntries, Reply.Digests holds the numbers
-	// of data blocks in Layer and in layer Block, and about how many of the first the second hides (an
-	// older server: none). Otherwise, with a Chunk, it holds that chunk's data blocks in all layers. Fenced.
+	// Stat returns the epoch the volume is sealed at in Reply.Epoch, and its live blocks in Reply.Count64
+	// (all volumes and the store's totals have their own calls in chunk/store). With FlagEntries,
+	// Reply.Digests holds the numbers of data blocks in Layer and in layer Block, and about how many of the
+	// first the second hides. Otherwise, with a Chunk, it holds that chunk's data blocks in all layers. Fenced.
 	Stat Kind = 13
 	// Settle notifies a store that the volume's in-sync members were made identical and durable up
 	// to Durable, under Epoch. From then on the store is intact again. It is durable when answered.
@@ -159,12 +154,11 @@ const (
 	Damaged Kind = 17
 	// MergeDown is Merge in the other direction. Layer is being merged into the frozen layer Block,
 	// and Chunk's entries in that layer replace those in Layer. The reply comes when layer Block
-	// holds nothing of Chunk any more. Older servers close the connection, so it is sent only to a
-	// store that has reported the sizes of the layers (see Stat). Fenced.
+	// holds nothing of Chunk any more. Fenced.
 	MergeDown Kind = 18
 	// Chunks returns in Reply.Digests the ids of the volume's chunks, from id Limit on, that may have an
 	// entry above Version, or, if that is 0, that have an entry in Layer. If the reply has FlagMore,
-	// continue at Reply.Count64. It is sent only to a store that has announced FlagRanges. Fenced.
+	// continue at Reply.Count64. Fenced.
 	Chunks    Kind = 19
 	kindCount Kind = 20
 )
@@ -180,28 +174,25 @@ const (
 	// volume. Its latency says nothing about the store's health.
 	FlagYielding = FlagMore
 	// FlagUnreadable marks a Corrupt reply to a Read that the disk has failed. The data may be intact.
-	// Stores that predate the flag do not distinguish that from a wrong checksum. The others set it
-	// in each Seal reply.
 	FlagUnreadable = FlagRepair
-	// FlagDirect makes a Read bypass all caches, to show that the disk has the data. Stores that
-	// predate the flag ignore it.
+	// FlagDirect makes a Read bypass all caches, to show that the disk has the data.
 	FlagDirect = FlagIntact
 	// FlagDurable makes a Write also a Flush, with the durable version in Limit. The reply has the flag
-	// and the log position. Stores that support it set it in each Seal reply, and the others ignore it.
+	// and the log position.
 	FlagDurable = FlagRaw
-	// FlagNoSync makes a Flush only deliver the durable version. Stores that predate the flag ignore it.
+	// FlagNoSync makes a Flush only deliver the durable version.
 	FlagNoSync = FlagNoData
 	// FlagFrozen marks a Read or List of immutable layers, which needs no seal and is not fenced.
 	// Reply.Incarnation identifies the store's contents. For a Read, Reply.Count64 is the replica's
 	// generation: a number that no later replica of the chunk on this store has while the
-	// connection lasts (older servers: 0). If the store has nothing of the chunk, the reply is
+	// connection lasts. If the store has nothing of the chunk, the reply is
 	// NotFound with Count64 = 1.
 	FlagFrozen uint16 = 1 << 5
 	// FlagRaw makes a Read without a chain return the layer's own entries, even while the layer is
 	// being merged. It is used for copying between replicas.
 	FlagRaw uint16 = 1 << 6
 	// FlagNoData makes a Read with FlagEntries return only the entries. No data is read or sent,
-	// and an unreadable block is not an error. Stores that predate the flag send the data too.
+	// and an unreadable block is not an error.
 	FlagNoData uint16 = 1 << 7
 	// FlagBackfill marks a Digest or List of a replica that is being built, so that a chunk that
 	// was dropped on this store counts as empty. Without the flag the reply is NotFound: the
@@ -217,17 +208,13 @@ const (
 	FlagChainSlot uint16 = 1 << 10
 	// FlagPlaced marks a Write whose writer checked for space before assigning the version. A full
 	// store accepts it beyond its capacity, because a write that was sent cannot be withdrawn.
-	// Stores that predate the flag reply NoSpace.
 	FlagPlaced uint16 = 1 << 11
 	// FlagRoom is the mask of the Room value that a store reports in every reply.
 	FlagRoom uint16 = 7 << 12
-	// FlagSparse makes a Read with FlagEntries return no data if all its blocks are holes. Stores
-	// that predate the flag send zeros.
+	// FlagSparse makes a Read with FlagEntries return no data if all its blocks are holes.
 	FlagSparse uint16 = 1 << 15
 	// FlagRanges lets the reply to a Newer or List contain ranges (Entry.More). If such a List has a
-	// Limit, and more entries than that, the reply has FlagMore and no entries. Stores that predate the
-	// flag ignore it, and close the connection if an Install has a range. The others set it in each
-	// Seal reply.
+	// Limit, and more entries than that, the reply has FlagMore and no entries.
 	FlagRanges = FlagSparse
 	// FlagChannels, in a Hello and its reply, divides the connection into channels. The upper 32 bits of
 	// a request's ID name its channel, which leads to one store and has its own window. To that store,
@@ -242,7 +229,7 @@ type Room uint16
 
 // The levels of free space, each lower than the one before.
 const (
-	RoomUnknown  Room = 0       // an older store version, which replies NoSpace when it is full
+	RoomUnknown  Room = 0       // the reply does not come from a store
 	RoomNew      Room = 1 << 12 // space for everything
 	RoomShadow   Room = 2 << 12 // space for blocks that have data in some layer of the volume
 	RoomInPlace  Room = 3 << 12 // space for blocks that have data in the layer being written
@@ -336,7 +323,7 @@ type Reply struct {
 func (r *Reply) Err() error { return status.New(r.Status, r.Detail) }
 
 // Runs describes, in a Seal reply, the store's runs: the named stretches of its log (see
-// chunk/store). Older store versions report all zeros.
+// chunk/store).
 type Runs struct {
 	Current     uint64
 	Previous    uint64
