@@ -3,8 +3,6 @@
 package differential
 
 import (
-	"fmt"
-	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -12,18 +10,15 @@ import (
 	"google.golang.org/protobuf/reflect/protorange"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// neverRefused gives the reason for each operation whose handler cannot fail, at all or at one
-// state version.
+// neverRefused gives the reason for each operation whose handler cannot fail.
 var neverRefused = map[string]string{
-	"change_members":    "each of its changes has a status of its own",
-	"resume_tasks":      "it does nothing unless tasks are paused",
-	"housekeeping at 5": "the parts that can fail need state version 6",
+	"change_members": "each of its changes has a status of its own",
+	"resume_tasks":   "it does nothing unless tasks are paused",
 }
 
 // A use is a field, or an operation, in a command that was accepted or refused.
@@ -49,17 +44,13 @@ func (c coverage) add(t *testing.T, trials []trial) {
 	}
 }
 
-// checkKinds requires both outcomes of each operation, at the newest state version and at each
-// released one that has the operation.
+// checkKinds requires both outcomes of each operation, at the newest state version and at the
+// release's, if that has the operation.
 func (c coverage) checkKinds(t *testing.T) {
-	var versions []uint32
-	for _, r := range release.All {
-		versions = append(versions, r.StateVersion)
-	}
-	for _, version := range slices.Compact(append(versions, state.Format)) {
+	for _, version := range []uint32{lastReleased, state.Format} {
 		for i := range operations.Fields().Len() {
 			op := operations.Fields().Get(i)
-			switch why := neverRefused[string(op.Name())] + neverRefused[fmt.Sprintf("%s at %d", op.Name(), version)]; {
+			switch why := neverRefused[string(op.Name())]; {
 			case versionOf(op) > version:
 			case !c[use{op, version, true}]:
 				t.Errorf("%s is never accepted at state version %d: add a test of it to meta/state", op.Name(), version)

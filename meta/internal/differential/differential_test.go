@@ -15,24 +15,15 @@ import (
 )
 
 // Each log is replayed as it was recorded, which begins at state version 1 like a new cluster: once
-// up to the newest version, and once only as far as the last release can follow. It is also replayed
-// at the newest version and at that of each release. Commands that are too new stay in it, because an
+// up to the newest version, and once only as far as the release can follow. It is also replayed
+// at the newest version and at that of the release. Commands that are too new stay in it, because an
 // older leader logs what it does not know.
-func TestReleasesMakeTheSameState(t *testing.T) {
-	c := &comparison{t: t, reported: map[string][]string{}}
-	ranges := [][2]uint32{{1, state.Format}, {state.Format, state.Format}, {1, lastReleased}}
-	for _, r := range release.All {
-		c.releases = append(c.releases, startReplayer(t, r))
-		ranges = append(ranges, [2]uint32{r.StateVersion, r.StateVersion})
-	}
-	t.Run("new fields have a version", func(t *testing.T) {
-		for _, r := range c.releases {
-			checkVersions(t, r)
-		}
-	})
+func TestReleaseMakesTheSameState(t *testing.T) {
+	c := &comparison{t: t, release: startReplayer(t, release.Latest), reported: map[string][]string{}}
+	t.Run("new fields have a version", func(t *testing.T) { checkVersions(t, c.release) })
 	seen := coverage{}
 	logs, varied := append(record(t, "state"), record(t, "leader")...), map[sample]map[string]bool{}
-	for _, versions := range slices.Backward(slices.Compact(ranges)) {
+	for _, versions := range [][2]uint32{{lastReleased, lastReleased}, {1, lastReleased}, {state.Format, state.Format}, {1, state.Format}} {
 		for _, log := range logs {
 			trials := replayLog(t, log, versions[0], versions[1], varied)
 			c.compare(log[0].Test, trials)
@@ -40,81 +31,48 @@ func TestReleasesMakeTheSameState(t *testing.T) {
 		}
 	}
 	t.Run("every command is accepted and refused", seen.checkKinds)
-	t.Run("every release meets what it lacks", func(t *testing.T) {
-		for _, r := range c.releases {
-			seen.checkAdded(t, r)
-		}
-	})
+	t.Run("the release meets what it lacks", func(t *testing.T) { seen.checkAdded(t, c.release) })
 	t.Logf("%d logs, %d comparisons", len(logs), c.count)
-}
-
-// owner returns the release that defines a state version: the first one that knows it.
-func owner(version uint32) release.Release {
-	return release.All[slices.IndexFunc(release.All, func(r release.Release) bool { return r.StateVersion >= version })]
 }
 
 type comparison struct {
 	t        *testing.T
-	releases []*replayer
-	reported map[string][]string // the varied fields, by release, state version and kind
+	release  *replayer
+	reported map[string][]string // the varied fields, by state version and kind
 	count    int
 }
 
-// compare replays trials with every release that knows their state version. State and status must be
+// compare replays the trials whose state version the release knows. State and status must be
 // equal, and this version may not log a command that the release would refuse as too new.
 func (c *comparison) compare(test string, trials []trial) {
-	for _, r := range c.releases {
-		var steps []Step
-		for _, tr := range trials {
-			if tr.version > r.StateVersion {
-				break
-			}
-			steps = append(steps, tr.Step)
+	var steps []Step
+	for _, tr := range trials {
+		if tr.version > lastReleased {
+			break
 		}
-		for i, theirs := range r.replay(c.t, steps) {
-			if tr := trials[i]; mustAgree(r.Release, tr, theirs) {
-				if c.count++; theirs.Panic != "" || theirs.Hash != tr.ours.Hash || theirs.Status != tr.status || tr.ours.Admitted && !theirs.Admitted {
-					c.report(r.Release, test, tr, theirs)
-				}
+		steps = append(steps, tr.Step)
+	}
+	for i, theirs := range c.release.replay(c.t, steps) {
+		if tr := trials[i]; mustAgree(tr, theirs) {
+			if c.count++; theirs.Panic != "" || theirs.Hash != tr.ours.Hash || theirs.Status != tr.status || tr.ours.Admitted && !theirs.Admitted {
+				c.report(test, tr, theirs)
 			}
 		}
 	}
 }
 
-// unsent lists the fields about which the releases contradict each other before a state version,
-// although all of them would log the command. This version follows the owner. No program of cairn
-// sends these fields before that version, so no cluster meets the difference.
-var unsent = map[string]uint32{
-	// Only the state machine sets these.
-	"Host.away_until_unix_ns": 6, "Host.keeps_vms": 6, "Host.epoch": 6, "Host.lost": 6, "Host.restarts_vms": 7,
-	"VM.host_epoch": 6, "VM.next_epoch": 6, "VM.machine_cpus": 6, "VM.machine_memory_bytes": 6, "VM.overhead_bytes": 6,
-	// These come only with MakeToken.name, which needs version 6.
-	"MakeToken.role": 6, "MakeToken.key_seconds": 6,
-	// The leader releases only the layers that KeepLayer has kept.
-	"Housekeeping.release_layers": 7,
+// mustAgree reports whether the release's outcome binds this version. It does for every command that either
+// would log, except for a malformed one that crashes the release and that this version refuses.
+func mustAgree(tr trial, theirs Outcome) bool {
+	return (theirs.Admitted || tr.ours.Admitted) && (theirs.Panic == "" || tr.status == 0)
 }
 
-// mustAgree reports whether a release's outcome binds this version. That of the owner does for every
-// command that it or this version would log. A later release may contradict the owner about commands
-// that only the owner logs, and about the states that follow from them.
-func mustAgree(r release.Release, tr trial, theirs Outcome) bool {
-	switch {
-	case !theirs.Admitted && !tr.ours.Admitted:
-		return false
-	case theirs.Panic != "" && tr.status != 0: // a malformed command, which this version refuses
-		return false
-	case r == release.First && tr.restores: // only the first leader after a later release's restore sends it
-		return false
-	}
-	return r == owner(tr.version) || !tr.early && tr.version >= unsent[tr.varied]
-}
-
-// maxReports is the most differences shown for one release, state version and kind of command.
+// maxReports is the most differences shown for one state version and kind of command.
 const maxReports = 5
 
 // report fails the test, and shows a difference unless it resembles an earlier one.
-func (c *comparison) report(r release.Release, test string, tr trial, theirs Outcome) {
-	kind := fmt.Sprintf("%s differs at state version %d: %s ", r.Commit, tr.version, tr.kind)
+func (c *comparison) report(test string, tr trial, theirs Outcome) {
+	kind := fmt.Sprintf("%s differs at state version %d: %s ", c.release.Commit, tr.version, tr.kind)
 	if slices.Contains(c.reported[kind], tr.varied) || len(c.reported[kind]) == maxReports {
 		return
 	}

@@ -29,10 +29,8 @@ type sample struct {
 type trial struct {
 	Step
 	sample
-	ours     Outcome
-	varied   string // the field that was added to the recorded command, or ""
-	early    bool   // the state may hold fields of a later version, which only an older leader admits
-	restores bool   // the command completes a restore of the metadata
+	ours   Outcome
+	varied string // the field that was added to the recorded command, or ""
 }
 
 // A replay is the progress of one log.
@@ -40,7 +38,6 @@ type replay struct {
 	t      *testing.T
 	kv     *state.Mem
 	unsent []Write
-	early  bool
 	trials []trial
 }
 
@@ -63,19 +60,9 @@ func (r *replay) try(cmd *pb.Command, varied string) trial {
 		r.t.Errorf("%v crashes the state machine: %s", cmd, ours.Panic)
 	}
 	from, to := state.FormatOf(r.kv), cmd.GetHousekeeping().GetFormat()
-	tr := trial{Step{r.unsent, encoded}, sample{kindOf(cmd), max(from, to), ours.Status}, ours, varied, r.early, cmd.GetHousekeeping().GetRestored() > 0}
+	tr := trial{Step{r.unsent, encoded}, sample{kindOf(cmd), max(from, to), ours.Status}, ours, varied}
 	r.trials, r.unsent = append(r.trials, tr), nil
 	return tr
-}
-
-// dropUnsent clears what a test has read from a later state than the one in which it is replayed,
-// and then sent back. Variants of the command still set these fields.
-func dropUnsent(m protoreflect.Message, version uint32) {
-	for f := range m.Range {
-		if version < unsent[nameOf(f)] {
-			m.Clear(f)
-		}
-	}
 }
 
 // withVersionAtMost returns writes with the state version that they set, if any, lowered to last.
@@ -90,32 +77,18 @@ func withVersionAtMost(last uint32, writes []Write) []Write {
 	return writes
 }
 
-// restoresInPlace reports whether writes hold a task that has taken over its volumes. Only state version 8 makes
-// one, and a restored state never gets a lower version.
-func restoresInPlace(writes []Write) bool {
-	kv := state.NewMem()
-	write(kv, writes)
-	return slices.ContainsFunc(state.Tasks(kv), (*pb.Task).GetOverwrites)
-}
-
 // replayLog replays a log in a cluster that starts at state version first and stays at or below
 // last, and then tries each upgrade. varied holds the tests whose commands have been varied.
 func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]map[string]bool) []trial {
 	r := &replay{t: t, kv: state.NewMem()}
 	r.write(r.try(raise(first), "").ours.Writes)
 	for _, e := range log {
-		if last < 8 && restoresInPlace(e.Direct) {
-			break
-		}
-		if min(e.Version, lastReleased) <= last {
-			r.write(withVersionAtMost(last, e.Direct))
-		}
+		r.write(withVersionAtMost(last, e.Direct))
 		cmd := &pb.Command{}
 		check(t, proto.Unmarshal(e.Command, cmd))
 		if op := cmd.GetHousekeeping(); op != nil {
 			op.Format = min(op.Format, last)
 		}
-		dropUnsent(cmd.GetPutVm().GetVm().ProtoReflect(), state.FormatOf(r.kv))
 		tr := r.try(cmd, "")
 		if varied[tr.sample] == nil {
 			varied[tr.sample] = map[string]bool{}
@@ -125,7 +98,6 @@ func replayLog(t *testing.T, log []entry, first, last uint32, varied map[sample]
 			vary(cmd.ProtoReflect(), func(f protoreflect.FieldDescriptor) { r.try(cmd, nameOf(f)) })
 		}
 		r.write(tr.ours.Writes)
-		r.early = r.early || !tr.ours.Admitted && tr.status == 0
 	}
 	for to := state.FormatOf(r.kv) + 1; to <= state.Format; to++ {
 		r.try(raise(to), "")

@@ -1,8 +1,8 @@
-// Package differential tests that this version and every release make the same metadata state from
-// the same log, so that they can share a cluster.
+// Package differential tests that this version and the latest release make the same metadata state from
+// the same log, so that they can share a cluster. Fixtures hold the logs of earlier state versions.
 //
 // The logs are recorded from the tests of meta/state and meta/leader, and varied field by field.
-// This file is also compiled with each release, so it uses only what all of them have.
+// This file is also compiled with the release, so it uses only what that has.
 package differential
 
 import (
