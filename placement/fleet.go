@@ -65,7 +65,6 @@ type Machine struct {
 	Networks   []string          // storage networks it reaches
 	Bridges    []string          // bridges for the VMs' NICs
 	Keys       []string          // the encryption keys that it can use
-	Features   []string          // of its version of cairn
 	Capacity   Amounts           // physical capacity
 	Overcommit Percents          // how much of the capacity may be allocated
 
@@ -79,7 +78,6 @@ type Job struct {
 	Networks []string          // the host must reach all of these
 	Bridges  map[string]string // the host must have all of these; each value is the message for a host that lacks the bridge
 	Keys     []string          // the host must have all of these encryption keys
-	Features map[string]string // like Bridges
 	// Unfit returns why a host cannot run the VM with the software that it has, or "". It may be nil.
 	Unfit  func(host string) string
 	Group  string // the group that other jobs' Near and Apart refer to; "" for none
@@ -356,11 +354,6 @@ func (h *node) refuseWith(j *Job, shortage func(k Kind, free uint64) string) str
 			return without
 		}
 	}
-	for f, without := range j.Features {
-		if !slices.Contains(h.Features, f) {
-			return without
-		}
-	}
 	for _, k := range j.Keys {
 		if !slices.Contains(h.Keys, k) {
 			return "does not have encryption key " + k + ", which the VM's disks need"
@@ -388,7 +381,7 @@ func (h *node) passes(j *Job) bool {
 			return false
 		}
 	}
-	return j.Unfit == nil && len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys)+len(j.Features) == 0 || h.refuse(j) == ""
+	return j.Unfit == nil && len(j.Labels)+len(j.Networks)+len(j.Bridges)+len(j.Keys) == 0 || h.refuse(j) == ""
 }
 
 // amount formats an amount of a resource for humans.

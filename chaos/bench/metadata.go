@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairnstore/cairn/internal/machines"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -294,7 +295,7 @@ func (b *metaBench) hosts(ctx context.Context) error {
 	for i := range byte(3) {
 		name, id := fmt.Sprintf("host-%d", i+1), append(make([]byte, 15), i+1)
 		for _, cmd := range []*pb.Command{
-			{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: name, DataAddr: name + ":1"}}}},
+			{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: name, DataAddr: name + ":1", Features: state.Features()}}}},
 			{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: id, Incarnation: 1, Host: name, CapacityBytes: 1 << 50}}}}} {
 			if _, err := c.Do(ctx, cmd); err != nil {
 				return err
@@ -309,7 +310,7 @@ func (b *metaBench) hosts(ctx context.Context) error {
 
 func (b *metaBench) beat(ctx context.Context, i byte) error {
 	id := append(make([]byte, 15), i+1)
-	_, err := b.clients[0].Renew(ctx, &pb.RenewRequest{Host: fmt.Sprintf("host-%d", i+1), Session: "bench", Usage: []*pb.StoreUsage{{Store: id, CapacityBytes: 1 << 50, State: "ok"}}})
+	_, err := b.clients[0].Renew(ctx, &pb.RenewRequest{Host: fmt.Sprintf("host-%d", i+1), Session: "bench", Usage: []*pb.StoreUsage{{Store: id, CapacityBytes: 1 << 50, Condition: pb.StoreUsage_OK}}})
 	return err
 }
 

@@ -69,7 +69,13 @@ func (n *node) reportMarks() {
 
 func (n *node) usage() *pb.StoreUsage {
 	u, m := n.store.Usage(), n.mark()
-	return &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn,
+	condition := pb.StoreUsage_OK
+	if u.Failed {
+		condition = pb.StoreUsage_FAILED
+	} else if u.NoSpace {
+		condition = pb.StoreUsage_NO_SPACE
+	}
+	return &pb.StoreUsage{Store: m.Store, Run: m.Run, Lsn: m.Lsn, Condition: condition,
 		CapacityBytes: u.CapacityBytes, UsedBytes: u.UsedBytes, LiveBytes: u.LiveBytes, RoomBytes: &u.RoomBytes, State: u.State}
 }
 

@@ -29,9 +29,6 @@ func (o *Opener) NewKey(volume ids.VolumeID, wrappedBy string) (*Rekey, error) {
 	return &Rekey{s}, s.checkRoom()
 }
 
-// Chained reports whether the key needs version 2 of the header.
-func (k *Rekey) Chained() bool { return k.s.header.Version == chained }
-
 // Apply writes the key to the header and switches the writer to it. An unencrypted volume is
 // encrypted from then on. The header and the writer never disagree: after an error, either the
 // header is unchanged or the writer's epoch has ended.

@@ -46,9 +46,6 @@ func (g *Gateway) mapOf(ctx context.Context, id uint64) (v *pb.Volume, m *volume
 		if len(part.Volumes) > 0 {
 			v = part.Volumes[0]
 		}
-		for _, c := range part.Chunks { // sent by older metadata nodes
-			m.Add(c, 1)
-		}
 		for _, r := range part.Runs {
 			m.Add(r.First, r.Count)
 		}

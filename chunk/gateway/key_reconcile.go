@@ -192,9 +192,6 @@ func (v *Volume) recordKeys(ctx context.Context, rewritten bool) (vol *pb.Volume
 		op.Snapshots, unread = v.snapshotKeys(ctx, vol)
 	}
 	_, err = v.g.cfg.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RecordKeys{RecordKeys: op}})
-	if status.Of(err) == status.Unsupported { // the upgrade to state version 7 requests this report again
-		err = nil
-	}
 	return vol, cmp.Or(err, unread)
 }
 

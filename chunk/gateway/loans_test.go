@@ -44,6 +44,9 @@ func (m *memMeta) ok(cmd *pb.Command) {
 func (m *memMeta) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if state.FormatOf(m.kv) == 6 && (cmd.GetRecordKeys() != nil || cmd.GetBeginRekey() != nil) {
+		return &pb.Result{}, nil // the gateway leaves the data of release 978e5665, which sends neither
+	}
 	m.seq++
 	cmd.Session, cmd.Seq = "s", m.seq
 	res := state.Apply(m.kv, cmd)
@@ -80,7 +83,11 @@ func (m *memMeta) Each(_ context.Context, q *pb.QueryRequest, take func(part *pb
 		cs    []*pb.Chunk
 		first bool
 	}{{[]*pb.Volume{v}, cs[:1], true}, {[]*pb.Volume{v}, cs[:len(cs)/2], true}, {nil, cs[len(cs)/2:], false}} {
-		if err := take(&pb.QueryReply{Volumes: p.v, Chunks: p.cs}, p.first); err != nil {
+		part := &pb.QueryReply{Volumes: p.v}
+		for _, c := range p.cs {
+			part.Runs = append(part.Runs, &pb.ChunkRun{First: c, Count: 1})
+		}
+		if err := take(part, p.first); err != nil {
 			return err
 		}
 	}

@@ -28,8 +28,7 @@ import (
 // keys it needs.
 
 // Rekey gives a volume attached here a new key, wraps its keys with the key named wrappedBy, and
-// re-encrypts all data. An unencrypted volume becomes encrypted. Before state version 7, metadata
-// must already name that key; otherwise the result is status.Unsupported.
+// re-encrypts all data. An unencrypted volume becomes encrypted.
 func (g *Gateway) Rekey(ctx context.Context, name, wrappedBy string) error {
 	return g.awaitKeyWork(ctx, name, func(life context.Context, v *Volume, _ func()) error {
 		if err := v.changeKey(life, ctx, wrappedBy); err != nil {
@@ -106,7 +105,7 @@ func (v *Volume) changeKey(ctx, asker context.Context, wrappedBy string) error {
 		key, err = v.opener(ctx).NewKey(v.id, wrappedBy)
 	}
 	if err = cmp.Or(err, asker.Err()); err == nil {
-		err = v.announce(ctx, key, wrappedBy)
+		err = v.beginRekey(ctx, wrappedBy)
 	}
 	if err != nil {
 		return status.Errorf(status.Of(err), "the key of volume %s was not changed: %w", v.name, err)
@@ -121,23 +120,6 @@ func (v *Volume) changeKey(ctx, asker context.Context, wrappedBy string) error {
 		v.g.log.Warn("cannot clear the record of a failed rekey", "volume", v.name, "err", undo)
 	}
 	return status.Errorf(status.Of(err), "the key of volume %s was not changed: %w", v.name, err)
-}
-
-// announce records a new key in metadata before it is written to the header.
-func (v *Volume) announce(ctx context.Context, key *cipher.Rekey, wrappedBy string) error {
-	err := v.beginRekey(ctx, wrappedBy)
-	if status.Of(err) != status.Unsupported {
-		return err
-	}
-	if key.Chained() {
-		return status.Errorf(status.TooBig, "another key fits into the encryption header only in a format that the previous release cannot read; "+
-			"run `cairn upgrade finish` first (%v)", err)
-	}
-	vol, lookErr := v.recorded(ctx)
-	if lookErr != nil || vol.WrappedBy == wrappedBy {
-		return lookErr
-	}
-	return err
 }
 
 // retract withdraws the announcement of a key that never reached the header.

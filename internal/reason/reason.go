@@ -1,4 +1,4 @@
-// Package reason tells code why a request was refused, and what condition a store or an attachment
+// Package reason tells code why a request was refused, and what condition a store
 // is in, so that no decision depends on the wording of a message.
 //
 // A status.Kind says how to treat an error in general. A pb.Reason singles out one refusal for a
@@ -56,7 +56,7 @@ func Attached(err error) *pb.Reason {
 	return nil
 }
 
-// Of returns the reason for err, also if it comes from an older peer, or nil if there is none.
+// Of returns the reason for err, also if only its text has it, or nil if there is none.
 func Of(err error) *pb.Reason {
 	if r := Attached(err); r != nil || err == nil {
 		return r

@@ -30,7 +30,7 @@ func TestReasonSurvivesRewordingAndWrapping(t *testing.T) {
 	}
 }
 
-func TestRefusalsOfOlderPeers(t *testing.T) {
+func TestStoredRefusals(t *testing.T) {
 	for _, c := range []struct {
 		kind status.Kind
 		text string
@@ -54,37 +54,6 @@ func TestRefusalsOfOlderPeers(t *testing.T) {
 		}
 		if IsQuotaOf(err, "t") != (c.kind == status.NoSpace) || IsQuotaOf(err, "other") {
 			t.Errorf("%q is attributed to the wrong tenant", c.text)
-		}
-	}
-}
-
-func TestStoreCondition(t *testing.T) {
-	for u, want := range map[*pb.StoreUsage]pb.StoreUsage_Condition{
-		nil:                             pb.StoreUsage_UNSPECIFIED,
-		{State: "not reached: timeout"}: pb.StoreUsage_UNSPECIFIED,
-		{State: "ok"}:                   pb.StoreUsage_OK,
-		{State: "no room: it is full"}:  pb.StoreUsage_NO_SPACE,
-		{State: "failed: no room"}:      pb.StoreUsage_FAILED,
-		{State: "full", Condition: pb.StoreUsage_NO_SPACE}: pb.StoreUsage_NO_SPACE,
-	} {
-		if got := StoreCondition(u); got != want {
-			t.Errorf("%v: %v, want %v", u, got, want)
-		}
-	}
-}
-
-func TestAttachmentPhase(t *testing.T) {
-	for a, want := range map[*pb.AttachmentStatus]string{
-		nil:                                `UNSPECIFIED "" false`,
-		{State: "serving"}:                 `SERVING "" false`,
-		{State: "serving: no key"}:         `SERVING "no key" false`,
-		{State: "serving, held to 5 IOPS"}: `SERVING "" true`,
-		{State: "ended: fenced"}:           `ENDED "fenced" false`,
-		{State: "up", Phase: pb.AttachmentStatus_SERVING, Problem: "slow", Throttled: true}: `SERVING "slow" true`,
-	} {
-		phase, problem := AttachmentPhase(a)
-		if got := fmt.Sprintf("%v %q %v", phase, problem, Throttled(a)); got != want {
-			t.Errorf("%v: %s, want %s", a, got, want)
 		}
 	}
 }

@@ -1,9 +1,5 @@
-// This file is the fallback for messages without a code. They come from releases up to 42b81ef5,
-// and from the metadata state, which stores no codes at version 7: not in the results that answer
-// a retried command, and not in a VM's queue entry.
-//
-// Those releases match the same words in the messages that they receive. Keep sending them for as
-// long as a cluster can be upgraded from one of these releases.
+// This file is the fallback for messages without a code. The metadata state stores none in the results
+// that answer a retried command, nor in a VM's queue entry.
 
 package reason
 
@@ -43,48 +39,12 @@ func refusalFromText(kind status.Kind, text string) *pb.Reason {
 	return nil
 }
 
-var metadataDiskText = regexp.MustCompile(`^(the metadata leader \S+|a majority of the metadata nodes) has (only \d+ MiB free on the metadata disk|\d+ MiB left on the disk of its metadata)`)
-
-// MetadataDiskFull reports whether a leader has refused a command for lack of space on the metadata
-// nodes' disks, rather than in a pool or quota.
-func MetadataDiskFull(err error) bool {
-	return status.Of(err) == status.NoSpace && metadataDiskText.MatchString(err.Error())
-}
-
-func conditionFromText(state string) pb.StoreUsage_Condition {
-	switch word, _, _ := strings.Cut(state, ":"); word {
-	case "ok":
-		return pb.StoreUsage_OK
-	case "no room":
-		return pb.StoreUsage_NO_SPACE
-	case "failed":
-		return pb.StoreUsage_FAILED
-	}
-	return pb.StoreUsage_UNSPECIFIED
-}
-
-var phaseTexts = map[string]pb.AttachmentStatus_Phase{
-	"attaching": pb.AttachmentStatus_ATTACHING,
-	"serving":   pb.AttachmentStatus_SERVING,
-	"draining":  pb.AttachmentStatus_DRAINING,
-	"ended":     pb.AttachmentStatus_ENDED,
-}
-
-// phaseFromText parses "PHASE", "PHASE: problem" and "PHASE, remark".
-func phaseFromText(state string) (phase pb.AttachmentStatus_Phase, problem string) {
-	word, problem, _ := strings.Cut(state, ": ")
-	word, _, _ = strings.Cut(word, ",")
-	return phaseTexts[word], problem
-}
-
-func throttledFromText(state string) bool { return strings.HasPrefix(state, "serving,") }
-
 // MigrationCancelled reports whether a VM stays on its host because a user cancelled its migration.
 func MigrationCancelled(q *pb.VMQueue) bool {
 	return q.GetStep() == "" && strings.HasPrefix(q.GetReason(), "live migration cancelled by ")
 }
 
-// FromOlderDriver reports whether a task was started by a CSI driver that marks only the summary.
+// FromOlderDriver reports whether a task is a stored one of an early CSI driver, which marked only the summary.
 func FromOlderDriver(t *pb.Task) bool { return strings.HasSuffix(t.Summary, " for Kubernetes") }
 
 var linkDownText = regexp.MustCompile(`^link \S+ is `)

@@ -1,6 +1,5 @@
-// Package release lists cairn's releases, and gives the compatibility tests their sources and
-// binaries. Both come from the git history, and are kept in the user's cache directory, so that
-// each release is built once on a machine.
+// Package release lists cairn's releases, and gives the compatibility tests the source and
+// binary of the latest. Both come from the git history, and are kept in the user's cache directory.
 package release
 
 import (
@@ -22,11 +21,11 @@ type Release struct {
 // Latest is release 1.2.0. Only its interfaces are promised, and only it can share a cluster with this version.
 var Latest = Release{"3a224843", 8, "go1.26.8"}
 
-// The earlier releases, for tests of their stored data.
+// The earlier releases, of which the tests have only stored data.
 var (
-	First  = Release{"28b529c", 5, "go1.26.8"}
-	Second = Release{"978e5665", 6, "go1.26.8"}
-	Third  = Release{"42b81ef5", 7, "go1.26.8"}
+	First  = Release{Commit: "28b529c", StateVersion: 5}
+	Second = Release{Commit: "978e5665", StateVersion: 6}
+	Third  = Release{Commit: "42b81ef5", StateVersion: 7}
 )
 
 // All lists the releases, oldest first.

@@ -13,19 +13,17 @@ import (
 	"github.com/cairnstore/cairn/internal/release"
 )
 
-func TestLongReleasesBuild(t *testing.T) {
+func TestLongLatestReleaseBuilds(t *testing.T) {
 	testenv.Long(t)
-	for _, r := range release.All {
-		program, err := r.Program()
-		if errors.Is(err, release.ErrNoHistory) {
-			testenv.Missing(t, "the releases (%v)", err)
-		} else if err != nil {
-			t.Fatal(err)
-		}
-		out, err := exec.Command(program, "--version").CombinedOutput()
-		if err != nil || !regexp.MustCompile(fmt.Sprintf(`state version %d\b`, r.StateVersion)).Match(out) {
-			t.Errorf("%+v: %v: %s", r, err, out)
-		}
+	program, err := release.Latest.Program()
+	if errors.Is(err, release.ErrNoHistory) {
+		testenv.Missing(t, "the release (%v)", err)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command(program, "--version").CombinedOutput()
+	if err != nil || !regexp.MustCompile(fmt.Sprintf(`state version %d\b`, release.Latest.StateVersion)).Match(out) {
+		t.Errorf("%v: %s", err, out)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // relearnEvery is the maximum age of a client's node list while the client makes calls.
@@ -47,17 +46,4 @@ func (c *Client) learnMembers(members []*pb.NodeReply) {
 		addrs = append(addrs, m.Addr)
 	}
 	c.learn(addrs)
-}
-
-// checkReached fails if the leader accepted the node at addr but cannot reach it, which happens
-// because a leader of an older version does not update a member's address.
-func (c *Client) checkReached(ctx context.Context, addr string, nodes []*pb.NodeReply) error {
-	id := c.each(ctx, []string{addr})[0].Id
-	for _, n := range nodes {
-		if n.Id == id && n.State == unreachable && n.Addr != addr {
-			return status.Errorf(status.Unsupported, "metadata node %s responds at %s, but its address was not changed and the leader expects it at %s: "+
-				"correct its [[peer]] on the other nodes and restart them, or upgrade them", n.Name, addr, n.Addr)
-		}
-	}
-	return nil
 }

@@ -36,8 +36,6 @@ func (c *Client) SearchAudit(ctx context.Context, node *pb.NodeReply, q *pb.Audi
 		return rep, status.New(status.Kind(rep.Status), rep.Detail)
 	case code == codes.PermissionDenied, overShare(err):
 		return nil, status.New(status.Of(err), gstatus.Convert(err).Message())
-	case code == codes.Unimplemented:
-		return nil, status.Errorf(status.Unsupported, "it runs an earlier release: upgrade it, or read audit.log in its directory")
 	case c.keys.ShutOut():
 		return nil, errShutOut(c.keys.Name())
 	}

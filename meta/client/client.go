@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -69,6 +70,8 @@ type Client struct {
 	cfg   Config
 	keys  *keyring.Ring // from cfg, or those of a daemon that this user runs
 	slots chan struct{} // one per command in flight; capacity maxSessions
+
+	supported atomic.Bool // the cluster has been seen at state.MinFormat or above
 
 	mu       sync.Mutex // guards all below
 	conns    map[string]*grpc.ClientConn

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement/driver"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -103,7 +104,7 @@ func startMetadata() (addr string, stop func()) {
 	c := client.New(client.Config{Addrs: []string{addr}})
 	store := &pb.Store{Id: make([]byte, 16), Incarnation: 1, Host: "host-1", CapacityBytes: 100 << 30}
 	for _, cmd := range []*pb.Command{
-		{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-1"}}}},
+		{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-1", Features: state.Features()}}}},
 		{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: store}}},
 	} {
 		_, err := c.Do(context.Background(), cmd)

@@ -89,8 +89,7 @@ func (c *Client) ChangeKey(ctx context.Context) error { return c.replaceKey(ctx,
 // AddKey registers an additional key under this client's identity.
 func (c *Client) AddKey(ctx context.Context, key []byte) error { return c.AddKeyFor(ctx, key, 0) }
 
-// AddKeyFor is like AddKey, but the key expires after the given number of seconds at the latest. A
-// metadata node of an earlier release ignores that limit.
+// AddKeyFor is like AddKey, but the key expires after the given number of seconds at the latest.
 func (c *Client) AddKeyFor(ctx context.Context, key []byte, seconds int64) error {
 	return c.changeKey(ctx, &pb.ChangeKeyRequest{Key: key, ValidSeconds: seconds})
 }

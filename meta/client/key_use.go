@@ -9,7 +9,6 @@ import (
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // keyUseEvery is the least time between two reports of a daemon.
@@ -26,9 +25,6 @@ func (c *Client) ReportKeyUse(ctx context.Context, log *slog.Logger) {
 			ctx, cancel := context.WithTimeout(ctx, keyUseEvery)
 			defer cancel()
 			_, err := c.Do(ctx, &pb.Command{Op: &pb.Command_RecordKeyUse{RecordKeyUse: &pb.RecordKeyUse{Uses: uses}}})
-			if status.Of(err) == status.Unsupported { // before `cairn upgrade finish`
-				return nil
-			}
 			return err
 		})
 		if err != nil && ctx.Err() == nil {

@@ -27,37 +27,10 @@ func (c *Client) AddNode(ctx context.Context, addr string) ([]*pb.NodeReply, err
 	return c.add(ctx, addr, "", fmt.Sprintf("metadata node at %s added", addr))
 }
 
-// knowsReplace is the state version of the first release whose leader replaces a node itself.
-const knowsReplace = 6
-
 // ReplaceNode makes the node that is waiting at an API address a voter in place of a dead one, and
-// returns all nodes. A retry resumes where the last attempt stopped. With a leader of an older
-// version, the client checks that the new node is waiting and the old one is dead, and then
-// requests the individual steps.
+// returns all nodes. A retry resumes where the last attempt stopped.
 func (c *Client) ReplaceNode(ctx context.Context, addr, name string) ([]*pb.NodeReply, error) {
-	nodes, err := c.Members(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.Format >= knowsReplace }) {
-		return c.add(ctx, addr, name, fmt.Sprintf("metadata node %s replaced by the one at %s", name, addr))
-	}
-	if c.node(ctx, addr).State == unreachable {
-		return nil, status.Errorf(status.NotFound, "no metadata node responds at %s: start it there first, with `join = true` and a join_token from "+
-			"`cairn meta token` in its configuration; nothing was changed", addr)
-	}
-	for _, n := range nodes {
-		if n.Addr == addr || n.Id != name && n.Name != name {
-			continue
-		}
-		if n.State != unreachable {
-			return nil, status.Errorf(status.Conflict, "metadata node %s at %s is alive, and only a dead node can be replaced: nothing was changed", n.Name, n.Addr)
-		}
-		if _, err := c.RemoveNode(ctx, n.Id); err != nil {
-			return nil, err
-		}
-	}
-	return c.AddNode(ctx, addr)
+	return c.add(ctx, addr, name, fmt.Sprintf("metadata node %s replaced by the one at %s", name, addr))
 }
 
 func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.NodeReply, error) {
@@ -67,9 +40,6 @@ func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.Nod
 		return status.Kind(rep.GetStatus()), rep.GetDetail(), rep.GetLeader(), err
 	})
 	if err != nil {
-		return nil, err
-	}
-	if err := c.checkReached(ctx, addr, rep.Nodes); err != nil {
 		return nil, err
 	}
 	return rep.Nodes, c.note(ctx, done)

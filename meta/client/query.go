@@ -67,6 +67,11 @@ func (c *Client) read(ctx context.Context, req *pb.QueryRequest, whole func(*pb.
 		if err == nil {
 			c.keys.Learn(rep.Trust)
 		}
+		if err == nil && rep.Status == 0 && !rep.Parts && !req.GetCluster() {
+			if kind, why := c.checkRelease(short, m, rep.StateVersion); kind != status.OK {
+				return kind, why, "", nil
+			}
+		}
 		switch {
 		case err == nil && rep.Parts:
 			var last *pb.ReplyPart

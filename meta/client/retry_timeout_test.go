@@ -10,7 +10,6 @@ import (
 
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // slowNode replies to every heartbeat after a delay.
@@ -62,14 +61,6 @@ func TestClientLearnsNewAddresses(t *testing.T) {
 	ctx, c := clientOf(t, "127.0.0.1:1", serve(t, n))
 	if _, err := c.Renew(ctx, &pb.RenewRequest{}); err != nil || !slices.Contains(c.addrs(), "new:1") {
 		t.Fatalf("it asks %v: %v", c.addrs(), err)
-	}
-}
-
-func TestAddNodeFailsIfAddressIsUnchanged(t *testing.T) {
-	addr := serve(t, &slowNode{self: &pb.NodeReply{Id: "meta-3"}})
-	ctx, c := clientOf(t, addr)
-	if _, err := c.AddNode(ctx, addr); status.Of(err) != status.Unsupported {
-		t.Fatal(err)
 	}
 }
 

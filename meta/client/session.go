@@ -42,7 +42,7 @@ func (c *Client) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	}
 	wanted := mapApart(cmd)
 	res, err := c.commit(ctx, cmd)
-	if state.GuestWaitsFor(cmd) && (status.Of(err) == status.IO || reason.MetadataDiskFull(err)) { // the latter from a leader of an earlier release
+	if state.GuestWaitsFor(cmd) && status.Of(err) == status.IO {
 		return nil, status.New(status.Unavailable, err.Error())
 	}
 	if err == nil {
@@ -141,7 +141,11 @@ func (c *Client) ready(ctx context.Context, s *session) error {
 	open := &pb.Command{Session: name, Who: c.cfg.Who, Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}
 	err := c.ask(ctx, tryTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
 		res, err := m.Do(ctx, open)
-		s.version = res.GetFormatInUse()
+		if s.version = res.GetFormatInUse(); err == nil && res.Status == 0 {
+			if kind, why := c.checkRelease(ctx, m, s.version); kind != status.OK {
+				return kind, why, "", nil
+			}
+		}
 		return status.Kind(res.GetStatus()), res.GetDetail(), res.GetLeader(), err
 	})
 	if err == nil {

@@ -23,15 +23,11 @@ func (n *refusingNode) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error
 	return &pb.Result{Status: uint32(n.kind), Detail: n.detail, Refused: true}, nil
 }
 
-// The texts are those of the earlier releases.
 func TestMetadataDiskDoesNotFailGuests(t *testing.T) {
 	for _, c := range []struct {
 		kind, want status.Kind
 		detail     string
 	}{
-		{status.NoSpace, status.Unavailable, "the metadata leader meta-1 has only 0 MiB free on the metadata disk, and reserves 64 MiB: free some space there"},
-		{status.NoSpace, status.Unavailable, "a majority of the metadata nodes has only 9 MiB free on the metadata disk, and reserves 16 MiB: free some space there"},
-		{status.NoSpace, status.Unavailable, "the metadata leader meta-1 has 40 MiB left on the disk of its metadata and keeps 64 free: make room there"},
 		{status.IO, status.Unavailable, "reading the metadata state: input/output error"},
 		{status.NoSpace, status.NoSpace, "tenant acme would use 2 GiB including replicas, over its quota of 1 GiB"},
 	} {

@@ -16,6 +16,25 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
+// checkRelease refuses a cluster that a release before 1.2.0 runs, or whose upgrade to 1.2.0 is not finished.
+// stated is the state version in the leader's reply. Some replies have none, and neither do those of such a release.
+func (c *Client) checkRelease(ctx context.Context, leader pb.MetaClient, stated uint32) (status.Kind, string) {
+	if stated == 0 && !c.supported.Load() && !c.ForTenant() { // tenant users may not ask
+		n, _ := leader.Node(ctx, &pb.NodeRequest{}) // without an answer, the next call asks again
+		stated = n.GetFormatInUse()
+	}
+	switch {
+	case stated >= state.MinFormat:
+		c.supported.Store(true)
+	case stated == 1:
+		return status.Unavailable, "the cluster is new, and not all of its metadata nodes have started yet"
+	case stated > 1:
+		return status.Unsupported, fmt.Sprintf("the cluster uses state version %d, and this release needs %d: upgrade it to 1.2.0 and run that release's "+
+			"`cairn upgrade finish`, or stop all daemons and install this release on every machine", stated, state.MinFormat)
+	}
+	return status.OK, ""
+}
+
 // send passes a command to a node, unless the node is too old to understand it. As the leader, that
 // node would log the command, and ignore or store the fields that it does not know.
 func (s *session) send(ctx context.Context, m pb.MetaClient, cmd *pb.Command) (*pb.Result, error) {
@@ -59,9 +78,6 @@ func (sortedMaps) Unmarshal(b []byte, m any) error { return proto.Unmarshal(b, m
 func (c *Client) FinishUpgrade(ctx context.Context) error {
 	return c.ask(ctx, changeWait, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {
 		rep, err := m.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
-		if gstatus.Code(err) == codes.Unimplemented {
-			return status.Conflict, "a metadata node still runs an earlier release: run `cairn upgrade` first", "", nil
-		}
 		return status.Kind(rep.GetStatus()), rep.GetDetail(), rep.GetLeader(), err
 	})
 }

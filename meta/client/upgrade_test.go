@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -19,6 +20,7 @@ type versionedNode struct {
 	knows   uint32
 	reports uint32 // in its reply to OpenSession
 	nodeErr error
+	logged  *atomic.Bool // a command of state version 9
 }
 
 func (n versionedNode) Node(context.Context, *pb.NodeRequest) (*pb.NodeReply, error) {
@@ -26,6 +28,10 @@ func (n versionedNode) Node(context.Context, *pb.NodeRequest) (*pb.NodeReply, er
 }
 
 func (n versionedNode) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+	if cmd.GetDiscardDiverged() != nil {
+		n.logged.Store(true)
+		cmd.Op = nil
+	}
 	res, err := n.node.Do(ctx, cmd)
 	if cmd.GetOpenSession() != nil {
 		res.FormatInUse = n.reports
@@ -38,23 +44,40 @@ func TestCommandIsNotSentToALeaderThatIsTooOld(t *testing.T) {
 		leader versionedNode
 		sent   bool
 	}{
-		"an older leader":                     {versionedNode{knows: 6}, false},
-		"a leader that knows the field":       {versionedNode{knows: 7}, true},
-		"a reported version spares the query": {versionedNode{reports: 7}, true},
+		"an older leader":                     {versionedNode{knows: 8}, false},
+		"a leader that knows the field":       {versionedNode{knows: 9}, true},
+		"a reported version spares the query": {versionedNode{reports: 9}, true},
 		"a caller that may not ask":           {versionedNode{nodeErr: gstatus.Error(codes.PermissionDenied, "denied")}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x.leader.node = &node{kv: state.NewMem()}
-			c, cmd := dial(t, serve(t, x.leader)), vm("new")
-			cmd.GetPutVm().Vm.Hardware = &pb.VMHardware{}
-			_, err := c.Do(t.Context(), cmd)
+			x.leader.node, x.leader.logged = &node{kv: state.NewMem()}, &atomic.Bool{}
+			c := dial(t, serve(t, x.leader))
+			_, err := c.Do(t.Context(), &pb.Command{Op: &pb.Command_DiscardDiverged{DiscardDiverged: &pb.DiscardDiverged{}}})
 			refused := status.Of(err) == status.Unsupported && strings.Contains(err.Error(), "cairn upgrade finish")
-			if refused == x.sent || (x.leader.vms() == 1) != x.sent {
-				t.Errorf("the leader has %d VMs, and the command returns %v", x.leader.vms(), err)
+			if refused == x.sent || x.leader.logged.Load() != x.sent {
+				t.Errorf("logged: %v, and the command returns %v", x.leader.logged.Load(), err)
 			}
 			if _, err := c.Do(t.Context(), vm("old")); err != nil {
 				t.Errorf("the session's next command: %v", err)
 			}
 		})
+	}
+}
+
+func (n versionedNode) Query(context.Context, *pb.QueryRequest) (*pb.QueryReply, error) {
+	return &pb.QueryReply{StateVersion: n.reports}, nil
+}
+
+func TestClusterBelowMinFormatIsRefused(t *testing.T) {
+	for name, leader := range map[string]versionedNode{"the third release": {knows: 7}, "an unfinished upgrade to 1.2.0": {knows: 8, reports: 7}} {
+		leader.node = &node{kv: state.NewMem()}
+		c := dial(t, serve(t, leader))
+		_, command := c.Do(t.Context(), vm("new"))
+		_, query := c.Hosts(t.Context())
+		for _, err := range []error{command, query} {
+			if status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "upgrade it to 1.2.0") || leader.vms() > 0 {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
 	}
 }

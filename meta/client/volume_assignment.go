@@ -13,8 +13,7 @@ import (
 
 // This file assigns a volume to a host before a call that makes the host attach it, because a host
 // may attach only volumes that are assigned to it. Errors of the assignment are ignored: the host's
-// own reply reports any real problem, and an older metadata service neither supports nor needs
-// assignments.
+// own reply reports any real problem.
 
 // gives returns the assignment that a request to a host needs, or nil.
 func gives(host string, req any) *pb.GiveVolume {

@@ -35,8 +35,6 @@ func (t *Term) Prepare(cmd *pb.Command, now time.Duration) (p Prepared, err erro
 		with = func(kv state.KV) { err = t.place(kv, op.Allocate, now) }
 	case *pb.Command_MoveChunks:
 		with = func(kv state.KV) { err = t.placeCopies(kv, op.MoveChunks, now) }
-	case *pb.Command_DeleteVm: // before state version 7, the state itself would remove a paused VM
-		with = func(kv state.KV) { err = state.CheckRemovable(state.VMByName(kv, op.DeleteVm.GetName())) }
 	case *pb.Command_PutPolicy:
 		with = func(kv state.KV) { err = state.CheckSelection(kv, op.PutPolicy.GetPolicy()) }
 	case *pb.Command_LoseWitnesses:

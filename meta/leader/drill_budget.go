@@ -35,15 +35,8 @@ func (w *policyView) unfinishedDrills() map[string]*pb.Task {
 	return drills
 }
 
-// needsScratch reports whether a subject's drill restores to volumes. On an older host, every drill does.
-func (w *policyView) needsScratch(s protected) bool {
-	if s.policy.Boot && s.ID.Vm != "" {
-		return true
-	}
-	return slices.ContainsFunc(w.olderHosts, func(host string) bool {
-		return slices.Contains(state.RepositoryByName(w.kv, s.policy.Repository).GetHosts(), host)
-	})
-}
+// needsScratch reports whether a subject's drill restores to volumes.
+func (s protected) needsScratch() bool { return s.policy.Boot && s.ID.Vm != "" }
 
 // scratchBytes estimates the space that one independent replica of each of the volumes takes at most.
 func (w *policyView) scratchBytes(volumes []uint64) (sum uint64) {

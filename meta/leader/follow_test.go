@@ -67,7 +67,7 @@ func dataFollows(t *testing.T, client string) {
 	second := func() (wishes []*pb.ChunkWish) {
 		c.now += time.Second
 		for _, h := range []string{"a", "b"} {
-			req := &pb.RenewRequest{Host: h, Session: "gateway", Usage: []*pb.StoreUsage{{Store: store(h), State: "ok"}}}
+			req := &pb.RenewRequest{Host: h, Session: "gateway", Usage: []*pb.StoreUsage{{Store: store(h), Condition: pb.StoreUsage_OK}}}
 			if h == "b" {
 				req.Leases, req.Heat = []*pb.Lease{{VolumeId: v.Id, Epoch: v.Epoch}}, []*pb.VolumeHeat{heat}
 			}

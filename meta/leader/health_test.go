@@ -41,7 +41,7 @@ func newHealthRig(t *testing.T) *healthRig {
 func (r *healthRig) pass() {
 	r.now += 10 * time.Second
 	for _, h := range r.up {
-		req := &pb.RenewRequest{Host: string(h), Session: "gateway", Usage: []*pb.StoreUsage{{Store: storeOf(h), State: "ok"}}}
+		req := &pb.RenewRequest{Host: string(h), Session: "gateway", Usage: []*pb.StoreUsage{{Store: storeOf(h), Condition: pb.StoreUsage_OK}}}
 		for _, v := range state.Volumes(r.kv) {
 			if v.HolderHost == req.Host {
 				req.Leases = append(req.Leases, &pb.Lease{VolumeId: v.Id, Epoch: v.Epoch})
@@ -123,7 +123,7 @@ func (r *healthRig) moveDisk() {
 	r.edit = func(req *pb.RenewRequest) {
 		switch req.Host {
 		case "b":
-			req.Usage = append(req.Usage, &pb.StoreUsage{Store: storeOf('c'), State: "ok"})
+			req.Usage = append(req.Usage, &pb.StoreUsage{Store: storeOf('c'), Condition: pb.StoreUsage_OK})
 		case "c":
 			req.Usage = nil
 		}
@@ -164,7 +164,7 @@ var healthCases = []healthCase{
 	{"a store has failed", abc, "abc", func(r *healthRig) {
 		r.edit = func(req *pb.RenewRequest) {
 			if req.Host == "b" {
-				req.Usage[0].State = "failed: EIO"
+				req.Usage[0].State, req.Usage[0].Condition = "failed: EIO", pb.StoreUsage_FAILED
 			}
 		}
 	}, "degraded: 2 of 3 replicas reachable and in sync (a store on b is down)"},

@@ -67,9 +67,7 @@ func (t *Term) Renew(req *pb.RenewRequest, now time.Duration) (*pb.RenewReply, e
 		rep.Maintain, rep.Part, rep.Rekey = t.maintenance.find(kv, req.Host, int(req.RepairsActive), now, t.repairFacts(kv, now))
 		t.pace(kv, req, rep, held, now)
 		rep.Unclaimed = t.unclaimed.find(kv, req, held, t.cfg.Today(now))
-		if state.FormatOf(kv) >= 2 { // before version 2, the resulting moves would be refused
-			rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
-		}
+		rep.Wishes = t.relocations.hints(kv, held, rep.Maintain)
 		rep.StateVersion = state.FormatOf(kv)
 		rep.Vms, rep.PendingVms, rep.BatchCpuMillis = vmsToDo(kv, req.Host)
 		rep.Tasks, rep.VmDisposals = state.TasksOn(kv, req.Host), state.VMDisposals(kv)

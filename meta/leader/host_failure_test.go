@@ -67,6 +67,9 @@ func TestHostFailureAndReturn(t *testing.T) {
 	if _, err := c.Commit(&pb.Command{Session: "admin", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}); err != nil {
 		t.Fatal(err)
 	}
+	if _, err := c.Commit(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}}); err != nil {
+		t.Fatal(err)
+	}
 	c.do(&pb.Command{Op: &pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{Placement: &pb.Placement{RestartMs: 30_000}}}})
 	for _, h := range []string{"a", "b", "c"} {
 		c.do(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: h, Cpus: 4, MemoryBytes: 1 << 30}}}})

@@ -21,9 +21,6 @@ func (t *Term) SaveMarks(now time.Duration) error {
 	marks := t.marks()
 	err := t.cfg.State.Read(func(kv state.KV) {
 		t.forgetRemoved(kv, now)
-		if state.FormatOf(kv) < 6 {
-			marks = nil
-		}
 		marks = slices.DeleteFunc(marks, func(m *pb.StoreMark) bool { return !state.Behind(state.MarkOf(kv, m.Store), m) })
 	})
 	for batch := range slices.Chunk(marks, state.MaxMarks) {

@@ -185,7 +185,7 @@ func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Durat
 	open := idle && v.DeletedUnixNs == 0
 	// A shrink postpones the flatten, because undoing it needs the origin. Repairs must not wait.
 	parts := open && v.Parting && v.Origin.GetSizeBytes() <= v.SizeBytes && state.MayOpen(kv, v, host)
-	kept := open || idle && v.RestoredUnixNs == 0 && state.FormatOf(kv) >= state.OutageFormat
+	kept := open || idle && v.RestoredUnixNs == 0
 	rekeys := open && v.Rekeying && v.RestoredUnixNs == 0 && state.MayOpen(kv, v, host)
 	// A host without a replica takes the repair's turn too, or it could try a stuck rekey for ever.
 	repairs := kept && (rekeys && last.keys || mayRepair(kv, v, host, f.up)) && (state.NeedsMaintenance(kv, v) || f.moves(v) || open && behindInMerges(v))

@@ -52,7 +52,7 @@ type hostPace struct {
 
 // pace takes a heartbeat's report and completes its reply. held lists the volumes in the reply.
 func (t *Term) pace(kv state.KV, req *pb.RenewRequest, rep *pb.RenewReply, held map[uint64]bool, now time.Duration) {
-	if req.Pace == nil || state.FormatOf(kv) < state.PaceFormat {
+	if req.Pace == nil {
 		return
 	}
 	p := &t.paces

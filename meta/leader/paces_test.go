@@ -15,7 +15,7 @@ import (
 func (r *healthRig) reportPace(host rune, p *pb.PaceReport) *pb.RenewReply {
 	r.t.Helper()
 	rep, err := r.term.Renew(&pb.RenewRequest{Host: string(host), Session: "gateway", Pace: p,
-		Usage: []*pb.StoreUsage{{Store: storeOf(host), State: "ok"}}, Leases: []*pb.Lease{{VolumeId: r.v().Id, Epoch: r.v().Epoch}}}, r.now)
+		Usage: []*pb.StoreUsage{{Store: storeOf(host), Condition: pb.StoreUsage_OK}}, Leases: []*pb.Lease{{VolumeId: r.v().Id, Epoch: r.v().Epoch}}}, r.now)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -23,9 +23,7 @@ func (t *Term) picture(kv state.KV, now time.Duration, except []string) *Picture
 	p := &Picture{NowMs: t.cfg.Today(now) / 1e6, VMs: state.VMs(kv), Policy: state.PlacementOf(kv)}
 	p.Chunks = func(vm *pb.VM) []ChunkView { return t.chunkViews(kv, vm, now) }
 	p.Running, p.FailedMoves = t.runningVM, t.attempts.failed
-	p.Stays = func(vm *pb.VM) bool { // an older host would restart an evicted VM whose migration fails
-		return !state.HasFeature(state.HostByName(kv, vm.Host), state.FeatureMigrationControl) || !t.attempts.due(vm.Name, now)
-	}
+	p.Stays = func(vm *pb.VM) bool { return !t.attempts.due(vm.Name, now) }
 	p.Overhead = func(vm *pb.VM) uint64 { return state.Overhead(kv, vm) }
 	p.PauseObstacle = func(vm *pb.VM, to string) string { return state.PauseObstacle(kv, vm, to) }
 	p.Keys = func(vm *pb.VM) []string { return state.KeysOfDisks(kv, vm) }

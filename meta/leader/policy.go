@@ -63,7 +63,6 @@ type policyView struct {
 	standbyJobs []standbyJob
 
 	hosts      []*pb.Host          // up and in service
-	olderHosts []string            // without state.FeatureBackupLimits
 	fullStores map[string]bool     // by id
 	drillRoom  uint64              // bytes, until the stores reach DrillPoolPercent
 	drills     map[string]*pb.Task // the unfinished ones, by state.DrillSlot
@@ -77,9 +76,6 @@ func (t *Term) viewPolicies(kv state.KV, policies []*pb.ProtectionPolicy, now ti
 	for _, h := range t.Hosts(kv, now) {
 		if h.Up && !state.TakesNothing(h.Host) {
 			w.hosts = append(w.hosts, h.Host)
-		}
-		if !state.HasFeature(h.Host, state.FeatureBackupLimits) {
-			w.olderHosts = append(w.olderHosts, h.Host.Name)
 		}
 		for _, st := range h.Stores {
 			if size := st.Usage.GetCapacityBytes(); st.Up && size > 0 && !st.Store.Retired {
@@ -353,7 +349,7 @@ func (w *policyView) drillBlocked(s protected) string {
 		return "a backup of the metadata is verified when it is made"
 	case point == nil || slices.ContainsFunc(point.Volumes, func(id uint64) bool { return state.PolicySnapshot(s.volume(id), s.policy.Name, point.Name) == nil }):
 		return fmt.Sprintf("it has no good backup whose snapshot still exists: make one with `cairn protect run %s`", s.policy.Name)
-	case w.needsScratch(s) && !w.scratchFits(point):
+	case s.needsScratch() && !w.scratchFits(point):
 		return fmt.Sprintf("its temporary volumes would fill the stores beyond %d %%: free or add space, or turn off --boot", DrillPoolPercent)
 	}
 	if err := w.runnable(&pb.TaskScope{Repository: s.policy.Repository}); err != nil {
@@ -379,7 +375,7 @@ func (w *policyView) planDrill(s protected, current *pb.Task) *pb.SchedulePolicy
 	}
 	op := s.decision(pb.SchedulePolicy_DRILL)
 	op.Point, op.Replaces, op.Reason = point.Sequence, current.GetId(), w.stranded(current)
-	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: w.needsScratch(s)})
+	op.Task = s.task(policy.DrillKind, "drill the restore of", args, &pb.TaskScope{ReadVolumes: point.Volumes, Vm: s.ID.Vm, Repository: s.policy.Repository, Creates: s.needsScratch()})
 	return op
 }
 

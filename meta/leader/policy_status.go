@@ -25,8 +25,8 @@ func (t *Term) Protection(kv state.KV, tenant string, q *pb.PolicyQuery, now tim
 			return nil, nil, state.NoPolicy(name)
 		}
 	}
-	report := &pb.PolicyReport{Paused: state.TasksPaused(kv), Damaged: state.DamagedRepositories(kv, tenant), Surveys: state.FormatOf(kv) >= state.SurveyFormat}
-	if q.GetOnlyConditions() || len(policies) == 0 && len(state.Standbys(kv)) == 0 { // a cluster without policies is spared the scan of its volumes
+	report := &pb.PolicyReport{Paused: state.TasksPaused(kv), Damaged: state.DamagedRepositories(kv, tenant), Surveys: true} // clients of 1.2.0 ask for Surveys
+	if q.GetOnlyConditions() || len(policies) == 0 && len(state.Standbys(kv)) == 0 {                                         // a cluster without policies is spared the scan of its volumes
 		return report, nil, nil
 	}
 	w := t.viewPolicies(kv, policies, now)

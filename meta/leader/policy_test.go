@@ -188,6 +188,8 @@ func TestRemovingAVolumeOrAPolicyLeavesItsBackups(t *testing.T) {
 	r.Housekeep(&pb.Housekeeping{})
 	r.Create(&pb.CreateVolume{Name: "v"})
 	r.run(6*time.Hour, 5*time.Minute)
+	r.End(r.Running(policy.RetireKind)[0], nil)
+	r.Lead(time.Minute)
 	for _, name := range before {
 		if r.backups[name] == nil {
 			t.Errorf("backup %s has expired", name)

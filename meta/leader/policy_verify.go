@@ -14,9 +14,6 @@ import (
 // dueVerifications returns the verifications to start now, the longest waiting first. They are long,
 // so that the cluster's policies, and each tenant's, have one at a time and leave the workers to runs.
 func (w *policyView) dueVerifications() (ops []*pb.SchedulePolicy) {
-	if state.FormatOf(w.kv) < state.SurveyFormat {
-		return nil
-	}
 	var due []protected
 	current, started := map[string]*pb.Task{}, map[string]bool{} // by tenant
 	for _, s := range w.subjects {

@@ -42,7 +42,7 @@ func TestPlacerIsOfferedTheVolumesLayouts(t *testing.T) {
 		host := fmt.Sprint("h", n)
 		apply(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: host}}}})
 		apply(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: storeID(n), Host: host, Incarnation: 1, CapacityBytes: 100 << 30}}}})
-		tn.hosts[host] = &beat{usage: map[string]*pb.StoreUsage{string(storeID(n)): {State: "ok", CapacityBytes: 100 << 30}}}
+		tn.hosts[host] = &beat{usage: map[string]*pb.StoreUsage{string(storeID(n)): {Condition: pb.StoreUsage_OK, CapacityBytes: 100 << 30}}}
 	}
 	apply(&pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 30, Replicas: 2}}})
 	apply(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "h1", Session: "s"}}})

@@ -45,7 +45,7 @@ func (t *Term) abandoned(kv state.KV, v *pb.Volume, now time.Duration) bool {
 		return false
 	}
 	silent := t.silentFor(v.HolderHost, now)
-	if silent < outageAfter || state.Away(state.HostByName(kv, v.HolderHost)) || state.FormatOf(kv) < state.OutageFormat {
+	if silent < outageAfter || state.Away(state.HostByName(kv, v.HolderHost)) {
 		return false
 	}
 	due := func(m *pb.Member) bool { return m.Leaving && state.OutageOf(kv, m.Store) != nil }
@@ -88,12 +88,9 @@ func (a *Assessor) repair(kv state.KV, v *pb.Volume, r risk.Risk) pb.VolumeHealt
 	}
 	holder, attached := a.hosts[v.HolderHost], v.HolderSession != "" && !v.Maintenance
 	orphaned := attached && holder.beat == nil
-	notExcluded := r.Repair > pb.VolumeHealth_REBUILD && (r.Needed > 0 || !attached && !state.NeedsMaintenance(kv, v))
 	switch {
 	case v.RestoredUnixNs > 0, attached && !orphaned && !holder.beat.held[v.Id] && a.unserved(v, nil) != "":
 		return pb.VolumeHealth_NO_WRITER
-	case state.FormatOf(kv) < state.OutageFormat && (orphaned || notExcluded):
-		return pb.VolumeHealth_NOT_UPGRADED
 	case orphaned && holder.maintenance:
 		return pb.VolumeHealth_AFTER_MAINTENANCE
 	case orphaned && state.AsWritten(v) == v && !a.term.abandoned(kv, v, a.now):

@@ -16,7 +16,7 @@ func tooBusy(req *pb.RenewRequest) { req.RepairsActive = 4 }
 // renew sends a heartbeat of an idle host, with a lease on v in each epoch.
 func (r *healthRig) renew(host rune, epochs ...uint32) *pb.RenewReply {
 	r.t.Helper()
-	req := &pb.RenewRequest{Host: string(host), Session: "gateway", Usage: []*pb.StoreUsage{{Store: storeOf(host), State: "ok"}}}
+	req := &pb.RenewRequest{Host: string(host), Session: "gateway", Usage: []*pb.StoreUsage{{Store: storeOf(host), Condition: pb.StoreUsage_OK}}}
 	for _, e := range epochs {
 		req.Leases = append(req.Leases, &pb.Lease{VolumeId: r.v().Id, Epoch: e})
 	}

@@ -133,7 +133,7 @@ func (w *policyView) sourceProblem(s *pb.Standby) string {
 func (w *policyView) retirement(s protected) string {
 	r := s.record
 	if s.selected || r.Retired || r.Subject.Metadata || s.policy.Paused || r.Repository != s.policy.Repository || policy.NewestGood(r.Backups) == nil ||
-		state.RepositoryByName(w.kv, r.Repository).GetTenant() != "" || state.FormatOf(w.kv) < state.StandbyFormat || state.ClusterUUID(w.kv) == "" {
+		state.RepositoryByName(w.kv, r.Repository).GetTenant() != "" {
 		return ""
 	}
 	if _, live := state.LiveSubject(w.kv, r.Subject); !live {

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
@@ -79,7 +78,7 @@ func (w *reported) read(e *pb.Event) {
 	if w.upTo = e.Seq; e.Who != Name {
 		return
 	}
-	switch n := cmp.Or(e.Noticed, noticedInWords(e.What)); what := n.GetWhat().(type) {
+	switch what := e.Noticed.GetWhat().(type) {
 	case *pb.Noticed_SilentHost:
 		w.silent[what.SilentHost] = e.TimeUnixNs
 	case *pb.Noticed_BackHost:
@@ -103,10 +102,10 @@ func (w *reported) news(hosts []*pb.HostState) (out []*pb.Note) {
 				why = "it was stopped; "
 			}
 			out = append(out, &pb.Note{Noticed: &pb.Noticed{What: &pb.Noticed_SilentHost{SilentHost: name}},
-				What: fmt.Sprintf(saidSilent, name) + ": " + why + "its replicas are offline and will be rebuilt elsewhere if it stays down"})
+				What: "host " + name + " does not answer: " + why + "its replicas are offline and will be rebuilt elsewhere if it stays down"})
 		case h.Up && h.LastSeenMs >= 0 && w.silent[name] != 0: // a real heartbeat, not just a new leader's assumption
 			out = append(out, &pb.Note{Noticed: &pb.Noticed{What: &pb.Noticed_BackHost{BackHost: name}},
-				What: fmt.Sprintf(saidBack, name) + ": its replicas are resyncing"})
+				What: "host " + name + " answers again: its replicas are resyncing"})
 		}
 	}
 	for name := range w.silent { // drop removed hosts
@@ -139,9 +138,9 @@ func (w *reported) poolNews(hosts []*pb.HostState) []*pb.Note {
 	n := &pb.Note{Noticed: &pb.Noticed{What: &pb.Noticed_PoolPercent{PoolPercent: uint32(step)}}}
 	switch {
 	case step > w.step:
-		n.What = fmt.Sprintf(saidPast+": %d %% is used, and %s", step, percent, c.whenFull())
+		n.What = fmt.Sprintf("the pool is past %d %%: %d %% is used, and %s", step, percent, c.whenFull())
 	case step < w.step:
-		n.What = fmt.Sprintf(saidBelow+": %d %% is used", above, percent)
+		n.What = fmt.Sprintf("the pool is below %d %% again: %d %% is used", above, percent)
 	default:
 		return nil
 	}

@@ -20,8 +20,8 @@ func usedHost(name string, up bool, used uint64, rate float64) *pb.HostState {
 		Usage: &pb.StoreUsage{UsedBytes: used}, FillBytesPerSecond: rate, WatchedMs: 600_000}}}
 }
 
-// Each change is logged once, even by a new leader that has only read its predecessor's events or,
-// before state version 6, their texts. A value at the edge of a threshold is not logged repeatedly.
+// Each change is logged once, even by a new leader that has only read its predecessor's events.
+// A value at the edge of a threshold is not logged repeatedly.
 func TestStatusEventsAreLoggedOnce(t *testing.T) {
 	w := &reported{silent: map[string]int64{}}
 	var log []*pb.Event
@@ -46,17 +46,12 @@ func TestStatusEventsAreLoggedOnce(t *testing.T) {
 	} {
 		hosts := []*pb.HostState{usedHost("h", step.up, step.used, step.rate)}
 		got := w.news(hosts)
-		for _, words := range []bool{false, true} {
-			next := &reported{silent: map[string]int64{}} // another leader
-			for _, e := range log {
-				if e = proto.Clone(e).(*pb.Event); words {
-					e.Noticed = nil
-				}
-				next.read(e)
-			}
-			if other := next.news(hosts); !slices.EqualFunc(got, other, func(a, b *pb.Note) bool { return proto.Equal(a, b) }) {
-				t.Errorf("at %d %%: the leader tells %v, a new one %v (words only: %v)", step.used, got, other, words)
-			}
+		next := &reported{silent: map[string]int64{}} // another leader
+		for _, e := range log {
+			next.read(e)
+		}
+		if other := next.news(hosts); !slices.EqualFunc(got, other, func(a, b *pb.Note) bool { return proto.Equal(a, b) }) {
+			t.Errorf("at %d %%: the leader tells %v, a new one %v", step.used, got, other)
 		}
 		same := len(got) == len(step.want)
 		for i := range step.want {

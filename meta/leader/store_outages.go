@@ -22,11 +22,7 @@ const (
 // Outages commits which stores have gone down, have been down for replace_after, or have returned.
 func (t *Term) Outages(now time.Duration) error {
 	var changes []*pb.OutageChange
-	err := t.cfg.State.Read(func(kv state.KV) {
-		if state.FormatOf(kv) >= state.OutageFormat {
-			changes = t.outageChanges(kv, now)
-		}
-	})
+	err := t.cfg.State.Read(func(kv state.KV) { changes = t.outageChanges(kv, now) })
 	if err != nil || len(changes) == 0 {
 		return err
 	}

@@ -57,7 +57,7 @@ func TestOutageOfFailedStoreUsesLongestSetting(t *testing.T) {
 	r := outageRig(t, "abc", "abc")
 	r.edit = func(req *pb.RenewRequest) {
 		if req.ReplaceAfterMs = 1000; req.Host == "b" {
-			req.ReplaceAfterMs, req.Usage[0].State = 60_000, "failed: EIO"
+			req.ReplaceAfterMs, req.Usage[0].Condition = 60_000, pb.StoreUsage_FAILED
 		}
 	}
 	r.leavingAfter(50*time.Second, "")
@@ -103,7 +103,7 @@ func TestLastReplicaIsCopiedFromAHostInMaintenance(t *testing.T) {
 	r.announce("a")
 	r.edit = func(req *pb.RenewRequest) { req.RepairsActive = 4 }
 	r.leavingAfter(time.Minute, "bc")
-	req := &pb.RenewRequest{Host: "d", Usage: []*pb.StoreUsage{{Store: storeOf('d'), State: "ok"}}}
+	req := &pb.RenewRequest{Host: "d", Usage: []*pb.StoreUsage{{Store: storeOf('d'), Condition: pb.StoreUsage_OK}}}
 	if rep, err := r.term.Renew(req, r.now); err != nil || len(rep.Maintain) != 1 {
 		t.Errorf("host d is to repair %v: %v", rep.GetMaintain(), err)
 	}

@@ -88,7 +88,7 @@ func (p *pool) heartbeats() (wishes []*pb.ChunkWish) {
 			if s.Host != host {
 				continue
 			}
-			req.Usage = append(req.Usage, &pb.StoreUsage{Store: s.Id, State: "ok", CapacityBytes: s.CapacityBytes / 19 * 20, UsableBytes: s.CapacityBytes,
+			req.Usage = append(req.Usage, &pb.StoreUsage{Store: s.Id, Condition: pb.StoreUsage_OK, CapacityBytes: s.CapacityBytes / 19 * 20, UsableBytes: s.CapacityBytes,
 				LiveBytes: p.live[string(s.Id)], RoomBytes: new(p.room(s.Id))})
 			if has := on[string(s.Id)]; !p.legacy {
 				req.Contents = append(req.Contents, &pb.StoreContents{Store: s.Id, Chunks: uint64(len(has)), Sample: has})

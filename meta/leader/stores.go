@@ -133,7 +133,7 @@ func (t *Term) place(kv state.KV, op *pb.Allocate, now time.Duration) error {
 func inUse(u *pb.StoreUsage) uint64 {
 	open := u.GetCapacityBytes() - u.GetCapacityBytes()/20
 	switch {
-	case reason.StoreCondition(u) == pb.StoreUsage_NO_SPACE || u != nil && u.RoomBytes != nil && *u.RoomBytes == 0:
+	case u.GetCondition() == pb.StoreUsage_NO_SPACE || u != nil && u.RoomBytes != nil && *u.RoomBytes == 0:
 		return max(u.LiveBytes, open)
 	case u.GetRoomBelow(), u.GetRoomMemory():
 		return max(u.LiveBytes, open-min(*u.RoomBytes, open))
@@ -156,7 +156,7 @@ func (t *Term) storeViews(kv state.KV, v *pb.Volume, now time.Duration) []StoreV
 	for _, st := range state.Stores(kv) {
 		id, err := ids.StoreIDFromBytes(st.Id)
 		h, m := hosts[st.Host], members[string(st.Id)]
-		if err != nil || h == nil || st.Retired && state.FormatOf(kv) < 6 {
+		if err != nil || h == nil {
 			continue
 		}
 		b, up := t.host(st.Host, now)

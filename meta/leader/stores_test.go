@@ -28,13 +28,10 @@ func TestPlacementOfRetiredAndFullStores(t *testing.T) {
 		host, id := fmt.Sprintf("h%d", i+1), storeID(i+1)
 		apply(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: host}}}})
 		apply(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: id, Host: host, Incarnation: 1, CapacityBytes: 100 << 30}}}})
-		tn.hosts[host] = &beat{usage: map[string]*pb.StoreUsage{string(id): {State: "ok", CapacityBytes: 100 << 30, LiveBytes: live << 30}}}
+		tn.hosts[host] = &beat{usage: map[string]*pb.StoreUsage{string(id): {Condition: pb.StoreUsage_OK, CapacityBytes: 100 << 30, LiveBytes: live << 30}}}
 	}
 	apply(&pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: storeID(1), Retired: true}}})
 	v := &pb.Volume{Domain: "host"}
-	if got := tn.storeViews(kv, v, 0); len(got) != 3 {
-		t.Errorf("before version 6 there are %d places, with the retired one", len(got))
-	}
 	apply(&pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
 	got := tn.storeViews(kv, v, 0)
 	if len(got) != 4 || !got[0].Drained || got[1].Drained {
@@ -64,14 +61,14 @@ func TestFullStoreCountsAsUp(t *testing.T) {
 		up   bool
 		used uint64
 	}{
-		{&pb.StoreUsage{State: "ok", CapacityBytes: size, LiveBytes: 10 << 30}, true, 10 << 30},
-		{&pb.StoreUsage{State: "ok", CapacityBytes: size, LiveBytes: 10 << 30, RoomBytes: proto.Uint64(85 << 30)}, true, 10 << 30},
-		{&pb.StoreUsage{State: "ok", CapacityBytes: size, LiveBytes: 10 << 30, RoomBytes: proto.Uint64(5 << 30), RoomBelow: true}, true, 90 << 30},
-		{&pb.StoreUsage{State: "ok", CapacityBytes: size, LiveBytes: 80 << 30, RoomBytes: proto.Uint64(0)}, true, 95 << 30},
-		{&pb.StoreUsage{State: "no room: the file system under the store is full", CapacityBytes: size, LiveBytes: 10 << 30}, true, 95 << 30},
-		{&pb.StoreUsage{State: "failed: i/o error", CapacityBytes: size}, false, 0},
+		{&pb.StoreUsage{Condition: pb.StoreUsage_OK, CapacityBytes: size, LiveBytes: 10 << 30}, true, 10 << 30},
+		{&pb.StoreUsage{Condition: pb.StoreUsage_OK, CapacityBytes: size, LiveBytes: 10 << 30, RoomBytes: proto.Uint64(85 << 30)}, true, 10 << 30},
+		{&pb.StoreUsage{Condition: pb.StoreUsage_OK, CapacityBytes: size, LiveBytes: 10 << 30, RoomBytes: proto.Uint64(5 << 30), RoomBelow: true}, true, 90 << 30},
+		{&pb.StoreUsage{Condition: pb.StoreUsage_OK, CapacityBytes: size, LiveBytes: 80 << 30, RoomBytes: proto.Uint64(0)}, true, 95 << 30},
+		{&pb.StoreUsage{State: "no room: the file system under the store is full", Condition: pb.StoreUsage_NO_SPACE, CapacityBytes: size, LiveBytes: 10 << 30}, true, 95 << 30},
+		{&pb.StoreUsage{State: "failed: i/o error", Condition: pb.StoreUsage_FAILED, CapacityBytes: size}, false, 0},
 		{&pb.StoreUsage{State: "hung: for 30 s", Condition: pb.StoreUsage_HUNG, CapacityBytes: size}, false, 0},
-		{&pb.StoreUsage{State: "ok", SlowIo: true, CapacityBytes: size}, true, 0},
+		{&pb.StoreUsage{Condition: pb.StoreUsage_OK, SlowIo: true, CapacityBytes: size}, true, 0},
 		{nil, false, 0},
 	} {
 		b := &beat{usage: map[string]*pb.StoreUsage{"s": c.u}}

@@ -146,7 +146,7 @@ func (t *Term) taskHosts(kv state.KV, now time.Duration) taskHosts {
 			continue
 		}
 		v.hosts, v.callers[h.Name] = append(v.hosts, h), state.CallersOn(kv, h.Name)
-		if n := state.TasksPerHost - len(v.callers[h.Name]); n > 0 && state.HasFeature(h, state.FeatureTasks) {
+		if n := state.TasksPerHost - len(v.callers[h.Name]); n > 0 {
 			v.free[h.Name], v.scheduled[h.Name] = n, t.tasks.scheduledOn(kv, h.Name)
 		}
 	}

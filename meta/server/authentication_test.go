@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -164,7 +165,7 @@ func TestJoinTokenSecretIsNotStored(t *testing.T) {
 	sum := sha256.Sum256([]byte(secret))
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: &pb.MakeToken{SecretSha256: sum[:], Uses: 1, ValidSeconds: 60}}})
 	join := func(token string) *pb.Command {
-		return &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "new", DataAddr: "d", ControlAddr: "c"}, JoinToken: token}}}
+		return &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "new", DataAddr: "d", ControlAddr: "c", Features: state.Features()}, JoinToken: token}}}
 	}
 	for _, bad := range []string{"", "cairn-join-another", fmt.Sprintf("sha256:%x", sum)} { // the last is what a reader of the log sees
 		if _, err := c.Do(ctx, join(bad)); !errors.Is(err, status.Permission) {

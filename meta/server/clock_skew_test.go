@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -55,7 +56,7 @@ func underClocks(t *testing.T, off [3]time.Duration) {
 		t.Fatalf("a new host does not get in: %v", err)
 	}
 	h3 := tr.as(fresh)
-	must(t, ctx, h3, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-3", DataAddr: "host-3:1", Key: fresh.Key()}}}})
+	must(t, ctx, h3, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-3", DataAddr: "host-3:1", Key: fresh.Key(), Features: state.Features()}}}})
 	hostUp(t, ctx, h3, 3)
 
 	gone := tr.leader()

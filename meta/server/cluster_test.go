@@ -320,7 +320,7 @@ func storeID(i int) []byte { return append(make([]byte, 15), byte(i)) }
 func hostUp(t *testing.T, ctx context.Context, c *client.Client, i int) {
 	t.Helper()
 	h := fmt.Sprintf("host-%d", i)
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: h, DataAddr: h + ":1", Cpus: 4, MemoryBytes: 8 << 30}}}})
+	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: h, DataAddr: h + ":1", Cpus: 4, MemoryBytes: 8 << 30, Features: state.Features()}}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: storeID(i), Incarnation: 1, Host: h, CapacityBytes: 1 << 40}}}})
 	beatHost(t, ctx, c, i)
 }
@@ -328,7 +328,7 @@ func hostUp(t *testing.T, ctx context.Context, c *client.Client, i int) {
 func beatHost(t *testing.T, ctx context.Context, c *client.Client, i int) {
 	t.Helper()
 	_, err := c.Renew(ctx, &pb.RenewRequest{Host: fmt.Sprintf("host-%d", i), Session: fmt.Sprintf("gw-%d", i),
-		Usage: []*pb.StoreUsage{{Store: storeID(i), CapacityBytes: 1 << 40, State: "ok"}}})
+		Usage: []*pb.StoreUsage{{Store: storeID(i), CapacityBytes: 1 << 40, Condition: pb.StoreUsage_OK}}})
 	if err != nil {
 		t.Fatal(err)
 	}

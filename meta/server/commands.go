@@ -62,7 +62,7 @@ func (s *Server) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 // do returns the state machine's result, or an error. The error is Unknown if the command may have
 // been applied. Any other kind means that it was not applied and has not used its sequence number.
 func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	t, err := s.lead()
+	t, err := s.serving()
 	if err != nil {
 		return nil, err
 	}
@@ -88,18 +88,9 @@ func (s *Server) do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if err := s.checkLive(t, cmd); err != nil {
 		return nil, err
 	}
-	if op := cmd.GetCreateVolume(); op != nil && op.Replicas == 0 {
-		if err := s.awaitFirstUpgrade(t); err != nil {
-			return nil, err
-		}
-	}
-	if changesKeyList(cmd) && s.cfg.Keys != nil {
+	// From its first join token on, a cluster asks for a token from every host that the state does not list.
+	if (changesKeyList(cmd) || cmd.GetMakeToken() != nil) && s.cfg.Keys != nil {
 		if err := s.trustFirst(); err != nil {
-			return nil, err
-		}
-	}
-	if cmd.GetMakeToken() != nil && s.cfg.Keys.Trust() != nil {
-		if err := s.trustBeforeTokens(); err != nil {
 			return nil, err
 		}
 	}
@@ -192,11 +183,8 @@ func (s *Server) prepare(ctx context.Context, cmd *pb.Command, p leader.Prepared
 	case *pb.Command_ChangeTrust:
 		return s.completeTrust(ctx, op.ChangeTrust)
 	case *pb.Command_RegisterHost: // keep the secret from readers of the log
-		used, err := s.formatInUse()
-		if used >= state.TrustFormat {
-			op.RegisterHost.JoinToken = state.HashedToken(op.RegisterHost.JoinToken)
-		}
-		return err
+		op.RegisterHost.JoinToken = state.HashedToken(op.RegisterHost.JoinToken)
+		return state.CheckHostRelease(op.RegisterHost.GetHost())
 	case *pb.Command_Attach:
 		if n := mapBytes(p.Volume); !op.Attach.MapApart && n > uint64(s.cfg.reply) {
 			return status.Errorf(status.TooBig, "volume %s has %d chunks, and its chunk map of about %d MiB exceeds the %d MiB that the cairn "+
@@ -253,8 +241,11 @@ func (s *Server) Renew(_ context.Context, req *pb.RenewRequest) (*pb.RenewReply,
 // leader is elected after the clock reading, and waits one lease period from its election.
 func (s *Server) renew(req *pb.RenewRequest) (*pb.RenewReply, error) {
 	now := linux.SinceBoot() // not before the host sent the request
-	t, err := s.lead()
+	t, err := s.serving()
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkHost(req); err != nil {
 		return nil, err
 	}
 	if req.Stopping { // a stopping host needs no other reply

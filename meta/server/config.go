@@ -63,7 +63,6 @@ type Config struct {
 	logs      func(raft.LogStore) raft.LogStore       // wraps raft's log
 	vote      func(raft.StableStore) raft.StableStore // and its term and vote
 	format    uint32                                  // state.Format of an older or newer binary
-	youngFor  time.Duration                           // how long a cluster counts as new
 	free      func(dir string) (uint64, error)        // free bytes of the file system
 	clock     func() time.Time                        // wall-clock time
 	boot      func() time.Duration                    // CLOCK_BOOTTIME, which measures cluster time
@@ -98,7 +97,6 @@ func (cfg *Config) check() error {
 	cfg.Timeout = cmp.Or(cfg.Timeout, time.Second)
 	cfg.Lease = cmp.Or(cfg.Lease, leader.LeaseLength)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
-	cfg.youngFor = cmp.Or(cfg.youngFor, youngFor)
 	cfg.format = cmp.Or(cfg.format, state.Format)
 	if cfg.free == nil {
 		cfg.free = freeBytes

@@ -29,10 +29,8 @@ func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error
 	var bad error
 	err := s.fsm.read(func(kv state.KV) {
 		switch op := cmd.Op.(type) {
-		case *pb.Command_ChangeTrust: // the logout of an earlier release, which names the user
-			if state.FormatOf(kv) >= state.CredentialsFormat {
-				cmd.Op = &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: s.cfg.Keys.ListedKey(p), KeepTokens: true}}
-			}
+		case *pb.Command_ChangeTrust: // the logout of a release before 1.2.0 would revoke all keys of the user
+			cmd.Op = &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: s.cfg.Keys.ListedKey(p), KeepTokens: true}}
 		case *pb.Command_RevokeKey: // a narrowed key cannot revoke its name's stronger ones
 			if id := state.ValidKey(s.cfg.Keys.Trust(), op.RevokeKey.GetKey()); id == nil || id.Name != p.Name || !state.Includes(p.Role, id.Role) {
 				bad = state.NoKey(state.KeyID(op.RevokeKey.GetKey()))
@@ -44,15 +42,6 @@ func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error
 		}
 	})
 	return cmp.Or(err, bad)
-}
-
-// mayChangeKey refuses a change that the state version in use cannot express, or cannot limit for
-// the caller's role.
-func (s *Server) mayChangeKey(p keyring.Peer, op *pb.KeyChange) error {
-	if op.ValidSeconds == 0 && access.SeesUsers(p) {
-		return nil
-	}
-	return s.checkFormat(&pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{}}})
 }
 
 // reduceForAttach adapts a reply to a caller with the role Attach. Such a caller may not ask a node

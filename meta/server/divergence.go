@@ -31,7 +31,7 @@ type divergence struct {
 }
 
 // divergences remembers the members that have diverged, until they agree with the majority again.
-// A diverged node of an earlier release exits, and only the other nodes can then report why.
+// While such a member is down, only the other nodes can report that.
 type divergences struct {
 	mu   sync.Mutex // guards byID
 	byID map[string]*divergence

@@ -1,8 +1,7 @@
 // This file moves the leadership to a chosen node, without the pause of an election timeout.
 //
 // It sends raft's TimeoutNow message itself, which makes the receiver call an election. That avoids
-// the leader's part of raft's transfer, which can deadlock (raft_members.go), and it works even if
-// the leader or its successor runs an earlier release.
+// the leader's part of raft's transfer, which can deadlock (raft_members.go).
 
 package server
 

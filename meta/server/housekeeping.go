@@ -3,7 +3,6 @@
 package server
 
 import (
-	"errors"
 	"math"
 	"math/rand/v2"
 	"time"
@@ -30,10 +29,10 @@ func (s *Server) housekeeping(*leader.Term, time.Duration) error {
 			err = s.propose(op)
 		}
 		if err != nil {
-			return errors.Join(err, s.raiseFormat())
+			return err
 		}
 	}
-	return errors.Join(s.raiseFormat(), s.recordTiebreaker())
+	return s.recordTiebreaker()
 }
 
 // audit commits an entry at which every node records its state hash, if anything has changed since

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -15,7 +16,7 @@ func TestFoundingHostNeedsNoToken(t *testing.T) {
 	tr := newTrio(t, func(_ int, c *Config) { c.Keys = keys[keyring.AnyMeta+c.ID] })
 	sum := sha256.Sum256([]byte("secret"))
 	must(t, tr.ctx(), tr.as(keys["user/ann"]), &pb.Command{Op: &pb.Command_MakeToken{MakeToken: &pb.MakeToken{SecretSha256: sum[:], Uses: 1, ValidSeconds: 60}}})
-	host := &pb.Host{Name: "host-1", DataAddr: "host-1:1", Key: keys["host/host-1"].Key()}
+	host := &pb.Host{Name: "host-1", DataAddr: "host-1:1", Key: keys["host/host-1"].Key(), Features: state.Features()}
 	must(t, tr.ctx(), tr.as(keys["host/host-1"]), &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: host}}})
 }
 

@@ -39,7 +39,7 @@ func (s *Server) keepTrust() {
 	for {
 		text := ""
 		do, err := s.learnTrust()
-		if t, lerr := s.lead(); lerr == nil && err == nil {
+		if t, lerr := s.serving(); lerr == nil && err == nil {
 			if looks++; t != led || looks%trustLooks == 0 { // another node may have a newer list
 				if err = s.newestTrust(); err == nil {
 					led = t
@@ -69,17 +69,16 @@ func (s *Server) keepTrust() {
 // should commit, if any.
 func (s *Server) learnTrust() (do *pb.Housekeeping, err error) {
 	var t *pb.Trust
-	var used uint32
 	var due bool
 	err = s.fsm.read(func(kv state.KV) {
-		t, used, due = state.TrustOf(kv), state.FormatOf(kv), state.KeysDue(kv, s.fsm.clock.today(s.cfg.boot()))
+		t, due = state.TrustOf(kv), state.KeysDue(kv, s.fsm.clock.today(s.cfg.boot()))
 	})
 	if err == nil {
 		err = s.cfg.Keys.Update(t)
 	}
 	own := s.cfg.Keys.Trust()
 	switch {
-	case err != nil || used < state.TrustFormat: // wait until all nodes support key lists
+	case err != nil:
 		return nil, err
 	case own.GetNumber() > t.GetNumber():
 		return &pb.Housekeeping{Adopt: own}, nil
@@ -107,27 +106,13 @@ func (s *Server) trustFirst() error {
 
 // changeKeyList commits a change of the key list, which a new cluster may not have stored yet.
 func (s *Server) changeKeyList(op *pb.Housekeeping) error {
-	if err := s.raiseFormat(); err != nil {
+	if _, err := s.serving(); err != nil {
 		return err
 	}
 	if err := s.trustFirst(); err != nil {
 		return err
 	}
 	return s.propose(op)
-}
-
-// trustBeforeTokens commits a new cluster's key list to the state before its first join token. From
-// that token on, a host that is not in the state's list needs a token.
-func (s *Server) trustBeforeTokens() error {
-	var listed bool
-	look := func(kv state.KV) { listed = state.TrustOf(kv) != nil }
-	if err := s.fsm.read(look); err != nil || listed {
-		return err
-	}
-	if err := cmp.Or(s.raiseFormat(), s.trustFirst(), s.fsm.read(look)); err != nil || listed {
-		return err
-	}
-	return status.Errorf(status.Unavailable, "the cluster is new, and not all of its metadata nodes have started yet: retry")
 }
 
 // newestTrust adopts the newest key list of any reachable node. After a restore that is newer than
@@ -213,7 +198,7 @@ func (s *Server) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinReply, 
 	default:
 		sum := sha256.Sum256(req.Secret)
 		op.SecretSha256 = sum[:]
-		if used, err := s.formatInUse(); err == nil && used >= state.CredentialsFormat && req.ApiToken {
+		if req.ApiToken {
 			op.Who.Kind = state.TokenKey
 		}
 	}
@@ -237,7 +222,7 @@ func (s *Server) join(ctx context.Context, join *pb.Join) error {
 	if len(join.Who.Key) != sha256.Size || bytes.Equal(join.Who.Key, make([]byte, sha256.Size)) {
 		return status.Errorf(status.Permission, "joining requires a key")
 	}
-	if _, err := s.lead(); err != nil {
+	if _, err := s.serving(); err != nil {
 		return err
 	}
 	var kept bool
@@ -265,13 +250,7 @@ func (s *Server) ChangeKey(ctx context.Context, req *pb.ChangeKeyRequest) (*pb.C
 	if len(req.Key) == 0 {
 		op.Keep = p.Key[:]
 	}
-	_, err := s.lead()
-	if err == nil {
-		err = s.mayChangeKey(p, op)
-	}
-	if err == nil {
-		err = s.changeKeyList(&pb.Housekeeping{ChangeKey: op})
-	}
+	err := s.changeKeyList(&pb.Housekeeping{ChangeKey: op})
 	if err == nil {
 		err = s.spreadTrust(ctx)
 	}

@@ -67,7 +67,7 @@ func (s *Server) whileLeading(every time.Duration, kick <-chan struct{}, fails s
 			if !s.leads() {
 				continue
 			}
-			t, err := s.lead()
+			t, err := s.serving()
 			if err != nil {
 				continue // no longer the leader, or not ready yet
 			}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -25,6 +26,9 @@ type term struct {
 
 	ready  sync.Mutex // held while the barrier runs; guards passed
 	passed bool       // every command committed by earlier leaders is applied here
+
+	serves   atomic.Bool // the state has reached state.MinFormat
+	yielding sync.Mutex  // held by yieldTo
 
 	live storedUsage
 }
@@ -123,7 +127,7 @@ func (s *Server) watchLeadership() {
 				s.log.Info("no longer leading the metadata cluster")
 				continue
 			}
-			if _, err := s.lead(); err != nil {
+			if _, err := s.serving(); err != nil {
 				s.log.Info("elected as metadata leader, but not ready", "err", err)
 			}
 		}

@@ -25,7 +25,7 @@ import (
 // been elected when it arrived.
 //
 // A node that has lost its data may have voted and forgotten it, so it does not report its term
-// until it may vote again (bootstrap.go). Older versions never report it. If no majority confirms
+// until it may vote again (bootstrap.go). If no majority confirms
 // the term, VerifyLeader decides.
 
 // verifyTerm confirms with a majority that t had not ended when verifyTerm was called.

@@ -18,7 +18,8 @@ func TestOutdatedClientIsRefusedOnceTheUpgradeIsFinished(t *testing.T) {
 		tr := newTrio(t, func(_ int, c *Config) { c.format = format })
 		ctx := tr.ctx()
 		until(t, func() string {
-			if s := tr.nodes[tr.leader()]; s.raiseFormat() != nil || s.node().FormatInUse != format {
+			s := tr.nodes[tr.leader()]
+			if _, err := s.serving(); err != nil || s.node().FormatInUse != format {
 				return "the state version has not risen"
 			}
 			return ""

@@ -51,7 +51,11 @@ func (s *Server) Query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 }
 
 func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryReply, error) {
-	t, err := s.lead()
+	lead := s.serving
+	if req.GetCluster() { // a membership change needs the list of nodes
+		lead = s.lead
+	}
+	t, err := lead()
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +163,7 @@ func (s *Server) parts(req *pb.QueryRequest, out pb.Meta_PartsServer) error {
 		return err
 	}
 	defer leave()
-	t, err := s.lead()
+	t, err := s.serving()
 	if err != nil {
 		return err
 	}

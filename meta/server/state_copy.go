@@ -5,7 +5,7 @@
 //  2. If it leads, it has a node of the majority elected.
 //  3. It commits an event. The leader's state is then newer than every snapshot of this node.
 //  4. It saves its own state, in case the majority is wrong, and stores a backup from the leader as its
-//     newest snapshot. Every release serves backups.
+//     newest snapshot.
 //  5. It stops. The next start rebuilds the state from that snapshot (self_repair.go).
 //
 // Raft runs until step 5, and its log and vote are never changed, so the node keeps its place in the

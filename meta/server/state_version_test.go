@@ -6,26 +6,25 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Three nodes are upgraded from state version 1 to 2 one at a time, and one is also downgraded and
-// upgraded again, while no command fails. Version 2 commands are refused until all nodes support
-// them. From then on a version 1 binary can neither open its directory nor apply the log.
+// Three nodes are upgraded to the newest state version one at a time, and one is also downgraded and
+// upgraded again, while no command fails. Newer commands are refused until the upgrade is
+// finished. From then on an older binary can neither open its directory nor apply the log.
 func TestRollingUpgradeAndDowngrade(t *testing.T) {
 	t.Parallel()
-	formats := [3]uint32{1, 1, 1}
+	const from, to = state.Format - 1, state.Format
+	formats := [3]uint32{from, from, from}
 	tr := newTrio(t, func(i int, c *Config) { c.format = formats[i] })
 	ctx, c := tr.ctx(), tr.client()
 	hostUp(t, ctx, c, 1)
 	newer := func() error {
-		_, err := c.Do(ctx, &pb.Command{Op: &pb.Command_MoveChunks{MoveChunks: &pb.MoveChunks{VolumeId: 1 << 40, Moves: []*pb.ChunkMove{{Wish: true}}}}})
+		_, err := c.Do(ctx, &pb.Command{Op: &pb.Command_DiscardDiverged{DiscardDiverged: &pb.DiscardDiverged{VolumeId: 1 << 40}}})
 		return err
 	}
 	restart := func(i int, format uint32) {
@@ -45,17 +44,20 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 	for _, step := range []struct {
 		node   int
 		format uint32
-	}{{0, 2}, {1, 2}, {0, 1}, {0, 2}} {
+	}{{0, to}, {1, to}, {0, from}, {0, to}} {
 		restart(step.node, step.format)
 		if err := newer(); !errors.Is(err, status.Unsupported) || !strings.Contains(err.Error(), "cairn upgrade finish") {
 			t.Fatalf("with nodes of versions %v a newer command is answered %v", formats, err)
 		}
 	}
-	restart(2, 2)
+	restart(2, to)
 	until(t, func() string {
+		if err := c.FinishUpgrade(ctx); err != nil {
+			return err.Error()
+		}
 		for _, s := range tr.nodes {
-			if n := s.node(); n.FormatInUse != 2 {
-				return fmt.Sprintf("all know version 2 and %s uses %d", n.Id, n.FormatInUse)
+			if n := s.node(); n.FormatInUse != to {
+				return fmt.Sprintf("the upgrade is finished and %s uses %d", n.Id, n.FormatInUse)
 			}
 		}
 		return ""
@@ -67,7 +69,7 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 	tr.agree()
 
 	tr.stop(0)
-	formats[0] = 1
+	formats[0] = from
 	old := func() (*Server, error) {
 		p := tr.peers[0]
 		return New(tr.config(0, listen(t, p.RaftAddr), listen(t, p.APIAddr)))
@@ -89,57 +91,130 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
-	formats[0] = 2
+	formats[0] = to
 	tr.start(0)
 	tr.agree()
 }
 
-// The first volumes of a new cluster wait briefly for all nodes to start. If a node stays down,
-// later volumes do not wait, even after an election.
-func TestOnlyNewClusterWaitsForAllNodes(t *testing.T) {
-	t.Parallel()
-	const away = 2
-	var aged atomic.Int64
-	tr := newTrio(t, func(i int, c *Config) {
-		c.youngFor, c.clock = 30*time.Minute, func() time.Time { return time.Now().Add(time.Duration(aged.Load())) }
-		if i == away {
-			c.format = 1 // the state version cannot rise while this node runs either
-		}
-	})
-	ctx, c := tr.ctx(), tr.client()
-	tr.leader()
-	tr.agree()
-	tr.stop(away)
-	hostUp(t, ctx, c, 1)
-	asked := func() error {
-		s := tr.nodes[tr.leader()]
-		in, err := s.lead()
-		if err != nil {
-			return err
-		}
-		return s.awaitFirstUpgrade(in)
-	}
-	if err := asked(); !errors.Is(err, status.Unavailable) || !strings.Contains(err.Error(), "the cluster is new") {
-		t.Errorf("the first volume: %v", err)
-	}
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "one", SizeBytes: 1 << 30, Replicas: 1}}})
-	if err := asked(); !errors.Is(err, status.Unavailable) {
-		t.Errorf("a volume after one that said how many copies it wants: %v", err)
-	}
-	aged.Store(int64(31 * time.Minute))
-	must(t, ctx, c, create("first"))
-	lead := tr.leader()
-	tr.stop(lead)
-	tr.start(lead)
-	until(t, func() string { // right after the new leader's election
-		if err := asked(); err != nil {
-			if strings.Contains(err.Error(), "the cluster is new") {
-				t.Fatal(err)
-			}
+// earlyCluster returns three stopped nodes with the state of the first release. They start with formats.
+func earlyCluster(t *testing.T, formats *[3]uint32) *trio {
+	*formats = [3]uint32{5, 5, 5}
+	tr := newTrio(t, func(i int, c *Config) { c.format = formats[i] })
+	until(t, func() string {
+		if _, err := tr.nodes[tr.leader()].serving(); err != nil {
 			return err.Error()
 		}
 		return ""
 	})
+	tr.agree()
+	for i := range 3 {
+		tr.stop(i)
+	}
+	*formats = [3]uint32{state.Format, state.Format, state.Format}
+	return tr
+}
+
+// refusesAll waits until a node refuses commands, queries and heartbeats with a kind and a text.
+func refusesAll(t *testing.T, s *Server, kind status.Kind, says string) {
+	t.Helper()
+	until(t, func() string {
+		_, command := s.do(t.Context(), create("v"))
+		_, query := s.query(t.Context(), &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}})
+		_, heartbeat := s.renew(&pb.RenewRequest{Host: "host-1"})
+		for _, err := range []error{command, query, heartbeat} {
+			if status.Of(err) != kind || !strings.Contains(err.Error(), says) {
+				return fmt.Sprintf("got %v, want %q", err, says)
+			}
+		}
+		return ""
+	})
+}
+
+// The last step is left to `cairn upgrade finish`, which asks for the safe defaults.
+func TestEarlyClusterServesOnceLostNodeIsRemoved(t *testing.T) {
+	t.Parallel()
+	tr := earlyCluster(t, &[3]uint32{})
+	tr.start(0)
+	tr.start(1)
+	ctx, c, lost := tr.ctx(), tr.client(), tr.peers[2].ID
+	refusesAll(t, tr.nodes[tr.leader()], status.Unavailable, "cairn meta remove "+lost)
+	if _, err := c.RemoveNode(ctx, lost); err != nil {
+		t.Fatal(err)
+	}
+	hostUp(t, ctx, c, 1)
+	if used := tr.nodes[tr.leader()].node().FormatInUse; used != state.MinFormat {
+		t.Errorf("state version %d is in use", used)
+	}
+}
+
+func TestEarlyMemberIsMadeTheLeader(t *testing.T) {
+	t.Parallel()
+	var formats [3]uint32
+	tr := earlyCluster(t, &formats)
+	tr.start(0)
+	tr.start(1)
+	s := tr.nodes[tr.leader()]
+	formats[2] = 7
+	tr.start(2)
+	until(t, func() string {
+		if _, err := s.serving(); status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "upgrade through that release") {
+			return fmt.Sprintf("got %v", err)
+		}
+		return ""
+	})
+	if leader, used := tr.leader(), s.node().FormatInUse; leader != 2 || used >= state.MinFormat {
+		t.Errorf("node %d leads, and state version %d is in use", leader, used)
+	}
+}
+
+// logAsEarlyLeader commits a command without this release's checks.
+func logAsEarlyLeader(t *testing.T, s *Server, cmd *pb.Command) {
+	cmd.Session, cmd.Seq = "old", 1
+	for _, cmd := range []*pb.Command{{Session: "old", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}, cmd} {
+		if res, err := s.stampAndCommit(cmd); err != nil || res.Status != 0 {
+			t.Fatal(res, err)
+		}
+	}
+}
+
+func TestEarlyHostIsRefused(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t, nil)
+	ctx, c := tr.ctx(), tr.client()
+	register := func() *pb.Command {
+		return &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "old", DataAddr: "old:1", Features: []string{state.FeatureTasks}}}}}
+	}
+	_, atStart := c.Do(ctx, register())
+	s := tr.nodes[tr.leader()]
+	logAsEarlyLeader(t, s, register())
+	_, running := s.renew(&pb.RenewRequest{Host: "old"})
+	for _, err := range []error{atStart, running} {
+		if !errors.Is(err, status.Unsupported) || !strings.Contains(err.Error(), "host old runs a release before 1.2.0") {
+			t.Errorf("got %v", err)
+		}
+	}
+	if _, err := s.renew(&pb.RenewRequest{Host: "old", Pace: &pb.PaceReport{}}); err != nil {
+		t.Errorf("a newer host whose record is from an old backup: %v", err)
+	}
+}
+
+func TestEarlyClusterAtVersionOneIsNotTakenForNew(t *testing.T) {
+	t.Parallel()
+	format := uint32(1)
+	tr := newTrio(t, func(_ int, c *Config) { c.format = format })
+	logAsEarlyLeader(t, tr.nodes[tr.leader()], &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "old"}}}})
+	tr.agree()
+	for i := range 3 {
+		tr.stop(i)
+	}
+	format = state.Format
+	for i := range 3 {
+		tr.start(i)
+	}
+	hostUp(t, tr.ctx(), tr.client(), 2)
+	if used := tr.nodes[tr.leader()].node().FormatInUse; used != state.MinFormat {
+		t.Errorf("state version %d is in use, so nothing asks for the safe defaults", used)
+	}
 }
 
 // A cluster that has run an earlier release keeps its state version until the upgrade is finished.
@@ -150,7 +225,7 @@ func TestStateVersionRisesOnlyOnRequest(t *testing.T) {
 	ctx, c := tr.ctx(), tr.client()
 	uses := func(want uint32) string {
 		s := tr.nodes[tr.leader()]
-		if err := s.raiseFormat(); err != nil || s.node().FormatInUse != want {
+		if _, err := s.serving(); err != nil || s.node().FormatInUse != want {
 			return fmt.Sprintf("state version %d is in use, want %d: %v", s.node().FormatInUse, want, err)
 		}
 		return ""
@@ -198,30 +273,6 @@ func TestStateVersionRisesOnlyOnRequest(t *testing.T) {
 		}
 	}
 	until(t, func() string { return uses(format) })
-	tr.agree()
-}
-
-// The second release enabled its features without a command, and programs rely on that.
-func TestFirstReleaseGetsTheSecondStateVersionUnasked(t *testing.T) {
-	t.Parallel()
-	format := uint32(5)
-	tr := newTrio(t, func(_ int, c *Config) { c.format = format })
-	reaches := func(want uint32) {
-		until(t, func() string {
-			s := tr.nodes[tr.leader()]
-			if err := s.raiseFormat(); err != nil || s.node().FormatInUse != want {
-				return fmt.Sprintf("state version %d is in use, want %d: %v", s.node().FormatInUse, want, err)
-			}
-			return ""
-		})
-	}
-	reaches(5)
-	format = state.Format
-	for i := range 3 {
-		tr.stop(i)
-		tr.start(i)
-	}
-	reaches(6)
 	tr.agree()
 }
 

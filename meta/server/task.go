@@ -97,16 +97,13 @@ func (s *Server) mayBackUp(ctx context.Context, at *pb.TaskAttempt) error {
 	if at == nil {
 		return nil
 	}
-	if _, err := s.lead(); err != nil {
+	if _, err := s.serving(); err != nil {
 		return err
 	}
 	return s.asTask(ctx, at, func(_ state.KV, task *pb.Task) error { return state.TaskMayBackUp(task) })
 }
 
 func (t *term) answerTasks(kv state.KV, q *pb.TaskQuery, rep *pb.QueryReply) ([]*state.Rows, error) {
-	if err := state.CheckFormat(kv, &pb.Command{Task: &pb.TaskAttempt{}}); err != nil {
-		return nil, err
-	}
 	rep.TasksPaused = state.TasksPaused(kv)
 	explain := t.TaskExplainer(linux.SinceBoot())
 	if q.GetId() == 0 {

@@ -42,7 +42,7 @@ func (c *tenants) ok(cmd *pb.Command) *pb.Volume {
 func newTenants(t *testing.T) *tenants {
 	c := &tenants{t: t, kv: state.NewMem()}
 	state.Apply(c.kv, &pb.Command{Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
-	c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "data-addr", ControlAddr: "control", Cpus: 8, MemoryBytes: 1 << 40}}}})
+	c.ok(&pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "data-addr", ControlAddr: "control", Cpus: 8, MemoryBytes: 1 << 40, Features: state.Features()}}}})
 	c.ok(&pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: make([]byte, 16), Incarnation: 1, Host: "h", CapacityBytes: 1 << 40}}}})
 	names := []string{"acme", "other"}
 	for _, what := range []string{"v", "gone"} {

@@ -41,7 +41,7 @@ const releasesAtOnce = 16
 
 // measureLive finds the tenants that are over their physical quotas, and ends their deferred merges.
 func (s *Server) measureLive(_ *leader.Term, now time.Duration) error {
-	t, err := s.lead()
+	t, err := s.serving()
 	if err != nil {
 		return nil // left to the next leader
 	}

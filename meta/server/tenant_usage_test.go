@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -35,7 +36,7 @@ func TestQuotaCountsSnapshotData(t *testing.T) {
 	pb.RegisterHostControlServer(g, h)
 	go func() { _ = g.Serve(l) }()
 	t.Cleanup(g.Stop)
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "h:1", ControlAddr: l.Addr().String()}}}})
+	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "h:1", ControlAddr: l.Addr().String(), Features: state.Features()}}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: &pb.Store{Id: make([]byte, 16), Incarnation: 1, Host: "h", CapacityBytes: 1 << 40}}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: &pb.SetTenant{Tenant: "acme", PhysicalQuotaBytes: 1 << 30}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 30, Replicas: 1, Tenant: "acme"}}})
@@ -44,7 +45,7 @@ func TestQuotaCountsSnapshotData(t *testing.T) {
 		live uint64
 		want status.Kind
 	}{{1 << 30, status.OK}, {1<<30 + 1, status.NoSpace}, {1 << 20, status.OK}} {
-		if rep, err := s.Renew(ctx, &pb.RenewRequest{Host: "h", Session: "gw", Usage: []*pb.StoreUsage{{Store: make([]byte, 16), CapacityBytes: 1 << 40, State: "ok"}}}); err != nil || rep.Status != 0 {
+		if rep, err := s.Renew(ctx, &pb.RenewRequest{Host: "h", Session: "gw", Usage: []*pb.StoreUsage{{Store: make([]byte, 16), CapacityBytes: 1 << 40, Condition: pb.StoreUsage_OK}}}); err != nil || rep.Status != 0 {
 			t.Fatal(rep, err)
 		}
 		h.live.Store(x.live)

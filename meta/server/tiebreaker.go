@@ -133,7 +133,7 @@ func (s *Server) recordTiebreaker() error {
 		return nil
 	}
 	due := false
-	err := s.fsm.read(func(kv state.KV) { due = state.FormatOf(kv) >= state.TiebreakerFormat && !state.HasTiebreaker(kv) })
+	err := s.fsm.read(func(kv state.KV) { due = !state.HasTiebreaker(kv) })
 	if err != nil || !due {
 		return err
 	}

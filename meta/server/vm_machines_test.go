@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -33,7 +34,7 @@ func TestHostIsPromptedWhenItsMachineStopsCounting(t *testing.T) {
 	pb.RegisterHostControlServer(g, h)
 	go func() { _ = g.Serve(l) }()
 	t.Cleanup(g.Stop)
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "h:1", ControlAddr: l.Addr().String(), Cpus: 4}}}})
+	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "h", DataAddr: "h:1", ControlAddr: l.Addr().String(), Cpus: 4, Features: state.Features()}}}})
 	for i, stop := range []*pb.Command{
 		{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "m", Revision: 1, Desired: "stopped"}}},
 		{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: &pb.VM{Name: "m", Volume: "v", Cpus: 1, Host: "h", Desired: "stopped"}}}},

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -38,7 +39,7 @@ func TestLongFailedLearnerGetsNoVote(t *testing.T) {
 	tr := newTrio(t, stableLeader)
 	ctx, c := tr.ctx(), tr.client()
 	tr.raised()
-	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "guarded", DataAddr: ownAddr(), Guard: ownAddr()}}}})
+	must(t, ctx, c, &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "guarded", DataAddr: ownAddr(), Guard: ownAddr(), Features: state.Features()}}}})
 	must(t, ctx, c, &pb.Command{Op: &pb.Command_BeginEpoch{BeginEpoch: &pb.BeginEpoch{Host: "guarded"}}})
 	lead := tr.nodes[tr.leader()]
 	tr.stop((tr.leader() + 1) % 3)

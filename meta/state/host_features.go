@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // The features. Their names are stored, so they must not change.
@@ -47,21 +48,15 @@ func Features() []string {
 	}
 }
 
+// CheckHostRelease refuses a host of a release before 1.2.0. Outside [Apply], code can therefore rely
+// on the features of that release.
+func CheckHostRelease(h *pb.Host) error {
+	if h == nil || HasFeature(h, FeatureStandbys) {
+		return nil
+	}
+	return status.Errorf(status.Unsupported, "host %s runs a release before 1.2.0, which this cluster no longer serves: "+
+		"install the cluster's release there, and restart the host", h.Name)
+}
+
 // HasFeature reports whether a host, which may be nil, has registered a feature.
 func HasFeature(h *pb.Host, feature string) bool { return slices.Contains(h.GetFeatures(), feature) }
-
-// FeaturesFor returns the features that a VM's host must have, each with the reason for refusing a
-// host that lacks it.
-func FeaturesFor(vm *pb.VM) map[string]string {
-	needs := map[string]string{}
-	if UsesVhostUser(vm) {
-		needs[FeatureVhostUser] = WithoutVhostUser
-	}
-	if NeedsGuestDevices(vm) {
-		needs[FeatureGuestDevices] = WithoutGuestDevices
-	}
-	if NeedsNICSettings(vm) {
-		needs[FeatureNICSettings] = WithoutNICSettings
-	}
-	return needs
-}

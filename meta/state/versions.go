@@ -16,6 +16,10 @@ import "github.com/cairnstore/cairn/proto/pb"
 // changed compares [FormatOf] with the version, and keeps the old behaviour for replaying old logs.
 const Format = uint32(9)
 
+// MinFormat is the oldest state version at which a cluster serves, that of release 1.2.0. Only
+// [Apply] meets older ones, because the logs and backups of every release are replayed.
+const MinFormat = uint32(8)
+
 // migrations describes each state version, and lists the steps that lead to it from the previous
 // one. During the steps, FormatOf returns the version from which the cluster is upgraded.
 var migrations = [Format + 1][]func(*apply){

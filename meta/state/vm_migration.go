@@ -20,17 +20,15 @@ const CancelledBy = "live migration cancelled by "
 
 // MigrationObstacle returns why a running machine cannot migrate live to a host, as a predicate for
 // "host NAME", or "" if nothing is known to prevent it. It ignores what a start also needs, such as
-// capacity and bridges. Either argument is nil if its host is too old to report it; the target then
+// capacity and bridges. Either argument is nil until its host has reported it; the target then
 // decides when the migration begins.
 func MigrationObstacle(m *pb.RunningVM, to *pb.HostPlatform) string {
 	followsHost := m.GetCpuModel() == "host" || m.GetCpuModel() == "max"
 	switch {
 	case m.GetTrouble() != "":
 		return "cannot receive the VM while it has a problem on its own host: " + m.Trouble
-	case m == nil || to == nil && m.Legacy:
+	case m == nil || to == nil:
 		return ""
-	case to == nil:
-		return "runs a version of cairn that cannot build the VM's virtual hardware: upgrade it"
 	case to.Problem != "":
 		return "cannot run VMs: " + to.Problem
 	case to.Accelerator != m.Accelerator:

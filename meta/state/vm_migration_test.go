@@ -36,11 +36,8 @@ func TestMigrationObstacle(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
-	if got := MigrationObstacle(nil, &pb.HostPlatform{}) + MigrationObstacle(&pb.RunningVM{Legacy: true}, nil); got != "" {
+	if got := MigrationObstacle(nil, &pb.HostPlatform{}) + MigrationObstacle(&pb.RunningVM{}, nil); got != "" {
 		t.Errorf("an older host decides for itself: %s", got)
-	}
-	if got := MigrationObstacle(&pb.RunningVM{}, nil); !strings.Contains(got, "upgrade it") {
-		t.Errorf("new hardware on an older host: %q", got)
 	}
 }
 

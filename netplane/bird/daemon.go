@@ -104,7 +104,7 @@ func Start(cfg Config) (d *Daemon, err error) {
 
 func (d *Daemon) begin(text string) error {
 	if err := d.thread.Do(func() (err error) {
-		d.nsLock, err = lockNamespace(d.cfg.Log)
+		d.nsLock, err = lockNamespace()
 		return err
 	}); err != nil {
 		return err

@@ -2,11 +2,9 @@ package bird
 
 import (
 	"errors"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -236,8 +234,7 @@ func TestCheckMD5FollowsKernelSupport(t *testing.T) {
 	}
 }
 
-// Only one netplane runs in a network namespace, even if the other is an older version. Another
-// user of the machine cannot prevent it from starting.
+// Only one netplane runs in a network namespace.
 func TestNamespaceLock(t *testing.T) {
 	p := newTestNamespace(t)
 	in := func(f func() error) error {
@@ -247,7 +244,7 @@ func TestNamespaceLock(t *testing.T) {
 		return th.Do(f)
 	}
 	take := func() (o *namespaceLock, err error) {
-		err = in(func() error { o, err = lockNamespace(slog.New(slog.DiscardHandler)); return err })
+		err = in(func() error { o, err = lockNamespace(); return err })
 		return o, err
 	}
 	first, err := take()
@@ -255,48 +252,8 @@ func TestNamespaceLock(t *testing.T) {
 	if _, err := take(); !errors.Is(err, status.Held) {
 		t.Errorf("a second one: %v", err)
 	}
-	if err := in(func() error { _, err := net.Listen("unix", oldName); return err }); !errors.Is(err, unix.EADDRINUSE) {
-		t.Errorf("an older program beside it: %v", err)
-	}
 	check(t, first.Close())
-
-	var old net.Listener // an older version running as root
-	check(t, in(func() (err error) { old, err = net.Listen("unix", oldName); return err }))
-	if _, err := take(); !errors.Is(err, status.Held) {
-		t.Errorf("beside an older program: %v", err)
-	}
-	check(t, old.Close())
-
-	squatter := exec.Command("/proc/self/exe", "-test.run=TestNamespaceLockHelperProcess")
-	squatter.Env = append(os.Environ(), "CAIRN_SQUAT=1")
-	squatter.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-	out, err := squatter.StdoutPipe()
+	next, err := take()
 	check(t, err)
-	stdin, err := squatter.StdinPipe()
-	check(t, err)
-	check(t, in(squatter.Start))
-	if _, err := out.Read(make([]byte, 1)); err != nil {
-		t.Fatal(err)
-	}
-	o, err := take()
-	if err != nil {
-		t.Fatalf("another user keeps it from starting: %v", err)
-	}
-	check(t, o.Close())
-	check(t, stdin.Close())
-	check(t, squatter.Wait())
-}
-
-// TestNamespaceLockHelperProcess is started by TestNamespaceLock. It binds the old name as another
-// user.
-func TestNamespaceLockHelperProcess(t *testing.T) {
-	if os.Getenv("CAIRN_SQUAT") == "" {
-		return
-	}
-	l, err := net.Listen("unix", oldName)
-	check(t, err)
-	_, err = os.Stdout.WriteString("x")
-	check(t, err)
-	_, _ = os.Stdin.Read(make([]byte, 1)) // until the parent test ends it
-	check(t, l.Close())
+	check(t, next.Close())
 }

@@ -150,7 +150,6 @@ func (placer) Leave(p *leader.Picture, vms []*pb.VM, limit int) (binds []*pb.Bin
 		if d.to < 0 {
 			continue
 		}
-		// An older host restarts an evicted VM whose migration fails, so a live move begins at migrating.
 		q := &pb.VMQueue{Step: state.StepMigrating, NextHost: p.Hosts[d.to].Name, Cold: h.RestartsVms && vm.Desired == "running", Reason: fmt.Sprintf("host %s %s: %s", vm.Host, why, d.reason)}
 		if !d.live {
 			q.Step, q.Sliced = state.StepEvicting, vm.GetQueue().GetSliced()

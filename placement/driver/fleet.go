@@ -65,7 +65,7 @@ func destination(vm *pb.VM) string {
 }
 
 func machine(h leader.HostView) placement.Machine {
-	m := placement.Machine{Name: h.Name, Up: h.Up, Drained: state.TakesNothing(h.Host), Labels: map[string]string{"host": h.Name}, Features: h.Features,
+	m := placement.Machine{Name: h.Name, Up: h.Up, Drained: state.TakesNothing(h.Host), Labels: map[string]string{"host": h.Name},
 		Networks: h.GetPromise().GetNetworks(), Bridges: h.GetPromise().GetBridges(), Capacity: placement.Amounts(state.Capacity(h.Host)), Overcommit: placement.Percents(state.Percents(h.Host))}
 	for k := range h.Wraps {
 		if !slices.Contains(h.WrongKeys, k) {
@@ -93,7 +93,6 @@ func (s *scene) job(vm *pb.VM) *placement.Job {
 		}
 		j.Bridges[b] = state.WithoutBridge(b)
 	}
-	j.Features = state.FeaturesFor(vm)
 	if s.pic.Keys != nil {
 		j.Keys = s.pic.Keys(vm)
 	}

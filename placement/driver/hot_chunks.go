@@ -81,7 +81,7 @@ func share(chunks []placement.ChunkHeat, i int) float64 {
 func (p *plan) bring(why string, host int, c leader.ChunkView, s spread, m *pb.PlaceMove) {
 	h := p.pic.Hosts[host]
 	to := p.storeOn(h.Name, c, s)
-	movable := c.Settled || len(c.Offline) > 0 && !c.Moving && state.HasFeature(h.Host, state.FeatureReplaceOffline)
+	movable := c.Settled || len(c.Offline) > 0 && !c.Moving
 	if to == nil || state.TakesNothing(h.Host) || !movable || p.bytes < c.Bytes || p.chunks[key(c)] {
 		return
 	}

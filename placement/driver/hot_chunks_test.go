@@ -31,7 +31,6 @@ func TestFollowChoosesTheReplicaToReplace(t *testing.T) {
 		{"rebalancing is off, and an hour does not repay it", "", func(y *fakeCluster) { y.p.Policy.Rebalance = "off" }},
 		{"hardly read", "", func(y *fakeCluster) { y.chunks[0][0].Read = 64 << 10 }},
 		{"after a failover", "h1", func(y *fakeCluster) { offline(y, 1) }},
-		{"after a failover to an older host", "", func(y *fakeCluster) { offline(y, 1); y.p.Hosts[0].Features = nil }},
 		{"while it is rebuilt", "", func(y *fakeCluster) { offline(y, 1); y.chunks[0][0].Moving = true }},
 		{"a replica in the same rack", "h2", racks},
 		{"that replica is offline", "h2", func(y *fakeCluster) { racks(y); offline(y, 2) }},

@@ -302,19 +302,3 @@ func TestPlaceVMRequiresEncryptionKeys(t *testing.T) {
 		t.Errorf("nobody can open its disk, and it goes to %s", host)
 	}
 }
-
-func TestPlaceVMRequiresVhostUserFeature(t *testing.T) {
-	p := cluster(3, vm("fast", 1, ""), vm("plain", 1, ""))
-	dataOn(p, "h0")
-	p.VMs[0].Transports = map[string]string{"v": state.TransportVhostUser}
-	p.Hosts[2].Features = state.Features()
-	for name, want := range map[string]string{"fast": "h2", "plain": "h0"} {
-		if host, _, err := New().PlaceVM(p, name); err != nil || host != want {
-			t.Errorf("%s goes to %s, %v", name, host, err)
-		}
-	}
-	p.Hosts[2].Features = nil
-	if host, _, err := New().PlaceVM(p, "fast"); err == nil || !strings.Contains(err.Error(), "vhost-user-blk") {
-		t.Errorf("no host can serve its disk, and it goes to %q, %v", host, err)
-	}
-}

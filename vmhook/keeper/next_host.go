@@ -14,17 +14,10 @@ import (
 // startFailed queues a VM for another host if the failure is this host's fault and not too many
 // hosts have failed before. Otherwise it marks the VM as stopped, with every host's reason.
 func (k *Keeper) startFailed(ctx context.Context, vm *pb.VM, why error) {
-	rep, err := k.cfg.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vm{Vm: vm.Name}})
-	if err != nil {
-		return // the next heartbeat starts it again, if it still exists
-	}
 	failed := append(slices.Clone(vm.Queue.FailedStarts), state.FailedStart(k.cfg.Host, why))
-	q, desired := &pb.VMQueue{Reason: state.DescribeFailedStarts(failed)}, "stopped"
-	if rep.ClusterUuid != "" { // state version 7; an older leader would send the VM here again
-		q.FailedStarts = failed
-		if platform.IsFault(why) && len(failed) < state.MaxFailedStarts {
-			q.Step, desired = state.StepQueued, "running"
-		}
+	q, desired := &pb.VMQueue{Reason: state.DescribeFailedStarts(failed), FailedStarts: failed}, "stopped"
+	if platform.IsFault(why) && len(failed) < state.MaxFailedStarts {
+		q.Step, desired = state.StepQueued, "running"
 	}
 	k.bind(ctx, vm, "", desired, q)
 }

@@ -1,7 +1,6 @@
 package keeper
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -13,39 +12,23 @@ import (
 	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
-// upgraded is a metadata service whose replies have a cluster id, as from state version 7 on.
-type upgraded struct{ *fakeHost }
-
-func (m upgraded) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	rep, err := m.fakeHost.Query(ctx, q)
-	if err == nil {
-		rep.ClusterUuid = "id"
-	}
-	return rep, err
-}
-
 func TestFailedStartTriesTheNextHost(t *testing.T) {
 	broken := status.Errorf(status.NotFound, "it is broken")
 	for _, c := range []struct {
 		name    string
 		err     error
 		earlier int
-		old     bool
 		queued  bool
 	}{
 		{name: "the host's fault", err: platform.Fault(broken), queued: true},
 		{name: "the last host but one", err: platform.Fault(broken), earlier: state.MaxFailedStarts - 2, queued: true},
 		{name: "the last host", err: platform.Fault(broken), earlier: state.MaxFailedStarts - 1},
 		{name: "the VM's fault", err: broken, earlier: 1},
-		{name: "an older leader", err: platform.Fault(broken), old: true},
 		{name: "a long reason", err: fmt.Errorf("%w%s", broken, strings.Repeat("é", 2100))},
 	} {
 		h := newFakeHost(t)
 		k := h.keeper(time.UnixMilli(0))
-		if !c.old {
-			k.cfg.Meta = upgraded{h}
-			state.Apply(h.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
-		}
+		state.Apply(h.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
 		q := &pb.VMQueue{Step: state.StepStarting}
 		for i := range c.earlier {
 			q.FailedStarts = append(q.FailedStarts, state.FailedStart(fmt.Sprint("h", i), broken))
@@ -54,7 +37,7 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 		act(k, &pb.RenewReply{Vms: []*pb.VM{h.put("m", 1, "me", false, q)}})
 		vm := h.vm("m")
 		if vm.Host != "" || (vm.Queue.Step == state.StepQueued) != c.queued || strings.Count(vm.Queue.Reason, "could not start it: it is broken") != c.earlier+1 ||
-			!c.old && len(vm.Queue.FailedStarts) != c.earlier+1 {
+			len(vm.Queue.FailedStarts) != c.earlier+1 {
 			t.Errorf("%s: %v", c.name, vm)
 		}
 	}

@@ -133,7 +133,7 @@ func (r *Cluster) Change(edit func(p *pb.ProtectionPolicy)) {
 func (r *Cluster) Lead(d time.Duration) {
 	r.Boot, r.Clock = r.Boot+d, r.Clock+int64(d)
 	for _, h := range r.Up {
-		usage := &pb.StoreUsage{Store: storeOf(h), State: "ok", CapacityBytes: 100 << 30, LiveBytes: r.Percent << 30}
+		usage := &pb.StoreUsage{Store: storeOf(h), Condition: pb.StoreUsage_OK, CapacityBytes: 100 << 30, LiveBytes: r.Percent << 30}
 		if _, err := r.Term.Renew(&pb.RenewRequest{Host: string(h), Usage: []*pb.StoreUsage{usage}, Tasks: state.TasksOn(r.KV, string(h))}, r.Boot); err != nil {
 			r.fail("%v", err)
 		}

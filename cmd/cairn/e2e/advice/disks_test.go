@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -182,41 +180,4 @@ func TestLongHostDirectoryFails(t *testing.T) {
 	wantService(c, uri)
 	c.Must(os.Remove(file))
 	c.AwaitRecovery()
-}
-
-// The file system under a thin store is full when an upgrade is finished.
-func TestLongIndexMoveLacksSpace(t *testing.T) {
-	long(t)
-	c := testkit.NewMachines(t)
-	c.Program = testkit.ReleasedProgram(t, release.Third)
-	startMeta(c, 1)
-	c.Program = testkit.Binary(t)
-	inject := startSickHost(c, 1)
-	uri := createVolume(c, "v", 1)
-	wantService(c, uri)
-	c.Stop("meta-1", syscall.SIGTERM)
-	c.Start("meta-1")
-	inject("allocate fails ENOSPC")
-	testkit.Run(t, "qemu-io", "-f", "raw", uri, "-c", "write 2M 6M", "-c", "flush") // over a segment; the end may be refused
-	testkit.Until(t, "the store cannot allocate a segment", func() bool {
-		room := c.StoresOfHost("host-1")[0].Room
-		return room != nil && *room == 0
-	})
-	c.OK("upgrade", "finish", "--decline", "authentication")
-	says := func(text string) bool { return strings.Contains(c.Cairn("status").Out, text) }
-	moved := func() bool {
-		pages, err := filepath.Glob(filepath.Join(c.Dir, "*", "pages-1"))
-		c.Must(err)
-		return len(pages) == 0
-	}
-	testkit.Until(t, "the move is reported as blocked", func() bool {
-		return says("cannot move its index") && says("of free space in the file system under the store") && says("free that space")
-	})
-	if wantService(c, uri); moved() {
-		t.Error("the index has left the host's directory")
-	}
-	inject("")
-	testkit.Until(t, "the index has moved", func() bool { return moved() && !says("own disk") })
-	c.AwaitRecovery("no-space-errors")
-	wantService(c, uri)
 }

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 )
 
 // giveKey restarts a host with its own file for the key "default": a copy of another file, or a new key.
@@ -72,27 +71,6 @@ func TestLongRepositoryWorksWhileOneHostLacksItsKey(t *testing.T) {
 	c.OK("backup", "verify", "nas")
 	loseKey("host-2", second)
 	c.Fails("`cairn key ls`", "backup", "ls", "nas")
-}
-
-// Only a release that did not record the cluster's key leaves it open which of two is right.
-func TestLongKeysDifferAfterUpgrade(t *testing.T) {
-	long(t)
-	c := testkit.NewMachines(t)
-	c.Program = testkit.ReleasedProgram(t, release.Second)
-	startMeta(c, 1)
-	c.Program = testkit.Binary(t)
-	right := giveKey(c, configureHost(c, 1), "")
-	createVolume(c, "v", 1, "--encrypt")
-	wrong := giveKey(c, configureHost(c, 2), "")
-	c.Stop("meta-1", syscall.SIGTERM)
-	c.Start("meta-1")
-	a := c.AwaitFinding("keys-differ", replaceKey)
-	c.OK(append(a.Command("upgrade finish"), "--decline", "authentication,undelete-period")...)
-	a.Run("key adopt", "host-1")
-	c.Must(os.Rename(wrong, wrong+".old"))
-	giveKey(c, "host-2", right, wrong+".old")
-	c.AwaitRecovery()
-	wantService(c, c.OK("volume", "attach", "v", "--host", "host-2", "--hand-over", "--force"))
 }
 
 func TestLongKeyServiceIsDown(t *testing.T) {

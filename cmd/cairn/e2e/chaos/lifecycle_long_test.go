@@ -10,7 +10,6 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 )
 
 // The suites choose the seed and the number of steps. CAIRN_LIFECYCLE_PAIRS names
@@ -88,41 +87,4 @@ func TestLongLifecycleFindsAnUnreportedWait(t *testing.T) {
 func TestLongLifecycleScripts(t *testing.T) {
 	testenv.Long(t)
 	lifecycleScripts(t, "testdata/lifecycle/long/*.txt")
-}
-
-// The lifecycle test finds the known faults of a release from its seed alone. The rounds are those
-// that have the operations a fault needs; a change of the generator needs new ones.
-func TestLongLifecycleFindsTheFaultsOfARelease(t *testing.T) {
-	testenv.Long(t)
-	program := testkit.ReleasedProgram(t, release.Second)
-	for fault, c := range map[string]struct {
-		rounds []string
-		says   string
-	}{
-		"a restored metadata backup hides newer layers": {[]string{"123", "122"}, "after the metadata was restored"},
-		"a recent image of a host is believed":          {[]string{"86", "203"}, "cannot be read"},
-		"encrypted volumes hang on full stores":         {[]string{"54"}, "does not answer a guest"},
-		"a refused rekey changes the key":               {[]string{"21", "72"}, `its key is "rare"`},
-		"a new cluster takes old disks":                 {[]string{"174", "108"}, "a new cluster has taken store"},
-		"reordered disks count as older copies":         {[]string{"73"}, "after a reboot"},
-		"gateways keep a host's old address":            {[]string{"366", "234"}, "stays out of sync"},
-		"a metadata restore splits the cluster":         {[]string{"345", "115"}, "is in a cluster of"},
-		"volumes on a dead host are shown as healthy":   {[]string{"152"}, "is attached there"},
-	} {
-		t.Run(fault, func(t *testing.T) {
-			t.Parallel()
-			var others []string
-			for _, round := range c.rounds {
-				_, report, _ := lifecycleRun(t, "--program", program, "--seed", "1", "--round", round, "--patience", "30s", "--shrink", "0")
-				for _, f := range report.Failures {
-					if strings.Contains(f.Why, c.says) {
-						t.Logf("round %s: %s", round, f.Why)
-						return
-					}
-					others = append(others, f.Why)
-				}
-			}
-			t.Errorf("rounds %v did not find it; they found %q", c.rounds, others)
-		})
-	}
 }

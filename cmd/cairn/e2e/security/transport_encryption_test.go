@@ -18,6 +18,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -182,7 +183,7 @@ func joinWithTokens(n *testkit.Cluster, e *sniffer, insecure bool) {
 		n.T.Fatal(err)
 	}
 	c := metaclient.New(metaclient.Config{Addrs: l.MetaAddrs(), Who: "new", Keys: keys})
-	reg := &pb.RegisterHost{Host: &pb.Host{Name: "new", DataAddr: "127.0.0.1:1", ControlAddr: "127.0.0.1:1"}, JoinToken: token}
+	reg := &pb.RegisterHost{Host: &pb.Host{Name: "new", DataAddr: "127.0.0.1:1", ControlAddr: "127.0.0.1:1", Features: state.Features()}, JoinToken: token}
 	_, err = c.Do(n.T.Context(), &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: reg}})
 	if err = errors.Join(err, c.Close()); err != nil {
 		n.T.Fatal(err)

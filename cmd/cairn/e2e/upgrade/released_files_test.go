@@ -10,19 +10,24 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/meta/state"
 )
 
 // fixtureMeta is the address in the fixture's configuration and Raft log.
 const fixtureMeta = "127.0.97.8:7100"
 
 // fixtureCluster is the one-machine cluster of testdata/released/write-fixture.sh.
-type fixtureCluster struct{ *testkit.Cluster }
+type fixtureCluster struct {
+	*testkit.Cluster
+	of release.Release
+}
 
 func unpackFixture(t *testing.T, r release.Release) fixtureCluster {
 	t.Helper()
-	f := fixtureCluster{testkit.NewMachines(t)}
+	f := fixtureCluster{testkit.NewMachines(t), r}
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // commands remember a restore there, and every copy has one ID and address
 	if err := os.MkdirAll(f.Dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -57,9 +62,17 @@ func (f fixtureCluster) holds(name string, values ...int) {
 	testkit.Tool(f.T, "qemu-io", args...)
 }
 
+// volumes returns the volumes that have the snapshot "first" and a clone.
+func (f fixtureCluster) volumes() []string {
+	if f.of == release.First {
+		return []string{"plain"}
+	}
+	return []string{"plain", "secret"}
+}
+
 func (f fixtureCluster) checkContents() {
 	f.T.Helper()
-	for _, v := range []string{"plain", "secret"} {
+	for _, v := range f.volumes() {
 		f.holds(v, 3, 2)
 		f.holds(v+"@first", 1, 2)
 		f.holds(v+"-clone", 1, 4)
@@ -80,25 +93,19 @@ func (f fixtureCluster) refusesFinish(says string) {
 	}
 }
 
-// finish declines the defaults that the second release lacks.
+// finish finishes the upgrade, which must have waited for it, and must ask for the defaults that the release lacks.
 func (f fixtureCluster) finish() {
 	f.T.Helper()
-	f.ok("upgrade", "finish", "--decline", "undelete-period")
-}
-
-// finishUpgrade checks what changes with `cairn upgrade finish`, and that it does not change earlier.
-func (f fixtureCluster) finishUpgrade() {
-	f.T.Helper()
-	f.ok("backup", "create", "plain", f.path("early"))
-	for _, finished := range []bool{false, true} {
-		for _, args := range [][]string{{"status"}, {"repo", "add", "offsite", f.path("early"), "--hosts", "host-1"}, {"snapshot", "hold", "plain@first"}} {
-			if r := testkit.Run(f.T, testkit.Binary(f.T), append(args, "--meta", fixtureMeta)...); strings.Contains(r.Out+r.Err, "cairn upgrade finish") == finished {
-				f.T.Errorf("finished: %v; cairn %v: %+v", finished, args, r)
-			}
-		}
-		f.finish()
+	if nodes := testkit.Decode[[]health.MetaNode](f.T, f.ok("meta", "ls", "-o", "json")); nodes[0].Uses != state.MinFormat {
+		f.T.Fatalf("state version %d is in use before the upgrade is finished", nodes[0].Uses)
 	}
-	f.checkContents()
+	lacks := map[release.Release]string{release.First: "authentication,undelete-period", release.Second: "undelete-period"}[f.of]
+	if lacks == "" {
+		f.ok("upgrade", "finish")
+		return
+	}
+	f.refusesFinish("--decline " + lacks)
+	f.ok("upgrade", "finish", "--decline", lacks)
 }
 
 // checkThirdRelease uses what the fixtures have from the third release on.
@@ -137,9 +144,9 @@ func (f fixtureCluster) checkLatestRelease() {
 
 // The fixture has every on-disk format of its release: a store with encrypted blocks, its
 // index and records, volume headers, a metadata directory, machine keys, a volume key, a plain
-// and an encrypted metadata backup, and an encrypted repository.
+// and an encrypted metadata backup, and an encrypted repository. The first release has no keys.
 func TestReleasedFiles(t *testing.T) {
-	for _, r := range release.All[1:] { // the first release's files are in the packages that read them
+	for _, r := range release.All {
 		t.Run(r.Commit, func(t *testing.T) { openReleasedFiles(t, r) })
 	}
 }
@@ -155,9 +162,6 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 			f.Stop("host-1", syscall.SIGTERM)
 			f.Stop("meta-1", syscall.SIGTERM)
 		}
-		if r != release.Latest && len(f.indexPages()) == 0 {
-			t.Error("the index has moved before the upgrade is finished")
-		}
 		f.Start("meta-1")
 		if r == release.Second {
 			f.refusesFinish("host-1 does not respond")
@@ -169,11 +173,12 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 				t.Fatalf("%+v", r)
 			}
 			f.refusesFinish("cairn volume retention --minimum")
-			f.finishUpgrade()
 		} else {
 			f.Start("host-1")
-			f.checkContents()
-			f.finish()
+		}
+		f.checkContents()
+		f.finish()
+		if r.StateVersion >= release.Third.StateVersion {
 			f.checkThirdRelease()
 		}
 		if r == release.Latest {
@@ -183,7 +188,9 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 		f.Stop("host-1", syscall.SIGKILL)
 		f.Start("host-1")
 		f.checkContents()
-		t.Setenv("CAIRN_PASSPHRASE", passphrase)
+		if r != release.First {
+			t.Setenv("CAIRN_PASSPHRASE", passphrase)
+		}
 		f.ok("volume", "restore", f.path("repo"), "small", "restored", "--replicas", "1", "--no-encrypt")
 		f.holds("restored", 5)
 		if out := f.ok("volume", "show", "plain", "-o", "json"); !strings.Contains(out, "anna") {
@@ -193,16 +200,23 @@ func openReleasedFiles(t *testing.T, r release.Release) {
 	t.Run("metadata backup", func(t *testing.T) {
 		f := unpackFixture(t, r)
 		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path("metadata"), "--check")
-		t.Setenv("CAIRN_PASSPHRASE", passphrase)
+		backup := "metadata"
+		if r != release.First {
+			t.Setenv("CAIRN_PASSPHRASE", passphrase)
+			backup += ".encrypted"
+		}
 		if err := os.RemoveAll(f.path("meta")); err != nil {
 			t.Fatal(err)
 		}
-		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path("metadata.encrypted"), "--config", f.path("meta-1.toml"))
+		testkit.Tool(t, testkit.Binary(t), "meta", "restore", f.path(backup), "--config", f.path("meta-1.toml"))
 		f.Start("meta-1")
 		f.Start("host-1")
-		for _, v := range []string{"plain", "secret", "plain-clone", "secret-clone"} {
+		for _, v := range f.volumes() {
 			f.ok("volume", "trust", v)
+			f.ok("volume", "trust", v+"-clone")
 		}
+		f.checkContents()
+		f.finish()
 		f.checkContents()
 	})
 }

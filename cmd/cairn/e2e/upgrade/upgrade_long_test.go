@@ -16,7 +16,6 @@ import (
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
@@ -45,7 +44,7 @@ func newUpgrade(t *testing.T, old string) *upgrade {
 
 // startRelease starts a cluster of the latest release, with data at rest and verified I/O.
 func startRelease(t *testing.T, size int) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Latest))
+	u := newUpgrade(t, testkit.ReleasedProgram(t))
 	u.size = size
 	u.options["secret"] = []string{"--encrypt"}
 	u.configure()

@@ -2,10 +2,6 @@ package upgrade_test
 
 import (
 	"fmt"
-	"maps"
-	"os"
-	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,58 +9,12 @@ import (
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
-// The release starts a guest and gives it a disk and a vCPU. Its definition then no longer tells its
-// addresses, nor its number of queues.
-func TestLongVMOfReleaseKeepsItsHardware(t *testing.T) {
-	testenv.Long(t)
-	testkit.NeedQEMU(t)
-	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Second))
-	u.size = 3
-	u.configure()
-	daemons := []string{"meta-1", "meta-2", "meta-3", "host-1", "host-2", "host-3"}
-	for _, name := range daemons {
-		if file := filepath.Join(u.Dir, name+".toml"); strings.HasPrefix(name, "host") {
-			if err := os.WriteFile(file, []byte("user_nics = true\n"+testkit.Tool(t, "cat", file)+"\n"), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			u.Start("guard" + strings.TrimPrefix(name, "host"))
-		}
-		u.Start(name)
-	}
-	v := testkit.FirmwareVM{Cluster: u.Cluster}
-	u.OK("volume", "create", "v", "--size", "1M")
-	u.OK("vm", "create", "m", "--volume", "v", "--memory", "64M", "--nic", "user")
-	t.Cleanup(func() { u.Cairn("vm", "stop", "m", "--force") })
-	v.Start("host-1")
-	v.AddDisks("a", "b", "c", "d")
-	u.OK("vm", "set", "m", "--cpus", fmt.Sprint(min(2, runtime.NumCPU())))
-
-	u.restart(u.current, daemons...)
-	want, options := v.Buses()
-	if want["nic0-card"] != 13 || !strings.Contains(options, "-machine q35") {
-		t.Fatalf("the release's machine has %v and runs as %s", want, options)
-	}
-	u.Fails("cairn upgrade finish", "vm", "set", "m", "--cpu", "host")
-	u.OK("vm", "migrate", "m", "--to", "host-2")
-	u.OK("upgrade", "finish", "--decline", "undelete-period,cpu-mitigations")
-	testkit.Until(t, "the state version rises", func() bool { return u.settle() == state.Format })
-	u.OK("vm", "stop", "m", "--force")
-	v.AddDisks("e", "f", "g", "h", "i")
-	v.Start("host-3")
-	got, options := v.Buses()
-	maps.DeleteFunc(got, func(id string, _ int) bool { return want[id] == 0 })
-	if !maps.Equal(got, want) || !strings.Contains(options, "-machine pc-q35-") {
-		t.Errorf("it had %v, and now has %v and runs as %s", want, got, options)
-	}
-}
-
 // startReleaseForVMs starts three machines of the latest release.
 func startReleaseForVMs(t *testing.T) *upgrade {
-	u := newUpgrade(t, testkit.ReleasedProgram(t, release.Latest))
+	u := newUpgrade(t, testkit.ReleasedProgram(t))
 	u.size = 3
 	u.configure()
 	for _, kind := range []string{"meta", "guard", "host"} {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -87,7 +86,7 @@ func (a *Activity) addStores(h *pb.HostState) {
 
 func (a *Activity) add(rep *pb.HostStatusReply) {
 	for _, v := range rep.GetAttachments() {
-		if phase, _ := reason.AttachmentPhase(v); phase == pb.AttachmentStatus_ENDED { // a host keeps listing a fenced attachment
+		if v.Phase == pb.AttachmentStatus_ENDED { // a host keeps listing a fenced attachment
 			continue
 		}
 		key := history.Key(v.VolumeId)

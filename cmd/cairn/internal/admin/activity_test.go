@@ -3,15 +3,14 @@ package admin
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestActivityIgnoresAFencedAttachment(t *testing.T) {
 	a := newActivity()
-	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", State: "serving", ReadOps: 7}}})
-	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", State: volume.Ended.String() + ": fenced", ReadOps: 1, Replicas: []*pb.ReplicaStatus{{State: "lost"}}}}})
+	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", Phase: pb.AttachmentStatus_SERVING, ReadOps: 7}}})
+	a.add(&pb.HostStatusReply{Attachments: []*pb.AttachmentStatus{{Volume: "v", Phase: pb.AttachmentStatus_ENDED, ReadOps: 1, Replicas: []*pb.ReplicaStatus{{State: "lost"}}}}})
 	if a.Volumes[history.Key(0)].ReadOps != 7 || len(a.Out) != 0 {
 		t.Errorf("%+v", a)
 	}

@@ -59,7 +59,7 @@ func (s BackupService) replaceBases(ctx context.Context, repo *backup.Repo, o ba
 	if own == nil { // a later backup has replaced it
 		return nil
 	}
-	if own.Owner != owner && o.cluster != "" { // a cluster without an id has no owners yet
+	if own.Owner != owner {
 		if err := s.Snapshots().SetOwner(ctx, byID(v.Id), own.Name, owner); err != nil {
 			return err
 		}

@@ -175,14 +175,10 @@ func (s BackupService) checkSameAsInterrupted(ctx context.Context, x *backup.Ind
 // restoreAsBest restores x to the first of the choices that the cluster accepts. created reports
 // whether there was one.
 func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, was backup.VolumeSettings, choices []CreateVolume) (created bool, err error) {
-	cluster, err := s.clusterUUID(ctx)
-	if err != nil {
-		return false, err
-	}
 	for _, choice := range choices {
 		op := choice.proto()
 		op.SizeBytes, op.Tags = x.SizeBytes, map[string]string{restoredFrom: x.Name()}
-		op.Oversize = !op.Thick && cluster != "" // the cluster gets its id with the state version that allows this
+		op.Oversize = !op.Thick
 		maps.Copy(op.Tags, r.Tags)
 		err = s.Volumes().fillVolume(ctx, op, func(dev *copier.Target, again bool) error {
 			created = true

@@ -31,8 +31,6 @@ const (
 	surveyPatience = 30 * time.Second
 )
 
-var errNoSurveys = status.Errorf(status.Unsupported, "this cluster cannot record damaged backups yet: upgrade every machine, then run `cairn upgrade finish`")
-
 // surveyRequest selects what to report. It is also the arguments of a task of the kind "survey".
 type surveyRequest struct {
 	Names   []string `json:"names,omitempty"`   // volumes and documents
@@ -80,7 +78,7 @@ func (r *TaskRun) reportRepository(ctx context.Context, outcome error) {
 		defer cancel()
 		err = r.survey(ctx, r.opened, surveyRequest{Damaged: true})
 	}
-	if k := status.Of(err); err != nil && k != status.Unsupported && k != status.Fenced { // as older metadata nodes answer
+	if err != nil && status.Of(err) != status.Fenced {
 		r.Say("warning: the cluster has not recorded the state of repository %s: run `cairn repo sweep %[1]s` (%v)", r.task.Scope.GetRepository(), err)
 	}
 }
@@ -92,9 +90,7 @@ func (r *TaskRun) reportRun(ctx context.Context, op *pb.ReportRun) (*pb.Result, 
 // survey reads indexes and records of damage, but no data.
 func (r *TaskRun) survey(ctx context.Context, repo *backup.Repo, s surveyRequest) error {
 	res, err := r.reportRun(ctx, &pb.ReportRun{Survey: &pb.BackupSurvey{}})
-	if status.Of(err) == status.Unsupported || err == nil && res.Condition == nil {
-		return errNoSurveys
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	names := slices.Clone(s.Names)

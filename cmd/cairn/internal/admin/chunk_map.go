@@ -93,7 +93,7 @@ func shortStore(b []byte) string {
 type Heat struct {
 	_ struct{} `doc:"the most active chunks"`
 
-	Known   bool        `json:"known" doc:"false if the metadata leader's version does not report them"`
+	Known   bool        `json:"known" doc:"always true"`
 	Volumes []HotVolume `json:"volumes" doc:"the volumes, most active first"`
 }
 
@@ -119,7 +119,7 @@ type HotChunk struct {
 // Heat returns the most active chunks of one volume, or of the most active volumes if volume is
 // empty.
 func (s VolumeService) Heat(ctx context.Context, volume string) (*Heat, error) {
-	q := &pb.PlaceQuestion{Heat: true, Settings: true} // an older leader ignores Heat and returns its settings
+	q := &pb.PlaceQuestion{Heat: true}
 	if volume != "" {
 		v, err := s.Meta.Volume(ctx, volume)
 		if err != nil {
@@ -131,7 +131,7 @@ func (s VolumeService) Heat(ctx context.Context, volume string) (*Heat, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &Heat{Known: ans.HeatSaid, Volumes: []HotVolume{}}
+	out := &Heat{Known: true, Volumes: []HotVolume{}}
 	for _, h := range ans.Heat {
 		v, err := s.Meta.Volume(ctx, fmt.Sprintf("id:%d", h.VolumeId))
 		if status.Of(err) == status.NotFound { // deleted in the meantime

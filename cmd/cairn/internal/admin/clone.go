@@ -5,13 +5,11 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // CloneSnapshot describes a new volume that starts as a copy-on-write clone of a snapshot.
@@ -107,26 +105,6 @@ func (s VolumeService) flatten(ctx context.Context, name string) error {
 	return s.WhileAttached(ctx, name, func(host string) error {
 		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: name})
 	})
-}
-
-// FlattenClones flattens the clones of one layer of v in this process, for clusters that have no tasks.
-func (s VolumeService) FlattenClones(ctx context.Context, v *pb.Volume, layer uint32) error {
-	clones, err := s.Snapshots().Clones(ctx)
-	if err != nil {
-		return err
-	}
-	for k, names := range clones {
-		if k.Volume != v.Id || k.Layer != layer {
-			continue
-		}
-		for _, name := range names {
-			err := s.flatten(ctx, name)
-			if err != nil && status.Of(err) != status.NotFound {
-				return fmt.Errorf("cannot flatten volume %s, a clone of %s: %w", name, v.Name, err)
-			}
-		}
-	}
-	return nil
 }
 
 func (s SnapshotService) ensureClone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {

@@ -44,11 +44,7 @@ func timeOrNone(unixNs int64) string {
 // credentials returns the valid credentials that the caller may see.
 func (s UserService) credentials(ctx context.Context) ([]*pb.Credential, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Credentials{Credentials: true}})
-	if status.Of(err) != status.Unsupported {
-		return rep.GetCredentials(), err
-	}
-	t, _, err := s.Security().Trust(ctx) // the metadata leader runs an earlier release
-	return state.Credentials(state.NewMem(), t, ""), err
+	return rep.GetCredentials(), err
 }
 
 // List returns the credentials of all users or, to a user who cannot see the cluster, their own.
@@ -116,8 +112,7 @@ func (s UserService) SetRole(ctx context.Context, r SetRole) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	err := s.changeUser(ctx, PersonName(r.Name), &pb.Command{LastAdmin: r.Force, Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
-	return needsFinish(err, "changing a role")
+	return s.changeUser(ctx, PersonName(r.Name), &pb.Command{LastAdmin: r.Force, Op: &pb.Command_SetRole{SetRole: &pb.SetRole{Name: PersonName(r.Name), Role: r.Role}}})
 }
 
 // RevokeCredential names a credential to revoke.
@@ -153,7 +148,7 @@ func (s UserService) Revoke(ctx context.Context, r RevokeCredential) error {
 
 func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Credential, force bool) error {
 	if err := s.changeUser(ctx, id.Name, &pb.Command{LastAdmin: force, Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}}); err != nil {
-		return needsFinish(err, "revoking a single credential")
+		return err
 	}
 	var tokens []string
 	for _, c := range all {
@@ -170,32 +165,16 @@ func (s UserService) revoke(ctx context.Context, id *pb.Identity, all []*pb.Cred
 	return nil
 }
 
-// needsFinish explains the refusal of a cluster whose upgrade is not finished.
-func needsFinish(err error, what string) error {
-	if status.Of(err) != status.Unsupported {
-		return err
-	}
-	return status.Errorf(status.Unsupported, "%s needs state version %d: upgrade every machine, then run `cairn upgrade finish`", what, state.CredentialsFormat)
-}
-
 // Logout revokes the key of a login. The user's other credentials stay valid. Without force, it returns
 // status.Held for the last key that any administrator has.
 func (s UserService) Logout(ctx context.Context, l *Login, force bool) error {
-	err := s.Do(ctx, &pb.Command{LastAdmin: force, Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
-	if status.Of(err) != status.Unsupported {
-		return err
-	}
-	if err := s.Remove(ctx, RemoveUser{Name: l.Name}); err != nil {
-		return err
-	}
-	s.Say("all credentials of %s are revoked: the cluster can revoke a single one only after `cairn upgrade finish`", l.Name)
-	return nil
+	return s.Do(ctx, &pb.Command{LastAdmin: force, Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: l.Keys.Key(), KeepTokens: true}}})
 }
 
-// CheckRole refuses a role other than that of an existing user, once the cluster can change roles.
+// CheckRole refuses a role other than that of an existing user.
 func (s UserService) CheckRole(ctx context.Context, name, role string) error {
-	t, nodes, err := s.Security().Trust(ctx)
-	if err != nil || !slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.CredentialsFormat }) {
+	t, _, err := s.Security().Trust(ctx)
+	if err != nil {
 		return err
 	}
 	tokens, err := s.loginTokens(ctx)

@@ -5,7 +5,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -67,19 +66,6 @@ func untrustedLoss(v *pb.Volume) int64 {
 		return 0
 	}
 	return at
-}
-
-// checkLossIsKept refuses to clear a recovery while it is the only record that snapshots may have
-// changed.
-func checkLossIsKept(v *pb.Volume) error {
-	affected := func(l *pb.Layer) bool {
-		return l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && state.LossAffects(v, l)
-	}
-	if v.Recovered == nil || v.DataLoss != nil && !v.DataLoss.Derived || !slices.ContainsFunc(v.Layers, affected) {
-		return nil
-	}
-	return status.Errorf(status.Unsupported, "volume %s keeps its warning, because backups would otherwise build on snapshots that its recovery may have changed: "+
-		"upgrade every machine and run `cairn upgrade finish`, or delete the snapshots from before the recovery", v.Name)
 }
 
 // intactSnapshotOf is snapshotOf if the snapshot is known to hold what the backup has read from it.

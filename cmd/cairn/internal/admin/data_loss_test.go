@@ -49,17 +49,6 @@ func TestBackupsDoNotBuildOnLostData(t *testing.T) {
 	}
 }
 
-func TestTrustKeepsOnlyRecordOfLoss(t *testing.T) {
-	v := backedUp().v
-	v.Recovered = &pb.Recovered{UnixNs: 2}
-	for loss, want := range map[*pb.DataLoss]status.Kind{nil: status.Unsupported, {BelowLayer: 3, Derived: true}: status.Unsupported,
-		{Derived: true}: status.OK, {BelowLayer: 3}: status.OK} {
-		if v.DataLoss = loss; status.Of(checkLossIsKept(v)) != want {
-			t.Errorf("with the loss %v: %v, want %v", loss, checkLossIsKept(v), want)
-		}
-	}
-}
-
 func TestSnapshotsShowLoss(t *testing.T) {
 	v := backedUp().v
 	v.DataLoss = &pb.DataLoss{UnixNs: 1e18, BelowLayer: 3}

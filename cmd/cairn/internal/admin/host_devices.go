@@ -10,7 +10,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // ListHostDevices names the host whose block devices to list.
@@ -43,9 +42,6 @@ type HostDevice struct {
 // Devices lists a host's block devices, and what each one holds.
 func (s HostService) Devices(ctx context.Context, r ListHostDevices) (*HostDevices, error) {
 	rep, err := metaclient.OnHost(ctx, s.Meta, r.Name, pb.HostControlClient.ListBlockDevices, &pb.ListBlockDevicesRequest{})
-	if status.Of(err) == status.Unsupported {
-		err = status.Errorf(status.Unsupported, "the version of cairn on host %s cannot list its devices: upgrade it, or run lsblk there", r.Name)
-	}
 	if err != nil {
 		return nil, err
 	}

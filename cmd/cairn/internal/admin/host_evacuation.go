@@ -4,7 +4,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Evacuation holds the options of a drain or a maintenance.
@@ -49,16 +47,13 @@ func (d Departure) String() string {
 // evacuating reports whether the leader moves a host's VMs away.
 func evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }
 
-// departures predicts the evacuation of a host. known is false if the metadata leader is too old.
-func (s HostService) departures(ctx context.Context, host string, restart bool) (out []Departure, known bool, err error) {
+// departures predicts the evacuation of a host.
+func (s HostService) departures(ctx context.Context, host string, restart bool) (out []Departure, err error) {
 	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Evacuate: host, RestartVms: restart})
-	if errors.Is(err, status.NotFound) { // an older leader looks for a VM without a name
-		return nil, false, nil
-	}
 	for _, d := range ans.GetDepartures() {
 		out = append(out, Departure{VM: d.Vm, To: d.To, Obstacle: d.Obstacle, Failure: d.Failure})
 	}
-	return out, ans.GetDeparturesSaid(), err
+	return out, err
 }
 
 // announceDepartures says what an evacuation will do with a host's VMs, and returns how many stay.
@@ -66,12 +61,9 @@ func (s HostService) announceDepartures(ctx context.Context, d *HostDetail, how 
 	if len(d.VMs) == 0 {
 		return 0, nil
 	}
-	all, known, err := s.departures(ctx, d.Name, how.AllowRestart)
+	all, err := s.departures(ctx, d.Name, how.AllowRestart)
 	if err != nil {
 		return 0, err
-	}
-	if !known {
-		s.Say("warning: the metadata leader runs an earlier release, with which a VM that cannot migrate live may be restarted")
 	}
 	for _, w := range all {
 		if s.Say("VM %s %s", w.VM, w); w.To == "" {
@@ -83,7 +75,7 @@ func (s HostService) announceDepartures(ctx context.Context, d *HostDetail, how 
 	}
 	advice := "remove the obstacles"
 	if !how.AllowRestart {
-		restarting, _, err := s.departures(ctx, d.Name, true)
+		restarting, err := s.departures(ctx, d.Name, true)
 		if err != nil {
 			return 0, err
 		}

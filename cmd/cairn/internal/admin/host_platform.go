@@ -20,7 +20,7 @@ import (
 type HostPlatform struct {
 	_ struct{} `doc:"what a host can run"`
 
-	Reported     bool     `json:"reported" doc:"false for an older version of cairn, which reports only bridges and keys"`
+	Reported     bool     `json:"reported" doc:"false until the host has reported more than its bridges and keys"`
 	Problem      string   `json:"problem,omitempty" doc:"why it can run no VM"`
 	QEMU         string   `json:"qemu,omitempty" doc:"path of QEMU"`
 	QEMUVersion  string   `json:"qemuVersion,omitempty" doc:"version of QEMU"`

@@ -69,7 +69,7 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 		}
 	}
 	if len(d.VMs) > 0 && evacuating(h.Host) {
-		if d.Departures, _, err = s.departures(ctx, name, h.Host.RestartsVms); err != nil && status.Of(err) != status.Permission { // a tenant may not ask
+		if d.Departures, err = s.departures(ctx, name, h.Host.RestartsVms); err != nil && status.Of(err) != status.Permission { // a tenant may not ask
 			return nil, err
 		}
 	}

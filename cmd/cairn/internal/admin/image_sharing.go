@@ -50,11 +50,7 @@ func (s ImageService) eachShared(ctx context.Context, name string, take func(*pb
 	if !s.Meta.ForTenant() {
 		return nil
 	}
-	err := s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_SharedImages{SharedImages: name}}, take)
-	if status.Of(err) == status.Unsupported { // a cluster of an earlier release shares none
-		return nil
-	}
-	return err
+	return s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_SharedImages{SharedImages: name}}, take)
 }
 
 // volumeOrShared returns a volume that the caller can see, or else the shared image of that name.

@@ -109,9 +109,6 @@ func (s VolumeService) startImport(ctx context.Context, args importArgs, src ima
 	if why == "" {
 		args.URL, args.Format, args.SHA256 = src.Path, src.Format, src.SHA256
 		if why, err = s.importAsTask(ctx, args); why == "" {
-			if err == nil { // a host of an earlier release has not done this
-				err = s.recordSource(ctx, args.Name, args.Source)
-			}
 			return err
 		}
 	}
@@ -158,7 +155,7 @@ func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why s
 	switch status.Of(err) {
 	case status.OK:
 	case status.Unsupported:
-		return notUpgraded, nil
+		return noHostInService, nil
 	case status.Permission:
 		return "only administrators may have a host download a URL", nil
 	default:

@@ -84,9 +84,6 @@ func (s VolumeService) libvirtOf(ctx context.Context, v *pb.Volume, host, versio
 	if err != nil {
 		return "", 0, err
 	}
-	if st.Nbd == "" {
-		return "", 0, status.Errorf(status.Unsupported, "host %s does not report its NBD socket because it runs an older version: upgrade it", host)
-	}
 	if version != "" {
 		of, err = libvirt.ParseVersion(version)
 		return st.Nbd, of, err

@@ -50,12 +50,11 @@ func (s MetaNodeService) BackupOrRescue(ctx context.Context, file, name string, 
 	return s.saveBackup(ctx, file, name, keyOf, func(w io.Writer) error { return s.Meta.BackupSurvivor(ctx, n.Addr, w) })
 }
 
-// newestSurvivor returns the node whose log would win an election. It returns nil if there is a leader,
-// or if a node of an earlier release may have a newer log.
+// newestSurvivor returns the node whose log would win an election. It returns nil if there is a leader.
 func newestSurvivor(nodes []*pb.NodeReply) (best *pb.NodeReply) {
 	for _, n := range nodes {
 		switch {
-		case n.LeaderAddr != "", n.LastIndex > 0 && n.LastTerm == 0:
+		case n.LeaderAddr != "":
 			return nil
 		case n.LastTerm == 0 || n.Role == "none":
 		case best != nil && !restores.Related(n.Lineage, best.Lineage):

@@ -20,9 +20,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// notifyFormat is the first state version with notification targets.
-const notifyFormat = 8
-
 // NotifyService manages the targets of notifications.
 type NotifyService struct{ *Session }
 
@@ -72,22 +69,16 @@ func viewNotifyTarget(t *pb.NotifyTarget, deliveries []*pb.Delivery) NotifyTarge
 	return v
 }
 
-// targets also reports whether the cluster can have any.
-func (s NotifyService) targets(ctx context.Context) (_ []*pb.NotifyTarget, supported bool, _ error) {
+func (s NotifyService) targets(ctx context.Context) ([]*pb.NotifyTarget, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_NotifyTargets{NotifyTargets: true}})
-	if status.Of(err) == status.Unsupported {
-		return nil, false, nil
-	}
-	return rep.GetNotifyTargets(), rep.GetStateVersion() >= notifyFormat, err
+	return rep.GetNotifyTargets(), err
 }
 
 func (s NotifyService) target(ctx context.Context, name string) (*pb.NotifyTarget, error) {
-	all, supported, err := s.targets(ctx)
+	all, err := s.targets(ctx)
 	switch i := slices.IndexFunc(all, func(t *pb.NotifyTarget) bool { return t.Name == name }); {
 	case err != nil:
 		return nil, err
-	case !supported:
-		return nil, status.Errorf(status.Unsupported, "notifications need state version %d: upgrade all machines, and run `cairn upgrade finish`", notifyFormat)
 	case i >= 0:
 		return all[i], nil
 	}
@@ -106,7 +97,7 @@ func (s NotifyService) senders(ctx context.Context, all bool) ([]*pb.NodeReply, 
 // List returns all targets, ordered by name.
 func (s NotifyService) List(ctx context.Context) ([]NotifyTarget, error) {
 	out := []NotifyTarget{}
-	all, _, err := s.targets(ctx)
+	all, err := s.targets(ctx)
 	if len(all) == 0 {
 		return out, err
 	}

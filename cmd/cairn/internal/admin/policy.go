@@ -57,11 +57,7 @@ type SetPolicy struct {
 }
 
 func (s PolicyService) query(ctx context.Context, name string, points bool) (*pb.QueryReply, error) {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{Name: name, WithPoints: points}}})
-	if status.Of(err) == status.Unsupported {
-		return nil, status.Errorf(status.Unsupported, "this cluster's version has no policies: upgrade every machine, then run `cairn upgrade finish`")
-	}
-	return rep, err
+	return s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Policies{Policies: &pb.PolicyQuery{Name: name, WithPoints: points}}})
 }
 
 // one is query for exactly one policy.
@@ -100,11 +96,10 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 	return out, err
 }
 
-// forStatus is List for `cairn status`. It returns nil if there are no policies and no damaged backups,
-// or if the metadata leader is too old to have any.
+// forStatus is List for `cairn status`. It returns nil if there are no policies and no damaged backups.
 func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
 	w, err := s.List(ctx)
-	if k := status.Of(err); k == status.Unsupported || k == status.OK && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Unreachable)+len(w.Standbys) == 0 { // a tenant sees only its own policies
+	if err == nil && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Unreachable)+len(w.Standbys) == 0 { // a tenant sees only its own policies
 		return nil, nil
 	}
 	return w, err
@@ -126,11 +121,6 @@ func (s PolicyService) Set(ctx context.Context, r SetPolicy) (*health.Policy, er
 	}
 	name := r.Name
 	p := &pb.ProtectionPolicy{Name: name, Selector: &pb.PolicySelector{}}
-	if valueOr(r.VerifyEverySeconds, 0) != 0 { // an older metadata leader would store it, and never act on it
-		if rep, err := s.query(ctx, "", false); !rep.GetPolicies().GetSurveys() {
-			return nil, cmp.Or(err, errNoSurveys)
-		}
-	}
 	switch rep, err := s.one(ctx, name, false); status.Of(err) {
 	case status.OK:
 		p = rep.Policies.Policies[0]

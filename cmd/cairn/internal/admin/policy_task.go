@@ -218,9 +218,6 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 		w.surveyed = slices.Collect(maps.Keys(c.listed))
 		err = w.survey(w.ctx, w.repo, surveyRequest{Names: w.surveyed})
 	}
-	if errors.Is(err, errNoSurveys) { // forgetting them also keeps them from counting
-		missing, w.surveyed, err = append(missing, slices.DeleteFunc(damaged, (*pb.RecoveryPoint).GetBad)...), nil, nil
-	}
 	if err != nil {
 		return nil, w.outsideCause(err)
 	}

@@ -41,7 +41,7 @@ func (s ClusterService) LastEvents(ctx context.Context, after, n uint64) ([]*pb.
 		more, err = s.AllEvents(ctx, list[len(list)-1].Seq)
 		list = append(list, more...)
 	}
-	if n > 0 { // an older service sends all
+	if n > 0 { // more may have been added meanwhile
 		list = list[max(0, len(list)-int(n)):]
 	}
 	return list, err
@@ -75,9 +75,7 @@ func (s VolumeService) Each(ctx context.Context, q *pb.QueryRequest, take func(*
 			if v.Id < next {
 				continue
 			}
-			if next = v.Id + 1; q.WithHealth {
-				v = assessed(v)
-			}
+			next = v.Id + 1
 			if err := take(v); err != nil {
 				return err
 			}

@@ -66,7 +66,7 @@ func repositoryQuery(q *pb.RepositoryQuery) *pb.QueryRequest {
 // List returns the repositories that the caller may use, ordered by name.
 func (s RepositoryService) List(ctx context.Context) ([]Repository, error) {
 	rep, err := s.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{}))
-	if err != nil && status.Of(err) != status.Unsupported { // nodes of an older version have none
+	if err != nil {
 		return nil, err
 	}
 	out := []Repository{}
@@ -110,7 +110,7 @@ func (s RepositoryService) query(ctx context.Context, q *pb.RepositoryQuery) (*p
 		return nil, state.NoRepository(q.Name)
 	}
 	rep, err := s.Meta.Query(ctx, repositoryQuery(q))
-	if status.Of(err) == status.Unsupported || err == nil && len(rep.Repositories) != 1 { // as in List
+	if err == nil && len(rep.Repositories) != 1 {
 		err = state.NoRepository(q.Name)
 	}
 	if err != nil {

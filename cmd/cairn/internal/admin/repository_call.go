@@ -271,10 +271,6 @@ func (r RepoRef) readFrames(from io.Reader, host string, data repoSink, result a
 		switch err := frames.Decode(&f); {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			return status.Errorf(status.Unavailable, "host %s did not finish its work on the repository: see the host's log, and run the command again", host)
-		case status.Of(err) == status.Unsupported && attached != nil:
-			return status.Errorf(status.Unsupported, "the cairn version on host %s cannot attach backups: upgrade it, or name the repository's location", host)
-		case status.Of(err) == status.Unsupported:
-			return status.Errorf(status.Unsupported, "the cairn version on host %s cannot use registered repositories: upgrade it", host)
 		case err != nil:
 			return err
 		case f.Ended && f.Kind == status.Unavailable:

@@ -195,13 +195,7 @@ func (s RepositoryService) checkNotNested(ctx context.Context, row *pb.Repositor
 }
 
 func (s RepositoryService) checkNameFree(ctx context.Context, name string) error {
-	cluster, err := s.Backups().clusterUUID(ctx)
-	if err == nil && cluster == "" { // it gets one with the state version that has repositories
-		return status.Errorf(status.Unsupported, "this cluster cannot register repositories yet: upgrade every machine, then run `cairn upgrade finish`")
-	}
-	if err == nil {
-		_, err = s.get(ctx, name)
-	}
+	_, err := s.get(ctx, name)
 	switch status.Of(err) {
 	case status.OK:
 		return status.Errorf(status.Exists, "repository %s already exists: change it with `cairn repo set %[1]s`, or choose another name", name)
@@ -216,12 +210,6 @@ func (s RepositoryService) hostForSetup(ctx context.Context, row *pb.Repository)
 	hosts, err := s.hostsUp(ctx, row)
 	if err != nil {
 		return nil, err
-	}
-	hosts = slices.DeleteFunc(hosts, func(h *pb.Host) bool {
-		return !state.HasFeature(h, state.FeatureTasks) || row.ReadOnly && !state.HasFeature(h, state.FeatureStandbys)
-	})
-	if len(hosts) == 0 {
-		return nil, status.Errorf(status.Unsupported, "the cairn version on the hosts of repository %s cannot run its tasks: upgrade them", row.Name)
 	}
 	for _, h := range hosts {
 		if !row.Encrypted && !isS3(row.Url) || h.Wraps[row.WrappedBy] != "" && !slices.Contains(h.WrongKeys, row.WrappedBy) {
@@ -289,8 +277,8 @@ func (s RepositoryService) checkHosts(ctx context.Context, row *pb.Repository) e
 	}
 	for _, name := range row.Hosts {
 		i := slices.IndexFunc(hosts, func(h *pb.Host) bool { return h.Name == name })
-		if i < 0 || !state.HasFeature(hosts[i], state.FeatureTasks) {
-			s.Say("warning: host %s is down or needs an upgrade, so its access to the repository was not checked", name)
+		if i < 0 {
+			s.Say("warning: host %s is down, so its access to the repository was not checked", name)
 			continue
 		}
 		if err := (RepoRef{Session: s.Session, Name: row.Name}).askThrough(ctx, hosts[i], "check", nil, nil, new(bool)); err != nil {

@@ -137,10 +137,6 @@ func (r RepoRef) startInPlace(ctx context.Context, req RestoreInPlace, what stri
 	if err != nil {
 		return done, err
 	}
-	if !t.Overwrites { // an older leader has ignored the request
-		_ = r.Tasks().Cancel(ctx, t.Id) // otherwise its worker refuses it
-		return done, errNotInPlace
-	}
 	if err := r.Tasks().Follow(ctx, t, &done); err != nil {
 		return done, err
 	}
@@ -148,15 +144,13 @@ func (r RepoRef) startInPlace(ctx context.Context, req RestoreInPlace, what stri
 	return done, nil
 }
 
-var errNotInPlace = status.Errorf(status.Unsupported, "this cluster cannot restore in place yet: upgrade every machine, then run `cairn upgrade finish`")
-
 func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 	var args inPlaceArguments
 	if err := run.Arguments(&args); err != nil {
 		return nil, err
 	}
 	if !run.task.Overwrites {
-		return nil, errNotInPlace
+		return nil, status.Errorf(status.Unsupported, "task %d was started before the cluster could restore in place: run the restore again", run.ID())
 	}
 	scope := run.task.Scope
 	repo, err := run.Repositories().OpenAsOf(ctx, scope.Repository, args.AsOf)

@@ -36,7 +36,7 @@ func (r RepoRef) checkSameVolume(ctx context.Context, asked string, b Backup, v 
 		return nil
 	}
 	own, err := r.Session.Backups().clusterUUID(ctx)
-	if err == nil && (b.VolumeID != 0 && b.VolumeID != v.Id || b.ClusterID != "" && b.ClusterID != own) { // older hosts and backups omit them
+	if err == nil && (b.VolumeID != 0 && b.VolumeID != v.Id || b.ClusterID != "" && b.ClusterID != own) { // old backups omit them
 		err = errNamesake("volume", asked, b.ID)
 	}
 	return err

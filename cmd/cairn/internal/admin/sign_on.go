@@ -21,8 +21,6 @@ func (s UserService) SignOn(ctx context.Context, op *pb.SignOn) error {
 	err := s.Do(ctx, &pb.Command{Op: &pb.Command_SignOn{SignOn: op}})
 	switch kind := status.Of(err); {
 	case err == nil:
-	case kind == status.Unsupported:
-		return status.Errorf(kind, "single sign-on needs a finished upgrade: log in with a token, upgrade every machine, then run `cairn upgrade finish`")
 	case kind == status.Unavailable || ctx.Err() != nil:
 		return status.Errorf(status.Unavailable, "single sign-on needs a quorum of the metadata nodes: retry, or log in with a token (%w)", err)
 	default:

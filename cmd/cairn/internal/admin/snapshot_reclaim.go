@@ -84,8 +84,7 @@ func mergesWaitFor(v *pb.Volume, hosts []*pb.HostState) *pb.Member {
 		}
 		return nil
 	}
-	goesOn := state.HasFeature(host(v.HolderHost).GetHost(), state.FeatureMergeDown) &&
-		slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return state.AwaitsMerge(l) && state.MergeWaitsFor(v, l.Id) == nil })
+	goesOn := host(v.HolderHost) != nil && slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return state.AwaitsMerge(l) && state.MergeWaitsFor(v, l.Id) == nil })
 	for _, m := range v.Members {
 		if up := host(m.Host).GetUp(); m.InSync && !up || !m.InSync && (up || !goesOn) {
 			return m

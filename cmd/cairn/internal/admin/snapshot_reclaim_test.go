@@ -3,7 +3,6 @@ package admin
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -13,19 +12,17 @@ func TestMergesWaitForAMember(t *testing.T) {
 		name       string
 		inSync, up bool
 		deleted    uint32
-		features   []string
 		waits      bool
 	}{
-		{"healthy", true, true, 1, nil, false},
-		{"not excluded yet", true, false, 5, state.Features(), true},
-		{"away, and the layer is newer", false, false, 5, state.Features(), false},
-		{"away, and the layer is older", false, false, 4, state.Features(), true},
-		{"away, and the writer is an older release", false, false, 5, nil, true},
-		{"resyncing", false, true, 5, state.Features(), true},
+		{"healthy", true, true, 1, false},
+		{"not excluded yet", true, false, 5, true},
+		{"away, and the layer is newer", false, false, 5, false},
+		{"away, and the layer is older", false, false, 4, true},
+		{"resyncing", false, true, 5, true},
 	} {
 		v := &pb.Volume{HolderHost: "h1", Layers: []*pb.Layer{{Id: c.deleted, State: pb.LayerState_LAYER_STATE_DELETED}},
 			Members: []*pb.Member{{Host: "h1", InSync: true}, {Host: "h2", InSync: c.inSync, MergeFrom: 5}}}
-		hosts := []*pb.HostState{{Host: &pb.Host{Name: "h1", Features: c.features}, Up: true}, {Host: &pb.Host{Name: "h2"}, Up: c.up}}
+		hosts := []*pb.HostState{{Host: &pb.Host{Name: "h1"}, Up: true}, {Host: &pb.Host{Name: "h2"}, Up: c.up}}
 		if m := mergesWaitFor(v, hosts); (m.GetHost() == "h2") != c.waits {
 			t.Errorf("%s: merges wait for %v", c.name, m)
 		}

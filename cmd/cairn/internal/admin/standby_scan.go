@@ -25,9 +25,6 @@ const foundBatch = 128
 
 // lineageOf returns what the backups of a subject record. stored is nil unless it has been a standby.
 func lineageOf(cluster string, s policy.Subject, stored *pb.SubjectLineage, successor string) backup.Lineage {
-	if cluster == "" {
-		return backup.Lineage{}
-	}
 	l := cmp.Or(stored, policy.FirstLineage(cluster, s.ID))
 	return backup.Lineage{ID: l.Id, Generation: l.Generation, Successor: successor}
 }

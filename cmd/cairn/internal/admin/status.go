@@ -13,7 +13,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 // membersWait is the timeout for asking the leader about nodes that the client does not know.
@@ -177,7 +176,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	w.Volumes = slices.Grow(w.Volumes, len(rep.Volumes))
 	for i, v := range rep.Volumes {
 		rep.Volumes[i] = nil // there may be a million volumes: do not keep them in memory twice
-		x := ViewVolume(assessed(v))
+		x := ViewVolume(v)
 		if st := said[v.HolderHost]; st != nil {
 			x.Merge(v, st)
 		}
@@ -213,7 +212,7 @@ func networkFindings(heard *hostReports) (fs []health.Finding) {
 // countLimited counts the objects that the status needs only to compare them with their limits.
 func (s ClusterService) countLimited(ctx context.Context, w *health.Cluster) error {
 	networks, err := s.Networks().List(ctx)
-	if err != nil && status.Of(err) != status.Unsupported { // nodes of an older version have none
+	if err != nil {
 		return err
 	}
 	repositories, err := s.Repositories().List(ctx)

@@ -66,7 +66,7 @@ func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 	if s.ifNotExists() {
 		return s.ensureAdded(ctx, d)
 	}
-	rep, err := changeDisks(ctx, s, d.Host, pb.HostControlClient.AddStore, d.request())
+	rep, err := metaclient.OnHost(ctx, s.Meta, d.Host, pb.HostControlClient.AddStore, d.request())
 	if err != nil {
 		return nil, err
 	}
@@ -84,16 +84,6 @@ func (s StoreService) warnOfDisk(rep *pb.AddStoreReply) {
 	if rep.Detail != "" {
 		s.Say("warning: %s", rep.Detail)
 	}
-}
-
-// changeDisks makes a call that older hosts do not know.
-func changeDisks[Q any, R comparable](ctx context.Context, s StoreService, host string, call metaclient.HostCall[Q, R], q Q) (R, error) {
-	var none R
-	rep, err := metaclient.OnHost(ctx, s.Meta, host, call, q)
-	if rep == none && status.Of(err) == status.Unsupported {
-		err = status.Errorf(status.Unsupported, "the version of cairn on host %s cannot change disks while it runs: upgrade it first", host)
-	}
-	return rep, err
 }
 
 // locate returns the store that name stands for: an ID, or the path of a disk on a host. If host is
@@ -156,7 +146,7 @@ func (s StoreService) Grow(ctx context.Context, r GrowStore) (*GrownStore, error
 	if err != nil {
 		return nil, err
 	}
-	rep, err := changeDisks(ctx, s, st.Host, pb.HostControlClient.GrowStore, &pb.GrowStoreRequest{Store: st.Id, SizeBytes: r.SizeBytes})
+	rep, err := metaclient.OnHost(ctx, s.Meta, st.Host, pb.HostControlClient.GrowStore, &pb.GrowStoreRequest{Store: st.Id, SizeBytes: r.SizeBytes})
 	if err != nil {
 		return nil, err
 	}
@@ -234,9 +224,9 @@ func (s StoreService) Remove(ctx context.Context, r RemoveStore) error {
 		return err
 	}
 	st := found.Store
-	_, unreleased := changeDisks(ctx, s, st.Host, pb.HostControlClient.ReleaseStore, &pb.StoreRef{Store: st.Id})
+	_, unreleased := metaclient.OnHost(ctx, s.Meta, st.Host, pb.HostControlClient.ReleaseStore, &pb.StoreRef{Store: st.Id})
 	if unreleased != nil {
-		if k := status.Of(unreleased); k != status.Unavailable && k != status.Unsupported && k != status.Permission {
+		if k := status.Of(unreleased); k != status.Unavailable && k != status.Permission {
 			return unreleased
 		}
 		if _, err := s.Query(ctx, st); st.Retired && (err == nil || found.Up && status.Of(err) != status.NotFound) {

@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -65,7 +66,7 @@ func (s StoreService) Replace(ctx context.Context, d ReplaceStore) (*Replacement
 		return nil, err
 	}
 	req.Replaces, req.Check = st.Id, true
-	next, err := changeDisks(ctx, s, st.Host, pb.HostControlClient.AddStore, req)
+	next, err := metaclient.OnHost(ctx, s.Meta, st.Host, pb.HostControlClient.AddStore, req)
 	if err != nil {
 		return nil, err
 	}
@@ -75,14 +76,14 @@ func (s StoreService) Replace(ctx context.Context, d ReplaceStore) (*Replacement
 	s.Say("old disk: %s (store %x on host %s)", health.DiskOf(found).Label(), st.Id[:4], st.Host)
 	s.Say("new disk: %s", health.ViewDisk(next.Disk).Label())
 	req.Check = false
-	if next, err = changeDisks(ctx, s, st.Host, pb.HostControlClient.AddStore, req); err != nil {
+	if next, err = metaclient.OnHost(ctx, s.Meta, st.Host, pb.HostControlClient.AddStore, req); err != nil {
 		return nil, err
 	}
 	s.warnOfDisk(next)
 	if err := s.awaitUp(ctx, next.Store); err != nil {
 		return nil, err
 	}
-	if err := s.retireFor(ctx, st.Id, next.Store); err != nil {
+	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: st.Id, Retired: true, Successor: next.Store}}}); err != nil {
 		return nil, err
 	}
 	done := &Replacement{}
@@ -115,7 +116,7 @@ func (s StoreService) replacedAlready(ctx context.Context, old string, d Replace
 		if !byID && !(here && filepath.Clean(old) == filepath.Clean(r.Old.Path)) {
 			continue
 		}
-		now, err := changeDisks(ctx, s, r.Host, pb.HostControlClient.AddStore, &pb.AddStoreRequest{Path: d.Path, Check: true}) // the host knows its aliases
+		now, err := metaclient.OnHost(ctx, s.Meta, r.Host, pb.HostControlClient.AddStore, &pb.AddStoreRequest{Path: d.Path, Check: true}) // the host knows its aliases
 		if err != nil || hex.EncodeToString(now.Store) != r.ID {
 			return nil, fmt.Errorf("task %d has replaced store %s with %s; %w", t.Id, r.Old.ID[:8], r.Path, unknown)
 		}
@@ -134,9 +135,6 @@ func (s StoreService) replacedAlready(ctx context.Context, old string, d Replace
 // checkReplaceable refuses a replacement that could not proceed, and returns how many bytes must move.
 func (s StoreService) checkReplaceable(ctx context.Context, st *pb.Store) (uint64, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}, WithPlaced: true})
-	if err == nil && rep.ClusterUuid == "" { // it comes with the same state version as tasks
-		_, err = s.Tasks().Here(notUpgraded)
-	}
 	if err != nil {
 		return 0, err
 	}
@@ -182,15 +180,6 @@ func (s StoreService) awaitUp(ctx context.Context, id []byte) error {
 	return status.Errorf(status.Unavailable, "the new store %x has not come up, so no replica moves yet: check `cairn status`, and repeat the command", id[:4])
 }
 
-// retireFor retires a store in favor of another one. An older cluster records no preference.
-func (s StoreService) retireFor(ctx context.Context, old, next []byte) error {
-	err := s.Do(ctx, &pb.Command{Op: &pb.Command_RetireStore{RetireStore: &pb.RetireStore{Store: old, Retired: true, Successor: next}}})
-	if status.Of(err) == status.Unsupported && next != nil {
-		return s.retireFor(ctx, old, nil)
-	}
-	return err
-}
-
 // runStoreReplace is the task. Its cursor is its result, because the old disk's description goes with
 // the store.
 func runStoreReplace(ctx context.Context, run *TaskRun) (any, error) {
@@ -215,7 +204,7 @@ func runStoreReplace(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	old, err := r.remaining(ctx, s)
 	if old != nil {
-		if _, err = changeDisks(ctx, s, old.Store.Host, pb.HostControlClient.ReleaseStore, &pb.StoreRef{Store: old.Store.Id}); err == nil {
+		if _, err = metaclient.OnHost(ctx, s.Meta, old.Store.Host, pb.HostControlClient.ReleaseStore, &pb.StoreRef{Store: old.Store.Id}); err == nil {
 			err = s.forget(ctx, old.Store.Id)
 		}
 		err = Postpone(err)

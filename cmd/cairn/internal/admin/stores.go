@@ -14,7 +14,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/internal/risk"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -130,8 +129,8 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 		Capacity: rep.Usage.GetCapacityBytes(), Used: rep.Usage.GetUsedBytes(), Live: rep.Usage.GetLiveBytes(), State: health.StateOf(rep.Usage), Note: rep.Note,
 		Retired: st.Retired, Volumes: map[string]uint64{}, Scrub: viewScrub(rep.Scrub), Bad: []BadBlocks{}}
 	d.ETag = etag.Of(st)
-	d.Path = cmp.Or(rep.Path, d.Path) // an older host reports only this
-	names := map[uint64]string{}      // the volumes that have data on the store
+	d.Path = cmp.Or(rep.Path, d.Path)
+	names := map[uint64]string{} // the volumes that have data on the store
 	for _, v := range rep.Volumes {
 		names[v.VolumeId] = fmt.Sprintf("id:%d", v.VolumeId)
 	}
@@ -152,7 +151,7 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 	for _, v := range rep.Volumes {
 		d.Volumes[names[v.VolumeId]] = v.LiveBytes
 	}
-	d.BadCount = max(rep.BadBlocks, uint64(len(rep.Bad))) // an older host does not count them
+	d.BadCount = rep.BadBlocks
 	for _, b := range rep.Bad {
 		d.Bad = append(d.Bad, BadBlocks{Volume: b.VolumeId, Chunk: b.ChunkId, Layer: b.Layer, Block: b.Block})
 	}
@@ -215,7 +214,7 @@ func (s StoreService) Scrub(ctx context.Context, r ScrubStore) (_ *StoreDetail, 
 			b.Add(int64(n - read))
 			read = n
 		}
-		if reason.StoreCondition(rep.Usage) == pb.StoreUsage_FAILED {
+		if rep.Usage.GetCondition() == pb.StoreUsage_FAILED {
 			return nil, status.Errorf(status.IO, "store %x: %s", st.Id[:4], rep.Usage.GetState())
 		}
 		if !rep.Scrub.GetRunning() {

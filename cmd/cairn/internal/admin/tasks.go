@@ -58,15 +58,15 @@ type TaskSpec struct {
 // taskPoll is the interval at which an awaited task's progress is read.
 const taskPoll = 500 * time.Millisecond
 
-// Run starts a task, waits for it, and decodes its result into result, which may be nil. If the
-// cluster cannot run tasks yet, or the caller is a task itself, the steps run in this process.
+// Run starts a task, waits for it, and decodes its result into result, which may be nil. If no
+// host is in service for it, or the caller is a task itself, the steps run in this process.
 func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 	if s.run != nil {
 		return s.RunHere(ctx, spec, result, "a task cannot start another")
 	}
 	t, err := s.Start(ctx, spec)
 	if status.Of(err) == status.Unsupported {
-		return s.RunHere(ctx, spec, result, notUpgraded)
+		return s.RunHere(ctx, spec, result, noHostInService)
 	}
 	if err != nil {
 		return err
@@ -74,8 +74,8 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 	return s.Follow(ctx, t, result)
 }
 
-// notUpgraded is the reason for running a task's steps in the command's own process.
-const notUpgraded = "this cluster cannot run the task until its machines are upgraded and in service, and `cairn upgrade finish` has run"
+// noHostInService is the reason for running a task's steps in the command's own process.
+const noHostInService = "every host that could run the task is drained or in maintenance"
 
 // Here returns a run for steps that must stay in this process, for example because they read a
 // local file. If the session is not to wait, it fails with the reason why.
@@ -111,8 +111,8 @@ func (spec TaskSpec) row() (*pb.Task, error) {
 	return &pb.Task{Kind: spec.Kind, Arguments: args, Summary: spec.Summary, Scope: spec.Scope}, err
 }
 
-// Start queues a task, or joins one. The error has the kind Unsupported if the cluster cannot run
-// tasks yet.
+// Start queues a task, or joins one. The error has the kind Unsupported if no host is in service
+// for it.
 func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error) {
 	row, err := spec.row()
 	if err = cmp.Or(err, ctx.Err()); err != nil {
@@ -138,9 +138,6 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 	ctx, cancel := uninterruptible(ctx) // a caller that is interrupted needs the id to cancel the task
 	defer cancel()
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: row}}})
-	if err == nil && res.Task == nil {
-		err = errNoTasks
-	}
 	return res.GetTask(), err
 }
 
@@ -148,8 +145,6 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 type refusedInput struct{ error }
 
 func (r refusedInput) Unwrap() error { return r.error }
-
-var errNoTasks = status.Errorf(status.Unsupported, "this cluster has no tasks yet: upgrade every machine, then run `cairn upgrade finish`")
 
 // Follow treats a task that an operation has started as the session's TaskOptions say.
 func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
@@ -318,13 +313,8 @@ func (s TaskService) List(ctx context.Context) ([]*pb.Task, error) {
 	return rep.GetTasks(), err
 }
 
-// query returns a nil reply if the cluster is too old to have tasks.
 func (s TaskService) query(ctx context.Context, q *pb.TaskQuery) (*pb.QueryReply, error) {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: q}})
-	if status.Of(err) == status.Unsupported {
-		return nil, nil
-	}
-	return rep, err
+	return s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: q}})
 }
 
 // Unfinished returns the oldest task that has not ended and that match accepts, or nil.
@@ -351,7 +341,7 @@ type Resumed struct {
 // Resume lets the tasks and policies run again that a restore of the metadata has paused.
 func (s TaskService) Resume(ctx context.Context) (Resumed, error) {
 	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
-	if err != nil || rep == nil {
+	if err != nil {
 		return Resumed{}, err
 	}
 	return Resumed{WasPaused: rep.GetTasksPaused()}, s.Do(ctx, &pb.Command{Op: &pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}}})

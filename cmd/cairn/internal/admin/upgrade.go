@@ -154,7 +154,7 @@ func (u *upgrader) unchanged(m health.Machine) string {
 		case current && u.Rollback:
 			return d.Name + " still runs " + d.Version
 		case !current && !u.Rollback:
-			return fmt.Sprintf("%s runs %s instead of %s", d.Name, cmp.Or(d.Version, "an earlier release"), build.Version())
+			return fmt.Sprintf("%s runs %s instead of %s", d.Name, d.Version, build.Version())
 		}
 	}
 	return ""

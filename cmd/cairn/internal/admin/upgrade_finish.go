@@ -3,7 +3,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -49,9 +48,6 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	}
 	var newest health.MetaNode
 	for _, n := range u.cluster.Meta {
-		if n.Knows > 0 && n.Version == "" {
-			return 0, status.Errorf(status.Conflict, "metadata node %s still runs an earlier release: run `cairn upgrade` first; nothing was changed", n.Name)
-		}
 		if n.Knows > newest.Knows {
 			newest = n
 		}
@@ -67,7 +63,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	if err != nil {
 		return 0, err
 	}
-	if err := checkDeclined(missing, r.Decline, u.cluster.StateVersion()); err != nil {
+	if err := checkDeclined(missing, r.Decline); err != nil {
 		return 0, err
 	}
 	if err := s.Meta.FinishUpgrade(ctx); err != nil {
@@ -108,15 +104,12 @@ func (u *upgrader) announceDefaults(ctx context.Context) error {
 	return nil
 }
 
-// checkDeclined fails unless each missing default is declined. version is the state version in use.
-func checkDeclined(missing []health.MissingDefault, declined []string, version uint32) error {
+// checkDeclined fails unless each missing default is declined.
+func checkDeclined(missing []health.MissingDefault, declined []string) error {
 	var lines, names []string
 	for _, d := range missing {
 		if names = append(names, d.Name); slices.Contains(declined, d.Name) {
 			continue
-		}
-		if version < d.Needs {
-			d.Remedy = "decline it now, and after the upgrade " + d.Remedy
 		}
 		lines = append(lines, fmt.Sprintf("  %s: %s; %s\n", d.Name, d.What, d.Remedy))
 	}
@@ -142,7 +135,7 @@ func (u *upgrader) checkMayFinish(version string, force bool) error {
 			return status.Errorf(status.Conflict, "host %s does not respond: start it, or add --force if it is lost; nothing was changed", h.Name)
 		case h.Version != version:
 			return status.Errorf(status.Conflict, "host %s runs %s: run `cairn upgrade` first, or add --force to upgrade that host later; nothing was changed",
-				h.Name, cmp.Or(h.Version, "an earlier release"))
+				h.Name, h.Version)
 		}
 	}
 	if err := u.checkNBDClientsListed(); err != nil {

@@ -25,19 +25,17 @@ func TestUpgradeIsNotFinishedWithoutSafeDefaults(t *testing.T) {
 	missing := (&health.Cluster{Open: true}).MissingDefaults(0)
 	for _, c := range []struct {
 		declined []string
-		version  uint32
 		says     string
 	}{
-		{nil, 8, "`cairn secure --require`"},
-		{[]string{"authentication"}, 8, "at once; run `cairn volume retention --minimum 1d`"},
-		{[]string{"authentication"}, 6, "after the upgrade run `cairn volume retention"},
-		{[]string{"undelete-period"}, 8, "--decline authentication,undelete-period;"},
+		{nil, "`cairn secure --require`"},
+		{[]string{"authentication"}, "at once; run `cairn volume retention --minimum 1d`"},
+		{[]string{"undelete-period"}, "--decline authentication,undelete-period;"},
 	} {
-		if err := checkDeclined(missing, c.declined, c.version); !errors.Is(err, status.Conflict) || !strings.Contains(err.Error(), c.says) {
+		if err := checkDeclined(missing, c.declined); !errors.Is(err, status.Conflict) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	if err := checkDeclined(missing, []string{"undelete-period", "authentication"}, 8); err != nil {
+	if err := checkDeclined(missing, []string{"undelete-period", "authentication"}); err != nil {
 		t.Error(err)
 	}
 	if err := (FinishUpgrade{Decline: []string{"all"}}).Validate(); !errors.Is(err, status.Invalid) {

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -21,7 +20,7 @@ import (
 // quietWait is how long a wait lasts before its reason is reported.
 const quietWait = 3 * time.Second
 
-// stopSpacing is how long the metadata leader, also that of an earlier release, remembers that a host
+// stopSpacing is how long the metadata leader remembers that a host
 // has stopped. Another host that stops within that time assumes that the whole cluster shuts down,
 // and waits 2 s for its peers while its volumes are already closed.
 const stopSpacing = 5 * time.Second
@@ -161,7 +160,7 @@ func (u *upgrader) maintain(ctx context.Context, m health.Machine, period time.D
 	defer cancel()
 	for _, h := range m.Hosts {
 		cmd := &pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: h.Name, Seconds: units.Seconds(period), KeepVms: period > 0}}}
-		if h.Drained || state.NeedsFormat(cmd) > u.cluster.StateVersion() {
+		if h.Drained {
 			continue
 		}
 		if err := u.Do(ctx, cmd); err != nil {

@@ -158,11 +158,6 @@ func (s UserService) OwnToken(ctx context.Context, l *Login, valid time.Duration
 	if l == nil {
 		return "", status.Errorf(status.Invalid, "missing user name: run `cairn api token NAME`. The name is optional only if you have logged in with `cairn login`")
 	}
-	if valid > 0 { // a metadata leader of an earlier release would ignore it, and does not know this query
-		if _, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Credentials{Credentials: true}}); err != nil {
-			return "", needsFinish(err, "limiting the lifetime of your own token")
-		}
-	}
 	word, err := keyring.NewPortable()
 	if err != nil {
 		return "", err

@@ -41,9 +41,6 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volum
 	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return made, err
 	}
-	if _, err := s.SnapshotNamed(ctx, r.VM, backupSnapshot); status.Of(err) == status.Unsupported { // before a repository is created
-		return made, err
-	}
 	kind, err := r.taskKind(vm)
 	if err != nil {
 		return made, err

@@ -4,7 +4,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
@@ -66,7 +65,7 @@ func (s VMService) Migrate(ctx context.Context, how MigrateVM) (*Migration, erro
 	case vm.GetQueue().GetSliced() && !cold:
 		return nil, status.Errorf(status.Conflict, "VM %s is time-sliced and waiting for its turn: it can only be migrated with --cold", name)
 	}
-	if err := s.checkBandwidth(ctx, vm, how.Bandwidth); err != nil {
+	if err := state.CheckMigrationBandwidth(how.Bandwidth); err != nil {
 		return nil, err
 	}
 	if to == "" {
@@ -82,9 +81,6 @@ func (s VMService) Migrate(ctx context.Context, how MigrateVM) (*Migration, erro
 		q.Step, q.Cold = state.StepEvicting, true
 	}
 	err = s.Do(ctx, &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: name, Revision: vm.Revision, Host: vm.Host, Desired: vm.Desired, Queue: q}}})
-	if vm.Desired == "paused" && errors.Is(err, status.Invalid) { // before state version 8
-		err = status.Errorf(status.Conflict, "VM %s is paused: run `cairn vm resume %[1]s` or `cairn upgrade finish` first", name)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -105,18 +101,6 @@ func (s VMService) Migrate(ctx context.Context, how MigrateVM) (*Migration, erro
 		w.StillMs, w.Sent = float64(rep.Migration.StillUs)/1000, rep.Migration.SentBytes
 	}
 	return w, nil
-}
-
-// checkBandwidth refuses a limit that is invalid, or that the VM's host would ignore.
-func (s VMService) checkBandwidth(ctx context.Context, vm *pb.VM, limit uint64) error {
-	if err := state.CheckMigrationBandwidth(limit); err != nil || limit == 0 {
-		return err
-	}
-	h, err := s.Meta.Host(ctx, vm.Host)
-	if err == nil && !state.HasFeature(h.Host, state.FeatureMigrationControl) {
-		err = status.Errorf(status.Unsupported, "host %s runs an earlier release, which cannot limit the bandwidth of a migration: upgrade it", vm.Host)
-	}
-	return err
 }
 
 func (s VMService) hostView(ctx context.Context, vm *pb.VM) (*pb.VMReply, error) {

@@ -68,9 +68,5 @@ func (s VMService) requestCancel(ctx context.Context, vm *pb.VM) error {
 		return s.Do(ctx, &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: vm.Name, Revision: vm.Revision, Host: vm.Host, Desired: "running",
 			Queue: &pb.VMQueue{Reason: state.CancelledBy + s.Who}}}})
 	}
-	err := metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.CancelMigration, &pb.CancelMigrationRequest{Vm: vm.Name, Who: s.Who})
-	if status.Of(err) == status.Unsupported {
-		return status.Errorf(status.Unsupported, "host %s runs an earlier release, which cannot cancel a migration: wait for it to end", vm.Host)
-	}
-	return err
+	return metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.CancelMigration, &pb.CancelMigrationRequest{Vm: vm.Name, Who: s.Who})
 }

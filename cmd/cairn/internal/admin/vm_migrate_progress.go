@@ -51,8 +51,7 @@ func (p *MigrationProgress) String() string {
 }
 
 // advances reports whether p is worth a line after last: it is a tenth further in the first pass,
-// or a later pass has other limits or has sent the memory's size again. An older host reports no
-// passes, and its percentage falls with each.
+// or a later pass has other limits or has sent the memory's size again.
 func (p *MigrationProgress) advances(last *MigrationProgress) bool {
 	switch {
 	case last == nil:

@@ -60,11 +60,6 @@ func (s VMService) SetNIC(ctx context.Context, to NICChange) error {
 		if at < 0 {
 			return noNIC(name, card)
 		}
-		if to.Addrs != nil && vm.Host != "" {
-			if h, err := s.Meta.Host(ctx, vm.Host); err != nil || !state.HasFeature(h.Host, state.FeatureNICSettings) {
-				return cmp.Or(err, status.Errorf(status.Unsupported, "host %s cannot change the addresses of a running VM: upgrade it, or stop the VM first", vm.Host))
-			}
-		}
 		n := vm.Nics[at]
 		added := slices.DeleteFunc(slices.Clone(valueOr(to.Addrs, nil)), func(addr string) bool { return slices.Contains(n.Addrs, addr) })
 		return cmp.Or(s.checkHostAddrs(ctx, n, added), to.apply(n))

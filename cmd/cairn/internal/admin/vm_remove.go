@@ -50,8 +50,6 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 			why = keptLonger
 		}
 		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s%s", name, d.Vm.Id, units.Time(d.PurgeUnixNs), why)
-	} else if keep > 0 {
-		s.Say("VM %s has been removed; only VMs that are removed after `cairn upgrade finish` can be undeleted", name)
 	}
 	for _, disk := range res.GetVm().GetDisks() {
 		if slices.ContainsFunc(res.Volumes, func(v *pb.Volume) bool { return v.Name == disk }) {
@@ -126,7 +124,7 @@ func (s VMService) Deleted(ctx context.Context) ([]DeletedVM, error) {
 		views = append(views, DeletedVM{ID: d.Vm.Id, Name: d.Vm.Name, Tenant: d.Vm.GetNeeds().GetTenant(), CPUs: d.Vm.Cpus, Memory: d.Vm.MemoryBytes,
 			Disks: state.VolumesOf(d.Vm), Deleted: units.Time(d.DeletedUnixNs), Until: units.Time(d.PurgeUnixNs)})
 	}
-	return views, needsUpgrade(err)
+	return views, err
 }
 
 // checkVMsGone is checkVolumesGone for VMs.
@@ -135,9 +133,6 @@ func checkVMsGone(ctx context.Context, s *Session, names []string, permanent boo
 		return nil
 	}
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVms{DeletedVms: true}})
-	if status.Of(needsUpgrade(err)) == status.Unsupported { // such a cluster keeps none
-		return nil
-	}
 	deleted := rep.GetDeletedVms()
 	slices.SortFunc(deleted, func(a, b *pb.DeletedVM) int { return cmp.Compare(b.DeletedUnixNs, a.DeletedUnixNs) })
 	for _, name := range names {

@@ -115,9 +115,6 @@ func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManife
 	if err != nil {
 		return m, nil, err
 	}
-	if own == "" { // a cluster gets its id with the state version that can assemble a VM
-		return m, nil, status.Errorf(status.Unsupported, "this cluster cannot restore a VM yet: upgrade every machine, then run `cairn upgrade finish`")
-	}
 	var content []byte
 	if err := r.Ask(ctx, "vm-manifest", backupQuery{Name: req.Backup, Cluster: &own}, &content); err != nil {
 		return m, nil, err

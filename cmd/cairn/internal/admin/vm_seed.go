@@ -14,10 +14,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cairnstore/cairn/chunk/copier"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/agent"
@@ -112,21 +110,7 @@ func seedBytes(vm *pb.VM, content seed.Seed) uint64 {
 // fillSeed writes the first content of a VM's blank seed.
 func (s VMService) fillSeed(ctx context.Context, vm *pb.VM, content seed.Seed) error {
 	_, err := s.writeSeed(ctx, vm, &pb.RenewSeedRequest{Hostname: content.Hostname, SetKeys: true, Keys: content.Keys, UserData: content.UserData})
-	if !errors.Is(err, errOldHost) {
-		return cmp.Or(err, ctx.Err())
-	}
-	v, err := s.Meta.Volume(ctx, state.VolumeWithRole(vm, state.RoleSeed))
-	if err != nil {
-		return err
-	}
-	content.Instance, content.Cards = vm.Name+"-"+randomWord(), agent.SeedCards(vm)
-	img := content.Image()
-	ret, err := s.Volumes().writeVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error {
-		_, err := dev.WriteAt(append(img, make([]byte, ids.BlockSize-len(img)%ids.BlockSize)...), 0)
-		return err
-	})
-	ret()
-	return err
+	return cmp.Or(err, ctx.Err())
 }
 
 // renewSeed rewrites a VM's seed if the metadata marks it as stale, removes the mark, and updates vm.
@@ -183,7 +167,6 @@ func (s VMService) followNICs(ctx context.Context, old, vm *pb.VM) error {
 }
 
 var (
-	errOldHost      = errors.New("its host runs a version of cairn that cannot change a seed: upgrade it")
 	errForeignSeed  = errors.New("cairn has not written it, and cannot change it")
 	errSeedTooSmall = errors.New("it must grow, which a running guest would not see")
 )
@@ -197,9 +180,7 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 	for range maxConflictRetries {
 		var rep *pb.RenewSeedReply
 		err := s.Volumes().WhileAttached(ctx, req.Volume, func(host string) (err error) {
-			if rep, err = metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RenewSeed, req); status.Of(err) == status.Unsupported {
-				return refuse(status.Unsupported, errOldHost)
-			}
+			rep, err = metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RenewSeed, req)
 			return err
 		})
 		switch {

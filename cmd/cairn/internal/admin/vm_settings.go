@@ -83,7 +83,7 @@ func (r VMSettings) applyTo(vm *pb.VM) {
 	if r.CPUModel != nil {
 		setCPU(hardwareOf(vm), *r.CPUModel)
 	}
-	if r.MachineType != nil || r.Queues != nil { // without any hardware, older clusters accept the definition
+	if r.MachineType != nil || r.Queues != nil {
 		hw := hardwareOf(vm)
 		hw.MachineType, hw.Queues = valueOr(r.MachineType, hw.MachineType), valueOr(r.Queues, hw.Queues)
 	}

@@ -94,15 +94,7 @@ func (s VMService) SnapshotNamed(ctx context.Context, vm, name string) (*pb.VMSn
 
 func (s VMService) querySnapshots(ctx context.Context, vm, name string) ([]*pb.VMSnapshot, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_VmSnapshots{VmSnapshots: &pb.VMSnapshotQuery{Vm: vm, Name: name}}})
-	return rep.GetVmSnapshots(), needsUpgrade(err)
-}
-
-// needsUpgrade explains the refusal of a query by a metadata node of an earlier release.
-func needsUpgrade(err error) error {
-	if status.Of(err) == status.Unsupported {
-		return status.Errorf(status.Unsupported, "this cluster has no snapshots or deleted VMs yet: upgrade every machine, then run `cairn upgrade finish`")
-	}
-	return err
+	return rep.GetVmSnapshots(), err
 }
 
 // VMSnapshot is the JSON form of a snapshot of a VM.

@@ -38,7 +38,6 @@ type loan struct {
 	uri, host string
 	end       func() // returns the volume; must be called, and is idempotent
 
-	// A host of an earlier release sets neither of these.
 	ticket   string // opens the volume through the host's control port
 	socketID []byte // identifies the socket in uri
 }
@@ -106,11 +105,7 @@ func (s VolumeService) borrowFrom(ctx context.Context, host, name string, mode l
 	}
 	if err != nil {
 		cancel()
-		err = errors.Join(err, conn.Close())
-		if status.Of(err) == status.Unsupported {
-			return s.borrowByAttaching(ctx, name)
-		}
-		return nil, err
+		return nil, errors.Join(err, conn.Close())
 	}
 	return &loan{uri: rep.Uri, host: host, ticket: rep.Ticket, socketID: rep.SocketId, end: sync.OnceFunc(func() {
 		defer cancel()
@@ -126,32 +121,6 @@ func (s VolumeService) borrowFrom(ctx context.Context, host, name string, mode l
 			s.Say("volume %s is still attached; host %s will retry the detach automatically: %v", name, host, err)
 		}
 	})}, nil
-}
-
-// borrowByAttaching is the fallback for a host whose version does not support borrowing.
-func (s VolumeService) borrowByAttaching(ctx context.Context, name string) (*loan, error) {
-	l := &loan{end: func() {}}
-	var ours bool
-	var err error
-	if ids.IsSnapshot(name) {
-		l.uri, l.host, ours, err = s.Snapshots().openSnapshot(ctx, name, "")
-	} else {
-		var v *pb.Volume
-		if v, err = s.Meta.Volume(ctx, name); err == nil {
-			ours = isDetached(v)
-			l.uri, l.host, err = s.AttachOn(ctx, name, "", false, false)
-		}
-	}
-	if ours {
-		l.end = sync.OnceFunc(func() {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shortWait)
-			defer cancel()
-			if err := s.detach(ctx, name); err != nil {
-				s.Say("volume %s is still attached: %v", name, err)
-			}
-		})
-	}
-	return l, err
 }
 
 // WhileAttached borrows a volume and calls f with the host that serves it. If f fails and the

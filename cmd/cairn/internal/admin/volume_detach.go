@@ -142,10 +142,7 @@ func (s VolumeService) endEpoch(ctx context.Context, v *pb.Volume, force bool) e
 	if status.Of(err) != status.NotFound || !force || v.Maintenance {
 		return err
 	}
-	if ferr := s.forceDetach(ctx, v, ""); status.Of(ferr) != status.Unsupported { // the host failed to attach it again
-		return ferr
-	}
-	return err
+	return s.forceDetach(ctx, v, "") // the host failed to attach it again
 }
 
 // askHolder asks v's host to detach it. A gateway reports success also if its external client has
@@ -172,8 +169,7 @@ func (s VolumeService) DetachFrom(ctx context.Context, name, host string, force 
 	if lost || err != nil {
 		return err
 	}
-	_, err = s.hostDevice(ctx, name, host, true)
-	if err != nil && status.Of(err) != status.Unsupported { // Unsupported: an older version, which creates no devices
+	if _, err := s.hostDevice(ctx, name, host, true); err != nil {
 		return err
 	}
 	hosts, err := s.Meta.Hosts(ctx)
@@ -263,9 +259,6 @@ func hintIfHolderDown(err error, v *pb.Volume, asked string) error {
 // host named lost.
 func (s VolumeService) forceDetach(ctx context.Context, v *pb.Volume, lost string) error {
 	err := s.Do(ctx, &pb.Command{Op: &pb.Command_ForceDetach{ForceDetach: &pb.ForceDetach{VolumeId: v.Id, Epoch: v.Epoch}}})
-	if status.Of(err) == status.Unsupported {
-		return status.Errorf(status.Unsupported, "volume %s cannot be detached without host %s before `cairn upgrade finish`: `cairn volume attach %s --takeover` serves the volume elsewhere", v.Name, v.HolderHost, v.Name)
-	}
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ package admin
 import (
 	"context"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -24,15 +23,7 @@ func (s VolumeService) assessedVolume(ctx context.Context, name string) (*pb.Vol
 	if len(rep.Volumes) != 1 {
 		return nil, status.Errorf(status.NotFound, "there is no volume %q: `cairn volume ls` lists them", name)
 	}
-	return assessed(rep.Volumes[0]), nil
-}
-
-// assessed marks a volume's health as unknown if the leader was asked for it and gave none.
-func assessed(v *pb.Volume) *pb.Volume {
-	if v.Health == nil && v.DeletedUnixNs == 0 {
-		v.Health = health.NotAssessed()
-	}
-	return v
+	return rep.Volumes[0], nil
 }
 
 // Attached returns the volumes that are attached, with their health.

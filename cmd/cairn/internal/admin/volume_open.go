@@ -19,16 +19,13 @@ func (s VolumeService) openLoan(ctx context.Context, l *loan) (*nbdclient.Client
 		return nil, err
 	}
 	// The same path may lead to another host's socket here, even to one of another cluster.
-	if l.ticket == "" || len(l.socketID) > 0 && bytes.Equal(linux.FileID(u.Addr), l.socketID) {
+	if len(l.socketID) > 0 && bytes.Equal(linux.FileID(u.Addr), l.socketID) {
 		dev, err := nbdclient.Dial(ctx, l.uri, nil)
 		if err == nil {
 			return dev, nil
 		}
 		if s.run != nil {
 			return nil, fmt.Errorf("cannot open the NBD socket of host %s (see `cairn status`): %w", l.host, err)
-		}
-		if l.ticket == "" {
-			return nil, fmt.Errorf("cannot open %s (the socket is on host %s: run this command there, or upgrade that host): %w", l.uri, l.host, err)
 		}
 	}
 	h, err := s.Meta.Host(ctx, l.host)

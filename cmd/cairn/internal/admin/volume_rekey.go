@@ -123,12 +123,7 @@ func runRekey(ctx context.Context, run *TaskRun) (any, error) {
 		if run.ID() != 0 {
 			return rekeyInHalves(ctx, run, v, host, args.Key)
 		}
-		r := &pb.RekeyRequest{Volume: v.Name, WrappedBy: args.Key}
-		err := metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.RotateVolumeKey, r)
-		if status.Of(err) == status.Unsupported {
-			return run.Volumes().rekeyDuringUpgrade(ctx, v, host, r)
-		}
-		return err
+		return metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.RotateVolumeKey, &pb.RekeyRequest{Volume: v.Name, WrappedBy: args.Key})
 	}, args.Key))
 }
 
@@ -156,25 +151,4 @@ func rekeyInHalves(ctx context.Context, run *TaskRun, v *pb.Volume, host, key st
 		}
 		return err
 	})
-}
-
-// rekeyDuringUpgrade is the fallback for host and state versions in which the gateway cannot record
-// the key in the metadata.
-func (s VolumeService) rekeyDuringUpgrade(ctx context.Context, v *pb.Volume, host string, r *pb.RekeyRequest) error {
-	if r.WrappedBy != v.WrappedBy {
-		if !s.Meta.ForTenant() { // tenant users cannot see hosts
-			h, err := s.Meta.Host(ctx, host)
-			if err != nil {
-				return err
-			}
-			if h.Host.Wraps[r.WrappedBy] == "" {
-				return status.Errorf(status.NotFound, "volume %s keeps its current key: host %s does not have key %q: add it as a [[key]] to that host's "+
-					"configuration and restart the host", v.Name, host, r.WrappedBy)
-			}
-		}
-		if err := s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: r.Volume, WrappedBy: r.WrappedBy}}}); err != nil {
-			return err
-		}
-	}
-	return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.RekeyVolume, r)
 }

@@ -40,7 +40,6 @@ type Truster struct {
 	Parents map[uint32]uint32 // parents of the layers of the volume passed to Trust, where its stores do not record them
 
 	silent   sync.Map // set of unreachable stores, by ids.StoreID
-	upgraded bool     // the metadata service is known to accept surveys
 	keysSeen bool     // no host that responds has a later list of keys than the metadata
 }
 
@@ -52,28 +51,17 @@ func (s VolumeService) Trust(ctx context.Context, v *pb.Volume, force bool) erro
 // Trust opens a volume in the state that its stores have. For a clone, it opens the parents first.
 func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
 	if v.RestoredUnixNs == 0 {
-		if err := checkLossIsKept(v); err != nil {
-			return err
-		}
 		return t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
 	}
 	return t.open(ctx, v.Id, t.Parents, false)
 }
 
-// TrustHeader makes hosts believe the encryption header that a volume's stores have. An older
-// leader would take the command for an ordinary Trust, so it is sent only where that does nothing.
+// TrustHeader makes hosts believe the encryption header that a volume's stores have.
 func (t *Truster) TrustHeader(ctx context.Context, v *pb.Volume) error {
 	if v.RestoredUnixNs > 0 || v.Recovered != nil {
 		return status.Errorf(status.Conflict, "volume %s was restored or recovered: run `cairn volume trust %[1]s` without --header first", v.Name)
 	}
-	if err := t.commit(ctx, &pb.TrustVolume{Volume: v.Name, AcceptHeader: true}); err != nil {
-		return err
-	}
-	now, _, err := t.read(ctx, v.Id, false)
-	if err == nil && !now.WasPlain {
-		return status.Errorf(status.Unsupported, "the metadata service cannot trust the header of volume %s yet: upgrade every machine, then run `cairn upgrade finish`", v.Name)
-	}
-	return err
+	return t.commit(ctx, &pb.TrustVolume{Volume: v.Name, AcceptHeader: true})
 }
 
 func (t *Truster) commit(ctx context.Context, op *pb.TrustVolume) error {
@@ -112,10 +100,10 @@ func (t *Truster) read(ctx context.Context, id uint64, chunks bool) (*pb.Volume,
 }
 
 // open surveys a closed volume and commits the result. It retries if a store has registered in the
-// meantime, or the state version has not been raised yet. A deleted volume stays closed, unless it is opened
+// meantime. A deleted volume stays closed, unless it is opened
 // as a clone's parent.
 func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32, asParent bool) error {
-	for began := linux.SinceBoot(); ; {
+	for {
 		v, chunks, err := t.read(ctx, id, true)
 		if err != nil || v.RestoredUnixNs == 0 || v.DeletedUnixNs > 0 && !asParent {
 			return err
@@ -141,15 +129,10 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 		if err != nil {
 			return err
 		}
-		if err = t.checkUpgraded(ctx, v); err == nil {
-			if err = t.commitFound(ctx, v, res.Found, forced); status.Of(err) == status.Unsupported {
-				err = errNeedsVersion(v, state.RevertFormat)
-			}
+		if err = t.commitFound(ctx, v, res.Found, forced); status.Of(err) == status.Unsupported {
+			err = errNeedsVersion(v, state.RevertFormat)
 		}
-		if status.Of(err) == status.Unsupported && len(res.Notes)+len(res.Found.Layers)+len(res.Found.Chunks) == 0 && res.Found.Record == nil { // the backup matches the stores
-			err = t.commit(ctx, &pb.TrustVolume{Volume: v.Name})
-		}
-		if k := status.Of(err); k == status.Conflict || k == status.Unsupported && linux.SinceBoot()-began < daemonStartTimeout {
+		if status.Of(err) == status.Conflict {
 			if linux.Sleep(ctx, retryDelay) == nil {
 				continue
 			}
@@ -183,25 +166,6 @@ func (t *Truster) idAfterAdoption(ctx context.Context, v, adopted *pb.Volume) (u
 func errNeedsVersion(v *pb.Volume, version int) error {
 	return status.Errorf(status.Unsupported, "volume %s stays closed: it has changed since the backup, and recording that needs state version %d: "+
 		"upgrade and start every metadata node, then run `cairn upgrade finish`", v.Name, version)
-}
-
-// checkUpgraded returns status.Unsupported until the metadata service accepts surveys. An older
-// leader would ignore the survey and open the volume, and the stores would then delete its newer
-// layers.
-func (t *Truster) checkUpgraded(ctx context.Context, v *pb.Volume) error {
-	if t.upgraded {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-	defer cancel()
-	nodes, err := t.Session.Meta.Members(ctx)
-	if err != nil {
-		return err
-	}
-	if t.upgraded = slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.FormatInUse >= state.FoundFormat }); !t.upgraded {
-		return errNeedsVersion(v, state.FoundFormat)
-	}
-	return nil
 }
 
 // checkKeyList refuses to open a volume while credentials that were revoked may be valid again. A host may add no keys,
@@ -323,9 +287,6 @@ func (b *blockLister) Versions(st *survey.Store, chunk uint64, layer uint32) ([]
 	h := b.hosts[slices.IndexFunc(b.hosts, func(h *pb.HostState) bool { return h.Host.Name == st.Host })].Host
 	q := &pb.SurveyRequest{VolumeId: b.volume, Store: st.ID[:], BlocksOfChunk: chunk, BlocksOfLayer: layer}
 	rep, err := callWhileStarting(b.ctx, b.session, h, pb.HostControlClient.SurveyVolume, q)
-	if err == nil && rep.Blocks == nil {
-		err = status.Errorf(status.Unsupported, "host %s runs an earlier release", h.Name)
-	}
 	b.failed[st.ID] = err
 	return rep.GetBlocks().GetVersions(), err
 }
@@ -396,8 +357,6 @@ func (t *Truster) ask(ctx context.Context, h *pb.Host, q *pb.SurveyRequest) (*pb
 		return rep, nil
 	case k == status.Permission:
 		return nil, err
-	case k == status.Unsupported:
-		err = fmt.Errorf("host %s runs an earlier release: install this version there, restart the host, and run this command again", h.Name)
 	}
 	t.Session.Say("cannot query store %s: %v", id.Short(), err)
 	t.silent.Store(id, true)

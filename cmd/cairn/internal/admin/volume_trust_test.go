@@ -11,21 +11,17 @@ import (
 	"google.golang.org/grpc"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 // restoredCluster is a metadata node with one closed volume, and a host whose store has a layer
-// that the backup does not know. Like a leader of 978e5665, it accepts any trust command.
+// that the backup does not know.
 type restoredCluster struct {
 	pb.UnimplementedMetaServer
-	addr    string
-	volume  *pb.Volume
-	oldFor  int32 // how many questions about the nodes are answered with the older state version
-	asked   atomic.Int32
-	tooSoon atomic.Bool // the volume was opened under that version
-	opened  atomic.Bool
+	addr   string
+	volume *pb.Volume
+	opened atomic.Bool
 
 	chunks       []*pb.Chunk
 	force        bool
@@ -33,23 +29,17 @@ type restoredCluster struct {
 }
 
 func (c *restoredCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	switch {
-	case q.GetHosts():
+	if q.GetHosts() {
 		stores := []*pb.StoreState{{Store: &pb.Store{Id: make([]byte, len(ids.StoreID{}))}}}
 		return &pb.QueryReply{Hosts: []*pb.HostState{{Up: true, Host: &pb.Host{Name: "host-1", ControlAddr: c.addr}, Stores: stores}}}, nil
-	case !q.GetCluster():
-		return &pb.QueryReply{Volumes: []*pb.Volume{c.volume}, Chunks: c.chunks}, nil
-	case c.asked.Add(1) <= c.oldFor:
-		return &pb.QueryReply{Nodes: []*pb.NodeReply{{Format: state.FoundFormat, FormatInUse: state.FoundFormat - 1}}}, nil
 	}
-	return &pb.QueryReply{Nodes: []*pb.NodeReply{{Format: state.FoundFormat, FormatInUse: state.FoundFormat}}}, nil
+	return &pb.QueryReply{Volumes: []*pb.Volume{c.volume}, Chunks: c.chunks}, nil
 }
 
 func (c *restoredCluster) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
 	if cmd.GetTrustVolume() != nil {
 		c.opened.Store(true)
 		c.acceptedLoss.Store(cmd.GetTrustVolume().AcceptLoss)
-		c.tooSoon.Store(c.oldFor > 0 && c.asked.Load() <= c.oldFor)
 	}
 	return &pb.Result{}, nil
 }
@@ -91,13 +81,6 @@ func (c *restoredCluster) trust(t *testing.T) (said string) {
 		t.Fatalf("the volume is not opened: %v\n%s", err, said)
 	}
 	return said
-}
-
-func TestTrustWaitsForSurveySupport(t *testing.T) {
-	c := &restoredCluster{volume: &pb.Volume{Id: 1, Name: "v", Replicas: 1, SizeBytes: 1 << 20, RestoredUnixNs: 1}, oldFor: 1}
-	if said := c.trust(t); c.tooSoon.Load() || strings.Contains(said, "warning") {
-		t.Errorf("opened by a leader that ignores the newer layer: %v\n%s", c.tooSoon.Load(), said)
-	}
 }
 
 func TestTrustWarnsOfPendingShrink(t *testing.T) {

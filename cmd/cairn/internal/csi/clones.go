@@ -165,7 +165,7 @@ func (d *driver) startFlatten(ctx context.Context, v *pb.Volume) error {
 		return err
 	}
 	_, err := d.s.Tasks().Start(ctx, flattenTask(v))
-	if status.Of(err) == status.Unsupported { // before `cairn upgrade finish`
+	if status.Of(err) == status.Unsupported { // no host is in service; the next sweep tries again
 		return nil
 	}
 	return err

@@ -99,7 +99,7 @@ func (d *driver) keepOf(v *pb.Volume) time.Duration {
 func (d *driver) removeVolume(ctx context.Context, v found) error {
 	keep := d.keepOf(v.Volume)
 	unfinished := v.Tags[nameTag] == "" && v.Tags[adoptedTag] == "" && v.WriterHost == "" && v.Origin != nil
-	if unfinished || v.cluster == "" && v.Origin != nil { // before `cairn upgrade finish`, a deleted clone would block the deletion of its parent
+	if unfinished {
 		keep = 0
 	}
 	return d.s.Volumes().RemoveUnneeded(ctx, v.Volume, keep, unfinished)

@@ -5,8 +5,8 @@
 //	group      NAME.CLUSTER
 //
 // 7 is the volume's id, which a cluster never reuses, not even after a restore of its metadata.
-// CLUSTER is the cluster's random ID, which such a restore keeps. Earlier releases, and clusters
-// that have no ID before `cairn upgrade finish`, issue bare handles without ".CLUSTER".
+// CLUSTER is the cluster's random ID, which such a restore keeps. Early releases have issued
+// bare handles without ".CLUSTER".
 
 package csi
 

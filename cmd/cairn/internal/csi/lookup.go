@@ -55,7 +55,7 @@ func abandoned(v *pb.Volume) bool { return v.Tags[deletedTag] != "" }
 // byID returns the name that refers to v even if it is renamed or its name is reused.
 func byID(v *pb.Volume) string { return handle{volume: v.Id}.ref() }
 
-// found is a volume, with the ID of its cluster. That is empty before `cairn upgrade finish`.
+// found is a volume, with the ID of its cluster.
 type found struct {
 	*pb.Volume
 	cluster string

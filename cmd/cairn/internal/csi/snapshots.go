@@ -182,11 +182,6 @@ func (d *driver) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReques
 
 // removeSnapshot deletes a snapshot. Its data stays for as long as clones read from it.
 func (d *driver) removeSnapshot(ctx context.Context, s snapshot) error {
-	defer d.sweepSoon()     // its volume may be needed no longer
-	if s.of.cluster == "" { // before `cairn upgrade finish`, a snapshot cannot be left to its clones
-		if err := d.s.Volumes().FlattenClones(ctx, s.of.Volume, s.Id); err != nil {
-			return err
-		}
-	}
+	defer d.sweepSoon() // its volume may be needed no longer
 	return unlessGone(d.s.Snapshots().RemoveAfterClones(ctx, s.of.Id, s.Name))
 }

@@ -106,7 +106,7 @@ func (d *driver) sweep(ctx context.Context, old time.Time) error {
 }
 
 func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, oldUnixNs int64) error {
-	unfinished := x.cluster != "" && madeByDriver.MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
+	unfinished := madeByDriver.MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
 		v.WriterHost == "" && (v.ChunkCount == 0 || v.WrappedBy != "" && v.ChunkCount == 1 || v.Parting) && v.CreatedUnixNs < oldUnixNs
 	if unfinished { // either this succeeds, or a late CreateVolume does
 		if err := d.s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {

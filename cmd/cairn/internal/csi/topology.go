@@ -75,9 +75,6 @@ func (d *driver) segments(ctx context.Context, account string) (map[string]strin
 			return nil
 		}
 		at, err := c.Locate(ctx, &pb.LocateRequest{Zone: labels[kubernetesZone]})
-		if gstatus.Code(err) == codes.Unimplemented { // the device service of an older version
-			return nil
-		}
 		segments[hostKey], segments[zoneKey] = labelValue(labels[hostKey], at.GetHost()), labelValue(labels[zoneKey], at.GetZone())
 		return device.Answer(at, err)
 	})

@@ -25,17 +25,13 @@ import (
 type locatedService struct {
 	pb.UnimplementedDeviceControlServer
 	host string
-	old  bool // it has no Locate
 }
 
 func (locatedService) ListDevices(context.Context, *pb.ListDevicesRequest) (*pb.ListDevicesReply, error) {
 	return &pb.ListDevicesReply{Cluster: "garage"}, nil
 }
 
-func (s locatedService) Locate(ctx context.Context, r *pb.LocateRequest) (*pb.LocateReply, error) {
-	if s.old {
-		return s.UnimplementedDeviceControlServer.Locate(ctx, r)
-	}
+func (s locatedService) Locate(_ context.Context, r *pb.LocateRequest) (*pb.LocateReply, error) {
 	return &pb.LocateReply{Host: s.host, Zone: r.Zone}, nil
 }
 
@@ -80,7 +76,6 @@ func TestNodeTopology(t *testing.T) {
 		"no host":   {locatedService{}, 200, labels{}, all("none", "none")},
 		"odd name":  {locatedService{host: "h1-"}, 200, labels{}, all("none", "none")},
 		"changed":   {locatedService{host: "h1"}, 200, labels{kubernetesZone: "b", hostKey: "none", zoneKey: "a"}, all("none", "a")},
-		"old":       {locatedService{old: true}, 200, labels{}, labels{topologyKey: "garage"}},
 		"forbidden": {locatedService{host: "h1"}, 403, nil, labels{topologyKey: "garage"}},
 		"API down":  {locatedService{host: "h1"}, 503, nil, nil},
 	} {

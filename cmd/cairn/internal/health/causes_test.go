@@ -25,7 +25,7 @@ func manyVolumes(lastUp bool) *Cluster {
 		if i == 50 && !lastUp {
 			v.Holder, v.Health = "h2", state.Unavailable
 		}
-		v.assessed = &pb.VolumeHealth{State: v.Health, ReplicasLeft: 2}
+		v.assessed = &pb.VolumeHealth{State: v.Health, ReplicasLeft: 2, Repair: pb.VolumeHealth_NO_DOMAIN}
 		w.Volumes = append(w.Volumes, v)
 	}
 	w.Find(Findings(w, time.Now())...)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -416,7 +415,7 @@ func ViewHost(h *pb.HostState) Host {
 		}
 		v.Capacity = max(v.Capacity, st.Usage.GetCapacityBytes()) // it may have grown
 		v.Disk, v.Drives, v.Successor = DiskOf(st), ViewDrives(st.Usage), fmt.Sprintf("%x", st.Store.Successor)
-		v.condition, v.stalled, v.ETag = reason.StoreCondition(st.Usage), st.Usage.GetStalled(), etag.Of(st.Store)
+		v.condition, v.stalled, v.ETag = st.Usage.GetCondition(), st.Usage.GetStalled(), etag.Of(st.Store)
 		switch {
 		case !st.Up && (!h.Up || v.State == "" || v.condition == pb.StoreUsage_OK):
 			v.State, v.condition = "down", pb.StoreUsage_UNSPECIFIED

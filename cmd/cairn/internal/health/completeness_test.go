@@ -17,6 +17,7 @@ import (
 
 // untestable gives the reason why no test can create the condition of a finding.
 var untestable = map[string]string{
+	"keys-differ":   "only hosts that have registered before state version 7 leave it open which key is the cluster's",
 	"purge-overdue": "the leader must be unable to purge for more than an hour, which is longer than a suite may run",
 }
 

@@ -64,11 +64,10 @@ func diverged(m MetaNode, index uint64) Finding {
 	f := Finding{Code: "meta-diverged", Severity: Critical,
 		What:  fmt.Sprintf("metadata node %s has diverged: it and the majority have different states after command %d", m.Name, index),
 		Means: "its version of cairn applied a command differently, or its memory or disk is faulty",
-		Next:  "wait: it copies the majority's state automatically; if it runs an earlier release, install this version of cairn on its machine and restart it"}
+		Next:  "wait: it copies the majority's state automatically"}
 	switch {
 	case m.State == "unreachable":
-		f.Means += "; earlier releases exit because of that"
-		f.Next = "install this version of cairn on its machine and restart it; it then copies the majority's state"
+		f.Next = "start it; it then copies the majority's state"
 	case m.Detail != "":
 		f.Means += "; " + m.Detail
 	}
@@ -80,7 +79,7 @@ func statesDiffer(a, b MetaNode) Finding {
 		What:  fmt.Sprintf("metadata nodes %s and %s have different states after the same command %d", a.Name, b.Name, a.Applied),
 		Means: "one of the two is wrong, and no majority shows which",
 		Next: "start any metadata node that is down, so that a majority can decide; if all are up and this persists, plan an outage: stop all hosts and fencing agents, " +
-			"save the leader's state with `cairn meta backup FILE`, and stop all metadata nodes; install this version on every machine; " +
+			"save the leader's state with `cairn meta backup FILE`, and stop all metadata nodes; " +
 			"on each metadata node, move its directory away and run " +
 			"`cairn meta restore FILE --config CONFIG`; then start all daemons and run `cairn volume trust --all`"}
 }

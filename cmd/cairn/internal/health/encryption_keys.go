@@ -10,9 +10,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
-// adoptVersion is the state version that `cairn key adopt` needs.
-const adoptVersion = 7
-
 // keyHealth reports hosts that could not take over an encrypted volume, because they lack its key
 // or have a different key of the same name.
 func keyHealth(w *Cluster) (out []Finding) {
@@ -70,16 +67,12 @@ func keyFindings(w *Cluster, key string, volumes []string) (out []Finding) {
 			Next: fmt.Sprintf(keep+"There, "+replace+". If that key is the right one, run `cairn key adopt %s --host %s` instead", cmp.Or(units.Some(right[:min(1, len(right))]), "your copy"), key, wrong[0])})
 	}
 	if len(kinds) > 1 {
-		first := ""
-		if version := w.StateVersion(); version > 0 && version < adoptVersion {
-			first = "Upgrade every machine, and run `cairn upgrade finish`. "
-		}
 		var who []string
 		for _, fingerprint := range slices.Sorted(maps.Keys(kinds)) {
 			who = append(who, "one on "+units.Some(kinds[fingerprint]))
 		}
 		out = append(out, Finding{Code: "keys-differ", Subject: key, Severity: severityIfUsed(volumes), What: fmt.Sprintf("there are %d different keys named %s: %s", len(kinds), key, strings.Join(who, "; ")), Means: keyMeans(key, volumes),
-			Next: fmt.Sprintf(keep+first+"Choose the cluster's key with `cairn key adopt %s --host HOST`. On the other hosts, "+replace, key, "that host")})
+			Next: fmt.Sprintf(keep+"Choose the cluster's key with `cairn key adopt %s --host HOST`. On the other hosts, "+replace, key, "that host")})
 	}
 	if len(volumes) > 0 && noLivingHostHas(hosts, key) {
 		next := "add it to the hosts' configuration as a [[key]], and restart them"

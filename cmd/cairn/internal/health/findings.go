@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -395,7 +394,7 @@ func drainHealth(w *Cluster, h Host) Finding {
 			short, in = append(short, v.Name), r.String()
 		}
 		if slices.ContainsFunc(v.Members, func(m Member) bool { return m.Host == h.Name }) {
-			if copies = append(copies, v.Name); few && v.repair(r) >= pb.VolumeHealth_NO_DOMAIN {
+			if copies = append(copies, v.Name); few && v.assessed.GetRepair() >= pb.VolumeHealth_NO_DOMAIN {
 				stuck = append(stuck, v.Name)
 			}
 		}
@@ -496,7 +495,7 @@ const errorWindow = time.Hour
 
 // serviceHealth reports why a volume's clients are waiting or have received errors.
 func serviceHealth(v Volume, r domainCount, now time.Time) (out []Finding) {
-	phase, problem := reason.AttachmentPhase(v.attachment)
+	phase, problem := v.attachment.GetPhase(), v.attachment.GetProblem()
 	if at := time.Unix(0, v.lastErrorAt); v.errorCount > 0 && now.Sub(at) < errorWindow {
 		f := Finding{Code: "io-errors", Severity: Critical, What: fmt.Sprintf("volume %s: client requests failed with I/O errors (%d in total, the last at %s: %s)", v.Name, v.errorCount, units.Time(v.lastErrorAt), v.lastError),
 			Means: "the guest saw the errors and may have remounted its file systems read-only", Next: "if a block has no good replica, `cairn store show STORE` lists it; overwrite it from a backup. Requests " +
@@ -622,7 +621,7 @@ func volumeHealth(v Volume, away map[string]offlineStore, r domainCount) []Findi
 		return out
 	}
 	left := int(v.Replicas) - len(missing) // the worst case: one chunk is on all missing stores
-	if h := v.assessed; h != nil && h.State != Unknown {
+	if h := v.assessed; h != nil {
 		left, expected = int(min(h.ReplicasLeft, v.Replicas-1)), expected || h.Expected
 	}
 	f := Finding{Code: "replicas-missing", Severity: Warning, What: fmt.Sprintf("volume %s: %d of its %d stores are out of sync or offline (%s)", v.Name, len(missing), len(v.Members), units.Some(missing)), Since: "an unknown time"}
@@ -664,10 +663,10 @@ func resyncAdvice(v Volume, r domainCount, missing int, joining, unreached []str
 	}
 	switch {
 	case len(joining) == missing || expected:
-	case v.repair(r) == pb.VolumeHealth_NO_DOMAIN:
+	case v.assessed.GetRepair() == pb.VolumeHealth_NO_DOMAIN:
 		next += fmt.Sprintf("; they cannot be rebuilt elsewhere: the volume needs %d failure domains, and stores are in service in %s", v.Replicas, r)
-	case v.outlook(r) != "":
-		next += "; " + v.outlook(r)
+	case v.outlook() != "":
+		next += "; " + v.outlook()
 	}
 	return next
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -30,12 +31,17 @@ func healthyCluster() *Cluster {
 		w.Meta = append(w.Meta, MetaNode{Name: "meta-" + n, Role: "voter", State: "follower", Applied: 9, StateHash: "aa", FreeBytes: 9 << 30, Program: "aaa"})
 		w.Hosts = append(w.Hosts, Host{Name: "host-" + n, Up: true, Answers: true, Program: "aaa", Labels: map[string]string{"rack": "r" + n}, Stores: []Store{{ID: strings.Repeat(n, 32), State: "ok", condition: pb.StoreUsage_OK, Capacity: 100 << 30, Used: 50 << 30, WatchedMs: 600_000}}})
 	}
-	v := Volume{Name: "v", Replicas: 3, Holder: "host-1", Domain: "host", attachment: &pb.AttachmentStatus{State: "serving"}}
+	v := Volume{Name: "v", Replicas: 3, Holder: "host-1", Domain: "host", attachment: &pb.AttachmentStatus{Phase: pb.AttachmentStatus_SERVING}}
 	for _, n := range []string{"1", "2", "3"} {
 		v.Members = append(v.Members, Member{Store: strings.Repeat(n, 32), Host: "host-" + n, InSync: true})
 	}
 	w.Volumes = []Volume{v}
 	return w
+}
+
+// judge gives the volume the leader's verdict.
+func judge(w *Cluster, left uint32, repair pb.VolumeHealth_Repair) {
+	w.Volumes[0].assessed = &pb.VolumeHealth{State: state.Degraded, ReplicasLeft: left, Repair: repair}
 }
 
 // Each fault produces a finding with the expected severity and text.
@@ -102,7 +108,10 @@ var hostCases = []findingCase{
 		w.Hosts[1].WrongKeys = []string{"acme"}
 	}, Warning, []string{"key acme on host-2 is not the cluster's", "Do not overwrite", "old_files", "from host-1"}},
 	{"no host yet", func(w *Cluster) { w.Hosts, w.Volumes = nil, nil }, Warning, []string{"no host has joined", "no volume can be created", "cairn-host"}},
-	{"a host down", func(w *Cluster) { w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000 }, Warning,
+	{"a host down", func(w *Cluster) {
+		w.Hosts[0].Up, w.Hosts[0].LastSeenMs = false, 65_000
+		judge(w, 2, pb.VolumeHealth_NO_DOMAIN)
+	}, Warning,
 		[]string{"host-1 is down", units.Time(now.Add(-65 * time.Second).UnixNano()), "with a replica offline: v;", "not served: v", "too few other hosts are in service", "--takeover"}},
 	{"a host down as announced", func(w *Cluster) {
 		w.Hosts = append(w.Hosts, Host{Name: "spare", Up: true, Stores: []Store{{ID: strings.Repeat("9", 32), Host: "spare", State: "ok", condition: pb.StoreUsage_OK, Capacity: 1 << 40}}})
@@ -115,8 +124,12 @@ var hostCases = []findingCase{
 	{"a drained host", func(w *Cluster) {
 		w.Hosts, w.Volumes[0].Members[2].Host = append(w.Hosts, Host{Name: "host-4", Drained: true, Up: true}), "host-3"
 	}, Notice, []string{"host-4", "holds no data", "resume"}},
-	{"a drain with nowhere to go", func(w *Cluster) { w.Hosts[2].Drained = true }, Warning, []string{"replicas of v", "cannot finish", "the 2 hosts in service", "new data only if no other", "new chunks of v are still placed there"}},
+	{"a drain with nowhere to go", func(w *Cluster) {
+		w.Hosts[2].Drained = true
+		judge(w, 3, pb.VolumeHealth_NO_DOMAIN)
+	}, Warning, []string{"replicas of v", "cannot finish", "the 2 hosts in service", "new data only if no other", "new chunks of v are still placed there"}},
 	{"a drain with a rack too few", func(w *Cluster) {
+		judge(w, 3, pb.VolumeHealth_NO_DOMAIN)
 		w.Hosts, w.Volumes[0].Domain = append(w.Hosts, Host{Name: "host-4", Up: true, Labels: map[string]string{"rack": "r2"}, Stores: w.Hosts[1].Stores}), "rack"
 		w.Hosts[2].Drained = true
 	}, Warning, []string{"cannot finish", "the 2 racks in service"}},
@@ -154,6 +167,7 @@ var hostCases = []findingCase{
 // storeCases are faults of stores, and shortages of free space.
 var storeCases = []findingCase{
 	{"a failed store", func(w *Cluster) {
+		judge(w, 2, pb.VolumeHealth_NO_DOMAIN)
 		w.Hosts[1].Stores[0].State, w.Hosts[1].Stores[0].condition = "failed: EIO", pb.StoreUsage_FAILED
 	}, Warning, []string{"store 22222222", "EIO", "serve: v;", "store drain 22222222", "without a new disk"}},
 	{"a failed store since its copy was out", func(w *Cluster) {
@@ -268,17 +282,18 @@ var volumeCases = []findingCase{
 	}, Critical, []string{"volume v: client requests failed", "3 in total, the last at " + units.Time(now.UnixNano()), "store show"}},
 	{"errors with a reason", func(w *Cluster) {
 		v := &w.Volumes[0]
-		v.errorCount, v.lastErrorAt, v.lastError, v.attachment = 3, now.UnixNano(), status.IO.String(), &pb.AttachmentStatus{State: "serving: it is encrypted"}
+		v.errorCount, v.lastErrorAt, v.lastError, v.attachment = 3, now.UnixNano(), status.IO.String(), &pb.AttachmentStatus{State: "serving: it is encrypted", Phase: pb.AttachmentStatus_SERVING, Problem: "it is encrypted"}
 	}, Critical, []string{"volume v: client requests failed", "it is encrypted"}},
 	{"no room for a guest", func(w *Cluster) {
 		v := &w.Volumes[0]
 		v.errorCount, v.lastErrorAt, v.lastError = 3, now.UnixNano(), status.NoSpace.String()
 	}, Warning, []string{"cairn df"}},
 	{"a volume that waits", func(w *Cluster) {
-		w.Volumes[0].attachment = &pb.AttachmentStatus{State: "attaching: waiting for a member"}
+		w.Volumes[0].attachment = &pb.AttachmentStatus{State: "attaching: waiting for a member", Phase: pb.AttachmentStatus_ATTACHING, Problem: "waiting for a member"}
 	}, Critical, []string{"volume v is not served on host host-1", "waiting for a member"}},
 	{"a full store under a volume", func(w *Cluster) { w.Volumes[0].full, w.Volumes[0].fullOn = 3, []string{"host-2"} }, Critical, []string{"volume v: writes are waiting for free space on host-2 (3 requests)"}},
 	{"no copy to be reached", func(w *Cluster) {
+		judge(w, 0, pb.VolumeHealth_NO_DOMAIN)
 		for i := range w.Hosts {
 			w.Hosts[i].Up, w.Hosts[i].LastSeenMs = false, 5_000
 		}
@@ -288,6 +303,7 @@ var volumeCases = []findingCase{
 		m.InSync, m.State, m.JoinedBytes = false, "joining", 5<<20
 	}, Warning, []string{"resyncing", "22222222 on host-2 has received 5 MiB"}},
 	{"a copy out", func(w *Cluster) {
+		judge(w, 2, pb.VolumeHealth_SCHEDULED)
 		m := &w.Volumes[0].Members[1]
 		m.InSync, m.OutUnixNs = false, now.UnixNano()
 	}, Warning, []string{"1 of its 3 stores", "22222222 on host-2: healthy, but unreachable from host-1", "2 in-sync replicas left", "host-1 can reach the data address of host-2", "replace_after"}},

@@ -46,7 +46,7 @@ func (w *Cluster) Machines() (out []Machine) {
 // Daemon is a metadata node or a host.
 type Daemon struct {
 	Name     string
-	Version  string // empty up to the second release, and if it does not respond
+	Version  string // empty if it does not respond
 	Responds bool
 }
 

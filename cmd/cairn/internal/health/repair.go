@@ -17,8 +17,6 @@ func Obstacle(verdict pb.VolumeHealth_Repair) string {
 	switch verdict {
 	case pb.VolumeHealth_NO_WRITER:
 		return "nothing is copied while a volume is closed, or its host does not serve it"
-	case pb.VolumeHealth_NOT_UPGRADED:
-		return "until the upgrade is finished, only volumes that are served and accept writes are rebuilt after replace_after"
 	case pb.VolumeHealth_NO_ROOM:
 		return "the stores that could take them are full, so add a store or free space"
 	case pb.VolumeHealth_NO_DOMAIN:
@@ -29,21 +27,10 @@ func Obstacle(verdict pb.VolumeHealth_Repair) string {
 	return ""
 }
 
-// repair returns the leader's verdict. An older leader has none, and rebuilds less.
-func (v *Volume) repair(r domainCount) pb.VolumeHealth_Repair {
-	switch verdict := v.assessed.GetRepair(); {
-	case verdict != pb.VolumeHealth_UNREPORTED:
-		return verdict
-	case r.domains < int(v.Replicas):
-		return pb.VolumeHealth_NO_DOMAIN
-	}
-	return pb.VolumeHealth_NOT_UPGRADED
-}
-
 // outlook says what becomes of a volume's replicas that stay offline, or returns "".
-func (v *Volume) outlook(r domainCount) string {
-	switch verdict := v.repair(r); verdict {
-	case pb.VolumeHealth_NOT_NEEDED, pb.VolumeHealth_RESYNC:
+func (v *Volume) outlook() string {
+	switch verdict := v.assessed.GetRepair(); verdict {
+	case pb.VolumeHealth_UNREPORTED, pb.VolumeHealth_NOT_NEEDED, pb.VolumeHealth_RESYNC:
 		return ""
 	case pb.VolumeHealth_REBUILD:
 		if v.assessed.GetCause() == pb.VolumeHealth_UNSERVED && v.attachment == nil {
@@ -54,29 +41,27 @@ func (v *Volume) outlook(r domainCount) string {
 		return "replicas that stay offline are rebuilt on other stores after the maintenance window"
 	case pb.VolumeHealth_SCHEDULED:
 		return fmt.Sprintf("replicas that stay offline are rebuilt on other stores after replace_after (%v)", time.Duration(v.assessed.ReplaceAfterMs)*time.Millisecond)
-	case pb.VolumeHealth_NOT_UPGRADED:
-		return Obstacle(verdict)
 	default:
 		return "they cannot be rebuilt elsewhere: " + Obstacle(verdict)
 	}
 }
 
 // diskOutlook is the outlook for a failed disk, whose replacement needs no further host.
-func (v *Volume) diskOutlook(r domainCount) string {
-	if v.repair(r) == pb.VolumeHealth_NO_DOMAIN {
+func (v *Volume) diskOutlook() string {
+	if v.assessed.GetRepair() == pb.VolumeHealth_NO_DOMAIN {
 		return "without a new disk, the replicas cannot be rebuilt until a host in another failure domain is in service"
 	}
-	return v.outlook(r)
+	return v.outlook()
 }
 
 // outlooks groups the volumes with certain replicas by what describe says about them. Each group is a
 // clause that begins with "; ", and names its volumes unless it has them all.
-func (w *Cluster) outlooks(concerned func(Member) bool, describe func(*Volume, domainCount) string) string {
+func (w *Cluster) outlooks(concerned func(Member) bool, describe func(*Volume) string) string {
 	var order []string
 	names := map[string][]string{}
 	for i := range w.Volumes {
 		if v := &w.Volumes[i]; slices.ContainsFunc(v.Members, concerned) {
-			text := describe(v, w.domainsFor(*v))
+			text := describe(v)
 			if names[text] == nil && text != "" {
 				order = append(order, text)
 			}
@@ -94,7 +79,7 @@ func (w *Cluster) outlooks(concerned func(Member) bool, describe func(*Volume, d
 }
 
 // drainObstacle says why a volume's replicas do not leave a drained store, or returns "".
-func (v *Volume) drainObstacle(domainCount) string {
+func (v *Volume) drainObstacle() string {
 	if why := Obstacle(v.assessed.GetRepair()); why != "" {
 		return "the drain waits: " + why
 	}

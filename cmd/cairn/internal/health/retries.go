@@ -60,7 +60,7 @@ func retryHealth(w *Cluster) (out []Finding) {
 			case r.Kind == "connections":
 				f.Code, f.Since, f.What = "host-connections", "", "accept many more data connections"
 				f.Means = "at the limit, volumes that are attached on other hosts lose their replicas on this one"
-				f.Next = "detach volumes or flatten clones that have data on it, or add hosts; if hosts run an older release, upgrade them"
+				f.Next = "detach volumes or flatten clones that have data on it, or add hosts"
 			case r.Kind == "descriptors":
 				f.Code, f.Since, f.What = "host-open-files", "", "open more files or connections"
 				f.Means = "connected clients are served, but new clients, commands and resyncs wait or fail"

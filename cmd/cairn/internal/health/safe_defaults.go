@@ -21,7 +21,6 @@ type MissingDefault struct {
 	Name   string // one of SafeDefaults
 	What   string
 	Remedy string
-	Needs  uint32 // the state version from which the remedy works
 }
 
 // MissingDefaults returns what the cluster lacks of SafeDefaults.
@@ -32,7 +31,7 @@ func (w *Cluster) MissingDefaults(undeleteSeconds int64) (out []MissingDefault) 
 	}
 	if undeleteSeconds == 0 {
 		out = append(out, MissingDefault{Name: "undelete-period", What: "users can destroy volumes at once",
-			Remedy: "run `cairn volume retention --minimum 1d`", Needs: state.RetentionFormat})
+			Remedy: "run `cairn volume retention --minimum 1d`"})
 	}
 	if len(w.Unguarded) > 0 && len(w.Hosts) > 1 {
 		out = append(out, MissingDefault{Name: "fencing", What: "a VM of these hosts can run twice after a failover: " + units.Some(w.Unguarded),
@@ -40,7 +39,7 @@ func (w *Cluster) MissingDefaults(undeleteSeconds int64) (out []MissingDefault) 
 	}
 	if vms := w.unmitigatedVMs(); len(vms) > 0 {
 		out = append(out, MissingDefault{Name: "cpu-mitigations", What: "the CPUs of these VMs lack the mitigation flags: " + units.Some(vms),
-			Remedy: fmt.Sprintf("run `cairn vm set %s --cpu default` for each, which applies at its next start", vms[0]), Needs: state.CPUFlagsFormat})
+			Remedy: fmt.Sprintf("run `cairn vm set %s --cpu default` for each, which applies at its next start", vms[0])})
 	}
 	return out
 }

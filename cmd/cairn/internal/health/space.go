@@ -77,9 +77,8 @@ const purgeLate = time.Hour
 func spaceHealth(w *Cluster) (out []Finding) {
 	if w.Late > purgeLate {
 		out = append(out, Finding{Code: "purge-overdue", Severity: Warning, What: fmt.Sprintf("a deleted or shrunk volume should have been purged %v ago", w.Late.Round(time.Minute)),
-			Means: "its space is not released; either the metadata leader's disk is full, or the metadata nodes' clocks " +
-				"differ and one runs an old version",
-			Next: "`cairn meta ls` shows their disks, clocks and versions; free space there or synchronize the clocks, and the purge follows automatically"})
+			Means: "its space is not released; either the metadata leader's disk is full, or the metadata nodes' clocks differ",
+			Next:  "`cairn meta ls` shows their disks, clocks and versions; free space there or synchronize the clocks, and the purge follows automatically"})
 	}
 	var used, live, capacity uint64
 	var rate int64

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -208,11 +207,10 @@ func (w *Volume) Merge(v *pb.Volume, st *pb.HostStatusReply) {
 		w.URI, w.StallUs, w.attachment, w.full, w.fullOn = a.Uri, a.MaxWriteStallUs, a, a.FullWrites, a.FullOn
 		w.lost = a.LostChunks
 		w.errorCount, w.lastErrorAt, w.lastError = a.Errors, a.ErrorUnixNs, a.Error
-		phase, problem := reason.AttachmentPhase(a)
-		if phase != pb.AttachmentStatus_SERVING || problem != "" || reason.Throttled(a) {
+		if a.Phase != pb.AttachmentStatus_SERVING || a.Problem != "" || a.Throttled {
 			w.State = a.State
 		}
-		if phase != pb.AttachmentStatus_SERVING {
+		if a.Phase != pb.AttachmentStatus_SERVING {
 			w.notServed(a.State)
 		} else if a.FullWrites > 0 {
 			w.notServed("writes wait for space on " + strings.Join(a.FullOn, ", "))

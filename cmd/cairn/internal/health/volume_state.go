@@ -16,14 +16,6 @@ import (
 // findings, so that the exit status of `cairn status` is never better than the health of the worst
 // volume.
 
-// Unknown is the health of all volumes while the metadata leader is too old to compute it.
-const Unknown = "unknown"
-
-// NotAssessed stands in for the assessment that an older metadata leader does not give.
-func NotAssessed() *pb.VolumeHealth {
-	return &pb.VolumeHealth{State: Unknown, Reason: "the metadata leader runs an older version, which does not compute volume health"}
-}
-
 // HealthText is the health with its reason.
 func (w *Volume) HealthText() string {
 	if w.HealthReason == "" {
@@ -81,9 +73,6 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 			details = append(details, f)
 		}
 		h := v.assessed
-		if h.GetState() == Unknown && causes.down[v.Holder] { // this much is known without the leader
-			h = &pb.VolumeHealth{State: state.Unavailable, Cause: pb.VolumeHealth_UNSERVED, Reason: "attached on " + v.Holder + ", which is down"}
-		}
 		if severity := severityOf(h, own); severity != "" {
 			g := group{h.State, h.Reason, severity, cause, h.Cause}
 			if names[g] == nil {
@@ -102,8 +91,6 @@ func volumeFindings(w *Cluster, now time.Time) []Finding {
 			f.Next = causes.withLostHost(first[g], g.cause, f.Next)
 		case state.Degraded:
 			f.Means = "usable, with less redundancy: " + units.Some(names[g])
-		case Unknown:
-			f.Code, f.What, f.Next = "", g.reason, "upgrade the metadata nodes"
 		}
 		out = append(out, f)
 	}
@@ -120,7 +107,7 @@ func (c causes) withLostHost(v *Volume, cause pb.VolumeHealth_Cause, next string
 	}
 	switch cause {
 	case pb.VolumeHealth_UNSERVED:
-		if host != v.Holder || v.assessed.GetState() != Unknown && v.assessed.GetReplicasLeft() == 0 { // a takeover would wait too
+		if host != v.Holder || v.assessed.GetReplicasLeft() == 0 { // a takeover would wait too
 			next = "service resumes when the cause is gone"
 		}
 	case pb.VolumeHealth_REPLICAS, pb.VolumeHealth_ORIGIN:
@@ -137,8 +124,6 @@ func severityOf(h *pb.VolumeHealth, details []Finding) string {
 	switch {
 	case h == nil || h.State == state.Healthy:
 		return ""
-	case h.State == Unknown:
-		return Info
 	case h.Cause == pb.VolumeHealth_CLOSED, h.Cause == pb.VolumeHealth_WANTED: // closedHealth and replicaCountHealth report these
 		return ""
 	case h.State == state.Unavailable:

@@ -41,15 +41,6 @@ func TestExitStatusIsNoBetterThanTheWorstVolume(t *testing.T) {
 	}
 }
 
-func TestVolumeOnADeadHostIsCriticalUnderAnOlderLeader(t *testing.T) {
-	w := healthyCluster()
-	w.Volumes[0].Admin(&pb.Volume{Health: NotAssessed()})
-	w.Hosts[0].Up = false
-	if text, exit := found(w); exit != 2 || !strings.Contains(text, "1 volume unavailable: attached on host-1") {
-		t.Errorf("exit status %d: %s", exit, text)
-	}
-}
-
 func TestMaintenanceCoversTheMetadataNodeOfItsMachine(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -85,7 +76,7 @@ func TestMaintenanceCoversTheMetadataNodeOfItsMachine(t *testing.T) {
 }
 
 func TestFencedAttachmentDoesNotCountForALaterEpoch(t *testing.T) {
-	status := &pb.HostStatusReply{Host: "a", Attachments: []*pb.AttachmentStatus{{VolumeId: 1, Epoch: 17, State: "ended: fenced"}}}
+	status := &pb.HostStatusReply{Host: "a", Attachments: []*pb.AttachmentStatus{{VolumeId: 1, Epoch: 17, State: "ended: fenced", Phase: pb.AttachmentStatus_ENDED, Problem: "fenced"}}}
 	for epoch, want := range map[uint32]string{17: state.Unavailable, 27: state.Healthy} {
 		w := Volume{Health: state.Healthy}
 		if w.Merge(&pb.Volume{Id: 1, Epoch: epoch, HolderHost: "a"}, status); w.Health != want {

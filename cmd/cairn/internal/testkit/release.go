@@ -12,10 +12,10 @@ import (
 	"github.com/cairnstore/cairn/internal/release"
 )
 
-// ReleasedProgram returns the binary of a release.
-func ReleasedProgram(t *testing.T, r release.Release) string {
+// ReleasedProgram returns the binary of the latest release.
+func ReleasedProgram(t *testing.T) string {
 	t.Helper()
-	program, err := r.Program()
+	program, err := release.Latest.Program()
 	if errors.Is(err, release.ErrNoHistory) {
 		testenv.Missing(t, "the releases (%v)", err)
 	} else if err != nil {

@@ -85,9 +85,6 @@ func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.
 	if err != nil {
 		return err
 	}
-	if !heat.Known {
-		command.Say("the metadata leader runs an older release that does not report chunk usage")
-	}
 	var rows [][]string
 	for _, v := range heat.Volumes {
 		for _, c := range v.Chunks {

@@ -60,7 +60,7 @@ func headline(w *admin.Network) string {
 		return "there are no paths between hosts to measure"
 	case len(unmeasured) > 0:
 		return "no problem is known, but some paths are not measured: " + units.Some(unmeasured) +
-			"\nA host answers probes unless it runs an older version, or a firewall blocks UDP to its data port."
+			"\nA host answers probes unless a firewall blocks UDP to its data port."
 	}
 	return "the storage network is healthy"
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -182,7 +181,7 @@ func (h *Host) takeOver(c *clusterView, d *hostDisk, st *pb.StoreState) error {
 	} else if marked {
 		return h.copyRefusal(d, other.Host.Name, marker)
 	}
-	if other.LastSeenMs >= 0 && (st.Usage == nil || reason.StoreCondition(st.Usage) == pb.StoreUsage_FAILED) {
+	if other.LastSeenMs >= 0 && (st.Usage == nil || st.Usage.GetCondition() == pb.StoreUsage_FAILED) {
 		return nil // its last heartbeat did not list this store
 	}
 	if d.claimed.IsZero() {

@@ -45,10 +45,7 @@ func registerStores(ctx context.Context, meta registry, restored *restores.Filte
 			return err
 		}
 	}
-	if err := markStores(ctx, meta, stores); status.Of(err) != status.Unsupported { // Unsupported: this metadata version keeps no marks
-		return err
-	}
-	return nil
+	return markStores(ctx, meta, stores)
 }
 
 func (s *hostStore) register(ctx context.Context, meta registry, host string, knows *pb.StoreKnowledge, log *slog.Logger) error {

@@ -230,7 +230,7 @@ func TestRestoredHostImageGetsNewIncarnation(t *testing.T) {
 // Metadata of a state version without marks counts how often a store was opened. A refusal is
 // permanent: restarting the process does not make the outdated store acceptable.
 func TestARefusedStoreStaysRefused(t *testing.T) {
-	o := &oneStore{t: t, dir: filepath.Join(t.TempDir(), "host"), meta: newRegistry(t, 5)}
+	o := &oneStore{t: t, dir: filepath.Join(t.TempDir(), "host"), meta: newRegistry(t, state.Format)}
 	if err := os.Mkdir(o.dir, 0o755); err != nil {
 		t.Fatal(err)
 	}

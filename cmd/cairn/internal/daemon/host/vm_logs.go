@@ -155,7 +155,7 @@ func (h *Host) sweepVMDir(ctx context.Context, name string, deleted *[]*pb.Delet
 		ctx, cancel := context.WithTimeout(ctx, vmOwnerWait)
 		defer cancel()
 		rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVms{DeletedVms: true}})
-		if err != nil && !errors.Is(err, status.Unsupported) { // an older service keeps no deleted VMs
+		if err != nil {
 			return err
 		}
 		*deleted = rep.GetDeletedVms()

@@ -17,7 +17,6 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -157,8 +156,6 @@ func (m *Machine) makeRoom(ctx context.Context, c *client.Client, cfg *config.Me
 	var inTheWay *pb.NodeReply
 	for _, n := range rep.Nodes {
 		switch same := n.Addr == cfg.API || n.RaftAddr == cfg.Raft; {
-		case cfg.Tiebreaker && n.Leader && n.FormatInUse < state.TiebreakerFormat:
-			return status.Errorf(status.Unsupported, "earlier releases cannot run a tiebreaker: run `cairn upgrade finish` first, or leave out --tiebreaker")
 		case n.Name == replace && n.State != unreachable:
 			return status.Errorf(status.Conflict, "metadata node %s at %s is alive, and only a dead node can be replaced: stop it first, or leave out --replace", n.Name, n.Addr)
 		case same && n.Name != replace:

@@ -23,7 +23,7 @@ func (m *Node) discoverHosts(context.Context) (machines map[string]string, err e
 	})
 }
 
-// discoverNodes assumes this node's port for a node that has never responded to it, or is of an older version.
+// discoverNodes assumes this node's port for a node that has never responded to it.
 func (m *Node) discoverNodes() metrics.Discover {
 	var mu sync.Mutex // guards known
 	known := map[string]string{}
@@ -36,7 +36,7 @@ func (m *Node) discoverNodes() metrics.Discover {
 			name := cmp.Or(n.Name, n.Addr)
 			switch last, has := known[name]; {
 			case n.Role == "none":
-			case n.Format >= reportsMetricsAddr:
+			case n.Format > 0: // it has responded
 				machines[name] = scrapeAddr(n.MetricsAddr, n.Addr)
 			case has:
 				machines[name] = last
@@ -48,9 +48,6 @@ func (m *Node) discoverNodes() metrics.Discover {
 		return machines, nil
 	}
 }
-
-// reportsMetricsAddr is the state version of the first release whose nodes do.
-const reportsMetricsAddr = 8
 
 // scrapeAddr replaces a wildcard in a listening address by the host of the machine's other addresses.
 func scrapeAddr(listen, others string) string {

@@ -138,9 +138,6 @@ func (m *Node) revokeFormerMembers(ctx context.Context, missing missingAccounts)
 	})
 	for _, id := range keys {
 		_, rerr := m.self.Do(ctx, &pb.Command{Op: &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: id.Key}}})
-		if status.Of(rerr) == status.Unsupported { // before `cairn upgrade finish`
-			_, rerr = m.self.Do(ctx, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{id.Name}}}})
-		}
 		if rerr == nil {
 			m.log.Info("revoked the credential of a user who has left the group cairn", "user", state.UserName(id.Name), "id", state.KeyID(id.Key))
 		} else if status.Of(rerr) != status.NotFound {
