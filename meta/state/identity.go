@@ -25,6 +25,25 @@ func nextID(kv KV, counter string) uint64 {
 func identifyTenant(kv KV, t *pb.Tenant) {
 	if t.Id == 0 && t.Name != "" && FormatOf(kv) >= 7 && kv.Get(key(tTenant, t.Name)) == nil {
 		t.Id = nextID(kv, "tenant")
+		t.FormerUntilUnixNs = int64(max(u64(kv.Get(removalKey(t.Name))), u64(kv.Get(removalKey("")))))
+	}
+}
+
+// removalKey holds the time at which a tenant of a name was last removed, from state version 9 on. Backups
+// outlive a tenant and know only its name. The time of its creation would not do: a tenant that is created
+// again after a restore of the metadata is the same one. The name "" stands for all names.
+func removalKey(tenant string) []byte { return key(tMeta, "removed-tenant/", tenant) }
+
+func (a *apply) recordRemoval(tenant string) {
+	if FormatOf(a.kv) >= 9 {
+		a.kv.Set(removalKey(tenant), put64(uint64(a.now)))
+	}
+}
+
+// assumeEarlierRemovals accounts for the removals that earlier state versions did not record.
+func (a *apply) assumeEarlierRemovals() {
+	if FormatOf(a.kv) > 1 { // a new cluster has had none
+		a.kv.Set(removalKey(""), put64(uint64(a.now)))
 	}
 }
 

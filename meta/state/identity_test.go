@@ -61,6 +61,35 @@ func TestTenantInheritsNothingFromAnEarlierOneOfItsName(t *testing.T) {
 	}
 }
 
+func TestTenantKnowsUntilWhenItsNameWasAnothers(t *testing.T) {
+	c := newCluster(t)
+	create := func(name string) int64 {
+		c.ok(creationOfTenant(name))
+		return tenantNamed(c.kv, name).FormerUntilUnixNs
+	}
+	c.raise(8)
+	create("acme")
+	create("early")
+	c.ok(removalOfTenant("acme"))
+	c.ok(removalOfTenant("early"))
+	if until := create("acme"); until != 0 {
+		t.Errorf("state version 8 records %d", until)
+	}
+	c.raw(&pb.Command{ClockNs: 1e9, Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: Format}}})
+	upgraded, removal := create("early"), removalOfTenant("acme")
+	removal.ClockNs = 2e9
+	c.ok(removal)
+	if removed := create("acme"); upgraded == 0 || removed <= upgraded || create("other") != upgraded {
+		t.Errorf("the upgrade was at %d, and the removal at %d", upgraded, removed)
+	}
+
+	c = newCluster(t)
+	c.raise(Format)
+	if until := create("acme"); until != 0 {
+		t.Errorf("a new cluster records %d", until)
+	}
+}
+
 func TestVMCountsItsTenants(t *testing.T) {
 	c := newTaskCluster(t)
 	created := c.vmOf("a", 1, &pb.VMNeeds{Tenant: "acme"}).CreatedUnixNs

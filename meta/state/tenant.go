@@ -69,6 +69,7 @@ func (a *apply) removeTenant(op *pb.RemoveTenant) (*pb.Result, error) {
 	a.purgeEarly(purgeable)
 	a.disown(t.Name)
 	a.kv.Delete(k)
+	a.recordRemoval(t.Name)
 	a.unshareWith(t.Name)
 	a.event("tenant %s removed", t.Name)
 	return &pb.Result{}, nil

@@ -103,7 +103,8 @@ var migrations = [Format + 1][]func(*apply){
 	//   - The last administrator keeps access. A VM records that its guest has not shut down for an eviction.
 	//   - A rollback keeps what it replaces. The undo of a restore in place spares a disk that the restore has removed.
 	//   - A repository's condition says why it cannot be opened, and how many doubtful objects sweeps keep.
-	9: nil,
+	//   - A tenant records when an earlier one of its name was removed.
+	9: {(*apply).assumeEarlierRemovals},
 }
 
 // The first state versions of the features about which other packages ask.

@@ -2003,6 +2003,7 @@ type Tenant struct {
 	Vms               uint64  `protobuf:"varint,1626,opt,name=vms,proto3" json:"vms,omitempty"`                                                          // including stopped ones and those that can be undeleted; only in replies
 	StoredBytes       *uint64 `protobuf:"varint,1627,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`                 // on the stores, with replicas and snapshots, if the leader has measured it; only in replies
 	Id                uint64  `protobuf:"varint,1740,opt,name=id,proto3" json:"id,omitempty"`                                                            // tells tenants of the same name apart; 0 if it was created before state version 7
+	FormerUntilUnixNs int64   `protobuf:"varint,1741,opt,name=former_until_unix_ns,json=formerUntilUnixNs,proto3" json:"former_until_unix_ns,omitempty"` // what had its name until then was another tenant's; 0 if none is known; from state version 9 on
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2166,6 +2167,13 @@ func (x *Tenant) GetStoredBytes() uint64 {
 func (x *Tenant) GetId() uint64 {
 	if x != nil {
 		return x.Id
+	}
+	return 0
+}
+
+func (x *Tenant) GetFormerUntilUnixNs() int64 {
+	if x != nil {
+		return x.FormerUntilUnixNs
 	}
 	return 0
 }
@@ -14701,7 +14709,7 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\x14bytes_per_second_max\x18\x02 \x01(\x04R\x11bytesPerSecondMax\x12\x19\n" +
 	"\bburst_ms\x18\x03 \x01(\rR\aburstMs\x12\x19\n" +
 	"\biops_min\x18\x04 \x01(\x04R\aiopsMin\x12/\n" +
-	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\xa9\x05\n" +
+	"\x14bytes_per_second_min\x18\x05 \x01(\x04R\x11bytesPerSecondMin\"\xdb\x05\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13logical_quota_bytes\x18\x02 \x01(\x04R\x11logicalQuotaBytes\x120\n" +
@@ -14722,7 +14730,8 @@ const file_proto_pb_meta_proto_rawDesc = "" +
 	"\tsnapshots\x18\xd9\f \x01(\x04R\tsnapshots\x12\x11\n" +
 	"\x03vms\x18\xda\f \x01(\x04R\x03vms\x12'\n" +
 	"\fstored_bytes\x18\xdb\f \x01(\x04H\x00R\vstoredBytes\x88\x01\x01\x12\x0f\n" +
-	"\x02id\x18\xcc\r \x01(\x04R\x02idB\x0f\n" +
+	"\x02id\x18\xcc\r \x01(\x04R\x02id\x120\n" +
+	"\x14former_until_unix_ns\x18\xcd\r \x01(\x03R\x11formerUntilUnixNsB\x0f\n" +
 	"\r_stored_bytes\"\xe9\x01\n" +
 	"\x04Pool\x12#\n" +
 	"\rlogical_bytes\x18\x01 \x01(\x04R\flogicalBytes\x12!\n" +
