@@ -106,13 +106,6 @@ func checkUnmountedShares(n *testkit.Cluster, registered, path string) {
 		n.Must(os.Mkdir(dir, 0o700))
 	}
 	n.Fails("is mounted", "backup", "create", "db", path)
-	n.OK("volume", "create", "never-saved", "--size", "1M")
-	if r := n.Cairn("backup", "create", "never-saved", path); r.Status != 0 || !strings.Contains(r.Err, "is mounted") {
-		n.T.Errorf("a volume's first backup should succeed with a warning: %+v", r)
-	}
-	n.OK("volume", "rm", "never-saved", "--now")
-	n.Must(os.RemoveAll(path))
-	n.Must(os.Mkdir(path, 0o700))
 	r := n.Cairn("backup", "create", "db", "nas", "--detach")
 	if r.Status == testkit.ExitOK || !strings.Contains(r.Err, "has not taken its snapshot") {
 		n.T.Errorf("a detached backup that cannot begin: %+v", r)

@@ -29,6 +29,7 @@ func repoOperations() map[string]repoOperation {
 
 		"format":      {RepoList, func(_ context.Context, c *repoCall) (any, error) { return c.repo.Format(), nil }},
 		"salvage":     {RepoUse, salvageBackup},
+		"former":      {RepoList, askFormer},
 		"upgrade":     {RepoSetUp, upgradeRegistered},
 		"vm-list":     {RepoList, listVMBackups},
 		"vm-manifest": {RepoList, readManifest},
@@ -41,6 +42,8 @@ type backupQuery struct {
 	// If Cluster is not nil, a VOLUME must be unambiguous for the cluster with this id.
 	Cluster *string `json:"cluster,omitempty"`
 	Salvage bool    `json:"salvage,omitempty"` // attach it even if it is known to be wrong
+
+	Former *FormerTenant `json:"former,omitempty"` // for askFormer
 }
 
 // checkBackupName refuses a name that would lead out of the repository's own objects. It also refuses
@@ -57,12 +60,6 @@ func (c *repoCall) query() (q backupQuery, err error) {
 		return q, err
 	}
 	return q, checkBackupName(q.Name)
-}
-
-// ofTenant reports whether a backup exists for the users of a repository that is registered for
-// tenant. That repository may have been shared before.
-func ofTenant(tenant string, x *backup.Index) bool {
-	return tenant == "" || x.Settings != nil && x.Settings.Tenant == tenant
 }
 
 // isMetadata reports whether a backup's name is that of a metadata backup.
@@ -98,10 +95,8 @@ func (c *repoCall) list(ctx context.Context, volume string) (backup.Listing, err
 }
 
 func (c *repoCall) visible(l backup.Listing, err error) (backup.Listing, error) {
-	if tenant := c.row.GetTenant(); tenant != "" {
-		for _, xs := range []*[]*backup.Index{&l.Complete, &l.Running, &l.Documents} {
-			*xs = slices.DeleteFunc(*xs, func(x *backup.Index) bool { return !ofTenant(tenant, x) })
-		}
+	for _, xs := range []*[]*backup.Index{&l.Complete, &l.Running, &l.Documents} {
+		*xs = slices.DeleteFunc(*xs, func(x *backup.Index) bool { return !c.owner.has(x) })
 	}
 	return l, err
 }
@@ -110,12 +105,12 @@ func (c *repoCall) visible(l backup.Listing, err error) (backup.Listing, error) 
 func (c *repoCall) find(ctx context.Context, q backupQuery) (*backup.Index, error) {
 	x, err := c.repo.Find(ctx, q.Name)
 	switch {
-	case c.row != nil && (status.Of(err) == status.NotFound || err == nil && !ofTenant(c.row.Tenant, x)):
+	case c.row != nil && (status.Of(err) == status.NotFound || err == nil && !c.owner.has(x)):
 		return nil, errNoBackup(c.name, q.Name)
 	case err != nil || q.Cluster == nil:
 		return x, err
 	}
-	return x, checkUnambiguous(ctx, c.repo, q.Name, x, *q.Cluster, c.row.GetTenant())
+	return x, checkUnambiguous(ctx, c.repo, q.Name, x, *q.Cluster, c.owner)
 }
 
 // Backups lists the backups of a volume, or of all volumes if volume is empty. Complete backups

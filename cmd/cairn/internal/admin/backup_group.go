@@ -27,6 +27,7 @@ type CreateBackup struct {
 	BackupOptions
 
 	// The rest is only for a repository that is not registered.
+	NewRepositoryOption
 	BeginOnly  bool                `json:"-" flag:"begin" doc:"only take the snapshot, for programs that freeze the guest's file systems meanwhile"`
 	FinishOnly bool                `json:"-" flag:"finish" doc:"only copy the snapshot that --begin has taken"`
 	BreakLock  bool                `json:"-"` // proceed even if another process holds the repository lock
@@ -50,7 +51,7 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 		}
 		volumes = append(volumes, v)
 	}
-	repo, err := s.OpenForBackup(ctx, r.Location, r.Open, r.DecryptOption, volumes)
+	repo, err := s.OpenForBackup(ctx, r.Location, r.Open, r.DecryptOption, r.NewRepositoryOption, volumes)
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func (s BackupService) Find(ctx context.Context, repo *backup.Repo, name string)
 	}
 	own, err := s.clusterUUID(ctx)
 	if err == nil {
-		err = checkUnambiguous(ctx, repo, name, x, own, "")
+		err = checkUnambiguous(ctx, repo, name, x, own, repoOwner{})
 	}
 	if err != nil {
 		return nil, err
@@ -63,8 +63,8 @@ const backupClockSkew = 5 * time.Minute
 
 // checkUnambiguous refuses x, the newest backup, as the meaning of a bare name for the cluster with the id own:
 // if several clusters have backed up that name and x is another cluster's, if the name has passed from one volume
-// or VM to another, or if x may be the newest only because of a wrong clock. tenant is as for ofTenant.
-func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *backup.Index, own, tenant string) error {
+// or VM to another, or if x may be the newest only because of a wrong clock.
+func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *backup.Index, own string, owner repoOwner) error {
 	present := time.Now().Add(backupClockSkew)
 	foreign, future := x.ClusterUUID != "" && x.ClusterUUID != own, x.Created().After(present)
 	if ids.IsSnapshot(name) {
@@ -84,7 +84,7 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 			return status.Errorf(status.Conflict, "several clusters have backed up a %s named %s to %s: specify the backup, for example %s of %s or %s of %s",
 				what, subject, repo, ids.SnapshotName(subject, x.ID), whichCluster(x, own), ids.SnapshotName(subject, o.ID), whichCluster(o, own))
 		}
-		if ofTenant(tenant, o) && areNamesakes(x, o) {
+		if owner.has(o) && areNamesakes(x, o) {
 			return status.Errorf(status.Conflict, "more than one %s has been backed up to %s under the name %s: specify the backup, for example %s of the latest one or %s of an earlier one",
 				what, repo, subject, ids.SnapshotName(subject, x.ID), ids.SnapshotName(subject, o.ID))
 		}
@@ -108,8 +108,7 @@ func noteRestore(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.
 	l, err := repo.ListSome(ctx, x.Volume, func(complete []string) []string { return append([]string{id}, complete[max(0, len(complete)-1):]...) })
 	for _, y := range slices.Concat(l.Complete, l.Documents) { // oldest first
 		restored := y.Name() == from || slices.Contains(y.Parts, from)
-		sameTenant := valueOr(y.Settings, backup.VolumeSettings{}).Tenant == valueOr(x.Settings, backup.VolumeSettings{}).Tenant
-		if y.ClusterUUID == x.ClusterUUID && sameTenant && (restored || y.Continues != nil && y.Subject().Is(x.Subject())) {
+		if y.ClusterUUID == x.ClusterUUID && tenantOf(y) == tenantOf(x) && (restored || y.Continues != nil && y.Subject().Is(x.Subject())) {
 			x.Continues = new(y.FirstSubject())
 		}
 	}

@@ -179,9 +179,14 @@ func ViewBackup(x *backup.Index, complete bool) Backup {
 
 // checkLocation refuses to create a repository where the user most likely meant none: in a directory
 // that is not mounted, or under a bare word, which may be a mistyped name.
-func (s BackupService) checkLocation(ctx context.Context, repo string, volumes []*pb.Volume) error {
-	if err := s.CheckNotUnmounted(ctx, repo, volumes...); err != nil || strings.Contains(repo, "/") || repo == "." || repo == ".." || holdsRepository(repo) {
-		return err
+func (s BackupService) checkLocation(ctx context.Context, repo string, o NewRepositoryOption) error {
+	if !o.NewRepository {
+		if err := s.CheckNotUnmounted(ctx, repo); err != nil {
+			return err
+		}
+	}
+	if strings.Contains(repo, "/") || repo == "." || repo == ".." || holdsRepository(repo) {
+		return nil
 	}
 	if _, err := s.Meta.Volume(ctx, repo); err == nil {
 		return status.Errorf(status.Invalid, "%s is a volume, and the last argument must be the backup repository: add it, or write ./%[1]s to create a directory of that name", repo)
@@ -192,11 +197,9 @@ func (s BackupService) checkLocation(ctx context.Context, repo string, volumes [
 // registeredPrefix marks the name of a registered repository where a directory has the same name.
 const registeredPrefix = "repo:"
 
-// MayBeRegistered reports whether only the cluster can tell what a command's REPO argument means. A
-// directory that holds a repository always means that directory, so that registering a name never
-// redirects a script.
+// MayBeRegistered reports whether only the cluster can tell what a command's REPO argument means.
 func MayBeRegistered(repo string) bool {
-	return state.CheckName("repository", strings.TrimPrefix(repo, registeredPrefix)) == nil && !holdsRepository(repo)
+	return state.CheckName("repository", strings.TrimPrefix(repo, registeredPrefix)) == nil
 }
 
 // holdsRepository reports whether a directory has a repository's record or its copy, or may have one.
@@ -206,7 +209,7 @@ func holdsRepository(dir string) bool {
 }
 
 // Resolve returns the registered repository that a command's REPO argument names, or "" if the
-// argument is a location.
+// argument is a location. It refuses one that may be either.
 func (s RepositoryService) Resolve(ctx context.Context, repo string) (string, error) {
 	name, marked := strings.CutPrefix(repo, registeredPrefix)
 	if state.CheckName("repository", name) != nil {
@@ -221,35 +224,38 @@ func (s RepositoryService) Resolve(ctx context.Context, repo string) (string, er
 		return "", err
 	case !isDir:
 		return name, nil
-	case holdsRepository(repo):
-		s.Say("using the directory ./%s; for the registered repository of that name, write %s%s", repo, registeredPrefix, name)
-		return "", nil
 	}
 	return "", status.Errorf(status.Invalid, "%s is both a directory and a registered repository: write ./%[1]s or %s%s", repo, registeredPrefix, name)
 }
 
-// CheckNotUnmounted refuses to start a new repository in a directory to which one of the volumes has
-// been backed up before: it is most likely a mount point without its file system. If only another volume
-// has, it warns, because scripts may reuse a scratch directory, or use the same path on several machines.
-func (s BackupService) CheckNotUnmounted(ctx context.Context, repo string, volumes ...*pb.Volume) error {
+// NewRepositoryOption is part of the requests for a backup to a directory that is not registered.
+type NewRepositoryOption struct {
+	NewRepository bool `json:"-" flag:"new-repository" doc:"create a repository although the directory had another one before"`
+}
+
+// CheckNotUnmounted refuses a directory without a repository if the cluster knows that it had one: it is
+// most likely a mount point without its file system.
+func (s BackupService) CheckNotUnmounted(ctx context.Context, repo string) error {
 	dir, err := parseLocation(repo)
 	if err != nil || isS3(dir) || holdsRepository(dir) {
 		return err
 	}
-	const missing = "volume %s was backed up to %s before, but there is no repository now: check that its file system is mounted"
-	all, _ := s.Meta.Query(ctx, AllVolumes()) // only the warning depends on it
+	const missing = "but there is no repository now: check that its file system is mounted; to start another repository there, back up with --new-repository"
+	all, err := s.Meta.Query(ctx, AllVolumes())
+	if err != nil {
+		return err
+	}
 	owner := locationOwner(dir)
-	for i, v := range slices.Concat(volumes, all.GetVolumes()) {
-		for _, l := range v.Layers {
-			switch {
-			case !isBase(l) || !strings.HasPrefix(l.Owner, owner):
-			case i < len(volumes):
-				return status.Errorf(status.NotFound, missing+"; to start a new repository there, first run `cairn snapshot rm %s`", v.Name, dir, ids.SnapshotName(v.Name, l.Name))
-			default:
-				s.Say("warning: "+missing, v.Name, dir)
-				return nil
-			}
+	for _, v := range all.Volumes {
+		if slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return isBase(l) && strings.HasPrefix(l.Owner, owner) }) {
+			return status.Errorf(status.NotFound, "volume %s was backed up to %s before, "+missing, v.Name, dir)
 		}
 	}
-	return nil
+	registered, err := s.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{}))
+	for _, row := range registered.GetRepositories() {
+		if locationOwner(row.Url) == owner {
+			return status.Errorf(status.NotFound, "repository %s is registered at %s, "+missing, row.Name, dir)
+		}
+	}
+	return err
 }

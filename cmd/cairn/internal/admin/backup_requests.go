@@ -80,12 +80,16 @@ type RestoreNewVM struct {
 	NewAddresses bool   `json:"newAddresses,omitempty" flag:"new-addresses" doc:"give the NICs new MAC and IP addresses, and the guest a new cloud-init instance ID"`
 	VMCopy
 	RestoreOptions
+
+	// TrustDefinition has no effect on a task, which any operator may start.
+	TrustDefinition bool `json:"-" flag:"trust-definition" doc:"if REPO is the location of a tenant's repository, allow settings that the tenant may not choose"`
 }
 
 func (r RestoreNewVM) vmArguments() (RestoreVM, error) {
 	each, err := r.arguments(r.Backup, r.Name, r.Tenant)
 	nics, nicErr := ParseNICs(r.NICs)
-	return RestoreVM{RestoreBackup: each, Hostname: r.Hostname, NICs: nics, NoNICs: r.NoNICs, NewAddresses: r.NewAddresses, Without: r.Without, Crossing: r.Crossing}, cmp.Or(err, nicErr)
+	return RestoreVM{RestoreBackup: each, Hostname: r.Hostname, NICs: nics, NoNICs: r.NoNICs, NewAddresses: r.NewAddresses, Without: r.Without, Crossing: r.Crossing,
+		trusted: r.TrustDefinition}, cmp.Or(err, nicErr)
 }
 
 // RestoreIntoVolume describes a restore into an existing volume.

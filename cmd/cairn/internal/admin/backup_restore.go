@@ -85,6 +85,11 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 	if err != nil {
 		return s.outsideCause(err)
 	}
+	if r.Tenant == nil && r.From.Volume == 0 {
+		if err := s.checkDefaultTenant(ctx, repo, x); err != nil {
+			return err
+		}
+	}
 	was := valueOr(x.Settings, backup.VolumeSettings{})
 	if r.Bare {
 		was = backup.VolumeSettings{Replicas: was.Replicas, Tenant: was.Tenant, Key: was.Key}
@@ -133,15 +138,16 @@ func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, nam
 	if err != nil {
 		return nil, err
 	}
+	former, formerErr := s.Tenants().Former(ctx, row.Tenant)
 	id, err := s.taskID(ctx)
-	if err != nil {
+	if err := cmp.Or(formerErr, err); err != nil {
 		return nil, err
 	}
 	if !ids.IsSnapshot(name) { // a later attempt could find another
 		return nil, status.Errorf(status.Invalid, "a task must name the backup to restore as VOLUME@BACKUP, not as %s", name)
 	}
 	x, err := repo.Pin(ctx, name, id)
-	if err == nil && !ofTenant(row.Tenant, x) {
+	if err == nil && !(repoOwner{row.Tenant, former}).has(x) {
 		return nil, errNoBackup(row.Name, name)
 	}
 	return x, err

@@ -67,9 +67,9 @@ type OpenFunc func(create bool) (*backup.Repo, error)
 
 // OpenForBackup opens or creates the repository at location for a backup of the volumes. location is as
 // the user wrote it, and may be empty.
-func (s BackupService) OpenForBackup(ctx context.Context, location string, open OpenFunc, o DecryptOption, volumes []*pb.Volume) (*backup.Repo, error) {
+func (s BackupService) OpenForBackup(ctx context.Context, location string, open OpenFunc, o DecryptOption, n NewRepositoryOption, volumes []*pb.Volume) (*backup.Repo, error) {
 	if location != "" {
-		if err := s.checkLocation(ctx, location, volumes); err != nil {
+		if err := s.checkLocation(ctx, location, n); err != nil {
 			return nil, err
 		}
 	}

@@ -64,8 +64,9 @@ type repoCall struct {
 	*Session
 	repo      *backup.Repo   // nil for the operations that need RepoSetUp
 	row       *pb.Repository // with its secrets; nil unless it is registered
-	name      string         // of the repository, for messages
-	limited   bool           // the caller is known not to be an administrator
+	owner     repoOwner
+	name      string // of the repository, for messages
+	limited   bool   // the caller is known not to be an administrator
 	arguments []byte
 	data      io.WriterAt // receives bulk data; safe for concurrent use
 

@@ -30,6 +30,8 @@ type RepositoryJob struct {
 	Keys       []vault.Key `json:"keys"`
 	Rate       uint64      `json:"bytesPerSecond"` // the bandwidth limit of the caller's tenant; 0 for none
 	HostDir    string      `json:"hostDir"`
+
+	Former FormerTenant `json:"former"` // of the repository's tenant
 }
 
 // ServeRepositoryJob reads a RepositoryJob from in, runs it, and writes its output to out. The
@@ -69,7 +71,7 @@ func (job RepositoryJob) run(ctx context.Context, input io.Reader, w *frameWrite
 	}
 	s := &Session{Who: "host", Vault: vault.New(job.Keys), Say: w.say, Progress: w.startProgress}
 	c := &repoCall{Session: s, name: row.Name, row: row, limited: !job.Admin, arguments: req.Arguments, data: w, hostDir: job.HostDir}
-	c.input, c.output = input, w
+	c.input, c.output, c.owner = input, w, repoOwner{row.Tenant, job.Former}
 	if op.needs < RepoSetUp {
 		var err error
 		if c.repo, err = openRegistered(ctx, s.Vault, row, req.AsOf); err != nil {

@@ -283,13 +283,13 @@ func TestBasesOfBackups(t *testing.T) {
 	}
 }
 
-// An existing repository in the working directory is never taken for a registered name.
+// A repository in the working directory does not hide a registered name.
 func TestDirectoryOrRegisteredName(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if _, err := OpenRepo(t.Context(), "backups", true, nil); err != nil {
 		t.Fatal(err)
 	}
-	for arg, want := range map[string]bool{"offsite": true, "repo:backups": true, "backups": false, "./offsite": false, "offsite/": false, "s3://offsite": false} {
+	for arg, want := range map[string]bool{"offsite": true, "repo:backups": true, "backups": true, "./offsite": false, "offsite/": false, "s3://offsite": false} {
 		if MayBeRegistered(arg) != want {
 			t.Errorf("%s may be registered: %t", arg, !want)
 		}

@@ -107,7 +107,8 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		err = r.checkSameVolume(ctx, req.Backup, b, v)
 	}
 	if err == nil && b.Settings != nil {
-		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.checkInto(b.Name(), b.Settings.Key, v))
+		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.checkInto(b.Name(), b.Settings.Key, v),
+			req.checkNotFormer(ctx, r, b.Name(), b.Name(), v.Tenant))
 	} else if err == nil && v.WrappedBy == "" {
 		err = req.checkUnrecorded(b.Name(), "run `cairn volume rekey "+v.Name+"` first")
 	}

@@ -30,6 +30,7 @@ type BackUpVM struct {
 
 	Repository string `json:"-" path:"name" doc:"name of the repository"`
 	BreakLock  bool   `json:"-"` // proceed even if another command holds the repository's locks
+	NewRepositoryOption
 }
 
 // BackUp backs up a VM's definition and volumes as they are now: in a task if r.Repository is the name

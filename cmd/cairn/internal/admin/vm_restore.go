@@ -36,6 +36,7 @@ type RestoreVM struct {
 	Without      []string  `json:"without,omitempty"`      // volumes to leave out
 	Crossing
 
+	trusted   bool   // see RestoreNewVM.TrustDefinition
 	writtenBy string // the tenant that may have written the definition
 }
 
@@ -148,6 +149,7 @@ type vmRestore struct {
 	RestoreVM
 	original *pb.VM
 	disks    []manifestDisk    // those to restore
+	indexes  []*backup.Index   // of the manifest, and then of those disks that have one
 	names    map[string]string // of the new volumes, by their names in original
 	mark     string            // the value of restoringTag
 }
@@ -164,12 +166,16 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if err := s.checkRestoredName(ctx, r.Name); err != nil {
 		return nil, err
 	}
-	if err := s.distrustTenant(ctx, &r); err != nil {
+	chosen := r.Tenant != nil
+	if err := s.distrustTenant(ctx, repo, &r); err != nil {
 		return nil, err
 	}
 	p, err := s.readRestore(ctx, repo, r)
 	if err != nil {
 		return nil, s.outsideCause(err)
+	}
+	if err := s.checkOwners(ctx, p, chosen); err != nil {
+		return nil, err
 	}
 	todo, err := s.disksToRestore(ctx, p)
 	if err != nil {
@@ -216,15 +222,18 @@ func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r Restore
 	if err != nil {
 		return nil, err
 	}
+	p.indexes = []*backup.Index{x}
 	for _, d := range p.disks {
 		if d.leftOut() {
 			continue
 		}
-		if _, err := s.Backups().findToRestore(ctx, repo, d.Backup); status.Of(err) == status.NotFound && backup.Outside(err) == "" {
+		part, err := s.Backups().findToRestore(ctx, repo, d.Backup)
+		if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
 			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
 		} else if err != nil {
 			return nil, err
 		}
+		p.indexes = append(p.indexes, part)
 	}
 	same := r.RestoreBackup
 	same.Rate = 0 // a restore may resume at another rate

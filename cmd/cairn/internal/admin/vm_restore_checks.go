@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -101,17 +102,48 @@ func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, ren
 	return p.checkTenantsNetworks(vm, networks)
 }
 
-// distrustTenant prepares the restore from a tenant's repository by a task that is not the tenant's.
-// The tenant can write any manifest there, and the metadata would not restrict this task.
-func (s VMService) distrustTenant(ctx context.Context, r *RestoreVM) error {
-	if s.run == nil || s.run.task.Tenant != "" || s.run.task.Scope.GetRepository() == "" {
-		return nil
+// distrustTenant prepares the restore from a tenant's repository by a command or a task that is not the
+// tenant's. The tenant can write any manifest there, and the metadata would not restrict this restore.
+func (s VMService) distrustTenant(ctx context.Context, repo *backup.Repo, r *RestoreVM) (err error) {
+	switch {
+	case s.run == nil && !r.trusted:
+		var owner repoOwner
+		owner, err = s.Repositories().ownerAt(ctx, repo)
+		r.writtenBy = owner.tenant
+	case s.run != nil && s.run.task.Tenant == "" && s.run.task.Scope.GetRepository() != "":
+		var row *pb.Repository
+		row, err = s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.run.task.Scope.Repository, WithSecrets: true}) // as in Open
+		r.writtenBy = row.GetTenant()
 	}
-	row, err := s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.run.task.Scope.Repository, WithSecrets: true}) // as in Open
-	if r.writtenBy = row.GetTenant(); r.writtenBy != "" && r.Tenant == nil {
-		r.Tenant = &row.Tenant
+	if r.writtenBy != "" && r.Tenant == nil {
+		r.Tenant = new(r.writtenBy)
 	}
 	return err
+}
+
+// checkOwners refuses a manifest in a tenant's repository that names the backups of others. Unless the user
+// has chosen the tenant, it also refuses the VM of a former tenant.
+func (s VMService) checkOwners(ctx context.Context, p *vmRestore, chosen bool) error {
+	former, err := s.Tenants().Former(ctx, p.writtenBy)
+	if err != nil {
+		return err
+	}
+	tenants := map[string]bool{p.original.GetNeeds().GetTenant(): true}
+	for _, x := range p.indexes {
+		if tenants[tenantOf(x)] = true; !(repoOwner{p.writtenBy, former}).has(x) {
+			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, and has a part that is not that tenant's: "+
+				"if you trust it, add --trust-definition, and choose the tenant with --tenant", p.Backup, p.writtenBy)
+		}
+	}
+	if chosen {
+		return nil
+	}
+	for tenant := range tenants {
+		if err := s.Backups().checkNotFormer(ctx, p.Backup, p.indexes[0], tenant); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkAsTenant refuses a definition from a tenant's repository that the tenant could not create.
@@ -121,7 +153,7 @@ func (r RestoreVM) checkAsTenant(vm *pb.VM) error {
 	}
 	if err := state.CheckTenantVM(r.writtenBy, vm, ""); err != nil {
 		return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, and has a setting that the tenant may not choose (%s): "+
-			"if you trust it, restore it with the repository's location instead of its name", r.Backup, r.writtenBy, status.Plain(err))
+			"if you trust it, restore it from the repository's location, with --trust-definition", r.Backup, r.writtenBy, status.Plain(err))
 	}
 	return nil
 }

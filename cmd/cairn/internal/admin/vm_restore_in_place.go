@@ -46,8 +46,10 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	for _, name := range state.VolumesOf(vm) {
 		scope.WriteVolumes = append(scope.WriteVolumes, volumes[name].Id)
 	}
+	tenants := map[string]bool{}
 	for i, part := range p.parts {
 		tenant := cmp.Or(cmp.Or(part.into, volumes[vm.Volume]).GetTenant(), vm.GetNeeds().GetTenant())
+		tenants[tenant] = true
 		if err := cmp.Or(req.checkTenant(part.backup, cmp.Or(from.disks[i].Tenant, original.GetNeeds().GetTenant()), "VM "+vm.Name, tenant),
 			req.checkInto(part.backup, from.disks[i].Key, part.into)); err != nil {
 			return done, err
@@ -60,6 +62,11 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 			if scope.Creates = true; v.WrappedBy != "" && !slices.Contains(scope.Keys, v.WrappedBy) {
 				scope.Keys = append(scope.Keys, v.WrappedBy)
 			}
+		}
+	}
+	for tenant := range tenants {
+		if err := req.checkNotFormer(ctx, r, chosen.Backup, manifestName(chosen.Backup), tenant); err != nil {
+			return done, err
 		}
 	}
 	args := req
@@ -167,7 +174,7 @@ func (r *TaskRun) planVMInPlace(ctx context.Context, repo *backup.Repo, req Rest
 		return p, err
 	}
 	chosen := RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: vm.Name}, Without: req.Without}
-	if err := s.distrustTenant(ctx, &chosen); err != nil {
+	if err := s.distrustTenant(ctx, repo, &chosen); err != nil {
 		return p, err
 	}
 	from, err := s.readRestore(ctx, repo, chosen)

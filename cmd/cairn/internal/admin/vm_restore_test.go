@@ -32,7 +32,7 @@ func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
 			c.vm.Name, c.vm.Volume = "acme.web", "acme.web"
 			p := &vmRestore{original: c.vm, names: map[string]string{"acme.web": "acme.web"}}
 			p.Name = "acme.web"
-			m.must(vms.distrustTenant(t.Context(), &p.RestoreVM))
+			m.must(vms.distrustTenant(t.Context(), nil, &p.RestoreVM))
 			vm, err := vms.restoredDefinition(t.Context(), p)
 			if status.Of(err) != want || err == nil && (vm.Needs.Tenant != tenant || tenant != "" && vm.Nics[0].Mac != "") {
 				t.Errorf("%s, in a repository of %q: %v, %v", what, tenant, vm, err)

@@ -82,6 +82,7 @@ type newBackup struct {
 	repository
 	named
 	admin.BackupOptions
+	NewRepository bool `json:"newRepository,omitempty" flag:"new-repository" doc:"create a repository although the node's directory had another one before"`
 }
 
 type restore struct {
@@ -107,11 +108,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 	}
 	repo, err := in.open(ctx, false)
 	if status.Of(err) == status.NotFound { // the first backup creates it, unless there has been one
-		rep, err := s.Meta.Query(ctx, admin.AllVolumes())
-		if err == nil {
-			err = s.Backups().CheckNotUnmounted(ctx, in.Where, rep.Volumes...)
-		}
-		return []admin.Backup{}, err
+		return []admin.Backup{}, s.Backups().CheckNotUnmounted(ctx, in.Where)
 	}
 	if err != nil {
 		return nil, err
@@ -121,6 +118,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
 	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
+		NewRepositoryOption: admin.NewRepositoryOption{NewRepository: in.NewRepository},
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
 				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, admin.HTTPOption{})

@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Repo returns `cairn repo`. It cannot be mounted below `volume backup`, where "repo" could
@@ -38,7 +39,10 @@ AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, as for the AWS comm
 // a directory. The cluster never hands out a repository's key.
 func onlyByLocation(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		if name, _ := (&command.RepoArg{Cluster: c}).Registered(cmd.Context(), args[0]); name != "" { // these commands need no cluster
+		switch name, err := (&command.RepoArg{Cluster: c}).Registered(cmd.Context(), args[0]); {
+		case status.Of(err) == status.Invalid: // apart from that, these commands need no cluster
+			return err
+		case name != "":
 			return command.Usagef("%s is a registered repository, and this command needs its location: `cairn repo show %[1]s` shows it", name)
 		}
 		return nil

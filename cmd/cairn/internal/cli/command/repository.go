@@ -80,13 +80,20 @@ func (a *RepoArg) With(ctx context.Context, arg string, f func(context.Context, 
 const lookupWait = 10 * time.Second
 
 // Registered returns the registered repository that arg names, or "". An error of the kind Invalid
-// means that arg is ambiguous, and any other that the cluster cannot tell.
+// means that arg is or may be ambiguous, NotFound that there is no cluster, and any other that the
+// cluster cannot tell.
 func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err error) {
 	if admin.MayBeRegistered(arg) {
 		err = a.Cluster.With(ctx, lookupWait, func(ctx context.Context, s *admin.Session) (err error) {
 			name, err = s.Repositories().Resolve(ctx, arg)
 			return err
 		})
+	}
+	if kind := status.Of(err); kind != status.OK && kind != status.NotFound && kind != status.Invalid {
+		if st, serr := os.Stat(arg); serr == nil && st.IsDir() {
+			return "", status.Errorf(status.Invalid, "%s is a directory, and the cluster could not be asked for a registered repository of that name (%s): "+
+				"write ./%[1]s for the directory", arg, status.Plain(err))
+		}
 	}
 	return name, err
 }

@@ -52,7 +52,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 				}
 				r.Repository = registered
 				made, err := s.VMs().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
-					return s.Backups().OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, volumes)
+					return s.Backups().OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
 				})
 				if err != nil {
 					return err
@@ -61,7 +61,8 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 			})
 		},
 	})
-	command.BreakLockFlag(command.Bind(cmd, &r), &r.BreakLock)
+	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "new-repository")
+	command.BreakLockFlag(cmd, &r.BreakLock)
 	arg.Passphrase.CreateFlag(cmd)
 	return arg.Cluster.AsTask(cmd)
 }
@@ -158,7 +159,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 			})
 		},
 	})
-	command.Bind(cmd, &r).MarkFlagsMutuallyExclusive("nic", "no-nics")
+	command.Local(command.Bind(cmd, &r), command.OnlyUnregistered, "trust-definition").MarkFlagsMutuallyExclusive("nic", "no-nics")
 	command.IntoFlag(cmd, &into, "VM", "across-tenants", "bwlimit", "no-encrypt", "without", "output")
 	arg.Passphrase.Register(cmd.Flags())
 	return c.AsTask(arg.AsOfFlag(cmd))

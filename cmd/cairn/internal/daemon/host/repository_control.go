@@ -133,6 +133,9 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 		if job.Repository, err = proto.Marshal(rep.Repositories[0]); err != nil {
 			return nil, err
 		}
+		if job.Former, err = (&admin.Session{Meta: h.meta}).Tenants().Former(ctx, rep.Repositories[0].Tenant); err != nil {
+			return nil, err
+		}
 		if job.Rate, err = h.callersBandwidth(ctx); err != nil {
 			return nil, err
 		}
