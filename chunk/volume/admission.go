@@ -334,7 +334,7 @@ func (e *Engine) allocated(ev *MetaDone) {
 		}
 		return
 	}
-	if v := ev.Result.GetVolume(); v != nil && v.Revision > e.revision {
+	if v := ev.Result.GetVolume(); v != nil {
 		e.adoptMembers(v)
 	}
 	for _, c := range ev.Result.GetChunks() {

@@ -58,11 +58,12 @@ func (e *Engine) noteUnflushed(j *job) {
 // advanceIfClean raises the durable version without a round, if every completed write is durable.
 func (e *Engine) advanceIfClean() {
 	if f := &e.flush; !f.running && (f.dirty == 0 || !slices.ContainsFunc(e.replicas, (*replica).needsFlush)) {
-		f.dirty, e.durable = 0, max(e.durable, e.completedUpTo())
+		f.dirty, e.durable = 0, e.completedUpTo()
 	}
 }
 
-// completedUpTo returns the version just below the lowest one in flight.
+// completedUpTo returns the version just below the lowest one in flight. It never falls, because
+// versions are issued in order.
 func (e *Engine) completedUpTo() ids.Version {
 	return min(e.inFlight.lowest()-1, ids.MakeVersion(e.epoch, e.counter))
 }
@@ -183,7 +184,7 @@ func (e *Engine) roundDone() {
 	for range f.now {
 		e.pace.Guest(e.now, e.now-f.lastAt)
 	}
-	e.durable = max(e.durable, f.target)
+	e.durable = f.target
 	e.advanceIfClean()
 	e.flushed()
 }
