@@ -152,7 +152,7 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 			t.list = t.list[1:]
 			t.c.ragged = false // later reads may list it again
 		}
-		if t.at = uint32(t.c.next(ids.Block(t.at))) / size * size; t.at >= uint32(t.c.end()) || !t.c.isHeld(s) {
+		if t.at = uint32(t.c.next(ids.Block(t.at))) / size * size; t.at >= uint32(t.c.end()) || !t.c.isHeld() {
 			t.c = nil
 			continue
 		}
@@ -190,15 +190,13 @@ func (t *defragmenter) seek(s *Store, out *outbox) error {
 
 // want names the index pages of a window.
 func (t *defragmenter) want(s *Store, first ids.Block, n uint32) {
-	if t.c.isHeld(s) {
+	if t.c.isHeld() {
 		s.idx.want(t.c, first, n)
 	}
 }
 
-// isHeld reports whether the store still holds c.
-func (c *chunk) isHeld(s *Store) bool {
-	return s.vols[c.v.id] == c.v && c.v.chunks[chunkKey{c.id, c.layer}] == c
-}
+// isHeld reports whether the store still holds c. A dropped volume lists no chunks.
+func (c *chunk) isHeld() bool { return c.v.chunks[chunkKey{c.id, c.layer}] == c }
 
 // worth reports whether the window's data is stored in short runs and is all on disk.
 func (t *defragmenter) worth(s *Store) bool {
@@ -232,7 +230,7 @@ func (t *defragmenter) windowRead(s *Store) {
 		if bad >= 0 && !t.failed.Load() { // so that it is repaired
 			s.bad.add(badKey{t.c.v.id, t.c.id, t.c.layer, t.first + ids.Block(bad)}, t.ents[bad])
 		}
-		if bad >= 0 || t.failed.Load() || s.stopped() || !t.c.isHeld(s) || !s.roomFor(2*defragWindow, reserveWrites) {
+		if bad >= 0 || t.failed.Load() || s.stopped() || !t.c.isHeld() || !s.roomFor(2*defragWindow, reserveWrites) {
 			t.pacer.end(s)
 			return nil
 		}
