@@ -83,7 +83,7 @@ func findMetaBackup(ctx context.Context, repo *backup.Repo, which string) (*back
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(x *backup.Index) bool { return x.ClusterUUID != cluster })
+	all = slices.DeleteFunc(all, func(x *backup.Index) bool { return cluster != "" && x.ClusterUUID != cluster })
 	if len(all) == 0 {
 		return nil, status.Errorf(status.NotFound, "%s has no backup of this metadata: a policy with --metadata makes them", repo)
 	}
