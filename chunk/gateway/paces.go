@@ -104,7 +104,7 @@ func (p *paces) copies(now time.Duration) (out []*pb.StoreCopies) {
 	return out
 }
 
-// set applies the reply to a heartbeat. That of an older leader is nil.
+// set applies the reply to a heartbeat.
 func (p *paces) set(to *pb.Paces) {
 	p.comparePeriod.Store(to.GetComparePeriodMs() * int64(time.Millisecond))
 	p.mu.Lock()

@@ -24,9 +24,6 @@ const (
 	purgeRetryNs = int64(time.Minute)
 )
 
-// RetentionFormat is the first state version with a minimum undelete period.
-const RetentionFormat = 7
-
 // PartOfTag marks a volume that an import or a restore is filling. Its value is the final name.
 const PartOfTag = "part-of"
 

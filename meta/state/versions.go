@@ -107,7 +107,7 @@ var migrations = [Format + 1][]func(*apply){
 	9: {(*apply).assumeEarlierRemovals},
 }
 
-// The first state versions of the features about which other packages ask.
+// The first state versions of some features.
 const (
 	WordlessFormat    = 3         // nodes compare states without message texts
 	OutageFormat      = 8         // outages of stores
@@ -119,7 +119,6 @@ const (
 	MigrationFormat   = uint32(7) // bandwidth limits for migrations, and evacuations that may restart VMs
 	NICSettingsFormat = 7         // NIC settings, sources in firewall rules, gateways outside a subnet
 	TaskFormat        = 7         // tasks
-	TiebreakerFormat  = 7         // a tiebreaker is recorded
 	TransportsFormat  = 7         // the disks of VMs have transports
 )
 

@@ -17,9 +17,6 @@ import (
 // VMs, and pending starts and stops.
 const supervisionFormat = 8
 
-// CPUFlagsFormat is the first state version in which the default CPU has mitigation flags.
-const CPUFlagsFormat = supervisionFormat
-
 // lacksCPU is the part of Lacks that compares CPUs.
 func lacksCPU(p *pb.HostPlatform, hw *pb.VMHardware) string {
 	if p == nil || hw == nil {

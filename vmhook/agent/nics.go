@@ -24,10 +24,6 @@ type Network struct {
 	Gate    *gate.Gate // nil: no bridged NICs
 	Bridges []string
 	User    bool // NAT is allowed too
-
-	// Upgraded, if not nil, reports whether the cluster has state version 7. Before that, an older
-	// leader would let a tenant give a NIC trunks and extra MACs.
-	Upgraded func() bool
 }
 
 // allow returns an error if this host does not offer the NIC's network.
@@ -39,8 +35,6 @@ func (n *Network) allow(card *pb.NIC) error {
 		return nil
 	case n.Gate == nil || !slices.Contains(n.Bridges, card.Bridge):
 		return status.Errorf(status.Permission, "NIC %s: this host has no bridge %s for VMs (bridges in its configuration)", card.Name, card.Bridge)
-	case len(card.Trunks)+len(card.ExtraMacs) > 0 && n.Upgraded != nil && !n.Upgraded():
-		return status.Errorf(status.Unsupported, "NIC %s: trunks and extra MACs need `cairn upgrade finish`", card.Name)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ const gateRetry = time.Second
 // openGate opens the filter that bridged NICs need. If that fails, the host runs without bridged
 // NICs.
 func (h *Host) openGate() {
-	h.network = agent.Network{User: h.cfg.UserNICs, Upgraded: h.pastDowngrade}
+	h.network = agent.Network{User: h.cfg.UserNICs}
 	if len(h.cfg.Bridges) == 0 {
 		return
 	}
