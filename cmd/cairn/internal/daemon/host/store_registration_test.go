@@ -27,7 +27,8 @@ type registryOf struct {
 	away bool
 	lost bool // the next reply is lost
 
-	fickle bool // becomes unavailable after the next reply
+	fickle   bool // becomes unavailable after the next reply
+	markless bool // forgets the marks of stores
 }
 
 func (r *registryOf) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
@@ -36,6 +37,9 @@ func (r *registryOf) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 	}
 	if op := cmd.GetRegisterStore(); op != nil {
 		op.Knows = nil // the stores here hold a volume that this state never created, which would prove a revert
+	}
+	if r.markless && cmd.GetMarkStores() != nil {
+		return &pb.Result{}, nil
 	}
 	r.seq++
 	cmd.Session, cmd.Seq = "s", r.seq
@@ -230,7 +234,8 @@ func TestRestoredHostImageGetsNewIncarnation(t *testing.T) {
 // Metadata of a state version without marks counts how often a store was opened. A refusal is
 // permanent: restarting the process does not make the outdated store acceptable.
 func TestARefusedStoreStaysRefused(t *testing.T) {
-	o := &oneStore{t: t, dir: filepath.Join(t.TempDir(), "host"), meta: newRegistry(t, state.Format)}
+	o := &oneStore{t: t, dir: filepath.Join(t.TempDir(), "host"), meta: newRegistry(t, 5)}
+	o.meta.markless = true // such metadata refuses the store only once
 	if err := os.Mkdir(o.dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
