@@ -160,3 +160,15 @@ func TestIndexCannotClaimSegmentOfTheLog(t *testing.T) {
 		t.Error("the index has taken the open segment")
 	}
 }
+
+// The segment's head is damaged, and a leftover follows the batch of its current use.
+func TestSearchFindsNewestUseOfASegment(t *testing.T) {
+	s, h, own := oneBatch(t)
+	writeAt(t, s.disk, make([]byte, blockBytes), offset(s.base(s.open)))
+	writeAt(t, s.disk, withField(withField(own, genField, -1), atField, 2), offset(h.at+2))
+	w := newWindow(s.disk)
+	defer w.release()
+	if got := s.search(&w, s.open, s.super.segBlocks); len(got) != 1 || got[0].gen != h.gen {
+		t.Errorf("found %+v, want the use that starts at %d", got, h.gen)
+	}
+}

@@ -103,3 +103,15 @@ func TestMergeCopiesBlockThatReplacedTheOneItWasReading(t *testing.T) {
 		}
 	}
 }
+
+func TestRewriteEndsWhenItsSegmentIsReused(t *testing.T) {
+	s := open(t, formatMem(t), testBoot)
+	g := &segment{gen: 9, state: segClosed}
+	s.scrub.rewrite = &rewrite{seg: g, gen: 5, gap: gap{gen: 5, from: 6, to: 7}}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	open := s.open
+	if err := s.scrub.rewrite.step(s); err != nil || s.scrub.rewrite != nil || s.open != open {
+		t.Errorf("the rewrite has gone on to record its gap in a new head: %v", err)
+	}
+}

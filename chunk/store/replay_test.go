@@ -87,11 +87,11 @@ func TestReplayLowersNeitherEpochNorDurableVersion(t *testing.T) {
 	}
 }
 
-// Of three unflushed batches the disk has lost the second. The third must not appear without it.
+// Of four unflushed batches the disk has lost the second. The later ones must not appear without it.
 func TestLogEndsAtFirstMissingBatch(t *testing.T) {
 	d := formatMem(t)
 	s := open(t, d, testBoot)
-	for b := range ids.Block(3) {
+	for b := range ids.Block(4) {
 		mustOK(t, ask(s, put(1, b, 1, 5, 1)))
 	}
 	writeAt(t, d, make([]byte, blockBytes), offset(s.find(1, 1)-1))

@@ -105,3 +105,27 @@ func TestUnencryptedBlockOfEncryptedVolumeIsChecked(t *testing.T) {
 		}
 	}
 }
+
+func TestClonePassesOverSourceWithBadReply(t *testing.T) {
+	for name, spoil := range map[string]func(*wire.Reply){
+		"no entries": func(r *wire.Reply) { r.Entries = nil },
+		"wrong data": func(r *wire.Reply) { r.Data[0]++ },
+	} {
+		t.Run(name, func(t *testing.T) {
+			o, w, want := cloned(t, 1)
+			w.settleFor(time.Second)
+			spoiled := false
+			for _, s := range o.stores {
+				s.tamper = func(_ *wire.Request, r *wire.Reply) {
+					if r.Kind == wire.Read && !spoiled {
+						spoiled = true
+						spoil(r)
+					}
+				}
+			}
+			if w.reads(0, ids.BlockSize, want); !spoiled {
+				t.Error("no source was read")
+			}
+		})
+	}
+}

@@ -162,3 +162,27 @@ func TestLayerPreparedInAnotherEpochIsRefused(t *testing.T) {
 		w.fail("the freeze was answered %+v", w.cuts)
 	}
 }
+
+// What an update says of a member belongs to its revision, which the engine has yet to adopt.
+func TestDeferredUpdateChangesNoMember(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.allocating()
+	v := w.known()
+	v.Revision, v.Members[2].InSync, v.Members[2].MergeFrom = v.Revision+1, false, 5
+	if w.step(&Refresh{Volume: v}); w.e.replicas[2].mergeFrom != 0 {
+		w.fail("an in-sync member is taken to lack layer %d", w.e.replicas[2].mergeFrom)
+	}
+}
+
+// The update may still list a layer that a merge with an unknown outcome has pruned.
+func TestMergeWaitsForUpdateAfterUnknownOutcome(t *testing.T) {
+	w := filled(t, 1, 4)
+	cutOf(w, "gone").State = pb.LayerState_LAYER_STATE_DELETED
+	w.e.reclaimKnown = w.vol.Revision + 1
+	w.step(&Refresh{Volume: w.known()})
+	if w.settleFor(time.Minute); w.layer(0) == nil {
+		w.fail("the layer was merged")
+	}
+	w.vol.Revision++
+	w.until("merged", func() bool { return w.layer(0) == nil })
+}

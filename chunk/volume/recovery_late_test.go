@@ -5,6 +5,8 @@ import (
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 func TestRevertNeedsReplicaAsItLeft(t *testing.T) {
@@ -36,5 +38,22 @@ func TestRecoveryMeasuresReplicasAgainstTheNewestEpoch(t *testing.T) {
 	}
 	if _, err := w.recover(Recovery{}); err != nil || !w.e.recovery.behind(w.e.replicas[2]) {
 		w.fail("the replica of the older epoch is not behind: %v", err)
+	}
+}
+
+func TestRecoveryEndsWhenTheMembershipChanges(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.detached()
+	for i := range w.stores {
+		w.damage(i)
+	}
+	w.keep = func(int, *wire.Request) bool {
+		w.keep = nil
+		w.vol.Revision++
+		w.step(&Refresh{Volume: w.known()})
+		return false
+	}
+	if _, err := w.recover(Recovery{}); status.Of(err) != status.Conflict {
+		w.fail("the recovery has ended with %v", err)
 	}
 }

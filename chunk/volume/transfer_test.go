@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -105,5 +106,45 @@ func TestJoinerIsIdenticalOnlyUpToAVersionOfThisEpoch(t *testing.T) {
 		if got := e.identicalUpTo(r, &join{durable: durable}); got != want {
 			t.Errorf("durable up to %v: identical up to %v", durable, got)
 		}
+	}
+}
+
+// The copy has brought such a write, and the target may have received a later one since.
+func TestWriteFromBeforeACopyIsNotSentToItsTarget(t *testing.T) {
+	const from = 10
+	for name, begin := range map[string]func(*job, *replica){
+		"join":     func(_ *job, r *replica) { r.join = &join{from: from} },
+		"backfill": func(j *job, _ *replica) { j.c.backfills = []*backfill{2: {phase: backfillCopy, from: from}} },
+	} {
+		for version, want := range map[ids.Version]int{from - 1: 0, from: 1} {
+			w := filled(t, 1, 4)
+			w.keep = only(0)
+			w.write(0, 50)
+			j := w.e.inFlight.all()[0]
+			j.version, j.sent = version, 0
+			begin(j, j.c.replicas[2])
+			var out Out
+			w.e.out = &out
+			if w.e.sendJob(j, 2); len(out.Sends) != want {
+				t.Errorf("%s from %d: version %d is sent %d times", name, from, version, len(out.Sends))
+			}
+		}
+	}
+}
+
+// The restored store's durable version shows from where on it lacks writes, wherever it is in the list.
+func TestAttachCopiesFromTheLowestDurableVersion(t *testing.T) {
+	for i := range testStores {
+		w := filled(t, 1, 4)
+		w.detached()
+		s := w.stores[i]
+		image, durable := maps.Clone(s.blocks), s.durableVersion
+		w.serving()
+		w.write(0, 50)
+		w.until("written", w.idle)
+		w.detached()
+		s.blocks, s.durable, s.durableVersion = image, maps.Clone(image), durable
+		w.serving()
+		w.same()
 	}
 }
