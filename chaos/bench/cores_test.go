@@ -66,7 +66,7 @@ func newCores(t *testing.T) *cores {
 	v, chunk := &pb.Volume{Id: 1, Name: "v", SizeBytes: 64 << 20, ChunkBytes: 64 << 20, Epoch: 1, Revision: 1}, &pb.Chunk{Id: 1}
 	for i := range c.stores {
 		id, d := ids.StoreID{byte(i + 1)}, make(flat, 128<<20)
-		must(t, store.Make(d, store.Format{ID: id, Incarnation: 1, SegmentBytes: 4 << 20, OwnIndex: true}))
+		must(t, store.Make(d, store.Format{ID: id, Incarnation: 1, SegmentBytes: 4 << 20}))
 		s, err := store.Open(store.Config{Disk: d, BootID: "format"})
 		must(t, err)
 		c.stores[i] = &coreStore{Store: s}

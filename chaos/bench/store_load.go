@@ -42,7 +42,7 @@ func (b *storeBench) makeStore(name string, size, segmentBytes int64) (*openStor
 		return nil, err
 	}
 	if err = d.Reserve(); err == nil {
-		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, SegmentBytes: segmentBytes, OwnIndex: true})
+		err = store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, SegmentBytes: segmentBytes})
 	}
 	if err = errors.Join(err, d.Close()); err != nil {
 		return nil, err

@@ -181,10 +181,6 @@ func (d *faultyDisk) drain() {
 		d.pending = d.pending[1:]
 		op.Done(d.finish(op))
 	}
-	d.node.pages.endFetches()
-	if d.node.pages.done != nil {
-		d.node.pages.end()
-	}
 	d.now = false
 }
 

@@ -192,7 +192,6 @@ type shape struct {
 	snapshots  int           // at a time; 0: fewSnapshots
 	imageCache bool          // clones read through their host's image cache
 	largeDisks bool          // twice the usual size
-	oldStores  bool          // every store is formatted with its index on the system disk
 	fewLayers  bool          // one host limits the volume to wire.FewLayers layers
 	think      time.Duration // mean pause between a client's operations, of which one is in flight; 0: drawn
 }

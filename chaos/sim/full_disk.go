@@ -154,7 +154,7 @@ func (w *world) withoutRoom() {
 // mayLackRoom reports whether a write may fail for lack of space, because some of its blocks are
 // unallocated or belong to a snapshot.
 func (c *checker) mayLackRoom(o *op) bool {
-	if len(c.w.faults.ballasts) == 0 && (c.w.sick == nil || c.w.sick.indexFullUntil <= o.at) {
+	if len(c.w.faults.ballasts) == 0 {
 		return false
 	}
 	if c.w.shape.cuts > 0 || len(c.snaps) > 0 {

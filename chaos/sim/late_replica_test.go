@@ -92,13 +92,13 @@ func (d *divergence) loseLastSecond(late ...*node) {
 	}
 	d.pass(time.Second)
 	for _, n := range early {
-		images = append(images, image{mem: n.disk.mem.Crash(0, 100), pages: clonePages(n.pages.keys)})
+		images = append(images, image{mem: n.disk.mem.Crash(0, 100)})
 	}
 	d.writeLast(late...)
 	d.pass(2 * time.Second) // until the stores know that the flushes are complete
 	d.powerOff(99, d.nodes...)
 	for i, n := range early {
-		n.disk.mem, n.pages = images[i].mem, &savedPages{n: n, keys: images[i].pages}
+		n.disk.mem = images[i].mem
 		n.boot++
 	}
 	for _, n := range d.nodes {

@@ -331,14 +331,14 @@ func TestPowerCutRevealsIgnoredFlushes(t *testing.T) {
 	var images []image
 	for _, n := range early {
 		n.markedAt = b.now // no mark gives the disk away
-		images = append(images, image{mem: n.disk.mem.Crash(0, 100), pages: clonePages(n.pages.keys)})
+		images = append(images, image{mem: n.disk.mem.Crash(0, 100)})
 	}
 	for i := range uint64(4) { // a store learns from later flushes that one has completed
 		b.await(b.writer, volume.Op{Kind: volume.OpWrite, FUA: true, Off: (windows[0].first + i) * ids.BlockSize, Len: ids.BlockSize})
 	}
 	b.powerOff(99, b.nodes...)
 	for i, n := range early {
-		n.disk.mem, n.pages = images[i].mem, &savedPages{n: n, keys: images[i].pages}
+		n.disk.mem = images[i].mem
 		n.boot++
 	}
 	b.powerOn(early...)

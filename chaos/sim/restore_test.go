@@ -87,7 +87,7 @@ func (r *recent) write(win int) {
 }
 
 func (r *recent) takeImage() {
-	r.image = image{mem: r.victim.disk.mem.Crash(0, 100), pages: clonePages(r.victim.pages.keys)}
+	r.image = image{mem: r.victim.disk.mem.Crash(0, 100)}
 }
 
 func (r *recent) snapshot() {
@@ -99,7 +99,7 @@ func (r *recent) snapshot() {
 func (r *recent) putBack() {
 	n := r.victim
 	n.kill()
-	n.disk.mem, n.pages = r.image.mem, &savedPages{n: n, keys: r.image.pages}
+	n.disk.mem = r.image.mem
 	clear(n.forgot)
 	n.start()
 	r.expect("the store is back", n.up)

@@ -67,9 +67,6 @@ func (s *sickRun) watch() {
 	w.after(watchEvery, s.watch)
 	s.noteCompaction()
 	s.churn()
-	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.up() && n.pages.failed && n.store.Usage().NoSpace }) {
-		s.indexFullUntil = w.now + watchEvery
-	}
 	if len(s.requests) > 0 && !s.redundant() {
 		s.excusedAt = w.now
 	}

@@ -61,7 +61,7 @@ func (d *faultyDisk) sicken(f Fault) {
 	case failRange:
 		s.from = int64(f.Arg>>8) % (d.Size() / ids.BlockSize) * ids.BlockSize
 		s.to = s.from + ids.BlockSize<<(f.Arg%12)
-	case slowReads, slowSyncs, systemSlow:
+	case slowReads, slowSyncs:
 		s.delay = 60 * ms << (f.Arg % 6)
 	case hangUncached:
 		d.hungUntil = max(d.hungUntil, s.until)

@@ -25,8 +25,6 @@ type sickRun struct {
 	requests  []request     // pending, oldest first
 	excusedAt time.Duration // when the cluster last had a reason to let requests wait
 	copied    []uint64      // by node: the bytes that compaction had copied at the last check
-
-	indexFullUntil time.Duration // a store is full, because it could not save its index pages
 }
 
 func newSickRun(w *world) *sickRun {
@@ -68,8 +66,8 @@ func (s *sickRun) inject(f Fault, n *node) bool {
 		s.corrupt(f, n)
 	case slices.Contains(sickKinds, f.Kind):
 		n.disk.sicken(f)
-	case slices.Contains(systemKinds, f.Kind):
-		s.sickenSystem(f, n)
+	case f.Kind == sickSystemDisk:
+		s.stallLeader(f)
 	default:
 		return false
 	}

@@ -31,13 +31,12 @@ func sickDisks(seed uint64) Config {
 	return Config{Seed: seed, Steps: steps, Faults: plan, shape: &s}
 }
 
-// sickSystemDisks is like sickDisks, but three in four of the sick disks are system disks.
+// sickSystemDisks is like sickDisks, but half of the sick disks are system disks.
 func sickSystemDisks(seed uint64) Config {
 	cfg, r := sickDisks(seed), rand.New(rand.NewPCG(seed, 5))
-	cfg.shape.oldStores = true
 	for i, f := range cfg.Faults {
-		if slices.Contains(sickKinds, f.Kind) && r.IntN(4) > 0 {
-			cfg.Faults[i].Kind = systemKinds[r.IntN(len(systemKinds))]
+		if slices.Contains(sickKinds, f.Kind) && r.IntN(2) > 0 {
+			cfg.Faults[i].Kind = sickSystemDisk
 		}
 	}
 	return cfg
@@ -86,7 +85,7 @@ func TestSickDisks(t *testing.T) {
 }
 
 func TestSickSystemDisks(t *testing.T) {
-	if runShaped(t, 3, sickSystemDisks, func(*Result) {})["index pages not saved"] == 0 {
+	if runShaped(t, 3, sickSystemDisks, func(*Result) {})["leader cannot commit"] == 0 {
 		t.Error("no system disk has refused a write")
 	}
 }
@@ -112,7 +111,7 @@ func TestLongSickDisks(t *testing.T) {
 }
 
 func TestLongSickSystemDisks(t *testing.T) {
-	testSickCoverage(t, 36, sickSystemDisks, systemKinds, "index pages not saved", "index page fetched", "leader cannot commit")
+	testSickCoverage(t, 36, sickSystemDisks, []Kind{sickSystemDisk}, "leader cannot commit")
 }
 
 // Each passing fault meets scrubs, drains and restarts with each number of replicas, and every other companion.

@@ -1,5 +1,4 @@
-// This file decides where each store keeps its index. It moves and damages indexes, and checks that an
-// index is rebuilt only if it was damaged.
+// This file damages the indexes of stores, and checks that an index is rebuilt only if it was damaged.
 
 package sim
 
@@ -33,29 +32,22 @@ const (
 // indexPlan is what happens to the index of one node. Times are numbers of client operations.
 type indexPlan struct {
 	rng      *rand.Rand // a stream of its own, so that other choices do not depend on these
-	own      bool       // the store is formatted with its index on its own disk
 	bytes    int64      // of memory
-	moveAt   int
 	damageAt int
 }
 
 // indexState is what is known about the index of a node's current store.
 type indexState struct {
-	moving        bool      // a move has begun and not ended
 	checkpointing bool      // at the last step
-	checkpointed  *disk.Mem // the disk, if it has a durable checkpoint of its own
+	checkpointed  *disk.Mem // the disk, if it has a durable checkpoint
 	damaged       bool      // on purpose, and not rebuilt since
 }
 
-// drawIndexPlan gives three in five stores their own index. Half of the others move theirs. The memory is
-// mostly so small that the workload's few blocks cause merges and fetches.
+// drawIndexPlan mostly gives the index so little memory that the workload's few blocks cause merges and fetches.
 func drawIndexPlan(w *world, node int) indexPlan {
 	r := rand.New(rand.NewPCG(w.cfg.Seed, 1000+uint64(node)))
-	p := indexPlan{rng: r, own: r.IntN(5) < 3 && !w.shape.oldStores, moveAt: notPlanned, damageAt: notPlanned}
-	p.bytes = []int64{1 << 10, 2 << 10, 2 * store.TaggedPageBytes, 64 << 10}[r.IntN(4)]
-	if at := r.IntN(w.cfg.Steps); !p.own && r.IntN(2) == 0 {
-		p.moveAt = at
-	}
+	p := indexPlan{rng: r, damageAt: notPlanned}
+	p.bytes = []int64{1 << 10, 2 << 10, 8 << 10, 64 << 10}[r.IntN(4)]
 	if at := r.IntN(w.cfg.Steps); r.IntN(4) == 0 && !w.shape.rot {
 		p.damageAt = at
 	}
@@ -77,48 +69,27 @@ func (n *node) stepIndex() bool {
 		n.w.faults.replace(n)
 		return false
 	}
-	x, own := &n.indexState, !n.store.UsesPages()
-	busy := n.store.Checkpointing()
-	if own && (x.moving || x.checkpointing && !busy && !n.store.Usage().Failed) {
+	x, busy := &n.indexState, n.store.Checkpointing()
+	if x.checkpointing && !busy && !n.store.Usage().Failed {
 		n.w.reached["index checkpoint on the disk"]++
 		x.checkpointed = n.disk.mem
 	}
 	if busy && !x.checkpointing && n.indexPlan.rng.IntN(crashedCheckpoints) == 0 {
-		n.crashAfter(0)
+		n.crashSoon()
 	}
-	if x.checkpointing = busy; own && x.moving {
-		n.w.reached["index moved"]++
-		x.moving = false
-		clear(n.pages.keys) // a host deletes them
-	}
-	switch begun := n.w.load.begun; {
-	case !own && begun >= n.indexPlan.moveAt:
-		n.moveIndex()
-	case x.checkpointed == n.disk.mem && begun >= n.indexPlan.damageAt && len(n.disk.pending) == 0 && n.w.faults.improvises():
+	x.checkpointing = busy
+	if x.checkpointed == n.disk.mem && n.w.load.begun >= n.indexPlan.damageAt && len(n.disk.pending) == 0 && n.w.faults.improvises() {
 		n.indexPlan.damageAt = notPlanned
 		n.damageIndex()
 	}
 	return true
 }
 
-// moveIndex lets the store move its index. That takes only a few steps, so a crash is often aimed at them.
-func (n *node) moveIndex() {
-	n.store.MoveIndex()
-	if n.indexState.moving {
-		return
-	}
-	n.indexState.moving = true
-	n.w.note(n.name, "index moves", func() string { return "" })
-	if r := n.indexPlan.rng; r.IntN(2) == 0 {
-		n.crashAfter(1 + r.IntN(3))
-	}
-}
-
-// crashAfter kills the store or cuts its power, during the disk operations that follow so many further steps.
-func (n *node) crashAfter(steps int) {
+// crashSoon kills the store or cuts its power during the next disk operations.
+func (n *node) crashSoon() {
 	r := n.indexPlan.rng
 	f := Fault{Kind: []Kind{KillStore, PowerHost}[r.IntN(2)], Host: n.index, For: 100 * ms, Arg: r.Uint64N(1 << 40)}
-	n.w.after(time.Duration(steps)*nodeStepEvery+time.Duration(r.Int64N(int64(3*ms))), func() {
+	n.w.after(time.Duration(r.Int64N(int64(3*ms))), func() {
 		if !n.w.faults.improvises() {
 			return
 		}
@@ -133,10 +104,10 @@ func (n *node) crashAfter(steps int) {
 // not need the whole log. It runs after each disk operation.
 func (n *node) probeCheckpoint() {
 	x, r, d := &n.indexState, n.indexPlan.rng, n.disk
-	if !x.checkpointing || !n.up() || !n.store.Checkpointing() || n.store.UsesPages() || n.mayLoseIndex() {
+	if !x.checkpointing || !n.up() || !n.store.Checkpointing() || n.mayLoseIndex() {
 		return
 	}
-	if !x.moving && (x.checkpointed != d.mem || r.IntN(probedOperations) > 0) {
+	if x.checkpointed != d.mem || r.IntN(probedOperations) > 0 {
 		return
 	}
 	lost := map[int64]bool{} // the segments that lose their unsynced writes
@@ -193,14 +164,9 @@ func (n *node) mayLoseIndex() bool {
 }
 
 // openedIndex checks how Open has restored the index.
-func (n *node) openedIndex(s *store.Store, wholeLog bool) {
+func (n *node) openedIndex(wholeLog bool) {
 	x := &n.indexState
-	if x.checkpointing = false; x.moving && s.UsesPages() {
-		n.w.reached["index move interrupted"]++
-	}
-	if x.moving && !s.UsesPages() && wholeLog { // there was no checkpoint to move
-		x.moving = false
-	}
+	x.checkpointing = false
 	if !wholeLog || x.checkpointed != n.disk.mem {
 		return
 	}
@@ -242,10 +208,8 @@ func (d *faultyDisk) countFetch() {
 func (n *node) immediately(f func()) {
 	d := n.disk
 	d.inspected = true
-	n.pages.immediately(func() {
-		d.completeNow(d.readsIndex)
-		f()
-	})
+	d.completeNow(d.readsIndex)
+	f()
 	d.inspected = false
 }
 

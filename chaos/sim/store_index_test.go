@@ -2,12 +2,12 @@ package sim
 
 import "testing"
 
-// The guarantees hold wherever the index is, and while it is moved, damaged and rebuilt.
-func TestIndexPlaces(t *testing.T) {
+// The guarantees hold while the index is fetched, checkpointed, damaged and rebuilt.
+func TestIndex(t *testing.T) {
 	reached := runShaped(t, 12, func(seed uint64) Config { return Config{Seed: seed} }, func(*Result) {})
 	for what, least := range map[string]int{
-		"index page fetched": 100, "index page read": 100, "encrypted index page read": 1, "index page read from a grown store": 1,
-		"index checkpoint on the disk": 1, "index checkpoint interrupted": 1, "index checkpoint probed": 1, "index moved": 1, "index move interrupted": 1,
+		"index page read": 100, "encrypted index page read": 1, "index page read from a grown store": 1,
+		"index checkpoint on the disk": 1, "index checkpoint interrupted": 1, "index checkpoint probed": 1,
 		"index rebuilt": 1,
 	} {
 		if reached[what] < least {
@@ -22,8 +22,7 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 	w := newWorld(Config{Seed: 1, Steps: 1000, Faults: []Fault{}, shape: &sh})
 	defer w.endProcesses()
 	for _, n := range w.nodes {
-		n.indexPlan.own, n.indexPlan.bytes = true, 1<<10
-		n.format()
+		n.indexPlan.bytes = 1 << 10
 	}
 	var damage func()
 	damage = func() { // repeatedly, because a merge may replace the pages before they are fetched

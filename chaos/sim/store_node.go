@@ -34,7 +34,6 @@ type node struct {
 
 	disk        *faultyDisk
 	staging     staging
-	pages       *savedPages
 	images      []image      // earlier states, for OldCopy; at most maxImages
 	opened      *store.Store // opened and waiting for registration, or nil
 	store       *store.Store // nil while down
@@ -96,10 +95,9 @@ func (n *node) format() {
 	if n.disk.sick.used {
 		n.disk.mem = usedDisk().Crash(0, 100)
 	}
-	n.pages = &savedPages{n: n, keys: map[string][]savedPage{}}
 	n.disk.now = true
 	err := store.Make(n.disk, store.Format{ID: n.id, Incarnation: ids.Incarnation(1000 * n.formats), Cluster: cluster,
-		SegmentBytes: segmentBytes, OwnIndex: n.indexPlan.own})
+		SegmentBytes: segmentBytes})
 	n.disk.now = false
 	if err != nil {
 		n.w.violate("sim", "cannot format %s: %v", n.name, err)
@@ -119,7 +117,7 @@ func (n *node) open() (*store.Store, error) {
 	d, stage := n.stagedDisk()
 	wholeLog := false
 	s, err := store.Open(store.Config{Disk: d, Stage: stage, BootID: fmt.Sprintf("boot-%d-%d", n.index, n.boot), Cluster: cluster, Run: n.w.rng.Uint64() | 1,
-		Pages: n.pages, IndexBytes: n.indexPlan.bytes, Cache: n.w.readCache(), CheckpointBytes: checkpointBytes, Unreadable: unreadable, Clock: storeClock{n, n.life},
+		IndexBytes: n.indexPlan.bytes, Cache: n.w.readCache(), CheckpointBytes: checkpointBytes, Unreadable: unreadable, Clock: storeClock{n, n.life},
 		Rebuilding: func(_, _ int) { wholeLog = true }})
 	if err != nil {
 		return nil, err
@@ -127,7 +125,7 @@ func (n *node) open() (*store.Store, error) {
 	if n.index%2 == 0 { // the others have no fair queuing
 		s.UpgradeFinished()
 	}
-	n.openedIndex(s, wholeLog)
+	n.openedIndex(wholeLog)
 	return s, nil
 }
 
@@ -267,7 +265,6 @@ func (n *node) stop(keep int) {
 	n.darkSince = n.w.now
 	n.store, n.opened = nil, nil
 	n.pausedUntil = 0
-	n.pages.put(n.w.rng.IntN(len(n.pages.batch) + 1)) // part of the batch being saved survives
 	n.disk.crash(keep)
 	served := n.served
 	n.served = nil

@@ -53,7 +53,7 @@ func Create(cfg Config, id ids.StoreID) error {
 }
 
 func (c *Config) format(id ids.StoreID) store.Format {
-	return store.Format{ID: id, Incarnation: 1, Cluster: c.Cluster, Large: c.Large, Fill: c.Fill, OwnIndex: c.OwnIndex, Eras: c.Eras}
+	return store.Format{ID: id, Incarnation: 1, Cluster: c.Cluster, Large: c.Large, Fill: c.Fill, ExternalIndex: c.ExternalIndex, Eras: c.Eras}
 }
 
 // createFile formats a store file under a temporary name and renames it, so that a crash leaves no

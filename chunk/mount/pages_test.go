@@ -319,7 +319,7 @@ func (s sink) Replies(rs []*wire.Reply) { s <- rs[0] }
 func TestStoreOverBadger(t *testing.T) {
 	dir := t.TempDir()
 	d := disk.NewMem(64 << 20)
-	if err := store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1}); err != nil {
+	if err := store.Make(d, store.Format{ID: ids.NewStoreID(), Incarnation: 1, ExternalIndex: true}); err != nil {
 		t.Fatal(err)
 	}
 	for opening := range 2 {

@@ -45,11 +45,11 @@ type Config struct {
 	Number      int        // N: the position in the configuration (side_files.go)
 	Rules       disk.Rules // faults to inject; nil for none
 
-	IndexBytes int64      // see store.Config
-	Large      bool       // see store.Format
-	Fill       store.Fill // likewise
-	OwnIndex   bool       // likewise
-	Eras       bool       // likewise
+	IndexBytes    int64      // see store.Config
+	Large         bool       // see store.Format
+	Fill          store.Fill // likewise
+	ExternalIndex bool       // likewise
+	Eras          bool       // likewise
 
 	Cache *blockcache.Cache // see store.Config; used only where direct I/O is asynchronous
 

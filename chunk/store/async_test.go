@@ -91,10 +91,9 @@ type swarm struct {
 	durable map[blockID]ids.Version // highest write acknowledged before a completed flush was sent
 	zero    map[ids.Version]bool
 
-	chunks, blocks int       // the range that requests address
-	pages          *memPages // nil keeps the index in memory
-	moves          bool      // the index may move to the disk
-	deferred       bool      // a write has not waited for its page
+	chunks, blocks int  // the range that requests address
+	paged          bool // the index has little memory
+	deferred       bool // a write has not waited for its page
 }
 
 // trimmedChunks is the number of chunks that get trims. Writes to the others can be deferred.
@@ -206,18 +205,16 @@ func swarms(t *testing.T, paged bool) {
 		seeds = 10
 	}
 	for seed := range seeds {
-		place := indexPlace(seed) % indexPlaces
 		d := disk.NewMem(logStart*blockBytes + 16*testSeg)
-		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: paged && place == onDisk}); err != nil {
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 			t.Fatal(err)
 		}
 		w := &swarm{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 3)), acked: map[blockID]ids.Version{},
 			durable: map[blockID]ids.Version{}, zero: map[ids.Version]bool{}, chunks: 2, blocks: 60}
 		if paged {
-			w.chunks, w.blocks, w.pages = 12, 10, newMemPages()
+			w.chunks, w.blocks, w.paged = 12, 10, true
 		}
 		for opening := range 4 {
-			w.moves = paged && place == moved && opening > 0
 			w.run(d, opening)
 			keep, boot := 100, opening
 			least := w.acked
@@ -225,9 +222,7 @@ func swarms(t *testing.T, paged bool) {
 				keep, boot = w.rng.IntN(101), opening+1
 				least = w.durable
 			}
-			if d = d.Crash(seed, keep); paged {
-				w.pages = w.pages.crash(seed, keep, false)
-			}
+			d = d.Crash(seed, keep)
 			w.afterwards(d, boot, least)
 		}
 		if paged && !w.deferred {
@@ -246,12 +241,6 @@ func (w *swarm) run(m *disk.Mem, n int) {
 	s.disk = hide{w.d}
 	if w.rng.IntN(2) == 0 {
 		s.now = nil
-	}
-	if w.pages != nil {
-		s.cfg.Pages = latePages{w.pages, &w.d.pending}
-	}
-	if w.moves {
-		s.MoveIndex()
 	}
 	w.s, w.flying = s, map[uint64]*flight{}
 	now := time.Duration(0)
@@ -286,8 +275,8 @@ func (w *swarm) run(m *disk.Mem, n int) {
 
 func (w *swarm) open(m *disk.Mem, n int) *Store {
 	cfg := Config{Disk: m, BootID: bootName(n)}
-	if w.pages != nil {
-		cfg.Pages, cfg.IndexBytes, cfg.CheckpointBytes = w.pages, 1000, 256<<10
+	if w.paged {
+		cfg.IndexBytes, cfg.CheckpointBytes = 1000, 256<<10
 	}
 	s, err := Open(cfg)
 	if err != nil {

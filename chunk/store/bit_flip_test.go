@@ -1,11 +1,8 @@
 package store
 
 import (
-	"bytes"
 	"fmt"
-	"maps"
 	"math/rand/v2"
-	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -85,7 +82,7 @@ func fieldsOf(t *testing.T, d disk.Disk) []field {
 
 // everyKind returns a closed store whose log has records of every kind, with its checkpoints and
 // content. One of its heads records earlier damage.
-func everyKind(t *testing.T) (*disk.Mem, *memPages, *player) {
+func everyKind(t *testing.T) (*disk.Mem, *player) {
 	t.Helper()
 	d := formatMem(t)
 	s := open(t, d, testBoot)
@@ -98,8 +95,7 @@ func everyKind(t *testing.T) (*disk.Mem, *memPages, *player) {
 		t.Fatal(err)
 	}
 	d.Flip(bad, 1)
-	pages := newMemPages()
-	s, err := Open(Config{Disk: d, BootID: testBoot, Pages: pages, IndexBytes: 3 * pageBytes, CheckpointBytes: 1 << 20})
+	s, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: 3 * pageBytes, CheckpointBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,13 +113,13 @@ func everyKind(t *testing.T) (*disk.Mem, *memPages, *player) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	return d, pages, p
+	return d, p
 }
 
 // A flipped bit in any field of any structure yields the right data, an error for the affected
 // blocks, or a new incarnation. It never yields wrong data or a panic.
 func TestBitFlipInEveryField(t *testing.T) {
-	d, _, p := everyKind(t)
+	d, p := everyKind(t)
 	was := open(t, d.Crash(1, 100), testBoot).Incarnation()
 	perField := 3
 	if testing.Short() {
@@ -174,33 +170,39 @@ func TestBitFlipInEveryField(t *testing.T) {
 	}
 }
 
-// After a flipped bit anywhere in a saved page, of a kept checkpoint or newer, the same data is
-// recovered from an older checkpoint or from the log.
+// After a flipped bit in any blob of the index, the same data is recovered from the log.
 func TestBitFlipInEveryIndexPage(t *testing.T) {
-	d, pages, p := everyKind(t)
-	rng := rand.New(rand.NewPCG(4, 4))
-	tried := 0
-	for _, key := range slices.Sorted(maps.Keys(pages.keys)) {
-		for i := range pages.keys[key] {
-			c := pages.crash(1, 100, false)
-			v := &c.keys[key][i]
-			if v.page = bytes.Clone(v.page); len(v.page) == 0 {
-				continue
-			}
-			at := rng.IntN(len(v.page))
-			v.page[at] ^= 1 << rng.IntN(8)
-			tried++
-			s, err := Open(Config{Disk: d.Crash(1, 100), BootID: testBoot, Pages: c, IndexBytes: 3 * pageBytes})
-			if err != nil {
-				t.Fatalf("page %x, version %d, byte %d: %v", key, v.at, at, err)
-			}
-			verify(t, s, p.m, p.epoch, "a page was damaged")
+	x := newIndexed(t)
+	blobs := []blob{x.s.roots[0].manifest.blob}
+	for _, piece := range x.s.journal.pieces {
+		blobs = append(blobs, piece.blob)
+	}
+	for _, c := range x.s.allChunks() {
+		for _, r := range c.regions {
+			blobs = append(blobs, r.blob)
 		}
 	}
-	if tried < 10 {
-		t.Fatalf("only %d pages were damaged", tried)
+	if len(blobs) < 9 {
+		t.Fatalf("only %d blobs", len(blobs))
 	}
-	t.Logf("%d saved pages were damaged", tried)
+	intact := x.d
+	for _, at := range blobs {
+		x.d = intact.Crash(1, 100)
+		x.d.Flip(at.off+x.rng.Int64N(int64(at.size)), uint(x.rng.IntN(8)))
+		x.open()
+		for i := 0; i < len(x.want) && !x.s.IndexDamaged(); i++ {
+			c, b := extentAt(i)
+			if r := x.ask(readOf(c, b, pageBlocks, 0)); r.Status != status.Shutdown && x.differs(i, x.want[i]) != "" {
+				t.Fatalf("%+v: %s", at, x.differs(i, x.want[i]))
+			}
+		}
+		if x.s.IndexDamaged() {
+			x.open()
+		}
+		if x.verify(); x.s.ChecksumErrors() == 0 {
+			t.Errorf("%+v: the damage was not noticed", at)
+		}
+	}
 }
 
 // corruptReads reads block by block. Each must be correct or fail with Corrupt. It returns the

@@ -135,6 +135,7 @@ func TestLargeStoreDeallocatesFreeSegments(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := open(t, d, testBoot)
+	steps(s, 2) // the index takes its segment
 	for c := range ids.ChunkID(5) {
 		mustOK(t, ask(s, put(c+1, 0, 600, ids.MakeVersion(1, uint64(c)+1), 1)))
 	}

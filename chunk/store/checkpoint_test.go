@@ -2,7 +2,7 @@ package store
 
 import (
 	"bytes"
-	"strings"
+	"errors"
 	"testing"
 	"time"
 
@@ -16,7 +16,6 @@ import (
 type paged struct {
 	t     *testing.T
 	d     *disk.Mem
-	pages *memPages
 	s     *Store
 	now   time.Duration
 	ctr   uint64
@@ -25,28 +24,15 @@ type paged struct {
 }
 
 func newPaged(t *testing.T, every, index int64) *paged {
-	p := &paged{t: t, d: formatMem(t), pages: newMemPages(), every: every, index: index}
+	p := &paged{t: t, d: formatMem(t), every: every, index: index}
 	p.open("boot-1")
 	return p
-}
-
-// newOwn is newPaged for a store that has its index on its own disk.
-func newOwn(t *testing.T, every, index int64) *paged {
-	p := &paged{t: t, d: formatOwn(t, 40), pages: newMemPages(), every: every, index: index}
-	p.open("boot-1")
-	return p
-}
-
-// inBothPlaces runs a test with the index in Pages and on the store's disk.
-func inBothPlaces(t *testing.T, every, index int64, test func(*testing.T, *paged)) {
-	t.Run(inPages.String(), func(t *testing.T) { test(t, newPaged(t, every, index)) })
-	t.Run(onDisk.String(), func(t *testing.T) { test(t, newOwn(t, every, index)) })
 }
 
 // reopen is like kill, but reads no page itself.
 func (p *paged) reopen(boot string) {
 	p.t.Helper()
-	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
+	p.d = p.d.Crash(1, 100)
 	p.open(boot)
 }
 
@@ -72,7 +58,7 @@ func (p *paged) evictAll() {
 
 func (p *paged) open(boot string) {
 	p.t.Helper()
-	s, err := Open(Config{Disk: p.d, BootID: boot, Pages: p.pages, CheckpointBytes: p.every, IndexBytes: p.index})
+	s, err := Open(Config{Disk: p.d, BootID: boot, CheckpointBytes: p.every, IndexBytes: p.index})
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -82,7 +68,7 @@ func (p *paged) open(boot string) {
 // kill simulates a kill and reopens the store.
 func (p *paged) kill() {
 	p.t.Helper()
-	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
+	p.d = p.d.Crash(1, 100)
 	p.open("boot-1")
 	if n := p.s.Usage().Note; n != "" {
 		p.t.Fatal(n)
@@ -158,12 +144,9 @@ func TestCheckpointShortensReplay(t *testing.T) {
 	}
 	r := p.checkpoint()
 	p.write(2, 0, 10, 77)
-	if r.count != uint64(len(p.pages.keys)) || r.count < 9 {
-		t.Fatalf("a checkpoint of %d pages, %d are saved", r.count, len(p.pages.keys))
-	}
-	cost := func(pages Pages) int64 {
+	cost := func() int64 {
 		d := &reads{Mem: p.d.Crash(1, 100)}
-		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: pages})
+		s, err := Open(Config{Disk: d, BootID: testBoot})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -178,46 +161,29 @@ func TestCheckpointShortensReplay(t *testing.T) {
 		}
 		return opening
 	}
-	with, without := cost(p.pages.crash(1, 100, false)), cost(nil)
-	if with*2 > without {
+	with := cost()
+	p.d.Flip(r.manifest.off, 1)
+	if without := cost(); with*2 > without {
 		t.Fatalf("%d bytes read with a checkpoint, %d without", with, without)
 	}
 }
 
-// A checkpoint with missing or altered pages is ignored in favour of the previous one, or else the
-// log.
+// A checkpoint with missing or altered parts is ignored in favour of the log.
 func TestCheckpointIgnoredIfInvalid(t *testing.T) {
-	harm := map[string]func(vs []pageVersion) []pageVersion{
-		"lost": func(vs []pageVersion) []pageVersion { return vs[:len(vs)-1] },
-		"flipped": func(vs []pageVersion) []pageVersion {
-			last := &vs[len(vs)-1]
-			last.page = bytes.Clone(last.page)
-			last.page[20] ^= 1
-			return vs
-		},
+	harm := map[string]func(*disk.Mem, blob){
+		"lost":    func(d *disk.Mem, at blob) { replaceBlob(t, d, at, make([]byte, at.size)) },
+		"flipped": func(d *disk.Mem, at blob) { d.Flip(at.off+int64(at.size)/2, 1) },
 	}
 	for name, f := range harm {
-		for both := range 2 {
+		for part := range 2 {
 			p := newPaged(t, 1<<60, 0)
 			p.write(1, 0, 300, 1)
-			old := p.checkpoint()
-			p.write(1, 10, 300, 5000)
 			p.checkpoint()
+			p.write(1, 10, 300, 5000)
+			r := p.checkpoint()
 			p.write(1, 20, 10, 9000)
-			for k, vs := range p.pages.keys {
-				if vs = f(vs); both == 1 && len(vs) > 0 {
-					vs = f(vs[:1])
-				}
-				if p.pages.keys[k] = vs; len(vs) == 0 {
-					delete(p.pages.keys, k)
-				}
-				break
-			}
-			p.kill()
-			switch {
-			case both == 0 && (len(p.s.roots) != 1 || p.s.roots[0] != old):
-				t.Fatalf("%s: the older checkpoint is not used: %+v, want %+v", name, p.s.roots, old)
-			case both == 1 && (len(p.s.roots) != 0 || p.pages.wipes != 1):
+			f(p.d, []blob{r.manifest.blob, p.s.journal.pieces[len(p.s.journal.pieces)-1].blob}[part])
+			if p.kill(); len(p.s.roots) != 0 {
 				t.Fatalf("%s: a void checkpoint is used: %+v", name, p.s.roots)
 			}
 			p.holds(1, 0, 10, 1)
@@ -231,36 +197,50 @@ func TestCheckpointIgnoredIfInvalid(t *testing.T) {
 	}
 }
 
-// If Pages loses a page while the store runs, the store stops instead of answering from an older
-// version. The next Open does not use the checkpoint.
+// replaceBlob overwrites a blob durably.
+func replaceBlob(t *testing.T, d *disk.Mem, at blob, content []byte) {
+	t.Helper()
+	off, size := at.aligned()
+	b := make([]byte, size)
+	err := disk.ReadAt(d, b, off)
+	if copy(at.within(b), content); err == nil {
+		err = errors.Join(disk.WriteAt(d, b, off), disk.SyncAll(d))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// If the disk returns an older version of a page, the store stops instead of answering from it. The next
+// Open does not use the checkpoint.
 func TestLostIndexPageStopsStore(t *testing.T) {
 	p := newPaged(t, 1<<60, pageBytes)
-	p.write(1, 0, 100, 1)
-	p.checkpoint()
-	p.write(1, 0, 100, 5000)
-	p.checkpoint()
-	p.evictAll()
-	c := p.s.vols[1].chunk(1, 0, false)
-	key := string(c.regions[0].key(0))
-	if n := len(p.pages.keys[key]); n != 2 || !p.s.idx.evictedAt(c, 0) {
-		t.Fatalf("the page has %d versions, or is in memory", n)
+	var versions [2][]byte
+	var at blob
+	for i := range versions {
+		p.write(1, 0, 30, uint64(5000*i))
+		p.evictAll()
+		p.checkpoint()
+		at = p.s.chunkOf(1, 1, 0).regions[0].blob
+		versions[i], _ = p.s.readBlob(at, func([]byte) bool { return true })
 	}
-	p.pages.keys[key] = p.pages.keys[key][:1]
+	if len(versions[0]) == 0 || len(versions[0]) > len(versions[1]) || !p.s.idx.evictedAt(p.s.chunkOf(1, 1, 0), 0) {
+		t.Fatalf("the page's versions have %d and %d bytes, or it is in memory", len(versions[0]), len(versions[1]))
+	}
+	replaceBlob(t, p.d, at, versions[0])
 	if r := ask(p.s, readOf(1, 0, 1, 0)); r.Status != status.Shutdown {
 		t.Fatalf("a read of it is answered %v", r.Err())
 	}
 	if u := p.s.Usage(); u.State == "ok" {
 		t.Fatal("the store goes on")
 	}
-	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
-	p.open("boot-1")
-	p.holds(1, 0, 100, 5000)
+	p.reopen("boot-1")
+	p.holds(1, 0, 30, 5000)
 }
 
 // A drop is remembered while a usable checkpoint predates it, even if no segment is older.
-func TestDropsOutliveCheckpoints(t *testing.T) { inBothPlaces(t, 1<<60, 0, dropsOutliveCheckpoints) }
-
-func dropsOutliveCheckpoints(t *testing.T, p *paged) {
+func TestDropsOutliveCheckpoints(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
 	p.write(1, 0, 40, 1)
 	p.write(2, 0, 40, 500)
 	p.checkpoint()
@@ -309,9 +289,17 @@ func (d *lateArea) Submit(op *disk.Op) {
 	d.Mem.Submit(op)
 }
 
+// release completes the held writes, and holds no more.
+func (d *lateArea) release() {
+	d.s.disk = d.Mem
+	for _, op := range d.held {
+		d.Mem.Submit(op)
+	}
+}
+
 // The same holds for a store's first checkpoint, between its cut and its root.
 func TestDropsOutliveACheckpointInProgress(t *testing.T) {
-	p := newOwn(t, 1<<60, 0)
+	p := newPaged(t, 1<<60, 0)
 	p.write(2, 0, 40, 500)
 	d := &lateArea{Mem: p.d, s: p.s}
 	p.s.disk = d
@@ -335,10 +323,7 @@ func TestDropsOutliveACheckpointInProgress(t *testing.T) {
 // No checkpoint begins while a dropped volume is being removed from the index. It would contain
 // pages of that volume although it follows the drop.
 func TestCheckpointWaitsForDropToFinish(t *testing.T) {
-	inBothPlaces(t, 1<<60, 0, checkpointWaitsForDrop)
-}
-
-func checkpointWaitsForDrop(t *testing.T, p *paged) {
+	p := newPaged(t, 1<<60, 0)
 	for c := ids.ChunkID(1); c <= 3; c++ { // 2,048 pages each
 		p.ctr++
 		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c, Count: maxChunkBlocks, Version: ids.MakeVersion(1, p.ctr)}))
@@ -352,7 +337,7 @@ func checkpointWaitsForDrop(t *testing.T, p *paged) {
 			t.Fatal("no checkpoint is made")
 		}
 	}
-	if n := p.s.roots[0].count; n != 0 {
+	if n := p.s.idx.existing; n != 0 {
 		t.Fatalf("the checkpoint behind the drop has %d pages", n)
 	}
 	p.kill()
@@ -361,68 +346,46 @@ func checkpointWaitsForDrop(t *testing.T, p *paged) {
 	}
 }
 
-// While pages cannot be saved, new blocks are rejected once memory is exhausted. Overwrites
-// continue with much more memory, and wait only when that is exhausted too. Everything resumes when
-// there is space again.
-func TestIndexBackpressureWhenSaveFails(t *testing.T) {
-	const limit, blocks = 400, 12000
-	p := &paged{t: t, d: disk.NewMem(logStart*blockBytes + 160<<20), pages: newMemPages(), every: 1 << 60, index: limit}
-	if err := Make(p.d, Format{ID: testID, Incarnation: 1, SegmentBytes: 1 << 20}); err != nil {
-		t.Fatal(err)
-	}
+// While the index cannot be written, changes wait once its memory is exhausted, and reads go on. Everything
+// resumes with the disk.
+func TestIndexBackpressureWhenWritesHang(t *testing.T) {
+	const limit, blocks = 400, 20000
+	p := &paged{t: t, d: formatSegments(t, 600), every: 1 << 60, index: limit}
 	p.open(testBoot)
-	for b := ids.Block(0); b < blocks; b += 100 {
-		p.write(1, b, 100, uint64(b))
-	}
-	p.pages.fails = true
-	write := func(b ids.Block) *wire.Reply {
+	p.write(1, 0, 1, 0)
+	d, box := &lateArea{Mem: p.d, s: p.s}, newInbox()
+	p.s.disk = d
+	end := ids.Block(0)
+	for ; end < blocks && len(p.s.waiting) == 0; end += 100 {
 		p.ctr++
-		q, box := put(1, b, 100, ids.MakeVersion(1, p.ctr), 1e6+uint64(b)), newInbox()
+		q := put(1, end, 100, ids.MakeVersion(1, p.ctr), uint64(end))
+		q.ID = uint64(end)
 		p.s.Submit([]*wire.Request{&q}, box)
-		return box.got[0]
 	}
-	for b := ids.Block(0); b < blocks/2; b += 100 {
-		if r := write(b); r == nil || r.Status != status.OK {
-			t.Fatalf("an overwrite at %d: %+v", b, r)
-		}
+	if held := p.s.idx.deltaMemory; len(p.s.waiting) == 0 || held > limit+maxRegionBytes*5/4 {
+		t.Fatalf("%d changes wait, and the deltas take %d bytes", len(p.s.waiting), held)
 	}
-	if r := write(blocks); r == nil || r.Status != status.NoSpace || r.Room() != wire.RoomInPlace {
-		t.Fatalf("a new block: %+v", r)
-	}
-	if u := p.s.Usage(); u.RoomBytes != 0 || !strings.HasPrefix(u.State, NoRoom) {
-		t.Errorf("%d bytes of room, %s", u.RoomBytes, u.State)
-	}
-	for b := ids.Block(blocks / 2); b < blocks; b += 100 {
-		write(b)
-	}
-	if held := p.s.idx.memory(); len(p.s.waiting) == 0 || held > unsavedLimits*limit+maxRegionBytes*5/4 {
-		t.Fatalf("%d changes wait, and the index takes %d bytes", len(p.s.waiting), held)
-	}
-	mustOK(t, ask(p.s, readOf(1, 0, 1, 0)))
-	p.pages.fails = false
+	p.holds(1, 0, 1, 0)
+	d.release()
 	if p.step(50); len(p.s.waiting) > 0 || p.s.idx.memory() > limit {
 		t.Fatalf("%d changes are not answered, and the index takes %d bytes", len(p.s.waiting), p.s.idx.memory())
 	}
-	if r := write(blocks); r == nil || r.Status != status.OK {
-		t.Fatalf("a new block when there is room: %+v", r)
-	}
 	p.checkpoint()
 	p.kill()
-	for b := ids.Block(0); b <= blocks; b += 100 {
-		p.holds(1, b, 100, 1e6+uint64(b))
+	for b := ids.Block(0); b < end; b += 100 {
+		mustOK(t, box.got[uint64(b)])
+		p.holds(1, b, 100, uint64(b))
 	}
 }
 
-// Requests continue while a batch of pages is being saved. A page that changes meanwhile is saved
-// again, and the root waits for all of them.
+// Requests continue while a checkpoint is being written, and the root waits for it.
 func TestCheckpointDoesNotBlockRequests(t *testing.T) {
 	p := newPaged(t, 1<<60, 0)
 	p.write(1, 0, 300, 1)
-	p.pages.hang = true
-	p.s.cfg.CheckpointBytes = 1
-	p.step(1)
-	if p.pages.flying == nil {
-		t.Fatal("no page is being saved")
+	d := &lateArea{Mem: p.d, s: p.s}
+	p.s.disk = d
+	if p.step(1); len(d.held) == 0 {
+		t.Fatal("no checkpoint is being written")
 	}
 	p.write(1, 0, 100, 4000)
 	p.step(2)
@@ -430,8 +393,7 @@ func TestCheckpointDoesNotBlockRequests(t *testing.T) {
 		t.Fatal("the root did not wait")
 	}
 	p.holds(1, 0, 100, 4000)
-	p.pages.complete()
-	if len(p.s.roots) != 1 {
+	if d.release(); len(p.s.roots) != 1 {
 		t.Fatal("no root")
 	}
 	p.kill()
@@ -456,7 +418,7 @@ func TestOpeningNumbersAreUnique(t *testing.T) {
 		if i%3 == 0 {
 			p.step(4)
 		}
-		p.d, p.pages = p.d.Crash(uint64(i), 50*(i%3)), p.pages.crash(uint64(i), 50, false)
+		p.d = p.d.Crash(uint64(i), 50*(i%3))
 		p.open(bootName(i % 20))
 		for _, g := range p.s.segs {
 			if g.state != segFree && g != p.s.open && g.opening >= p.s.opening {
@@ -478,8 +440,8 @@ func TestCheckpointRootSharesBatchWithHead(t *testing.T) {
 		p.s.mu.Lock()
 		err := p.s.openSegment()
 		if err == nil {
-			p.s.beginCheckpoint()
-			err = p.s.idx.external.endCheckpoint(p.s)
+			p.s.ckpt.on, p.s.ckpt.phase, p.s.ckpt.frees = true, checkpointSynced, nil
+			err = p.s.stepCheckpoint()
 		}
 		p.s.pump(&out)
 		p.s.unlock(&out)
@@ -507,8 +469,7 @@ func (d *lateWrites) Submit(op *disk.Op) {
 	d.Mem.Submit(op)
 }
 
-// A checkpoint begins while a batch is still open. Records added to that batch after the pages were
-// saved must be replayed.
+// A checkpoint is cut while a batch is still open. The records that follow the cut must be replayed.
 func TestCheckpointExcludesOpenBatch(t *testing.T) {
 	p := newPaged(t, 1<<60, 0)
 	p.write(1, 0, 10, 1)
@@ -516,7 +477,7 @@ func TestCheckpointExcludesOpenBatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := &lateWrites{Mem: p.d}
-	s, err := Open(Config{Disk: d, BootID: "boot-1", Pages: p.pages, CheckpointBytes: 1})
+	s, err := Open(Config{Disk: d, BootID: "boot-1", CheckpointBytes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -531,15 +492,10 @@ func TestCheckpointExcludesOpenBatch(t *testing.T) {
 	write(1, 1000) // in flight
 	write(2, 2000) // the next batch
 	before := s.lsn
-	for i := 0; len(s.roots) == 0 || s.roots[0].from+1 < before; i++ {
-		if s.Step(time.Duration(i) * time.Second); i == 100 {
-			t.Fatalf("no checkpoint of the log up to %d: %+v", before-1, s.roots)
-		}
+	if s.Step(time.Second); s.ckpt.phase != checkpointWriting || s.ckpt.root.from != before {
+		t.Fatalf("no cut of the log up to %d: %+v", before, s.ckpt)
 	}
 	write(3, 3000)
-	if s.lsn != before {
-		t.Fatal("the last write went to another batch: the test shows nothing")
-	}
 	d.late = false
 	for len(d.held) > 0 {
 		op := d.held[0]
@@ -561,7 +517,7 @@ func TestCheckpointExcludesOpenBatch(t *testing.T) {
 // A checkpoint is cut while the open batch is still empty. That batch stays open, and the records that it
 // takes afterwards must be replayed.
 func TestCheckpointExcludesEmptyBatch(t *testing.T) {
-	p := newOwn(t, 1<<60, 0)
+	p := newPaged(t, 1<<60, 0)
 	p.write(1, 0, 10, 1)
 	p.checkpoint()
 	d, box := &lateWrites{Mem: p.d, late: true}, newInbox()
@@ -594,34 +550,14 @@ func TestCheckpointExcludesEmptyBatch(t *testing.T) {
 	p.holds(3, 0, 10, 3000)
 }
 
-// A checkpoint is taken early only if a few pages save replaying a lot of log.
-func TestCheckpointTakenEarlyWhenCheap(t *testing.T) {
-	for pages, early := range map[int]bool{8: true, 300: false} {
-		p := newPaged(t, 1<<60, 0)
-		before := p.checkpoint()
-		for i := range pages {
-			p.write(ids.ChunkID(1+i), 0, 1, 7)
-		}
-		p.s.ckpt.loggedBefore -= cheapCheckpointBytes
-		if p.step(3); (p.s.roots[0] != before) != early {
-			t.Errorf("%d pages for 64 MiB of log: a checkpoint is wanted: %v; the roots are %v", pages, early, p.s.roots)
-		}
-	}
-}
-
 // A slowly written store takes a checkpoint after a while, and one that is about to stop takes it
 // immediately. Neither does so for a short log.
 func TestCheckpointWhenIdleAndBeforeStop(t *testing.T) {
-	checkpointWhenIdle(t, newPaged)
-	checkpointWhenIdle(t, newOwn)
-}
-
-func checkpointWhenIdle(t *testing.T, newStore func(t *testing.T, every, index int64) *paged) {
 	for name, cause := range map[string]func(p *paged){
 		"time passes":     func(p *paged) { p.step(int(lateCheckpointAfter / time.Second)) },
 		"it is asked for": func(p *paged) { p.s.Checkpoint() },
 	} {
-		p := newStore(t, 1<<60, 0)
+		p := newPaged(t, 1<<60, 0)
 		before := p.checkpoint()
 		for i := range 300 {
 			p.write(ids.ChunkID(1+i), 0, 1, 7)

@@ -17,12 +17,12 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
-// Crash images: a workload runs once on a small store. Before every disk operation, and in the
-// middle of every batch of index pages, an image is taken of what a kill or a power loss would
-// leave (with none, half or all of the unsynced sectors). Each image is opened and read in full.
+// Crash images: a workload runs once on a small store. Before every disk operation, an image is
+// taken of what a kill or a power loss would leave (with none, half or all of the unsynced sectors).
+// Each image is opened and read in full.
 
 const (
-	imageSegs   = 14
+	imageSegs   = 16
 	imageChunks = 2
 	imageLayers = 2
 	imageFirst  = 100 // the blocks span two index pages
@@ -48,7 +48,6 @@ type camera struct {
 	quiet        bool // take no images
 	light        bool // take every third image
 	d            *hooked
-	pages        *memPages
 	cfg          Config
 	s            *Store
 	in           *inbox
@@ -66,7 +65,6 @@ type camera struct {
 	loaded       *atomic.Int64 // opens that started from a checkpoint
 	busy         bool          // an image is being checked
 	encrypts     bool
-	place        indexPlace
 }
 
 // hooked is a disk that calls a hook before each operation and tracks unsynced writes.
@@ -156,15 +154,9 @@ func newCamera(t testing.TB, name string, seed uint64, shots, loaded *atomic.Int
 	for i := range c.regs {
 		c.regs[i].since = []state{{}}
 	}
-	c.place = [...]indexPlace{inPages, onDisk, onDisk, moved}[seed/3%4]
-	c.d = &hooked{Mem: disk.NewMem(logStart*blockBytes + (imageSegs+2*min(int64(c.place), 1))*testSeg), before: c.shoot}
-	if err := Make(c.d.Mem, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: c.place == onDisk}); err != nil {
-		t.Fatal(err)
-	}
-	c.pages = newMemPages()
-	c.pages.hook = c.shoot
+	c.d = &hooked{Mem: formatSegments(t, imageSegs), before: c.shoot}
 	// So little memory forces constant merges and evictions. The checkpoint interval varies.
-	c.cfg = Config{Disk: c.d, BootID: testBoot, Pages: c.pages, IndexBytes: 1 + int64(seed/12%2)*pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10)}
+	c.cfg = Config{Disk: c.d, BootID: testBoot, IndexBytes: 1 + int64(seed/12%2)*pageBytes, CheckpointBytes: 1 + int64(seed%3)*(200<<10)}
 	s, err := Open(c.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -300,9 +292,7 @@ func (c *camera) drop(ch ids.ChunkID) {
 }
 
 func (c *camera) step() {
-	if c.now += 2 * time.Second; c.place == moved && c.now > time.Duration(c.seed%3)*2*time.Second {
-		c.s.MoveIndex()
-	}
+	c.now += 2 * time.Second
 	c.s.Step(c.now)
 	c.s.Step(c.now + time.Millisecond)
 }
@@ -403,17 +393,13 @@ func (c *camera) shoot() {
 
 // look opens one image and checks it against the permitted states.
 func (c *camera) look(way int, seed uint64) {
-	keep := [keepWays]int{0, 50, 50, 50, 50, 100, 100}[way]
 	rng := rand.New(rand.NewPCG(seed, 8))
-	d, pages := c.d.crash(seed, way), c.pages.crash(seed, keep, rng.IntN(3) == 0)
+	d := c.d.crash(seed, way)
 	boot, what := bootOf(way), wayNames[way]
-	if why := misread(d); c.encrypts && why != "" {
-		c.fail("%s: %s", what, why)
-	}
 	if rng.IntN(16) == 0 {
-		c.crashAgain(d, pages, way, seed)
+		c.crashAgain(d, way, seed)
 	}
-	s := c.open(d, pages, boot, what)
+	s := c.open(d, boot, what)
 	first := c.read(s, way == keepKill, what)
 	if r := c.ask(s, wire.Request{Kind: wire.Seal, Volume: 1, Epoch: 1000}); r.Status != status.OK || r.Flags&wire.FlagIntact != 0 && boot != testBoot && r.Version > 0 {
 		c.fail("%s: sealed with %+v", what, r)
@@ -422,34 +408,33 @@ func (c *camera) look(way int, seed uint64) {
 	if rng.IntN(4) != 0 {
 		return
 	}
-	d, pages = d.Crash(seed+1, 0), pages.crash(seed+1, 0, rng.IntN(2) == 0)
-	s = c.open(d, pages, boot, what+", and again")
+	d = d.Crash(seed+1, 0)
+	s = c.open(d, boot, what+", and again")
 	if again := c.read(s, false, what+", and again"); again != first {
 		c.fail("%s: the first read was not stable", what)
 	}
-	c.goOn(s, d, pages, boot, &first, what)
+	c.goOn(s, d, boot, &first, what)
 }
 
 // crashAgain cuts the power before each operation of an image's recovery. After a kill the image's
 // data was still in the page cache, so d is unsynced.
-func (c *camera) crashAgain(d *disk.Mem, pages *memPages, way int, seed uint64) {
+func (c *camera) crashAgain(d *disk.Mem, way int, seed uint64) {
 	h := &hooked{Mem: d.Crash(seed, 100)}
 	if way == keepKill {
 		h = &hooked{Mem: c.d.Mem.CrashKeeping(func(int64) bool { return false })}
 		h.writes = append(h.writes, c.d.rewrite(h.Mem)...)
 	}
-	pages = pages.crash(seed, 100, false)
 	cfg := c.cfg
 	n := uint64(0)
 	h.before = func() {
 		n++
 		for _, again := range []int{keepNone, keepBlocks, keepWrites, keepLast, keepAll} {
 			what := fmt.Sprintf("%s, operation %d of recovery, %s", wayNames[way], n, wayNames[again])
-			c.read(c.open(h.crash(seed+n, again), pages.crash(seed+n, 50, false), "boot-3", what), false, what)
+			c.read(c.open(h.crash(seed+n, again), "boot-3", what), false, what)
 			c.shots.Add(1)
 		}
 	}
-	cfg.Disk, cfg.Pages, cfg.BootID = h, pages, bootOf(way)
+	cfg.Disk, cfg.BootID = h, bootOf(way)
 	if _, err := Open(cfg); err != nil {
 		c.fail("%s, recovery that crashes later: %v", wayNames[way], err)
 	}
@@ -469,13 +454,10 @@ func (h *hooked) rewrite(to *disk.Mem) [][2]int64 {
 	return h.writes
 }
 
-// fromSummaries counts the images that were opened from a checkpoint on their own disk.
-var fromOwnIndex atomic.Int64
-
-func (c *camera) open(d *disk.Mem, pages *memPages, boot, what string) *Store {
+func (c *camera) open(d *disk.Mem, boot, what string) *Store {
 	cfg := c.cfg
-	cfg.Disk, cfg.Pages, cfg.BootID = d, pages, boot
-	checkpointed := hasOwnRoot(d)
+	cfg.Disk, cfg.BootID = d, boot
+	checkpointed := hasRoot(d)
 	s, err := Open(cfg)
 	if err != nil {
 		c.fail("%s: %v", what, err)
@@ -489,25 +471,22 @@ func (c *camera) open(d *disk.Mem, pages *memPages, boot, what string) *Store {
 	if len(s.roots) > 0 {
 		c.loaded.Add(1)
 	}
-	if len(s.roots) > 0 && s.roots[0].own {
-		fromOwnIndex.Add(1)
-	}
 	if why := figures(s); why != "" {
 		c.fail("%s: %s", what, why)
 	}
 	return s
 }
 
-// hasOwnRoot reports whether the log on a disk names a checkpoint in its index area.
-func hasOwnRoot(d disk.Disk) bool {
+// hasRoot reports whether the log on a disk names a checkpoint.
+func hasRoot(d disk.Disk) bool {
 	p, _, err := readSuper(d)
-	if err != nil || p.format < formatIndex {
+	if err != nil {
 		return false
 	}
 	s, c := newStore(Config{Disk: readOnly{d}}, *p), &recovery{w: newWindow(d), cut: 1<<64 - 1}
 	defer c.w.release()
 	c.uses = s.findUses(&c.w)
-	return s.survey(c) == nil && len(c.roots) > 0 && c.roots[0].own
+	return s.survey(c) == nil && len(c.roots) > 0
 }
 
 type content [regs]state
@@ -571,7 +550,7 @@ func among(may []state, e wire.Entry, data []byte) (state, bool) {
 }
 
 // goOn writes to a recovered store, with background work, and reopens it.
-func (c *camera) goOn(s *Store, d *disk.Mem, pages *memPages, boot string, want *content, what string) {
+func (c *camera) goOn(s *Store, d *disk.Mem, boot string, want *content, what string) {
 	rng := rand.New(rand.NewPCG(uint64(c.op), 5))
 	for i := range 8 {
 		b := imageFirst + ids.Block(rng.IntN(imageBlocks-4))
@@ -595,7 +574,7 @@ func (c *camera) goOn(s *Store, d *disk.Mem, pages *memPages, boot string, want 
 	if err := s.Close(); err != nil {
 		c.fail("%s: close: %v", what, err)
 	}
-	s = c.open(d, pages, boot, what+", closed")
+	s = c.open(d, boot, what+", closed")
 	old := c.regs
 	for i := range c.regs {
 		c.regs[i] = track{since: []state{want[i]}}
@@ -658,8 +637,8 @@ func TestCrashImages(t *testing.T) {
 			})
 		}
 	})
-	t.Logf("%d images of %d workloads, %d openings from a checkpoint, %d from one on their own disk", shots.Load(), len(names), loaded.Load(), fromOwnIndex.Load())
-	if shots.Load() < least || loaded.Load() < shots.Load()/10 || fromOwnIndex.Load() < shots.Load()/20 {
+	t.Logf("%d images of %d workloads, %d openings from a checkpoint", shots.Load(), len(names), loaded.Load())
+	if shots.Load() < least || loaded.Load() < shots.Load()/10 {
 		t.Fatalf("that are less than %d, or hardly any from a checkpoint", least)
 	}
 }

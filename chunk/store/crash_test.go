@@ -200,6 +200,7 @@ func TestRecoveryWithFreedSegmentNotYetMarked(t *testing.T) {
 		mustOK(t, ask(s, put(1, 0, 150, ids.MakeVersion(1, 1), 1)))
 		mustOK(t, ask(s, put(1, 0, 150, ids.MakeVersion(1, 2), 1000))) // nothing is marked durable yet
 		mustOK(t, ask(s, put(1, 0, 1, ids.MakeVersion(1, 3), 5000)))
+		postponeCheckpoint(s)
 		d.CutAt(d.Ops() + cut)
 		s.Step(0)
 		m := model{}

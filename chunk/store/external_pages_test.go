@@ -2,12 +2,10 @@ package store
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"hash/fnv"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -288,52 +286,6 @@ func wantEntriesWithin(t *testing.T, p *page, blocks uint64) {
 	for i := range uint32(pageBlocks) {
 		if e := p.at(i); e.loc >= blocks || e.loc > 0 && e.loc < logStart || e.kind > kindPoison {
 			t.Fatalf("entry %d: %+v", i, e)
-		}
-	}
-}
-
-// A page that was saved after the checkpoint may reflect a write that the log has lost.
-func TestOpenIgnoresPagesNewerThanItsCheckpoint(t *testing.T) {
-	p := newPaged(t, 1<<60, 0)
-	p.write(1, 0, 2, 10)
-	p.checkpoint()
-	log := p.d.Crash(1, 100)
-	p.write(1, 0, 1, 666)
-	p.write(3, 0, 1, 666)
-	p.evictAll()
-	p.d, p.index = log, 1
-	for range 3 { // the second time from a checkpoint that is newer than the lost write
-		p.reopen("boot-1")
-		p.holds(1, 0, 2, 10)
-		p.checkpoint()
-	}
-	if p.reopen("boot-2"); p.pages.wipes != 0 || len(p.s.roots) < 2 || p.s.chunkOf(1, 3, 0) != nil {
-		t.Fatalf("the lost write has left a page behind: the checkpoints are %v", p.s.roots)
-	}
-}
-
-// The fixture has the summaries that 42b81ef5 adds to a checkpoint of format3.gz. That release would take
-// them for current after a rollback, so they are deleted before any page is saved.
-func TestSummariesFixture(t *testing.T) {
-	p := &paged{t: t, d: unpack(t, "testdata/format3.gz"), pages: newMemPages(), every: 1 << 60}
-	p.open("boot-1")
-	r := p.checkpoint()
-	var summaries []SavedPage
-	if b, err := os.ReadFile("testdata/summaries1.json"); err != nil || json.Unmarshal(b, &summaries) != nil || len(summaries) == 0 {
-		t.Fatal("the fixture is unreadable: ", err)
-	}
-	for _, s := range summaries {
-		p.pages.put(string(s.Key), pageVersion{r.at, s.Page})
-	}
-	_, m := archived(formatTags)
-	if p.reopen("boot-1"); p.pages.wipes != 0 {
-		t.Error("the checkpoint was not used")
-	}
-	verify(t, p.s, m, 2, "opened with summaries")
-	p.step(1)
-	for _, s := range summaries {
-		if _, err := p.pages.Get(s.Key, Newest); err == nil || !strings.HasPrefix(p.pages.first, summaryPrefix) {
-			t.Errorf("the summary %x is left, or the batch begins with %x", s.Key, p.pages.first)
 		}
 	}
 }

@@ -14,18 +14,22 @@ import (
 func TestFillBySize(t *testing.T) {
 	for _, c := range []struct {
 		size          int64
-		large         bool
+		segment       int64
 		usual, raised uint64
 	}{
-		{32 << 30, true, 681, 681}, {64 << 30, true, 686, 718}, {512 << 30, true, 689, 779}, {4 << 40, true, 689, 762},
-		{8 << 40, true, 690, 779}, {32 << 40, true, 690, 772}, {16 << 40, false, 690, 704},
+		{32 << 30, 0, 681, 681}, {64 << 30, 0, 686, 718}, {512 << 30, 0, 689, 779}, {4 << 40, 0, 689, 762},
+		{8 << 40, 0, 690, 779}, {32 << 40, 0, 690, 772}, {16 << 40, smallSegmentBytes, 690, 704},
 	} {
-		p, err := (&Format{ID: testID, Incarnation: 1, Large: c.large, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
+		p, err := (&Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: true, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
 		if err != nil {
 			t.Fatal(err)
 		}
 		s := newStore(Config{}, *p)
-		for percent, want := range map[int]uint64{0: c.usual, DefaultFillPercent: c.usual, MaxFillPercent: c.raised, 100: c.raised} {
+		byDefault := c.usual
+		if c.size >= fullerFromBytes {
+			byDefault = c.raised
+		}
+		for percent, want := range map[int]uint64{0: byDefault, DefaultFillPercent: c.usual, MaxFillPercent: c.raised, 100: c.raised} {
 			s.SetFill(Fill{Percent: percent})
 			if u := s.Usage(); u.UsableBytes*1000/u.RawBytes != want || u.RoomBytes != u.UsableBytes {
 				t.Errorf("%+v at %d %%: %d", c, percent, u.UsableBytes*1000/u.RawBytes)

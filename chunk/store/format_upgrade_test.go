@@ -65,7 +65,7 @@ const sealedVal = encrypted + 500
 
 // A store keeps the old format until it accepts its first encrypted block.
 func TestFormatUpgradeOnFirstTag(t *testing.T) {
-	d := formatMem(t)
+	d := formatOld(t, 40)
 	s := open(t, d, testBoot)
 	mustOK(t, ask(s, put(1, 0, 5, 1, 1)))
 	if got := formats(t, d); got != [2]uint32{formatPlain, formatPlain} {
@@ -97,7 +97,7 @@ func TestCrashDuringFormatUpgrade(t *testing.T) {
 	between := 0
 	for damaged := range int64(3) {
 		for cut := 1; ; cut++ {
-			d := formatMem(t)
+			d := formatOld(t, 40)
 			s := open(t, d, testBoot)
 			mustOK(t, ask(s, put(1, 0, 5, 1, 1)))
 			mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
@@ -145,7 +145,7 @@ func TestCrashDuringFormatUpgrade(t *testing.T) {
 // A failed superblock write stops the store, and no request waits forever.
 func TestFormatUpgradeFailureStopsStore(t *testing.T) {
 	for n := 1; n <= 6; n++ {
-		d := formatMem(t)
+		d := formatOld(t, 40)
 		s := open(t, d, testBoot)
 		d.FailAt(d.Ops() + n)
 		r := ask(s, put(1, 0, 1, 1, sealedVal))
@@ -161,21 +161,22 @@ func TestFormatUpgradeFailureStopsStore(t *testing.T) {
 	}
 }
 
-// lateSuper holds superblock writes until they are released.
-type lateSuper struct {
+// lateWritesBelow holds the writes before an offset until they are released.
+type lateWritesBelow struct {
 	disk.Disk
+	end  int64
 	held []*disk.Op
 }
 
-func (d *lateSuper) Submit(op *disk.Op) {
-	if op.Kind == disk.Write && op.Off < 2*blockBytes {
+func (d *lateWritesBelow) Submit(op *disk.Op) {
+	if op.Kind == disk.Write && op.Off < d.end {
 		d.held = append(d.held, op)
 		return
 	}
 	d.Disk.Submit(op)
 }
 
-func (d *lateSuper) release() {
+func (d *lateWritesBelow) release() {
 	ops := d.held
 	d.held = nil
 	for _, op := range ops {
@@ -186,7 +187,7 @@ func (d *lateSuper) release() {
 // While the superblocks are being written, unencrypted requests continue, encrypted ones wait in
 // order, and a scrub leaves the superblocks alone.
 func TestFormatUpgradeDelaysOnlyEncryptedWrites(t *testing.T) {
-	late := &lateSuper{Disk: formatMem(t)}
+	late := &lateWritesBelow{Disk: formatOld(t, 40), end: 2 * blockBytes}
 	s := open(t, late, testBoot)
 	in := newInbox()
 	first, second := put(1, 0, 1, 1, sealedVal), put(1, 0, 1, 2, sealedVal+1)

@@ -226,16 +226,22 @@ func TestWaitingWriteAllocatesBoundedSpace(t *testing.T) {
 		t.Fatal(err)
 	}
 	thin := newThin(t, m, segments)
-	late := &lateSuper{Disk: thin}
+	late := &lateWritesBelow{Disk: thin}
 	s := open(t, late, testBoot)
 	s.Step(0)
-	before, in := len(thin.has), newInbox()
-	q := put(1, 0, 1, 1, sealedVal) // waits for the format upgrade
-	s.Submit([]*wire.Request{&q}, in)
+	before, in := 0, newInbox()
+	late.end = m.Size()
+	for b := ids.Block(0); len(s.waiting) == 0; b += 32 { // until one waits for the disk
+		before = len(thin.has)
+		q := put(1, b, 32, 1, 1)
+		s.Submit([]*wire.Request{&q}, in)
+	}
 	if more := len(thin.has) - before; len(in.got) > 0 || more*testSeg > maxWaiting {
 		t.Errorf("%d more segments are allocated, and %d requests were answered", more, len(in.got))
 	}
-	late.release()
-	late.release()
+	late.end = 0
+	if late.release(); len(s.waiting) > 0 {
+		t.Error("the write still waits")
+	}
 	mustOK(t, in.got[0])
 }

@@ -202,6 +202,7 @@ func FuzzRequests(f *testing.F) {
 		if n := s.Usage().Note; n != "" {
 			t.Fatal(n)
 		}
+		s.Step(0) // it removes the chunks that were dropped after the checkpoint
 		if after := contents(t, s); after != before {
 			t.Fatalf("held\n%s\nand after it was opened again\n%s", before, after)
 		}

@@ -31,7 +31,7 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 	}
 	p := &super{format: formatPlain, ID: f.ID, Incarnation: f.Incarnation, Cluster: f.Cluster}
 	space, seg := d.Size()-logStart*blockBytes, f.SegmentBytes
-	if f.OwnIndex && d.Size() >= fullerFromBytes {
+	if !f.ExternalIndex && d.Size() >= fullerFromBytes {
 		p.fill = MaxFillPercent
 	}
 	switch {
@@ -50,9 +50,9 @@ func (f *Format) super(d disk.Disk) (*super, error) {
 			d.Size(), seg, minSegments, minSegBlocks*blockBytes>>10)
 	}
 	p.segBlocks, p.segments = uint32(seg/blockBytes), uint32(space/seg)
-	if f.OwnIndex && f.Eras {
+	if f.Eras {
 		p.format = formatEras
-	} else if f.OwnIndex {
+	} else if !f.ExternalIndex {
 		p.format = formatIndex
 	}
 	return p, nil

@@ -68,24 +68,20 @@ func continueAt(t *testing.T, s *Store, off int64) *segment {
 	return g
 }
 
-func TestFormatBySize(t *testing.T) {
-	for size, want := range map[int64]uint32{16 << 40: formatPlain, 17 << 40: formatLarge} {
-		if p, err := (&Format{ID: testID, Incarnation: 1, Large: true}).super(newHugeDisk(size)); err != nil || p.format != want {
-			t.Errorf("%d bytes at the default fill level: %+v, %v", size, p, err)
-		}
-	}
+func TestSegmentsBySize(t *testing.T) {
+	const small, large = smallSegmentBytes, largeSegmentBytes
 	for _, c := range []struct {
 		size, segment int64
-		large         bool
-		want          uint32 // 0 if refused
+		percent       int
+		want          int64 // 0 if refused
 	}{
-		{4 << 40, 0, true, formatPlain}, {5 << 40, 0, true, formatLarge}, {64 << 40, 0, true, formatLarge}, {65 << 40, 0, true, 0},
-		{16 << 40, 0, false, formatPlain}, {17 << 40, 0, false, 0},
-		{16 << 40, 64 << 20, true, formatPlain}, {17 << 40, 64 << 20, true, formatLarge},
+		{16 << 40, 0, DefaultFillPercent, small}, {17 << 40, 0, DefaultFillPercent, large},
+		{4 << 40, 0, 0, small}, {5 << 40, 0, 0, large}, {64 << 40, 0, 0, large}, {65 << 40, 0, 0, 0},
+		{16 << 40, small, MaxFillPercent, small}, {17 << 40, small, MaxFillPercent, large},
 	} {
-		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: c.large, Fill: Fill{Percent: MaxFillPercent}}
+		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: true, Fill: Fill{Percent: c.percent}}
 		d := newHugeDisk(c.size)
-		if p, err := f.super(d); c.want == 0 && status.Of(err) != status.TooBig || c.want > 0 && (err != nil || p.format != c.want || p.fits(d) != nil) {
+		if p, err := f.super(d); c.want == 0 && status.Of(err) != status.TooBig || c.want > 0 && (err != nil || offset(p.segBlocks) != c.want || p.fits(d) != nil) {
 			t.Errorf("%+v: %+v, %v", c, p, err)
 		}
 	}
@@ -95,9 +91,9 @@ func TestFormatBySize(t *testing.T) {
 // compaction, and recovery with and without a checkpoint.
 func TestStoreBeyond16TiB(t *testing.T) {
 	for _, size := range []int64{32 << 40, MaxBytes} {
-		d, pages, want := makeLarge(t, size), newMemPages(), model{}
+		d, want := makeLarge(t, size), model{}
 		openPaged := func() *Store {
-			s, err := Open(Config{Disk: d, BootID: testBoot, Pages: pages, IndexBytes: pageBytes, CheckpointBytes: 1 << 20})
+			s, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: pageBytes, CheckpointBytes: 1 << 20})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -138,6 +134,8 @@ func TestStoreBeyond16TiB(t *testing.T) {
 			t.Errorf("the checkpoint was not used: %+v", u)
 		}
 		verify(t, s, want, 0, "from the checkpoint")
+		at := s.roots[0].manifest.off
+		d.Blocks[at/blockBytes*blockBytes][at%blockBytes] ^= 1
 		s = open(t, d, "boot-2")
 		verify(t, s, want, 0, "from the log")
 		d.Blocks[offset(s.find(2, 80))][9] ^= 1
@@ -147,10 +145,10 @@ func TestStoreBeyond16TiB(t *testing.T) {
 	}
 }
 
-func TestOnlyFormat5GrowsBeyond16TiB(t *testing.T) {
+func TestOnlyLargeStoreGrowsBeyond16TiB(t *testing.T) {
 	old := makeLarge(t, 1<<40)
 	if err := Growable(old, 17<<40); status.Of(err) != status.TooBig {
-		t.Errorf("format 2: %v", err)
+		t.Errorf("with small segments: %v", err)
 	}
 	d := makeLarge(t, 15<<40)
 	s := open(t, d, testBoot)

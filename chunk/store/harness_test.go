@@ -96,34 +96,17 @@ func mustOK(t testing.TB, r *wire.Reply) *wire.Reply {
 
 func formatMem(t testing.TB) *disk.Mem {
 	t.Helper()
-	d := disk.NewMem(testSize)
+	return formatSegments(t, 40)
+}
+
+func formatSegments(t testing.TB, segments int64) *disk.Mem {
+	t.Helper()
+	d := disk.NewMem(logStart*blockBytes + segments*testSeg)
 	if err := Make(d, Format{ID: testID, Incarnation: 1, Cluster: "c", SegmentBytes: testSeg}); err != nil {
 		t.Fatal(err)
 	}
 	return d
 }
-
-// formatOwn is formatMem for a store that has its index on its own disk.
-func formatOwn(t testing.TB, segments int64) *disk.Mem {
-	t.Helper()
-	d := disk.NewMem(logStart*blockBytes + segments*testSeg)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, Cluster: "c", SegmentBytes: testSeg, OwnIndex: true}); err != nil {
-		t.Fatal(err)
-	}
-	return d
-}
-
-// indexPlace says where a test's store keeps its index.
-type indexPlace int
-
-const (
-	inPages indexPlace = iota
-	onDisk
-	moved // from Pages to the disk, during the test
-	indexPlaces
-)
-
-func (p indexPlace) String() string { return [...]string{"in Pages", "on the disk", "moved"}[p] }
 
 func open(t testing.TB, d disk.Disk, boot string) *Store {
 	t.Helper()
@@ -133,6 +116,9 @@ func open(t testing.TB, d disk.Disk, boot string) *Store {
 	}
 	return s
 }
+
+// postponeCheckpoint keeps a store that has no checkpoint from taking one at its first Step.
+func postponeCheckpoint(s *Store) { s.ckpt.loggedBefore = s.logged }
 
 // blockOf returns the data a test writes for a value.
 func blockOf(v uint64) []byte {

@@ -13,7 +13,7 @@ import (
 
 func formatOld(t *testing.T, segments int64) *disk.Mem {
 	d := disk.NewMem(offset(logStart) + segments*testSeg)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, ExternalIndex: true}); err != nil {
 		t.Fatal(err)
 	}
 	return d

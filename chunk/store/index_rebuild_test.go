@@ -11,7 +11,7 @@ import (
 
 // newIndexed returns a store with a checkpoint, whose index is many times its memory.
 func newIndexed(t *testing.T) *sparseStore {
-	x := newSparse(t, formatOwn(t, 60), 4, Config{IndexBytes: 8 << 10})
+	x := newSparse(t, formatSegments(t, 60), 4, Config{IndexBytes: 8 << 10})
 	x.tagged = encrypted
 	x.add(200)
 	x.overwrite(100, 20)
@@ -71,7 +71,7 @@ func TestDamagedIndexIsRebuilt(t *testing.T) {
 // An Open that has to free segments does background work, which may find the damage. The caller learns of it as
 // at any later time.
 func TestDamageFoundWhileOpenFreesSegments(t *testing.T) {
-	x := newSparse(t, formatOwn(t, 16), 4, Config{})
+	x := newSparse(t, formatSegments(t, 16), 4, Config{})
 	x.add(10)
 	mustOK(t, x.ask(put(9, 0, 1, 1, 1)))
 	x.evictAll()
@@ -126,7 +126,7 @@ func TestPowerCutDuringRebuild(t *testing.T) {
 // The file system has no space beyond what the store already has.
 func TestRebuildOnFullFileSystem(t *testing.T) {
 	for _, memory := range []int64{4 << 10, 64 << 10} {
-		m := formatOwn(t, 60)
+		m := formatSegments(t, 60)
 		x := newSparse(t, m, 8, Config{Disk: newThin(t, m, 24), IndexBytes: memory})
 		x.tagged = encrypted
 		x.fillUp()

@@ -208,7 +208,7 @@ func (x *sparseStore) watch() *indexIO {
 
 // A miss reads the blocks of its page, not those of its region.
 func TestMissIsOneSmallDirectRead(t *testing.T) {
-	x := newSparse(t, formatOwn(t, 80), 40, Config{})
+	x := newSparse(t, formatSegments(t, 80), 40, Config{})
 	x.tagged = encrypted
 	x.add(regionPages)
 	x.evictAll()
@@ -228,7 +228,7 @@ func TestMissIsOneSmallDirectRead(t *testing.T) {
 
 // Compaction meets records that are dead in the stored pages, records that a delta has replaced, and live ones.
 func TestCompactionFetchesNoPage(t *testing.T) {
-	x := newSparse(t, formatOwn(t, 200), 4, Config{})
+	x := newSparse(t, formatSegments(t, 200), 4, Config{})
 	x.add(256)
 	for i := 0; i < len(x.want); i += 16 {
 		for j := 2; j < 16; j++ {
@@ -255,7 +255,7 @@ func TestCompactionFetchesNoPage(t *testing.T) {
 func TestIndexMemoryStaysWithinItsSetting(t *testing.T) {
 	const limit = 32 << 10
 	for _, tagged := range []uint64{0, encrypted} {
-		x := newSparse(t, formatOwn(t, 200), 8, Config{IndexBytes: limit})
+		x := newSparse(t, formatSegments(t, 200), 8, Config{IndexBytes: limit})
 		x.tagged = tagged
 		for i := range 1500 {
 			if i < 500 {
@@ -286,21 +286,20 @@ func TestIndexMemoryStaysWithinItsSetting(t *testing.T) {
 // A trim takes few bytes of the log, but one delta for each block, and the replay merges none.
 func TestReplayOfTrimsStaysWithinMemory(t *testing.T) {
 	const limit = 4 << 20
-	inBothPlaces(t, 0, limit, func(t *testing.T, p *paged) {
-		p.checkpoint()
-		p.s.cfg.CheckpointBytes = 0
-		for c := range ids.ChunkID(4096 / chunkPages) {
-			var qs []*wire.Request
-			for n := range ids.Block(chunkPages) {
-				qs = append(qs, &wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Block: n * pageBlocks, Count: pageBlocks - 1, Version: 1})
-			}
-			p.s.Submit(qs, newInbox())
-			p.step(1)
+	p := newPaged(t, 0, limit)
+	p.checkpoint()
+	p.s.cfg.CheckpointBytes = 0
+	for c := range ids.ChunkID(4096 / chunkPages) {
+		var qs []*wire.Request
+		for n := range ids.Block(chunkPages) {
+			qs = append(qs, &wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Block: n * pageBlocks, Count: pageBlocks - 1, Version: 1})
 		}
-		if p.reopen(testBoot); p.s.idx.existing != 4096 || p.s.idx.deltaMemory > limit {
-			t.Errorf("the deltas of %d pages take %d bytes", p.s.idx.existing, p.s.idx.deltaMemory)
-		}
-	})
+		p.s.Submit(qs, newInbox())
+		p.step(1)
+	}
+	if p.reopen(testBoot); p.s.idx.existing != 4096 || p.s.idx.deltaMemory > limit {
+		t.Errorf("the deltas of %d pages take %d bytes", p.s.idx.existing, p.s.idx.deltaMemory)
+	}
 }
 
 // The index of a full store gets little memory, so it is merged all the time.
@@ -322,7 +321,7 @@ func TestFullStoreKeepsTakingOverwrites(t *testing.T) {
 		"few ticks, tags": {40, MaxFillPercent, encrypted, 1 << 30},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := newSparse(t, formatOwn(t, c.segments), 8, Config{IndexBytes: 4 << 10})
+			x := newSparse(t, formatSegments(t, c.segments), 8, Config{IndexBytes: 4 << 10})
 			x.tagged, x.fill = c.tagged, Fill{Percent: c.percent, ReserveBytes: blockBytes}
 			x.s.SetFill(x.fill)
 			x.fillUp()
@@ -350,7 +349,7 @@ func TestFullStoreKeepsTakingOverwrites(t *testing.T) {
 func TestMergesLeaveRoomForACheckpoint(t *testing.T) {
 	for _, segment := range []int64{testSeg, 1 << 20} {
 		d := disk.NewMem(offset(logStart) + 14*segment)
-		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: segment, OwnIndex: true}); err != nil {
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: segment}); err != nil {
 			t.Fatal(err)
 		}
 		x := newSparse(t, d, 32, Config{IndexBytes: 100})
@@ -371,7 +370,7 @@ func TestMergesLeaveRoomForACheckpoint(t *testing.T) {
 
 // An idle store stops writing.
 func TestIndexComesToRest(t *testing.T) {
-	x := newSparse(t, formatOwn(t, 80), 8, Config{IndexBytes: 4 << 10})
+	x := newSparse(t, formatSegments(t, 80), 8, Config{IndexBytes: 4 << 10})
 	x.tagged = encrypted
 	x.add(200)
 	x.overwrite(400, 1<<30)
@@ -395,7 +394,7 @@ func (d *growable) Size() int64 { return d.size }
 func TestIndexInAGrowingStore(t *testing.T) {
 	for _, online := range []bool{false, true} {
 		d := &growable{disk.NewMem(offset(logStart) + 48*testSeg), offset(logStart) + 16*testSeg}
-		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: true}); err != nil {
+		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 			t.Fatal(err)
 		}
 		x := newSparse(t, d.Mem, 8, Config{Disk: d, IndexBytes: 4 << 10})

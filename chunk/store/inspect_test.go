@@ -22,7 +22,7 @@ func wholeDisk(t *testing.T, d disk.Disk) []byte {
 // An intact store is reported as intact, and its disk is not written. A flipped bit in anything
 // live is reported as damage, or appears as an older state with the tail cut off.
 func TestInspect(t *testing.T) {
-	d, _, p := everyKind(t)
+	d, p := everyKind(t)
 	before := wholeDisk(t, d)
 	r, err := Inspect(d, nil)
 	if err != nil || len(r.Damage) > 0 {

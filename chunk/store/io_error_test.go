@@ -22,8 +22,7 @@ import (
 )
 
 // ioSites lists the places in this package that do fallible I/O: where an operation gets its Done,
-// where a call waits for the disk, and where Pages is called. It parses the source, so that new
-// places are not missed.
+// and where a call waits for the disk. It parses the source, so that new places are not missed.
 func ioSites(t *testing.T) []string {
 	t.Helper()
 	names, err := filepath.Glob("*.go")
@@ -79,7 +78,7 @@ func doneSite(fn *ast.FuncDecl, v ast.Expr) string {
 	return fn.Name.Name
 }
 
-// callSite names a call that waits for the disk, or a call to Pages.
+// callSite names a call that waits for the disk.
 func callSite(fset *token.FileSet, call *ast.CallExpr) string {
 	sel, ok := call.Fun.(*ast.SelectorExpr)
 	if !ok {
@@ -87,15 +86,8 @@ func callSite(fset *token.FileSet, call *ast.CallExpr) string {
 	}
 	p := fset.Position(call.Pos())
 	at := fmt.Sprintf("%s:%d", filepath.Base(p.Filename), p.Line)
-	switch x := sel.X.(type) {
-	case *ast.Ident:
-		if x.Name == "disk" && slices.Contains([]string{"ReadAt", "WriteAt", "SyncAll", "AllocateAt"}, sel.Sel.Name) {
-			return at
-		}
-	case *ast.SelectorExpr:
-		if strings.EqualFold(x.Sel.Name, "pages") && sel.Sel.Name != "Keep" && sel.Sel.Name != "Distrust" {
-			return at
-		}
+	if x, ok := sel.X.(*ast.Ident); ok && x.Name == "disk" && slices.Contains([]string{"ReadAt", "WriteAt", "SyncAll", "AllocateAt"}, sel.Sel.Name) {
+		return at
 	}
 	return ""
 }
@@ -104,11 +96,9 @@ var closure = regexp.MustCompile(`(\.func\d+|-fm)+(\.\d+)*$`)
 
 // siteOf names the place where an operation was created, as ioSites does.
 func siteOf(op *disk.Op) string {
-	if op != nil {
-		name := closure.ReplaceAllString(runtime.FuncForPC(reflect.ValueOf(op.Done).Pointer()).Name(), "")
-		if i := strings.LastIndex(name, "chunk/store."); i >= 0 {
-			return name[strings.LastIndex(name, ".")+1:]
-		}
+	name := closure.ReplaceAllString(runtime.FuncForPC(reflect.ValueOf(op.Done).Pointer()).Name(), "")
+	if strings.Contains(name, "chunk/store.") {
+		return name[strings.LastIndex(name, ".")+1:]
 	}
 	pcs := make([]uintptr, 30)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs)])
@@ -123,21 +113,19 @@ func siteOf(op *disk.Op) string {
 	}
 }
 
-// tracer is a disk with Pages that records where its calls come from, and fails one of them.
+// tracer is a disk that records where its calls come from, and fails one of them.
 type tracer struct {
 	*disk.Mem
-	pages   *memPages
-	n       int      // calls so far
-	sites   []string // one per call
-	fail    int      // number of the call to fail; 0 for none
-	failed  string   // the failed call's site
-	kind    disk.Kind
-	off     int64    // offset of a failed read, which keeps failing
-	also    []string // the sites of those repeated failures
-	ofPages bool     // the failed call was to Pages
-	after   int      // writes and syncs submitted since
-	hidden  bool     // ReadNow is disabled
-	grown   bool     // the disk has its full size
+	n      int      // calls so far
+	sites  []string // one per call
+	fail   int      // number of the call to fail; 0 for none
+	failed string   // the failed call's site
+	kind   disk.Kind
+	off    int64    // offset of a failed read, which keeps failing
+	also   []string // the sites of those repeated failures
+	after  int      // writes and syncs submitted since
+	hidden bool     // ReadNow is disabled
+	grown  bool     // the disk has its full size
 }
 
 func (d *tracer) Size() int64 {
@@ -152,7 +140,7 @@ func (d *tracer) count(op *disk.Op) bool {
 	if d.fail == 0 {
 		d.sites = append(d.sites, siteOf(op))
 	}
-	if d.failed != "" && op != nil && (op.Kind == disk.Write || op.Kind == disk.Sync) {
+	if d.failed != "" && (op.Kind == disk.Write || op.Kind == disk.Sync) {
 		d.after++
 	}
 	if d.n != d.fail {
@@ -177,70 +165,22 @@ func (d *tracer) Submit(op *disk.Op) {
 
 func (d *tracer) ReadNow(b []byte, off int64) bool { return !d.hidden && d.Mem.ReadNow(b, off) }
 
-// tracedPages are the tracer's pages.
-type tracedPages struct{ d *tracer }
-
-func (p tracedPages) call() error {
-	if p.d.count(nil) {
-		p.d.ofPages = true
-		return syscall.EIO
-	}
-	return nil
-}
-
-func (p tracedPages) Save(at uint64, batch []SavedPage, done func(error)) {
-	if err := p.call(); err != nil {
-		done(err)
-		return
-	}
-	p.d.pages.Save(at, batch, done)
-}
-
-func (p tracedPages) Get(key []byte, at uint64) ([]byte, error) {
-	if err := p.call(); err != nil {
-		return nil, err
-	}
-	return p.d.pages.Get(key, at)
-}
-
-func (p tracedPages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
-	done(p.Get(key, at))
-}
-
-func (p tracedPages) Load(at uint64, prefix string, f func(p SavedPage, newer bool) error) (uint64, error) {
-	if err := p.call(); err != nil {
-		return 0, err
-	}
-	return p.d.pages.Load(at, prefix, f)
-}
-
-func (p tracedPages) Distrust() { p.d.pages.Distrust() }
-
-func (p tracedPages) Keep(at uint64) { p.d.pages.Keep(at) }
-
-func (p tracedPages) Wipe() error {
-	if err := p.call(); err != nil {
-		return err
-	}
-	return p.d.pages.Wipe()
-}
-
 // wholeLife formats a store on d, opens it, sends requests, kills it, reopens it, sends more and
 // closes it. It returns the possible states of the disk, and the error of any step that is not a
 // request.
 func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model, err error) {
 	p = newPlayer(t, seed, nil)
 	models = []model{{}}
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg, OwnIndex: seed == 2}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 		return p, models, err
 	}
 	for opening := range 2 {
-		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 1000, CheckpointBytes: 1<<20 + int64(min(seed, 1))<<(40*(1-opening)), Run: uint64(opening) + 1})
+		s, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: 1000, CheckpointBytes: 1<<20 + int64(min(seed, 1))<<(40*(1-opening)), Run: uint64(opening) + 1})
 		if err != nil {
 			return p, models, err
 		}
 		if seed == 0 && opening == 1 {
-			s.MoveIndex()
+			s.ExcludeOldReleases()
 		}
 		if p.s = s; opening > 0 && d.failed != "" {
 			return p, models, nil
@@ -295,14 +235,14 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 // failedLabelCalls fails the read of a label, and the read and write of a cluster ID. It returns
 // their sites.
 func failedLabelCalls(t *testing.T) []string {
-	d := &tracer{Mem: formatMem(t), pages: newMemPages(), fail: 1}
+	d := &tracer{Mem: formatMem(t), fail: 1}
 	d.Flip(blockBytes, 1) // the other superblock
 	if _, err := ReadLabel(d); status.Of(err) != status.IO {
 		t.Fatalf("a label that cannot be read: %v", err)
 	}
 	sites := []string{d.failed}
 	for call, want := range []status.Kind{status.OK, status.IO} { // an unreadable ID is rewritten
-		d := &tracer{Mem: formatMem(t), pages: newMemPages()}
+		d := &tracer{Mem: formatMem(t)}
 		s := open(t, d, testBoot)
 		d.fail = d.n + 1 + call
 		if err := s.SetClusterUUID("uuid"); status.Of(err) != want {
@@ -317,7 +257,7 @@ func failedLabelCalls(t *testing.T) []string {
 // the store has its data, and the growth can be repeated.
 func failedGrowthCalls(t *testing.T) (sites []string) {
 	for call := 1; ; call++ {
-		d := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), pages: newMemPages()}
+		d := &tracer{Mem: disk.NewMem(testSize + 2*testSeg)}
 		if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 			t.Fatal(err)
 		}
@@ -350,48 +290,14 @@ func (p *player) writeWithoutSteps(n int) {
 	}
 }
 
-// failedReplayCalls fails the calls of Pages by a replay of the whole log that has to save pages and get them
-// again. It returns their sites. Open fails, or the store has all data.
-func failedReplayCalls(t *testing.T) (sites []string) {
-	m := formatMem(t)
-	p := newPlayer(t, 1, open(t, m, testBoot))
-	for c := range ids.ChunkID(2 * saveBatch) { // twice as many pages as wait to be saved
-		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10 + c, Count: 1, Version: 1}))
-	}
-	mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 10, Count: 2, Version: 2}))
-	p.writeWithoutSteps(12)
-	replay := func(call int) (*tracer, *Store, error) {
-		d := &tracer{Mem: m.Crash(1, 100), pages: newMemPages(), fail: call}
-		s, err := Open(Config{Disk: d, BootID: testBoot, Pages: tracedPages{d}, IndexBytes: 1})
-		return d, s, err
-	}
-	plan, _, err := replay(0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, call := range chosen(plan.sites) {
-		if !strings.HasPrefix(plan.sites[call-1], "external_index.go") {
-			continue
-		}
-		d, s, err := replay(call)
-		if err == nil {
-			verify(t, s, p.m, p.epoch, "after "+d.failed+" failed")
-		} else if status.Of(err) != status.IO {
-			t.Fatalf("%s failed, and the replay ends with %v", d.failed, err)
-		}
-		sites = append(sites, d.failed)
-	}
-	return sites
-}
-
 // failedRebuildCalls fails calls of an Open that rebuilds the index in several runs, and returns their
 // sites. The next Open finds all data.
 func failedRebuildCalls(t *testing.T) (sites []string) {
-	m := formatOwn(t, 40)
+	m := formatMem(t)
 	p := newPlayer(t, 1, open(t, m, testBoot))
 	p.writeWithoutSteps(12)
 	rebuild := func(call int) (*tracer, error) {
-		d := &tracer{Mem: m.Crash(1, 100), pages: newMemPages(), fail: call}
+		d := &tracer{Mem: m.Crash(1, 100), fail: call}
 		_, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: 200})
 		return d, err
 	}
@@ -418,12 +324,12 @@ func failedRebuildCalls(t *testing.T) (sites []string) {
 func TestEveryIOFailureIsHandled(t *testing.T) {
 	failed := map[string]int{}
 	for seed := range uint64(3) {
-		plan := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), pages: newMemPages()}
+		plan := &tracer{Mem: disk.NewMem(testSize + 2*testSeg)}
 		if _, _, err := wholeLife(t, plan, seed); err != nil {
 			t.Fatal(err)
 		}
 		for _, n := range chosen(plan.sites) {
-			d := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), pages: newMemPages(), fail: n}
+			d := &tracer{Mem: disk.NewMem(testSize + 2*testSeg), fail: n}
 			p, models, err := wholeLife(t, d, seed)
 			if d.failed == "" {
 				t.Fatalf("seed %d: call %d of %d was not made again", seed, n, plan.n)
@@ -436,14 +342,14 @@ func TestEveryIOFailureIsHandled(t *testing.T) {
 		}
 	}
 	for n := 1; n < 4; n++ { // Inspect reports what it could not read
-		d := &tracer{Mem: formatMem(t), pages: newMemPages(), fail: n}
+		d := &tracer{Mem: formatMem(t), fail: n}
 		if rep, err := Inspect(d, nil); err == nil && len(rep.Damage) == 0 {
 			t.Fatalf("call %d of an inspection (%s) failed and nobody was told", n, d.failed)
 		}
 		failed[d.failed]++
 	}
 	failed[failedPeek(t)]++
-	for _, site := range slices.Concat(failedLabelCalls(t), failedGrowthCalls(t), failedReplayCalls(t), failedRebuildCalls(t)) {
+	for _, site := range slices.Concat(failedLabelCalls(t), failedGrowthCalls(t), failedRebuildCalls(t)) {
 		failed[site]++
 	}
 	all := ioSites(t)
@@ -482,7 +388,7 @@ func chosen(sites []string) []int {
 func afterFailure(t *testing.T, d *tracer, p *player, models []model, err error) {
 	t.Helper()
 	what := fmt.Sprintf("seed %d, call %d (%s) failed", p.seed, d.fail, d.failed)
-	stops := !d.ofPages && d.kind != disk.Read
+	stops := d.kind != disk.Read
 	onTheWay := 0
 	if d.kind == disk.Allocate || d.kind == disk.Discard || d.failed == "rewroteSuper" || d.failed == "wroteArea" {
 		onTheWay = 1 // submitted together with other operations
@@ -533,11 +439,11 @@ func failedPeek(t *testing.T) string {
 		t.Fatal(err)
 	}
 	reads := []*wire.Request{{Volume: 1, Chunk: 9, Count: 1, Into: make([]byte, blockBytes)}}
-	plan := &tracer{Mem: m, pages: newMemPages()}
+	plan := &tracer{Mem: m}
 	if err := Peek(plan, reads); err != nil || string(reads[0].Into) != string(blockOf(7)) {
 		t.Fatalf("a block that was written is not found: %v", err)
 	}
-	d := &tracer{Mem: m, pages: newMemPages(), fail: plan.n}
+	d := &tracer{Mem: m, fail: plan.n}
 	if Peek(d, reads) == nil {
 		t.Fatalf("a read (%s) failed and nobody was told", d.failed)
 	}

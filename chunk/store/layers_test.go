@@ -313,11 +313,10 @@ func TestLayersAgainstTheModel(t *testing.T) {
 	}
 	for seed := range seeds {
 		d := formatMem(t)
-		pages := newMemPages()
 		cfg := func() Config {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed%2 == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 1000, 256<<10
+				c.IndexBytes, c.CheckpointBytes = 1000, 256<<10
 			}
 			return c
 		}
@@ -327,9 +326,6 @@ func TestLayersAgainstTheModel(t *testing.T) {
 		}
 		p := newLayerPlayer(t, seed, s)
 		for round := range 8 {
-			if seed%4 == 1 && round >= 2 {
-				p.s.MoveIndex()
-			}
 			p.play(80)
 			p.mustBe("running")
 			if round%2 == 0 {
@@ -400,15 +396,15 @@ func TestCrashWithLayers(t *testing.T) {
 	for seed := range seeds {
 		ops := 0
 		for cut := 1 + int(seed)%step; ; cut += step {
-			d, pages := formatMem(t), newMemPages()
-			cfg := func(d *disk.Mem, pages *memPages, boot string) Config {
+			d := formatMem(t)
+			cfg := func(d *disk.Mem, boot string) Config {
 				c := Config{Disk: d, BootID: boot}
-				if seed%2 == 1 { // with checkpoints
-					c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 8*pageBytes, 64<<10
+				if seed%2 == 1 { // with merges and more checkpoints
+					c.IndexBytes, c.CheckpointBytes = 8*pageBytes, 64<<10
 				}
 				return c
 			}
-			s, err := Open(cfg(d, pages, testBoot))
+			s, err := Open(cfg(d, testBoot))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -422,11 +418,11 @@ func TestCrashWithLayers(t *testing.T) {
 			}
 			for _, keep := range []int{0, 50, 100} {
 				q := *p
-				q.openAgain(cfg(d.Crash(seed*1000+uint64(cut), keep), pages.crash(seed+uint64(cut), keep, keep == 50), "boot-2"))
+				q.openAgain(cfg(d.Crash(seed*1000+uint64(cut), keep), "boot-2"))
 				q.recoveredTree(trees, fmt.Sprintf("cut %d keep %d", cut, keep))
 			}
 			q := *p
-			q.openAgain(cfg(d.Crash(seed, 100), pages.crash(seed, 100, false), testBoot))
+			q.openAgain(cfg(d.Crash(seed, 100), testBoot))
 			q.recoveredTree(trees[max(0, len(trees)-2):], fmt.Sprintf("cut %d killed", cut))
 		}
 		if ops < 60 {

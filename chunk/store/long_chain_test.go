@@ -32,11 +32,11 @@ func (p *layerPlayer) deepen(n int) {
 // what the store remembers of them, and long lists survive closes and kills.
 func TestDeepChainsAgainstTheModel(t *testing.T) {
 	for seed := range uint64(2) {
-		d, pages := formatMem(t), newMemPages()
+		d := formatMem(t)
 		reopen := func() *Store {
 			c := Config{Disk: d, BootID: testBoot}
 			if seed == 1 {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 1000, 256<<10
+				c.IndexBytes, c.CheckpointBytes = 1000, 256<<10
 			}
 			s, err := Open(c)
 			if err != nil || s.Usage().Note != "" {
@@ -46,9 +46,6 @@ func TestDeepChainsAgainstTheModel(t *testing.T) {
 		}
 		p := newLayerPlayer(t, seed, reopen())
 		for round := range 4 {
-			if seed == 1 && round >= 1 {
-				p.s.MoveIndex()
-			}
 			p.deepen(max(0, wire.FewLayers+10-len(p.t.layers)))
 			for range 60 {
 				p.play(1)
@@ -134,7 +131,7 @@ func TestDeepChainNoticesChanges(t *testing.T) {
 
 // A block that was read once is found again without the index page of its layer.
 func TestDeepChainFetchesEachPageOnce(t *testing.T) {
-	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, Pages: newMemPages(), IndexBytes: 1})
+	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, IndexBytes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,20 +199,14 @@ func irregularList() wire.Request {
 	return q
 }
 
-func TestBigLayerListUpgradesFormat(t *testing.T) {
+func TestBigLayerListSpansRecords(t *testing.T) {
 	d := formatMem(t)
 	s := open(t, d, testBoot)
 	short, _ := straightList(wire.FewLayers)
 	mustOK(t, ask(s, layerPut(1, 0, 0, 1, 1, 1)))
 	mustOK(t, ask(s, short))
-	if got := formats(t, d); got != [2]uint32{formatPlain, formatPlain} {
-		t.Errorf("formats %d with a list that earlier releases support", got)
-	}
 	long := irregularList()
 	mustOK(t, ask(s, long))
-	if got := formats(t, d); got != [2]uint32{formatLayers, formatLayers} {
-		t.Errorf("formats %d with a long list", got)
-	}
 	if n := len(s.vols[1].packedEntries()); n < 2*batchRoom {
 		t.Fatalf("the list has %d bytes, so it does not span several records", n)
 	}

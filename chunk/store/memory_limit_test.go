@@ -83,13 +83,12 @@ func TestDirectoryHeap(t *testing.T) {
 		runtime.ReadMemStats(&stats)
 		return int64(stats.HeapAlloc)
 	}
-	p := newOwn(t, 1<<60, pageBytes)
+	p := newPaged(t, 1<<60, pageBytes)
 	for c := range ids.ChunkID(chunks) {
 		mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: c + 1, Count: chunkPages * pageBlocks, Version: 1, Durable: ids.Version(c + 1)}))
 	}
 	p.checkpoint()
-	p.d, p.pages = p.d.Crash(1, 100), p.pages.crash(1, 100, false)
-	p.open(testBoot)
+	p.reopen(testBoot)
 	with := heap()
 	p.s.vols, p.s.idx = nil, index{}
 	if n := (with - heap()) / (chunks * chunkPages); n > directoryEntryBytes-pageBlocks/8 || n < 32 {

@@ -13,14 +13,13 @@ import (
 type option struct {
 	name   string
 	seg    int64
-	index  int64  // bytes of pages in memory; 0 keeps all and disables checkpoints
+	index  int64  // bytes of pages in memory; 0 keeps all
 	ckpt   int64  // bytes of log between checkpoints
 	steps  int    // background steps after each request
 	reopen int    // requests between reopens; 0 for never
 	rules  string // disk fault rules
 	hidden bool   // ReadNow is disabled
 	file   string // "", thin, reserved
-	own    bool   // the index is on the store's disk
 	way    string // I/O mode: "" (automatic), direct, cached, or both in turn
 }
 
@@ -46,9 +45,9 @@ func TestOneHistoryUnderAllSettings(t *testing.T) {
 		{name: "many checkpoints", seg: testSeg, index: 3 * pageBytes, ckpt: 1 << 18, steps: 2, reopen: 37},
 		{name: "opened again and again", seg: testSeg, steps: 1, reopen: 11},
 		{name: "checkpoints and large segments", seg: 2 * testSeg, index: 64 * pageBytes, ckpt: 1 << 19, steps: 3, reopen: 29},
-		{name: "its own index", seg: testSeg, own: true, index: 1, ckpt: 1 << 18, steps: 2, reopen: 37},
-		{name: "its own index in memory", seg: 2 * testSeg, own: true, ckpt: 1 << 19, steps: 1, reopen: 13, rules: "discard lost"},
-		{name: "its own index in a thin file", seg: testSeg, own: true, index: 2 * pageBytes, ckpt: 1 << 19, steps: 2, reopen: 40, file: "thin"},
+		{name: "no memory for the index", seg: testSeg, index: 1, ckpt: 1 << 18, steps: 2, reopen: 37},
+		{name: "the index in memory", seg: 2 * testSeg, ckpt: 1 << 19, steps: 1, reopen: 13, rules: "discard lost"},
+		{name: "a small index in a thin file", seg: testSeg, index: 2 * pageBytes, ckpt: 1 << 19, steps: 2, reopen: 40, file: "thin"},
 		{name: "reads from the disk", seg: testSeg, steps: 2, hidden: true},
 		{name: "no discards", seg: testSeg, steps: 4, reopen: 50, rules: "discard fails EOPNOTSUPP"},
 		{name: "lost discards", seg: testSeg, steps: 4, reopen: 50, rules: "discard lost"},
@@ -104,13 +103,10 @@ func (o *option) disk(t *testing.T) disk.Disk {
 
 func (o *option) run(t *testing.T, seed uint64) {
 	d := o.disk(t)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: o.seg, OwnIndex: o.own}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: o.seg}); err != nil {
 		t.Fatal(err)
 	}
 	cfg := Config{Disk: d, BootID: testBoot, IndexBytes: o.index, CheckpointBytes: o.ckpt}
-	if o.index > 0 && !o.own {
-		cfg.Pages = newMemPages()
-	}
 	open := func() *Store {
 		t.Helper()
 		s, err := Open(cfg)

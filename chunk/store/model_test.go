@@ -203,15 +203,11 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 		seeds = 8
 	}
 	for seed := range seeds {
-		d, place := formatMem(t), indexPlace(seed%4)
-		if place == onDisk {
-			d = formatOwn(t, 40)
-		}
-		pages := newMemPages()
+		d := formatMem(t)
 		cfg := func(d disk.Disk) Config {
 			c := Config{Disk: d, BootID: testBoot}
-			if place < indexPlaces {
-				c.Pages, c.IndexBytes, c.CheckpointBytes = pages, 2*pageBytes, 1<<20
+			if seed%4 < 3 {
+				c.IndexBytes, c.CheckpointBytes = 2*pageBytes, 1<<20
 			}
 			return c
 		}
@@ -221,9 +217,6 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 		}
 		p := newPlayer(t, seed, s)
 		for round := range 8 {
-			if place == moved && round >= 3 {
-				p.s.MoveIndex()
-			}
 			p.play(60)
 			verify(t, p.s, p.m, p.epoch, "running")
 			p.checkQueries()
@@ -245,9 +238,6 @@ func TestRandomRequestsAgainstTheModel(t *testing.T) {
 			if why := figures(p.s); why != "" {
 				t.Fatalf("seed %d: %s", seed, why)
 			}
-		}
-		if used := pages.saves > 0 && pages.gets > 0; used != (place == inPages || place == moved) || p.s.UsesPages() != (place == inPages) {
-			t.Fatalf("seed %d: %d saves and %d gets of Pages", seed, pages.saves, pages.gets)
 		}
 	}
 }

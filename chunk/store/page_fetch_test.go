@@ -31,16 +31,6 @@ func (d *lateIndex) Submit(op *disk.Op) {
 	}
 }
 
-// latePages completes a fetch when the test calls its function in pending.
-type latePages struct {
-	*memPages
-	pending *[]func()
-}
-
-func (p latePages) Fetch(key []byte, at uint64, _ bool, done func([]byte, error)) {
-	*p.pending = append(*p.pending, func() { done(p.Get(key, at)) })
-}
-
 // evictedStore is a store with a cache of 8 pages, of which none is in memory at first. Chunks 1 to 3
 // have the blocks 0 to 9.
 type evictedStore struct {
@@ -51,7 +41,7 @@ type evictedStore struct {
 }
 
 func newEvicted(t *testing.T) *evictedStore {
-	e := &evictedStore{paged: newOwn(t, 1<<60, 8*pageBytes), box: newInbox()}
+	e := &evictedStore{paged: newPaged(t, 1<<60, 8*pageBytes), box: newInbox()}
 	for c := range ids.ChunkID(3) {
 		e.write(c+1, 0, 10, 100*uint64(c+1))
 	}
@@ -305,7 +295,7 @@ func TestNewerListsDeferredWritesWithoutTheirPages(t *testing.T) {
 
 // A scan of many layers holds only some of their pages at a time.
 func TestScanOfManyLayersIsBounded(t *testing.T) {
-	e := &evictedStore{paged: &paged{t: t, d: formatOwn(t, 400), pages: newMemPages(), every: 1 << 60, index: 8 * pageBytes}, box: newInbox()}
+	e := &evictedStore{paged: &paged{t: t, d: formatSegments(t, 400), every: 1 << 60, index: 8 * pageBytes}, box: newInbox()}
 	e.open(testBoot)
 	const layers = 2*scanPages/chunkPages + 1
 	for l := range ids.LayerID(layers) {

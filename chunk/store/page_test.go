@@ -9,7 +9,7 @@ import (
 
 // Sequential data takes a third of the memory, also after a fetch, until a small write splits it up.
 func TestSequentialPagesAreCompact(t *testing.T) {
-	p := &paged{t: t, d: disk.NewMem(logStart*blockBytes + 16<<22), pages: newMemPages(), every: 1 << 60}
+	p := &paged{t: t, d: disk.NewMem(logStart*blockBytes + 16<<22), every: 1 << 60}
 	if err := Make(p.d, Format{ID: testID, Incarnation: 1, SegmentBytes: 1 << 22}); err != nil {
 		t.Fatal(err)
 	}
@@ -24,6 +24,7 @@ func TestSequentialPagesAreCompact(t *testing.T) {
 			t.Errorf("%s, the page takes %d bytes; %s", when, p.s.idx.held, figures(p.s))
 		}
 	}
+	p.evictAll()
 	p.checkpoint()
 	takes("merged", extentsBytes)
 	p.kill()

@@ -190,7 +190,9 @@ func TestScrubKeepsGapWithUnreadableBlockUnknown(t *testing.T) {
 		t.Fatalf("%+v", st)
 	}
 	mustOK(t, ask(s.Store, wire.Request{Kind: wire.Flush, Volume: 1}))
-	if again := open(t, d.Crash(1, 0), "boot-2"); again.Usage().Note == "" {
+	rebuilt := d.Crash(1, 0)
+	rebuilt.Flip(s.roots[0].manifest.off, 1) // the checkpoint still has the block
+	if again := open(t, rebuilt, "boot-2"); again.Usage().Note == "" {
 		t.Fatal("the store reports no damage, although it has lost the record of a block")
 	}
 

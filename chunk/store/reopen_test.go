@@ -41,7 +41,7 @@ func TestReplayOfReadmittedChunk(t *testing.T) {
 	}
 	mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1}))
 	want := s.Volumes()[1]
-	s, err := Open(Config{Disk: d.Crash(1, 100), BootID: testBoot, Pages: newMemPages(), IndexBytes: pageBytes})
+	s, err := Open(Config{Disk: d.Crash(1, 100), BootID: testBoot, IndexBytes: pageBytes})
 	if err != nil {
 		t.Fatal(err)
 	}

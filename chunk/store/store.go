@@ -37,9 +37,8 @@ type Format struct {
 	Large bool
 	Fill  Fill // the level that the store will be used at
 
-	// OwnIndex selects format 6, which older releases cannot open. The store then needs no Config.Pages.
-	OwnIndex bool
-	Eras     bool // with OwnIndex, selects format 7; see ExcludeOldReleases
+	ExternalIndex bool // selects a format below 6, which needs Config.Pages
+	Eras          bool // selects format 7; see ExcludeOldReleases
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.

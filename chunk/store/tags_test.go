@@ -87,6 +87,7 @@ func reopened(t *testing.T, d disk.Disk, s *Store) *Store {
 func TestDamagedTag(t *testing.T) {
 	d, s, m := encryptedStore(t)
 	flipTag(t, d, s, 2, true)
+	s = reopened(t, d, s) // the index takes the tag from the log
 	for range 2 {
 		if st := scrub(t, s, 0); st.BadBlocks != 1 || st.BadHeads != 0 {
 			t.Fatalf("%+v", st)
@@ -168,14 +169,11 @@ func TestWrongTagsAreRefused(t *testing.T) {
 	if r := ask(s, none); r.Status != status.Corrupt {
 		t.Errorf("without the tags: %v", r.Err())
 	}
-	if s.super.format != formatPlain {
-		t.Error("the format rose for refused requests")
-	}
 }
 
 // Tags count towards the index's memory, which is released when the blocks are no longer encrypted.
 func TestMemoryOfTags(t *testing.T) {
-	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, Pages: newMemPages(), IndexBytes: 64 * pageBytes})
+	s, err := Open(Config{Disk: formatMem(t), BootID: testBoot, IndexBytes: 64 * pageBytes})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,41 +30,40 @@ func openOffline(t *testing.T, d disk.Disk) *Offline {
 }
 
 func TestVolumeRecordSurvivesCompactionAndIsNoData(t *testing.T) {
-	inBothPlaces(t, 1<<60, 0, func(t *testing.T, p *paged) {
-		if err := p.s.SetVolumeRecord(1, []byte("x")); status.Of(err) != status.NotFound || p.s.Holds(1) {
-			t.Fatalf("for an unknown volume: %v", err)
+	p := newPaged(t, 1<<60, 0)
+	if err := p.s.SetVolumeRecord(1, []byte("x")); status.Of(err) != status.NotFound || p.s.Holds(1) {
+		t.Fatalf("for an unknown volume: %v", err)
+	}
+	p.write(1, 0, 16, 1)
+	for _, size := range []int{5001, 7, 302, 9000} {
+		want := randomRecord(size)
+		if err := p.s.SetVolumeRecord(1, want); err != nil {
+			t.Fatal(err)
 		}
-		p.write(1, 0, 16, 1)
-		for _, size := range []int{5001, 7, 302, 9000} {
-			want := randomRecord(size)
-			if err := p.s.SetVolumeRecord(1, want); err != nil {
-				t.Fatal(err)
+		for range 400 { // reuses all segments
+			p.write(1, 0, 16, 1)
+		}
+		p.checkpoint()
+		p.kill()
+		for _, read := range []func(ids.VolumeID) ([]byte, error){p.s.VolumeRecord, openOffline(t, p.d).VolumeRecord} {
+			if got, err := read(1); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("a record of %d bytes has changed: %v", size, err)
 			}
-			for range 400 { // reuses all segments
-				p.write(1, 0, 16, 1)
-			}
-			p.checkpoint()
-			p.kill()
-			for _, read := range []func(ids.VolumeID) ([]byte, error){p.s.VolumeRecord, openOffline(t, p.d).VolumeRecord} {
-				if got, err := read(1); err != nil || !bytes.Equal(got, want) {
-					t.Fatalf("a record of %d bytes has changed: %v", size, err)
-				}
-			}
-			p.evictAll()
 		}
-		listed := len(mustOK(t, ask(p.s, wire.Request{Kind: wire.Newer, Volume: 1})).Entries)
-		if live, chunks := p.s.Usage().LiveBytes, p.s.Contents(0).Chunks; listed != 16 || live != 16*blockBytes || chunks != 1 || p.s.HighestVersion(1) != ids.MakeVersion(1, p.ctr) {
-			t.Errorf("%d entries, %d live bytes, %d chunks, version %v", listed, live, chunks, p.s.HighestVersion(1))
-		}
-		mustOK(t, ask(p.s, wire.Request{Kind: wire.Drop, Volume: 1}))
-		if got, err := p.s.VolumeRecord(1); err != nil || got != nil || len(openOffline(t, p.d).State().Sealed) > 0 {
-			t.Errorf("a dropped volume remains, with %d bytes: %v", len(got), err)
-		}
-	})
+		p.evictAll()
+	}
+	listed := len(mustOK(t, ask(p.s, wire.Request{Kind: wire.Newer, Volume: 1})).Entries)
+	if live, chunks := p.s.Usage().LiveBytes, p.s.Contents(0).Chunks; listed != 16 || live != 16*blockBytes || chunks != 1 || p.s.HighestVersion(1) != ids.MakeVersion(1, p.ctr) {
+		t.Errorf("%d entries, %d live bytes, %d chunks, version %v", listed, live, chunks, p.s.HighestVersion(1))
+	}
+	mustOK(t, ask(p.s, wire.Request{Kind: wire.Drop, Volume: 1}))
+	if got, err := p.s.VolumeRecord(1); err != nil || got != nil || len(openOffline(t, p.d).State().Sealed) > 0 {
+		t.Errorf("a dropped volume remains, with %d bytes: %v", len(got), err)
+	}
 }
 
 func TestVolumeRecordIsReplacedAtomically(t *testing.T) {
-	p, old, next := newOwn(t, 1<<60, 0), randomRecord(3000), randomRecord(5000)
+	p, old, next := newPaged(t, 1<<60, 0), randomRecord(3000), randomRecord(5000)
 	p.write(1, 0, 1, 1)
 	for _, b := range [][]byte{old, next} {
 		p.s.SyncSoon()
@@ -85,7 +84,7 @@ func TestVolumeRecordIsReplacedAtomically(t *testing.T) {
 }
 
 func TestOfflineReplaysTheLogIfAnIndexPageIsDamaged(t *testing.T) {
-	p := newOwn(t, 1<<60, 0)
+	p := newPaged(t, 1<<60, 0)
 	p.write(1, 120, 16, 1)
 	p.evictAll()
 	p.checkpoint()
@@ -108,7 +107,7 @@ func TestOfflineReplaysTheLogIfAnIndexPageIsDamaged(t *testing.T) {
 
 func TestOfflineFindsASegmentWhoseHeadIsZeros(t *testing.T) {
 	for _, restart := range []bool{false, true} {
-		p := newOwn(t, 1<<60, 0)
+		p := newPaged(t, 1<<60, 0)
 		for first := p.s.open; p.s.open == first || p.s.open.tail < 30; p.s.SyncSoon() {
 			if p.write(1, 0, 4, 1); restart && p.s.open == first {
 				if err := p.s.Close(); err != nil {

@@ -20,7 +20,7 @@ import (
 
 // The fixture is store a of a site after its snapshot.
 func TestRecordFixture(t *testing.T) {
-	s := newSite(t, true)
+	s := newSite(t)
 	s.snapshot()
 	packed, err := os.ReadFile("testdata/store-with-record.gz")
 	s.must(err)

@@ -36,11 +36,11 @@ type site struct {
 
 func storeID(name rune) []byte { return (&ids.StoreID{byte(name)})[:] }
 
-func newSite(t *testing.T, ownIndex bool) *site {
+func newSite(t *testing.T) *site {
 	s := &site{T: t, disks: map[rune]*disk.Mem{}, stores: map[rune]*store.Store{}}
 	for _, name := range "abc" {
 		d := disk.NewMem(8 << 20)
-		s.must(store.Make(d, store.Format{ID: ids.StoreID(storeID(name)), Incarnation: 1, Cluster: "c", SegmentBytes: 256 << 10, OwnIndex: ownIndex}))
+		s.must(store.Make(d, store.Format{ID: ids.StoreID(storeID(name)), Incarnation: 1, Cluster: "c", SegmentBytes: 256 << 10}))
 		st, err := store.Open(store.Config{Disk: d, BootID: "boot"})
 		s.must(err)
 		s.must(st.SetClusterUUID("one"))
@@ -314,8 +314,8 @@ func TestRescue(t *testing.T) {
 	for _, c := range situations {
 		t.Run(c.name, func(t *testing.T) {
 			from := []rune(c.from)
-			for _, ownIndex := range []bool{false, true} {
-				s := newSite(t, ownIndex)
+			for range 2 {
+				s := newSite(t)
 				c.events(s)
 				if got, says := s.rescue(string(from), c.volume); !maps.Equal(got, c.want) || !strings.Contains(says, c.says) || c.says == "" && says != "" {
 					t.Errorf("from %c: got %v and %q, want %v and %q", from, got, says, c.want, c.says)
@@ -327,7 +327,7 @@ func TestRescue(t *testing.T) {
 }
 
 func TestCopyStopsAtAnError(t *testing.T) {
-	s := newSite(t, true)
+	s := newSite(t)
 	im, err := s.image("ab", "db")
 	s.must(err)
 	for _, want := range []error{errors.New("the disk is full"), context.Canceled} {

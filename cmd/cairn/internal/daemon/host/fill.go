@@ -20,8 +20,8 @@ func (h *Host) hasEras() bool { return h.stateVersion.Load() >= state.RevertForm
 
 // sized completes the settings for creating a store.
 func (h *Host) sized(cfg mount.Config) mount.Config {
-	if h.pastDowngrade() {
-		cfg.Large, cfg.Fill.Percent, cfg.OwnIndex, cfg.Eras = true, h.cfg.FillPercent, h.allowsOwnIndex(), h.hasEras()
+	if cfg.ExternalIndex = !h.allowsOwnIndex(); h.pastDowngrade() {
+		cfg.Large, cfg.Fill.Percent, cfg.Eras = true, h.cfg.FillPercent, h.hasEras()
 	}
 	return cfg
 }
