@@ -33,7 +33,6 @@ var fuzzed = map[string]string{
 	"chunk/store FuzzJournal":      "pieces of the index's journal",
 	"chunk/store FuzzManifest":     "manifests of the index's checkpoints",
 	"chunk/store FuzzOpen":         "whole disks: heads, tables, roots, recovery and inspection",
-	"chunk/store FuzzPage":         "saved index pages",
 	"chunk/store FuzzRequests":     "requests to a store, and its state after reopening",
 	"chunk/store FuzzStoredPage":   "pages of the index area",
 	"chunk/store FuzzSuper":        "superblocks",

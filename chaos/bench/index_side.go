@@ -49,7 +49,7 @@ type indexSample struct {
 // diskFor returns the size of a disk whose store is indexFullPercent full with so much data.
 func diskFor(dataBytes uint64) uint64 {
 	return uint64(sort.Search(4*maxIndexSize>>20, func(mib int) bool {
-		capacity, err := store.Format{Large: true}.Capacity(int64(mib) << 20)
+		capacity, err := store.Format{}.Capacity(int64(mib) << 20)
 		return err == nil && capacity*indexFullPercent >= dataBytes*100
 	})) << 20
 }

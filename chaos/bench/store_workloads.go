@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -181,9 +180,12 @@ func (o *openStore) cacheAll(ctx context.Context, m *requestMaker, indexBytes in
 // missIndexBytes holds an eighth of the index that misses uses.
 const missIndexBytes = 256 << 10
 
+// indexEntryBytes is the memory for one block in a page of the index.
+const indexEntryBytes = 17
+
 // misses measures the extra CPU time of a read whose index page is not in memory.
 func (b *storeBench) misses(ctx context.Context, o *openStore) error {
-	m := newMaker(8 * missIndexBytes / store.SavedPageBytes * 128 / bigBlocks * bigBlocks)
+	m := newMaker(8 * missIndexBytes / indexEntryBytes / bigBlocks * bigBlocks)
 	if m.blocks > o.capacity() {
 		return fmt.Errorf("a store of %d MiB is too small to cause index cache misses", b.cfg.StoreBytes>>20)
 	}

@@ -29,9 +29,6 @@ func Create(cfg Config, id ids.StoreID) error {
 	if err != nil {
 		return err
 	}
-	if err := cfg.CheckLarge(); err != nil {
-		return err
-	}
 	form := cfg.format(id)
 	switch found.Content {
 	case NoFile:
@@ -53,7 +50,7 @@ func Create(cfg Config, id ids.StoreID) error {
 }
 
 func (c *Config) format(id ids.StoreID) store.Format {
-	return store.Format{ID: id, Incarnation: 1, Cluster: c.Cluster, Large: c.Large, Fill: c.Fill, ExternalIndex: c.ExternalIndex, Eras: c.Eras}
+	return store.Format{ID: id, Incarnation: 1, Cluster: c.Cluster, Fill: c.Fill, Eras: c.Eras}
 }
 
 // createFile formats a store file under a temporary name and renames it, so that a crash leaves no

@@ -13,14 +13,13 @@ type Below struct {
 	FS   unix.Fsid
 	Free uint64 // bytes, excluding the store's headroom
 
-	deficit uint64 // bytes of the headroom that other files have taken
-	at      time.Duration
+	at time.Duration
 }
 
 const (
 	statfsInterval = 5 * time.Second
 	// thinHeadroom is the space that a thin store leaves free on its file system, but at most a
-	// tenth of it. The metadata (64 MiB) and the index pages (256 MiB) may be stored there too.
+	// tenth of it. The metadata may be stored there too.
 	thinHeadroom = 384 << 20
 )
 
@@ -46,13 +45,5 @@ func (s *Store) refreshBelow(now time.Duration) {
 		return
 	}
 	free := int64(fs.Bavail)*fs.Bsize - headroomAt(s.cfg.Path)
-	s.below.Store(&Below{FS: fs.Fsid, Free: uint64(max(free, 0)), deficit: uint64(max(-free, 0)), at: now})
-}
-
-// deficit implements store.Config.Deficit.
-func (s *Store) deficit() uint64 {
-	if b := s.Below(); b != nil {
-		return b.deficit
-	}
-	return 0
+	s.below.Store(&Below{FS: fs.Fsid, Free: uint64(max(free, 0)), at: now})
 }

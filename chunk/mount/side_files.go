@@ -17,7 +17,7 @@ import (
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
-// A store's side files are seen-N, pages-N and scrub-N.json in the host's directory. They belong to
+// A store's side files are seen-N, scrub-N.json and, until it is migrated, pages-N in the host's directory. They belong to
 // the store whose ID is in seen-N, regardless of N. Open finds them by that ID and renames them to
 // the store's position in the configuration, where older releases look for them. (Naming them by ID
 // would make a downgrade resync every store.) Files that are in the way get an unused number.
@@ -151,6 +151,18 @@ func removeSideFiles(dir string, n int) error {
 		if err := os.RemoveAll(name); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// removeOldIndex deletes the database in which a store of an old format kept its index.
+func (c *Config) removeOldIndex() error {
+	dir := c.sideFile("pages")
+	if _, err := os.Lstat(dir); err != nil {
+		return nil
+	}
+	if err := errors.Join(os.RemoveAll(filepath.Join(dir, "db")), os.RemoveAll(dir)); err != nil { // release 1.2 refuses a database without the file beside it
+		return fmt.Errorf("remove the index that the store no longer needs: %w", err)
 	}
 	return nil
 }

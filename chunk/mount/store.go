@@ -41,15 +41,14 @@ type Config struct {
 	// ScrubPeriod is the time in which a scrub reads all data, faster than ScrubPace if necessary.
 	// With 0, a scrub starts weekly and keeps its pace.
 	ScrubPeriod time.Duration
-	Dir         string     // holds pages-N, seen-N and scrub-N.json
+	Dir         string     // holds seen-N and scrub-N.json
 	Number      int        // N: the position in the configuration (side_files.go)
 	Rules       disk.Rules // faults to inject; nil for none
 
-	IndexBytes    int64      // see store.Config
-	Large         bool       // see store.Format
-	Fill          store.Fill // likewise
-	ExternalIndex bool       // likewise
-	Eras          bool       // likewise
+	IndexBytes int64      // see store.Config
+	Migrate    bool       // likewise
+	Fill       store.Fill // see store.Format
+	Eras       bool       // likewise
 
 	Cache *blockcache.Cache // see store.Config; used only where direct I/O is asynchronous
 
@@ -75,7 +74,6 @@ type Store struct {
 	faulty   *disk.Faulty // nil unless faults are injected
 	staging  *StageFile   // nil if unstaged is set
 	unstaged error
-	pages    atomic.Pointer[Pages] // nil if the index is on the store's disk
 	record   *record
 	older    string // why it may be an older copy and is not served; "" if trusted
 	saved    time.Time
@@ -135,19 +133,17 @@ func Open(cfg Config, id ids.StoreID) (_ *Store, err error) {
 		return nil, err
 	}
 	undo = append(undo, s.record.close)
-	pages, err := s.openPages(label)
-	if err != nil {
-		return nil, err
+	if cfg.Migrate || !label.OldFormat {
+		_ = cfg.removeOldIndex() // first, because the new one may need the space; Close tries again and reports the error
 	}
-	undo = append(undo, s.closePages)
 	bad, err := s.loadScrub()
 	if err != nil {
 		return nil, err
 	}
 	open := func() { // existing data must stay readable, even if that uses up the headroom
-		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Pages: pages, Run: rand.Uint64() | 1,
+		s.Store, err = store.Open(store.Config{Disk: s.disk, Stage: stage, Cluster: cfg.Cluster, BootID: cfg.Boot, Migrate: cfg.Migrate, Run: rand.Uint64() | 1,
 			IndexBytes: cfg.IndexBytes, Clock: wallClock{}, SyncFailed: s.record.advance, Unreadable: cfg.onUnreadable(id),
-			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position, Rebuilding: cfg.Rebuilding, Deficit: s.deficit})
+			Cache: s.readCache(), KnownBad: bad, Reached: s.record.last().Position, Rebuilding: cfg.Rebuilding})
 	}
 	if open(); s.kind == thinFile && status.Of(err) == status.NoSpace {
 		f.Leave(0)
@@ -287,7 +283,7 @@ func (s *Store) Record() error {
 	if durable && err == nil {
 		s.saved = time.Now()
 	}
-	return errors.Join(err, s.stepScrub(), s.removeUnusedPages())
+	return errors.Join(err, s.stepScrub())
 }
 
 // restsAfter is how long a store's log must stay unchanged before Step may be called less often.
@@ -304,9 +300,6 @@ func (s *Store) Prepare(ctx context.Context) {
 			return
 		}
 	}
-	if p := s.pages.Load(); p != nil {
-		p.flush()
-	}
 }
 
 // Close closes the store, its disk and its side files.
@@ -316,5 +309,5 @@ func (s *Store) Close() error {
 	if err == nil && s.older == "" { // otherwise the next start would trust a suspect store
 		err = s.record.save(s.seen(), true)
 	}
-	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.staging.Close(clean), s.removeUnusedPages(), s.closePages(), s.record.close())
+	return errors.Join(err, s.saveScrub(), s.disk.Close(), s.staging.Close(clean), s.cfg.removeOldIndex(), s.record.close())
 }

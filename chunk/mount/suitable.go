@@ -40,9 +40,6 @@ func Suitable(cfg Config, found Disk, dataBytes uint64) error {
 			return err
 		}
 	}
-	if err := cfg.CheckLarge(); err != nil {
-		return err
-	}
 	capacity, err := cfg.format(ids.StoreID{}).Capacity(size)
 	if err != nil {
 		return err

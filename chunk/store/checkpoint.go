@@ -21,8 +21,6 @@ import (
 // a segment that has since been freed, a record after from supersedes that entry. The exception is a drop
 // that the log has forgotten. Drops are therefore remembered until no kept checkpoint is older (pruneDrops),
 // and there is no cut while dropped pages are still being removed from the index.
-//
-// external_index.go has the checkpoints of older formats.
 
 const (
 	// defaultCheckpointBytes is the amount of log between checkpoints. Replaying 1 GiB of 4 KiB writes takes
@@ -38,33 +36,27 @@ const (
 
 // root identifies a checkpoint. It is a record in the log and is repeated in segment heads.
 type root struct {
-	own  bool   // the checkpoint is in the index area
-	at   uint64 // orders the roots: an LSN, or for Config.Pages the version of the last batch
-	from uint64 // replay starts after this LSN
-
-	manifest checkedBlob // if own; empty to say that there is no checkpoint
-
-	count uint64 // otherwise: the number of pages
-	sum   uint64 // and the sum of their hashes
+	at       uint64      // an LSN, which orders the roots
+	from     uint64      // replay starts after this LSN
+	manifest checkedBlob // empty to say that there is no checkpoint
+	oldPages uint64      // see oldRoot
 }
 
 func (r *root) record() record {
-	if m := r.manifest; r.own {
-		return record{kind: kindRoot, flags: flagOwn, volume: r.at, chunk: r.from, version: uint64(m.off), layer: m.size, block: m.sum}
-	}
-	return record{kind: kindRoot, volume: r.at, chunk: r.from, version: r.sum, layer: uint32(r.count >> 32), block: uint32(r.count)}
+	m := r.manifest
+	return record{kind: kindRoot, flags: flagOwn, volume: r.at, chunk: r.from, version: uint64(m.off), layer: m.size, block: m.sum}
 }
 
 func rootOf(r *record) root {
-	if r.flags&flagOwn != 0 {
-		return root{own: true, at: r.volume, from: r.chunk, manifest: checkedBlob{blob{int64(r.version), r.layer}, r.block}}
+	if r.flags&flagOwn == 0 {
+		return oldRoot(r)
 	}
-	return root{at: r.volume, from: r.chunk, sum: r.version, count: uint64(r.layer)<<32 | uint64(r.block)}
+	return root{at: r.volume, from: r.chunk, manifest: checkedBlob{blob{int64(r.version), r.layer}, r.block}}
 }
 
 // newestFirst orders roots.
 func newestFirst(a, b root) int {
-	return cmp.Or(cmp.Compare(flagIf(b.own, 1), flagIf(a.own, 1)), cmp.Compare(b.at, a.at), cmp.Compare(a.manifest.size, b.manifest.size))
+	return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.manifest.size, b.manifest.size), cmp.Compare(b.from, a.from))
 }
 
 // checkpoint is the state of the checkpoint in progress, if any.
@@ -97,15 +89,10 @@ func (s *Store) checkpointDue() bool {
 	}
 	lag := s.checkpointLag()
 	late := s.stepped-s.ckpt.began >= lateCheckpointAfter && lag >= lateCheckpointBytes
-	if x := s.idx.external; !s.idx.own {
-		return x.checkpointDue(lag, late, s.cfg.CheckpointBytes)
-	}
-	return late || lag >= cmp.Or(s.cfg.CheckpointBytes, defaultCheckpointBytes) || s.idx.external != nil || slices.ContainsFunc(s.area.segs, s.area.unused)
+	return late || lag >= cmp.Or(s.cfg.CheckpointBytes, defaultCheckpointBytes) || slices.ContainsFunc(s.area.segs, s.area.unused)
 }
 
-func (s *Store) mayCheckpoint() bool {
-	return (s.idx.own || s.idx.external != nil) && !s.ckpt.on && len(s.leaving) == 0 && !s.idx.moving()
-}
+func (s *Store) mayCheckpoint() bool { return !s.ckpt.on && len(s.leaving) == 0 }
 
 // Checkpoint starts a checkpoint at full speed, to shorten an imminent reopen, unless there is
 // little to replay. Requests continue meanwhile. Checkpointing reports when it is done.
@@ -131,9 +118,6 @@ func (s *Store) Checkpointing() bool {
 
 func (s *Store) beginCheckpoint() {
 	s.ckpt = checkpoint{on: true, loggedBefore: s.ckpt.loggedBefore, began: s.stepped}
-	if !s.idx.own {
-		s.idx.external.beginCheckpoint(s)
-	}
 }
 
 // stepCheckpoint takes the next step of the checkpoint in progress, if it can.
@@ -180,7 +164,7 @@ func (s *Store) cutCheckpoint() error {
 	}
 	from = min(from, s.lsn-1) // an empty batch stays open
 	s.area.filling, j.renewing = false, j.renewing && !j.renewed()
-	k.phase, k.root, k.writes = checkpointWriting, root{own: true, from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
+	k.phase, k.root, k.writes = checkpointWriting, root{from: from, manifest: manifest}, s.area.written+uint64(len(s.area.queue))
 	k.frees, k.loggedBefore, s.idx.markMemory = s.area.takeUnused(), s.logged, 0
 	return nil
 }
@@ -191,7 +175,7 @@ func (s *Store) endCheckpoint(out *outbox) {
 	if k.on, k.hurry = false, false; s.area.damaged {
 		return
 	}
-	if s.roots, s.idx.external = s.roots[:1], nil; len(k.frees) > 0 {
+	if s.roots = s.roots[:1]; len(k.frees) > 0 {
 		s.discardMarked(k.frees, out)
 	}
 }

@@ -20,7 +20,7 @@ func archived(format uint32) (qs []wire.Request, m model) {
 	m = model{}
 	for i := range uint64(30) {
 		c, b, ver, val := ids.ChunkID(1+i%2), ids.Block(i*5), ids.MakeVersion(2, i+1), 100*i
-		if format == formatTags && i%4 < 2 {
+		if format == 3 && i%4 < 2 {
 			val |= encrypted
 		}
 		qs = append(qs, put(c, b, 7, ver, val))
@@ -58,11 +58,9 @@ func unpack(t testing.TB, name string) *disk.Mem {
 	return d
 }
 
-// Stores written by earlier releases open unchanged: format 2 is from release 28b529c, and format 3
-// from the first version with tags. The old store keeps its format until it receives an encrypted
-// block.
+// Format 2 is from release 28b529c, and format 3 from the first version with tags.
 func TestOpenStoresOfEarlierReleases(t *testing.T) {
-	for name, format := range map[string]uint32{"testdata/format2.gz": formatPlain, "testdata/format3.gz": formatTags} {
+	for name, format := range map[string]uint32{"testdata/format2.gz": 2, "testdata/format3.gz": 3} {
 		t.Run(name, func(t *testing.T) {
 			d, want := unpack(t, name), model(nil)
 			_, want = archived(format)
@@ -71,21 +69,15 @@ func TestOpenStoresOfEarlierReleases(t *testing.T) {
 			}
 			s := open(t, d, "boot-2")
 			verify(t, s, want, 2, "as it came")
-			q := put(3, 0, 1, ids.MakeVersion(2, 200), 5)
-			q.Epoch = 2
-			mustOK(t, ask(s, q))
-			if got := formats(t, d); got != [2]uint32{format, format} {
-				t.Errorf("formats %d after a plain write", got)
+			if got := formats(t, d); got != [2]uint32{formatIndex, formatIndex} || s.Incarnation() != 1 {
+				t.Errorf("formats %d, incarnation %d", got, s.Incarnation())
 			}
-			q = put(3, 0, 1, ids.MakeVersion(2, 201), encrypted+5)
+			q := put(3, 0, 1, ids.MakeVersion(2, 201), encrypted+5)
 			q.Epoch = 2
 			mustOK(t, ask(s, q))
 			want[blockID{3, 0}] = state{wire.EntryData, ids.MakeVersion(2, 201), encrypted + 5}
-			s = reopened(t, d, s)
-			verify(t, s, want, 2, "gone on")
-			if got := formats(t, d); got != [2]uint32{formatTags, formatTags} {
-				t.Errorf("formats %d after an encrypted write", got)
-			}
+			steps(s, 3)
+			verify(t, reopened(t, d, s), want, 2, "gone on")
 		})
 	}
 }
@@ -120,7 +112,7 @@ func TestOpenStoreWithRunsAndSurveyRecords(t *testing.T) {
 // archivedIndex returns the requests that built format6.gz, and its content. The first part was merged into
 // pages, the second was followed by a dump, the third by a checkpoint, and the last is only in the log.
 func archivedIndex() (parts [4][]wire.Request, m model) {
-	parts[0], m = archived(formatTags)
+	parts[0], m = archived(3)
 	ver := ids.MakeVersion(2, 100)
 	add := func(part int, kind wire.EntryKind, c ids.ChunkID, b ids.Block, n int, val uint64) {
 		ver++

@@ -22,7 +22,7 @@ func (w *timedStore) rebuild() *[]time.Duration {
 		}
 		w.send(q, func(*wire.Reply) {
 			took = append(took, w.now-began)
-			install(first)
+			install(first + 4*blocks) // a rebuild overwrites nothing, so it causes no compaction
 		})
 	}
 	for i := range ids.Block(4) {

@@ -62,7 +62,7 @@ func (p *player) recovered(models []model, what string) model {
 
 // reopen opens the store after a crash.
 func (p *player) reopen(d *disk.Mem, boot, what string) {
-	s, err := Open(Config{Disk: d, BootID: boot})
+	s, err := Open(Config{Disk: d, BootID: boot, Migrate: true})
 	if err != nil {
 		p.t.Fatalf("seed %d, %s: %v", p.seed, what, err)
 	}

@@ -39,7 +39,7 @@ func (s *Store) checkedDisk(b []byte, readErr error) {
 		}
 		s.proceed(&out)
 	}
-	if readErr == nil && !s.stopped() && !s.raise.busy && !s.scrub.Running {
+	if readErr == nil && !s.stopped() && !s.writingSuper && !s.scrub.Running {
 		if p, err := decodeSuper(b); err != nil || p.ID != s.super.ID {
 			s.bad.setMissed(true)
 		}

@@ -59,6 +59,8 @@ func newReplicaSet(t *testing.T, model diskModel) *replicaSet {
 			t.Fatal(err)
 		}
 		m.s.UpgradeFinished()
+		m.s.ckpt.began = r.now // as if it had just taken a checkpoint
+		postponeCheckpoint(m.s)
 		m.tick()
 	}
 	return r

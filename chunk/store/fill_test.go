@@ -20,7 +20,7 @@ func TestFillBySize(t *testing.T) {
 		{32 << 30, 0, 681, 681}, {64 << 30, 0, 686, 718}, {512 << 30, 0, 689, 779}, {4 << 40, 0, 689, 762},
 		{8 << 40, 0, 690, 779}, {32 << 40, 0, 690, 772}, {16 << 40, smallSegmentBytes, 690, 704},
 	} {
-		p, err := (&Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: true, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
+		p, err := (&Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Fill: Fill{Percent: MaxFillPercent}}).super(newHugeDisk(c.size))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,7 @@ func (s *Store) room() wire.Room {
 	switch limit := s.dataLimit(); {
 	case s.starved && !s.roomFor(1, reserveWrites) && !s.spaceMayFree():
 		return wire.RoomNoWrites
-	case s.live >= limit, s.idx.short(), s.idx.directoryRoom() == 0, s.understocked():
+	case s.live >= limit, s.idx.directoryRoom() == 0, s.understocked():
 		return wire.RoomInPlace
 	case s.live >= limit-s.overwriteReserve():
 		return wire.RoomShadow
@@ -138,9 +138,6 @@ func (s *Store) allocateFree(n int) error {
 
 // errStarved rejects data for which the underlying file system has no space.
 var errStarved = status.Errorf(status.NoSpace, "the file system under the store is full: free some space there, or trim data")
-
-// errPagesFull rejects new data while the index pages cannot be saved.
-var errPagesFull = status.Errorf(status.NoSpace, "the index pages of the store cannot be saved: free some space in their file system")
 
 // spaceMayFree reports whether a write that does not fit now may fit later. It will not if the disk
 // cannot allocate, no segment is being freed and compaction gains nothing.

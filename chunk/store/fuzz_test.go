@@ -15,9 +15,9 @@ import (
 
 // FuzzSuper checks that a superblock either round-trips or is rejected with a status kind.
 func FuzzSuper(f *testing.F) {
-	p := super{format: formatPlain, ID: testID, Incarnation: 3, Cluster: "c", segBlocks: 64, segments: 40}
+	p := super{format: formatIndex, ID: testID, Incarnation: 3, Cluster: "c", segBlocks: 64, segments: 40}
 	f.Add(p.encode()[:128])
-	p.format = formatTags
+	p.format = formatEras
 	f.Add(p.encode()[:128])
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b := make([]byte, blockBytes)

@@ -49,7 +49,7 @@ func (d *hugeDisk) Submit(op *disk.Op) {
 func makeLarge(t *testing.T, size int64) *hugeDisk {
 	t.Helper()
 	d := newHugeDisk(size)
-	if err := Make(d, Format{ID: testID, Incarnation: 1, Large: true, Fill: Fill{Percent: MaxFillPercent}}); err != nil {
+	if err := Make(d, Format{ID: testID, Incarnation: 1, Fill: Fill{Percent: MaxFillPercent}}); err != nil {
 		t.Fatal(err)
 	}
 	return d
@@ -79,7 +79,7 @@ func TestSegmentsBySize(t *testing.T) {
 		{4 << 40, 0, 0, small}, {5 << 40, 0, 0, large}, {64 << 40, 0, 0, large}, {65 << 40, 0, 0, 0},
 		{16 << 40, small, MaxFillPercent, small}, {17 << 40, small, MaxFillPercent, large},
 	} {
-		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Large: true, Fill: Fill{Percent: c.percent}}
+		f := Format{ID: testID, Incarnation: 1, SegmentBytes: c.segment, Fill: Fill{Percent: c.percent}}
 		d := newHugeDisk(c.size)
 		if p, err := f.super(d); c.want == 0 && status.Of(err) != status.TooBig || c.want > 0 && (err != nil || offset(p.segBlocks) != c.want || p.fits(d) != nil) {
 			t.Errorf("%+v: %+v, %v", c, p, err)
@@ -176,11 +176,14 @@ func TestOpenStoreOfFormat5(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rep, err := Inspect(d, nil); err != nil || len(rep.Damage) > 0 || rep.FormatVersion != formatLarge {
+	if rep, err := Inspect(d, nil); err != nil || len(rep.Damage) > 0 || rep.FormatVersion != 5 {
 		t.Fatalf("%+v, %v", rep, err)
 	}
-	_, want := archived(formatTags)
+	_, want := archived(3)
 	s := open(t, d, "boot-2")
+	if got := formats(t, d); got != [2]uint32{formatIndex, formatIndex} {
+		t.Errorf("formats %d after the migration", got)
+	}
 	if verify(t, s, want, 2, "as it came"); s.find(1, 0) < 1<<32 {
 		t.Error("the data is in the first 16 TiB")
 	}

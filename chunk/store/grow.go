@@ -48,11 +48,7 @@ func (p *super) segmentBytes() int64 { return int64(p.segments) * int64(p.segBlo
 func (p *super) grownTo(size int64) (q super, err error) {
 	q = *p
 	blocks := size/blockBytes - logStart
-	most := p.maxBytes()
-	if p.format >= formatIndex && offset(p.segBlocks) <= smallSegmentBytes { // its heads would take too much
-		most = MaxSmallBytes
-	}
-	if size > most {
+	if most := p.maxBytes(); size > most {
 		return q, status.Errorf(status.TooBig, "this store can grow to at most %s: add another store for more space", ids.FormatSize(uint64(most)))
 	}
 	if q.segments = uint32(max(blocks, 0) / int64(p.segBlocks)); q.segments <= p.segments {
@@ -107,7 +103,7 @@ var ErrTruncated = errors.New("the disk was truncated")
 // fits returns an error if the superblock does not match the size of d.
 func (p *super) fits(d disk.Disk) error {
 	need := (logStart + int64(p.segments)*int64(p.segBlocks)) * blockBytes
-	if p.segBlocks < minSegBlocks || p.segBlocks > p.maxSegBlocks() || need > p.maxBytes() || p.segments < minSegments {
+	if p.segBlocks < minSegBlocks || offset(p.segBlocks) > largeSegmentBytes || need > p.maxBytes() || p.segments < minSegments {
 		return status.Errorf(status.Corrupt, "store %s has an invalid geometry: %d segments of %d blocks", p.ID, p.segments, p.segBlocks)
 	}
 	if need > d.Size() {

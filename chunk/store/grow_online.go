@@ -65,10 +65,10 @@ func (s *Store) Grow(stop func() error) (before, after int64, err error) {
 // adoptSegments takes over the additional segments of an empty, larger store.
 func (s *Store) adoptSegments(larger *Store) error {
 	s.mu.Lock()
-	for s.raise.busy {
+	for s.writingSuper {
 		s.cond.Wait()
 	}
-	s.raise.busy = true
+	s.writingSuper = true
 	q := s.super // its format may have risen meanwhile
 	s.mu.Unlock()
 	q.segments = larger.super.segments
@@ -76,7 +76,7 @@ func (s *Store) adoptSegments(larger *Store) error {
 
 	var out outbox
 	s.mu.Lock()
-	if s.raise.busy = false; err == nil {
+	if s.writingSuper = false; err == nil {
 		added := larger.segs[len(s.segs):]
 		s.setSegments(slices.Concat(s.segs, added))
 		s.unallocated = append(s.unallocated, added...)

@@ -66,7 +66,7 @@ func TestPlannedCapacity(t *testing.T) {
 	if err := Make(d, Format{ID: testID, Incarnation: 1}); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := PlannedCapacity(d.Size(), false, Fill{}); err != nil || got != open(t, d, testBoot).Usage().CapacityBytes {
+	if got, err := (Format{}).Capacity(d.Size()); err != nil || got != open(t, d, testBoot).Usage().CapacityBytes {
 		t.Errorf("planned %d bytes: %v", got, err)
 	}
 }

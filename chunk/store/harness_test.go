@@ -110,7 +110,7 @@ func formatSegments(t testing.TB, segments int64) *disk.Mem {
 
 func open(t testing.TB, d disk.Disk, boot string) *Store {
 	t.Helper()
-	s, err := Open(Config{Disk: d, BootID: boot})
+	s, err := Open(Config{Disk: d, BootID: boot, Migrate: true})
 	if err != nil {
 		t.Fatal(err)
 	}

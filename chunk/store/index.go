@@ -2,9 +2,8 @@
 //
 // The index consists of pages (page.go). A page is its base, which is how it was last merged, and its
 // deltas, which are the changes since (region.go). The directory (directory.go) and all deltas stay in
-// memory. Bases are on the store's disk (index_area.go), or with an older format in Config.Pages
-// (external_index.go). A cache holds the entries of pages that were fetched (page_fetch.go), with their
-// deltas applied, so it can evict any of them at once.
+// memory. Bases are on the store's disk (index_area.go). A cache holds the entries of pages that were
+// fetched (page_fetch.go), with their deltas applied, so it can evict any of them at once.
 
 package store
 
@@ -19,9 +18,7 @@ import (
 // index is the state of the index. Cached pages and deltas share one limit. Without a place for bases,
 // nothing is merged, and the deltas grow with the data.
 type index struct {
-	s        *Store
-	own      bool           // regions are merged to the store's disk
-	external *externalIndex // nil unless Config.Pages is in use
+	s *Store
 
 	limit     int64
 	held      int64    // memory of the cached pages

@@ -163,3 +163,11 @@ func FuzzManifest(f *testing.F) {
 		}
 	})
 }
+
+func wantEntriesWithin(t *testing.T, p *page, blocks uint64) {
+	for i := range uint32(pageBlocks) {
+		if e := p.at(i); e.loc >= blocks || e.loc > 0 && e.loc < logStart || e.kind > kindPoison {
+			t.Fatalf("entry %d: %+v", i, e)
+		}
+	}
+}

@@ -112,7 +112,7 @@ func (s *Store) indexDamaged(out *outbox) {
 		return
 	}
 	s.area.damaged = true
-	none := root{own: true, at: s.lsn + 1, from: s.lsn}
+	none := root{at: s.lsn + 1, from: s.lsn}
 	if s.roots = []root{none}; s.roomFor(0, reserveCopies) { // otherwise the next opening finds the damage again
 		if _, err := s.append(new(none.record()), 0); err == nil {
 			s.whenDurable(func(out *outbox) { s.fail(errPage, out) })
@@ -131,9 +131,6 @@ func (s *Store) IndexDamaged() bool {
 
 // fetchNow returns the base of the page at position i. It blocks, so only recovery calls it.
 func (s *Store) fetchNow(r *region, i int) (*page, error) {
-	if r.external != nil {
-		return s.idx.external.get(r, uint32(r.c.pages[i].n))
-	}
 	var src pageSource
 	var pages []*page
 	src.add(s, r, i)
@@ -143,7 +140,7 @@ func (s *Store) fetchNow(r *region, i int) (*page, error) {
 	return pages[0], nil
 }
 
-// errCheckpoint makes Open start again without the checkpoint that it has tried.
+// errCheckpoint makes Open start again without the checkpoint.
 var errCheckpoint = errors.New("the checkpoint of the index is damaged")
 
 // readBlob blocks to read a blob until good accepts it. It returns errCheckpoint if the blob is damaged or

@@ -33,6 +33,7 @@ type rebuild struct {
 	total   int // changes of all runs
 	runs    runHeap
 	spare   []*segment
+	kept    int // allocated spare segments that are left to the log
 	synced  bool
 	err     error // of the disk, while a segment was taken
 }
@@ -67,7 +68,7 @@ func (s *Store) rebuildIndex(c *recovery) error {
 	b := &rebuild{s: s, numbers: map[*chunk]uint64{}, spare: s.spareSegments(c)}
 	s.replayTo, s.area.spare, c.mergeSteps = b.collect, b.takeSegment, len(c.chain)
 	defer func() { s.replayTo, s.area.spare = nil, nil }()
-	if len(c.roots) > 0 && c.roots[0].own { // the index was damaged, and not just missing
+	if len(c.roots) > 0 && c.roots[0].at > 0 { // the index was damaged, and not just missing
 		s.badSums.Add(1)
 	}
 	if err := s.replay(c); err != nil {
@@ -102,7 +103,7 @@ func (s *Store) reportRebuild(c *recovery, step int) {
 }
 
 // spareSegments returns the free segments that may be overwritten before this opening has a head. Those are
-// the ones that a later recovery has no reason to read, less what the log needs to go on.
+// the ones that a later recovery has no reason to read.
 func (s *Store) spareSegments(c *recovery) (spare []*segment) {
 	recent := map[*segment]bool{}
 	for _, b := range c.unsynced {
@@ -116,13 +117,13 @@ func (s *Store) spareSegments(c *recovery) (spare []*segment) {
 			spare = append(spare, g)
 		}
 	}
-	slices.SortStableFunc(spare, func(a, b *segment) int { return cmp.Compare(flagIf(b.stale, 1), flagIf(a.stale, 1)) }) // those have disk space
-	spare = spare[:max(len(spare)-reserveWrites, 0)]
+	slices.SortStableFunc(spare, func(a, b *segment) int { return cmp.Compare(flagIf(b.stale, 1), flagIf(a.stale, 1)) })       // those have disk space
 	slices.SortStableFunc(spare, func(a, b *segment) int { return cmp.Compare(flagIf(a.wasIndex, 1), flagIf(b.wasIndex, 1)) }) // those may have a bad sector
 	return spare
 }
 
-// takeSegment implements area.spare.
+// takeSegment implements area.spare. The log gets the first ones that the disk can allocate, or a store on a
+// full file system could not go on.
 func (b *rebuild) takeSegment() *segment {
 	s := b.s
 	if !b.synced && len(b.spare) > 0 { // the records that have freed them may not be durable yet
@@ -130,19 +131,19 @@ func (b *rebuild) takeSegment() *segment {
 			b.err = status.Errorf(status.IO, "sync the disk: %w", b.err)
 		}
 	}
-	if b.err != nil || len(b.spare) == 0 {
-		return nil
+	for b.err == nil && len(b.spare) > 0 {
+		g := b.spare[0]
+		b.spare = b.spare[1:]
+		switch err := disk.AllocateAt(s.disk, offset(s.base(g)), offset(s.super.segBlocks)); {
+		case err == nil && b.kept == reserveWrites:
+			return g
+		case err == nil:
+			b.kept++
+		case status.Of(err) != status.NoSpace:
+			b.err = status.Errorf(status.IO, "allocate space on the disk: %w", err)
+		}
 	}
-	g := b.spare[0]
-	err := disk.AllocateAt(s.disk, offset(s.base(g)), offset(s.super.segBlocks))
-	if b.spare = b.spare[1:]; err == nil {
-		return g
-	}
-	if status.Of(err) != status.NoSpace {
-		b.err = status.Errorf(status.IO, "allocate space on the disk: %w", err)
-	}
-	b.spare = slices.DeleteFunc(b.spare, func(g *segment) bool { return !g.wasIndex })
-	return b.takeSegment()
+	return nil
 }
 
 // collect implements Store.replayTo.

@@ -49,7 +49,7 @@ type Report struct {
 // CheckpointRef is a checkpoint that the log refers to.
 type CheckpointRef struct {
 	From  uint64 `json:"fromLsn"`
-	Pages uint64 `json:"pages"` // that are kept outside this disk
+	Pages uint64 `json:"pages"` // that an old format keeps outside this disk
 }
 
 // SegmentReport is one segment in use.
@@ -92,7 +92,7 @@ const maxDamage = 1000
 // number of used segments read so far. An error means that the disk holds no store, or one that
 // cannot be opened. The report is then partial.
 func Inspect(d disk.Disk, progress func(done, of int)) (*Report, error) {
-	rep := &Report{FormatVersion: formatPlain, SizeBytes: d.Size(), Checkpoints: []CheckpointRef{}, Segments: []SegmentReport{}, Volumes: []VolumeReport{}, Damage: []string{}}
+	rep := &Report{FormatVersion: formatOldest, SizeBytes: d.Size(), Checkpoints: []CheckpointRef{}, Segments: []SegmentReport{}, Volumes: []VolumeReport{}, Damage: []string{}}
 	p, _, err := readSuper(d)
 	rep.superblocks(d)
 	if err != nil {
@@ -211,7 +211,7 @@ func (r *Report) log(s *Store, c *recovery) {
 	r.Incarnation, r.Openings, r.BootID, r.Clean = uint64(s.incarnation), c.opening, withoutStage(c.head.boot), c.closed
 	r.LastLSN, r.DurableLSN, r.Drops, r.KnownGaps = c.cut-1, c.bound, len(s.drops), len(c.head.gaps)
 	for _, root := range c.roots {
-		r.Checkpoints = append(r.Checkpoints, CheckpointRef{From: root.from, Pages: root.count})
+		r.Checkpoints = append(r.Checkpoints, CheckpointRef{From: root.from, Pages: root.oldPages})
 	}
 	for _, g := range s.segs {
 		if g.state == segFree && g.wasIndex {

@@ -174,8 +174,13 @@ func wholeLife(t *testing.T, d *tracer, seed uint64) (p *player, models []model,
 	if err := Make(d, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 		return p, models, err
 	}
+	if seed == 0 {
+		if err := setFormat(d.Mem, 3); err != nil {
+			return p, models, err
+		}
+	}
 	for opening := range 2 {
-		s, err := Open(Config{Disk: d, BootID: testBoot, IndexBytes: 1000, CheckpointBytes: 1<<20 + int64(min(seed, 1))<<(40*(1-opening)), Run: uint64(opening) + 1})
+		s, err := Open(Config{Disk: d, BootID: testBoot, Migrate: true, IndexBytes: 1000, CheckpointBytes: 1<<20 + int64(min(seed, 1))<<(40*(1-opening)), Run: uint64(opening) + 1})
 		if err != nil {
 			return p, models, err
 		}
@@ -409,7 +414,7 @@ func afterFailure(t *testing.T, d *tracer, p *player, models []model, err error)
 	}
 	for _, keep := range []int{0, 100} {
 		c := d.Mem.Crash(uint64(d.fail), keep)
-		s, err := Open(Config{Disk: c, BootID: "boot-2"})
+		s, err := Open(Config{Disk: c, BootID: "boot-2", Migrate: true})
 		if status.Of(err) == status.NotFound && p.s == nil {
 			if err := Make(c, Format{ID: testID, Incarnation: 1, SegmentBytes: testSeg}); err != nil {
 				t.Fatalf("%s: it cannot be formatted again: %v", what, err)

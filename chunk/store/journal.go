@@ -250,7 +250,7 @@ func (s *Store) stepJournal() {
 	switch {
 	case len(s.leaving) > 0 && j.overdue() > 1: // a large drop would fill it, and no checkpoint can be taken meanwhile
 		s.abandonJournal()
-	case due && j.dump == nil && len(s.leaving) == 0 && !s.idx.moving() && s.areaHasRoom(s.writeBytes()):
+	case due && j.dump == nil && len(s.leaving) == 0 && s.areaHasRoom(s.writeBytes()):
 		if j.endPiece(); s.placeJournal() {
 			s.beginDump()
 		}

@@ -307,3 +307,11 @@ func (l *journalLoader) finishRegion(r *region, from uint64, reset bool) bool {
 func (k pageKey) compare(o pageKey) int {
 	return cmp.Or(cmp.Compare(k.volume, o.volume), cmp.Compare(k.chunk, o.chunk), cmp.Compare(k.layer, o.layer), cmp.Compare(k.n, o.n))
 }
+
+// pageKey names a page.
+type pageKey struct {
+	volume ids.VolumeID
+	chunk  ids.ChunkID
+	layer  ids.LayerID
+	n      uint32
+}

@@ -16,7 +16,7 @@ type Label struct {
 	ID          ids.StoreID
 	Cluster     string // the cluster's name, which is not unique
 	ClusterUUID string // "" if not written yet
-	OwnIndex    bool   // it has format 6
+	OldFormat   bool   // opening it needs Config.Migrate
 }
 
 // The cluster ID is stored in block 4, with a copy in block 5. It is not part of the superblock,
@@ -50,7 +50,7 @@ func DecodeLabel(head []byte) (Label, error) {
 		}
 		p = q
 	}
-	l := Label{ID: p.ID, Cluster: p.Cluster, OwnIndex: p.format >= formatIndex}
+	l := Label{ID: p.ID, Cluster: p.Cluster, OldFormat: p.old()}
 	for i := uuidBlock; i < uuidBlock+2 && l.ClusterUUID == ""; i++ {
 		l.ClusterUUID = decodeUUID(head[i*blockBytes:(i+1)*blockBytes], p.mark())
 	}

@@ -62,12 +62,9 @@ import (
 //	          flag 1 = the chunk has been readmitted
 //	volume    version = durable version, layer = epoch, flag 1 = intact   -
 //	free      block = segment, version = its gen: freed         -
-//	root      of a checkpoint: chunk = from. With flag 1,       -
+//	root      of a checkpoint, with flag 1: chunk = from,       -
 //	          volume = an LSN, and version, layer and block =
-//	          offset, size and checksum of its manifest.
-//	          Otherwise volume = version of its last batch of
-//	          pages, version = sum of hashes, layer and block =
-//	          pages (high, low)
+//	          offset, size and checksum of its manifest
 //	clean     the store was closed; nothing follows             -
 //	head      volume = incarnation, chunk = batches of the      boot id (count bytes)
 //	          head, block = crc of all its table entries
@@ -88,21 +85,13 @@ import (
 //
 // The head repeats the roots of the kept checkpoints too, as root records.
 //
-// Versions: 2 is this layout without tags. 3 may have tags; a store is upgraded to it before it
-// accepts its first encrypted block (format_upgrade.go). 4 may also have long lists of layers, and
-// is reached likewise. 5 may also have larger segments and locations of more than 32 bits
-// (geometry.go), whose upper bits are in the high byte of a batch's flags; only a new store gets it.
-// 6 may also have index segments (index_area.go), and is reached like 3 (index_move.go).
-// 7 has the layout of 6. It keeps out release 1.2, which would obey reverted metadata (ExcludeOldReleases).
-// 1 had no roots and no count of used blocks in its segment table; no release wrote it.
+// This is format 6. Format 7 has the same layout, and keeps out release 1.2, which would obey reverted metadata
+// (format_upgrade.go). migrate.go describes the older ones.
 //
 // Crash consistency: see docs/dev/formats.md.
 const (
-	formatPlain  = 2 // the format of a new store
-	formatTags   = 3 // may hold encrypted blocks
-	formatLayers = 4 // may also hold long lists of layers
-	formatLarge  = 5 // may also have large segments, and more than 16 TiB
-	formatIndex  = 6 // may also have index segments
+	formatOldest = 2
+	formatIndex  = 6
 	formatEras   = 7 // its volume records may prove a revert of the metadata
 
 	blockBytes = ids.BlockSize
@@ -126,7 +115,7 @@ const (
 	flagBad    = 1 // data record: its block was already corrupt when it was moved
 	flagTags   = 2 // data record: it has tags
 	flagBack   = 1 // drop record: the chunk has been readmitted
-	flagOwn    = 1 // root record: the checkpoint is in the index area
+	flagOwn    = 1 // root record: set from format 6 on
 )
 
 // kind is the type of a record. The first four are also the states of a block.
@@ -158,7 +147,7 @@ var le = binary.LittleEndian
 
 // super is the superblock: the store's identity and geometry.
 type super struct {
-	format      uint32 // formatPlain to formatEras
+	format      uint32 // formatOldest to formatEras
 	ID          ids.StoreID
 	Incarnation ids.Incarnation
 	Cluster     string
@@ -198,8 +187,8 @@ func decodeSuper(b []byte) (*super, error) {
 		return nil, status.Errorf(status.Corrupt, "the superblock is damaged")
 	}
 	format := le.Uint32(b[8:])
-	if format < formatPlain || format > formatEras {
-		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatPlain, formatEras)
+	if format < formatOldest || format > formatEras {
+		return nil, status.Errorf(status.Unsupported, "the store has format version %d, but this cairn supports %d to %d: use the version that wrote it", format, formatOldest, formatEras)
 	}
 	p := &super{format: format, segBlocks: le.Uint32(b[12:]), segments: le.Uint32(b[16:]), Incarnation: ids.Incarnation(le.Uint64(b[36:]))}
 	copy(p.ID[:], b[20:36])

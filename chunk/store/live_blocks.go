@@ -299,7 +299,6 @@ func (s *Store) forgetRegion(r *region) error {
 		}
 		s.countData(r.c, i, -int32(r.c.pages[i].data))
 	}
-	s.idx.external.deleteRegion(r)
 	s.idx.removeRegion(r)
 	s.journal.region(r)
 	return nil

@@ -58,14 +58,3 @@ func (x *index) directoryRoom() uint64 {
 	}
 	return uint64(max(x.maxExisting-x.charged(), 0)) * pageBlocks * blockBytes
 }
-
-// refusal returns why the index takes no new blocks, or nil if it does.
-func (x *index) refusal() error {
-	switch {
-	case x.short():
-		return errPagesFull
-	case x.directoryRoom() == 0:
-		return errMemoryFull
-	}
-	return nil
-}

@@ -94,7 +94,7 @@ func (o *Offline) recover() error {
 
 func (o *Offline) restoreIndex(s *Store, c *recovery) error {
 	if s.idx.limit = DefaultIndexBytes / 4; !o.replayed {
-		c.chooseRoot(false)
+		c.chooseRoot()
 	}
 	if c.root != nil {
 		return s.restoreIndex(c)

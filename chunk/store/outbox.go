@@ -31,7 +31,7 @@ func (s *Store) callerOf(sink wire.Sink) *caller {
 type outbox struct {
 	ops      []*disk.Op
 	reads    []*read
-	calls    []func() // of Config.Pages, and other work for the index
+	calls    []func() // work for the index
 	callers  []*caller
 	replies  []*wire.Reply // replies[i] is for callers[i]
 	keepOpen bool          // the open batch may stay open (partial_batch.go)

@@ -105,6 +105,7 @@ type page struct {
 // The memory that the parts of a page take.
 const (
 	pageStructBytes = 112 // with its pointer in region.cached
+	entryBytes      = 8 + 4 + 4 + 1
 	pageBytes       = pageBlocks * entryBytes
 	extentsBytes    = 640
 	tagsBytes       = pageBlocks * tagBytes

@@ -15,8 +15,8 @@ import (
 //  3. Once the last page has arrived, the work runs again from its start. If it misses other pages
 //     by then, it keeps its pins and waits again, so it ends however small the cache is.
 
-// MaxFetches limits the fetches in flight.
-const MaxFetches = 8192
+// maxFetches limits the fetches in flight.
+const maxFetches = 8192
 
 const (
 	// urgentPages is the most that a guest's requests usually miss at once. Scans and housekeeping miss
@@ -213,7 +213,7 @@ func (s *Store) sendFetches(out *outbox) {
 	urgent := len(x.unsent) <= urgentPages
 	for len(x.unsent) > 0 {
 		f := s.nextFetch()
-		if f.urgent = urgent && !f.pages[0].background; f.urgent && x.inFlight < MaxFetches && !s.stopped() {
+		if f.urgent = urgent && !f.pages[0].background; f.urgent && x.inFlight < maxFetches && !s.stopped() {
 			s.send(f, out)
 		} else {
 			f.urgent, x.backlog = false, append(x.backlog, f)
@@ -222,7 +222,7 @@ func (s *Store) sendFetches(out *outbox) {
 	if s.stopped() {
 		x.retryFetches(func(*fetch) bool { return true })
 	}
-	for len(x.backlog) > 0 && (s.stopped() || x.bulk < bulkFetches && x.inFlight < MaxFetches) {
+	for len(x.backlog) > 0 && (s.stopped() || x.bulk < bulkFetches && x.inFlight < maxFetches) {
 		f := x.backlog[0]
 		if x.backlog[0], x.backlog = nil, x.backlog[1:]; s.stopped() {
 			s.endFetch(f, nil, out)
@@ -236,7 +236,7 @@ func (s *Store) sendFetches(out *outbox) {
 func (s *Store) nextFetch() *fetch {
 	x := &s.idx
 	n, r := 1, x.unsent[0].r
-	for r.external == nil && n < len(x.unsent) && x.unsent[n].r == r && x.unsent[n].n > x.unsent[n-1].n {
+	for n < len(x.unsent) && x.unsent[n].r == r && x.unsent[n].n > x.unsent[n-1].n {
 		n++
 	}
 	f := &fetch{pages: x.unsent[:n:n]}
@@ -250,11 +250,7 @@ func (s *Store) send(f *fetch, out *outbox) {
 	if s.idx.inFlight++; !f.urgent {
 		s.idx.bulk++
 	}
-	if f.pages[0].r.external != nil {
-		s.idx.external.fetch(f, out)
-	} else {
-		s.readPages(f, out)
-	}
+	s.readPages(f, out)
 }
 
 // fetched completes a fetch. Without its bases, it calls failed with the lock held.

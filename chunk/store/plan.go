@@ -5,13 +5,8 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
-// PlannedCapacity returns the capacity in bytes of a new store on a disk of size bytes, or the error
-// with which Make would refuse that disk. large is as in Format.
-func PlannedCapacity(size int64, large bool, fill Fill) (uint64, error) {
-	return Format{Large: large, Fill: fill}.Capacity(size)
-}
-
-// Capacity is PlannedCapacity for any format. It ignores ID and Incarnation.
+// Capacity returns the capacity in bytes of a new store on a disk of size bytes, or the error with which Make
+// would refuse that disk. It ignores ID and Incarnation.
 func (f Format) Capacity(size int64) (uint64, error) {
 	f.ID, f.Incarnation = ids.StoreID{1}, 1
 	p, err := f.super(plannedDisk{size: size})

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -57,7 +56,7 @@ type recovery struct {
 	sameBoot  bool   // no reboot or loss of the stage since the newest head was written
 	stageLost bool   // the stage has leftovers that cannot be used
 	roots     []root // of the checkpoints below cut, newest first
-	tried     int    // so many of them have turned out to be unusable
+	rebuild   bool   // the newest has turned out to be unusable
 	root      *root  // the one that is loaded, or nil
 	from      uint64 // LSN covered by it; 0 if none
 	read      int64  // bytes of log after from
@@ -346,12 +345,7 @@ func (s *Store) missing(c *recovery, from, to uint64, u use) {
 
 // replayBatch applies the records of one batch.
 func (s *Store) replayBatch(c *recovery, u use, h *batchHead, at uint32, b []byte) error {
-	if s.idx.trim(trimSteps); s.idx.external != nil && s.replayTo == nil {
-		// A dropped chunk may return later in the log, and its pages would then have the same keys.
-		if err := cmp.Or(s.forget(math.MaxInt), s.idx.external.shrink()); err != nil {
-			return err
-		}
-	}
+	s.idx.trim(trimSteps)
 	if h.lsn > c.from {
 		c.read += offset(1 + uint32(h.blocks))
 	}
@@ -412,7 +406,7 @@ func (s *Store) adopt(c *recovery) {
 	s.replayed = c.read
 	s.ckpt.loggedBefore = -c.read
 	if c.from == 0 { // no checkpoint was loaded, so take one soon
-		s.ckpt.loggedBefore = -cmp.Or(s.cfg.CheckpointBytes, externalCheckpointBytes)
+		s.ckpt.loggedBefore = -cmp.Or(s.cfg.CheckpointBytes, defaultCheckpointBytes)
 	}
 	s.lsn, s.recovered = max(c.top, c.bound, c.cut-1), c.cut-1
 	// durable is not s.lsn, because the head that explains the gap is not durable yet. It is

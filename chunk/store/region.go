@@ -26,10 +26,9 @@ type region struct {
 	deltas    []delta    // by block
 	tags      []wire.Tag // parallel to deltas, or nil if none is encrypted
 
-	blob     blob            // the stored pages
-	asOf     uint64          // the LSN at which they were merged
-	baseTop  ids.Version     // ≥ every version in the bases
-	external *externalRegion // set if the pages are stored in Config.Pages instead
+	blob    blob        // the stored pages
+	asOf    uint64      // the LSN at which they were merged
+	baseTop ids.Version // ≥ every version in the bases
 
 	unsettled uint16 // deltas
 	queued    bool   // in index.changed
@@ -143,9 +142,7 @@ func (r *region) overlay(p *page, n uint32) {
 func (r *region) deltaMemory() int64 { return int64(cap(r.deltas)*deltaBytes + cap(r.tags)*tagBytes) }
 
 // needsMerge reports whether a merge would save anything.
-func (r *region) needsMerge() bool {
-	return len(r.deltas) > 0 || r.external != nil && r.external.dirty != 0
-}
+func (r *region) needsMerge() bool { return len(r.deltas) > 0 }
 
 // addPage returns the position and region of page n, which it creates if necessary.
 func (x *index) addPage(c *chunk, n uint32) (int, *region) {
@@ -200,9 +197,6 @@ func (x *index) put(r *region, i int, w *pageChange, unsettled blockSet) {
 				r.tags[lo+int(j)] = w.tagAt(j)
 			}
 		}
-	}
-	if x.external != nil && !x.own {
-		r.externally().dirty |= pageBit(n)
 	}
 	x.enqueue(r)
 }
@@ -273,7 +267,7 @@ func (x *index) removeRegion(r *region) {
 	x.existing -= int64(j - i)
 	k, _ := r.c.findRegion(r.n)
 	r.c.regions = slices.Delete(r.c.regions, k, k+1)
-	if r.dropped, r.external = true, nil; !r.queued {
+	if r.dropped = true; !r.queued {
 		return
 	}
 	if x.droppedChanged++; x.droppedChanged > len(x.changed)/2 {

@@ -26,7 +26,7 @@ const (
 type merger struct {
 	merges     int // waiting for their pages
 	scratch    []byte
-	restsBelow int64 // deltaBudget at the last stepIndex with the index on the disk; 0 after a tick
+	restsBelow int64 // deltaBudget at the last stepIndex; 0 after a tick
 
 	// rewrites are merged at a limited pace, whatever their deltas take, unless they no longer need it.
 	rewrites     []*region
@@ -40,18 +40,8 @@ func (x *index) deltaBudget() int64 {
 }
 
 // full reports whether changes must wait for merges. They do not if the area has no room, because only
-// trims are admitted then, and those free space. While Config.Pages fails, new blocks are rejected
-// (see short), and overwrites may use much more memory before they wait too.
-func (x *index) full() bool {
-	most := x.limit
-	switch {
-	case x.deltaMemory <= most, x.own && !x.s.roomToMerge(), !x.own && x.external == nil:
-		return false
-	case x.failing():
-		most += (unsavedLimits - 1) * min(x.limit, DefaultIndexBytes)
-	}
-	return x.deltaMemory > most+maxRegionBytes
-}
+// trims are admitted then, and those free space.
+func (x *index) full() bool { return x.deltaMemory > x.limit+maxRegionBytes && x.s.roomToMerge() }
 
 // rewriteLater sets the rewrites.
 func (x *index) rewriteLater(regions []*region, needed func(*region) bool) {
@@ -66,7 +56,7 @@ func (s *Store) nextToMerge() *region {
 			return r
 		}
 	}
-	for len(x.rewrites) > 0 && (x.credit > 0 || s.ckpt.hurry && !x.own) {
+	for len(x.rewrites) > 0 && x.credit > 0 {
 		r := x.rewrites[0]
 		if x.rewrites[0], x.rewrites = nil, x.rewrites[1:]; !r.dropped && !r.c.leaving && !r.merging && x.needsRewrite(r) {
 			i, j := r.positions()
@@ -96,13 +86,7 @@ func (x *index) takeChanged() *region {
 }
 
 // mayMerge reports whether there is a place for merged pages now.
-func (s *Store) mayMerge() bool {
-	x := &s.idx
-	if !x.own {
-		return x.external != nil && x.external.takesPages(s)
-	}
-	return s.roomToMerge() && len(s.area.queue) < areaBacklog
-}
+func (s *Store) mayMerge() bool { return s.roomToMerge() && len(s.area.queue) < areaBacklog }
 
 // roomToMerge reports whether the area has room for a region. Merges leave the last segment that the area may
 // take to the journal, because only a checkpoint frees their garbage.
@@ -145,19 +129,14 @@ func (s *Store) startMerge(r *region) error {
 }
 
 func (s *Store) wantForRegionMerge(r *region) {
-	for i, j := r.positions(); i < j && !r.c.leaving; i++ {
-		if s.idx.own || r.externally().dirty&pageBit(uint32(r.c.pages[i].n)) != 0 {
-			s.idx.pin(r.c, i)
-		}
+	if !r.c.leaving {
+		s.idx.wantRegion(r)
 	}
 }
 
 // mergeRegion merges a region whose pages are in memory. If the area has no room, it lists the region again.
 func (s *Store) mergeRegion(r *region) error {
 	x, c := &s.idx, r.c
-	if !x.own {
-		return x.external.merge(r)
-	}
 	var bases [regionPages]base
 	b := x.scratch[:0]
 	first, end := r.positions()
@@ -188,7 +167,7 @@ func (s *Store) mergeRegion(r *region) error {
 		x.setBase(c, i, bases[i-first])
 	}
 	s.setBlob(r, at)
-	r.asOf, r.external = s.lsn, nil
+	r.asOf = s.lsn
 	x.merged(r)
 	s.journal.region(r)
 	return nil
@@ -223,9 +202,6 @@ func (s *Store) stepIndex(out *outbox) error {
 	if err := s.mergeRegions(); err != nil {
 		return err
 	}
-	if !x.own {
-		return x.external.step(s, out)
-	}
 	x.restsBelow = x.deltaBudget()
 	s.stepJournal()
 	err := s.stepCheckpoint()
@@ -241,11 +217,7 @@ func (s *Store) tickIndex() {
 		s.settleSome()
 	}
 	x.restsBelow, x.credit, s.journal.credit = 0, rewritePace, max(dumpPace, s.journal.dumpBytes/dumpTicks)
-	if s.tickMove(); x.own {
-		s.cleanArea()
-	} else if x.external != nil {
-		x.external.tick()
-	}
+	s.cleanArea()
 	if s.mayCheckpoint() && s.checkpointDue() {
 		s.beginCheckpoint()
 	}

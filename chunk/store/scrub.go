@@ -389,14 +389,14 @@ func (s *Store) scrubbedSuper(b []byte, was super) {
 	c.busy = false
 	c.Running = false
 	c.Passes++
-	if s.failed == nil && !s.closed && !s.raise.busy && s.super == was {
+	if s.failed == nil && !s.closed && !s.writingSuper && s.super == was {
 		good := s.super.encode()
 		for i := range int64(2) {
 			if slices.Equal(b[i*blockBytes:(i+1)*blockBytes], good) {
 				continue
 			}
 			c.Repaired++
-			s.raise.busy = true
+			s.writingSuper = true
 			out.ops = append(out.ops, &disk.Op{Kind: disk.Write, Off: i * blockBytes, Bufs: [][]byte{good}, Done: s.rewroteSuper})
 			break // one copy per pass, so that both are never being written at once
 		}
@@ -413,7 +413,7 @@ func (s *Store) rewroteSuper(err error) {
 	}
 	var out outbox
 	s.mu.Lock()
-	s.raise.busy = false
+	s.writingSuper = false
 	s.proceed(&out)
 	s.cond.Broadcast()
 	s.unlock(&out)

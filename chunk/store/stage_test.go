@@ -40,11 +40,11 @@ func (m machine) killed() machine {
 
 func (m machine) tryOpen() (*Store, error) {
 	if m.memory == nil {
-		return Open(Config{Disk: m.d, BootID: m.boot})
+		return Open(Config{Migrate: true, Disk: m.d, BootID: m.boot})
 	}
 	stagesMade++
 	stage := disk.NewStage(m.d, m.memory, stagesMade<<32)
-	return Open(Config{Disk: stage, Stage: stage, BootID: m.boot})
+	return Open(Config{Migrate: true, Disk: stage, Stage: stage, BootID: m.boot})
 }
 
 func (m machine) open(t *testing.T) *Store {
@@ -266,7 +266,7 @@ func TestLeftoversSurviveAnUnreadableDisk(t *testing.T) {
 	m = m.killed()
 	rules := disk.Rules{{Kind: disk.Read, Effect: disk.Fails, Errno: syscall.EIO, From: offset(logStart), To: testSize, Last: math.MaxUint64}}
 	stage := disk.NewStage(disk.NewFaulty(m.d, rules, 1), m.memory, 1)
-	if _, err := Open(Config{Disk: stage, Stage: stage, BootID: m.boot}); err == nil {
+	if _, err := Open(Config{Migrate: true, Disk: stage, Stage: stage, BootID: m.boot}); err == nil {
 		t.Fatal("the store opens without its log")
 	}
 	verify(t, m.open(t), want, 0, "with the disk readable again")

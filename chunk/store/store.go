@@ -33,12 +33,8 @@ type Format struct {
 	Cluster      string // name of its cluster, ≤ 128 bytes
 	SegmentBytes int64  // 0 selects 64 MiB, or less on a small disk
 
-	// Large allows format 5, which older releases cannot open. See geometry.go.
-	Large bool
-	Fill  Fill // the level that the store will be used at
-
-	ExternalIndex bool // selects a format below 6, which needs Config.Pages
-	Eras          bool // selects format 7; see ExcludeOldReleases
+	Fill Fill // the level that the store will be used at
+	Eras bool // selects format 7; see ExcludeOldReleases
 }
 
 // Config holds the parameters of Open. The caller owns the disk and closes it after Close.
@@ -48,7 +44,7 @@ type Config struct {
 	BootID     string      // the system's boot ID; a change means that power may have been lost
 	Cluster    string      // if not empty, reject a store of another cluster
 	IndexBytes int64       // memory limit for the index, without its directory; 0 selects 64 MiB
-	Pages      Pages       // for a store below format 6; if nil, its index stays in memory and has no checkpoints
+	Migrate    bool        // lets Open migrate a store of an old format (migrate.go)
 	Run        uint64      // random name for a new run; 0 if this opening is not registered in the metadata
 	Clock      Clock       // if nil, there is no fair queuing, and background work does not rest
 	KnownBad   []byte      // a result of EncodeBad from an earlier opening, if any
@@ -68,14 +64,10 @@ type Config struct {
 	// count as damaged, which is permanent.
 	Unreadable func(offsets []int64) error
 
-	// Deficit, if set, returns how many bytes must be freed under the disk before it allocates any. It must not block.
-	Deficit func() uint64
-
 	// Rebuilding, if set, is called before each step while Open has to replay the whole log.
 	Rebuilding func(done, of int)
 
-	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 128 MiB, or 512 MiB for Pages
-
+	CheckpointBytes int64 // bytes of log between checkpoints; 0 selects 128 MiB
 }
 
 // NoRoom is the prefix of Usage.State for a store that accepts no new blocks because the underlying
@@ -108,11 +100,8 @@ type Usage struct {
 	ReplayedBytes          uint64 // log replayed by Open after its checkpoint
 	CheckpointLag          uint64 // bytes of log since the last checkpoint began
 
-	IndexDiskBytes    uint64 // disk space of the index, which CapacityBytes excludes; 0 if it is in Config.Pages
+	IndexDiskBytes    uint64 // disk space of the index, which CapacityBytes excludes
 	IndexWrittenBytes uint64 // written for it to the store's disk since Open
-	IndexMove         string // for users: how far MoveIndex has got, or what it needs; "" unless it is in progress
-	IndexMoveBlocked  bool   // it lacks space
-
 }
 
 // WriteAmplification returns (LogBytes + IndexWrittenBytes) / (LogBytes - CopiedBytes), or 1 if nothing was written.
@@ -151,7 +140,6 @@ type Store struct {
 	segTable   atomic.Pointer[[]*segment] // segs, for use without the lock
 	lastCaller atomic.Pointer[caller]
 	upgraded   atomic.Bool // see UpgradeFinished
-	mayMove    atomic.Bool // see MoveIndex
 	hasEras    atomic.Bool // see ExcludeOldReleases
 
 	volumesAdded atomic.Uint64
@@ -184,11 +172,10 @@ type Store struct {
 	drops       map[dropKey]uint64
 	back        map[dropKey]bool // dropped chunks that have been readmitted
 	gaps        []gap            // known damage
-	roots       []root           // kept checkpoints, newest first; only the oldest two can be durable
+	roots       []root           // kept checkpoints, newest first; only the oldest is known to be durable
 	ckpt        checkpoint
 	area        area
 	journal     journal
-	moveRegions int                                             // at the start of the index's move
 	replayTo    func(c *chunk, page uint32, w pageChange) error // if set, it gets the changes instead of the index
 
 	// The log. durable ≤ written ≤ lsn.
@@ -221,24 +208,24 @@ type Store struct {
 	parked       map[ids.VolumeID][]*parked // requests waiting for index pages, oldest first
 	scanning     *layerScan                 // of the parked request that is running, if any
 
-	dead       []*segment // segments that may have no live content
-	pinned     []*segment // freed segments waiting to be discarded
-	discards   int        // in flight
-	starved    bool       // the disk could not allocate
-	probe      bool       // retry an allocation
-	untried    int        // leading entries of unallocated that an earlier opening may have allocated
-	allocating bool       // a restock is in flight
-	leaving    []*chunk   // dropped, but still counted in the index
-	forgetting bool       // forget is waiting for index pages
-	merges     []*merge   // ≤ maxMerges; the first is in progress
-	reading    int        // scattered reads in flight
-	compact    compaction
-	scrub      scrubber
-	checkAt    time.Duration // when CheckDisk reads next
-	checking   bool          // its read is in flight
-	bad        badList
-	raise      formatUpgrade
-	defrag     defragmenter
+	dead         []*segment // segments that may have no live content
+	pinned       []*segment // freed segments waiting to be discarded
+	discards     int        // in flight
+	starved      bool       // the disk could not allocate
+	probe        bool       // retry an allocation
+	untried      int        // leading entries of unallocated that an earlier opening may have allocated
+	allocating   bool       // a restock is in flight
+	leaving      []*chunk   // dropped, but still counted in the index
+	forgetting   bool       // forget is waiting for index pages
+	merges       []*merge   // ≤ maxMerges; the first is in progress
+	reading      int        // scattered reads in flight
+	compact      compaction
+	scrub        scrubber
+	checkAt      time.Duration // when CheckDisk reads next
+	checking     bool          // its read is in flight
+	bad          badList
+	writingSuper bool // only one writer at a time may update the superblocks
+	defrag       defragmenter
 
 	stepped    time.Duration // the time of the last Step
 	time       timing
@@ -344,14 +331,18 @@ func Open(cfg Config) (*Store, error) {
 	if err := p.fits(cfg.Disk); err != nil {
 		return nil, err
 	}
-	if bad >= 0 {
-		if err := p.write(cfg.Disk, bad); err != nil {
-			return nil, err
-		}
+	if p.old() {
+		err = p.migrate(cfg, bad)
+	} else if bad >= 0 {
+		err = p.write(cfg.Disk, bad)
 	}
-	s, c := newStore(cfg, *p), &recovery{}
-	for err = s.recover(c); err == errCheckpoint; err = s.recover(c) {
-		s, c = newStore(cfg, *p), &recovery{tried: c.tried + 1}
+	if err != nil {
+		return nil, err
+	}
+	s := newStore(cfg, *p)
+	if err = s.recover(&recovery{}); err == errCheckpoint {
+		s = newStore(cfg, *p)
+		err = s.recover(&recovery{rebuild: true})
 	}
 	if err != nil {
 		return nil, err
@@ -404,13 +395,10 @@ func (s *Store) Usage() Usage {
 	u.LogBytes, u.CopiedBytes, u.ChecksumErrors = uint64(s.logged), s.copied*blockBytes, s.badSums.Load()
 	u.IndexBytes, u.IndexMisses = uint64(s.idx.memory()), s.idx.misses
 	u.IndexDiskBytes, u.IndexWrittenBytes = s.areaBytes(), s.area.bytes
-	u.IndexMove, u.IndexMoveBlocked = s.moveState()
 	u.ReplayedBytes, u.CheckpointLag = uint64(s.replayed), uint64(max(s.checkpointLag(), 0))
-	u.NoSpace, u.Failed = s.starved || s.idx.short(), s.failed != nil
+	u.NoSpace, u.Failed = s.starved, s.failed != nil
 	if s.starved {
 		u.State = NoRoom + ": the file system under the store is full"
-	} else if s.idx.short() {
-		u.State = NoRoom + ": the file system of its index pages is full"
 	}
 	if s.failed != nil {
 		u.State = "failed: " + s.failed.Error()
@@ -491,6 +479,7 @@ func (s *Store) step(now time.Duration, out *outbox) error {
 	}
 	s.stepProgress(now, out)
 	s.tickIndex()
+	s.raiseFormat(out)
 	if err := s.scrub.step(s, now, out); err != nil {
 		return err
 	}
@@ -517,7 +506,7 @@ func (s *Store) Close() error {
 	s.unlock(&out)
 
 	s.mu.Lock()
-	for s.failed == nil && (s.compact.reading || s.scrub.busy || s.checking) || s.discards > 0 || s.savingIndex() || len(s.idx.fetching) > 0 || s.reading > 0 || s.raise.busy {
+	for s.failed == nil && (s.compact.reading || s.scrub.busy || s.checking) || s.discards > 0 || s.area.writing || len(s.idx.fetching) > 0 || s.reading > 0 || s.writingSuper {
 		s.cond.Wait()
 	}
 	defer s.mu.Unlock()
@@ -533,11 +522,6 @@ func (s *Store) Close() error {
 		s.syncForClose(&last)
 	}
 	return s.failed
-}
-
-// savingIndex reports whether a write of the index is in flight.
-func (s *Store) savingIndex() bool {
-	return s.area.writing || s.idx.external != nil && s.idx.external.saving != nil
 }
 
 // syncForClose waits until everything staged is durable, or the store has failed, and until no write,

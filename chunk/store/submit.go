@@ -28,7 +28,6 @@ func (s *Store) proceed(out *outbox) {
 	s.pump(out)
 	s.timeCommits()
 	s.restock(out)
-	s.raiseFormat(out)
 	if s.closed || s.recovering {
 		s.cond.Broadcast()
 	}
@@ -362,10 +361,6 @@ var (
 // reach the capacity, or the reserve beyond it for writes already in flight. Everything else at
 // most waits for compaction.
 func (s *Store) admits(q *wire.Request) error {
-	if need := s.formatFor(q); need > s.super.format {
-		s.raise.wanted = max(s.raise.wanted, need)
-		return errWait
-	}
 	blocks, reserve := uint32(len(q.Data)/blockBytes), reserveSystem
 	if blocks > 0 {
 		reserve = reserveWrites
@@ -382,8 +377,8 @@ func (s *Store) admits(q *wire.Request) error {
 			return errFull
 		}
 	}
-	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.refusal() != nil && s.fresh(q) > 0 {
-		return s.idx.refusal()
+	if blocks > 0 && q.Flags&wire.FlagPlaced == 0 && s.idx.directoryRoom() == 0 && s.fresh(q) > 0 {
+		return errMemoryFull
 	}
 	changes := q.Kind == wire.Write || q.Kind == wire.Zero || q.Kind == wire.Install
 	if room := s.roomFor(blocks, reserve); !room && blocks > 0 && !s.spaceMayFree() {

@@ -10,6 +10,8 @@ import (
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
+const sealedVal = encrypted + 500
+
 // taggedBatch returns a batch with one record of two encrypted blocks.
 func taggedBatch() []byte {
 	b := make([]byte, blockBytes)

@@ -190,6 +190,9 @@ func (u *upgrader) checkPlan(ctx context.Context) error {
 	case used == state.Format && u.Rollback:
 		return status.Errorf(status.Conflict, "there is no unfinished upgrade to roll back: the cluster uses state version %d, which earlier releases cannot read", used)
 	}
+	if why := u.cluster.IndexMove(true); why != "" && !u.Rollback {
+		return status.Errorf(status.NoSpace, "%s: free that space, or drain the store; nothing was changed", why)
+	}
 	for _, m := range u.cluster.Machines() {
 		if u.unchanged(m) == "" {
 			continue

@@ -57,7 +57,7 @@ func (u *upgrader) prepare(ctx context.Context, m health.Machine) error {
 	// A rollback or a repeated run may be what repairs the machine, so it need not work now.
 	mustWork := !u.Rollback && u.begun != m.Name
 	ready := func(applied uint64) string {
-		if why := cmp.Or(u.cluster.Behind(u.machine(m.Name), applied), u.cluster.Divergence()); why != "" && mustWork {
+		if why := cmp.Or(u.cluster.Behind(u.machine(m.Name), applied), u.cluster.Divergence(), u.cluster.IndexMove(false)); why != "" && mustWork {
 			return why
 		}
 		return u.othersBehind(m, applied)

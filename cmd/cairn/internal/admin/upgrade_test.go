@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/status"
 )
 
 func TestUpgradeSkipsOnlyReplicasThatStayOutOfSync(t *testing.T) {
@@ -18,6 +20,17 @@ func TestUpgradeSkipsOnlyReplicasThatStayOutOfSync(t *testing.T) {
 		}
 		if u.hideSkipped(); len(u.cluster.Volumes[0].Members) != step.want || len(u.cluster.Volumes[1].Members) != 2 {
 			t.Errorf("step %d: %+v", i, u.cluster.Volumes)
+		}
+	}
+}
+
+func TestUpgradeIsRefusedWhileAnIndexCannotMove(t *testing.T) {
+	for _, blocked := range []bool{false, true} {
+		usage := &pb.StoreUsage{IndexMove: "needs 3 MiB less data in the store", IndexMoveBlocked: blocked}
+		h := health.ViewHost(&pb.HostState{Host: &pb.Host{Name: "a"}, Up: true, Stores: []*pb.StoreState{{Store: &pb.Store{}, Up: true, Usage: usage}}})
+		u := &upgrader{cluster: &health.Cluster{Hosts: []health.Host{h}}}
+		if err := u.checkPlan(t.Context()); (err != nil) != blocked || blocked && status.Of(err) != status.NoSpace {
+			t.Errorf("blocked: %v; %v", blocked, err)
 		}
 	}
 }

@@ -8,6 +8,23 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
+// IndexMove describes a store whose index release 1.2 has yet to move to its disk, or returns "". A later
+// release would keep that store offline to rebuild the index. blocked selects the stores that lack space for it.
+func (w *Cluster) IndexMove(blocked bool) string {
+	for _, h := range w.Hosts {
+		for _, s := range h.Stores {
+			switch {
+			case s.indexMove == "" || s.Retired || s.State == "down":
+			case s.indexMoveBlocked:
+				return fmt.Sprintf("store %.8s on host %s cannot move its index to its own disk: it %s", s.ID, h.Name, s.indexMove)
+			case !blocked:
+				return fmt.Sprintf("store %.8s on host %s is moving its index to its own disk (%s)", s.ID, h.Name, s.indexMove)
+			}
+		}
+	}
+	return ""
+}
+
 // storeFileHealth reports side files that cannot be written, and indexes that are moving out of them.
 func storeFileHealth(w *Cluster) (out []Finding) {
 	var moving []string

@@ -31,11 +31,14 @@ func TestFindingsOfMovingIndexes(t *testing.T) {
 	if len(want) > 0 {
 		t.Errorf("missing findings: %q", want)
 	}
+	if moving, blocked := w.IndexMove(false), w.IndexMove(true); !strings.Contains(moving, "11111111") || !strings.Contains(blocked, "needs 3 MiB less") {
+		t.Errorf("an upgrade waits because %q, and is refused because %q", moving, blocked)
+	}
 
 	for i := range w.Hosts {
 		w.Hosts[i].Stores[0].State = "down"
 	}
-	if fs := storeFileHealth(w); len(fs) > 0 {
+	if fs := storeFileHealth(w); len(fs) > 0 || w.IndexMove(false) != "" {
 		t.Errorf("stores that are down are said to keep serving: %+v", fs)
 	}
 }

@@ -103,7 +103,7 @@ func roomFor(s Store, left map[uint64]uint64) error {
 	size := cmp.Or(s.SizeBytes, DefaultStoreSize)
 	err := mount.CanCreate(s.Path, size, s.Thin)
 	if err == nil {
-		_, err = store.PlannedCapacity(int64(size), true, store.Fill{}) // it may be too small
+		_, err = store.Format{}.Capacity(int64(size)) // it may be too small
 	}
 	if !s.Thin && status.Of(err) != status.Unsupported {
 		dir, disk, free := diskOf(s.Path)

@@ -42,6 +42,8 @@ var (
 			"if another program has the store open, stop it; the host uses the store as soon as it is released")
 	errStillPreparing = mount.Refuse(status.Timeout, "the disk is still being erased or formatted, and may hang",
 		"check the kernel log, the cable and the controller, then try again, or use another disk")
+	errOldFormat = delayed("its store has the format of a release before 1.2.0, and the cluster may still return to that release",
+		"upgrade all metadata nodes, and the host migrates the store; or run release 1.2.0 on this host")
 	errStillOpening = delayed("its store is still being opened", "the host uses it as soon as that is done")
 	errIndexDamaged = delayed("its store's index is damaged", "the host rebuilds it; if that does not begin, check the file system of the `dir` in host.toml")
 )

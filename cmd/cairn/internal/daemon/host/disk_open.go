@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -17,6 +18,7 @@ import (
 func (h *Host) beginOpen(d *hostDisk) {
 	o, cfg, class, sums := &opening{id: d.found.Label.ID}, d.cfg, d.table.Class, d.earlierSums
 	cfg.IndexBytes, cfg.OnDisk, cfg.Rebuilding = h.limitedCache(cfg.IndexBytes, len(h.disks.all())), o.file.Store, o.rebuilding
+	cfg.Migrate = h.allowsOwnIndex()
 	o.diskCall = callDisk(func() (*hostStore, error) {
 		s, err := mount.Open(cfg, o.id)
 		if err != nil {
@@ -43,6 +45,8 @@ func (h *Host) open(ctx context.Context, d *hostDisk) error {
 		d.store, d.opening = o.value, nil
 		if errors.Is(o.err, status.Held) && h.disks.inventory.Get(d.cfg.Path).Store == o.id.String() {
 			return errStillHeld
+		} else if errors.Is(o.err, store.ErrOldFormat) {
+			return errOldFormat
 		}
 		return o.err
 	case !o.late:

@@ -107,6 +107,9 @@ func (h *Host) openProbed() (all bool) {
 		if d.probing != nil || h.start.begun[d] || !all && !h.disks.atRecordedPath(d) {
 			continue
 		}
+		if d.found.Label.OldFormat && !h.allowsOwnIndex() { // the state version may not be known yet
+			continue
+		}
 		if h.start.begun[d] = true; h.start.known[d.found.Label.ID] && h.checkDisk(d) == nil {
 			h.beginOpen(d)
 		}

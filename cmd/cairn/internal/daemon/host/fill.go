@@ -20,9 +20,7 @@ func (h *Host) hasEras() bool { return h.stateVersion.Load() >= state.RevertForm
 
 // sized completes the settings for creating a store.
 func (h *Host) sized(cfg mount.Config) mount.Config {
-	if cfg.ExternalIndex = !h.allowsOwnIndex(); h.pastDowngrade() {
-		cfg.Large, cfg.Fill.Percent, cfg.Eras = true, h.cfg.FillPercent, h.hasEras()
-	}
+	cfg.Fill.Percent, cfg.Eras = h.cfg.FillPercent, h.hasEras()
 	return cfg
 }
 

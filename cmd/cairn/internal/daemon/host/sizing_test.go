@@ -7,10 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 func TestSizingSettings(t *testing.T) {
@@ -44,16 +42,12 @@ func TestSizingSettings(t *testing.T) {
 
 func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
 	s := newSite(t)
-	cfg := s.config("host-1", 1, s.path("disk"), s.path("huge"))
-	cfg.FillPercent, cfg.Stores[0].Size, cfg.Stores[1].Size = 85, "128G", "32T"
+	cfg := s.config("host-1", 1, s.path("disk"))
+	cfg.FillPercent, cfg.Stores[0].Size = 85, "128G"
 	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
 	h := &Host{cfg: cfg, timing: usualTiming, start: newDiskStart(), log: slog.New(slog.DiscardHandler)}
 	s.must(h.loadDisks())
-	d, huge := h.disks.all()[0], h.disks.all()[1]
-	err := h.create(huge, huge.cfg.Path)
-	if status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "cairn upgrade finish") || s.probe(huge.cfg.Path).Content != mount.NoFile {
-		t.Errorf("a store of 32 TiB: %v", err)
-	}
+	d := h.disks.all()[0]
 	s.must(h.create(d, d.cfg.Path))
 	s.must(h.open(t.Context(), d))
 	defer func() { s.must(d.store.Close()) }()

@@ -64,9 +64,6 @@ func (h *Host) format(ctx context.Context, d *hostDisk, erase, volatile bool) er
 		if !erase {
 			return status.Errorf(status.Exists, "%s is not empty (%s): --erase destroys its content", path, d.problem.Load().Why)
 		}
-		if err := h.sized(d.cfg).CheckLarge(); err != nil {
-			return err
-		}
 		if path, err = h.erase(d); err != nil {
 			return err
 		}

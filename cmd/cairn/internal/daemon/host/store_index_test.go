@@ -2,7 +2,9 @@ package host
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/nbd"
+	"github.com/cairnstore/cairn/proto/ids"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // damageIndex overwrites the segments of a store that hold its index, except for their headers.
@@ -63,6 +67,41 @@ func TestDamagedIndexIsRebuiltWithoutARestart(t *testing.T) {
 		t.Error("the rebuild leaves no trace in the metrics")
 	}
 	s.absent(filepath.Join(cfg.Dir, "pages-1"))
+}
+
+// setFormat gives both superblocks of a store another format.
+func (s *site) setFormat(path string, format uint32) {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	s.must(err)
+	b := make([]byte, ids.BlockSize)
+	_, err = f.ReadAt(b, 0)
+	s.must(err)
+	binary.LittleEndian.PutUint32(b[8:], format)
+	binary.LittleEndian.PutUint32(b[len(b)-4:], wire.Checksum(b[:len(b)-4]))
+	_, err = f.WriteAt(bytes.Repeat(b, 2), 0)
+	s.must(errors.Join(err, f.Close()))
+}
+
+func TestOldStoreWaitsForStateVersion8(t *testing.T) {
+	s := newSite(t)
+	cfg := s.config("host-1", 1, s.path("a"))
+	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
+	h := &Host{cfg: cfg, timing: usualTiming, start: newDiskStart(), log: slog.New(slog.DiscardHandler)}
+	s.must(h.loadDisks())
+	d := h.disks.all()[0]
+	s.must(h.create(d, d.cfg.Path))
+	s.setFormat(d.cfg.Path, 4)
+	for _, version := range []uint32{0, 7} {
+		h.stateVersion.Store(version)
+		if err := h.open(t.Context(), d); err != errOldFormat || !s.probe(d.cfg.Path).Label.OldFormat {
+			t.Fatalf("under state version %d: %v", version, err)
+		}
+	}
+	h.stateVersion.Store(8)
+	s.must(h.open(t.Context(), d))
+	if s.must(d.store.Close()); s.probe(d.cfg.Path).Label.OldFormat {
+		t.Error("the store was not migrated")
+	}
 }
 
 func TestRebuildIsReportedInSteps(t *testing.T) {

@@ -25,7 +25,7 @@ func (h *Host) usageOf(s *hostStore) *pb.StoreUsage {
 		out.DamagedVolumes = *damaged
 	}
 	out.RawBytes, out.UsableBytes, out.RoomMemory, out.TableFull = u.RawBytes, u.UsableBytes, u.RoomByMemory, u.TableFull
-	out.IndexBytes, out.IndexMove, out.IndexMoveBlocked = u.IndexDiskBytes, u.IndexMove, u.IndexMoveBlocked
+	out.IndexBytes = u.IndexDiskBytes
 	out.SideFilesError = s.sideFiles.problem(h.timing.sideFiles)
 	syncs := s.syncs.report()
 	out.SyncUs, out.SyncsIdle = uint64(syncs.usual.Microseconds()), syncs.idle

@@ -149,7 +149,6 @@ func (h *Host) stepStore(ctx context.Context, s *hostStore) {
 	start := time.Now()
 	for every := stepEvery; linux.Sleep(ctx, linux.UntilNext(every)) == nil && s.visitors.TryRLock(); {
 		if h.allowsOwnIndex() {
-			s.MoveIndex()
 			h.records.notice(s)
 		}
 		if h.hasEras() {

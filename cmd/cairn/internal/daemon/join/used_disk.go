@@ -61,7 +61,7 @@ func (d *usedDisk) check(t *pb.Ticket, erase bool, old *existing) error {
 	case d == nil:
 		return nil
 	case erase:
-		err := mount.Suitable(mount.Config{Path: d.Path, SizeBytes: cmp.Or(d.SizeBytes, config.DefaultStoreSize), Thin: d.Thin, Large: true}, d.found, 0)
+		err := mount.Suitable(mount.Config{Path: d.Path, SizeBytes: cmp.Or(d.SizeBytes, config.DefaultStoreSize), Thin: d.Thin}, d.found, 0)
 		if err == nil || status.Of(err) == status.Held && d.found.Content == mount.OneStore && len(old.units) > 0 { // its host is about to stop
 			return nil
 		}
