@@ -25,6 +25,12 @@ const (
 	probeAfter = 250 * time.Millisecond // a call that takes longer may have met a hung host
 )
 
+// VMs returns the definitions of all VMs.
+func (c *Client) VMs(ctx context.Context) ([]*pb.VM, error) {
+	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
+	return rep.GetVms(), err
+}
+
 // Hosts returns the cluster's hosts, as the metadata leader sees them.
 func (c *Client) Hosts(ctx context.Context) ([]*pb.HostState, error) {
 	rep, err := c.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Hosts{Hosts: true}})

@@ -41,17 +41,17 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 	var heard *hostReports
 	ask := &pb.HostStatusRequest{WithIo: true}
 	if s.Conns == nil || len(all.Hosts) <= manyHosts {
-		heard = s.Hosts().pollStatus(ctx, all.Hosts, ask)
+		heard = &hostReports{HostPoll: s.PollHosts(ctx, all.Hosts, ask)}
 	} else if heard, err = s.Hosts().collectReports(ctx, all.Hosts, ask); err != nil {
 		return nil, err
 	} else {
-		s.Conns.reports.Store(heard)
+		s.Conns.Reports.Store(heard)
 	}
 	vms, err := s.reportedVMs(ctx, heard)
 	if err != nil {
 		return nil, err
 	}
-	out.addLoads(heard.replies, vms)
+	out.addLoads(heard.Replies, vms)
 	stored := map[uint64]uint64{}
 	for _, rep := range heard.mergeInto(views) {
 		out.add(rep)
@@ -154,7 +154,7 @@ func (a *Activity) addLoads(replies map[string]*pb.HostStatusReply, vms []*pb.VM
 
 // reportedVMs returns the definitions of all VMs, unless no host runs any.
 func (s ClusterService) reportedVMs(ctx context.Context, heard *hostReports) ([]*pb.VM, error) {
-	for _, rep := range heard.replies {
+	for _, rep := range heard.Replies {
 		if heard.vms == nil && len(rep.GetMachines()) > 0 {
 			all, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
 			return all.GetVms(), err

@@ -30,7 +30,7 @@ func CheckAudit(file string) (kept, lines int, before string, err error) {
 
 // AuditNotes returns the audit checkpoints in the event log, oldest first.
 func (s SecurityService) AuditNotes(ctx context.Context) (out []audit.Note, err error) {
-	events, err := s.Cluster().AllEvents(ctx, 0)
+	events, err := s.AllEvents(ctx, 0)
 	for _, e := range events {
 		if e.Who != leader.Name { // only the leader's events can be trusted
 			continue

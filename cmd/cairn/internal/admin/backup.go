@@ -30,16 +30,6 @@ func WithLock(ctx context.Context, repo *backup.Repo, volume, who string, say fu
 	return errors.Join(err, l.Unlock())
 }
 
-// snapshotOf returns the layer of v that is a backup's snapshot, or nil.
-func snapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
-	for _, l := range v.Layers {
-		if v.Id == x.VolumeID && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == x.Snapshot && l.CreatedUnixNs == x.CutUnixNs {
-			return l
-		}
-	}
-	return nil
-}
-
 // backupSnapshot is the name prefix of a backup's snapshot. The backup's ID follows it.
 const backupSnapshot = "backup-"
 

@@ -44,7 +44,7 @@ func (s BackupService) KeepAsBase(ctx context.Context, repo *backup.Repo, x *bac
 	}
 	o, err := s.backupSourceOf(ctx, repo, v, x.ID)
 	if err != nil {
-		return s.outsideCause(err)
+		return s.Repositories().outsideCause(err)
 	}
 	return s.replaceBases(ctx, repo, o, x)
 }
@@ -66,7 +66,7 @@ func (s BackupService) replaceBases(ctx context.Context, repo *backup.Repo, o ba
 	}
 	o.v = v
 	if err := o.dropSuperseded(ctx, repo, x); err != nil {
-		return s.outsideCause(err)
+		return s.Repositories().outsideCause(err)
 	}
 	for _, l := range v.Layers {
 		if l.Id < own.Id && isBase(l) && o.obsolete(l, owner, x) {

@@ -15,8 +15,8 @@ import (
 
 // waitingRestore returns a task that is to restore a backup with an ID and may not have pinned it, or nil.
 // The backups of a VM's disks have the ID of the VM's.
-func (s TaskService) waitingRestore(ctx context.Context, repository, id string) (*pb.Task, error) {
-	return s.Unfinished(ctx, func(t *pb.Task) bool {
+func (s BackupService) waitingRestore(ctx context.Context, repository, id string) (*pb.Task, error) {
+	return s.Tasks().Unfinished(ctx, func(t *pb.Task) bool {
 		var args struct{ Backup string }
 		if !slices.Contains([]string{"restore", "vm-restore", inPlaceKind}, t.Kind) || json.Unmarshal(t.Arguments, &args) != nil {
 			return false

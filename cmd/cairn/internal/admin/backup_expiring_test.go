@@ -7,8 +7,8 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-func (m *taskMeta) spares(point *pb.RecoveryPoint) bool {
-	stays, err := (&policyRun{TaskRun: newTaskRun(m.session(nil), &pb.Task{}), ctx: m.t.Context()}).Spares(point)
+func spares(m *taskMeta, point *pb.RecoveryPoint) bool {
+	stays, err := (&policyRun{TaskRun: NewTaskRun(m.session(nil), &pb.Task{}), ctx: m.t.Context()}).Spares(point)
 	m.must(err)
 	return stays
 }
@@ -22,34 +22,21 @@ func TestRetentionWaitsForAQueuedRestore(t *testing.T) {
 		inPlaceKind:  inPlaceArguments{RestoreInPlace: RestoreInPlace{Backup: "db@1"}},
 	} {
 		task, err := s.Tasks().Start(ctx, TaskSpec{Kind: kind, Arguments: args, Summary: "a restore"})
-		if m.must(err); !m.spares(point) || m.spares(&pb.RecoveryPoint{StoredAs: "db", Name: "2"}) {
+		if m.must(err); !spares(m, point) || spares(m, &pb.RecoveryPoint{StoredAs: "db", Name: "2"}) {
 			t.Errorf("a queued %s does not keep exactly its backup", kind)
 		}
 		m.must(s.Tasks().Cancel(ctx, task.Id))
 	}
-	if m.spares(point) {
+	if spares(m, point) {
 		t.Error("the backup never expires")
 	}
-}
-
-// withLoss returns a cluster whose volume has lost data at the time 5, between its snapshots "old" and "new".
-func withLoss(t *testing.T, trusted bool) *taskMeta {
-	m := newTaskMeta(t, state.FeatureTasks)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.others = &pb.QueryReply{Volumes: []*pb.Volume{{Id: 1, Name: "db", DataLoss: &pb.DataLoss{UnixNs: 5, BelowLayer: 2},
-		Layers: []*pb.Layer{{Id: 1, Name: "old", State: pb.LayerState_LAYER_STATE_SNAPSHOT}, {Id: 2, Name: "new", State: pb.LayerState_LAYER_STATE_SNAPSHOT}}}}}
-	if trusted {
-		m.others.Volumes[0].Tags = map[string]string{lossTrustedTag: "5"}
-	}
-	return m
 }
 
 func TestRetentionKeepsBackupsFromBeforeAnUntrustedLoss(t *testing.T) {
 	for _, trusted := range []bool{false, true} {
 		m := withLoss(t, trusted)
 		for _, at := range []int64{4, 6} {
-			if got := m.spares(&pb.RecoveryPoint{Complete: true, UnixNs: at, Volumes: []uint64{1}}); got != (at < 5 && !trusted) {
+			if got := spares(m, &pb.RecoveryPoint{Complete: true, UnixNs: at, Volumes: []uint64{1}}); got != (at < 5 && !trusted) {
 				t.Errorf("trusted %v: the backup of time %d stays: %v", trusted, at, got)
 			}
 		}
@@ -65,7 +52,7 @@ func TestLossIsTrustedOnlyOnce(t *testing.T) {
 		"no loss":               {&pb.Volume{}, 0},
 		"recovered":             {&pb.Volume{DataLoss: recovery, Recovered: &pb.Recovered{UnixNs: 5}}, 5},
 		"recovered and trusted": {&pb.Volume{DataLoss: recovery}, 0},
-		"a later loss":          {&pb.Volume{DataLoss: &pb.DataLoss{UnixNs: 7, RecoveredUnixNs: 5}, Tags: map[string]string{lossTrustedTag: "6"}}, 7},
+		"a later loss":          {&pb.Volume{DataLoss: &pb.DataLoss{UnixNs: 7, RecoveredUnixNs: 5}, Tags: map[string]string{LossTrustedTag: "6"}}, 7},
 	} {
 		if got := untrustedLoss(c.v); got != c.want {
 			t.Errorf("%s: %d", name, got)

@@ -118,7 +118,7 @@ func (r RepoRef) removeHere(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
-	r.saySwept(swept, r.String())
+	r.Session.Backups().saySwept(swept, r.String())
 	for _, snapshot := range left {
 		r.Say("snapshot %s is no longer the base of a backup; if it still exists, free the space with `cairn snapshot rm %[1]s`", snapshot)
 	}

@@ -19,9 +19,6 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// restoredFrom is the tag that names the backup from which a volume was restored.
-const restoredFrom = state.RestoredFromTag
-
 // RestoreBackup describes a restore. The new volume gets the settings that the backup records,
 // except for those given here.
 type RestoreBackup struct {
@@ -83,7 +80,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 	}
 	x, err := s.findToRestore(ctx, repo, r.Backup)
 	if err != nil {
-		return s.outsideCause(err)
+		return s.Repositories().outsideCause(err)
 	}
 	if r.Tenant == nil && r.From.Volume == 0 {
 		if err := s.checkDefaultTenant(ctx, repo, x); err != nil {
@@ -98,7 +95,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 	if err == nil && x.Settings == nil && v.WrappedBy == "" && r.From.Volume == 0 { // a task that has begun goes on
 		err = DecryptOption{r.Unencrypted}.checkUnrecorded(x.Name(), "add --encrypt")
 	}
-	if err == nil && s.run == nil {
+	if err == nil && s.TaskRun == nil {
 		err = s.checkSameAsInterrupted(ctx, x, v)
 	}
 	if err != nil {
@@ -109,7 +106,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 		return s.applyPartOf(ctx, r.Name, was)
 	}
 	if created {
-		return s.outsideCause(err)
+		return s.Repositories().outsideCause(err)
 	}
 	return r.explain(err, was, v)
 }
@@ -128,17 +125,17 @@ func (r RestoreBackup) explain(err error, was backup.VolumeSettings, v CreateVol
 
 // findToRestore is Find. A task also pins the backup, and finds it even if it has expired since.
 func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, name string) (*backup.Index, error) {
-	if s.run == nil {
+	if s.TaskRun == nil {
 		return s.Find(ctx, repo, name)
 	}
-	if s.run.update != nil {
-		return s.run.update.find(ctx, name)
+	if attemptOf(s.TaskRun).update != nil {
+		return attemptOf(s.TaskRun).update.find(ctx, name)
 	}
-	row, err := s.Repositories().get(ctx, s.run.task.Scope.GetRepository())
+	row, err := s.Repositories().get(ctx, s.TaskRun.Task().Scope.GetRepository())
 	if err != nil {
 		return nil, err
 	}
-	former, formerErr := s.Tenants().Former(ctx, row.Tenant)
+	former, formerErr := s.FormerTenants(ctx, row.Tenant)
 	id, err := s.taskID(ctx)
 	if err := cmp.Or(formerErr, err); err != nil {
 		return nil, err

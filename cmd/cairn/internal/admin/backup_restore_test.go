@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/chunk/copier"
@@ -56,5 +57,41 @@ func TestResumedRestoreKeepsSkippedPiecesInAPowerLoss(t *testing.T) {
 	dev.losePower()
 	if err := to.Flush(); err == nil && !bytes.Equal(dev.durable, data) {
 		t.Error("the restore succeeds without the piece that it skipped")
+	}
+}
+
+type discardAt struct{}
+
+func (discardAt) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
+
+// The total of a restore is the data in the backup, without its holes.
+func TestTotalOfARestore(t *testing.T) {
+	const piece, tail = backup.PieceBytes, 4096
+	h := &fakeHost{t: t}
+	h.row = h.register(t.TempDir())
+	repo, err := openRegistered(t.Context(), nil, h.row, time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, dirty := make([]byte, 3*piece+tail), backup.Dirty{}
+	copy(data, bytes.Repeat([]byte{1}, piece))
+	data[3*piece] = 2
+	dirty.Add(0, uint64(len(data)))
+	x := &backup.Index{Volume: "db", ID: "1", SizeBytes: uint64(len(data))}
+	if err = repo.Begin(t.Context(), x); err == nil {
+		err = repo.Create(t.Context(), x, nil, dirty, bytes.NewReader(data), func(int64) {})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for offset, want := range map[uint64]int64{0: 0, 2 * piece: piece} {
+		if total, skipped := repo.DataBytes(t.Context(), x, offset); total != piece+tail || skipped != want {
+			t.Errorf("from %d: %d of %d bytes are skipped", offset, skipped, total)
+		}
+	}
+	var shown int64
+	s := &Session{Say: t.Logf, Progress: func(_ string, total int64) Progress { shown = total; return HiddenProgress{} }}
+	if err := (RepoRef{Session: s, Repo: repo}).ask(t.Context(), "export", backupQuery{Name: "db"}, discardAt{}, new(any)); err != nil || shown != piece+tail {
+		t.Errorf("an export shows %d bytes: %v", shown, err)
 	}
 }

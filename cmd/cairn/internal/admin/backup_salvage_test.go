@@ -2,7 +2,10 @@ package admin
 
 import (
 	"slices"
+	"strings"
 	"testing"
+
+	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestLostRangesAreJoinedAndBounded(t *testing.T) {
@@ -17,5 +20,16 @@ func TestLostRangesAreJoinedAndBounded(t *testing.T) {
 	}
 	if got := l.bounded(4); !slices.Equal(got, append([]LostRange{{"a@1", 10, 30, false}, {"a@1", 60, 10, false}}, far...)) {
 		t.Errorf("all ranges: %v", got)
+	}
+}
+
+func TestSalvagedVolumeIsNotRestored(t *testing.T) {
+	v := &pb.Volume{Tags: map[string]string{restoredFrom: "a@1", salvagedTag: "a@1"}}
+	if err := checkRestored("volume b", "a@1", v); err == nil || !strings.Contains(err.Error(), "with losses") {
+		t.Errorf("after a salvage: %v", err)
+	}
+	v.Tags[restoredFrom] = "a@2"
+	if err := checkRestored("volume b", "a@2", v); err != nil {
+		t.Errorf("after a later restore in place: %v", err)
 	}
 }

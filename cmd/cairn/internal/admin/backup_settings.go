@@ -36,7 +36,7 @@ func describesIdentity(tag string) bool {
 // key: destroying either tenant's key must affect that tenant's volumes and no others.
 func (s BackupService) restoredVolume(ctx context.Context, r RestoreBackup, was backup.VolumeSettings) (CreateVolume, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	if err == nil && r.Tenant != nil && s.run == nil {
+	if err == nil && r.Tenant != nil && s.TaskRun == nil {
 		err = s.Tenants().checkKnown(ctx, *r.Tenant)
 	}
 	if err != nil {

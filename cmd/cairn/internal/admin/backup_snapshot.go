@@ -38,9 +38,9 @@ type SnapshotBackup struct {
 // snapshot is intact. If it is repeated, it resumes, or returns the complete backup. It deletes
 // no snapshot.
 func (s BackupService) CopySnapshot(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (x *backup.Index, err error) {
-	if s.run != nil { // attempts fence each other, and a dead host must not leave a lock behind
+	if s.TaskRun != nil { // attempts fence each other, and a dead host must not leave a lock behind
 		x, err = s.copyFromAnyBase(ctx, repo, r)
-		return x, s.outsideCause(err)
+		return x, s.Repositories().outsideCause(err)
 	}
 	v, err := s.Meta.Volume(ctx, byID(r.Volume))
 	if err != nil {
@@ -125,7 +125,7 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	switch {
 	case was != nil && (was.VolumeID != o.v.Id || cmp.Or(was.ClusterUUID, o.cluster) != o.cluster || l != nil && snapshotOf(o.v, was) != l):
 		return nil, false, status.Errorf(status.Exists, "the repository already has a backup %s of other data: run the backup again", was.Name())
-	case done != nil && (l == nil || s.run == nil || state.LossAffects(o.v, l)):
+	case done != nil && (l == nil || s.TaskRun == nil || state.LossAffects(o.v, l)):
 		return done, true, nil
 	case l == nil:
 		return nil, false, errSnapshotGone(o.v, r.Snapshot)
@@ -144,8 +144,8 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 			x.Base = was.Base
 		}
 	}
-	if s.run != nil {
-		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
+	if s.TaskRun != nil {
+		x.Task, x.Attempt = s.TaskRun.ID(), uint64(s.TaskRun.Attempt())
 	} else if was != nil && was.Task == 0 && x.Base == was.Base && x.Rewrite == was.Rewrite && intactSnapshotOf(o.v, was) != nil {
 		x = was // this command may have begun it
 	}
@@ -154,16 +154,6 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 
 func errSnapshotGone(v *pb.Volume, snapshot string) error {
 	return status.Errorf(status.NotFound, "snapshot %s of volume %s was deleted before it could be backed up", snapshot, v.Name)
-}
-
-// snapshotNamed returns the layer of v that is the named snapshot, or nil.
-func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
-	for _, l := range v.Layers {
-		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == name {
-			return l
-		}
-	}
-	return nil
 }
 
 // newIndex returns the index of a new backup of the snapshot l. Unless full is set, its base is the
@@ -239,8 +229,8 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 // stepOf returns a function that shows progress. Work without bytes, such as extending locks, keeps a task alive too.
 func (s BackupService) stepOf(bar Progress) func(int64) {
 	return func(n int64) {
-		if n == 0 && s.run != nil {
-			s.run.heartbeat()
+		if n == 0 && s.TaskRun != nil {
+			s.TaskRun.heartbeat()
 		}
 		bar.Add(n)
 	}

@@ -53,7 +53,7 @@ func (g *groupBackup) snapshot(ctx context.Context) (err error) {
 		return err
 	}
 	if g.at.ID, err = unusedBackupID(ctx, g.repo, names...); err != nil {
-		return g.outsideCause(err)
+		return g.Repositories().outsideCause(err)
 	}
 	if err := g.steps.Commit(ctx, "snapshot", g.at); err != nil {
 		return err
@@ -81,7 +81,7 @@ func (g *groupBackup) copy(ctx context.Context, done func(*backup.Index)) ([]Bac
 		}
 		x, err := g.copyFromAnyBase(ctx, repo, g.part(i))
 		if err != nil {
-			return nil, g.outsideCause(err)
+			return nil, g.Repositories().outsideCause(err)
 		}
 		done(x)
 		g.sayCopied(repo, x)
@@ -110,7 +110,7 @@ func (s BackupService) keepBases(ctx context.Context, repo *backup.Repo, volumes
 		}
 		o, err := s.backupSourceOf(ctx, repo, v, id)
 		if err != nil {
-			return nil, s.outsideCause(err)
+			return nil, s.Repositories().outsideCause(err)
 		}
 		x := withID(o.Complete, id)
 		if x == nil {

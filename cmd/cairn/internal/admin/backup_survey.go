@@ -51,45 +51,45 @@ func runSurvey(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
 	if err == nil {
-		err = run.survey(ctx, repo, s)
+		err = surveyRepository(ctx, run, repo, s)
 	}
 	return nil, GiveUp(err) // the next sweep or run catches up
 }
 
 // reportRepository ends an attempt, whose steps have returned outcome, with what it has learned about
 // its repository.
-func (r *TaskRun) reportRepository(ctx context.Context, outcome error) {
+func reportRepository(ctx context.Context, r *TaskRun, outcome error) {
 	var err error
-	switch kind := r.task.Kind; {
+	switch kind := r.Task().Kind; {
 	case ctx.Err() != nil:
-	case r.opened == nil && backup.Outside(outcome) != "" && r.task.Scope.GetRepository() != "":
+	case attemptOf(r).opened == nil && backup.Outside(outcome) != "" && r.Task().Scope.GetRepository() != "":
 		if _, recorded, _ := r.Backups().writer(ctx); recorded { // by the same state version
-			_, err = r.reportRun(ctx, &pb.ReportRun{RepositoryProblem: strings.ToValidUTF8(status.Plain(outcome), "")})
+			_, err = reportRun(ctx, r, &pb.ReportRun{RepositoryProblem: strings.ToValidUTF8(status.Plain(outcome), "")})
 		}
-	case r.opened == nil:
+	case attemptOf(r).opened == nil:
 	case backup.Outside(outcome) == backup.Full:
-		_, err = r.reportRun(ctx, &pb.ReportRun{RepositoryFull: true})
+		_, err = reportRun(ctx, r, &pb.ReportRun{RepositoryFull: true})
 	case backup.Outside(outcome) != "", kind == policy.RunKind, kind == policy.VerifyKind, kind == surveyKind: // these have made their own
 	case kind == policy.ScanKind, kind == policy.UpdateKind, kind == policy.RetireKind: // the damage is not in this cluster's backups
 	case kind == state.SweepKind:
-		err = r.survey(ctx, r.opened, surveyRequest{Damaged: true})
+		err = surveyRepository(ctx, r, attemptOf(r).opened, surveyRequest{Damaged: true})
 	default:
 		ctx, cancel := context.WithTimeout(ctx, surveyPatience)
 		defer cancel()
-		err = r.survey(ctx, r.opened, surveyRequest{Damaged: true})
+		err = surveyRepository(ctx, r, attemptOf(r).opened, surveyRequest{Damaged: true})
 	}
 	if err != nil && status.Of(err) != status.Fenced {
-		r.Say("warning: the cluster has not recorded the state of repository %s: run `cairn repo sweep %[1]s` (%v)", r.task.Scope.GetRepository(), err)
+		r.Say("warning: the cluster has not recorded the state of repository %s: run `cairn repo sweep %[1]s` (%v)", r.Task().Scope.GetRepository(), err)
 	}
 }
 
-func (r *TaskRun) reportRun(ctx context.Context, op *pb.ReportRun) (*pb.Result, error) {
+func reportRun(ctx context.Context, r *TaskRun, op *pb.ReportRun) (*pb.Result, error) {
 	return r.Meta.Do(ctx, &pb.Command{Op: &pb.Command_ReportRun{ReportRun: op}})
 }
 
-// survey reads indexes and records of damage, but no data.
-func (r *TaskRun) survey(ctx context.Context, repo *backup.Repo, s surveyRequest) error {
-	res, err := r.reportRun(ctx, &pb.ReportRun{Survey: &pb.BackupSurvey{}})
+// surveyRepository reads indexes and records of damage, but no data.
+func surveyRepository(ctx context.Context, r *TaskRun, repo *backup.Repo, s surveyRequest) error {
+	res, err := reportRun(ctx, r, &pb.ReportRun{Survey: &pb.BackupSurvey{}})
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (r *TaskRun) survey(ctx context.Context, repo *backup.Repo, s surveyRequest
 			return err
 		}
 		if report.Subjects = append(report.Subjects, found); i == len(names)-1 || len(report.Subjects) == surveyBatch || proto.Size(report) > surveyBatchBytes {
-			if _, err := r.reportRun(ctx, &pb.ReportRun{Survey: report}); err != nil {
+			if _, err := reportRun(ctx, r, &pb.ReportRun{Survey: report}); err != nil {
 				return err
 			}
 			report.Subjects = nil

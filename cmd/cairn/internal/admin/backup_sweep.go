@@ -57,7 +57,7 @@ func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err 
 		}
 		swept, err := r.Repo.Remove(ctx, nil)
 		if err == nil {
-			done = r.saySwept(swept, r.String())
+			done = r.Session.Backups().saySwept(swept, r.String())
 		}
 		return err
 	})
@@ -65,7 +65,7 @@ func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err 
 }
 
 // saySwept tells the user what a sweep of a repository has freed and kept, and returns its result.
-func (s *Session) saySwept(swept backup.Swept, repo string) Swept {
+func (s BackupService) saySwept(swept backup.Swept, repo string) Swept {
 	s.Say("%s removed", units.Count(swept.Freed, "object"))
 	if swept.Locked > 0 {
 		s.Say("%s stay until their locks end", units.Count(swept.Locked, "unreferenced object"))
@@ -111,7 +111,7 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 			err = run.Commit(ctx, "sweep", 0)
 		}
 		if err != nil {
-			return nil, s.outsideCause(err)
+			return nil, s.Repositories().outsideCause(err)
 		}
 	}
 	steps, committed := 0, time.Now()
@@ -126,17 +126,17 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	unrenewed, err := s.renewNewestLocks(ctx, repo, alive)
 	if err != nil {
-		return nil, s.outsideCause(err)
+		return nil, s.Repositories().outsideCause(err)
 	}
-	if err := run.expectNewestPoints(ctx, repo); err != nil {
-		return nil, s.outsideCause(err)
+	if err := expectNewestPoints(ctx, run, repo); err != nil {
+		return nil, s.Repositories().outsideCause(err)
 	}
 	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive})
 	if err != nil {
-		return nil, s.outsideCause(err)
+		return nil, s.Repositories().outsideCause(err)
 	}
 	if _, recorded, _ := s.writer(ctx); recorded { // by the same state version
-		_, err = run.reportRun(ctx, &pb.ReportRun{DoubtfulObjects: new(uint64(swept.Doubtful))})
+		_, err = reportRun(ctx, run, &pb.ReportRun{DoubtfulObjects: new(uint64(swept.Doubtful))})
 	}
 	return s.saySwept(swept, name), cmp.Or(GiveUp(unrenewed), err)
 }
@@ -223,8 +223,8 @@ const pointLookups = 16
 
 // expectNewestPoints gives a receipt to those of the policies' newest good backups that the task's repository
 // lacks, so that no sweep takes their data for unused.
-func (r *TaskRun) expectNewestPoints(ctx context.Context, repo *backup.Repo) error {
-	names, err := r.newestPoints(ctx)
+func expectNewestPoints(ctx context.Context, r *TaskRun, repo *backup.Repo) error {
+	names, err := newestPoints(ctx, r)
 	var missing sync.Map
 	g := copier.NewGroup(ctx, pointLookups)
 	for _, name := range names {
@@ -240,7 +240,7 @@ func (r *TaskRun) expectNewestPoints(ctx context.Context, repo *backup.Repo) err
 		})
 	}
 	if err = cmp.Or(err, g.Wait()); err == nil {
-		names, err = r.newestPoints(ctx) // without those that have expired meanwhile
+		names, err = newestPoints(ctx, r) // without those that have expired meanwhile
 	}
 	for _, name := range names {
 		if _, is := missing.Load(name); is && err == nil {
@@ -251,10 +251,10 @@ func (r *TaskRun) expectNewestPoints(ctx context.Context, repo *backup.Repo) err
 }
 
 // newestPoints returns none while the cluster cannot record that one is missing.
-func (r *TaskRun) newestPoints(ctx context.Context) (names []string, err error) {
+func newestPoints(ctx context.Context, r *TaskRun) (names []string, err error) {
 	rep, err := r.Policies().query(ctx, "", true)
 	for _, p := range rep.GetProtections() {
-		if !rep.Policies.GetSurveys() || p.Record.GetRepository() != r.task.Scope.GetRepository() || p.Record.Backups == nil {
+		if !rep.Policies.GetSurveys() || p.Record.GetRepository() != r.Task().Scope.GetRepository() || p.Record.Backups == nil {
 			continue
 		}
 		if point := policy.NewestGood(p.Record.Backups); point != nil {

@@ -65,9 +65,7 @@ func (s BackupService) awaitInstant(ctx context.Context, err error) error {
 	taken := func(t *pb.Task) bool {
 		return t.State == pb.TaskState_TASK_STATE_DONE || slices.Contains([]string{"copy", "bases"}, t.GetProgress().GetStep())
 	}
-	w := &taskWatch{s: &Session{Meta: s.Meta, Say: s.Say}} // without a progress bar
-	w.enough = func(t *pb.Task) bool { return taken(t) || t.State == pb.TaskState_TASK_STATE_WAITING }
-	t, err := w.untilEnd(ctx, d.Task.Id)
+	t, err := s.Tasks().WatchUntil(ctx, d.Task.Id, func(t *pb.Task) bool { return taken(t) || t.State == pb.TaskState_TASK_STATE_WAITING })
 	switch {
 	case err != nil:
 		return &Detached{d.Task, err}
@@ -189,7 +187,7 @@ func runRestore(ctx context.Context, run *TaskRun) (any, error) {
 // taskID returns the name of the session's task in repositories.
 func (s BackupService) taskID(ctx context.Context) (backup.TaskID, error) {
 	cluster, err := s.clusterUUID(ctx)
-	return backup.TaskID{Cluster: cluster, ID: s.run.ID()}, err
+	return backup.TaskID{Cluster: cluster, ID: s.TaskRun.ID()}, err
 }
 
 // taskEnded reports whether a task that has left an entry in a repository will not continue. That is
@@ -201,7 +199,7 @@ func (s BackupService) taskEnded(ctx context.Context, id backup.TaskID) (bool, e
 	}
 	t, err := s.Tasks().Get(ctx, id.ID)
 	if status.Of(err) == status.NotFound { // long ago, unless it is hidden from a tenant
-		return s.run.task.Tenant == "", nil
+		return s.TaskRun.Task().Tenant == "", nil
 	}
 	return err == nil && state.TaskEnded(t), err
 }

@@ -24,8 +24,8 @@ func (f FormerTenant) made(x *backup.Index) bool {
 	return f.UntilUnixNs != 0 && x.CutUnixNs <= f.UntilUnixNs && (x.ClusterUUID == f.Cluster || x.ClusterUUID == "")
 }
 
-// Former returns what had a tenant's name before it. name may be "".
-func (s TenantService) Former(ctx context.Context, name string) (FormerTenant, error) {
+// FormerTenants returns what had a tenant's name before it. name may be "".
+func (s BackupService) FormerTenants(ctx context.Context, name string) (FormerTenant, error) {
 	if name == "" {
 		return FormerTenant{}, nil
 	}
@@ -57,7 +57,7 @@ func (s RepositoryService) ownerAt(ctx context.Context, repo *backup.Repo) (repo
 	rep, err := s.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{}))
 	for _, row := range rep.GetRepositories() {
 		if row.Tenant != "" && (row.Id != "" && row.Id == repo.Identity().ID || locationOwner(row.Url) == locationOwner(repo.String())) {
-			former, err := s.Tenants().Former(ctx, row.Tenant)
+			former, err := s.Backups().FormerTenants(ctx, row.Tenant)
 			return repoOwner{row.Tenant, former}, err
 		}
 	}
@@ -66,7 +66,7 @@ func (s RepositoryService) ownerAt(ctx context.Context, repo *backup.Repo) (repo
 
 // checkDefaultTenant refuses to restore x for the tenant that it names, if that may be the wrong one.
 func (s BackupService) checkDefaultTenant(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
-	if err := s.checkNotFormer(ctx, x.Name(), x, tenantOf(x)); err != nil || s.run != nil { // for a task, see findToRestore
+	if err := s.checkNotFormer(ctx, x.Name(), x, tenantOf(x)); err != nil || s.TaskRun != nil { // for a task, see findToRestore
 		return err
 	}
 	owner, err := s.Repositories().ownerAt(ctx, repo)
@@ -79,7 +79,7 @@ func (s BackupService) checkDefaultTenant(ctx context.Context, repo *backup.Repo
 
 // checkNotFormer refuses to give x, which has a tenant's name, to a later tenant of that name. name is for the message.
 func (s BackupService) checkNotFormer(ctx context.Context, name string, x *backup.Index, tenant string) error {
-	former, err := s.Tenants().Former(ctx, tenant)
+	former, err := s.FormerTenants(ctx, tenant)
 	if former.made(x) {
 		return errFormerTenant(name, tenant, "choose the tenant with --tenant "+tenant+", --tenant OTHER or --tenant ''")
 	}
@@ -91,7 +91,7 @@ func (o OverwriteOption) checkNotFormer(ctx context.Context, r RepoRef, name, st
 	if o.AcrossTenants {
 		return nil
 	}
-	former, err := r.Tenants().Former(ctx, tenant)
+	former, err := r.Session.Backups().FormerTenants(ctx, tenant)
 	if err != nil || former.UntilUnixNs == 0 {
 		return err
 	}

@@ -125,7 +125,7 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	if err := v.checkParts(ctx, c.repo, xs); err != nil {
 		return nil, err
 	}
-	bad, objects, err := c.verifyIndexes(ctx, c.repo, xs)
+	bad, objects, err := c.Backups().verifyIndexes(ctx, c.repo, xs)
 	v.Objects = objects
 	for _, b := range bad {
 		v.Bad = append(v.Bad, BadBackup{Backup: b.Backup, Offset: b.Offset, Why: b.Why})
@@ -154,15 +154,15 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 }
 
 // verifyIndexes is Repo.Verify with a progress display.
-func (s *Session) verifyIndexes(ctx context.Context, repo *backup.Repo, xs []*backup.Index) (bad []backup.Bad, objects int, err error) {
+func (s BackupService) verifyIndexes(ctx context.Context, repo *backup.Repo, xs []*backup.Index) (bad []backup.Bad, objects int, err error) {
 	total := int64(0)
 	for _, x := range xs {
 		total += x.Bytes()
 	}
 	bar := s.Progress("verifying", total)
 	bad, objects, err = repo.Verify(ctx, xs, func(n int64) {
-		if bar.Add(n); n == 0 && s.run != nil {
-			s.run.heartbeat()
+		if bar.Add(n); n == 0 && s.TaskRun != nil {
+			s.TaskRun.heartbeat()
 		}
 	})
 	bar.Finish(err)

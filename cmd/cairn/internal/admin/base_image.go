@@ -15,6 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -85,7 +86,7 @@ func (s ImageService) importImage(ctx context.Context, r ImportImage, src image.
 
 // finishImage turns an imported volume into a base image. It can be repeated.
 func (s ImageService) finishImage(ctx context.Context, name, from string) error {
-	if s.run == nil {
+	if s.TaskRun == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = uninterruptible(ctx)
 		defer cancel()
@@ -97,7 +98,7 @@ func (s ImageService) finishImage(ctx context.Context, name, from string) error 
 	if err == nil {
 		err = s.Volumes().tag(ctx, name, imageTag, fileName(from))
 	}
-	if err != nil && s.run == nil {
+	if err != nil && s.TaskRun == nil {
 		return errors.Join(err, s.Volumes().discardVolume(name))
 	}
 	return err
@@ -181,4 +182,35 @@ func init() { objectKinds["image"] = objectKind{read: readImage} }
 func readImage(ctx context.Context, s *Session, name string) (any, error) {
 	v, err := lookedUp(s.Images().find(ctx, name))
 	return etag.Settings(v), err
+}
+
+// clone creates a volume from a base image. A size of 0 keeps the image's size, and an empty tenant
+// keeps the image's tenant.
+func (s ImageService) clone(ctx context.Context, golden, name, tenant, wrappedBy string, size uint64) (*pb.Volume, error) {
+	g, err := s.find(ctx, golden)
+	if err != nil {
+		return nil, err
+	}
+	op := &pb.CloneVolume{Volume: golden, Snapshot: imageSnapshot, Name: name, WrappedBy: wrappedBy}
+	if tenant != "" && tenant != g.Tenant {
+		op.Tenant = &tenant
+	}
+	ctx, cancel := uninterruptible(ctx)
+	defer cancel()
+	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: op}})
+	if err != nil {
+		return nil, err
+	}
+	switch has := res.Volume.SizeBytes; {
+	case size == 0 || size == has:
+		return res.Volume, nil
+	case size < has:
+		err = status.Errorf(status.Invalid, "a disk of %s is too small for image %s, which is %s", ids.FormatSize(size), golden, ids.FormatSize(has))
+	default:
+		err = s.Volumes().Grow(ctx, name, size)
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Volumes().discardVolume(name))
+	}
+	return res.Volume, nil
 }

@@ -127,7 +127,7 @@ func (s VolumeService) Heat(ctx context.Context, volume string) (*Heat, error) {
 		}
 		q.HeatOf = v.Id
 	}
-	ans, err := s.Placement().Query(ctx, q)
+	ans, err := s.AskScheduler(ctx, q)
 	if err != nil {
 		return nil, err
 	}

@@ -71,6 +71,8 @@ type flattenArgs struct {
 	Volume uint64 `json:"volume"`
 }
 
+func init() { TaskKinds["flatten"] = runFlatten }
+
 // runFlatten needs no cursor: the gateway skips what the clone has already.
 func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 	var args flattenArgs
@@ -87,14 +89,14 @@ func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 				return err
 			}
 		}
-		return run.whileCopying(ctx, "flattening", v, host, func() error {
+		return whileCopying(ctx, run, "flattening", v, host, func() error {
 			return metaclient.TellHost(ctx, run.Meta, host, pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: v.Name})
 		})
 	}))
 }
 
-// flatten runs the flatten on the volume's gateway.
-func (s VolumeService) flatten(ctx context.Context, name string) error {
+// FlattenNow runs the flatten on the volume's gateway.
+func (s VolumeService) FlattenNow(ctx context.Context, name string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil {
 		err = s.Snapshots().ClearUnfinished(ctx, v)

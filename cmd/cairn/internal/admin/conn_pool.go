@@ -21,7 +21,7 @@ import (
 type ConnPool struct {
 	Meta *metaclient.Client
 
-	reports atomic.Pointer[hostReports] // the latest reports; kept only in clusters with many hosts
+	Reports atomic.Value // the result of the latest poll of all hosts; kept only in clusters with many hosts
 
 	mu   sync.Mutex // guards open
 	open map[poolKey]*grpc.ClientConn

@@ -192,7 +192,7 @@ func (s UserService) warnOfOtherRole(t *pb.Trust, listed, role string) {
 }
 
 // credentialsThat returns the matching credentials and unused login tokens, or errAbsent.
-func (s *Session) credentialsThat(ctx context.Context, match func(User) bool) (found []User, err error) {
+func credentialsThat(ctx context.Context, s *Session, match func(User) bool) (found []User, err error) {
 	all, err := s.Users().List(ctx)
 	if err != nil {
 		return nil, err
@@ -222,7 +222,7 @@ func readUser(ctx context.Context, s *Session, name string) (any, error) {
 	if err := s.Users().checkSignOnName(ctx, name); err != nil {
 		return nil, err
 	}
-	return s.credentialsThat(ctx, func(u User) bool { return u.Name == name })
+	return credentialsThat(ctx, s, func(u User) bool { return u.Name == name })
 }
 
 // accountsOf returns each user's credentials, without what their use changes. Unlike readUser, it leaves out login
@@ -257,5 +257,5 @@ func readAccount(ctx context.Context, s *Session, name string) (any, error) {
 }
 
 func readCredential(ctx context.Context, s *Session, id string) (any, error) {
-	return s.credentialsThat(ctx, func(u User) bool { return u.ID == id })
+	return credentialsThat(ctx, s, func(u User) bool { return u.ID == id })
 }

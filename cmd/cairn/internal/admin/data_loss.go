@@ -56,13 +56,13 @@ func lossTime(v *pb.Volume, l *pb.Layer) string {
 	return units.Time(max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs()))
 }
 
-// lossTrustedTag has the time of a loss that a user has trusted, if that was no recovery of the volume itself.
-const lossTrustedTag = "cairn.loss-trusted"
+// LossTrustedTag has the time of a loss that a user has trusted, if that was no recovery of the volume itself.
+const LossTrustedTag = "cairn.loss-trusted"
 
 // untrustedLoss returns the time of a volume's last accepted loss, or 0 if a user has trusted the volume since.
 func untrustedLoss(v *pb.Volume) int64 {
 	at := max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs())
-	if v.Recovered == nil && (v.DataLoss.GetRecoveredUnixNs() >= at || v.Tags[lossTrustedTag] == fmt.Sprint(at)) {
+	if v.Recovered == nil && (v.DataLoss.GetRecoveredUnixNs() >= at || v.Tags[LossTrustedTag] == fmt.Sprint(at)) {
 		return 0
 	}
 	return at
@@ -85,15 +85,15 @@ func errSnapshotChanged(v *pb.Volume, snapshot string) error {
 // fails the backup.
 type watchedSnapshot struct {
 	Reader
-	s *Session
-	x *backup.Index
+	Session *Session
+	Index   *backup.Index
 }
 
 // Unchanged is called by backup.Repo.Create.
 func (w watchedSnapshot) Unchanged(ctx context.Context) error {
-	v, err := w.s.Meta.Volume(ctx, byID(w.x.VolumeID))
-	if err == nil && snapshotOf(v, w.x) != intactSnapshotOf(v, w.x) {
-		return errSnapshotChanged(v, w.x.Snapshot)
+	v, err := w.Session.Meta.Volume(ctx, byID(w.Index.VolumeID))
+	if err == nil && snapshotOf(v, w.Index) != intactSnapshotOf(v, w.Index) {
+		return errSnapshotChanged(v, w.Index.Snapshot)
 	}
 	return err
 }

@@ -4,53 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 )
 
-// backedUp returns a volume with a complete backup of its snapshot 1, and an incomplete incremental
-// one of its snapshot 2.
-func backedUp() backupSource {
-	layers := []*pb.Layer{snapshotLayer(1, "base", ""), snapshotLayer(2, "running", ""), snapshotLayer(3, "new", "")}
-	o := backupSource{v: &pb.Volume{Id: 7, Name: "db", Layers: layers}}
-	o.Complete, o.Running = []*backup.Index{backupOf(layers[0])}, []*backup.Index{backupOf(layers[1])}
-	o.Running[0].Base = "base"
-	return o
-}
-
-func TestBackupsDoNotBuildOnLostData(t *testing.T) {
-	for name, x := range map[string]struct {
-		change  func(*pb.Volume)
-		base    string
-		resumed status.Kind
-	}{
-		"no loss":           {func(*pb.Volume) {}, "base", status.OK},
-		"recorded loss":     {func(v *pb.Volume) { v.DataLoss = &pb.DataLoss{BelowLayer: 3} }, "", status.NotFound},
-		"older leader":      {func(v *pb.Volume) { v.Recovered = &pb.Recovered{UnixNs: 2} }, "", status.NotFound},
-		"restored metadata": {func(v *pb.Volume) { v.Revision += 1 << 32 }, "", status.OK},
-	} {
-		t.Run(name, func(t *testing.T) {
-			o := backedUp()
-			x.change(o.v)
-			next := o.newIndex("new", o.v.Layers[2], false)
-			if next.Base != x.base || intactSnapshotOf(o.v, next) == nil {
-				t.Errorf("the next backup has the base %q, or cannot be one itself", next.Base)
-			}
-			if resumes := len(resumable([]backupSource{o})) > 0; resumes != (x.base != "") {
-				t.Errorf("a command resumes the incomplete backup: %v", resumes)
-			}
-			again, _, err := BackupService{Session: &Session{}}.indexFor(o, SnapshotBackup{Snapshot: "running", ID: "running"})
-			if status.Of(err) != x.resumed || err == nil && again.Base != x.base {
-				t.Errorf("a task resumes it as %+v: %v", again, err)
-			}
-		})
-	}
-}
-
 func TestSnapshotsShowLoss(t *testing.T) {
-	v := backedUp().v
+	v := &pb.Volume{Id: 7, Name: "db", Layers: []*pb.Layer{snapshotLayer(1, "base", ""), snapshotLayer(2, "running", ""), snapshotLayer(3, "new", "")}}
 	v.DataLoss = &pb.DataLoss{UnixNs: 1e18, BelowLayer: 3}
 	if l := SnapshotsOf(v, nil); l[1].DataLoss == "" || l[2].DataLoss != "" || ViewVolume(v).DataLoss != l[1].DataLoss {
 		t.Errorf("listed as %+v", l)

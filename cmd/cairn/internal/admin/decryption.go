@@ -3,12 +3,10 @@
 package admin
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/meta/policy"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -64,19 +62,3 @@ func (o DecryptOption) checkUnrecorded(backup, remedy string) error {
 
 // OpenFunc opens a repository that is not registered. It creates an unencrypted one only if create is set.
 type OpenFunc func(create bool) (*backup.Repo, error)
-
-// OpenForBackup opens or creates the repository at location for a backup of the volumes. location is as
-// the user wrote it, and may be empty.
-func (s BackupService) OpenForBackup(ctx context.Context, location string, open OpenFunc, o DecryptOption, n NewRepositoryOption, volumes []*pb.Volume) (*backup.Repo, error) {
-	if location != "" {
-		if err := s.checkLocation(ctx, location, n); err != nil {
-			return nil, err
-		}
-	}
-	refusal := o.checkVolumes("the repository "+location, fmt.Sprintf("run `cairn repo encrypt %s` first", ids.ShellWord(location)), volumes...)
-	repo, err := open(refusal == nil)
-	if refusal != nil && (status.Of(err) == status.NotFound || err == nil && !repo.Encrypted()) {
-		return nil, refusal
-	}
-	return repo, err
-}

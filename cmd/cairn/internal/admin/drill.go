@@ -97,7 +97,7 @@ func (d *drill) find(ctx context.Context, name string) (*backup.Index, error) {
 	if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
 		return nil, status.Errorf(status.Corrupt, "backup %s is missing from repository %s", name, d.args.Repository)
 	}
-	return x, d.outsideCause(err)
+	return x, d.Repositories().outsideCause(err)
 }
 
 // findParts finds the backups of the volumes, and holds their snapshots until the task ends.
@@ -111,7 +111,7 @@ func (d *drill) findParts(ctx context.Context) error {
 		}
 		content, err := d.repo.ReadDocument(ctx, x)
 		if err != nil {
-			return d.outsideCause(err)
+			return d.Repositories().outsideCause(err)
 		}
 		m, vm, err := parseManifest(name, content)
 		if err != nil {
@@ -152,7 +152,7 @@ func (d *drill) restore(ctx context.Context) error {
 			r.Key = cmp.Or(r.Key, p.source.WrappedBy)
 		}
 	}
-	if _, err := d.VMs().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true}); err != nil {
+	if _, err := d.VMBackups().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true}); err != nil {
 		return err
 	}
 	d.at = drillCursor{}
@@ -184,7 +184,7 @@ func (d *drill) compare(ctx context.Context) error {
 			return damage
 		}
 		if err != nil {
-			return notMismatch(d.outsideCause(err))
+			return notMismatch(d.Repositories().outsideCause(err))
 		}
 		d.at = drillCursor{Part: d.at.Part + 1}
 		if err := d.Commit(ctx, "compare", d.at); err != nil {
@@ -233,7 +233,7 @@ func (d *drill) boot(ctx context.Context) error {
 		switch {
 		case err == nil:
 			d.Say("the guest agent of the restored VM answered after %.0f s", time.Since(began).Seconds())
-			return notMismatch(d.VMs().stop(ctx, d.scratch, true, 0))
+			return notMismatch(d.VMs().StopWithin(ctx, d.scratch, true, 0))
 		case time.Since(began) > drillBootWait:
 			return GiveUp(status.Errorf(status.Timeout, "the backup equals its snapshots, but the guest agent of the restored VM did not answer within %v (%s): "+
 				"check that the guest starts qemu-guest-agent without a network, or turn off --boot", drillBootWait, status.Plain(err)))

@@ -15,7 +15,7 @@ func TestDrillBlamesTheBackupOnlyForItsOwnDamage(t *testing.T) {
 	for _, c := range []struct{ backup, snapshot error }{{}, {backup: corrupt}, {snapshot: corrupt}} {
 		var reads atomic.Int64
 		a, b := drilledBackup{pieceDevice{size, nil, &reads, c.backup}, x}, pieceDevice{size, nil, new(atomic.Int64), c.snapshot}
-		_, err := compareDevices(t.Context(), a, b, 0, hiddenProgress{}, func(int64) error { return nil })
+		_, err := compareDevices(t.Context(), a, b, 0, HiddenProgress{}, func(int64) error { return nil })
 		if errors.As(err, new(damagedBackup)) != (c.backup != nil) || err == nil && reads.Load() != backup.ChunkBytes/imagePiece+1 {
 			t.Errorf("%+v: %v after %d reads", c, err, reads.Load())
 		}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -44,12 +43,9 @@ func (d Departure) String() string {
 	return "migrates live to host " + d.To
 }
 
-// evacuating reports whether the leader moves a host's VMs away.
-func evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }
-
 // departures predicts the evacuation of a host.
 func (s HostService) departures(ctx context.Context, host string, restart bool) (out []Departure, err error) {
-	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Evacuate: host, RestartVms: restart})
+	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Evacuate: host, RestartVms: restart})
 	for _, d := range ans.GetDepartures() {
 		out = append(out, Departure{VM: d.Vm, To: d.To, Obstacle: d.Obstacle, Failure: d.Failure})
 	}

@@ -102,7 +102,7 @@ func (s HostService) checkSpare(ctx context.Context, name string, separateMeta b
 	if err != nil {
 		return c, err
 	}
-	s.pollStatus(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{}).mergeInto(w.Hosts)
+	(&hostReports{HostPoll: s.PollHosts(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{})}).mergeInto(w.Hosts)
 	w.Meta = s.MetaNodes().List(ctx)
 	return clearanceOf(w, name, outage, separateMeta), ctx.Err()
 }

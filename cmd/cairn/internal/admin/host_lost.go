@@ -58,7 +58,7 @@ func (s HostService) DeclareLost(ctx context.Context, r LoseHost) (*HostLoss, er
 	}
 	w.Declared = true
 	for i := range w.Volumes {
-		if err := s.Volumes().continueWithout(ctx, r.Name, &w.Volumes[i], stores); ctx.Err() != nil {
+		if err := s.continueWithout(ctx, r.Name, &w.Volumes[i], stores); ctx.Err() != nil {
 			return nil, ctx.Err()
 		} else if err != nil {
 			w.Volumes[i].Failure = status.Plain(err)
@@ -79,16 +79,16 @@ func (s HostService) refuseRunning(ctx context.Context, name string, dryRun bool
 
 // continueWithout carries out the plan for one volume. A recovered volume stays detached, so that no
 // client continues on older data.
-func (s VolumeService) continueWithout(ctx context.Context, host string, l *LostVolume, stores lostStores) (err error) {
+func (s HostService) continueWithout(ctx context.Context, host string, l *LostVolume, stores lostStores) (err error) {
 	if l.v.HolderHost == host {
-		err = s.forceDetach(ctx, l.v, host)
+		err = s.Volumes().forceDetach(ctx, l.v, host)
 		if k := status.Of(err); k == status.Fenced || k == status.Held && l.Action != lossRecover { // it has moved, or will move with its VM
 			l.Detach, err = false, nil
 		}
 	} else if l.Detach {
 		ctx, cancel := context.WithTimeout(ctx, shortWait+fenceWait)
 		defer cancel()
-		err = s.Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
+		err = s.Volumes().Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
 	}
 	if err = evenUnfenced(err); err != nil || l.Action != lossRecover {
 		return err
@@ -102,7 +102,7 @@ func (s VolumeService) continueWithout(ctx context.Context, host string, l *Lost
 			r.Without = append(r.Without, m.Store)
 		}
 	}
-	report, err := s.Recover(ctx, r)
+	report, err := s.Volumes().Recover(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (s VolumeService) continueWithout(ctx context.Context, host string, l *Lost
 		return status.Errorf(status.Conflict, "it would lose more than you accepted (%s): decide with `cairn volume recover %s`", report.Loss, l.Volume)
 	}
 	r.Accept = report.Token
-	_, err = s.Recover(ctx, r)
+	_, err = s.Volumes().Recover(ctx, r)
 	return err
 }
 

@@ -10,11 +10,9 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// hostReports holds the status replies of the hosts that were up at one point in time.
+// hostReports is a poll of the hosts, and what else was known at its time.
 type hostReports struct {
-	at      time.Time
-	replies map[string]*pb.HostStatusReply // by host; nil if the host did not reply
-	clocks  map[string]int64               // by host: milliseconds by which its clock is ahead of this machine's
+	*HostPoll
 
 	vms     []*pb.VM // the VM definitions at that time
 	network []string // problems of the storage network, except for mtus and losses
@@ -22,36 +20,7 @@ type hostReports struct {
 	losses  []string // its paths that lose packets
 }
 
-// pollStatus requests the status of the gateway and the stores of each host that is up.
-func (s HostService) pollStatus(ctx context.Context, hosts []*pb.HostState, ask *pb.HostStatusRequest) *hostReports {
-	x := &hostReports{at: time.Now(), replies: map[string]*pb.HostStatusReply{}, clocks: map[string]int64{}}
-	var mu sync.Mutex // guards x
-	var wg sync.WaitGroup
-	turns := make(chan struct{}, health.HostsAtOnce)
-	for _, h := range hosts {
-		if !h.Up {
-			continue
-		}
-		turns <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-turns }()
-			ctx, cancel := context.WithTimeout(ctx, health.HostWait)
-			defer cancel()
-			rep, err := callPooled(ctx, s.Session, h.Host, pb.HostControlClient.HostStatus, ask)
-			if err != nil {
-				rep = nil
-			}
-			off := clockOffsetMs(rep.GetUnixNs(), time.Now())
-			mu.Lock()
-			defer mu.Unlock()
-			x.replies[h.Host.Name], x.clocks[h.Host.Name] = rep, off
-		})
-	}
-	wg.Wait()
-	return x
-}
-
-// collectReports is pollStatus plus the VM definitions and the network's problems.
+// collectReports is a poll of the hosts plus the VM definitions and the network's problems.
 func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, ask *pb.HostStatusRequest) (*hostReports, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
 	if err != nil {
@@ -60,7 +29,7 @@ func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, 
 	var wg sync.WaitGroup
 	var network *Network
 	wg.Go(func() { network, err = s.Routing().Show(ctx) })
-	x := s.pollStatus(ctx, hosts, ask)
+	x := &hostReports{HostPoll: s.PollHosts(ctx, hosts, ask)}
 	if wg.Wait(); err != nil {
 		return nil, err
 	}
@@ -74,12 +43,12 @@ func (x *hostReports) mergeInto(views []health.Host) map[string]*pb.HostStatusRe
 	out := map[string]*pb.HostStatusReply{}
 	for i := range views {
 		w := &views[i]
-		rep, asked := x.replies[w.Name]
+		rep, asked := x.Replies[w.Name]
 		if w.Silent = w.Up && asked && rep == nil; !w.Up || rep == nil {
 			continue
 		}
 		out[w.Name] = rep
-		w.ClockMs, w.Program, w.Answers, w.VMsOpen, w.VMsTrouble = x.clocks[w.Name], rep.Program, true, rep.VmsOpen, rep.VmsTrouble
+		w.ClockMs, w.Program, w.Answers, w.VMsOpen, w.VMsTrouble = x.Clocks[w.Name], rep.Program, true, rep.VmsOpen, rep.VmsTrouble
 		w.VMsRefused, w.VMsUnlimited, w.WithoutKVM = rep.VmsRefused, rep.VmsUnlimited, rep.WithoutKvm
 		for _, k := range rep.Keys {
 			w.KeyTroubles = append(w.KeyTroubles, health.KeyTrouble{Key: k.Name, Why: k.Why, Since: units.Time(k.SinceUnixNs)})
@@ -102,7 +71,7 @@ const (
 func (s ClusterService) CachedStatus(ctx context.Context) (w *health.Cluster, age time.Duration, err error) {
 	last := s.recentReports()
 	if last != nil {
-		age = time.Since(last.at)
+		age = time.Since(last.At)
 	}
 	w, err = s.statusFrom(ctx, last)
 	return w, age, err
@@ -111,7 +80,7 @@ func (s ClusterService) CachedStatus(ctx context.Context) (w *health.Cluster, ag
 // recentReports returns the cached host reports, or nil.
 func (s ClusterService) recentReports() *hostReports {
 	if s.Conns != nil {
-		if x := s.Conns.reports.Load(); x != nil && time.Since(x.at) < maxReportAge {
+		if x, _ := s.Conns.Reports.Load().(*hostReports); x != nil && time.Since(x.At) < maxReportAge {
 			return x
 		}
 	}

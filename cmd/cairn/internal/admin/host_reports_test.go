@@ -10,7 +10,7 @@ import (
 
 // Cached reports neither mark a new host as unresponsive nor a host that has gone down as healthy.
 func TestCachedHostReportsAfterMembershipChange(t *testing.T) {
-	x := &hostReports{replies: map[string]*pb.HostStatusReply{"well": {}, "silent": nil, "gone": {}}}
+	x := &hostReports{HostPoll: &HostPoll{Replies: map[string]*pb.HostStatusReply{"well": {}, "silent": nil, "gone": {}}}}
 	views := []health.Host{{Name: "well", Up: true}, {Name: "silent", Up: true}, {Name: "gone"}, {Name: "come", Up: true}}
 	said, got := x.mergeInto(views), ""
 	for _, w := range views {

@@ -20,9 +20,9 @@ import (
 // resolveWait is the timeout for resolving the hosts' names.
 const resolveWait = time.Second
 
-// localHosts returns the hosts that run on this machine. An attachment can be used only by programs
+// LocalHosts returns the hosts that run on this machine. An attachment can be used only by programs
 // on its host's machine.
-func localHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
+func LocalHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
 	mine := map[netip.Addr]bool{}
 	addrs, _ := net.InterfaceAddrs() // on failure, only loopback addresses count as local
 	for _, a := range addrs {
@@ -46,9 +46,6 @@ func localHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
 	}
 	return here
 }
-
-// LocalHosts returns the names of the hosts whose addresses belong to this machine.
-func LocalHosts(ctx context.Context, hosts []*pb.HostState) []string { return localHosts(ctx, hosts) }
 
 // inService returns the sorted names of the hosts that are up and accept new work.
 func inService(hosts []*pb.HostState) (names []string) {
@@ -127,9 +124,9 @@ func (s VolumeService) chooseHost(ctx context.Context, v *pb.Volume, takeover bo
 	if err != nil {
 		return "", err
 	}
-	here := []string{s.host}
-	if s.host == "" {
-		here = localHosts(ctx, hosts)
+	here := []string{s.WorkerHost}
+	if s.WorkerHost == "" {
+		here = LocalHosts(ctx, hosts)
 	}
 	return hostFor(v, withKeys(inService(hosts), hosts, v, keys...), here, takeover)
 }
@@ -141,7 +138,7 @@ func (s VolumeService) Elsewhere(ctx context.Context, name, on string) (string, 
 	if err != nil {
 		return "", err
 	}
-	here := localHosts(ctx, hosts)
+	here := LocalHosts(ctx, hosts)
 	if slices.Contains(here, on) {
 		return "", nil
 	}

@@ -53,7 +53,7 @@ func TestLocalHosts(t *testing.T) {
 	for name, addr := range map[string]string{"loop": "127.0.0.1:1", "named": "localhost:1", "away": "192.0.2.1:1", "paths": "192.0.2.1:1,[::1]:1", "odd": ""} {
 		hosts = append(hosts, &pb.HostState{Host: &pb.Host{Name: name, ControlAddr: addr}})
 	}
-	here := localHosts(t.Context(), hosts)
+	here := LocalHosts(t.Context(), hosts)
 	if len(here) != 3 || len(intersect(here, []string{"loop", "named", "paths"})) != 3 {
 		t.Errorf("here are %q", here)
 	}

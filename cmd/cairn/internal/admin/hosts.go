@@ -37,9 +37,9 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 	if err != nil {
 		return nil, err
 	}
-	d := &HostDetail{Host: s.view(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Platform: viewPlatform(h.Host)}
+	d := &HostDetail{Host: s.ViewHost(h), Volumes: []string{}, VMs: []string{}, Copies: []HostCopy{}, Platform: viewPlatform(h.Host)}
 	if !s.Meta.ForTenant() {
-		rep := s.pollStatus(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{}).replies[name]
+		rep := s.PollHosts(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{}).Replies[name]
 		d.Program, d.Version = rep.GetProgram(), rep.GetVersion()
 	}
 	add := func(v *pb.Volume) error {

@@ -77,9 +77,9 @@ func (s *Session) lock(ctx context.Context, o Object, lost func()) (unlock func(
 		o.Kind = "volume"
 		o.Name, err = s.Meta.ResolveVolume(ctx, o.Name)
 	case "store":
-		var st *pb.Store
-		st, err = s.Stores().Find(ctx, o.Name)
-		o.Name = hex.EncodeToString(st.GetId())
+		var st *pb.StoreState
+		st, err = s.FindStore(ctx, o.Name)
+		o.Name = hex.EncodeToString(st.GetStore().GetId())
 	}
 	if err != nil {
 		return nil, err

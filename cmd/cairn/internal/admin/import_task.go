@@ -138,7 +138,7 @@ func (s VolumeService) whyImportHere(ctx context.Context, name string, src image
 		return "", nil
 	}
 	hosts, err := s.Meta.Hosts(ctx)
-	if len(localHosts(ctx, hosts)) < len(hosts) {
+	if len(LocalHosts(ctx, hosts)) < len(hosts) {
 		return "the URL refers to this machine", nil
 	}
 	return "", err
@@ -175,6 +175,8 @@ func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why s
 	s.Say("task %d failed on host %s, so this command tries itself: %s", t.Id, t.Host, t.Reason)
 	return "the host cannot prepare the image", nil
 }
+
+func init() { TaskKinds["import"] = runImport }
 
 func runImport(ctx context.Context, run *TaskRun) (any, error) {
 	var args importArgs

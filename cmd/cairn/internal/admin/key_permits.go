@@ -94,3 +94,29 @@ func WithKeyHolder(ctx context.Context, hosts *pb.QueryReply, key string, wait t
 	}
 	return err
 }
+
+// checkKeysStay refuses to give up a host that is the last with a key that a volume needs, even a deleted one.
+func (s HostService) checkKeysStay(ctx context.Context, host string) error {
+	keys, err := s.Security().EncryptionKeys(ctx)
+	keys = slices.DeleteFunc(keys, func(k EncryptionKey) bool {
+		return k.State == "missing" || k.State == "wrong" || !slices.Equal(k.Hosts, []string{host})
+	})
+	if len(keys) == 0 {
+		return err
+	}
+	check := func(v *pb.Volume) error {
+		needed := append([]string{v.WrappedBy}, v.OtherKeys...)
+		for _, l := range v.Layers {
+			needed = append(needed, l.Keys...)
+		}
+		if at := slices.IndexFunc(keys, func(k EncryptionKey) bool { return slices.Contains(needed, k.Name) }); at >= 0 {
+			return status.Errorf(status.Held, "host %s is the last with encryption key %q, without which volume %s is lost: copy the key file to another "+
+				"host and add it there as a [[key]], or add --forget-key", host, keys[at].Name, v.Name)
+		}
+		return nil
+	}
+	if err := s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}, check); err != nil {
+		return err
+	}
+	return s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}}, check)
+}

@@ -3,13 +3,10 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
-	"time"
 
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/libvirt"
@@ -34,8 +31,8 @@ type DiskXML struct {
 	Target string `json:"-" query:"target" flag:"target" default:"vda" sample:"vdb" doc:"target device in the domain, such as vda or sda"`
 }
 
-// LibvirtXML returns the libvirt disk element for a volume.
-func (s VolumeService) LibvirtXML(ctx context.Context, r DiskXML) (string, error) {
+// LibvirtDiskXML returns the libvirt disk element for a volume.
+func (s VMService) LibvirtDiskXML(ctx context.Context, r DiskXML) (string, error) {
 	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
 		return "", err
@@ -62,7 +59,7 @@ func (s VMService) LibvirtXML(ctx context.Context, r MachineXML) (string, error)
 	if err != nil {
 		return "", err
 	}
-	socket, of, err := s.Volumes().libvirtOf(ctx, v, r.Host, r.Libvirt)
+	socket, of, err := s.libvirtOf(ctx, v, r.Host, r.Libvirt)
 	if err != nil {
 		return "", err
 	}
@@ -74,9 +71,9 @@ func (s VMService) LibvirtXML(ctx context.Context, r MachineXML) (string, error)
 }
 
 // libvirtOf returns the NBD socket and the libvirt version for which to generate a volume's XML.
-func (s VolumeService) libvirtOf(ctx context.Context, v *pb.Volume, host, version string) (socket string, of libvirt.Version, err error) {
+func (s VMService) libvirtOf(ctx context.Context, v *pb.Volume, host, version string) (socket string, of libvirt.Version, err error) {
 	if host == "" {
-		if host, err = s.chooseHost(ctx, v, false); err != nil {
+		if host, err = s.Volumes().chooseHost(ctx, v, false); err != nil {
 			return "", 0, err
 		}
 	}
@@ -135,7 +132,7 @@ func (g hostGateway) AttachUnused(ctx context.Context, volume string) error {
 	if err := g.Attach(ctx, volume); err != nil {
 		return err
 	}
-	open, err := g.isOpen(ctx, volume)
+	open, err := g.s.Volumes().isOpen(ctx, g.host, volume)
 	if open {
 		err = status.Errorf(status.Held, "volume %s is already open on host %s: only one VM can use a disk at a time", volume, g.host)
 	}
@@ -147,29 +144,8 @@ func (g hostGateway) Arm(ctx context.Context, volume string) error {
 	return err
 }
 
-func (g hostGateway) isOpen(ctx context.Context, volume string) (bool, error) {
-	st, err := metaclient.OnHost(ctx, g.s.Meta, g.host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: volume})
-	return st.GetConnections() > 0, err
-}
-
-// closeGrace is how long the disks of a QEMU that has exited may still appear to be open.
-const closeGrace = 3 * time.Second
-
-// staysOpen reports whether a volume is still open after closeGrace.
-func (g hostGateway) staysOpen(ctx context.Context, volume string) (bool, error) {
-	for end := time.Now().Add(closeGrace); ; {
-		open, err := g.isOpen(ctx, volume)
-		if !open { // an error means that it is not attached; it may be armed
-			return false, nil
-		}
-		if err = cmp.Or(err, linux.Sleep(ctx, 50*time.Millisecond)); err != nil || time.Now().After(end) {
-			return err == nil, err
-		}
-	}
-}
-
 func (g hostGateway) DetachUnused(ctx context.Context, volume string) error {
-	if open, err := g.staysOpen(ctx, volume); open || err != nil {
+	if open, err := g.s.Volumes().staysOpen(ctx, g.host, volume); open || err != nil {
 		return err // another VM is using it
 	}
 	return metaclient.TellHost(ctx, g.s.Meta, g.host, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: volume})

@@ -25,13 +25,13 @@ import (
 // Backup writes a backup of the metadata to a temporary file, verifies it by reading it back, and
 // then renames it to file. name is the file's name in messages. If keyOf is not nil, the backup is
 // encrypted with that repository's key.
-func (s MetaNodeService) Backup(ctx context.Context, file, name string, keyOf *backup.Repo) error {
+func (s MetaBackupService) Backup(ctx context.Context, file, name string, keyOf *backup.Repo) error {
 	return s.saveBackup(ctx, file, name, keyOf, func(w io.Writer) error { return s.Meta.Backup(ctx, w) })
 }
 
 // BackupOrRescue is Backup, but uses the newest log of the remaining nodes if the quorum is lost. Such a
 // backup may be outdated, so it needs consent, never replaces a file, and does not go to a pipe, which might.
-func (s MetaNodeService) BackupOrRescue(ctx context.Context, file, name string, keyOf *backup.Repo, consent bool) error {
+func (s MetaBackupService) BackupOrRescue(ctx context.Context, file, name string, keyOf *backup.Repo, consent bool) error {
 	err := s.Backup(ctx, file, name, keyOf)
 	if !errors.Is(err, status.Unavailable) {
 		return err
@@ -69,11 +69,11 @@ func newestSurvivor(nodes []*pb.NodeReply) (best *pb.NodeReply) {
 }
 
 // BackupDirectory is Backup from the directory of a stopped metadata node. It needs no cluster.
-func (s MetaNodeService) BackupDirectory(ctx context.Context, dir, file, name string, keyOf *backup.Repo) error {
+func (s MetaBackupService) BackupDirectory(ctx context.Context, dir, file, name string, keyOf *backup.Repo) error {
 	return s.saveBackup(ctx, file, name, keyOf, func(w io.Writer) error { return server.BackupDirectory(dir, w) })
 }
 
-func (s MetaNodeService) saveBackup(ctx context.Context, file, name string, keyOf *backup.Repo, source func(io.Writer) error) (err error) {
+func (s MetaBackupService) saveBackup(ctx context.Context, file, name string, keyOf *backup.Repo, source func(io.Writer) error) (err error) {
 	if err := checkBackupTarget(file); err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func supersedes(next, old server.BackupHeader) bool {
 
 // keepUnlessSuperseded renames the backup in file if it may have something that the backup next
 // lacks. Refusing would stop scheduled backups after a restore.
-func (s MetaNodeService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
+func (s MetaBackupService) keepUnlessSuperseded(file string, next server.BackupHeader, keyOf *backup.Repo) error {
 	if err := checkHoldsBackup(file); err != nil { // it may have appeared meanwhile
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 
 func TestMetaBackupExplainsThatItNeedsAFile(t *testing.T) {
 	const to = "s3://bucket/cairn.meta"
-	if err := (MetaNodeService{}).Backup(t.Context(), to, to, nil); err == nil || !strings.Contains(err.Error(), "cairn protect") {
+	if err := (MetaBackupService{}).Backup(t.Context(), to, to, nil); err == nil || !strings.Contains(err.Error(), "cairn protect") {
 		t.Error(err)
 	}
 }
@@ -31,7 +31,7 @@ func TestMetaBackupRefusesASpecialFile(t *testing.T) {
 	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (MetaNodeService{}).Backup(t.Context(), fifo, fifo, nil); err == nil || !strings.Contains(err.Error(), "- for standard output") {
+	if err := (MetaBackupService{}).Backup(t.Context(), fifo, fifo, nil); err == nil || !strings.Contains(err.Error(), "- for standard output") {
 		t.Error(err)
 	}
 }
@@ -67,7 +67,7 @@ func metaBackupWith(t *testing.T, edit func(*server.BackupHeader)) []byte {
 
 // saveMetaBackup saves b, and calls midway when half of it is written.
 func saveMetaBackup(t *testing.T, file string, b []byte, midway func() error) error {
-	return (&Session{Say: t.Logf}).MetaNodes().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+	return (&Session{Say: t.Logf}).MetaBackups().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
 		_, err := w.Write(b[:len(b)/2])
 		if err == nil && midway != nil {
 			err = midway()
@@ -102,7 +102,7 @@ func TestMetaBackupKeepsABackupOfAnotherHistory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if kept, err := filepath.Glob(file + ".*"); err != nil || len(kept) != 2*Bit(c.kept) {
+		if kept, err := filepath.Glob(file + ".*"); err != nil || len(kept) != map[bool]int{true: 2}[c.kept] {
 			t.Errorf("%s: kept %v, %v", name, kept, err)
 		}
 	}
@@ -225,7 +225,7 @@ func TestMetaBackupNoticesChangesWhileItChecksThePreviousOne(t *testing.T) {
 				t.Error(err)
 			}
 		}}
-		err := s.MetaNodes().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+		err := s.MetaBackups().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
 			_, err := w.Write(metaBackupWith(t, func(*server.BackupHeader) {}))
 			return err
 		})
@@ -259,5 +259,18 @@ func TestMetaBackupRefusesASymbolicLink(t *testing.T) {
 	}
 	if err := saveMetaBackup(t, link, metaBackupWith(t, func(*server.BackupHeader) {}), nil); status.Of(err) != status.Invalid {
 		t.Error(err)
+	}
+}
+
+// A metadata backup refuses a directory as its target and leaves nothing in it.
+func TestMetaBackupRefusesDirectory(t *testing.T) {
+	d := t.TempDir()
+	for _, name := range []string{d, d + "/"} {
+		if err := (&Session{}).MetaBackups().Backup(t.Context(), name, name, nil); status.Of(err) != status.Exists || !strings.Contains(err.Error(), filepath.Join(d, "cairn.meta")) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if left, err := os.ReadDir(d); err != nil || len(left) > 0 {
+		t.Errorf("left: %v, %v", left, err)
 	}
 }

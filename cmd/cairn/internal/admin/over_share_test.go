@@ -41,7 +41,7 @@ func TestRefusalByShareDoesNotMeanDown(t *testing.T) {
 	defer srv.Stop()
 	s := &Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{l.Addr().String()}})}
 	defer s.Meta.Close()
-	if lost, err := s.Hosts().Lost(t.Context(), "h1", "v", true); lost || !overShare(err) {
+	if lost, err := s.Volumes().HostLost(t.Context(), "h1", "v", true); lost || !overShare(err) {
 		t.Errorf("the host is lost: %v, %v", lost, err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // ends the retries

@@ -127,14 +127,14 @@ type VolumeRow struct {
 	BackupDue    bool              `json:"backupDue,omitempty" doc:"whether it holds user data and has no recent backup by a policy"`
 }
 
-// Rows lists all volumes briefly, with their last backups.
-func (s VolumeService) Rows(ctx context.Context) ([]VolumeRow, error) {
+// VolumeRows lists all volumes briefly, with their last backups.
+func (s ClusterService) VolumeRows(ctx context.Context) ([]VolumeRow, error) {
 	protection, err := s.Policies().forStatus(ctx)
 	if err != nil {
 		return nil, err
 	}
 	rows := []VolumeRow{}
-	err = s.Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
+	err = s.Volumes().Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
 		last, recent := protection.LastBackup(v.Id)
 		row := VolumeRow{ID: v.Id, Name: v.Name, Health: v.Health.State, HealthReason: v.Health.Reason, SizeBytes: v.SizeBytes, Allocated: min(state.AllocatedBytes(v), v.SizeBytes),
 			Replicas: v.Replicas, Tenant: v.Tenant, Tags: v.Tags, LastBackup: last, BackupDue: !recent && policy.HoldsUserData(v)}

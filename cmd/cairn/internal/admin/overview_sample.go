@@ -41,7 +41,7 @@ func (o *OverviewSampler) Sample(ctx context.Context, s ClusterService, past *hi
 		o.resume = time.Now().Add(samplePause)
 	}
 	if err == nil {
-		sample = &overviewSample{*overviewOf(w, past), heard.at}
+		sample = &overviewSample{*overviewOf(w, past), heard.At}
 	}
 }
 

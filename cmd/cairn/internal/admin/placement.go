@@ -172,7 +172,7 @@ type SetPlacement struct {
 
 // SetPolicy changes the scheduler's settings, if r has any, and returns them.
 func (s PlacementService) SetPolicy(ctx context.Context, r SetPlacement) (Policy, error) {
-	ans, err := s.Query(ctx, &pb.PlaceQuestion{Settings: true})
+	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 	if err != nil || !request.AnyFlag(&r) {
 		return ViewPolicy(ans.GetSettings()), err
 	}
@@ -215,12 +215,12 @@ type Rebalance struct {
 
 // Rebalance plans moves of VMs and data, and starts them.
 func (s PlacementService) Rebalance(ctx context.Context, r Rebalance) (*pb.PlaceAnswer, error) {
-	return s.Query(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
+	return s.AskScheduler(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
 }
 
 func init() { objectKinds["placement"] = objectKind{read: readPlacement} }
 
 func readPlacement(ctx context.Context, s *Session, _ string) (any, error) {
-	answer, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+	answer, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 	return answer.GetSettings(), err
 }

@@ -49,7 +49,7 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	err := w.args.Do(w)
 	if err == nil && len(w.surveyed) > 0 { // the damaged ones may have expired
-		err = w.outsideCause(run.survey(ctx, w.repo, surveyRequest{Names: w.surveyed}))
+		err = w.Repositories().outsideCause(surveyRepository(ctx, run, w.repo, surveyRequest{Names: w.surveyed}))
 	}
 	w.reclaim()
 	return PolicyRunResult{w.args.Point, w.args.Repository}, err
@@ -69,7 +69,7 @@ func (w *policyRun) reclaim() {
 
 // Report implements policy.Worker.
 func (w *policyRun) Report(op *pb.ReportRun) (*pb.ProtectionPolicy, *pb.Protection, error) {
-	res, err := w.reportRun(w.ctx, op)
+	res, err := reportRun(w.ctx, w.TaskRun, op)
 	return res.GetPolicy(), res.GetProtection(), err
 }
 
@@ -157,7 +157,7 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 	if status.Of(err) == status.Conflict { // the base's snapshot was deleted, and the next attempt chooses another
 		return Postpone(err)
 	}
-	return w.outsideCause(err)
+	return w.Repositories().outsideCause(err)
 }
 
 func (w *policyRun) copy(r SnapshotBackup, volumes []uint64) error {
@@ -170,7 +170,7 @@ func (w *policyRun) copy(r SnapshotBackup, volumes []uint64) error {
 	}
 	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, r.Snapshot)
 	if err == nil {
-		_, err = w.VMs().BackUpSnapshot(w.ctx, w.repo, snap, volumes, r)
+		_, err = w.VMBackups().BackUpSnapshot(w.ctx, w.repo, snap, volumes, r)
 	}
 	return err
 }
@@ -216,10 +216,10 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 	}
 	if err = c.err; err == nil && (c.metDamage() || len(missing) > 0 || slices.ContainsFunc(points, (*pb.RecoveryPoint).GetBad)) {
 		w.surveyed = slices.Collect(maps.Keys(c.listed))
-		err = w.survey(w.ctx, w.repo, surveyRequest{Names: w.surveyed})
+		err = surveyRepository(w.ctx, w.TaskRun, w.repo, surveyRequest{Names: w.surveyed})
 	}
 	if err != nil {
-		return nil, w.outsideCause(err)
+		return nil, w.Repositories().outsideCause(err)
 	}
 	for _, point := range missing {
 		w.Say("backup %s@%s was removed or is damaged, and no longer counts as a recovery point", point.StoredAs, point.Name)
@@ -239,7 +239,7 @@ func (w *policyRun) Spares(point *pb.RecoveryPoint) (bool, error) {
 			return true, nil
 		}
 	}
-	t, err := w.Tasks().waitingRestore(w.ctx, w.args.Repository, point.Name)
+	t, err := w.Backups().waitingRestore(w.ctx, w.args.Repository, point.Name)
 	if t != nil {
 		w.Say("keeping backup %s@%s for now, because task %d is about to restore it", point.StoredAs, point.Name, t.Id)
 	}
@@ -253,10 +253,10 @@ func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
 	case err == nil && !w.isOwn(x, point):
 		return false, nil
 	case err != nil && status.Of(err) != status.NotFound && status.Of(err) != status.Corrupt:
-		return false, w.outsideCause(err)
+		return false, w.Repositories().outsideCause(err)
 	}
 	if w.args.VM != "" {
-		err = w.VMs().ExpireBackup(w.ctx, w.repo, point.StoredAs, point.Name)
+		err = w.VMBackups().Expire(w.ctx, w.repo, point.StoredAs, point.Name)
 	} else if err = w.repo.Expire(w.ctx, name); status.Of(err) == status.NotFound {
 		err = nil
 	}
@@ -266,5 +266,5 @@ func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
 	if err == nil && point.Complete {
 		w.Say("backup %s@%s has expired", point.StoredAs, point.Name)
 	}
-	return false, w.outsideCause(err)
+	return false, w.Repositories().outsideCause(err)
 }

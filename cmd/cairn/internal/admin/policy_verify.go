@@ -13,7 +13,7 @@ import (
 
 // runVerify succeeds once it has read everything. Damage becomes the state of the backups.
 func runVerify(ctx context.Context, run *TaskRun) (any, error) {
-	res, err := run.reportRun(ctx, &pb.ReportRun{})
+	res, err := reportRun(ctx, run, &pb.ReportRun{})
 	if err != nil {
 		return nil, err
 	}
@@ -33,17 +33,17 @@ func runVerify(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	xs, err := findWithParts(ctx, repo, names, run.heartbeat)
 	if err != nil {
-		return nil, run.outsideCause(err)
+		return nil, run.Repositories().outsideCause(err)
 	}
-	bad, objects, err := run.verifyIndexes(ctx, repo, xs)
+	bad, objects, err := run.Backups().verifyIndexes(ctx, repo, xs)
 	if err != nil {
-		return nil, run.outsideCause(err)
+		return nil, run.Repositories().outsideCause(err)
 	}
 	if len(bad) > 0 {
 		run.Say("%s cannot be restored, for example in %s: %s", units.Count(len(bad), "range"), units.Dash(bad[0].Backup), bad[0].Why)
 	}
-	err = run.survey(ctx, repo, surveyRequest{Names: names, Damaged: len(bad) > 0})
-	return map[string]int{"backups": len(xs), "objects": objects, "damagedRanges": len(bad)}, run.outsideCause(err)
+	err = surveyRepository(ctx, run, repo, surveyRequest{Names: names, Damaged: len(bad) > 0})
+	return map[string]int{"backups": len(xs), "objects": objects, "damagedRanges": len(bad)}, run.Repositories().outsideCause(err)
 }
 
 // findWithParts returns the named backups and their parts, without those whose index is missing or damaged.

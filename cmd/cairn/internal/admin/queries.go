@@ -1,5 +1,3 @@
-// This file contains paged metadata queries for events and volumes, and the scheduler query.
-
 package admin
 
 import (
@@ -14,13 +12,13 @@ import (
 const EventsMax = 1000 // maximum number of events in one reply
 
 // Events returns up to EventsMax events with a sequence number greater than after.
-func (s ClusterService) Events(ctx context.Context, after uint64) ([]*pb.Event, error) {
+func (s *Session) Events(ctx context.Context, after uint64) ([]*pb.Event, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Events{Events: &pb.Events{After: after, Limit: EventsMax}}})
 	return rep.GetEvents(), err
 }
 
 // AllEvents returns all events with a sequence number greater than after.
-func (s ClusterService) AllEvents(ctx context.Context, after uint64) (all []*pb.Event, err error) {
+func (s *Session) AllEvents(ctx context.Context, after uint64) (all []*pb.Event, err error) {
 	for {
 		list, err := s.Events(ctx, after)
 		if all = append(all, list...); err != nil || len(list) == 0 {
@@ -32,7 +30,7 @@ func (s ClusterService) AllEvents(ctx context.Context, after uint64) (all []*pb.
 
 // LastEvents returns the newest n of the events with a sequence number greater than after, or all of
 // them if n is 0.
-func (s ClusterService) LastEvents(ctx context.Context, after, n uint64) ([]*pb.Event, error) {
+func (s *Session) LastEvents(ctx context.Context, after, n uint64) ([]*pb.Event, error) {
 	n = min(n, math.MaxInt32)
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Events{Events: &pb.Events{After: after, Limit: EventsMax, Last: uint32(n)}}})
 	list := rep.GetEvents()
@@ -62,62 +60,8 @@ func (s *Session) EachPage(ctx context.Context, q *pb.QueryRequest, take func(*p
 	})
 }
 
-// ListVolumes selects the volumes of a list.
-type ListVolumes struct {
-	Deleted bool `json:"-" query:"deleted" flag:"deleted" doc:"list deleted volumes that can still be undeleted"`
-}
-
-// Each calls take once for each volume that q selects, in order of ID.
-func (s VolumeService) Each(ctx context.Context, q *pb.QueryRequest, take func(*pb.Volume) error) error {
-	next := uint64(0)
-	return s.EachPage(ctx, q, func(part *pb.QueryReply) error {
-		for _, v := range part.Volumes {
-			if v.Id < next {
-				continue
-			}
-			next = v.Id + 1
-			if err := take(v); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// EachNamed calls take for each of the named volumes that exists, or for all volumes if names is
-// empty. The volumes include their health.
-func (s VolumeService) EachNamed(ctx context.Context, names []string, take func(*pb.Volume) error) error {
-	if len(names) == 0 {
-		return s.Each(ctx, AssessedVolumes(), take)
-	}
-	for _, name := range names {
-		v, err := s.assessedVolume(ctx, name)
-		if status.Of(err) == status.NotFound {
-			s.Say("%v", err)
-			continue
-		}
-		if err == nil {
-			err = take(v)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// AllVolumes returns the query for all volumes that are not deleted.
-func AllVolumes() *pb.QueryRequest {
-	return &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}
-}
-
-// DeletedVolumes returns the query for the volumes that can be undeleted.
-func DeletedVolumes() *pb.QueryRequest {
-	return &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}}
-}
-
-// Query sends a query to the scheduler on the metadata leader.
-func (s PlacementService) Query(ctx context.Context, q *pb.PlaceQuestion) (*pb.PlaceAnswer, error) {
+// AskScheduler sends a query to the scheduler on the metadata leader.
+func (s *Session) AskScheduler(ctx context.Context, q *pb.PlaceQuestion) (*pb.PlaceAnswer, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Place{Place: q}})
 	if err != nil {
 		return nil, err

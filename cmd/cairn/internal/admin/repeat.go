@@ -164,3 +164,6 @@ func (s *Session) keepIfSame(what string, has, want proto.Message) error {
 	d.removed(has, want)
 	return ensureDone(s, what, func() error { return d.err(what) }, nil)
 }
+
+// maxConflictRetries limits the retries after a concurrent change of the same VM.
+const maxConflictRetries = 8

@@ -6,7 +6,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -168,36 +167,35 @@ func (s RepositoryService) Open(ctx context.Context, name string) (*backup.Repo,
 
 // OpenAsOf is like Open. Unless asOf is zero, the repository is read as it was at that time.
 func (s RepositoryService) OpenAsOf(ctx context.Context, name string, asOf time.Time) (*backup.Repo, error) {
-	if s.run == nil {
+	if s.TaskRun == nil {
 		return nil, status.Errorf(status.Unsupported, "only a task can open the registered repository %s", name)
 	}
 	row, err := s.query(ctx, &pb.RepositoryQuery{Name: name, WithSecrets: true})
 	if err == nil {
-		err = s.run.learnShare(ctx)
+		err = learnShare(ctx, s.TaskRun)
 	}
 	if err != nil {
 		return nil, err
 	}
 	repo, err := openRegistered(ctx, s.Vault, row, asOf)
 	if asOf.IsZero() {
-		s.run.opened = repo
+		attemptOf(s.TaskRun).opened = repo
 	}
 	if err != nil {
 		return nil, s.outsideCause(err)
 	}
-	return repo.LimitedBy(&s.run.bandwidth), nil
+	return repo.LimitedBy(&attemptOf(s.TaskRun).bandwidth), nil
 }
 
 // outsideCause makes a task wait after an error that the repository's surroundings have caused, such
 // as a full disk or expired credentials. The reason says what to do, once however many steps pass
 // the error on.
-func (s *Session) outsideCause(err error) error {
+func (s RepositoryService) outsideCause(err error) error {
 	cause := backup.Outside(err)
-	var marked verdict
-	if s.run == nil || cause == "" || errors.As(err, &marked) && marked.wait {
+	if s.TaskRun == nil || cause == "" || IsPostponed(err) {
 		return err
 	}
-	name := s.run.task.Scope.GetRepository()
+	name := s.TaskRun.Task().Scope.GetRepository()
 	switch cause {
 	case backup.Full:
 		err = status.Errorf(status.NoSpace, "repository %s is full: if the automatic sweep frees too little, add space, or delete older backups with "+

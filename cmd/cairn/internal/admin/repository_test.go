@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -245,10 +247,6 @@ func TestSecretsOfANewRegistration(t *testing.T) {
 	}
 }
 
-func snapshotLayer(id uint32, name, owner string) *pb.Layer {
-	return &pb.Layer{Id: id, Name: name, Owner: owner, State: pb.LayerState_LAYER_STATE_SNAPSHOT, CreatedUnixNs: int64(id)}
-}
-
 func backupOf(l *pb.Layer) *backup.Index {
 	return &backup.Index{Volume: "db", VolumeID: 7, ID: l.Name, Snapshot: l.Name, CutUnixNs: l.CreatedUnixNs}
 }
@@ -328,14 +326,14 @@ func TestUnregisteredLockIsNotAdopted(t *testing.T) {
 func TestSweepAbandonsOnlyOnce(t *testing.T) {
 	h, m := &fakeHost{t: t, keys: hostKeys(t, 0)}, newTaskMeta(t, state.FeatureTasks)
 	h.row = h.register(t.TempDir())
-	m.others = &pb.QueryReply{ClusterUuid: "own", Repositories: []*pb.Repository{h.row}}
+	m.answer(&pb.QueryReply{ClusterUuid: "own", Repositories: []*pb.Repository{h.row}})
 	var said []string
 	s := m.session(nil)
 	s.Say = func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
-	s.run = newTaskRun(s, &pb.Task{Arguments: []byte(`{"abandon":true}`), Scope: &pb.TaskScope{Repository: "nas"}})
+	s.TaskRun = NewTaskRun(s, &pb.Task{Arguments: []byte(`{"abandon":true}`), Scope: &pb.TaskScope{Repository: "nas"}})
 	for attempt, want := range []bool{true, false} {
 		said = nil
-		if _, err := runSweep(t.Context(), s.run); err != nil || strings.Contains(fmt.Sprint(said), "abandoned") != want {
+		if _, err := runSweep(t.Context(), s.TaskRun); err != nil || strings.Contains(fmt.Sprint(said), "abandoned") != want {
 			t.Errorf("attempt %d: %q, %v", attempt+1, said, err)
 		}
 	}
@@ -358,7 +356,7 @@ func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	ref, names := RepoRef{Session: newTaskMeta(t).session(nil), Repo: repo}, []string{"", manifest.Volume, manifest.Name()}
-	ref.Progress = newTaskRun(ref.Session, &pb.Task{}).startProgress
+	ref.Progress = func(string, int64) Progress { return HiddenProgress{} }
 	for _, name := range names {
 		if v, err := ref.Verify(ctx, name); err != nil || v.Backups != 2 {
 			t.Errorf("%q while it is complete: %+v, %v", name, v, err)
@@ -378,5 +376,42 @@ func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
 		if status.Of(err) != status.Corrupt || !strings.HasSuffix(err.Error(), " web@1`") || len(v.Bad) != 1 || !strings.Contains(v.Bad[0].Why, tpm.Name()) {
 			t.Errorf("%q without its TPM state: %+v, %v", name, v, err)
 		}
+	}
+}
+
+func TestHintOfAWaitingTaskIsGivenOnce(t *testing.T) {
+	s := &Session{TaskRun: NewTaskRun(nil, &pb.Task{Scope: &pb.TaskScope{Repository: "nas"}})}
+	storage := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "<Error><Code>InvalidAccessKeyId</Code></Error>", http.StatusForbidden)
+	}))
+	defer storage.Close()
+	b, err := backup.OpenS3With("s3://disks", backup.S3Config{Endpoint: storage.URL, Region: "here", AccessKey: "old", SecretKey: "expired"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ofVolume := s.Repositories().outsideCause(b.Put(t.Context(), "piece", []byte("data")))
+	err = s.Repositories().outsideCause(fmt.Errorf("VM web: %w", ofVolume))
+	if !IsPostponed(err) || strings.Count(status.Plain(err), "cairn repo set nas --credentials") != 1 {
+		t.Error(err)
+	}
+}
+
+func TestRegisteringCreatesNoParentDirectories(t *testing.T) {
+	h, base := &fakeHost{t: t}, t.TempDir()
+	row, err := proto.Marshal(&pb.Repository{Name: "nas", Url: filepath.Join(base, "share", "cairn") + "/"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, op := range []string{"inspect", "register"} {
+		if err := h.ask(RepoSetUp, op, repoSetup{Row: row, Create: true}, new(any)); status.Of(err) != status.NotFound || !strings.Contains(err.Error(), "mounted") {
+			t.Errorf("%s: %v", op, err)
+		}
+	}
+	if left, err := os.ReadDir(base); err != nil || len(left) > 0 {
+		t.Errorf("it has created %v, %v", left, err)
+	}
+	h.register(filepath.Join(base, "cairn") + "/")
+	if _, err := OpenRepo(t.Context(), filepath.Join(base, "by", "path"), true, nil); err != nil {
+		t.Errorf("a backup to a path no longer creates the parents: %v", err)
 	}
 }

@@ -41,7 +41,7 @@ func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *back
 // knownBackup returns a backup that equals a snapshot of v: x itself, or the newest of v. If it
 // returns nil, all data of v has to be read.
 func (s BackupService) knownBackup(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.Volume) (*backup.Index, error) {
-	if u := s.run.update; u != nil && (u.standby.Applied != nil || u.standby.Subject == nil) {
+	if u := attemptOf(s.TaskRun).update; u != nil && (u.standby.Applied != nil || u.standby.Subject == nil) {
 		return u.known(ctx, v), nil
 	}
 	cluster, err := s.clusterUUID(ctx)
@@ -83,7 +83,7 @@ func (o *overwriter) copy(ctx context.Context, known *backup.Index) error {
 		req.From = known.Snapshot
 	}
 	err := o.s.Volumes().Diff(ctx, req, func(r *pb.Range) error {
-		if o.s.run.heartbeat(); (known != nil || !r.Zero) && r.Offset < o.x.SizeBytes {
+		if o.s.TaskRun.heartbeat(); (known != nil || !r.Zero) && r.Offset < o.x.SizeBytes {
 			changed.Add(r.Offset, min(r.Length, o.x.SizeBytes-r.Offset))
 		}
 		return nil
@@ -122,7 +122,7 @@ func (o *overwriter) finish(ctx context.Context) error {
 
 // ReadAt implements io.ReaderAt.
 func (o *overwriter) ReadAt(p []byte, off int64) (int, error) {
-	o.s.run.heartbeat()
+	o.s.TaskRun.heartbeat()
 	return o.dev.ReadAt(p, off)
 }
 
@@ -133,7 +133,7 @@ func (o *overwriter) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (o *overwriter) zero(off, n uint64) error {
-	o.s.run.heartbeat()
+	o.s.TaskRun.heartbeat()
 	return o.dev.Device.(zeroingDevice).WriteZeroes(off, n, 0)
 }
 

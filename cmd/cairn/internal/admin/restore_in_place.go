@@ -150,24 +150,24 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&args); err != nil {
 		return nil, err
 	}
-	if !run.task.Overwrites {
+	if !run.Task().Overwrites {
 		return nil, status.Errorf(status.Unsupported, "task %d was started before the cluster could restore in place: run the restore again", run.ID())
 	}
-	scope := run.task.Scope
+	scope := run.Task().Scope
 	repo, err := run.Repositories().OpenAsOf(ctx, scope.Repository, args.AsOf)
 	if err != nil {
 		return nil, err
 	}
-	plan := run.planVolumeInPlace
+	plan := planVolumeInPlace
 	if scope.Vm != "" {
-		plan = run.planVMInPlace
+		plan = planVMInPlace
 	}
-	p, err := plan(ctx, repo, args.RestoreInPlace)
+	p, err := plan(ctx, run, repo, args.RestoreInPlace)
 	if err == nil {
-		err = run.restoreInPlace(ctx, repo.Limited(args.Rate), p)
+		err = restoreInPlace(ctx, run, repo.Limited(args.Rate), p)
 	}
 	if err != nil {
-		return nil, run.outsideCause(err)
+		return nil, run.Repositories().outsideCause(err)
 	}
 	if id, err := run.Backups().taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
@@ -176,16 +176,16 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 	return RestoredInPlace{Backup: args.Backup, Snapshot: snapshot, Undo: p.undo(snapshot)}, nil
 }
 
-func (r *TaskRun) planVolumeInPlace(ctx context.Context, _ *backup.Repo, req RestoreInPlace) (inPlacePlan, error) {
+func planVolumeInPlace(ctx context.Context, r *TaskRun, _ *backup.Repo, req RestoreInPlace) (inPlacePlan, error) {
 	if err := (RestoreBackup{Backup: req.Backup, Name: req.Into}).check(); err != nil {
 		return inPlacePlan{}, err
 	}
-	v, err := r.Meta.Volume(ctx, byID(r.task.Scope.WriteVolumes[0]))
+	v, err := r.Meta.Volume(ctx, byID(r.Task().Scope.WriteVolumes[0]))
 	return inPlacePlan{parts: []inPlacePart{{backup: req.Backup, into: v}}}, err
 }
 
 // restoreInPlace carries out a plan, or resumes it. It takes effect when the task is done.
-func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPlacePlan) error {
+func restoreInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, p inPlacePlan) error {
 	var at inPlaceCursor
 	if err := r.Cursor(&at); err != nil {
 		return err
@@ -211,8 +211,8 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 			result.Backups[part.target().Id] = x.Name()
 		}
 	}
-	if r.task.Overwrites && r.task.Undo == "" {
-		if err := r.snapshotScope(ctx, state.UndoSnapshot(r.ID())); err != nil {
+	if r.Task().Overwrites && r.Task().Undo == "" {
+		if err := snapshotScope(ctx, r, state.UndoSnapshot(r.ID())); err != nil {
 			return err
 		}
 	}
@@ -220,7 +220,7 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 		if i < at.Copied {
 			continue
 		}
-		err := r.copyPart(ctx, repo, p.parts[i], indexes[i], at)
+		err := copyPart(ctx, r, repo, p.parts[i], indexes[i], at)
 		if at.Copied, at.RestorePoint = i+1, (RestorePoint{}); err == nil {
 			err = r.Commit(ctx, "copy", at)
 		}
@@ -228,14 +228,12 @@ func (r *TaskRun) restoreInPlace(ctx context.Context, repo *backup.Repo, p inPla
 			return err
 		}
 	}
-	r.sending.Lock()
-	defer r.sending.Unlock()
-	r.inPlace = result
+	r.RecordInPlace(result)
 	return nil
 }
 
 // copyPart restores one volume, from the cursor on.
-func (r *TaskRun) copyPart(ctx context.Context, repo *backup.Repo, part inPlacePart, x *backup.Index, at inPlaceCursor) error {
+func copyPart(ctx context.Context, r *TaskRun, repo *backup.Repo, part inPlacePart, x *backup.Index, at inPlaceCursor) error {
 	s := r.Backups()
 	save := func(point RestorePoint) error {
 		at.RestorePoint = point
@@ -254,8 +252,8 @@ func (r *TaskRun) copyPart(ctx context.Context, repo *backup.Repo, part inPlaceP
 }
 
 // snapshotScope takes a snapshot of the task's volume or VM, unless an earlier attempt has.
-func (r *TaskRun) snapshotScope(ctx context.Context, name string) error {
-	scope := r.task.Scope
+func snapshotScope(ctx context.Context, r *TaskRun, name string) error {
+	scope := r.Task().Scope
 	v, err := r.Meta.Volume(ctx, byID(scope.WriteVolumes[0]))
 	switch {
 	case err != nil, snapshotNamed(v, name).GetOwner() == r.Owner():

@@ -42,7 +42,7 @@ func (s VolumeService) SetRetention(ctx context.Context, r SetRetention) error {
 const keptLonger = "; it is kept that long because of the cluster's minimum undelete period (`cairn volume retention`)"
 
 // boundByMinimum reports whether the minimum undelete period is known to apply to the caller.
-func (s *Session) boundByMinimum(ctx context.Context) bool {
+func (s VolumeService) boundByMinimum(ctx context.Context) bool {
 	_, err := s.Users().Pending(ctx) // only administrators may
 	return status.Of(err) == status.Permission
 }

@@ -37,9 +37,11 @@ type Session struct {
 	// Vault holds the encryption keys of the host on which the session runs; nil elsewhere.
 	Vault *vault.Vault
 
-	run    *TaskRun          // the attempt that this session acts for; nil outside a worker
-	host   string            // the host of that worker
-	silent map[string]string // hosts that timed out on a VM status call, and the state to show for their VMs
+	// TaskRun is the attempt that this session acts for, and WorkerHost the host that runs it. Only a worker has them.
+	TaskRun    *TaskRun
+	WorkerHost string
+	// SilentHosts has the hosts that timed out on a VM status call, and the state to show for their VMs.
+	SilentHosts map[string]string
 }
 
 // Do submits a metadata command and discards its result. Front ends call a service instead.

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -25,7 +26,7 @@ func (s SnapshotService) ensureTaken(ctx context.Context, name string, volumes [
 		var first *pb.Layer
 		taken := &Taken{}
 		for _, volume := range volumes {
-			l, err := s.snapshotLayer(ctx, volume, name)
+			l, err := findSnapshot(ctx, s.Session, volume, name)
 			switch first = cmp.Or(first, l); {
 			case errors.Is(err, errAbsent):
 				d = append(d, "it does not include volume "+volume)
@@ -45,7 +46,7 @@ func (s SnapshotService) ensureTaken(ctx context.Context, name string, volumes [
 	}, func() (*Taken, error) { return s.CreateOwned(ctx, name, volumes, "") })
 }
 
-func (s *Session) snapshotLayer(ctx context.Context, volume, name string) (*pb.Layer, error) {
+func findSnapshot(ctx context.Context, s *Session, volume, name string) (*pb.Layer, error) {
 	v, err := s.Meta.Volume(ctx, volume)
 	return firstThat(v.GetLayers(), err, func(l *pb.Layer) bool { return l.Name == name && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT })
 }
@@ -57,6 +58,26 @@ func readSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := s.snapshotLayer(ctx, volume, snapshot)
+	l, err := findSnapshot(ctx, s, volume, snapshot)
 	return etag.Settings(l), err
+}
+
+// snapshotNamed returns the layer of v that is the named snapshot, or nil.
+func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
+	for _, l := range v.Layers {
+		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == name {
+			return l
+		}
+	}
+	return nil
+}
+
+// snapshotOf returns the layer of v that is a backup's snapshot, or nil.
+func snapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
+	for _, l := range v.Layers {
+		if v.Id == x.VolumeID && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == x.Snapshot && l.CreatedUnixNs == x.CutUnixNs {
+			return l
+		}
+	}
+	return nil
 }

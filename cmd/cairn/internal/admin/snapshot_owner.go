@@ -55,7 +55,7 @@ func (s SnapshotService) update(ctx context.Context, op *pb.UpdateSnapshot) erro
 // nor those that have holds or clones. Otherwise the error names them. why completes the sentence
 // "its snapshots …".
 func (s SnapshotService) blockingSnapshots(ctx context.Context, v *pb.Volume, drop bool, verb, why string, blocks func(*pb.Layer) bool) ([]*pb.Layer, error) {
-	if v.Owner != "" && s.run == nil { // the operation would be refused after the snapshots are gone
+	if v.Owner != "" && s.TaskRun == nil { // the operation would be refused after the snapshots are gone
 		return nil, cmp.Or(state.CheckNotStandby("volume", v.Name, v.Owner), status.Errorf(status.Held, "cannot %s volume %s while %s owns it: see `cairn task ls`", verb, v.Name, v.Owner))
 	}
 	var owned []*pb.Layer

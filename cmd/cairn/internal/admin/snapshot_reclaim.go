@@ -37,7 +37,7 @@ func (s SnapshotService) Reclaim(ctx context.Context, name string, wait bool) er
 	if !slices.ContainsFunc(v.Layers, state.AwaitsMerge) && !(wait && state.DefersMerge(v)) || v.HolderHost != "" && !wait {
 		return nil
 	}
-	if v.Owner != "" && s.run == nil { // only its owner can attach it
+	if v.Owner != "" && s.TaskRun == nil { // only its owner can attach it
 		s.Say("the space of the deleted snapshots of volume %s is reclaimed later", name)
 		return nil
 	}

@@ -50,13 +50,13 @@ type sourceScan struct {
 }
 
 func runStandbyScan(ctx context.Context, run *TaskRun) (any, error) {
-	s, err := run.readSources(ctx)
+	s, err := readSources(ctx, run)
 	if err != nil {
 		return nil, GiveUp(err) // the next scan is the retry
 	}
 	found, problem := s.news()
 	for batch := range slices.Chunk(found, foundBatch) {
-		res, err := run.reportRun(ctx, &pb.ReportRun{Found: batch})
+		res, err := reportRun(ctx, run, &pb.ReportRun{Found: batch})
 		if err != nil {
 			return nil, err
 		}
@@ -67,8 +67,8 @@ func runStandbyScan(ctx context.Context, run *TaskRun) (any, error) {
 	return nil, problem
 }
 
-func (r *TaskRun) readSources(ctx context.Context) (*sourceScan, error) {
-	rep, err := r.Policies().one(ctx, r.task.Policy, false)
+func readSources(ctx context.Context, r *TaskRun) (*sourceScan, error) {
+	rep, err := r.Policies().one(ctx, r.Task().Policy, false)
 	if err != nil {
 		return nil, err
 	}
@@ -81,9 +81,9 @@ func (r *TaskRun) readSources(ctx context.Context) (*sourceScan, error) {
 		return nil, err
 	}
 	s.tenants = rep.Tenants
-	repo, err := r.Repositories().Open(ctx, r.task.Scope.Repository)
+	repo, err := r.Repositories().Open(ctx, r.Task().Scope.Repository)
 	if err == nil && wasUnreachable {
-		err = r.survey(ctx, repo, surveyRequest{})
+		err = surveyRepository(ctx, r, repo, surveyRequest{})
 	}
 	if err != nil {
 		return nil, err
@@ -271,7 +271,7 @@ func (w *policyRun) reportRival(c *catalog, name string) error {
 	}
 	retired, err := w.repo.Retired(w.ctx)
 	if x := slices.MaxFunc(others, backup.ByLineage); err == nil {
-		_, err = w.reportRun(w.ctx, &pb.ReportRun{Found: []*pb.SourceBackup{sourceOf(x, retired(x))}})
+		_, err = reportRun(w.ctx, w.TaskRun, &pb.ReportRun{Found: []*pb.SourceBackup{sourceOf(x, retired(x))}})
 	}
 	return err
 }
@@ -282,9 +282,9 @@ func runRetire(ctx context.Context, run *TaskRun) (any, error) {
 	if err = cmp.Or(err, run.Arguments(&args)); err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, run.task.Scope.GetRepository())
+	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
 	if err == nil {
-		err = repo.Retire(ctx, cluster, backup.Lineage{ID: args.ID, Generation: args.Generation}, run.task.CreatedUnixNs, args.Retired)
+		err = repo.Retire(ctx, cluster, backup.Lineage{ID: args.ID, Generation: args.Generation}, run.Task().CreatedUnixNs, args.Retired)
 	}
-	return nil, run.outsideCause(err)
+	return nil, run.Repositories().outsideCause(err)
 }

@@ -27,15 +27,15 @@ type standbyUpdate struct {
 
 func runStandbyUpdate(ctx context.Context, run *TaskRun) (any, error) {
 	var args policy.StandbyTask
-	res, err := run.reportRun(ctx, &pb.ReportRun{})
+	res, err := reportRun(ctx, run, &pb.ReportRun{})
 	if err = cmp.Or(err, run.Arguments(&args)); err != nil {
 		return nil, err
 	}
 	u := &standbyUpdate{TaskRun: run, standby: res.Standby, found: map[string]*backup.Index{}}
-	if u.repo, err = run.Repositories().Open(ctx, run.task.Scope.Repository); err != nil {
+	if u.repo, err = run.Repositories().Open(ctx, run.Task().Scope.Repository); err != nil {
 		return nil, err
 	}
-	run.update = u
+	attemptOf(run).update = u
 	err = u.apply(ctx, args.Point)
 	if err != nil && u.standby.Subject == nil && u.retarget(ctx) {
 		return nil, Postpone(status.Errorf(status.NotFound, "backup %s has expired: the copy continues with the newest one", u.standby.Applying.Backup))
@@ -43,7 +43,7 @@ func runStandbyUpdate(ctx context.Context, run *TaskRun) (any, error) {
 	if status.Of(err) == status.Corrupt {
 		err = fmt.Errorf("%w; run `cairn backup verify` in the source cluster, so that its next backup replaces the damaged data", err)
 	}
-	return PolicyRunResult{Point: args.Point}, run.outsideCause(err)
+	return PolicyRunResult{Point: args.Point}, run.Repositories().outsideCause(err)
 }
 
 // retarget reports whether the backup is gone, and the next attempt may take the newest one instead.
@@ -53,7 +53,7 @@ func (u *standbyUpdate) retarget(ctx context.Context) bool {
 	if status.Of(err) != status.NotFound || backup.Outside(err) != "" {
 		return false
 	}
-	_, err = u.reportRun(ctx, &pb.ReportRun{GoneBackups: []uint64{0}})
+	_, err = reportRun(ctx, u.TaskRun, &pb.ReportRun{GoneBackups: []uint64{0}})
 	return err == nil
 }
 
@@ -73,7 +73,7 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 	}
 	if err == nil {
 		p.source = u.standby.Applying.Backup
-		err = u.restoreInPlace(ctx, u.repo, p)
+		err = restoreInPlace(ctx, u.TaskRun, u.repo, p)
 	}
 	if err != nil {
 		return err
@@ -83,8 +83,8 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 		volumes = state.VolumesOf(p.vm)
 	}
 	v, err := u.Meta.Volume(ctx, volumes[0])
-	if err == nil && state.PolicySnapshot(v, u.task.Policy, point) == nil {
-		_, err = u.Snapshots().CreateOwned(ctx, point, volumes, policy.Owner(u.task.Policy))
+	if err == nil && state.PolicySnapshot(v, u.Task().Policy, point) == nil {
+		_, err = u.Snapshots().CreateOwned(ctx, point, volumes, policy.Owner(u.Task().Policy))
 	}
 	return err
 }
@@ -117,7 +117,7 @@ func (u *standbyUpdate) find(ctx context.Context, name string) (*backup.Index, e
 
 // known is knownBackup for a volume of the standby.
 func (u *standbyUpdate) known(ctx context.Context, v *pb.Volume) *backup.Index {
-	l, from := snapshotNamed(v, u.task.Undo), v.Tags[restoredFrom]
+	l, from := snapshotNamed(v, u.Task().Undo), v.Tags[restoredFrom]
 	if l == nil || state.LossAffects(v, l) || !ids.IsSnapshot(from) {
 		return nil
 	}
@@ -132,7 +132,7 @@ func (u *standbyUpdate) known(ctx context.Context, v *pb.Volume) *backup.Index {
 
 func (u *standbyUpdate) planVolume(ctx context.Context, name string) (inPlacePlan, error) {
 	if u.standby.Subject != nil {
-		return u.planVolumeInPlace(ctx, u.repo, RestoreInPlace{Backup: name, Into: u.standby.Name})
+		return planVolumeInPlace(ctx, u.TaskRun, u.repo, RestoreInPlace{Backup: name, Into: u.standby.Name})
 	}
 	return inPlacePlan{parts: []inPlacePart{{backup: name, create: RestoreBackup{Backup: name, Name: u.standby.Name}}}}, nil
 }
@@ -191,7 +191,7 @@ func errNameTaken(what, name string) error {
 }
 
 func runStandbyExpire(ctx context.Context, run *TaskRun) (any, error) {
-	w := &policyRun{TaskRun: run, ctx: ctx, expired: slices.Clone(run.task.Scope.WriteVolumes)}
+	w := &policyRun{TaskRun: run, ctx: ctx, expired: slices.Clone(run.Task().Scope.WriteVolumes)}
 	err := policy.ExpireSnapshots(w)
 	w.reclaim()
 	return nil, GiveUp(err) // it must not hold up the next update
@@ -202,9 +202,9 @@ func runDemote(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&args); err != nil {
 		return nil, err
 	}
-	scope := run.task.Scope
+	scope := run.Task().Scope
 	result := PolicyRunResult{args.Point, scope.Repository}
-	if err := run.snapshotScope(ctx, args.Point); err != nil || args.Successor == "" {
+	if err := snapshotScope(ctx, run, args.Point); err != nil || args.Successor == "" {
 		return result, err
 	}
 	w := &policyRun{TaskRun: run, ctx: ctx, args: policy.Run{VM: scope.Vm, VolumeID: scope.WriteVolumes[0], Repository: scope.Repository}, successor: args.Successor}

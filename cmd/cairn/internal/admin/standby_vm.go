@@ -17,7 +17,7 @@ import (
 
 func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan, err error) {
 	s := u.VMs()
-	from, err := s.readRestore(ctx, u.repo, RestoreVM{RestoreBackup: RestoreBackup{Backup: name, Name: u.standby.Name}})
+	from, err := s.VMBackups().readRestore(ctx, u.repo, RestoreVM{RestoreBackup: RestoreBackup{Backup: name, Name: u.standby.Name}})
 	if err != nil {
 		return p, err
 	}
@@ -27,7 +27,7 @@ func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan,
 			leftOut = append(leftOut, "the data of disk "+d.Name+" (it is empty or older)")
 		}
 	}
-	old, volumes, err := s.withVolumes(ctx, u.standby.Name)
+	old, volumes, err := s.VMBackups().withVolumes(ctx, u.standby.Name)
 	switch isNew := u.standby.Subject == nil; {
 	case isNew && old != nil:
 		err = errNameTaken("VM", old.Name)

@@ -48,40 +48,12 @@ func (s MetaNodeService) List(ctx context.Context) []health.MetaNode {
 }
 
 // List returns the hosts as the metadata service knows them.
-func (s HostService) List(ctx context.Context) ([]health.Host, error) {
-	hosts, err := s.Meta.Hosts(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := []health.Host{}
-	for _, h := range hosts {
-		out = append(out, s.view(h))
-	}
-	return out, nil
-}
-
-// view describes a host. A tenant's client gets its control address only in order to call it.
-func (s HostService) view(h *pb.HostState) health.Host {
-	w := health.ViewHost(h)
-	if s.Meta.ForTenant() {
-		w.Control = ""
-	}
-	return w
-}
+func (s HostService) List(ctx context.Context) ([]health.Host, error) { return s.HostViews(ctx) }
 
 // rebalancingOff reports whether that is known to be so. It only refines some advice, so it cannot fail.
 func (s ClusterService) rebalancingOff(ctx context.Context) bool {
-	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 	return err == nil && ViewPolicy(ans.GetSettings()).Rebalance == "off"
-}
-
-// clockOffsetMs returns by how many milliseconds a reported time is ahead of now, the time at which
-// the report arrived. It returns 0 if no time was reported.
-func clockOffsetMs(unixNs int64, now time.Time) int64 {
-	if unixNs == 0 {
-		return 0
-	}
-	return time.Unix(0, unixNs).Sub(now).Milliseconds()
 }
 
 // Status collects everything that `cairn status` shows. Slow calls run concurrently, so that it
@@ -106,7 +78,7 @@ func (s ClusterService) addComparePeriod(ctx context.Context, w *health.Cluster,
 	if !w.ComparedLongAgo(now) {
 		return nil
 	}
-	ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+	ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 	if err == nil {
 		w.ComparePeriod = time.Duration(ViewPolicy(ans.GetSettings()).ComparePeriodMs) * time.Millisecond
 	}

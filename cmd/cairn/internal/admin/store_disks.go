@@ -57,7 +57,7 @@ func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 		if err != nil {
 			return nil, err
 		}
-		here := localHosts(ctx, hosts)
+		here := LocalHosts(ctx, hosts)
 		if len(here) != 1 {
 			return nil, status.Errorf(status.Invalid, "this machine runs %s: name the one that has the disk with --host", units.Count(len(here), "host"))
 		}
@@ -90,7 +90,7 @@ func (s StoreService) warnOfDisk(rep *pb.AddStoreReply) {
 // "", a path is one of this machine.
 func (s StoreService) locate(ctx context.Context, name, host string) (*pb.StoreState, error) {
 	if !strings.ContainsRune(name, '/') {
-		st, err := s.state(ctx, name)
+		st, err := s.FindStore(ctx, name)
 		if err == nil && host != "" && st.Store.Host != host {
 			return nil, status.Errorf(status.Invalid, "store %x is on host %s, not on %s: check the ID, or omit --host", st.Store.Id[:4], st.Store.Host, host)
 		}
@@ -120,7 +120,7 @@ func namedOrLocal(ctx context.Context, host string, all []*pb.HostState) []strin
 	if host != "" {
 		return []string{host}
 	}
-	return localHosts(ctx, all)
+	return LocalHosts(ctx, all)
 }
 
 // GrownStore is the result of growing a store. The sizes are those of its log.
@@ -219,7 +219,7 @@ type RemoveStore struct {
 
 // Remove takes an empty, retired store out of its host and out of the cluster.
 func (s StoreService) Remove(ctx context.Context, r RemoveStore) error {
-	found, err := s.state(ctx, r.Name)
+	found, err := s.FindStore(ctx, r.Name)
 	if err != nil {
 		return err
 	}

@@ -120,7 +120,7 @@ func (s StoreService) replacedAlready(ctx context.Context, old string, d Replace
 		if err != nil || hex.EncodeToString(now.Store) != r.ID {
 			return nil, fmt.Errorf("task %d has replaced store %s with %s; %w", t.Id, r.Old.ID[:8], r.Path, unknown)
 		}
-		if _, err := s.state(ctx, r.Old.ID); status.Of(err) != status.NotFound { // it may be back under another path
+		if _, err := s.FindStore(ctx, r.Old.ID); status.Of(err) != status.NotFound { // it may be back under another path
 			break
 		}
 		s.Say("task %d has already done this: %s", t.Id, s.removedText(ctx, r.Old))
@@ -160,7 +160,7 @@ func (s StoreService) checkSuccessor(ctx context.Context, st *pb.Store, next []b
 	if len(st.Successor) == 0 || bytes.Equal(st.Successor, next) {
 		return nil
 	}
-	first, err := s.state(ctx, hex.EncodeToString(st.Successor))
+	first, err := s.FindStore(ctx, hex.EncodeToString(st.Successor))
 	if status.Of(err) == status.NotFound {
 		return nil
 	}
@@ -173,12 +173,14 @@ func (s StoreService) checkSuccessor(ctx context.Context, st *pb.Store, next []b
 // awaitUp waits for a new store's first heartbeat, before which replicas would move elsewhere.
 func (s StoreService) awaitUp(ctx context.Context, id []byte) error {
 	for began := time.Now(); time.Since(began) < shortWait; linux.Sleep(ctx, storePoll) {
-		if st, err := s.state(ctx, hex.EncodeToString(id)); err != nil || st.Up {
+		if st, err := s.FindStore(ctx, hex.EncodeToString(id)); err != nil || st.Up {
 			return err
 		}
 	}
 	return status.Errorf(status.Unavailable, "the new store %x has not come up, so no replica moves yet: check `cairn status`, and repeat the command", id[:4])
 }
+
+func init() { TaskKinds[replaceKind] = runStoreReplace }
 
 // runStoreReplace is the task. Its cursor is its result, because the old disk's description goes with
 // the store.
@@ -234,13 +236,13 @@ func (r *Replacement) describe(ctx context.Context, run *TaskRun) error {
 // remaining returns the old store, or nil if it has been removed. It fails if the replacement has
 // been called off.
 func (r *Replacement) remaining(ctx context.Context, s StoreService) (*pb.StoreState, error) {
-	old, err := s.state(ctx, r.Old.ID)
+	old, err := s.FindStore(ctx, r.Old.ID)
 	switch {
 	case status.Of(err) == status.NotFound:
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case !old.Store.Retired, s.run != nil && hex.EncodeToString(old.Store.Successor) != r.ID:
+	case !old.Store.Retired, s.TaskRun != nil && hex.EncodeToString(old.Store.Successor) != r.ID:
 		return nil, status.Errorf(status.Conflict, "store %s was returned to service or given another replacement: do not remove its disk", r.Old.ID[:8])
 	}
 	return old, nil
@@ -260,7 +262,7 @@ func (r *Replacement) awaitMoves(ctx context.Context, run *TaskRun) error {
 		if err != nil {
 			return err
 		}
-		next, err := s.state(ctx, r.ID)
+		next, err := s.FindStore(ctx, r.ID)
 		if err != nil {
 			return err
 		}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
@@ -27,31 +26,8 @@ const storePoll = 250 * time.Millisecond
 
 // Find returns the store whose ID starts with name.
 func (s StoreService) Find(ctx context.Context, name string) (*pb.Store, error) {
-	st, err := s.state(ctx, name)
+	st, err := s.FindStore(ctx, name)
 	return st.GetStore(), err
-}
-
-// state is Find, with the store's last heartbeat.
-func (s StoreService) state(ctx context.Context, name string) (*pb.StoreState, error) {
-	hosts, err := s.Meta.Hosts(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var found []*pb.StoreState
-	for _, h := range hosts {
-		for _, st := range h.Stores {
-			if name != "" && strings.HasPrefix(fmt.Sprintf("%x", st.Store.Id), strings.ToLower(name)) {
-				found = append(found, st)
-			}
-		}
-	}
-	switch len(found) {
-	case 1:
-		return found[0], nil
-	case 0:
-		return nil, status.Errorf(status.NotFound, "there is no store %q: `cairn store ls` lists them", name)
-	}
-	return nil, status.Errorf(status.Invalid, "%q matches the IDs of %d stores: specify a longer prefix", name, len(found))
 }
 
 // StoreDetail is the output of `cairn store show -o json`.
@@ -114,7 +90,7 @@ func (s StoreService) Query(ctx context.Context, st *pb.Store) (*pb.StoreReply, 
 // Show returns a store's details. If its host is unreachable, the result has only what the metadata
 // knows.
 func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, error) {
-	known, err := s.state(ctx, name)
+	known, err := s.FindStore(ctx, name)
 	if err != nil {
 		return nil, err
 	}

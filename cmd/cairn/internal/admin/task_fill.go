@@ -48,7 +48,7 @@ func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f fun
 // ownedVolume returns the volume of an earlier attempt that has, or is to get, this name. It returns
 // nil if there is none.
 func (s VolumeService) ownedVolume(ctx context.Context, name string) (*pb.Volume, error) {
-	for _, id := range s.run.task.OwnedVolumes {
+	for _, id := range s.TaskRun.Task().OwnedVolumes {
 		v, err := s.Meta.Volume(ctx, byID(id))
 		switch {
 		case status.Of(err) == status.NotFound:

@@ -17,7 +17,7 @@ const gatewayPoll = time.Second
 
 // whileCopying calls wait, which returns when host has flattened or rekeyed v. Meanwhile it reports
 // how far the host has come.
-func (r *TaskRun) whileCopying(ctx context.Context, doing string, v *pb.Volume, host string, wait func() error) error {
+func whileCopying(ctx context.Context, r *TaskRun, doing string, v *pb.Volume, host string, wait func() error) error {
 	if r.ID() == 0 { // the host may be too old to tell
 		return wait()
 	}

@@ -10,11 +10,11 @@ func (s *Session) inParts(n int, size func(i int) int64) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		sizes := make([]uint64, n)
 		var before, after uint64
-		if s.run != nil && n > 1 {
+		if s.TaskRun != nil && n > 1 {
 			for i := range sizes {
 				sizes[i] = uint64(size(i))
 				after += sizes[i]
-				s.run.heartbeat()
+				s.TaskRun.heartbeat()
 			}
 		}
 		defer s.setOtherParts(0, 0)
@@ -29,7 +29,7 @@ func (s *Session) inParts(n int, size func(i int) int64) iter.Seq[int] {
 }
 
 func (s *Session) setOtherParts(before, after uint64) {
-	if r := s.run; r != nil {
+	if r := s.TaskRun; r != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.before, r.after = before, after

@@ -8,8 +8,8 @@ import (
 )
 
 func TestProgressOfPartsAddsUp(t *testing.T) {
-	r := newTaskRun(&Session{}, &pb.Task{})
-	r.run = r
+	r := NewTaskRun(&Session{}, &pb.Task{})
+	r.TaskRun = r
 	sizes, shown := []int64{100, 20, 4}, ""
 	show := func() { shown += fmt.Sprintf(" %d/%d", r.position().DoneBytes, r.position().TotalBytes) }
 	for i := range r.inParts(len(sizes), func(i int) int64 { return sizes[i] }) {

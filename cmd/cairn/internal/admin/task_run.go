@@ -14,8 +14,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/internal/behalf"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -46,11 +44,7 @@ const (
 // Session is the command's.
 type TaskRun struct {
 	*Session
-	task   *pb.Task       // as it was when the attempt began
-	opened *backup.Repo   // its repository, once its steps have opened that as it is now
-	update *standbyUpdate // set if it updates a standby
-
-	bandwidth copier.Limit // its share of its repository's limit
+	task *pb.Task // as it was when the attempt began
 
 	// sending is held while progress is on its way to the metadata, so that an older cursor cannot
 	// overtake a newer one.
@@ -59,6 +53,7 @@ type TaskRun struct {
 	inPlace *pb.InPlaceResult // stored if the task is done; guarded by sending
 
 	mu       sync.Mutex // guards the fields below
+	local    any        // see Local
 	progress *pb.TaskProgress
 	unsent   []string
 	beats    uint64    // heartbeats that progress.DoneBytes includes
@@ -67,7 +62,7 @@ type TaskRun struct {
 	before, after uint64 // bytes of the parts around the current one; see inParts
 }
 
-func newTaskRun(s *Session, t *pb.Task) *TaskRun {
+func NewTaskRun(s *Session, t *pb.Task) *TaskRun {
 	r := &TaskRun{Session: s, task: t, wake: make(chan struct{}, 1), progress: &pb.TaskProgress{}}
 	proto.Merge(r.progress, t.GetProgress())
 	return r
@@ -81,6 +76,23 @@ func (r *TaskRun) Attempt() uint32 { return r.task.Attempt }
 
 // Task returns the task's row as it was when this attempt began. The caller must not change it.
 func (r *TaskRun) Task() *pb.Task { return r.task }
+
+// Local returns what the steps of an attempt share. It is a zero T at first. All calls for one attempt must name the same T.
+func Local[T any](r *TaskRun) *T {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.local == nil {
+		r.local = new(T)
+	}
+	return r.local.(*T)
+}
+
+// RecordInPlace sets the result of a restore in place, which is stored if the task is done.
+func (r *TaskRun) RecordInPlace(result *pb.InPlaceResult) {
+	r.sending.Lock()
+	defer r.sending.Unlock()
+	r.inPlace = result
+}
 
 // Owner returns the owner of what the task creates, or "" in a command's own process.
 func (r *TaskRun) Owner() string {
@@ -279,6 +291,12 @@ func GiveUp(err error) error {
 	return verdict{err, false}
 }
 
+// IsPostponed reports whether Postpone has marked an error.
+func IsPostponed(err error) bool {
+	var v verdict
+	return errors.As(err, &v) && v.wait
+}
+
 // failEarly makes an error final if the task has only just started: its command then fails as it
 // would in its own process, instead of waiting for something that may never have worked.
 func (r *TaskRun) failEarly(err error) error {
@@ -320,18 +338,15 @@ func outcome(result any, err error) *pb.UpdateTask {
 // RunAttempt runs one attempt of a task in the worker of a host, and reports how it ended. meta
 // must act for that attempt. If ctx ends first, nothing is reported. The error is that of the steps or of the last report.
 func RunAttempt(ctx context.Context, meta *metaclient.Client, host string, keys *vault.Vault, a *pb.TaskAttempt) error {
-	return runAttempt(ctx, &Session{Meta: meta, Who: fmt.Sprintf("task %d", a.Id), Vault: keys, host: host}, taskKinds())
-}
-
-func runAttempt(ctx context.Context, s *Session, kinds map[string]taskFunc) error {
+	s := &Session{Meta: meta, Who: fmt.Sprintf("task %d", a.Id), Vault: keys, WorkerHost: host}
 	begin := &pb.UpdateTask{Begin: true, State: pb.TaskState_TASK_STATE_RUNNING}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UpdateTask{UpdateTask: begin}})
 	if err != nil {
 		return err
 	}
 	ctx = behalf.With(ctx, creatorOf(res.Task))
-	r := newTaskRun(s, res.Task)
-	s.Say, s.Progress, s.run = r.say, r.startProgress, r
+	r := NewTaskRun(s, res.Task)
+	s.Say, s.Progress, s.TaskRun = r.say, r.startProgress, r
 
 	steps, stop := context.WithCancelCause(ctx)
 	reported := make(chan struct{})
@@ -339,7 +354,7 @@ func runAttempt(ctx context.Context, s *Session, kinds map[string]taskFunc) erro
 		defer close(reported)
 		r.keepReporting(ctx, steps, stop)
 	}()
-	result, err := r.runKind(steps, kinds)
+	result, err := r.runKind(steps)
 	over := context.Cause(steps)
 	stop(nil)
 	<-reported
@@ -361,12 +376,10 @@ func creatorOf(t *pb.Task) behalf.User {
 	return behalf.User{Name: t.Creator}
 }
 
-func (r *TaskRun) runKind(ctx context.Context, kinds map[string]taskFunc) (any, error) {
-	f := kinds[r.task.Kind]
+func (r *TaskRun) runKind(ctx context.Context) (any, error) {
+	f := TaskKinds[r.task.Kind]
 	if f == nil {
-		return nil, Postpone(status.Errorf(status.Unsupported, "this version of cairn has no tasks of kind %q: upgrade host %s", r.task.Kind, r.host))
+		return nil, Postpone(status.Errorf(status.Unsupported, "this version of cairn has no tasks of kind %q: upgrade host %s", r.task.Kind, r.WorkerHost))
 	}
-	result, err := r.withinShare(ctx, f)
-	r.reportRepository(ctx, err)
-	return result, err
+	return f(ctx, r)
 }

@@ -4,107 +4,39 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
-	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// taskMeta serves the real state machine. The test plays the leader and the host.
-type taskMeta struct {
-	pb.UnimplementedMetaServer
-	t    *testing.T
-	addr string
-	mu   sync.Mutex // guards kv
-	kv   state.KV
-
-	others *pb.QueryReply // the answer to all queries but those for tasks
-}
-
-func (m *taskMeta) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	cmd.TimeUnixNs = time.Now().UnixNano()
-	return state.Apply(m.kv, cmd), nil
-}
-
-func (m *taskMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if q.GetTasks() == nil {
-		return m.others, nil
-	}
-	return &pb.QueryReply{Tasks: slices.DeleteFunc(state.Tasks(m.kv), func(t *pb.Task) bool {
-		return q.GetTasks().Id != 0 && t.Id != q.GetTasks().Id || q.GetTasks().Active && TaskEnded(t)
-	})}, nil
-}
-
-func newTaskMeta(t *testing.T, hostFeatures ...string) *taskMeta {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, srv := &taskMeta{t: t, addr: l.Addr().String(), kv: state.NewMem()}, grpc.NewServer()
-	state.Apply(m.kv, &pb.Command{Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Format: state.Format}}})
-	pb.RegisterMetaServer(srv, m)
-	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(l) }()
-	t.Cleanup(func() { srv.Stop(); <-ended })
-	host := &pb.Host{Name: "h", DataAddr: "h:1", Features: hostFeatures}
-	m.must(m.session(nil).Do(t.Context(), &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: host}}}))
-	return m
-}
-
-func (m *taskMeta) must(err error) {
-	m.t.Helper()
-	if err != nil {
-		m.t.Fatal(err)
-	}
-}
-
-func (m *taskMeta) session(a *pb.TaskAttempt) *Session {
-	c := metaclient.New(metaclient.Config{Addrs: []string{m.addr}, Task: a})
-	m.t.Cleanup(func() { _ = c.Close() })
-	return &Session{Meta: c, Say: m.t.Logf}
-}
-
-func (m *taskMeta) row(id uint64) *pb.Task {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return state.TaskByID(m.kv, id)
-}
-
 var testSpec = TaskSpec{Kind: "test", Arguments: "argument", Summary: "a test", Join: true}
 
-func (m *taskMeta) start() uint64 {
+func startTask(m *taskMeta) uint64 {
 	t, err := m.session(nil).Tasks().Start(m.t.Context(), testSpec)
 	m.must(err)
 	return t.Id
 }
 
-// attempt assigns a task's next attempt, runs f as its steps, and returns the row afterwards.
-func (m *taskMeta) attempt(id uint64, f taskFunc) *pb.Task {
+// attemptTask assigns a task's next attempt, runs f as its steps, and returns the row afterwards.
+func attemptTask(m *taskMeta, id uint64, f taskFunc) *pb.Task {
 	a := &pb.TaskAttempt{Id: id, Attempt: m.row(id).Attempt}
 	assign := &pb.AssignTasks{Assignments: []*pb.TaskAssignment{{Task: a, Host: "h"}}}
 	m.must(m.session(nil).Do(m.t.Context(), &pb.Command{Op: &pb.Command_AssignTasks{AssignTasks: assign}}))
 	a.Attempt++
-	m.t.Log(runAttempt(m.t.Context(), m.session(a), map[string]taskFunc{"test": f}))
+	TaskKinds["test"] = f
+	m.t.Log(RunAttempt(m.t.Context(), m.session(a).Meta, "h", nil, a))
 	return m.row(id)
 }
 
 // Two repositories can have different backups with the same name.
 func TestTaskOfAnotherRepositoryIsNotJoined(t *testing.T) {
 	m, other := newTaskMeta(t, state.FeatureTasks), testSpec
-	m.start()
+	startTask(m)
 	other.Scope, other.Check = &pb.TaskScope{Repository: "other"}, func() error { return status.Errorf(status.Exists, "the name is taken") }
 	if task, err := m.session(nil).Tasks().Start(t.Context(), other); status.Of(err) != status.Exists {
 		t.Errorf("got task %v, %v", task, err)
@@ -127,9 +59,9 @@ func TestErrorsOfStepsDecideTheTasksState(t *testing.T) {
 		{nil, GiveUp(down), "failed", status.Unavailable},
 		{strings.Repeat("x", 100<<10), nil, "failed", status.TooBig},
 	} {
-		id := m.start()
-		row := m.attempt(id, func(context.Context, *TaskRun) (any, error) { return c.result, c.err })
-		if taskState(row) != c.state || TaskEnded(row) && status.Of(resultOf(row, nil)) != c.kind || (row.Reason == "") != (c.state == "done") {
+		id := startTask(m)
+		row := attemptTask(m, id, func(context.Context, *TaskRun) (any, error) { return c.result, c.err })
+		if ViewTask(row).State != c.state || TaskEnded(row) && status.Of(resultOf(row, nil)) != c.kind || (row.Reason == "") != (c.state == "done") {
 			t.Errorf("%v: %v", c.err, row)
 		}
 		if !TaskEnded(row) {
@@ -158,7 +90,7 @@ func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
 	}
 	s.TaskOptions.Started = func(row *pb.Task) {
 		for range 3 {
-			m.attempt(row.Id, steps)
+			attemptTask(m, row.Id, steps)
 		}
 	}
 	var result string
@@ -171,8 +103,8 @@ func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
 
 func TestCancelledTaskStopsItsSteps(t *testing.T) {
 	m := newTaskMeta(t, state.FeatureTasks)
-	id := m.start()
-	row := m.attempt(id, func(ctx context.Context, run *TaskRun) (any, error) {
+	id := startTask(m)
+	row := attemptTask(m, id, func(ctx context.Context, run *TaskRun) (any, error) {
 		m.must(m.session(nil).Tasks().Cancel(ctx, id))
 		if err := run.Commit(ctx, "late", nil); status.Of(err) != status.Fenced || run.Step() != "" {
 			t.Errorf("a commit after the cancellation: %v, step %q", err, run.Step())
@@ -181,7 +113,7 @@ func TestCancelledTaskStopsItsSteps(t *testing.T) {
 		<-ctx.Done()
 		return nil, nil
 	})
-	if taskState(row) != "cancelled" || len(row.Log) > 0 {
+	if ViewTask(row).State != "cancelled" || len(row.Log) > 0 {
 		t.Errorf("%v", row)
 	}
 }
@@ -205,25 +137,12 @@ func TestInterruptedOperationAndItsTask(t *testing.T) {
 	if id, err := interrupted(TaskOptions{Keep: true}, nothing); id != first || err == nil || TaskEnded(m.row(id)) {
 		t.Errorf("joined and kept: %v, %v", err, m.row(id))
 	}
-	if id, err := interrupted(TaskOptions{}, nothing); id != first || err == nil || taskState(m.row(id)) != "cancelled" {
+	if id, err := interrupted(TaskOptions{}, nothing); id != first || err == nil || ViewTask(m.row(id)).State != "cancelled" {
 		t.Errorf("joined and interrupted: %v, %v", err, m.row(id))
 	}
-	finish := func(id uint64) { m.attempt(id, func(context.Context, *TaskRun) (any, error) { return nil, nil }) }
+	finish := func(id uint64) { attemptTask(m, id, func(context.Context, *TaskRun) (any, error) { return nil, nil }) }
 	if id, err := interrupted(TaskOptions{}, finish); id == first || err != nil {
 		t.Errorf("interrupted too late: %v, %v", err, m.row(id))
-	}
-}
-
-func TestStepsRunHereWithoutCapableHosts(t *testing.T) {
-	m := newTaskMeta(t)
-	s := m.session(nil)
-	spec := TaskSpec{Kind: "import", Arguments: importArgs{Name: "v", URL: "disk.raw"}}
-	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is not an HTTP or HTTPS URL") {
-		t.Errorf("the steps of an import of a file: %v", err)
-	}
-	s.TaskOptions.Detach = true
-	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--detach is not possible") {
-		t.Errorf("with --detach: %v", err)
 	}
 }
 
@@ -240,7 +159,7 @@ func TestRecentTasksKeepsUnfinishedOnes(t *testing.T) {
 
 func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
 	m := newTaskMeta(t, state.FeatureTasks)
-	old := m.start()
+	old := startTask(m)
 	restored, restorer := state.NewMem(), &state.Restorer{MadeUnixNs: time.Now().UnixNano()}
 	m.mu.Lock()
 	m.kv.Scan(nil, nil, func(k, v []byte) bool {
@@ -255,7 +174,7 @@ func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
 	state.Apply(restored, &pb.Command{TimeUnixNs: time.Now().UnixNano(), Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Restored: 1}}})
 	m.kv = restored
 	m.mu.Unlock()
-	if again := m.row(m.start()); taskState(m.row(old)) != "paused" || taskState(again) != "queued" {
+	if again := m.row(startTask(m)); ViewTask(m.row(old)).State != "paused" || ViewTask(again).State != "queued" {
 		t.Errorf("the command waits for %v, and the restored task is %v", again, m.row(old))
 	}
 }
@@ -263,12 +182,12 @@ func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
 // The leader replaces a run that has waited five times in a row, and the status calls it stuck.
 func TestWaitsCountOnlyWhileACopyGetsNoFurther(t *testing.T) {
 	m := newTaskMeta(t, state.FeatureTasks)
-	id := m.start()
+	id := startTask(m)
 	for i, c := range []struct {
 		disks []int64
 		waits uint32
 	}{{[]int64{10}, 1}, {[]int64{20}, 1}, {[]int64{20}, 2}, {nil, 3}, {[]int64{20, 5}, 1}, {[]int64{20, 5}, 2}} {
-		row := m.attempt(id, func(ctx context.Context, run *TaskRun) (any, error) {
+		row := attemptTask(m, id, func(ctx context.Context, run *TaskRun) (any, error) {
 			m.must(run.commitFurthest(ctx))
 			lost := Postpone(errors.New("the link is down"))
 			for _, n := range c.disks {
@@ -281,36 +200,5 @@ func TestWaitsCountOnlyWhileACopyGetsNoFurther(t *testing.T) {
 		if row.Waits != c.waits {
 			t.Fatalf("attempt %d: %d waits, want %d", i+1, row.Waits, c.waits)
 		}
-	}
-}
-
-// answer sets the reply to queries that are not about tasks.
-func (m *taskMeta) answer(rep *pb.QueryReply) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.others = rep
-}
-
-func TestRekeyWithoutAKeyKeepsThatOfAnEarlierTask(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
-	s := m.session(nil)
-	store := &pb.Store{Id: []byte("0123456789abcdef"), Incarnation: 1, Host: "h", CapacityBytes: 1 << 40}
-	m.must(s.Do(t.Context(), &pb.Command{Op: &pb.Command_RegisterStore{RegisterStore: &pb.RegisterStore{Store: store}}}))
-	res, err := s.Meta.Do(t.Context(), &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: "v", SizeBytes: 1 << 20}}})
-	m.must(err)
-	s.TaskOptions.Detach = true
-	rekey := func(wrappedBy string) *pb.Task {
-		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: res.Volume.Id, Name: "v", WrappedBy: wrappedBy}}})
-		var d *Detached
-		if err := s.Volumes().Rekey(t.Context(), RekeyVolume{Name: "v"}); !errors.As(err, &d) {
-			t.Fatal(err)
-		}
-		return d.Task
-	}
-	first := rekey("old")
-	var args rekeyArgs
-	m.must(newTaskRun(s, first).Arguments(&args))
-	if key, _ := state.KeyForRekey(nil, &pb.Volume{WrappedBy: "new"}, args.Key, false); key != "new" || rekey("new").Id != first.Id {
-		t.Errorf("the task moves the volume to key %s, or is not joined", key)
 	}
 }

@@ -42,7 +42,7 @@ func (d *Detached) Error() string { return fmt.Sprintf("task %d runs in the clus
 
 // TaskSpec describes a task to start.
 type TaskSpec struct {
-	Kind      string // a key of taskKinds
+	Kind      string // a key of TaskKinds
 	Arguments any    // encoded as JSON; it should name volumes by id
 	Summary   string // one line for listings, such as "flatten volume db"
 	Scope     *pb.TaskScope
@@ -61,7 +61,7 @@ const taskPoll = 500 * time.Millisecond
 // Run starts a task, waits for it, and decodes its result into result, which may be nil. If no
 // host is in service for it, or the caller is a task itself, the steps run in this process.
 func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
-	if s.run != nil {
+	if s.TaskRun != nil {
 		return s.RunHere(ctx, spec, result, "a task cannot start another")
 	}
 	t, err := s.Start(ctx, spec)
@@ -83,7 +83,7 @@ func (s TaskService) Here(why string) (*TaskRun, error) {
 	if s.TaskOptions.Detach {
 		return nil, status.Errorf(status.Invalid, "--detach is not possible, because %s: run the command without it", why)
 	}
-	return newTaskRun(s.Session, &pb.Task{}), nil
+	return NewTaskRun(s.Session, &pb.Task{}), nil
 }
 
 // RunHere is like Run, but runs the steps in this process. why is as for Here.
@@ -95,7 +95,7 @@ func (s TaskService) RunHere(ctx context.Context, spec TaskSpec, result any, why
 	if err != nil {
 		return err
 	}
-	out, err := r.runKind(ctx, taskKinds())
+	out, err := r.runKind(ctx)
 	if err != nil || result == nil {
 		return err
 	}
@@ -205,6 +205,12 @@ func resultOf(t *pb.Task, result any) error {
 		return fmt.Errorf("task %d succeeded, but its result cannot be read: %w", t.Id, err)
 	}
 	return nil
+}
+
+// WatchUntil shows a task's messages, without a progress bar, until it has ended or enough accepts it.
+func (s TaskService) WatchUntil(ctx context.Context, id uint64, enough func(*pb.Task) bool) (*pb.Task, error) {
+	w := &taskWatch{s: &Session{Meta: s.Meta, Say: s.Say}, enough: enough}
+	return w.untilEnd(ctx, id)
 }
 
 // TaskEnded reports whether a task is done, has failed or was cancelled.

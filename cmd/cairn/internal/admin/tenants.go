@@ -144,7 +144,7 @@ func (s TenantService) checkKnown(ctx context.Context, name string) error {
 func (s TenantService) ensureTenant(ctx context.Context, r SetTenant, want *pb.SetTenant) error {
 	what := "tenant " + r.Name
 	return ensureDone(s.Session, what, func() error {
-		has, err := s.tenant(ctx, r.Name)
+		has, err := findTenant(ctx, s.Session, r.Name)
 		if err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (s TenantService) ensureTenant(ctx context.Context, r SetTenant, want *pb.S
 	}, func() error { return s.Set(ctx, r) })
 }
 
-func (s *Session) tenant(ctx context.Context, name string) (*pb.Tenant, error) {
+func findTenant(ctx context.Context, s *Session, name string) (*pb.Tenant, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
 	return firstThat(rep.GetTenants(), err, func(t *pb.Tenant) bool { return t.Name == name })
 }
@@ -165,6 +165,6 @@ func (s *Session) tenant(ctx context.Context, name string) (*pb.Tenant, error) {
 func init() { objectKinds["tenant"] = objectKind{read: readTenant} }
 
 func readTenant(ctx context.Context, s *Session, name string) (any, error) {
-	t, err := s.tenant(ctx, name)
+	t, err := findTenant(ctx, s, name)
 	return etag.Settings(t), err
 }

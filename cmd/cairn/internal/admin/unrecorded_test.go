@@ -66,7 +66,7 @@ func TestCommandIsCompletedWithoutItsRecord(t *testing.T) {
 	if !c.refreshed.Load() {
 		t.Error("the client is not told of the undone shrink")
 	}
-	if err := s.Volumes().finishFilling(t.Context(), 2, "part", "w"); err != nil {
+	if err := s.Volumes().FinishFilling(t.Context(), 2, "part", "w"); err != nil {
 		t.Errorf("a complete import fails: %v", err)
 	}
 }

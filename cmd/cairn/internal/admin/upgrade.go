@@ -271,7 +271,7 @@ func (u *upgrader) backUpOnce(ctx context.Context, done *Upgraded) error {
 		before = "rollback"
 	}
 	done.Backup = filepath.Join(u.BackupDir, fmt.Sprintf("before-%s-%s.meta", before, time.Now().UTC().Format("20060102T150405Z")))
-	if err := u.MetaNodes().Backup(ctx, done.Backup, done.Backup, nil); err != nil {
+	if err := u.MetaBackups().Backup(ctx, done.Backup, done.Backup, nil); err != nil {
 		return fmt.Errorf("cannot back up the metadata, so nothing was changed: %w", err)
 	}
 	return nil

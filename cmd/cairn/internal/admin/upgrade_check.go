@@ -126,7 +126,7 @@ func (u *upgrader) openLocally(ctx context.Context, host string) (*nbdclient.Cli
 	if err != nil {
 		return nil, err
 	}
-	here := localHosts(ctx, hosts)
+	here := LocalHosts(ctx, hosts)
 	if slices.Contains(here, host) {
 		return nbdclient.Dial(ctx, uri, nil)
 	}

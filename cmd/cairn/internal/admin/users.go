@@ -273,7 +273,7 @@ func (s UserService) ensureCredential(ctx context.Context, r NewCredential, kind
 		if _, err := s.Pending(ctx); err != nil { // only administrators may add users
 			return "", err
 		}
-		found, err := s.credentialsThat(ctx, func(u User) bool {
+		found, err := credentialsThat(ctx, s.Session, func(u User) bool {
 			until, never := time.Parse(time.RFC3339, u.Until)
 			return u.Name == name && (kind == "" || u.Kind == kind) && (never != nil || until.After(time.Now()))
 		})

@@ -36,9 +36,9 @@ type BackUpVM struct {
 // BackUp backs up a VM's definition and volumes as they are now: in a task if r.Repository is the name
 // of a registered one, and otherwise in this process, to the repository that open returns. open is
 // called with the volumes to back up.
-func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
+func (s VMBackupService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
 	repository := r.Repository
-	vm, err := s.Get(ctx, r.VM)
+	vm, err := s.VMs().Get(ctx, r.VM)
 	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return made, err
 	}
@@ -90,7 +90,7 @@ func (s VMService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volum
 
 // dropInterrupted drops what a killed command has left incomplete. The caller holds the VM's lock.
 // The next backup reuses the objects, and then deletes the snapshots.
-func (s VMService) dropInterrupted(ctx context.Context, repo *backup.Repo, vm *pb.VM, breakLock bool) error {
+func (s VMBackupService) dropInterrupted(ctx context.Context, repo *backup.Repo, vm *pb.VM, breakLock bool) error {
 	if breakLock {
 		if err := s.Backups().locked(ctx, repo, state.VolumesOf(vm), true, func(context.Context) error { return nil }); err != nil {
 			return err
@@ -123,12 +123,12 @@ func runVMBackup(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	made, err := run.VMs().backUpSteps(ctx, run, repo, r)
-	return made, run.outsideCause(err)
+	made, err := run.VMBackups().backUpSteps(ctx, run, repo, r)
+	return made, run.Repositories().outsideCause(err)
 }
 
 // backUpSteps runs the steps "snapshot", "copy" and "bases". Their cursor is the backup's ID.
-func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.Repo, r BackUpVM) (made VMBackup, err error) {
+func (s VMBackupService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.Repo, r BackUpVM) (made VMBackup, err error) {
 	var id string
 	if err := run.Cursor(&id); err != nil {
 		return made, err
@@ -171,10 +171,10 @@ func (s VMService) backUpSteps(ctx context.Context, run *TaskRun, repo *backup.R
 }
 
 // abandonBackup deletes the snapshot and the incomplete parts of a backup that has failed.
-func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, cause error) {
+func (s VMBackupService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, cause error) {
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
-	if err := s.markSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
+	if err := s.VMs().markSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
 		s.Say("warning: snapshot %s of VM %s stays until the next backup: %v", snap.Name, snap.Vm.Name, err)
 		return
 	}
@@ -186,9 +186,9 @@ func (s VMService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *p
 
 // snapshotForBackup takes the snapshot of a backup, unless an earlier attempt has. The backup's ID is
 // committed first, so that the snapshot is found again.
-func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *backup.Repo, vm string, id *string) (*pb.VMSnapshot, error) {
+func (s VMBackupService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *backup.Repo, vm string, id *string) (*pb.VMSnapshot, error) {
 	if *id != "" {
-		snap, err := s.SnapshotNamed(ctx, vm, backupSnapshot+*id)
+		snap, err := s.VMs().SnapshotNamed(ctx, vm, backupSnapshot+*id)
 		if run.Step() == "copy" || err != nil && status.Of(err) != status.NotFound {
 			return snap, err
 		}
@@ -210,7 +210,7 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 	if owner == "" { // nothing cleans up after a killed command but the next backup
 		owner = BaseOwner(repo)
 	}
-	snap, err := s.Snapshot(ctx, SnapshotVM{VM: vm, Name: backupSnapshot + *id, Owner: owner})
+	snap, err := s.VMs().Snapshot(ctx, SnapshotVM{VM: vm, Name: backupSnapshot + *id, Owner: owner})
 	if err != nil {
 		return nil, err
 	}
@@ -220,7 +220,7 @@ func (s VMService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *ba
 // BackUpSnapshot backs up the given volumes of a VM's snapshot, and then writes the manifest, whose index it
 // returns. like gives the ID and the options; its Volume, Snapshot and VM are ignored. If it is
 // repeated, it resumes. It deletes no snapshot.
-func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, volumes []uint64, like SnapshotBackup) (*backup.Index, error) {
+func (s VMBackupService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, volumes []uint64, like SnapshotBackup) (*backup.Index, error) {
 	m := vmManifest{Version: 1, ID: like.ID, Frozen: snap.Frozen}
 	x := &backup.Index{Volume: manifestName(snap.Vm.Name), ID: like.ID, Snapshot: snap.Name, CutUnixNs: snap.CreatedUnixNs,
 		VM: snap.Vm.Name, Policy: like.Policy, Sequence: like.Sequence, Tiers: like.Tiers, Rewrite: like.Rewrite}
@@ -250,15 +250,15 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 	}
 	x.Lineage = lineageOf(x.ClusterUUID, policy.OfVM(snap.Vm, nil), snap.Lineage, like.successor)
 	x.Settings = &backup.VolumeSettings{Tenant: m.Disks[0].Tenant} // a tenant's repository shows only that tenant's backups
-	if s.run != nil {
-		x.Task, x.Attempt = s.run.ID(), uint64(s.run.Attempt())
+	if s.TaskRun != nil {
+		x.Task, x.Attempt = s.TaskRun.ID(), uint64(s.TaskRun.Attempt())
 	}
 	first, err := s.Meta.Volume(ctx, byID(members[0].VolumeId))
 	if err == nil {
 		err = noteRestore(ctx, repo, x, first)
 	}
 	if err != nil && status.Of(err) != status.NotFound {
-		return nil, s.outsideCause(err)
+		return nil, s.Repositories().outsideCause(err)
 	}
 	if m.Definition, err = protojson.Marshal(snap.Vm); err != nil {
 		return nil, err
@@ -267,5 +267,5 @@ func (s VMService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, snap *
 	if err != nil {
 		return nil, err
 	}
-	return x, s.outsideCause(repo.PutDocument(ctx, x, content))
+	return x, s.Repositories().outsideCause(repo.PutDocument(ctx, x, content))
 }

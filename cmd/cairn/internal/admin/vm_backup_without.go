@@ -37,7 +37,7 @@ func (r BackUpVM) taskKind(vm *pb.VM) (string, error) {
 }
 
 // trimSnapshot deletes the parts of a backup's snapshot that are left out, and returns the other volumes.
-func (s VMService) trimSnapshot(ctx context.Context, snap *pb.VMSnapshot, without []string) (volumes []uint64, err error) {
+func (s VMBackupService) trimSnapshot(ctx context.Context, snap *pb.VMSnapshot, without []string) (volumes []uint64, err error) {
 	for _, m := range snap.Volumes {
 		if !slices.Contains(without, m.Name) {
 			volumes = append(volumes, m.VolumeId)
@@ -49,7 +49,7 @@ func (s VMService) trimSnapshot(ctx context.Context, snap *pb.VMSnapshot, withou
 }
 
 // leaveOut records a disk that gets no backup in a manifest, unless it has been purged since the snapshot.
-func (s VMService) leaveOut(ctx context.Context, m *vmManifest, member *pb.VMVolume) error {
+func (s VMBackupService) leaveOut(ctx context.Context, m *vmManifest, member *pb.VMVolume) error {
 	v, err := s.Meta.Volume(ctx, byID(member.VolumeId))
 	if status.Of(err) == status.NotFound {
 		return nil

@@ -234,7 +234,7 @@ func (s VMService) flattenAuxiliary(ctx context.Context, vm *pb.VM) error {
 		}
 		v, err := s.Meta.Volume(ctx, name)
 		if err == nil && v.Origin != nil {
-			err = s.Volumes().flatten(ctx, name)
+			err = s.Volumes().FlattenNow(ctx, name)
 		}
 		if err != nil {
 			return fmt.Errorf("volume %s still depends on the original's; run `cairn volume flatten %[1]s`: %w", name, err)

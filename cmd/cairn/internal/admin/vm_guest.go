@@ -5,7 +5,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -131,16 +130,6 @@ func (s VMService) warnOfNetworkBoot(vm *pb.VM) {
 			s.Say("warning: cairn answers the DHCP requests of %s, so it finds no boot server: name one with `cairn vm nic set %s %[1]s --boot-file tftp://ADDRESS/FILE`", n.Name, vm.Name)
 		case boots && !answered && n.BootFile != "":
 			s.Say("warning: the boot file of %s has no effect, because cairn assigns it no IPv4 address: your DHCP server must name the file", n.Name)
-		}
-	}
-}
-
-// noteSATADisk says so if a running VM does not see the new size of a volume.
-func (s *Session) noteSATADisk(ctx context.Context, volume string) {
-	vms, _ := s.VMs().List(ctx) // the caller may not be allowed to, and the resize has succeeded
-	for _, vm := range vms {
-		if vm.Host != "" && state.SATAOf(vm, volume) != nil {
-			s.Say("VM %s must be stopped and started to see the new size of its SATA disk %s", vm.Name, volume)
 		}
 	}
 }

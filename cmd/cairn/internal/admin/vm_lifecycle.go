@@ -20,9 +20,6 @@ import (
 	"github.com/cairnstore/cairn/vmhook/platform"
 )
 
-// maxConflictRetries limits the retries after a concurrent change of the same VM.
-const maxConflictRetries = 8
-
 // setDesired sets a VM's desired state and host, and retries after concurrent changes.
 func (s VMService) setDesired(ctx context.Context, name, desired, host string, q *pb.VMQueue) (err error) {
 	for range maxConflictRetries {
@@ -130,10 +127,7 @@ const (
 )
 
 // List returns the definitions of all VMs.
-func (s VMService) List(ctx context.Context) ([]*pb.VM, error) {
-	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
-	return rep.GetVms(), err
-}
+func (s VMService) List(ctx context.Context) ([]*pb.VM, error) { return s.Meta.VMs(ctx) }
 
 // define stores a new VM's definition, and returns it with the addresses assigned to its NICs.
 // See addSATA for bus and discs.

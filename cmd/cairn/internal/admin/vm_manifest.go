@@ -266,9 +266,9 @@ func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, o RemoveBa
 	return r.Remove(ctx, parts, o)
 }
 
-// ExpireBackup deletes the indexes of a VM's backup, whether or not it is complete, and leaves the data
+// Expire deletes the indexes of a VM's backup, whether or not it is complete, and leaves the data
 // to the next sweep. It succeeds if there is no such backup.
-func (s VMService) ExpireBackup(ctx context.Context, repo *backup.Repo, vm, id string) error {
+func (s VMBackupService) Expire(ctx context.Context, repo *backup.Repo, vm, id string) error {
 	name := ids.SnapshotName(vm, id)
 	found, err := findVMBackups(ctx, name, repo.List)
 	if err != nil || len(found) == 0 {

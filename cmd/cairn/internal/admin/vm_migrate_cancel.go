@@ -70,3 +70,6 @@ func (s VMService) requestCancel(ctx context.Context, vm *pb.VM) error {
 	}
 	return metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.CancelMigration, &pb.CancelMigrationRequest{Vm: vm.Name, Who: s.Who})
 }
+
+// evacuating reports whether the leader moves a host's VMs away.
+func evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }

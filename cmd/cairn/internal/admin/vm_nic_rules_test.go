@@ -29,7 +29,7 @@ func TestOnlyAllowAllOpensANIC(t *testing.T) {
 }
 
 func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
-	s, _ := withTwoVMs(t)
+	s, _ := twoVMService(t)
 	snap := &pb.VMSnapshot{Vm: &pb.VM{Name: "web", Volume: "c", Nics: []*pb.NIC{{Name: "nic0", Bridge: "br0", Allow: []string{"tcp:22"}}}},
 		Volumes: []*pb.VMVolume{{Name: "c"}}}
 	for card, want := range map[string]string{"bridge=br1": "tcp:22", "bridge=br1,allow=icmp": "icmp", "bridge=br1,allow=all": "", "user": ""} {
@@ -43,7 +43,7 @@ func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
 }
 
 func TestLibvirtXMLDropsNoRulesUnasked(t *testing.T) {
-	s, m := withTwoVMs(t)
+	s, m := twoVMService(t)
 	m.change(func() { m.web.Nics[0].Allow = []string{"tcp:22"} })
 	_, err := s.LibvirtXML(t.Context(), MachineXML{DomainXML: DomainXML{Name: "web", Host: "host-1"}})
 	wantRefusal(t, err, status.Invalid, "--without-firewall")

@@ -95,13 +95,3 @@ func TestMigratingVMKeepsItsNIC(t *testing.T) {
 		t.Error("the guest has lost a NIC that its definition keeps")
 	}
 }
-
-func TestTenantsBackupCannotTurnOffAddressChecks(t *testing.T) {
-	r := RestoreVM{writtenBy: "acme"}
-	networks := []*pb.Network{{Name: "lan", Bridge: "br0", Subnets: []string{"10.0.5.0/24"}, Tenants: []string{"acme"}}, {Name: "plain", Bridge: "br1", Tenants: []string{"acme"}}}
-	for n, may := range map[*pb.NIC]bool{{Bridge: "br0", Network: "lan"}: true, {Bridge: "br1"}: true, {Bridge: "br0"}: false} {
-		if err := r.checkTenantsNetworks(&pb.VM{Nics: []*pb.NIC{n}}, networks); may && err != nil || !may && status.Of(err) != status.Permission {
-			t.Errorf("%v: %v", n, err)
-		}
-	}
-}

@@ -407,7 +407,7 @@ func (s NetworkService) change(ctx context.Context, n *pb.Network, r SetVMNetwor
 		}
 	}
 	if s.ifNotExists() {
-		if has, err := s.network(ctx, n.Name); err == nil {
+		if has, err := findNetwork(ctx, s.Session, n.Name); err == nil {
 			return NetworkView(has), s.keepIfSame("network "+n.Name, has, n)
 		} else if !errors.Is(err, errAbsent) {
 			return VMNetwork{}, err
@@ -452,7 +452,7 @@ func (s NetworkService) Remove(ctx context.Context, r RemoveVMNetwork) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteNetwork{DeleteNetwork: &pb.DeleteNetwork{Name: r.Name}}})
 }
 
-func (s *Session) network(ctx context.Context, name string) (*pb.Network, error) {
+func findNetwork(ctx context.Context, s *Session, name string) (*pb.Network, error) {
 	all, err := s.Networks().List(ctx)
 	return firstThat(all, err, func(n *pb.Network) bool { return n.Name == name })
 }
@@ -460,5 +460,5 @@ func (s *Session) network(ctx context.Context, name string) (*pb.Network, error)
 func init() { objectKinds["network"] = objectKind{read: readNetwork} }
 
 func readNetwork(ctx context.Context, s *Session, name string) (any, error) {
-	return s.network(ctx, name)
+	return findNetwork(ctx, s, name)
 }

@@ -146,7 +146,7 @@ func checkVMsGone(ctx context.Context, s *Session, names []string, permanent boo
 		}
 		d := deleted[i]
 		left := time.Until(time.Unix(0, d.PurgeUnixNs)) - time.Minute // clocks differ
-		if kept.MinimumSeconds == 0 || left.Seconds() > float64(kept.MinimumSeconds) || !s.boundByMinimum(ctx) {
+		if kept.MinimumSeconds == 0 || left.Seconds() > float64(kept.MinimumSeconds) || !s.Volumes().boundByMinimum(ctx) {
 			return status.Errorf(status.Conflict, "VM %s is already deleted, but can be undeleted until %s: to delete it permanently, run `cairn vm undelete %s`, then `cairn vm rm %[1]s --now`",
 				d.Vm.Name, units.Time(d.PurgeUnixNs), byID(d.Vm.Id))
 		}

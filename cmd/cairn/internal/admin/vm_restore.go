@@ -21,10 +21,6 @@ import (
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
 
-// restoringTag marks the volumes of a VM's restore until the VM exists. Its value identifies the
-// restore, so that only a repetition of the same command takes them over.
-const restoringTag = "cairn.vm-restore"
-
 // RestoreVM describes the restore of a VM. Of RestoreBackup, Backup is VM@ID, or VM for its newest
 // backup; Name is the new VM's, by default the original's; and the rest applies to every volume.
 type RestoreVM struct {
@@ -69,7 +65,7 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 			return nil, err
 		}
 		req.lost = new(losses)
-		vm, err := s.Restore(ctx, r.Repo, req)
+		vm, err := s.VMBackups().Restore(ctx, r.Repo, req)
 		return vm, cmp.Or(err, req.lost.report(s.Say, "VM "+req.Name))
 	}
 	scope := &pb.TaskScope{Creates: true, Repository: r.Name}
@@ -86,7 +82,7 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 	}
 	t, err := s.Tasks().Start(ctx, TaskSpec{Kind: "vm-restore", Arguments: vmRestoreArguments{req, r.AsOf},
 		Summary: fmt.Sprintf("restore VM %s from %s to %s", req.Backup, r.Name, req.Name), Scope: scope, Join: true,
-		Check: func() error { return s.checkRestore(ctx, r.Name, req, m, original) }})
+		Check: func() error { return s.VMBackups().checkRestore(ctx, r.Name, req, m, original) }})
 	if err != nil && explain != nil {
 		return nil, explain(err)
 	}
@@ -135,7 +131,7 @@ func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := run.VMs().Restore(ctx, repo, args.RestoreVM); err != nil {
+	if _, err := run.VMBackups().Restore(ctx, repo, args.RestoreVM); err != nil {
 		return nil, err
 	}
 	if id, err := run.Backups().taskID(ctx); err == nil {
@@ -159,9 +155,9 @@ type vmRestore struct {
 // the task owns the VM and its volumes.
 //
 // The VM keeps the original's addresses and cloud-init identity, unless the original still has them.
-func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*pb.VM, error) {
-	if vm, err := s.Get(ctx, r.Name); err == nil && s.run != nil && vm.Owner == s.run.Owner() { // an earlier attempt has created it
-		return vm, s.renewSeed(ctx, vm)
+func (s VMBackupService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*pb.VM, error) {
+	if vm, err := s.VMs().Get(ctx, r.Name); err == nil && s.TaskRun != nil && vm.Owner == s.TaskRun.Owner() { // an earlier attempt has created it
+		return vm, s.VMs().renewSeed(ctx, vm)
 	}
 	if err := s.checkRestoredName(ctx, r.Name); err != nil {
 		return nil, err
@@ -172,7 +168,7 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	}
 	p, err := s.readRestore(ctx, repo, r)
 	if err != nil {
-		return nil, s.outsideCause(err)
+		return nil, s.Repositories().outsideCause(err)
 	}
 	if err := s.checkOwners(ctx, p, chosen); err != nil {
 		return nil, err
@@ -198,11 +194,11 @@ func (s VMService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) 
 	if err != nil {
 		return nil, s.explainRemainingVolumes(ctx, p, err)
 	}
-	return vm, s.renewSeed(ctx, vm)
+	return vm, s.VMs().renewSeed(ctx, vm)
 }
 
 // readRestore reads the manifest, and finds the backups that it names. In a task, this pins them.
-func (s VMService) readRestore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*vmRestore, error) {
+func (s VMBackupService) readRestore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*vmRestore, error) {
 	if _, _, err := parseVMBackupName(r.Backup); err != nil {
 		return nil, err
 	}
@@ -259,17 +255,17 @@ func planRestore(r RestoreVM, m vmManifest, original *pb.VM) (*vmRestore, error)
 
 // disksToRestore returns the volumes that an interrupted restore has not completed. It refuses if
 // another volume has one of their names.
-func (s VMService) disksToRestore(ctx context.Context, p *vmRestore) (todo []manifestDisk, err error) {
+func (s VMBackupService) disksToRestore(ctx context.Context, p *vmRestore) (todo []manifestDisk, err error) {
 	for _, d := range p.disks {
 		v, err := s.Meta.Volume(ctx, p.names[d.Name])
 		switch mark, marked := v.GetTags()[restoringTag]; {
-		case status.Of(err) == status.NotFound, s.run != nil && v.GetOwner() == s.run.Owner(): // a task finds its own volumes again
+		case status.Of(err) == status.NotFound, s.TaskRun != nil && v.GetOwner() == s.TaskRun.Owner(): // a task finds its own volumes again
 			todo = append(todo, d)
 		case err != nil:
 			return nil, err
 		case v.Owner != "":
 			return nil, errOwned(v.Name, v)
-		case marked && mark == p.mark && s.run == nil:
+		case marked && mark == p.mark && s.TaskRun == nil:
 			s.Say("volume %s is already restored", v.Name)
 		case marked:
 			return nil, status.Errorf(status.Exists, "volume %s is from an interrupted restore of another backup, or with other flags: repeat that command; %s", v.Name, discardHint(v.Name))
@@ -281,8 +277,8 @@ func (s VMService) disksToRestore(ctx context.Context, p *vmRestore) (todo []man
 }
 
 // explainRemainingVolumes adds to the error of a command's restore which volumes it leaves.
-func (s VMService) explainRemainingVolumes(ctx context.Context, p *vmRestore, cause error) error {
-	if s.run != nil {
+func (s VMBackupService) explainRemainingVolumes(ctx context.Context, p *vmRestore, cause error) error {
+	if s.TaskRun != nil {
 		return cause
 	}
 	ctx, cancel := uninterruptible(ctx)
@@ -300,18 +296,18 @@ func (s VMService) explainRemainingVolumes(ctx context.Context, p *vmRestore, ca
 }
 
 // assembleRestored creates the VM from its complete volumes.
-func (s VMService) assembleRestored(ctx context.Context, p *vmRestore, vm *pb.VM) (*pb.VM, error) {
+func (s VMBackupService) assembleRestored(ctx context.Context, p *vmRestore, vm *pb.VM) (*pb.VM, error) {
 	op := &pb.AssembleVM{Updates: auxiliaryTags(vm), Put: &pb.PutVM{Vm: vm, Create: true}}
 	for _, name := range state.VolumesOf(vm) {
 		op.Updates = append(op.Updates, &pb.UpdateVolume{Volume: name, RemoveTags: []string{restoringTag}})
 	}
-	res, err := s.assemble(ctx, op)
+	res, err := s.VMs().assemble(ctx, op)
 	keeps := len(p.NICs) == 0 && slices.ContainsFunc(vm.Nics, func(n *pb.NIC) bool { return n.Mac != "" })
 	// Another VM may have taken an address meanwhile, and a tenant's users cannot choose addresses.
 	if k := status.Of(err); keeps && (k == status.Exists || k == status.Permission) {
 		s.Say("VM %s gets new addresses: %s", vm.Name, status.Plain(err))
-		s.giveNewIdentity(vm, p.hostname())
-		res, err = s.assemble(ctx, op)
+		s.VMs().giveNewIdentity(vm, p.hostname())
+		res, err = s.VMs().assemble(ctx, op)
 	}
 	return res.GetVm(), err
 }
@@ -326,7 +322,7 @@ func (p *vmRestore) hostname() string {
 
 // restoredDefinition returns the definition of the new VM. It refuses if the cluster lacks something
 // that the VM needs, and says what to do.
-func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM, error) {
+func (s VMBackupService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM, error) {
 	if name := p.hostname(); name != "" {
 		if err := (seed.Seed{Hostname: name}).Possible(); err != nil {
 			return nil, err
@@ -347,25 +343,25 @@ func (s VMService) restoredDefinition(ctx context.Context, p *vmRestore) (*pb.VM
 	}
 	renew := p.NewAddresses || len(p.NICs) > 0 || p.writtenBy != "" && len(vm.Nics) > 0 && !p.NoNICs
 	if p.NoNICs || len(p.NICs) > 0 {
-		s.inheritRules(p.NICs, vm.Nics)
+		s.VMs().inheritRules(p.NICs, vm.Nics)
 		vm.Nics = nil
 	} else if err := s.restoreNICs(ctx, p, vm, &renew); err != nil {
 		return nil, err
 	}
 	switch {
 	case renew:
-		s.giveNewIdentity(vm, p.hostname())
+		s.VMs().giveNewIdentity(vm, p.hostname())
 	case p.Hostname != "" && state.VolumeWithRole(vm, state.RoleSeed) != "":
 		vm.StaleSeed = &pb.SeedChange{Hostname: p.Hostname}
 	}
 	if len(p.NICs) > 0 {
 		vm.Nics = p.NICs
 	}
-	if err := s.resolveNetworks(ctx, vm.Nics); err != nil {
+	if err := s.VMs().resolveNetworks(ctx, vm.Nics); err != nil {
 		return nil, err
 	}
 	if p.Tenant != nil || len(p.NICs) > 0 {
-		if err := s.checkTenants(ctx, vm, p.Crossing, vmParts{nics: vm.Nics}); err != nil {
+		if err := s.VMs().checkTenants(ctx, vm, p.Crossing, vmParts{nics: vm.Nics}); err != nil {
 			return nil, err
 		}
 	}
@@ -382,7 +378,7 @@ func (r RepoRef) ensureRestoredVM(ctx context.Context, req RestoreVM, restore fu
 	}
 	return r.VMs().ensureVM(ctx, req.Name, func(d *differences, vm *pb.VM) error {
 		disk, err := r.Meta.Volume(ctx, vm.Volume)
-		if err := cmp.Or(err, r.VMs().checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
+		if err := cmp.Or(err, r.Session.VMBackups().checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
 			return err
 		}
 		d.fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})

@@ -17,10 +17,10 @@ import (
 
 // checkRestore makes the checks of a restore before its task is created. The task repeats them, and
 // gives the warnings.
-func (s VMService) checkRestore(ctx context.Context, repository string, r RestoreVM, m vmManifest, original *pb.VM) error {
+func (s VMBackupService) checkRestore(ctx context.Context, repository string, r RestoreVM, m vmManifest, original *pb.VM) error {
 	quiet := *s.Session
 	quiet.Say = func(string, ...any) {}
-	s = quiet.VMs()
+	s.Session = &quiet
 	p, err := planRestore(r, m, original)
 	if err = cmp.Or(s.checkRestoredName(ctx, r.Name), err); err != nil {
 		return err
@@ -44,8 +44,8 @@ func (s VMService) checkRestore(ctx context.Context, repository string, r Restor
 	return err
 }
 
-func (s VMService) checkRestoredName(ctx context.Context, name string) error {
-	err := s.checkNameFree(ctx, name)
+func (s VMBackupService) checkRestoredName(ctx context.Context, name string) error {
+	err := s.VMs().checkNameFree(ctx, name)
 	if status.Of(err) == status.Exists {
 		return status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", name)
 	}
@@ -53,7 +53,7 @@ func (s VMService) checkRestoredName(ctx context.Context, name string) error {
 }
 
 // checkTenantsExist refuses to create a tenant by the way: it would have neither its key nor its quotas.
-func (s VMService) checkTenantsExist(ctx context.Context, p *vmRestore) error {
+func (s VMBackupService) checkTenantsExist(ctx context.Context, p *vmRestore) error {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
 	if err != nil || p.Tenant != nil {
 		return err
@@ -69,8 +69,8 @@ func (s VMService) checkTenantsExist(ctx context.Context, p *vmRestore) error {
 
 // restoreNICs connects a VM's NICs to the networks of this cluster that have their networks' names.
 // It sets renew if the original, or another copy of it, is in the cluster.
-func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, renew *bool) error {
-	others, err := s.List(ctx)
+func (s VMBackupService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, renew *bool) error {
+	others, err := s.VMs().List(ctx)
 	if err != nil {
 		return err
 	}
@@ -104,15 +104,15 @@ func (s VMService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, ren
 
 // distrustTenant prepares the restore from a tenant's repository by a command or a task that is not the
 // tenant's. The tenant can write any manifest there, and the metadata would not restrict this restore.
-func (s VMService) distrustTenant(ctx context.Context, repo *backup.Repo, r *RestoreVM) (err error) {
+func (s VMBackupService) distrustTenant(ctx context.Context, repo *backup.Repo, r *RestoreVM) (err error) {
 	switch {
-	case s.run == nil && !r.trusted:
+	case s.TaskRun == nil && !r.trusted:
 		var owner repoOwner
 		owner, err = s.Repositories().ownerAt(ctx, repo)
 		r.writtenBy = owner.tenant
-	case s.run != nil && s.run.task.Tenant == "" && s.run.task.Scope.GetRepository() != "":
+	case s.TaskRun != nil && s.TaskRun.Task().Tenant == "" && s.TaskRun.Task().Scope.GetRepository() != "":
 		var row *pb.Repository
-		row, err = s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.run.task.Scope.Repository, WithSecrets: true}) // as in Open
+		row, err = s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.TaskRun.Task().Scope.Repository, WithSecrets: true}) // as in Open
 		r.writtenBy = row.GetTenant()
 	}
 	if r.writtenBy != "" && r.Tenant == nil {
@@ -123,8 +123,8 @@ func (s VMService) distrustTenant(ctx context.Context, repo *backup.Repo, r *Res
 
 // checkOwners refuses a manifest in a tenant's repository that names the backups of others. Unless the user
 // has chosen the tenant, it also refuses the VM of a former tenant.
-func (s VMService) checkOwners(ctx context.Context, p *vmRestore, chosen bool) error {
-	former, err := s.Tenants().Former(ctx, p.writtenBy)
+func (s VMBackupService) checkOwners(ctx context.Context, p *vmRestore, chosen bool) error {
+	former, err := s.Backups().FormerTenants(ctx, p.writtenBy)
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func networkCommand(n *pb.NIC) string {
 }
 
 // warnOfHostNeeds tells the user what the hosts must have before the VM can start.
-func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
+func (s VMBackupService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
 	for _, file := range nonEmpty([]string{vm.Kernel, vm.Initrd}) {
 		s.Say("warning: VM %s boots from the file %s on its host, which is not in the backup: copy it to the hosts, or name another with `cairn vm set`", vm.Name, file)
 	}
@@ -251,7 +251,7 @@ func (s VMService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
 }
 
 // checkRestoredDisks is checkRestored for each volume of a VM's backup that holds the guest's data.
-func (s VMService) checkRestoredDisks(ctx context.Context, vm, original *pb.VM, m vmManifest, without []string) error {
+func (s VMBackupService) checkRestoredDisks(ctx context.Context, vm, original *pb.VM, m vmManifest, without []string) error {
 	var volumes []*pb.Volume
 	for _, name := range state.VolumesOf(vm) {
 		v, err := s.Meta.Volume(ctx, name)

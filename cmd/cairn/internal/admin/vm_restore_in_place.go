@@ -23,7 +23,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 		return done, err
 	}
 	s, chosen := r.VMs(), RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: req.Into}, Without: req.Without}
-	vm, volumes, err := s.withVolumes(ctx, req.Into)
+	vm, volumes, err := s.VMBackups().withVolumes(ctx, req.Into)
 	if err != nil {
 		return done, err
 	}
@@ -71,7 +71,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	}
 	args := req
 	args.Backup, args.OverwriteOption = chosen.Backup, OverwriteOption{} // the task does not check again
-	done, err = r.startInPlace(ctx, args, "VM", scope, func() error { return s.checkReturningDisks(ctx, from, p) })
+	done, err = r.startInPlace(ctx, args, "VM", scope, func() error { return s.VMBackups().checkReturningDisks(ctx, from, p) })
 	if r.chooseAgain(ctx, req.Backup, manifestName(chosen.Backup), err) {
 		return r.RestoreVMInto(ctx, req)
 	}
@@ -79,8 +79,8 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 }
 
 // withVolumes returns a VM, and its volumes by their names in its definition.
-func (s VMService) withVolumes(ctx context.Context, name string) (*pb.VM, map[string]*pb.Volume, error) {
-	vm, err := s.Get(ctx, name)
+func (s VMBackupService) withVolumes(ctx context.Context, name string) (*pb.VM, map[string]*pb.Volume, error) {
+	vm, err := s.VMs().Get(ctx, name)
 	volumes := map[string]*pb.Volume{}
 	for _, disk := range state.VolumesOf(vm) {
 		if err == nil {
@@ -91,7 +91,7 @@ func (s VMService) withVolumes(ctx context.Context, name string) (*pb.VM, map[st
 }
 
 // checkReturningDisks refuses if another volume has the name of a disk that the restore must create.
-func (s VMService) checkReturningDisks(ctx context.Context, from *vmRestore, p inPlacePlan) error {
+func (s VMBackupService) checkReturningDisks(ctx context.Context, from *vmRestore, p inPlacePlan) error {
 	for i, part := range p.parts {
 		if part.into != nil {
 			continue
@@ -167,24 +167,24 @@ func sameNICs(a, b *pb.VM) bool {
 }
 
 // planVMInPlace reads the manifest in the task, and reports what else changes besides the disks' contents.
-func (r *TaskRun) planVMInPlace(ctx context.Context, repo *backup.Repo, req RestoreInPlace) (p inPlacePlan, err error) {
+func planVMInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, req RestoreInPlace) (p inPlacePlan, err error) {
 	s := r.VMs()
-	vm, volumes, err := s.withVolumes(ctx, r.task.Scope.Vm)
+	vm, volumes, err := s.VMBackups().withVolumes(ctx, r.Task().Scope.Vm)
 	if err != nil {
 		return p, err
 	}
 	chosen := RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: vm.Name}, Without: req.Without}
-	if err := s.distrustTenant(ctx, repo, &chosen); err != nil {
+	if err := s.VMBackups().distrustTenant(ctx, repo, &chosen); err != nil {
 		return p, err
 	}
-	from, err := s.readRestore(ctx, repo, chosen)
+	from, err := s.VMBackups().readRestore(ctx, repo, chosen)
 	if err != nil {
 		return p, err
 	}
 	if p, err = planInto(from, vm, volumes); err != nil {
 		return p, err
 	}
-	if was := p.vm; r.task.Tenant+chosen.writtenBy != "" && (was.Kernel != vm.Kernel || was.Initrd != vm.Initrd || was.Append != vm.Append) {
+	if was := p.vm; r.Task().Tenant+chosen.writtenBy != "" && (was.Kernel != vm.Kernel || was.Initrd != vm.Initrd || was.Append != vm.Append) {
 		s.Say("warning: VM %s keeps its kernel settings, because a tenant may not choose them", vm.Name)
 		was.Kernel, was.Initrd, was.Append = vm.Kernel, vm.Initrd, vm.Append
 	}

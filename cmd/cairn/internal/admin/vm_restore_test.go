@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -14,7 +12,7 @@ import (
 func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
 	m := newTaskMeta(t)
 	vms := m.session(nil).VMs()
-	vms.run = newTaskRun(vms.Session, &pb.Task{Id: 1, Scope: &pb.TaskScope{Repository: "r"}})
+	vms.TaskRun = NewTaskRun(vms.Session, &pb.Task{Id: 1, Scope: &pb.TaskScope{Repository: "r"}})
 	for what, c := range map[string]struct {
 		vm   *pb.VM
 		want status.Kind
@@ -32,22 +30,11 @@ func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
 			c.vm.Name, c.vm.Volume = "acme.web", "acme.web"
 			p := &vmRestore{original: c.vm, names: map[string]string{"acme.web": "acme.web"}}
 			p.Name = "acme.web"
-			m.must(vms.distrustTenant(t.Context(), nil, &p.RestoreVM))
-			vm, err := vms.restoredDefinition(t.Context(), p)
+			m.must(vms.VMBackups().distrustTenant(t.Context(), nil, &p.RestoreVM))
+			vm, err := vms.VMBackups().restoredDefinition(t.Context(), p)
 			if status.Of(err) != want || err == nil && (vm.Needs.Tenant != tenant || tenant != "" && vm.Nics[0].Mac != "") {
 				t.Errorf("%s, in a repository of %q: %v, %v", what, tenant, vm, err)
 			}
-		}
-	}
-}
-
-func TestRemovedDeviceIsKeptForAUsersSnapshot(t *testing.T) {
-	m := newTaskMeta(t)
-	vm := &pb.VM{Name: "web", Id: 1, Roles: map[string]string{"tpm": state.RoleTPM}}
-	for owner, want := range map[string]time.Duration{"": 366 * 24 * time.Hour, "policy:p": DefaultKeep} {
-		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: 7}}, VmSnapshots: []*pb.VMSnapshot{{Vm: vm, Owner: owner, Volumes: []*pb.VMVolume{{Name: "tpm", VolumeId: 7}}}}})
-		if keep, err := m.session(nil).VMs().keepRemoved(t.Context(), vm, "tpm"); err != nil || keep != want {
-			t.Errorf("with a snapshot of %q: %v, %v", owner, keep, err)
 		}
 	}
 }
@@ -65,7 +52,7 @@ func TestRestoreWarnsOfWhatNoHostHas(t *testing.T) {
 	} {
 		s, said := m.session(nil), ""
 		s.Say = func(format string, args ...any) { said += fmt.Sprintf(format, args...) }
-		m.must(s.VMs().warnOfHostNeeds(t.Context(), vm))
+		m.must(s.VMBackups().warnOfHostNeeds(t.Context(), vm))
 		if (said == "") != (want == "") || !strings.Contains(said, want) {
 			t.Errorf("%v: got %q, want %q", vm, said, want)
 		}
@@ -77,5 +64,15 @@ func TestUndoSparesTheDisksThatARestoreLeaves(t *testing.T) {
 		parts: []inPlacePart{{into: &pb.Volume{Name: "root"}}, {create: RestoreBackup{Name: "back"}}}}
 	if got, want := p.undo("web@s"), "cairn vm rollback web@s --without logs,scratch"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestTenantsBackupCannotTurnOffAddressChecks(t *testing.T) {
+	r := RestoreVM{writtenBy: "acme"}
+	networks := []*pb.Network{{Name: "lan", Bridge: "br0", Subnets: []string{"10.0.5.0/24"}, Tenants: []string{"acme"}}, {Name: "plain", Bridge: "br1", Tenants: []string{"acme"}}}
+	for n, may := range map[*pb.NIC]bool{{Bridge: "br0", Network: "lan"}: true, {Bridge: "br1"}: true, {Bridge: "br0"}: false} {
+		if err := r.checkTenantsNetworks(&pb.VM{Nics: []*pb.NIC{n}}, networks); may && err != nil || !may && status.Of(err) != status.Permission {
+			t.Errorf("%v: %v", n, err)
+		}
 	}
 }

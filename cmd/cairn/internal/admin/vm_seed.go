@@ -6,7 +6,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"reflect"
@@ -21,9 +20,6 @@ import (
 	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
-
-// randomWord returns eight characters that make a name unique.
-func randomWord() string { return strings.ToLower(rand.Text()[:8]) }
 
 // SeedChange describes new content for a VM's seed. A nil field changes nothing.
 type SeedChange struct {

@@ -47,13 +47,13 @@ func (s VMService) Stop(ctx context.Context, r StopVM) error {
 		return err
 	}
 	if r.Force {
-		return s.stop(ctx, r.VM, true, 0)
+		return s.StopWithin(ctx, r.VM, true, 0)
 	}
-	return s.stop(ctx, r.VM, r.Timeout != nil, ShutdownWait(r.Timeout))
+	return s.StopWithin(ctx, r.VM, r.Timeout != nil, ShutdownWait(r.Timeout))
 }
 
-// stop gives a VM's guest the time wait to shut down. With force it then cuts the power, and otherwise it fails.
-func (s VMService) stop(ctx context.Context, name string, force bool, wait time.Duration) error {
+// StopWithin gives a VM's guest the time wait to shut down. With force it then cuts the power, and otherwise it fails.
+func (s VMService) StopWithin(ctx context.Context, name string, force bool, wait time.Duration) error {
 	vm, err := s.Get(ctx, name)
 	if wait == 0 && errors.Is(err, status.NotFound) {
 		return s.stopUnknown(ctx, name, err)
@@ -79,7 +79,7 @@ func (s VMService) stop(ctx context.Context, name string, force bool, wait time.
 			if moved, err := s.movedOn(ctx, vm); err != nil {
 				return err
 			} else if moved {
-				return s.stop(ctx, name, force, max(left, time.Millisecond))
+				return s.StopWithin(ctx, name, force, max(left, time.Millisecond))
 			}
 		}
 		if forced {

@@ -80,7 +80,7 @@ func TestPowerIsCutOnlyOnRequest(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
 	const wait = 100 * time.Millisecond
-	stop := func(s VMService) error { return s.stop(ctx, "web", false, wait) }
+	stop := func(s VMService) error { return s.StopWithin(ctx, "web", false, wait) }
 	for name, c := range map[string]struct {
 		before      string
 		down        bool
@@ -98,7 +98,7 @@ func TestPowerIsCutOnlyOnRequest(t *testing.T) {
 		"timeout": {"running", false, func(s VMService) error { return s.Stop(ctx, StopVM{VM: "web", Timeout: new(request.Span(wait))}) },
 			status.OK, []string{"cut"}, "stopped", "was forced off"},
 	} {
-		s, two := withTwoVMs(t)
+		s, two := twoVMService(t)
 		two.web.Desired = c.before
 		m := &deafGuest{twoVMs: two, down: c.down}
 		err := c.do(serveInstead(t, s, two, m))

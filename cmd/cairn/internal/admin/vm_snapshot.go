@@ -323,14 +323,14 @@ func (s VMService) ensureSnapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnap
 	}
 	what := "snapshot " + ids.SnapshotName(r.VM, r.Name)
 	return ensure(s.Session, what, func() (*pb.VMSnapshot, error) {
-		snap, err := s.vmSnapshot(ctx, r.VM, r.Name)
+		snap, err := findVMSnapshot(ctx, s.Session, r.VM, r.Name)
 		var d differences
 		d.compare("owner", snap.GetOwner(), r.Owner)
 		return snap, cmp.Or(err, d.err(what))
 	}, func() (*pb.VMSnapshot, error) { return s.Snapshot(ctx, r) })
 }
 
-func (s *Session) vmSnapshot(ctx context.Context, vm, name string) (*pb.VMSnapshot, error) {
+func findVMSnapshot(ctx context.Context, s *Session, vm, name string) (*pb.VMSnapshot, error) {
 	if _, err := s.VMs().Get(ctx, vm); err != nil {
 		return nil, err
 	}
@@ -341,5 +341,5 @@ func init() { objectKinds["VM snapshot"] = objectKind{read: readVMSnapshot, pare
 
 func readVMSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	vm, snapshot := ids.ParseName(name)
-	return s.vmSnapshot(ctx, vm, snapshot)
+	return findVMSnapshot(ctx, s, vm, snapshot)
 }

@@ -114,7 +114,7 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	if vm.Host == "" {
 		return w
 	}
-	if why := s.silent[vm.Host]; why != "" { // it has already timed out once
+	if why := s.SilentHosts[vm.Host]; why != "" { // it has already timed out once
 		w.State = why
 		return w
 	}
@@ -134,10 +134,10 @@ func (s VMService) View(ctx context.Context, vm *pb.VM) VM {
 	case rep == nil || status.Of(err) != status.NotFound:
 		w.State = "unknown: " + err.Error()
 		if status.Of(err) == status.Timeout {
-			if s.silent == nil {
-				s.silent = map[string]string{}
+			if s.SilentHosts == nil {
+				s.SilentHosts = map[string]string{}
 			}
-			s.silent[vm.Host] = w.State
+			s.SilentHosts[vm.Host] = w.State
 		}
 	case w.Step == state.StepStarting:
 		w.State = "starting"

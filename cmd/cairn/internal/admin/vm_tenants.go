@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -86,20 +85,4 @@ func (s VMService) checkUpdate(ctx context.Context, vm *pb.VM, r SetVM) error {
 		vm = &pb.VM{Name: vm.Name, Needs: &pb.VMNeeds{Tenant: to}}
 	}
 	return s.checkTenants(ctx, vm, r.Crossing, add)
-}
-
-// checkNewOwner refuses to give a tenant a volume that is a disk of another tenant's VM.
-func (s VMService) checkNewOwner(ctx context.Context, volume, tenant string) error {
-	v, err := s.Meta.Volume(ctx, volume)
-	if err != nil || v.Tenant == tenant {
-		return err
-	}
-	vms, err := s.List(ctx)
-	for _, vm := range vms {
-		if has := vm.GetNeeds().GetTenant(); has != "" && has != tenant && slices.Contains(state.VolumesOf(vm), v.Name) {
-			return status.Errorf(status.Held, "volume %s is a disk of VM %s of tenant %s, whose users could read the data of tenant %s: remove it from that VM, or add --across-tenants",
-				v.Name, vm.Name, has, tenant)
-		}
-	}
-	return err
 }

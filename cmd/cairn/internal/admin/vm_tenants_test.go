@@ -36,7 +36,7 @@ func (m twoTenants) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 }
 
 func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
-	s, m := withTwoVMs(t) // of the tenant acme
+	s, m := twoVMService(t) // of the tenant acme
 	s = serveInstead(t, s, m, twoTenants{m})
 	ctx := t.Context()
 	create := func(r CreateVM, tenant string) error {
@@ -82,7 +82,7 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 
 // Without subnets, new NICs get no address, and may send from any.
 func TestNetworkKeepsOmittedSubnets(t *testing.T) {
-	s, m := withTwoVMs(t)
+	s, m := twoVMService(t)
 	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
 	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "addressed", Bridge: new("br3")})
 	wantRefusal(t, err, status.Invalid, "10.0.9.0/24")
@@ -92,7 +92,7 @@ func TestNetworkKeepsOmittedSubnets(t *testing.T) {
 }
 
 func TestNetworkKeepsAnOmittedVLAN(t *testing.T) {
-	s, m := withTwoVMs(t)
+	s, m := twoVMService(t)
 	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
 	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "tagged", Bridge: new("br2")})
 	wantRefusal(t, err, status.Invalid, "vlan (5)")

@@ -19,7 +19,7 @@ func (s VMService) stopUnknown(ctx context.Context, name string, notFound error)
 	if err != nil {
 		return err
 	}
-	replies := s.Hosts().pollStatus(ctx, rep.Hosts, &pb.HostStatusRequest{}).replies
+	replies := s.PollHosts(ctx, rep.Hosts, &pb.HostStatusRequest{}).Replies
 	for _, host := range slices.Sorted(maps.Keys(replies)) {
 		if !slices.Contains(replies[host].GetMachines(), name) {
 			continue

@@ -7,17 +7,11 @@ import (
 	"context"
 	"errors"
 
-	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/agent"
 	"github.com/cairnstore/cairn/vmhook/machine"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )
-
-// seedTag marks a VM's auxiliary volumes.
-const seedTag = state.AuxiliaryTag
 
 // createWithVolumes creates a VM together with its own volumes: a first disk cloned from an image
 // and grown to size, a cloud-init seed with a new instance ID, its discs, and the UEFI and TPM
@@ -142,35 +136,4 @@ func (s VMService) stateVolumeCreator(ctx context.Context, disk *pb.Volume, repl
 		defer cancel()
 		return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Replicas: replicas, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
 	}
-}
-
-// clone creates a volume from a base image. A size of 0 keeps the image's size, and an empty tenant
-// keeps the image's tenant.
-func (s ImageService) clone(ctx context.Context, golden, name, tenant, wrappedBy string, size uint64) (*pb.Volume, error) {
-	g, err := s.find(ctx, golden)
-	if err != nil {
-		return nil, err
-	}
-	op := &pb.CloneVolume{Volume: golden, Snapshot: imageSnapshot, Name: name, WrappedBy: wrappedBy}
-	if tenant != "" && tenant != g.Tenant {
-		op.Tenant = &tenant
-	}
-	ctx, cancel := uninterruptible(ctx)
-	defer cancel()
-	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: op}})
-	if err != nil {
-		return nil, err
-	}
-	switch has := res.Volume.SizeBytes; {
-	case size == 0 || size == has:
-		return res.Volume, nil
-	case size < has:
-		err = status.Errorf(status.Invalid, "a disk of %s is too small for image %s, which is %s", ids.FormatSize(size), golden, ids.FormatSize(has))
-	default:
-		err = s.Volumes().Grow(ctx, name, size)
-	}
-	if err != nil {
-		return nil, errors.Join(err, s.Volumes().discardVolume(name))
-	}
-	return res.Volume, nil
 }

@@ -226,6 +226,6 @@ func readAttachment(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {
 		return nil, status.Errorf(status.Unsupported, "the metadata does not record where snapshot %s is attached", name)
 	}
-	v, err := s.liveVolume(ctx, name)
+	v, err := liveVolume(ctx, s, name)
 	return withoutFields(v, etag.VolumeContent), err
 }

@@ -64,8 +64,8 @@ func (s VolumeService) borrow(ctx context.Context, name string, mode loanMode, k
 		} else if err := state.CheckNotStandby("volume", v.Name, v.Owner); err != nil {
 			return nil, err
 		}
-		host := s.host // a worker can open only the NBD socket of its own host
-		if s.run == nil || base == name && v.Owner != s.run.Owner() {
+		host := s.WorkerHost // a worker can open only the NBD socket of its own host
+		if s.TaskRun == nil || base == name && v.Owner != s.TaskRun.Owner() {
 			if host, err = s.chooseHost(ctx, v, false, keys...); err != nil {
 				return nil, err
 			}

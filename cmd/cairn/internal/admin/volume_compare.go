@@ -61,7 +61,7 @@ func comparePiece(a, b io.ReaderAt, buf []byte, off int64) error {
 
 // nextData is skipHoles for a caller that may ask again before it has reached the last answer.
 func nextData(dev Reader) func(int64) int64 {
-	skip, next := skipHoles(dev, hiddenProgress{}), int64(-1)
+	skip, next := skipHoles(dev, HiddenProgress{}), int64(-1)
 	return func(off int64) int64 {
 		if off > next {
 			next = skip(off)
@@ -70,7 +70,7 @@ func nextData(dev Reader) func(int64) int64 {
 	}
 }
 
-type hiddenProgress struct{}
+type HiddenProgress struct{}
 
-func (hiddenProgress) Add(int64)    {}
-func (hiddenProgress) Finish(error) {}
+func (HiddenProgress) Add(int64)    {}
+func (HiddenProgress) Finish(error) {}

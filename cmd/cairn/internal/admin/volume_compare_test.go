@@ -6,37 +6,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-
-	"github.com/cairnstore/cairn/nbd"
 )
-
-// pieceDevice has data in some pieces, and holes elsewhere.
-type pieceDevice struct {
-	size   uint64
-	pieces map[int64][]byte
-	reads  *atomic.Int64
-	err    error
-}
-
-func (d pieceDevice) Size() uint64 { return d.size }
-
-func (d pieceDevice) ReadAt(p []byte, off int64) (int, error) {
-	d.reads.Add(1)
-	clear(p)
-	copy(p, d.pieces[off/imagePiece])
-	return len(p), d.err
-}
-
-func (d pieceDevice) Extents(off, n uint64) (out []nbd.Extent) {
-	for at := off; at < off+n; at += imagePiece {
-		e := nbd.Extent{Len: imagePiece, State: nbd.StateZero}
-		if d.pieces[int64(at/imagePiece)] != nil {
-			e.State = 0
-		}
-		out = append(out, e)
-	}
-	return out
-}
 
 func TestCompareDevices(t *testing.T) {
 	const size = 100 * imagePiece
@@ -63,7 +33,7 @@ func TestCompareDevices(t *testing.T) {
 			var reads atomic.Int64
 			var cursor int64
 			a, b := pieceDevice{size, c.a, &reads, nil}, pieceDevice{max(size, c.bSize), c.b, &reads, c.err}
-			differs, err := compareDevices(t.Context(), a, b, c.from, hiddenProgress{}, func(at int64) error { cursor = at; return nil })
+			differs, err := compareDevices(t.Context(), a, b, c.from, HiddenProgress{}, func(at int64) error { cursor = at; return nil })
 			if !errors.Is(err, c.err) || (differs != nil) != (c.differs != "") || differs != nil && differs.Error() != c.differs {
 				t.Fatalf("differs: %v, error: %v; want %q, %v", differs, err, c.differs, c.err)
 			}

@@ -77,7 +77,7 @@ func (s VolumeService) checkDomainsKnown(ctx context.Context, op *pb.CreateVolum
 	if op.Domain != "rack" && op.Domain != "zone" || op.Replicas == 1 || s.Meta.ForTenant() { // a tenant's users see no hosts
 		return nil
 	}
-	hosts, err := s.Hosts().List(ctx)
+	hosts, err := s.HostViews(ctx)
 	if names := health.Unlabelled(hosts, op.Domain); len(names) > 0 {
 		return status.Errorf(status.Conflict, "replicas could share a %[1]s, because these hosts have no %[1]s label: %s; set it under [labels] in "+
 			"host.toml and restart them, or use --domain host", op.Domain, units.Some(names))
@@ -128,7 +128,7 @@ func (s VolumeService) complete(ctx context.Context, name string) (*pb.Volume, e
 	if err := state.CheckName("volume", name); err != nil {
 		return nil, err
 	}
-	v, err := s.liveVolume(ctx, name)
+	v, err := liveVolume(ctx, s.Session, name)
 	switch {
 	case err != nil:
 		return nil, err

@@ -37,7 +37,7 @@ func checkVolumesGone(ctx context.Context, s *Session, names []string, permanent
 	for _, name := range names {
 		switch v := last[name]; {
 		case err != nil || v == nil || v.PurgeUnixNs <= max(v.DeletedUnixNs, time.Now().UnixNano()):
-		case v.Prolonged && (hasClones[v.Id] || s.boundByMinimum(ctx)):
+		case v.Prolonged && (hasClones[v.Id] || s.Volumes().boundByMinimum(ctx)):
 			s.Say("volume %s can be undeleted until %s%s", name, units.Time(v.PurgeUnixNs), keptLonger)
 		default:
 			return status.Errorf(status.Conflict, "volume %s is already deleted, but can be undeleted until %s: an administrator can delete it permanently with `cairn volume purge %s`",

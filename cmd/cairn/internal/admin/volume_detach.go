@@ -131,7 +131,7 @@ func (s VolumeService) EndEpoch(ctx context.Context, v *pb.Volume, force bool) e
 }
 
 func (s VolumeService) endEpoch(ctx context.Context, v *pb.Volume, force bool) error {
-	lost, err := s.Hosts().Lost(ctx, v.HolderHost, v.Name, force)
+	lost, err := s.HostLost(ctx, v.HolderHost, v.Name, force)
 	if err != nil {
 		return err
 	}
@@ -176,14 +176,13 @@ func (s VolumeService) DetachFrom(ctx context.Context, name, host string, force 
 	if err != nil {
 		return err
 	}
-	if slices.Contains(localHosts(ctx, hosts), host) {
+	if slices.Contains(LocalHosts(ctx, hosts), host) {
 		if err := checkNoDevice(name); err != nil {
 			return err
 		}
 	}
-	g := hostGateway{s.Session, host}
 	if !force {
-		open, err := g.staysOpen(ctx, name)
+		open, err := s.staysOpen(ctx, host, name)
 		if open {
 			err = status.Errorf(status.Held, "volume %s is open on host %s: stop its client first, or use --force", name, host)
 		}
@@ -202,7 +201,7 @@ func (s VolumeService) DetachFrom(ctx context.Context, name, host string, force 
 // detachIfLost reports whether a host is lost, and then detaches the volume if that host
 // holds it.
 func (s VolumeService) detachIfLost(ctx context.Context, name, host string, force bool) (lost bool, err error) {
-	if lost, err = s.Hosts().Lost(ctx, host, name, force); !lost || ids.IsSnapshot(name) {
+	if lost, err = s.HostLost(ctx, host, name, force); !lost || ids.IsSnapshot(name) {
 		return lost, err
 	}
 	v, err := s.Meta.Volume(ctx, name)
@@ -214,9 +213,9 @@ func (s VolumeService) detachIfLost(ctx context.Context, name, host string, forc
 	return true, err
 }
 
-// Lost waits until a host answers a call about a volume, or has been down for lostAfter.
+// HostLost waits until a host answers a call about a volume, or has been down for lostAfter.
 // With force, one unanswered call is enough.
-func (s HostService) Lost(ctx context.Context, host, volume string, force bool) (bool, error) {
+func (s VolumeService) HostLost(ctx context.Context, host, volume string, force bool) (bool, error) {
 	for start := time.Now(); ; {
 		h, err := s.Meta.Host(ctx, host)
 		if err != nil {
@@ -317,3 +316,24 @@ func (s VolumeService) fencingHosts(ctx context.Context, v *pb.Volume, lost stri
 		}
 	}
 }
+
+func (s VolumeService) isOpen(ctx context.Context, host, volume string) (bool, error) {
+	st, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: volume})
+	return st.GetConnections() > 0, err
+}
+
+// staysOpen reports whether a volume is still open after closeGrace.
+func (s VolumeService) staysOpen(ctx context.Context, host, volume string) (bool, error) {
+	for end := time.Now().Add(closeGrace); ; {
+		open, err := s.isOpen(ctx, host, volume)
+		if !open { // an error means that it is not attached; it may be armed
+			return false, nil
+		}
+		if err = cmp.Or(err, linux.Sleep(ctx, 50*time.Millisecond)); err != nil || time.Now().After(end) {
+			return err == nil, err
+		}
+	}
+}
+
+// closeGrace is how long the disks of a QEMU that has exited may still appear to be open.
+const closeGrace = 3 * time.Second

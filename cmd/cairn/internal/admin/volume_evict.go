@@ -18,7 +18,7 @@ func (s VolumeService) Evict(ctx context.Context, v *pb.Volume) error {
 	if v.HolderHost == "" || v.Client == "" {
 		return nil
 	}
-	lost, err := s.Hosts().Lost(ctx, v.HolderHost, v.Name, true)
+	lost, err := s.HostLost(ctx, v.HolderHost, v.Name, true)
 	if err != nil {
 		return err
 	}

@@ -63,19 +63,6 @@ func TestPartName(t *testing.T) {
 	}
 }
 
-// A metadata backup refuses a directory as its target and leaves nothing in it.
-func TestMetaBackupRefusesDirectory(t *testing.T) {
-	d := t.TempDir()
-	for _, name := range []string{d, d + "/"} {
-		if err := (&Session{}).MetaNodes().Backup(t.Context(), name, name, nil); status.Of(err) != status.Exists || !strings.Contains(err.Error(), filepath.Join(d, "cairn.meta")) {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-	if left, err := os.ReadDir(d); err != nil || len(left) > 0 {
-		t.Errorf("left: %v, %v", left, err)
-	}
-}
-
 // sparseDevice is a Reader whose data is zero except for single blocks, which it reports in extents.
 type sparseDevice struct {
 	size   uint64

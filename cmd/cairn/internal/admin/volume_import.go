@@ -166,7 +166,7 @@ func discardHint(name string) string {
 // fillVolume creates a volume and calls f to fill it. After a failure it removes the volume, unless
 // the fill can be resumed. In a worker it does what fillOwned says.
 func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
-	if s.run != nil {
+	if s.TaskRun != nil {
 		return s.fillOwned(ctx, op, f)
 	}
 	name, tagged := op.Name, len(op.Tags) > 0
@@ -187,7 +187,7 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	switch k := status.Of(err); {
 	case err == nil:
 		ret()
-		return s.finishFilling(ctx, id, op.Name, name)
+		return s.FinishFilling(ctx, id, op.Name, name)
 	case errors.Is(err, errReplaced):
 		return err
 	case tagged && (ctx.Err() != nil || k == status.Unavailable || k == status.Timeout || k == status.Held):
@@ -225,8 +225,8 @@ func fullPool(name, tenant string, err error) error {
 		"remove unused volumes with `cairn volume rm NAME --now`", name)
 }
 
-// finishFilling detaches a completely filled volume and gives it its final name.
-func (s VolumeService) finishFilling(ctx context.Context, id uint64, part, name string) error {
+// FinishFilling detaches a completely filled volume and gives it its final name.
+func (s VolumeService) FinishFilling(ctx context.Context, id uint64, part, name string) error {
 	ctx, cancel := uninterruptible(ctx)
 	defer cancel()
 	v, err := s.Meta.Volume(ctx, byID(id))

@@ -5,9 +5,11 @@ package admin
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"strings"
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/copier"
@@ -162,7 +164,7 @@ func (d *digestReader) ReadAt(p []byte, off int64) (int, error) {
 
 // readAll always reads the first piece, which renews a lost connection.
 func (d *digestReader) readAll(ctx context.Context) error {
-	skip := skipHoles(d, hiddenProgress{})
+	skip := skipHoles(d, HiddenProgress{})
 	return copier.Job{
 		End: int64(d.Size()),
 		Next: func(off int64) int64 {
@@ -171,9 +173,12 @@ func (d *digestReader) readAll(ctx context.Context) error {
 			}
 			return skip(off)
 		},
-		Copy: copyPiece(hiddenProgress{}, func(buf []byte, off int64) error {
+		Copy: copyPiece(HiddenProgress{}, func(buf []byte, off int64) error {
 			_, err := d.ReadAt(buf, off)
 			return err
 		}),
 	}.Run(ctx)
 }
+
+// randomWord returns eight characters that make a name unique.
+func randomWord() string { return strings.ToLower(rand.Text()[:8]) }

@@ -12,6 +12,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/reason"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -95,7 +96,7 @@ func (s VolumeService) awaitNewSize(ctx context.Context, v *pb.Volume) error {
 	if v.HolderHost == "" {
 		return nil
 	}
-	lost, err := s.Hosts().Lost(ctx, v.HolderHost, v.Name, false)
+	lost, err := s.HostLost(ctx, v.HolderHost, v.Name, false)
 	if lost {
 		s.Say("host %s is down: the client of volume %s will see the new size when the volume is served again", v.HolderHost, v.Name)
 		return nil
@@ -269,6 +270,16 @@ func CutOff(ctx context.Context, look func() (*pb.Volume, error)) error {
 			return ctx.Err()
 		case time.Now().After(end):
 			return status.Errorf(status.Conflict, "the data beyond the end of volume %s is still being removed after a shrink: retry in a minute", v.Name)
+		}
+	}
+}
+
+// noteSATADisk says so if a running VM does not see the new size of a volume.
+func (s VolumeService) noteSATADisk(ctx context.Context, volume string) {
+	vms, _ := s.Meta.VMs(ctx) // the caller may not be allowed to, and the resize has succeeded
+	for _, vm := range vms {
+		if vm.Host != "" && state.SATAOf(vm, volume) != nil {
+			s.Say("VM %s must be stopped and started to see the new size of its SATA disk %s", vm.Name, volume)
 		}
 	}
 }

@@ -24,7 +24,7 @@ func (s VolumeService) openLoan(ctx context.Context, l *loan) (*nbdclient.Client
 		if err == nil {
 			return dev, nil
 		}
-		if s.run != nil {
+		if s.TaskRun != nil {
 			return nil, fmt.Errorf("cannot open the NBD socket of host %s (see `cairn status`): %w", l.host, err)
 		}
 	}

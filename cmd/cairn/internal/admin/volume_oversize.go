@@ -13,7 +13,7 @@ import (
 // metadata's own check is only an upper bound, and pb.CreateVolume.Oversize turns it off. It also warns if
 // the failure domains that it counts are not all known.
 func (s VolumeService) WarnOversize(ctx context.Context, v *pb.Volume) error {
-	hosts, err := s.Hosts().List(ctx)
+	hosts, err := s.HostViews(ctx)
 	if names := health.Unlabelled(hosts, v.Domain); len(names) > 0 && v.Replicas > 1 {
 		s.Say("warning: replicas may share a %[1]s, because these hosts have no %[1]s label: %s; set it in host.toml", v.Domain, units.Some(names))
 	}

@@ -31,11 +31,11 @@ func (s VolumeService) RecoverWithout(ctx context.Context, r RecoverVolume) (*Re
 	}
 	req := &pb.RecoverVolumeRequest{Volume: r.Name, Accept: r.Accept, Who: s.Who}
 	for _, store := range r.Without {
-		st, err := s.Stores().Find(ctx, store)
+		st, err := s.FindStore(ctx, store)
 		if err != nil {
 			return nil, err
 		}
-		req.Without = append(req.Without, st.Id)
+		req.Without = append(req.Without, st.Store.Id)
 	}
 	snapshots, clones, err := s.dependents(ctx, r.Name)
 	if err != nil {

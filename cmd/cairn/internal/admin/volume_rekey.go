@@ -41,7 +41,7 @@ func (s VolumeService) Rekey(ctx context.Context, r RekeyVolume) error {
 
 // plainAuxiliary returns the unencrypted seeds, UEFI variables and TPM states of the VMs whose first disk is v.
 func (s VolumeService) plainAuxiliary(ctx context.Context, v *pb.Volume) (plain []*pb.Volume, err error) {
-	vms, err := s.VMs().List(ctx)
+	vms, err := s.Meta.VMs(ctx)
 	for _, vm := range vms {
 		for _, name := range vm.Disks {
 			if role := vm.Roles[name]; vm.Volume != v.Name || role == "" || role == state.RoleCDROM {
@@ -103,6 +103,8 @@ type rekeyArgs struct {
 // stepRewrite is the step of a rekey task once the new key is in use.
 const stepRewrite = "rewrite"
 
+func init() { TaskKinds["rekey"] = runRekey }
+
 func runRekey(ctx context.Context, run *TaskRun) (any, error) {
 	var args rekeyArgs
 	if err := run.Arguments(&args); err != nil {
@@ -141,7 +143,7 @@ func rekeyInHalves(ctx context.Context, run *TaskRun, v *pb.Volume, host, key st
 			return err
 		}
 	}
-	return run.whileCopying(ctx, "rekeying", v, host, func() error {
+	return whileCopying(ctx, run, "rekeying", v, host, func() error {
 		if err := rotate(&pb.RekeyRequest{Volume: v.Name, WrappedBy: key, FinishOnly: true}); err != nil {
 			return err
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/image"
-	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestSourceRecordTellsSourcesApart(t *testing.T) {
@@ -33,15 +32,4 @@ func TestSourceRecordTellsSourcesApart(t *testing.T) {
 		t.Fatal(err)
 	}
 	check(file)
-}
-
-func TestSalvagedVolumeIsNotRestored(t *testing.T) {
-	v := &pb.Volume{Tags: map[string]string{restoredFrom: "a@1", salvagedTag: "a@1"}}
-	if err := checkRestored("volume b", "a@1", v); err == nil || !strings.Contains(err.Error(), "with losses") {
-		t.Errorf("after a salvage: %v", err)
-	}
-	v.Tags[restoredFrom] = "a@2"
-	if err := checkRestored("volume b", "a@2", v); err != nil {
-		t.Errorf("after a later restore in place: %v", err)
-	}
 }

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -27,3 +28,13 @@ func (s VolumeService) checkUserTags(ctx context.Context, volume string, tags ma
 	}
 	return nil
 }
+
+// restoredFrom is the tag that names the backup from which a volume was restored.
+const restoredFrom = state.RestoredFromTag
+
+// restoringTag marks the volumes of a VM's restore until the VM exists. Its value identifies the
+// restore, so that only a repetition of the same command takes them over.
+const restoringTag = "cairn.vm-restore"
+
+// seedTag marks a VM's auxiliary volumes.
+const seedTag = state.AuxiliaryTag

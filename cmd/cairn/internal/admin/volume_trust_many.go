@@ -130,7 +130,7 @@ func trustOne(ctx context.Context, t *Truster, v *pb.Volume) error {
 			if err := t.Trust(ctx, v); err != nil { // it checks the caller's role
 				return err
 			}
-			return t.Session.Volumes().tag(ctx, byID(v.Id), lossTrustedTag, fmt.Sprint(at))
+			return t.Session.Volumes().tag(ctx, byID(v.Id), LossTrustedTag, fmt.Sprint(at))
 		}
 		t.Session.Say("volume %s is open, and was not recovered: there is nothing to trust", v.Name)
 		return nil

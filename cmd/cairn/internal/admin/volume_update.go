@@ -4,6 +4,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/etag"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
@@ -45,14 +46,6 @@ func (c QoSChange) applyTo(current *pb.Qos) *pb.Qos {
 	return q
 }
 
-// valueOr returns *p, or fallback if p is nil.
-func valueOr[T any](p *T, fallback T) T {
-	if p == nil {
-		return fallback
-	}
-	return *p
-}
-
 // UpdateVolume describes changes to a volume. Zero fields change nothing.
 type UpdateVolume struct {
 	request.Sets `kind:"volume" tells:"true"`
@@ -76,8 +69,8 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 	if err := s.checkUserTags(ctx, r.Name, r.SetTags); err != nil {
 		return err
 	}
-	if to := valueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.run == nil { // a task changes only its own volumes
-		if err := s.VMs().checkNewOwner(ctx, r.Name, to); err != nil {
+	if to := valueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.TaskRun == nil { // a task changes only its own volumes
+		if err := s.checkNewOwner(ctx, r.Name, to); err != nil {
 			return err
 		}
 	}
@@ -107,7 +100,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 		op.Qos = r.QoSChange.applyTo(state.OwnQos(v))
 	}
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
-	if err != nil || r.Tenant == nil || s.run != nil { // a task creates its volumes with the right key
+	if err != nil || r.Tenant == nil || s.TaskRun != nil { // a task creates its volumes with the right key
 		return err
 	}
 	return s.startTenantRekey(ctx, res.Volume)
@@ -141,7 +134,7 @@ func (s VolumeService) Rename(ctx context.Context, name, newName string) error {
 }
 
 // liveVolume returns a volume that is not deleted, which id:N also finds.
-func (s *Session) liveVolume(ctx context.Context, name string) (*pb.Volume, error) {
+func liveVolume(ctx context.Context, s *Session, name string) (*pb.Volume, error) {
 	v, err := lookedUp(s.Meta.Volume(ctx, name))
 	if v.GetDeletedUnixNs() != 0 {
 		return nil, errAbsent
@@ -155,6 +148,22 @@ func readVolume(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {
 		return nil, status.Errorf(status.Invalid, "%s names a snapshot, not a volume: see `cairn snapshot --help`", name)
 	}
-	v, err := s.liveVolume(ctx, name)
+	v, err := liveVolume(ctx, s, name)
 	return etag.Settings(v), err
+}
+
+// checkNewOwner refuses to give a tenant a volume that is a disk of another tenant's VM.
+func (s VolumeService) checkNewOwner(ctx context.Context, volume, tenant string) error {
+	v, err := s.Meta.Volume(ctx, volume)
+	if err != nil || v.Tenant == tenant {
+		return err
+	}
+	vms, err := s.Meta.VMs(ctx)
+	for _, vm := range vms {
+		if has := vm.GetNeeds().GetTenant(); has != "" && has != tenant && slices.Contains(state.VolumesOf(vm), v.Name) {
+			return status.Errorf(status.Held, "volume %s is a disk of VM %s of tenant %s, whose users could read the data of tenant %s: remove it from that VM, or add --across-tenants",
+				v.Name, vm.Name, has, tenant)
+		}
+	}
+	return err
 }

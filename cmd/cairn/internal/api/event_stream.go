@@ -114,7 +114,7 @@ func since(ctx context.Context, sess *admin.Session, r *http.Request) (uint64, e
 		}
 		return n, nil
 	}
-	all, err := sess.Cluster().LastEvents(ctx, 0, 1)
+	all, err := sess.LastEvents(ctx, 0, 1)
 	if err != nil || len(all) == 0 {
 		return 0, err
 	}

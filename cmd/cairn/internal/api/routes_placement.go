@@ -24,7 +24,7 @@ var placementOps = []op{
 		withFlags[admin.Rebalance]("place rebalance"), startMoves),
 	get("/vms/{name}/placement", "explainPlacement", "Explain where a VM would be placed, with host scores and migration costs", seePlacement, withFlags[named]("place explain {Name} -o json"),
 		func(ctx context.Context, s *admin.Session, in named) (admin.Explained, error) {
-			ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Vm: in.Name})
+			ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Vm: in.Name})
 			if err != nil {
 				return admin.Explained{}, err
 			}
@@ -32,7 +32,7 @@ var placementOps = []op{
 		}),
 	get("/placement", "placement", "Show the scheduling policy", seePlacement, fixedCommand[none]("place", "policy", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (PlacementPolicy, error) {
-			ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Settings: true})
+			ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})
 			return PlacementPolicy(admin.ViewPolicy(ans.GetSettings())), err
 		}),
 	mutate(http.MethodPost, "/placement", "setPlacement", "Change the given settings of the scheduling policy", []rpc{commandRPC(&pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{}})},

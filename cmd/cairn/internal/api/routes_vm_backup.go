@@ -32,7 +32,7 @@ var vmBackupOps = []op{
 			if err := state.CheckName("repository", in.Repository); err != nil {
 				return admin.VMBackup{}, err
 			}
-			return s.VMs().BackUp(ctx, in, nil)
+			return s.VMBackups().BackUp(ctx, in, nil)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/vm-backups/{backup}", "removeVMBackup", "Delete a backup of a VM, with those of its volumes", useRepository,
 		withFlags[removeBackup]("vm backup rm {Name} {Backup}"),

@@ -31,7 +31,7 @@ const maxRanges = 16384 // per response
 var volumeSettingOps = []op{
 	get("/volume-rows", "volumeRows", "List all volumes briefly, with their last backups by a policy", seeVolumes, fixedCommand[none]("volume", "ls"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.VolumeRow, error) {
-			return s.Volumes().Rows(ctx)
+			return s.Cluster().VolumeRows(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}", "setVolume", "Change a volume's replica count, QoS limits, tags or tenant", []rpc{commandRPC(&pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{}})},
 		withFlags[admin.UpdateVolume]("volume set {Name}"), ifAnyOption(do((*admin.Session).Volumes, admin.VolumeService.Update))),
@@ -43,7 +43,7 @@ var volumeSettingOps = []op{
 		withFlags[admin.DiskXML]("volume xml {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.DiskXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
-			text, err := s.Volumes().LibvirtXML(ctx, in)
+			text, err := s.VMs().LibvirtDiskXML(ctx, in)
 			return Text{Text: text}, err
 		}),
 }

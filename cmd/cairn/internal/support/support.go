@@ -79,7 +79,7 @@ func parts(s *admin.Session) []part {
 		{"status", func(ctx context.Context) (any, error) { return s.Cluster().Status(ctx) }},
 		{"events", func(ctx context.Context) (any, error) {
 			out := []admin.Event{}
-			all, err := s.Cluster().AllEvents(ctx, 0)
+			all, err := s.AllEvents(ctx, 0)
 			for _, e := range all {
 				out = append(out, admin.ViewEvent(e))
 			}

@@ -22,7 +22,7 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := s.Volumes().LibvirtXML(ctx, r)
+			text, err := s.VMs().LibvirtDiskXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}

@@ -26,7 +26,7 @@ func placeExplain(c *command.Cluster) *cobra.Command {
 		Example: "  cairn place explain web\n  cairn place explain web -o json | jq .scores",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				ans, err := s.Placement().Query(ctx, &pb.PlaceQuestion{Vm: args[0]})
+				ans, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Vm: args[0]})
 				if err != nil {
 					return err
 				}

@@ -51,7 +51,7 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 					return err
 				}
 				r.Repository = registered
-				made, err := s.VMs().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
+				made, err := s.VMBackups().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
 					return s.Backups().OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
 				})
 				if err != nil {

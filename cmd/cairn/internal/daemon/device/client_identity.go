@@ -88,7 +88,7 @@ func (g *gateways) awaitGone(ctx context.Context, v *pb.Volume) error {
 			if k := status.Of(err); k != status.Unavailable && k != status.Timeout {
 				return err
 			}
-			if lost, err := g.admin.Hosts().Lost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
+			if lost, err := g.admin.Volumes().HostLost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
 				return err // if the client has moved meanwhile, the detach fails on its epoch
 			}
 			seen = time.Now()

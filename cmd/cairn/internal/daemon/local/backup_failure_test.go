@@ -46,7 +46,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 				return s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
 			},
 			"disk": func(repo *backup.Repo) error {
-				_, err := s.VMs().BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
+				_, err := s.VMBackups().BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
 				return err
 			},
 		} {

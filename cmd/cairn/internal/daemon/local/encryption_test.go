@@ -257,7 +257,7 @@ func TestEncryptedAfterTheBackup(t *testing.T) {
 			create(ctx, t, s, name, "")
 			use(ctx, t, s, name, "host-1", writes(plain))
 		}
-		if err := s.MetaNodes().Backup(ctx, file, file, nil); err != nil {
+		if err := s.MetaBackups().Backup(ctx, file, file, nil); err != nil {
 			t.Fatal(err)
 		}
 		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error {

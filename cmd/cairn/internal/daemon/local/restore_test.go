@@ -41,7 +41,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 		}
 		snapshot("old", "merged", "rolled")
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "merged", Snapshot: "old", Name: "flat"}}}))
-		must(s.MetaNodes().Backup(ctx, file, file, nil))
+		must(s.MetaBackups().Backup(ctx, file, file, nil))
 
 		use(ctx, t, s, "flat", "host-2", reads(first))
 		must(client.TellHost(ctx, s.Meta, "host-2", pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: "flat"}))
