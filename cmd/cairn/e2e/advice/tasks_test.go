@@ -18,7 +18,7 @@ func TestLongTaskIsRestartedRepeatedly(t *testing.T) {
 	c.AwaitTask(id, "copies", func(v admin.TaskView) bool { return v.Step == "copy" })
 	for killed := range uint32(3) {
 		testkit.Until(t, fmt.Sprint("an attempt has begun after restart ", killed), func() bool {
-			task, err := c.Session().Tasks().Get(t.Context(), id)
+			task, err := admin.Tasks(c.Session()).Get(t.Context(), id)
 			return err == nil && task.Attempt > killed && task.Begun
 		})
 		c.Must(syscall.Kill(c.WorkerOf("host-1"), syscall.SIGKILL))

@@ -99,7 +99,7 @@ func TestLongVMBackupWithoutAScratchDisk(t *testing.T) {
 	check := func(repo, name string) {
 		t.Helper()
 		n.OK("vm", "restore", repo, "web", name)
-		vm, err := n.Session().VMs().Get(t.Context(), name)
+		vm, err := admin.VMs(n.Session()).Get(t.Context(), name)
 		n.Must(err)
 		if len(vm.Disks) != 2 || !bytes.Equal(n.Image(vm.Disks[0]), make([]byte, 2<<20)) || !bytes.Equal(n.Image(vm.Disks[1]), n.Image("data")) {
 			t.Errorf("VM %s has the wrong disks: %v", name, vm.Disks)

@@ -124,7 +124,7 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 
 	var cursor admin.RestorePoint
 	again := survive(2, func() bool {
-		if row, err := s.Tasks().Get(t.Context(), 2); err == nil && len(row.GetProgress().GetCursor()) > 0 {
+		if row, err := admin.Tasks(s).Get(t.Context(), 2); err == nil && len(row.GetProgress().GetCursor()) > 0 {
 			cursor = testkit.Decode[admin.RestorePoint](t, string(row.Progress.Cursor))
 		}
 		return cursor.Offset > 0

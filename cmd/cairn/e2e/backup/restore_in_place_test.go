@@ -189,7 +189,7 @@ func TestLongRestoreVMInPlace(t *testing.T) {
 	changed := changeVolume(n, "acme.root", "write -P 7 0 2M")
 	check := func(cpus uint32, disk string, root []byte) {
 		t.Helper()
-		vm, err := n.Session().VMs().Get(t.Context(), "acme.web")
+		vm, err := admin.VMs(n.Session()).Get(t.Context(), "acme.web")
 		if err != nil || vm.Cpus != cpus || !slices.Equal(vm.Disks, []string{disk}) {
 			t.Fatalf("the VM is %v, %v", vm, err)
 		}

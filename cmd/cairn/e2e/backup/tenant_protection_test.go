@@ -17,7 +17,7 @@ func TestTenantSeesBackupsOfAnAdministratorsPolicy(t *testing.T) {
 	n.OK("protect", "run", "daily")
 
 	bob := &admin.Session{Meta: n.LoggedIn("bob", "--tenant", "acme").Meta}
-	rows, err := bob.Cluster().VolumeRows(t.Context())
+	rows, err := admin.Cluster(bob).VolumeRows(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].LastBackup == "" || rows[0].BackupDue {
 		t.Errorf("the tenant sees %+v, %v", rows, err)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -110,7 +111,7 @@ func checkDetachedBackupsInstant(n *testkit.Cluster) {
 	for _, args := range [][]string{{"backup", "create", "busy", "nas"}, {"vm", "backup", "create", "busy", "nas"}} {
 		detached(n, append(args, "--full", "--bwlimit", "1M")...)
 		id := detached(n, args...)
-		task, err := n.Session().Tasks().Get(n.T.Context(), id)
+		task, err := admin.Tasks(n.Session()).Get(n.T.Context(), id)
 		if n.Must(err); task.Result == nil && task.GetProgress().GetStep() != "copy" && task.GetProgress().GetStep() != "bases" {
 			n.T.Errorf("%v has returned before its snapshot: %v", args, task)
 		}

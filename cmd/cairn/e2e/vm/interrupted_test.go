@@ -20,7 +20,7 @@ func TestLongInterruptedStartAndStopComplete(t *testing.T) {
 	c.StartSector("m", guest.Writer, "host-1") // it ignores the power button
 	s := c.Session()
 	definition := func() *pb.VM {
-		vm, err := s.VMs().Get(t.Context(), "m")
+		vm, err := admin.VMs(s).Get(t.Context(), "m")
 		c.Must(err)
 		return vm
 	}

@@ -184,7 +184,7 @@ func TestLongRunningGuestGetsSeedAndNICSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	meta := metaclient.New(metaclient.Config{Addrs: cluster.MetaAddrs(), Who: "test"})
-	vm, err := (&admin.Session{Meta: meta}).VMs().Get(ctx, "web")
+	vm, err := admin.VMs((&admin.Session{Meta: meta})).Get(ctx, "web")
 	if err != nil {
 		t.Fatal(err)
 	}

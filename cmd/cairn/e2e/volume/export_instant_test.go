@@ -21,7 +21,7 @@ func exportAround(n *testkit.Cluster, volume string, meanwhile func()) (image []
 	done := make(chan error, 1)
 	s := n.Session()
 	go func() {
-		done <- errors.Join(s.Volumes().ExportStream(n.T.Context(), volume, w, admin.ExportVolume{}), w.Close())
+		done <- errors.Join(admin.Volumes(s).ExportStream(n.T.Context(), volume, w, admin.ExportVolume{}), w.Close())
 	}()
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(r, first); err != nil {

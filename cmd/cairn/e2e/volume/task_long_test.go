@@ -58,7 +58,7 @@ func freezeAfterCursor(n *testkit.Cluster, id uint64, part string, worker int) {
 	n.AwaitTask(id, "is due to commit", func(v admin.TaskView) bool { return v.TookMs > due })
 	n.Must(syscall.Kill(worker, syscall.SIGCONT))
 	testkit.Until(n.T, "the cursor advances", func() bool {
-		row, err := s.Tasks().Get(n.T.Context(), id)
+		row, err := admin.Tasks(s).Get(n.T.Context(), id)
 		n.Must(err)
 		if row.Progress.Cursor == nil {
 			n.T.Fatalf("the import ended too soon: %v", row)

@@ -31,7 +31,7 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Conns.keep(all.Hosts)
+	s.Conns.Keep(all.Hosts)
 	out := newActivity()
 	var views []health.Host
 	for _, h := range all.Hosts {
@@ -42,7 +42,7 @@ func (s ClusterService) Activity(ctx context.Context) (*Activity, error) {
 	ask := &pb.HostStatusRequest{WithIo: true}
 	if s.Conns == nil || len(all.Hosts) <= manyHosts {
 		heard = &hostReports{HostPoll: s.PollHosts(ctx, all.Hosts, ask)}
-	} else if heard, err = s.Hosts().collectReports(ctx, all.Hosts, ask); err != nil {
+	} else if heard, err = Hosts(s.Session).collectReports(ctx, all.Hosts, ask); err != nil {
 		return nil, err
 	} else {
 		s.Conns.Reports.Store(heard)

@@ -56,7 +56,7 @@ func (s BackupService) backupSources(ctx context.Context, repo *backup.Repo, nam
 		running := o.Running
 		o.Running = nil
 		for _, x := range running {
-			if l := snapshotOf(v, x); x.Task != 0 || l != nil && !isBase(l) { // not a command's to resume or discard
+			if l := SnapshotOf(v, x); x.Task != 0 || l != nil && !isBase(l) { // not a command's to resume or discard
 				o.others = append(o.others, x)
 				continue
 			}
@@ -110,7 +110,7 @@ func (o *backupSource) addRenamed(ctx context.Context, repo *backup.Repo) error 
 	var unknown []string // IDs of the backups that the snapshots may belong to
 	newest := uint32(0)  // the newest snapshot that is known to be a backup's
 	for _, x := range o.Complete {
-		newest = max(newest, snapshotOf(o.v, x).GetId())
+		newest = max(newest, SnapshotOf(o.v, x).GetId())
 	}
 	for _, l := range o.v.Layers {
 		id := strings.TrimPrefix(l.Name, backupSnapshot)
@@ -134,7 +134,7 @@ func (o backupSource) order(x *backup.Index, l *pb.Layer) {
 	for _, y := range slices.Concat(o.Complete, o.Running, o.others) {
 		switch {
 		case y.ID == x.ID:
-		case snapshotOf(o.v, y).GetId() > l.Id:
+		case SnapshotOf(o.v, y).GetId() > l.Id:
 			later = append(later, y)
 		default:
 			earlier = append(earlier, y)

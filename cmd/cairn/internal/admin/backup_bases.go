@@ -38,35 +38,35 @@ func locationOwner(location string) string {
 // KeepAsBase makes the snapshot of the complete backup x the base of the volume's next backup to
 // the repository, and deletes the bases that it replaces. It is idempotent.
 func (s BackupService) KeepAsBase(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, byID(x.VolumeID))
+	v, err := s.Meta.Volume(ctx, ByID(x.VolumeID))
 	if err != nil {
 		return err
 	}
 	o, err := s.backupSourceOf(ctx, repo, v, x.ID)
 	if err != nil {
-		return s.Repositories().outsideCause(err)
+		return Repositories(s.Session).outsideCause(err)
 	}
 	return s.replaceBases(ctx, repo, o, x)
 }
 
 // replaceBases is KeepAsBase for a caller that has listed the volume's backups.
 func (s BackupService) replaceBases(ctx context.Context, repo *backup.Repo, o backupSource, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, byID(o.v.Id))
+	v, err := s.Meta.Volume(ctx, ByID(o.v.Id))
 	if err != nil {
 		return err
 	}
-	own, owner := snapshotOf(v, x), BaseOwner(repo)
+	own, owner := SnapshotOf(v, x), BaseOwner(repo)
 	if own == nil { // a later backup has replaced it
 		return nil
 	}
 	if own.Owner != owner {
-		if err := s.Snapshots().SetOwner(ctx, byID(v.Id), own.Name, owner); err != nil {
+		if err := Snapshots(s.Session).SetOwner(ctx, ByID(v.Id), own.Name, owner); err != nil {
 			return err
 		}
 	}
 	o.v = v
 	if err := o.dropSuperseded(ctx, repo, x); err != nil {
-		return s.Repositories().outsideCause(err)
+		return Repositories(s.Session).outsideCause(err)
 	}
 	for _, l := range v.Layers {
 		if l.Id < own.Id && isBase(l) && o.obsolete(l, owner, x) {
@@ -86,7 +86,7 @@ func isBase(l *pb.Layer) bool {
 // obsolete reports whether the base l has lost its purpose, now that the later backup x is in the
 // repository whose bases have the given owner.
 func (o backupSource) obsolete(l *pb.Layer, owner string, x *backup.Index) bool {
-	of := func(x *backup.Index) bool { return snapshotOf(o.v, x) == l }
+	of := func(x *backup.Index) bool { return SnapshotOf(o.v, x) == l }
 	switch {
 	case slices.ContainsFunc(o.Complete, of):
 		return true
@@ -105,7 +105,7 @@ func (o backupSource) obsolete(l *pb.Layer, owner string, x *backup.Index) bool 
 
 // deleteBackupSnapshot deletes a snapshot, unless it has a clone or a hold.
 func (s BackupService) deleteBackupSnapshot(ctx context.Context, volume, name string) error {
-	switch err := s.Snapshots().MarkDeleted(ctx, volume, name); status.Of(err) {
+	switch err := Snapshots(s.Session).MarkDeleted(ctx, volume, name); status.Of(err) {
 	case status.Held:
 		s.Say("keeping snapshot %s@%s: %v", volume, name, err)
 	case status.NotFound: // a concurrent backup has deleted it

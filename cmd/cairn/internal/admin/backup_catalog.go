@@ -150,7 +150,7 @@ func (r RepoRef) Show(ctx context.Context, name string) (b Backup, err error) {
 func (r RepoRef) choose(ctx context.Context, name string) (b Backup, err error) {
 	own := ""
 	if r.Meta != nil {
-		if own, err = r.Session.Backups().clusterUUID(ctx); err != nil {
+		if own, err = Backups(r.Session).clusterUUID(ctx); err != nil {
 			return b, err
 		}
 	}

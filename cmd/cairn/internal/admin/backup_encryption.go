@@ -54,7 +54,7 @@ func (s BackupService) OpenForBackup(ctx context.Context, location string, open 
 			return nil, err
 		}
 	}
-	refusal := o.checkVolumes("the repository "+location, fmt.Sprintf("run `cairn repo encrypt %s` first", ids.ShellWord(location)), volumes...)
+	refusal := o.CheckVolumes("the repository "+location, fmt.Sprintf("run `cairn repo encrypt %s` first", ids.ShellWord(location)), volumes...)
 	repo, err := open(refusal == nil)
 	if refusal != nil && (status.Of(err) == status.NotFound || err == nil && !repo.Encrypted()) {
 		return nil, refusal

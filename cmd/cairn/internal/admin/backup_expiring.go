@@ -16,7 +16,7 @@ import (
 // waitingRestore returns a task that is to restore a backup with an ID and may not have pinned it, or nil.
 // The backups of a VM's disks have the ID of the VM's.
 func (s BackupService) waitingRestore(ctx context.Context, repository, id string) (*pb.Task, error) {
-	return s.Tasks().Unfinished(ctx, func(t *pb.Task) bool {
+	return Tasks(s.Session).Unfinished(ctx, func(t *pb.Task) bool {
 		var args struct{ Backup string }
 		if !slices.Contains([]string{"restore", "vm-restore", inPlaceKind}, t.Kind) || json.Unmarshal(t.Arguments, &args) != nil {
 			return false

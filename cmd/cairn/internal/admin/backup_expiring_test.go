@@ -7,25 +7,25 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-func spares(m *taskMeta, point *pb.RecoveryPoint) bool {
-	stays, err := (&policyRun{TaskRun: NewTaskRun(m.session(nil), &pb.Task{}), ctx: m.t.Context()}).Spares(point)
-	m.must(err)
+func spares(m *TaskMeta, point *pb.RecoveryPoint) bool {
+	stays, err := (&policyRun{TaskRun: NewTaskRun(m.Session(nil), &pb.Task{}), ctx: m.T.Context()}).Spares(point)
+	m.Must(err)
 	return stays
 }
 
 func TestRetentionWaitsForAQueuedRestore(t *testing.T) {
-	m, ctx := newTaskMeta(t, state.FeatureTasks), t.Context()
-	s, restore, point := m.session(nil), RestoreBackup{Backup: "db@1"}, &pb.RecoveryPoint{StoredAs: "db", Name: "1"}
+	m, ctx := NewTaskMeta(t, state.FeatureTasks), t.Context()
+	s, restore, point := m.Session(nil), RestoreBackup{Backup: "db@1"}, &pb.RecoveryPoint{StoredAs: "db", Name: "1"}
 	for kind, args := range map[string]any{
 		"restore":    restoreArguments{RestoreBackup: restore},
 		"vm-restore": vmRestoreArguments{RestoreVM: RestoreVM{RestoreBackup: restore}},
 		inPlaceKind:  inPlaceArguments{RestoreInPlace: RestoreInPlace{Backup: "db@1"}},
 	} {
-		task, err := s.Tasks().Start(ctx, TaskSpec{Kind: kind, Arguments: args, Summary: "a restore"})
-		if m.must(err); !spares(m, point) || spares(m, &pb.RecoveryPoint{StoredAs: "db", Name: "2"}) {
+		task, err := Tasks(s).Start(ctx, TaskSpec{Kind: kind, Arguments: args, Summary: "a restore"})
+		if m.Must(err); !spares(m, point) || spares(m, &pb.RecoveryPoint{StoredAs: "db", Name: "2"}) {
 			t.Errorf("a queued %s does not keep exactly its backup", kind)
 		}
-		m.must(s.Tasks().Cancel(ctx, task.Id))
+		m.Must(Tasks(s).Cancel(ctx, task.Id))
 	}
 	if spares(m, point) {
 		t.Error("the backup never expires")
@@ -34,7 +34,7 @@ func TestRetentionWaitsForAQueuedRestore(t *testing.T) {
 
 func TestRetentionKeepsBackupsFromBeforeAnUntrustedLoss(t *testing.T) {
 	for _, trusted := range []bool{false, true} {
-		m := withLoss(t, trusted)
+		m := WithLoss(t, trusted)
 		for _, at := range []int64{4, 6} {
 			if got := spares(m, &pb.RecoveryPoint{Complete: true, UnixNs: at, Volumes: []uint64{1}}); got != (at < 5 && !trusted) {
 				t.Errorf("trusted %v: the backup of time %d stays: %v", trusted, at, got)
@@ -54,7 +54,7 @@ func TestLossIsTrustedOnlyOnce(t *testing.T) {
 		"recovered and trusted": {&pb.Volume{DataLoss: recovery}, 0},
 		"a later loss":          {&pb.Volume{DataLoss: &pb.DataLoss{UnixNs: 7, RecoveredUnixNs: 5}, Tags: map[string]string{LossTrustedTag: "6"}}, 7},
 	} {
-		if got := untrustedLoss(c.v); got != c.want {
+		if got := UntrustedLoss(c.v); got != c.want {
 			t.Errorf("%s: %d", name, got)
 		}
 	}

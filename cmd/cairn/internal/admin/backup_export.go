@@ -16,15 +16,15 @@ func (r RepoRef) Export(ctx context.Context, name string, to ExportImage, salvag
 	}
 	b, err := r.choose(ctx, name)
 	if err == nil && b.Settings == nil {
-		err = to.checkUnrecorded(b.Name(), "")
+		err = to.CheckUnrecorded(b.Name(), "")
 	} else if err == nil && b.Settings.Key != "" {
-		err = to.refuse("the volume of backup "+b.Name(), "an exported image", "")
+		err = to.Refuse("the volume of backup "+b.Name(), "an exported image", "")
 	}
 	if err != nil {
 		return err
 	}
 	var lost losses
-	err = to.write(func(f *os.File) (err error) {
+	err = to.Write(func(f *os.File) (err error) {
 		if err = f.Truncate(int64(b.SizeBytes)); err == nil && salvage {
 			err = r.ask(ctx, "salvage", backupQuery{Name: b.Name()}, f, &lost.ranges)
 		} else if err == nil {

@@ -38,7 +38,7 @@ type CreateBackup struct {
 // Create backs volumes up from snapshots that are taken at the same instant. All the backups have
 // one ID. They hold the data as of this call, or with FinishOnly as of the call with BeginOnly that precedes it.
 func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
-	steps, err := s.Tasks().Here(notRegistered)
+	steps, err := Tasks(s.Session).Here(notRegistered)
 	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (g *groupBackup) runNew(ctx context.Context, of []backupSource, r CreateBac
 // begin writes the entries of all volumes, by which the next command finds the snapshots.
 func (g *groupBackup) begin(ctx context.Context, of []backupSource, deferred bool) (err error) {
 	for i, o := range of {
-		if o.v, err = g.Meta.Volume(ctx, byID(o.v.Id)); err != nil {
+		if o.v, err = g.Meta.Volume(ctx, ByID(o.v.Id)); err != nil {
 			return err
 		}
 		x, _, err := g.indexFor(o, g.part(i))
@@ -158,7 +158,7 @@ func (g *groupBackup) abandon(ctx context.Context, of []backupSource, cause erro
 	if cause == nil || ctx.Err() != nil {
 		return cause
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	id := g.at.ID
 	of = slices.DeleteFunc(slices.Clone(of[g.at.Copied:]), func(o backupSource) bool { return withID(o.Complete, id) != nil })
@@ -192,7 +192,7 @@ func holdsPacks(x *backup.Index) bool { return x.Version > backup.Version && x.S
 func (o *backupSource) dropSuperseded(ctx context.Context, repo *backup.Repo, x *backup.Index) (err error) {
 	o.Running = slices.DeleteFunc(o.Running, func(e *backup.Index) bool {
 		kept := holdsPacks(e) && e.VolumeID == x.VolumeID && e.ClusterUUID == x.ClusterUUID && e.CutUnixNs < x.CutUnixNs &&
-			(snapshotOf(o.v, e) == nil || x.Task == 0 && e.Task == 0 && x.VM != "" && e.VM == x.VM)
+			(SnapshotOf(o.v, e) == nil || x.Task == 0 && e.Task == 0 && x.VM != "" && e.VM == x.VM)
 		if kept && err == nil {
 			err = repo.Drop(ctx, e)
 		}
@@ -221,7 +221,7 @@ func incompleteParts(of []backupSource, id string) (xs []*backup.Index) {
 			continue
 		}
 		x := withID(o.Running, id)
-		if x == nil || intactSnapshotOf(o.v, x) == nil {
+		if x == nil || IntactSnapshotOf(o.v, x) == nil {
 			return nil
 		}
 		xs = append(xs, x)
@@ -241,7 +241,7 @@ func withID(xs []*backup.Index, id string) *backup.Index {
 // reuses the data that they have written.
 func (s BackupService) discardIncomplete(ctx context.Context, repo *backup.Repo, o backupSource) error {
 	for _, x := range o.Running {
-		if withID(o.Complete, x.ID) == nil && snapshotOf(o.v, x) != nil {
+		if withID(o.Complete, x.ID) == nil && SnapshotOf(o.v, x) != nil {
 			s.Say("discarding the incomplete backup %s; a new snapshot replaces it", x.Name())
 			if err := s.deleteBackupSnapshot(ctx, o.v.Name, x.Snapshot); err != nil {
 				return err

@@ -20,14 +20,14 @@ func (s BackupService) clusterUUID(ctx context.Context) (string, error) {
 	return cluster, err
 }
 
-// orderedState is the first state version in which no host deletes a backup without its receipt.
-const orderedState = 9
+// OrderedState is the first state version in which no host deletes a backup without its receipt.
+const OrderedState = 9
 
 // writer returns the cluster's random ID, and whether its backups get an order.
 func (s BackupService) writer(ctx context.Context) (cluster string, ordered bool, err error) {
 	// Every reply carries both. A cluster query would wait for unreachable nodes.
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	return rep.GetClusterUuid(), rep.GetStateVersion() >= orderedState, err
+	return rep.GetClusterUuid(), rep.GetStateVersion() >= OrderedState, err
 }
 
 // orderDocument makes x the newest document of its name.
@@ -100,7 +100,7 @@ func areNamesakes(a, b *backup.Index) bool {
 // noteRestore sets x.Continues if v, which is x's volume or the first disk of its VM, has taken the place of what
 // it was restored from. Each backup passes that on, because the one that was restored may expire.
 func noteRestore(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.Volume) error {
-	from := v.GetTags()[restoredFrom]
+	from := v.GetTags()[RestoredFrom]
 	volume, id := ids.ParseName(from)
 	if id == "" || volume != x.Volume && len(x.Parts) == 0 {
 		return nil

@@ -11,7 +11,7 @@ import (
 // backedUp returns a volume with a complete backup of its snapshot 1, and an incomplete incremental
 // one of its snapshot 2.
 func backedUp() backupSource {
-	layers := []*pb.Layer{snapshotLayer(1, "base", ""), snapshotLayer(2, "running", ""), snapshotLayer(3, "new", "")}
+	layers := []*pb.Layer{SnapshotLayer(1, "base", ""), SnapshotLayer(2, "running", ""), SnapshotLayer(3, "new", "")}
 	o := backupSource{v: &pb.Volume{Id: 7, Name: "db", Layers: layers}}
 	o.Complete, o.Running = []*backup.Index{backupOf(layers[0])}, []*backup.Index{backupOf(layers[1])}
 	o.Running[0].Base = "base"
@@ -33,7 +33,7 @@ func TestBackupsDoNotBuildOnLostData(t *testing.T) {
 			o := backedUp()
 			x.change(o.v)
 			next := o.newIndex("new", o.v.Layers[2], false)
-			if next.Base != x.base || intactSnapshotOf(o.v, next) == nil {
+			if next.Base != x.base || IntactSnapshotOf(o.v, next) == nil {
 				t.Errorf("the next backup has the base %q, or cannot be one itself", next.Base)
 			}
 			if resumes := len(resumable([]backupSource{o})) > 0; resumes != (x.base != "") {

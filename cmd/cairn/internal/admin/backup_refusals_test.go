@@ -8,15 +8,15 @@ import (
 )
 
 func TestMisspeltTenantGetsNoVolume(t *testing.T) {
-	s, c := withFixedCluster(t, &pb.QueryReply{Tenants: []*pb.Tenant{{Name: "acme", WrappedBy: "acme"}, {Name: "free"}}})
+	s, c := WithFixedCluster(t, &pb.QueryReply{Tenants: []*pb.Tenant{{Name: "acme", WrappedBy: "acme"}, {Name: "free"}}})
 	create := func(tenant string) error {
-		_, err := s.Volumes().Create(t.Context(), CreateVolume{Name: "v", SizeBytes: 1 << 20, Tenant: tenant})
+		_, err := Volumes(s).Create(t.Context(), CreateVolume{Name: "v", SizeBytes: 1 << 20, Tenant: tenant})
 		return err
 	}
-	c.refused("no tenant acem", create("acem"))
-	_, err := s.Backups().restoredVolume(t.Context(), RestoreBackup{Tenant: new("acem")}, backup.VolumeSettings{})
-	c.refused("no tenant acem", err)
+	c.Refused("no tenant acem", create("acem"))
+	_, err := Backups(s).restoredVolume(t.Context(), RestoreBackup{Tenant: new("acem")}, backup.VolumeSettings{})
+	c.Refused("no tenant acem", err)
 	for _, tenant := range []string{"acme", "free", ""} {
-		c.accepted(create(tenant))
+		c.Accepted(create(tenant))
 	}
 }

@@ -41,7 +41,7 @@ func (r RepoRef) Remove(ctx context.Context, names []string, o RemoveBackups) er
 	if err := CheckBackupNames(names); err != nil {
 		return err
 	}
-	if r.ifExists() && len(names) > 0 {
+	if r.IfExists() && len(names) > 0 {
 		return r.removeListed(ctx, names, r.hasBackup, func(names []string) error { return r.Remove(ctx, names, o) })
 	}
 	if r.Repo != nil {
@@ -62,7 +62,7 @@ func (r RepoRef) Remove(ctx context.Context, names []string, o RemoveBackups) er
 	r.noteDeleted(ctx, names)
 	r.Say("%s deleted; the next sweep frees the space, or run `cairn repo sweep %s`", units.Count(len(names), "backup"), r.Name)
 	for _, x := range removed {
-		if err := r.Session.Backups().dropBaseOf(ctx, x); err != nil {
+		if err := Backups(r.Session).dropBaseOf(ctx, x); err != nil {
 			return fmt.Errorf("the backups are deleted, but not snapshot %s: %w", ids.SnapshotName(x.Volume, x.Snapshot), err)
 		}
 	}
@@ -81,7 +81,7 @@ func (r RepoRef) noteDeleted(ctx context.Context, names []string) {
 // still select, as far as they have the ID of one of the names.
 func (r RepoRef) expiryOf(ctx context.Context, names []string, force bool) (expiry, error) {
 	e := expiry{Names: names, Force: force}
-	rep, err := r.Policies().query(ctx, "", true)
+	rep, err := Policies(r.Session).query(ctx, "", true)
 	named := map[string]bool{}
 	for _, name := range names {
 		_, id := ids.ParseName(name)
@@ -118,7 +118,7 @@ func (r RepoRef) removeHere(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
-	r.Session.Backups().saySwept(swept, r.String())
+	Backups(r.Session).saySwept(swept, r.String())
 	for _, snapshot := range left {
 		r.Say("snapshot %s is no longer the base of a backup; if it still exists, free the space with `cairn snapshot rm %[1]s`", snapshot)
 	}
@@ -127,14 +127,14 @@ func (r RepoRef) removeHere(ctx context.Context, names []string) error {
 
 // dropBaseOf deletes the snapshot of a deleted backup, if it was kept only as a base.
 func (s BackupService) dropBaseOf(ctx context.Context, x *backup.Index) error {
-	v, err := s.Meta.Volume(ctx, byID(x.VolumeID))
+	v, err := s.Meta.Volume(ctx, ByID(x.VolumeID))
 	if status.Of(err) == status.NotFound {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if l := snapshotOf(v, x); l != nil && isBase(l) && v.DeletedUnixNs == 0 {
+	if l := SnapshotOf(v, x); l != nil && isBase(l) && v.DeletedUnixNs == 0 {
 		return s.deleteBackupSnapshot(ctx, v.Name, l.Name)
 	}
 	return nil
@@ -238,7 +238,7 @@ func (r RepoRef) removeListed(ctx context.Context, names []string, listed func(c
 		}
 	}
 	if len(present) == 0 {
-		r.noteUnchanged()
+		r.NoteUnchanged()
 		return nil
 	}
 	return remove(present)

@@ -27,7 +27,7 @@ func openBucket(repo string, create bool) (backup.Bucket, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case isS3(location):
+	case IsS3(location):
 		return backup.OpenS3(location)
 	case create:
 		if err := linux.CheckMounted(location); err != nil {
@@ -37,7 +37,7 @@ func openBucket(repo string, create bool) (backup.Bucket, error) {
 	return backup.OpenDir(location, create)
 }
 
-func isS3(location string) bool { return strings.HasPrefix(location, "s3://") }
+func IsS3(location string) bool { return strings.HasPrefix(location, "s3://") }
 
 // parseLocation returns the path of a directory, or an address that begins with s3://.
 func parseLocation(repo string) (string, error) {
@@ -237,7 +237,7 @@ type NewRepositoryOption struct {
 // most likely a mount point without its file system.
 func (s BackupService) CheckNotUnmounted(ctx context.Context, repo string) error {
 	dir, err := parseLocation(repo)
-	if err != nil || isS3(dir) || holdsRepository(dir) {
+	if err != nil || IsS3(dir) || holdsRepository(dir) {
 		return err
 	}
 	const missing = "but there is no repository now: check that its file system is mounted; to start another repository there, back up with --new-repository"

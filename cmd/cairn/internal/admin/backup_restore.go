@@ -64,7 +64,7 @@ func (r RestoreBackup) check() error {
 	if isMetadata(r.Backup) {
 		return status.Errorf(status.Invalid, "%s is a backup of the metadata, not of a volume: use `cairn meta restore`", r.Backup)
 	}
-	if tenant := valueOr(r.Tenant, ""); tenant != "" {
+	if tenant := ValueOr(r.Tenant, ""); tenant != "" {
 		if err := state.CheckName("tenant", tenant); err != nil {
 			return err
 		}
@@ -80,20 +80,20 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 	}
 	x, err := s.findToRestore(ctx, repo, r.Backup)
 	if err != nil {
-		return s.Repositories().outsideCause(err)
+		return Repositories(s.Session).outsideCause(err)
 	}
 	if r.Tenant == nil && r.From.Volume == 0 {
 		if err := s.checkDefaultTenant(ctx, repo, x); err != nil {
 			return err
 		}
 	}
-	was := valueOr(x.Settings, backup.VolumeSettings{})
+	was := ValueOr(x.Settings, backup.VolumeSettings{})
 	if r.Bare {
 		was = backup.VolumeSettings{Replicas: was.Replicas, Tenant: was.Tenant, Key: was.Key}
 	}
 	v, err := s.restoredVolume(ctx, r, was)
 	if err == nil && x.Settings == nil && v.WrappedBy == "" && r.From.Volume == 0 { // a task that has begun goes on
-		err = DecryptOption{r.Unencrypted}.checkUnrecorded(x.Name(), "add --encrypt")
+		err = DecryptOption{Unencrypted: r.Unencrypted}.CheckUnrecorded(x.Name(), "add --encrypt")
 	}
 	if err == nil && s.TaskRun == nil {
 		err = s.checkSameAsInterrupted(ctx, x, v)
@@ -106,7 +106,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 		return s.applyPartOf(ctx, r.Name, was)
 	}
 	if created {
-		return s.Repositories().outsideCause(err)
+		return Repositories(s.Session).outsideCause(err)
 	}
 	return r.explain(err, was, v)
 }
@@ -114,7 +114,7 @@ func (s BackupService) Restore(ctx context.Context, repo *backup.Repo, r Restore
 // explain adds to an error of creating the volume v which setting of the original may have caused it.
 func (r RestoreBackup) explain(err error, was backup.VolumeSettings, v CreateVolume) error {
 	switch kind := status.Of(err); {
-	case errors.As(err, new(refusedInput)):
+	case errors.As(err, new(RefusedInput)):
 	case kind == status.NotFound && was.Key != "" && r.Key == "" && !r.Unencrypted:
 		return fmt.Errorf("the volume was encrypted with key %s, and %w; or restore it with --encrypt=KEY or --no-encrypt", was.Key, err)
 	case kind == status.NoSpace && r.Tenant == nil && was.Tenant != "" && v.Tenant == was.Tenant:
@@ -131,7 +131,7 @@ func (s BackupService) findToRestore(ctx context.Context, repo *backup.Repo, nam
 	if attemptOf(s.TaskRun).update != nil {
 		return attemptOf(s.TaskRun).update.find(ctx, name)
 	}
-	row, err := s.Repositories().get(ctx, s.TaskRun.Task().Scope.GetRepository())
+	row, err := Repositories(s.Session).get(ctx, s.TaskRun.Task().Scope.GetRepository())
 	if err != nil {
 		return nil, err
 	}
@@ -163,13 +163,13 @@ func (s BackupService) bytesToRestore(ctx context.Context, repo *backup.Repo, na
 
 // checkSameAsInterrupted refuses to resume a restore of x that was started with other settings.
 func (s BackupService) checkSameAsInterrupted(ctx context.Context, x *backup.Index, want CreateVolume) error {
-	for try := 1; try <= partTries; try++ {
-		v, err := s.Meta.Volume(ctx, partName(want.Name, try))
+	for try := 1; try <= PartTries; try++ {
+		v, err := s.Meta.Volume(ctx, PartName(want.Name, try))
 		if err != nil {
 			break // there is none, or creating the volume reports the error
 		}
-		if v.Tags[restoredFrom] == x.Name() && (v.Tenant != want.Tenant || v.WrappedBy != want.WrappedBy || v.Replicas != cmp.Or(want.Replicas, v.Replicas)) {
-			return status.Errorf(status.Exists, "volume %s is from an interrupted restore with another tenant, key or replica count: repeat that command's flags; %s", v.Name, discardHint(v.Name))
+		if v.Tags[RestoredFrom] == x.Name() && (v.Tenant != want.Tenant || v.WrappedBy != want.WrappedBy || v.Replicas != cmp.Or(want.Replicas, v.Replicas)) {
+			return status.Errorf(status.Exists, "volume %s is from an interrupted restore with another tenant, key or replica count: repeat that command's flags; %s", v.Name, DiscardHint(v.Name))
 		}
 	}
 	return nil
@@ -179,11 +179,11 @@ func (s BackupService) checkSameAsInterrupted(ctx context.Context, x *backup.Ind
 // whether there was one.
 func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *backup.Index, r RestoreBackup, was backup.VolumeSettings, choices []CreateVolume) (created bool, err error) {
 	for _, choice := range choices {
-		op := choice.proto()
-		op.SizeBytes, op.Tags = x.SizeBytes, map[string]string{restoredFrom: x.Name()}
+		op := choice.Proto()
+		op.SizeBytes, op.Tags = x.SizeBytes, map[string]string{RestoredFrom: x.Name()}
 		op.Oversize = !op.Thick
 		maps.Copy(op.Tags, r.Tags)
-		err = s.Volumes().fillVolume(ctx, op, func(dev *copier.Target, again bool) error {
+		err = Volumes(s.Session).FillVolume(ctx, op, func(dev *copier.Target, again bool) error {
 			created = true
 			v, err := s.Meta.Volume(ctx, op.Name) // by now the temporary name
 			if err != nil {
@@ -192,7 +192,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 			if r.From.Volume != v.Id {
 				r.From = RestorePoint{Volume: v.Id}
 				s.warnOfDifferences(r, was, v)
-				if err := s.Volumes().WarnOversize(ctx, v); err != nil {
+				if err := Volumes(s.Session).WarnOversize(ctx, v); err != nil {
 					return err
 				}
 			}
@@ -200,7 +200,7 @@ func (s BackupService) restoreAsBest(ctx context.Context, repo *backup.Repo, x *
 				return err
 			}
 			if r.lost != nil && slices.ContainsFunc(r.lost.bounded(lostInResult), func(l LostRange) bool { return l.Backup == x.Name() }) {
-				if err := s.Volumes().tag(ctx, byID(v.Id), salvagedTag, x.Name()); err != nil {
+				if err := Volumes(s.Session).Tag(ctx, ByID(v.Id), SalvagedTag, x.Name()); err != nil {
 					return err
 				}
 			}
@@ -218,7 +218,7 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 	total, skipped := repo.DataBytes(ctx, x, r.From.Offset)
 	bar := s.Progress("restoring "+x.Name(), total)
 	defer func() { bar.Finish(err) }()
-	o := backup.RestoreOptions{To: failFastWriter{dev}, Step: s.stepOf(bar)}
+	o := backup.RestoreOptions{To: FailFastWriter{Dev: dev}, Step: s.stepOf(bar)}
 	if !again {
 		o.To = backup.Sparse(o.To)
 	}
@@ -250,11 +250,11 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 var errSalvageAgain = status.Errorf(status.Invalid, "--if-not-exists cannot be combined with --salvage, whose result may be incomplete")
 
 // compareRestored compares a volume with the options of a restore.
-func compareRestored(d *differences, v *pb.Volume, r RestoreBackup, sizeBytes uint64) {
-	compareSettings(d, "", v, &pb.CreateVolume{SizeBytes: sizeBytes, Replicas: r.Replicas, WrappedBy: r.Key, Tags: r.Tags})
-	d.given("tenant", v.Tenant, r.Tenant)
+func compareRestored(d *Differences, v *pb.Volume, r RestoreBackup, sizeBytes uint64) {
+	CompareSettings(d, "", v, &pb.CreateVolume{SizeBytes: sizeBytes, Replicas: r.Replicas, WrappedBy: r.Key, Tags: r.Tags})
+	d.Given("tenant", v.Tenant, r.Tenant)
 	if r.Unencrypted {
-		d.compare("encryption key", v.WrappedBy, "")
+		d.Compare("encryption key", v.WrappedBy, "")
 	}
 }
 
@@ -263,8 +263,8 @@ func (r RepoRef) ensureRestored(ctx context.Context, req RestoreBackup, restore 
 		return errSalvageAgain
 	}
 	what := "volume " + req.Name
-	return ensureDone(r.Session, what, func() error {
-		v, err := r.Volumes().complete(ctx, req.Name)
+	return EnsureDone(r.Session, what, func() error {
+		v, err := Volumes(r.Session).Complete(ctx, req.Name)
 		if err != nil {
 			return err
 		}
@@ -272,9 +272,9 @@ func (r RepoRef) ensureRestored(ctx context.Context, req RestoreBackup, restore 
 		if err != nil {
 			return err
 		}
-		var d differences
+		var d Differences
 		compareRestored(&d, v, req, b.SizeBytes)
-		return cmp.Or(d.err(what), checkRestored(what, b.Name(), v))
+		return cmp.Or(d.Err(what), checkRestored(what, b.Name(), v))
 	}, restore)
 }
 
@@ -283,8 +283,8 @@ func checkRestored(what, backup string, volumes ...*pb.Volume) error {
 	why := "was not restored from " + backup
 	original, _ := ids.ParseName(backup)
 	for _, v := range volumes {
-		switch from := v.Tags[restoredFrom]; {
-		case from == backup && v.Tags[salvagedTag] == backup:
+		switch from := v.Tags[RestoredFrom]; {
+		case from == backup && v.Tags[SalvagedTag] == backup:
 			why = "was salvaged from " + backup + " with losses"
 		case from == backup:
 			return nil
@@ -292,5 +292,5 @@ func checkRestored(what, backup string, volumes ...*pb.Volume) error {
 			why = fmt.Sprintf("was restored from %s, not from %s", from, backup)
 		}
 	}
-	return otherSource(what, why)
+	return OtherSource(what, why)
 }

@@ -50,7 +50,7 @@ func TestResumedRestoreKeepsSkippedPiecesInAPowerLoss(t *testing.T) {
 	// The interrupted restore has written the first piece, but not flushed it.
 	dev := &volatileDevice{cached: slices.Concat(data[:backup.PieceBytes], make([]byte, backup.PieceBytes)), durable: make([]byte, len(data))}
 	to, s := &copier.Target{Device: dev}, &Session{Progress: func(string, int64) Progress { return unseenProgress{} }}
-	if err := s.Backups().copyBackup(ctx, repo, x, RestoreBackup{}, to, true); err != nil {
+	if err := Backups(s).copyBackup(ctx, repo, x, RestoreBackup{}, to, true); err != nil {
 		t.Fatal(err)
 	}
 	copy(dev.durable[backup.PieceBytes:], dev.cached[backup.PieceBytes:]) // the second piece happens to reach the disk

@@ -117,7 +117,7 @@ type restored struct {
 // followRestore is TaskService.Follow that fails if the task has skipped anything.
 func (s BackupService) followRestore(ctx context.Context, t *pb.Task, target string) error {
 	var result restored
-	if err := s.Tasks().Follow(ctx, t, &result); err != nil {
+	if err := Tasks(s.Session).Follow(ctx, t, &result); err != nil {
 		return err
 	}
 	return (&losses{ranges: result.Lost}).report(s.Say, target)

@@ -24,11 +24,11 @@ func TestLostRangesAreJoinedAndBounded(t *testing.T) {
 }
 
 func TestSalvagedVolumeIsNotRestored(t *testing.T) {
-	v := &pb.Volume{Tags: map[string]string{restoredFrom: "a@1", salvagedTag: "a@1"}}
+	v := &pb.Volume{Tags: map[string]string{RestoredFrom: "a@1", SalvagedTag: "a@1"}}
 	if err := checkRestored("volume b", "a@1", v); err == nil || !strings.Contains(err.Error(), "with losses") {
 		t.Errorf("after a salvage: %v", err)
 	}
-	v.Tags[restoredFrom] = "a@2"
+	v.Tags[RestoredFrom] = "a@2"
 	if err := checkRestored("volume b", "a@2", v); err != nil {
 		t.Errorf("after a later restore in place: %v", err)
 	}

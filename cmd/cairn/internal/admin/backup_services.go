@@ -4,16 +4,16 @@ package admin
 type BackupService struct{ *Session }
 
 // Backups returns the session's BackupService.
-func (s *Session) Backups() BackupService { return BackupService{s} }
+func Backups(s *Session) BackupService { return BackupService{s} }
 
 // VMBackupService backs up and restores whole VMs.
 type VMBackupService struct{ *Session }
 
 // VMBackups returns the session's VMBackupService.
-func (s *Session) VMBackups() VMBackupService { return VMBackupService{s} }
+func VMBackups(s *Session) VMBackupService { return VMBackupService{s} }
 
 // MetaBackupService backs up the metadata.
 type MetaBackupService struct{ *Session }
 
 // MetaBackups returns the session's MetaBackupService.
-func (s *Session) MetaBackups() MetaBackupService { return MetaBackupService{s} }
+func MetaBackups(s *Session) MetaBackupService { return MetaBackupService{s} }

@@ -28,7 +28,7 @@ func settingsOf(v *pb.Volume) *backup.VolumeSettings {
 // describesIdentity reports whether cairn uses a tag to recognise one particular volume, such as an
 // image or the volume of a Kubernetes claim. A copy must not have it.
 func describesIdentity(tag string) bool {
-	return tag == restoredFrom || strings.HasPrefix(tag, "cairn.") || strings.HasPrefix(tag, "csi-")
+	return tag == RestoredFrom || strings.HasPrefix(tag, "cairn.") || strings.HasPrefix(tag, "csi-")
 }
 
 // restoredVolume returns the name, tenant and key of the volume that r creates, and the replica count
@@ -37,7 +37,7 @@ func describesIdentity(tag string) bool {
 func (s BackupService) restoredVolume(ctx context.Context, r RestoreBackup, was backup.VolumeSettings) (CreateVolume, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
 	if err == nil && r.Tenant != nil && s.TaskRun == nil {
-		err = s.Tenants().checkKnown(ctx, *r.Tenant)
+		err = Tenants(s.Session).CheckKnown(ctx, *r.Tenant)
 	}
 	if err != nil {
 		return CreateVolume{}, err
@@ -46,7 +46,7 @@ func (s BackupService) restoredVolume(ctx context.Context, r RestoreBackup, was 
 	if len(rep.Tenants) == 1 && rep.Pool.GetCapacityBytes() == 0 { // a tenant's user sees that tenant only, and no capacity
 		tenant = rep.Tenants[0].Name
 	}
-	v := CreateVolume{Name: r.Name, Replicas: r.Replicas, Tenant: valueOr(r.Tenant, tenant)}
+	v := CreateVolume{Name: r.Name, Replicas: r.Replicas, Tenant: ValueOr(r.Tenant, tenant)}
 	for _, t := range rep.Tenants {
 		if t.Name == v.Tenant {
 			v.WrappedBy = t.WrappedBy
@@ -107,11 +107,11 @@ func (s BackupService) warnOfDifferences(r RestoreBackup, was backup.VolumeSetti
 func (s BackupService) applyTagsAndQoS(ctx context.Context, id uint64, was backup.VolumeSettings) error {
 	updates := map[string]*pb.UpdateVolume{}
 	tags := maps.Clone(was.Tags)
-	if delete(tags, partOf); len(tags) > 0 { // see applyPartOf
-		updates["tags"] = &pb.UpdateVolume{Volume: byID(id), SetTags: tags}
+	if delete(tags, PartOf); len(tags) > 0 { // see applyPartOf
+		updates["tags"] = &pb.UpdateVolume{Volume: ByID(id), SetTags: tags}
 	}
 	if q := was.QoS; q != (backup.VolumeQoS{}) {
-		updates["I/O limits"] = &pb.UpdateVolume{Volume: byID(id),
+		updates["I/O limits"] = &pb.UpdateVolume{Volume: ByID(id),
 			Qos: &pb.Qos{IopsMax: q.MaxIOPS, IopsMin: q.MinIOPS, BytesPerSecondMax: q.MaxBandwidth, BytesPerSecondMin: q.MinBandwidth, BurstMs: q.BurstMs}}
 	}
 	for what, op := range updates {
@@ -126,16 +126,16 @@ func (s BackupService) applyTagsAndQoS(ctx context.Context, id uint64, was backu
 	return nil
 }
 
-// applyPartOf restores a user's tag named partOf, once the volume no longer needs that name to mark it
+// applyPartOf restores a user's tag named PartOf, once the volume no longer needs that name to mark it
 // as unfinished.
 func (s BackupService) applyPartOf(ctx context.Context, volume string, was backup.VolumeSettings) error {
-	value, has := was.Tags[partOf]
+	value, has := was.Tags[PartOf]
 	if !has {
 		return nil
 	}
-	err := s.Volumes().tag(ctx, volume, partOf, value)
+	err := Volumes(s.Session).Tag(ctx, volume, PartOf, value)
 	if kind := status.Of(err); kind == status.TooBig || kind == status.Invalid {
-		s.Say("warning: the volume's tag %s was not restored: %v", partOf, err)
+		s.Say("warning: the volume's tag %s was not restored: %v", PartOf, err)
 		return nil
 	}
 	return err

@@ -40,9 +40,9 @@ type SnapshotBackup struct {
 func (s BackupService) CopySnapshot(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (x *backup.Index, err error) {
 	if s.TaskRun != nil { // attempts fence each other, and a dead host must not leave a lock behind
 		x, err = s.copyFromAnyBase(ctx, repo, r)
-		return x, s.Repositories().outsideCause(err)
+		return x, Repositories(s.Session).outsideCause(err)
 	}
-	v, err := s.Meta.Volume(ctx, byID(r.Volume))
+	v, err := s.Meta.Volume(ctx, ByID(r.Volume))
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ const baseTries = 3
 // copyFromAnyBase starts over if the base's snapshot is deleted. A command must hold the volume's lock.
 func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r SnapshotBackup) (*backup.Index, error) {
 	for try := 1; ; try++ {
-		v, err := s.Meta.Volume(ctx, byID(r.Volume))
+		v, err := s.Meta.Volume(ctx, ByID(r.Volume))
 		if err != nil {
 			return nil, err
 		}
@@ -103,7 +103,7 @@ func (s BackupService) similarBackup(ctx context.Context, o backupSource, id str
 			last = x
 		}
 	}
-	from := o.v.Tags[restoredFrom]
+	from := o.v.Tags[RestoredFrom]
 	if from != "" && checkBackupName(from) == nil && (last == nil || last.VolumeID != o.v.Id || last.ClusterUUID != o.cluster) {
 		return from
 	}
@@ -113,24 +113,24 @@ func (s BackupService) similarBackup(ctx context.Context, o backupSource, id str
 	if o.v.Origin == nil {
 		return ""
 	}
-	origin, _ := s.Meta.Volume(ctx, byID(o.v.Origin.VolumeId)) // if it is hidden, all data is written
+	origin, _ := s.Meta.Volume(ctx, ByID(o.v.Origin.VolumeId)) // if it is hidden, all data is written
 	return origin.GetName()
 }
 
 // indexFor returns the index with which to begin or resume r, or the backup if it is complete. A
 // task's attempt begins even a complete backup again, because an earlier one may still replace it.
 func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Index, complete bool, err error) {
-	l, done := snapshotNamed(o.v, r.Snapshot), withID(o.Complete, r.ID)
+	l, done := SnapshotNamed(o.v, r.Snapshot), withID(o.Complete, r.ID)
 	was := cmp.Or(done, withID(o.Running, r.ID))
 	switch {
-	case was != nil && (was.VolumeID != o.v.Id || cmp.Or(was.ClusterUUID, o.cluster) != o.cluster || l != nil && snapshotOf(o.v, was) != l):
+	case was != nil && (was.VolumeID != o.v.Id || cmp.Or(was.ClusterUUID, o.cluster) != o.cluster || l != nil && SnapshotOf(o.v, was) != l):
 		return nil, false, status.Errorf(status.Exists, "the repository already has a backup %s of other data: run the backup again", was.Name())
 	case done != nil && (l == nil || s.TaskRun == nil || state.LossAffects(o.v, l)):
 		return done, true, nil
 	case l == nil:
 		return nil, false, errSnapshotGone(o.v, r.Snapshot)
 	case state.LossAffects(o.v, l):
-		return nil, false, errSnapshotChanged(o.v, r.Snapshot)
+		return nil, false, ErrSnapshotChanged(o.v, r.Snapshot)
 	}
 	rewrite := r.Rewrite || r.Full || was != nil && was.Rewrite
 	x = o.newIndex(r.ID, l, rewrite)
@@ -140,13 +140,13 @@ func (s BackupService) indexFor(o backupSource, r SnapshotBackup) (x *backup.Ind
 	}
 	if was != nil { // its progress is kept only with the same name and base
 		x.Volume, x.Deferred, x.Lineage, x.Order = was.Volume, was.Deferred, cmp.Or(was.Lineage, x.Lineage), cmp.Or(was.Order, x.Order)
-		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && base.Damage == "" && intactSnapshotOf(o.v, base) != nil {
+		if base := withID(o.Complete, was.Base); was.Base == "" || x.Base != "" && base != nil && base.Damage == "" && IntactSnapshotOf(o.v, base) != nil {
 			x.Base = was.Base
 		}
 	}
 	if s.TaskRun != nil {
 		x.Task, x.Attempt = s.TaskRun.ID(), uint64(s.TaskRun.Attempt())
-	} else if was != nil && was.Task == 0 && x.Base == was.Base && x.Rewrite == was.Rewrite && intactSnapshotOf(o.v, was) != nil {
+	} else if was != nil && was.Task == 0 && x.Base == was.Base && x.Rewrite == was.Rewrite && IntactSnapshotOf(o.v, was) != nil {
 		x = was // this command may have begun it
 	}
 	return x, false, nil
@@ -163,7 +163,7 @@ func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index 
 	x := &backup.Index{Volume: o.v.Name, VolumeID: o.v.Id, ID: id, Snapshot: l.Name, CutUnixNs: l.CreatedUnixNs, SizeBytes: l.SizeBytes,
 		ClusterUUID: o.cluster, Settings: settingsOf(o.v), Restores: state.Restores(o.v)}
 	for _, older := range o.Complete {
-		if base := intactSnapshotOf(o.v, older); older.Damage != "" {
+		if base := IntactSnapshotOf(o.v, older); older.Damage != "" {
 			x.Base = ""
 		} else if !full && base != nil && base.Id < l.Id {
 			x.Base = older.ID
@@ -176,7 +176,7 @@ func (o backupSource) newIndex(id string, l *pb.Layer, full bool) *backup.Index 
 // bytesToCopy estimates how much CopySnapshot reads. After an error, which CopySnapshot will meet
 // too, it returns 0.
 func (s BackupService) bytesToCopy(ctx context.Context, repo *backup.Repo, r SnapshotBackup) int64 {
-	v, err := s.Meta.Volume(ctx, byID(r.Volume))
+	v, err := s.Meta.Volume(ctx, ByID(r.Volume))
 	if err != nil {
 		return 0
 	}
@@ -202,7 +202,7 @@ func (s BackupService) changes(ctx context.Context, o backupSource, x, base *bac
 		req.From = base.Snapshot
 	}
 	dirty := backup.Dirty{}
-	err := s.Volumes().Diff(ctx, req, func(r *pb.Range) error {
+	err := Volumes(s.Session).Diff(ctx, req, func(r *pb.Range) error {
 		if base != nil || !r.Zero {
 			dirty.Add(r.Offset, r.Length)
 		}
@@ -219,8 +219,8 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 		return err
 	}
 	bar := s.Progress("backing up "+x.Name(), dirty.Bytes())
-	err = s.Volumes().withDevice(ctx, ids.SnapshotName(o.v.Name, x.Snapshot), func(dev Reader) error {
-		return repo.Create(ctx, x, base, dirty, watchedSnapshot{dev, s.Session, x}, s.stepOf(bar))
+	err = Volumes(s.Session).WithDevice(ctx, ids.SnapshotName(o.v.Name, x.Snapshot), func(dev Reader) error {
+		return repo.Create(ctx, x, base, dirty, WatchedSnapshot{Reader: dev, Session: s.Session, Index: x}, s.stepOf(bar))
 	})
 	bar.Finish(err)
 	return err
@@ -230,7 +230,7 @@ func (s BackupService) copyChanges(ctx context.Context, repo *backup.Repo, o bac
 func (s BackupService) stepOf(bar Progress) func(int64) {
 	return func(n int64) {
 		if n == 0 && s.TaskRun != nil {
-			s.TaskRun.heartbeat()
+			s.TaskRun.Heartbeat()
 		}
 		bar.Add(n)
 	}

@@ -41,11 +41,11 @@ func (g *groupBackup) snapshot(ctx context.Context) (err error) {
 	var names []string
 	owner := cmp.Or(g.steps.Owner(), BaseOwner(g.repo)) // nothing cleans up after a killed command but the next backup
 	for _, id := range g.Volumes {
-		v, err := g.Meta.Volume(ctx, byID(id))
+		v, err := g.Meta.Volume(ctx, ByID(id))
 		if err != nil {
 			return err
 		}
-		if names = append(names, v.Name); snapshotNamed(v, backupSnapshot+g.at.ID).GetOwner() == owner {
+		if names = append(names, v.Name); SnapshotNamed(v, backupSnapshot+g.at.ID).GetOwner() == owner {
 			return g.steps.Commit(ctx, "copy", g.at)
 		}
 	}
@@ -53,12 +53,12 @@ func (g *groupBackup) snapshot(ctx context.Context) (err error) {
 		return err
 	}
 	if g.at.ID, err = unusedBackupID(ctx, g.repo, names...); err != nil {
-		return g.Repositories().outsideCause(err)
+		return Repositories(g.BackupService.Session).outsideCause(err)
 	}
 	if err := g.steps.Commit(ctx, "snapshot", g.at); err != nil {
 		return err
 	}
-	_, err = g.Snapshots().CreateOwned(ctx, backupSnapshot+g.at.ID, names, owner)
+	_, err = Snapshots(g.BackupService.Session).CreateOwned(ctx, backupSnapshot+g.at.ID, names, owner)
 	if status.Of(err) == status.Exists { // another backup was started in the same millisecond
 		return Postpone(err)
 	}
@@ -75,13 +75,13 @@ func (g *groupBackup) part(i int) SnapshotBackup {
 // copy completes the backups in order and passes each to done. Then it makes their snapshots the next bases.
 func (g *groupBackup) copy(ctx context.Context, done func(*backup.Index)) ([]Backup, error) {
 	repo := g.repo.Limited(g.Rate)
-	for i := range g.inParts(len(g.Volumes), func(i int) int64 { return g.bytesToCopy(ctx, repo, g.part(i)) }) {
+	for i := range g.InParts(len(g.Volumes), func(i int) int64 { return g.bytesToCopy(ctx, repo, g.part(i)) }) {
 		if i < g.at.Copied {
 			continue
 		}
 		x, err := g.copyFromAnyBase(ctx, repo, g.part(i))
 		if err != nil {
-			return nil, g.Repositories().outsideCause(err)
+			return nil, Repositories(g.BackupService.Session).outsideCause(err)
 		}
 		done(x)
 		g.sayCopied(repo, x)
@@ -104,13 +104,13 @@ func (s BackupService) sayCopied(repo *backup.Repo, x *backup.Index) {
 // keepBases reads back the volumes' backups with this ID, and makes their snapshots the next bases.
 func (s BackupService) keepBases(ctx context.Context, repo *backup.Repo, volumes []uint64, id string) (made []Backup, err error) {
 	for _, volume := range volumes {
-		v, err := s.Meta.Volume(ctx, byID(volume))
+		v, err := s.Meta.Volume(ctx, ByID(volume))
 		if err != nil {
 			return nil, err
 		}
 		o, err := s.backupSourceOf(ctx, repo, v, id)
 		if err != nil {
-			return nil, s.Repositories().outsideCause(err)
+			return nil, Repositories(s.Session).outsideCause(err)
 		}
 		x := withID(o.Complete, id)
 		if x == nil {

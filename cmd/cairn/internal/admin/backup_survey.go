@@ -49,7 +49,7 @@ func runSurvey(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
+	repo, err := Repositories(run.Session).Open(ctx, run.Task().Scope.GetRepository())
 	if err == nil {
 		err = surveyRepository(ctx, run, repo, s)
 	}
@@ -63,7 +63,7 @@ func reportRepository(ctx context.Context, r *TaskRun, outcome error) {
 	switch kind := r.Task().Kind; {
 	case ctx.Err() != nil:
 	case attemptOf(r).opened == nil && backup.Outside(outcome) != "" && r.Task().Scope.GetRepository() != "":
-		if _, recorded, _ := r.Backups().writer(ctx); recorded { // by the same state version
+		if _, recorded, _ := Backups(r.Session).writer(ctx); recorded { // by the same state version
 			_, err = reportRun(ctx, r, &pb.ReportRun{RepositoryProblem: strings.ToValidUTF8(status.Plain(outcome), "")})
 		}
 	case attemptOf(r).opened == nil:
@@ -107,13 +107,13 @@ func surveyRepository(ctx context.Context, r *TaskRun, repo *backup.Repo, s surv
 	if names = subjectsOf(names); len(names) == 0 {
 		return nil
 	}
-	cluster, err := r.Backups().clusterUUID(ctx)
+	cluster, err := Backups(r.Session).clusterUUID(ctx)
 	if err != nil {
 		return err
 	}
 	report := &pb.BackupSurvey{Number: res.Condition.Survey, Deleted: s.Deleted}
 	for i, name := range names {
-		found, err := newCatalog(repo, r.heartbeat).survey(ctx, name, cluster)
+		found, err := newCatalog(repo, r.Heartbeat).survey(ctx, name, cluster)
 		if err != nil {
 			return err
 		}
@@ -206,7 +206,7 @@ func (c *catalog) survey(ctx context.Context, name, cluster string) (*pb.Surveye
 			s.Good, d.Replaced = append(s.Good, x.ID), true
 		} else if x.VM == d.Vm {
 			s.Damaged, d.Id, d.Why, d.Replaced = append(s.Damaged, x.ID), x.ID, why, false
-			d.Tenant = valueOr(x.Settings, backup.VolumeSettings{}).Tenant
+			d.Tenant = ValueOr(x.Settings, backup.VolumeSettings{}).Tenant
 		}
 	}
 	for _, lost := range c.listed[name].Damaged {
@@ -238,7 +238,7 @@ func (r RepoRef) updateCluster(ctx context.Context, s surveyRequest, outdated fu
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
 	defer cancel()
-	rep, err := r.Policies().query(ctx, "", outdated != nil)
+	rep, err := Policies(r.Session).query(ctx, "", outdated != nil)
 	for _, p := range rep.GetProtections() {
 		for _, point := range p.Record.GetBackups().GetPoints() {
 			if name := storedName(p.Record.Subject, point, rep.ClusterUuid); p.Record.Repository == r.Name && point.Complete && outdated(name, point.Bad) {
@@ -261,14 +261,14 @@ func (r RepoRef) awaitSurveys(ctx context.Context, s surveyRequest) error {
 	var tasks []uint64
 	for rest := subjectsOf(s.Names); len(rest) > 0 || s.Damaged; rest, s.Damaged = rest[len(s.Names):], false {
 		s.Names = rest[:min(len(rest), surveyBatch)]
-		t, err := r.Tasks().Start(ctx, TaskSpec{Kind: surveyKind, Arguments: s, Summary: "record the state of the backups in " + r.Name, Scope: &pb.TaskScope{Repository: r.Name}})
+		t, err := Tasks(r.Session).Start(ctx, TaskSpec{Kind: surveyKind, Arguments: s, Summary: "record the state of the backups in " + r.Name, Scope: &pb.TaskScope{Repository: r.Name}})
 		if err != nil {
 			return err
 		}
 		tasks = append(tasks, t.Id)
 	}
 	for _, id := range tasks {
-		if _, err := r.Tasks().Wait(ctx, id); err != nil {
+		if _, err := Tasks(r.Session).Wait(ctx, id); err != nil {
 			return err
 		}
 	}

@@ -43,10 +43,10 @@ type SweepRepository struct {
 func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err error) {
 	if r.Repo == nil {
 		t := state.SweepTask(r.Name)
-		err = r.Repositories().Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Arguments: o, Summary: t.Summary, Scope: t.Scope}, &done)
+		err = Repositories(r.Session).Run(ctx, r.Name, TaskSpec{Kind: t.Kind, Arguments: o, Summary: t.Summary, Scope: t.Scope}, &done)
 		return done, err
 	}
-	if _, err := r.Tasks().Here(notRegistered); err != nil {
+	if _, err := Tasks(r.Session).Here(notRegistered); err != nil {
 		return done, err
 	}
 	err = WithLock(ctx, r.Repo, "", r.Who, r.Say, o.BreakLock, func(ctx context.Context) (err error) {
@@ -57,7 +57,7 @@ func (r RepoRef) Sweep(ctx context.Context, o SweepRepository) (done Swept, err 
 		}
 		swept, err := r.Repo.Remove(ctx, nil)
 		if err == nil {
-			done = r.Session.Backups().saySwept(swept, r.String())
+			done = Backups(r.Session).saySwept(swept, r.String())
 		}
 		return err
 	})
@@ -93,12 +93,12 @@ func abandon(ctx context.Context, repo *backup.Repo, cluster string, say func(st
 }
 
 func runSweep(ctx context.Context, run *TaskRun) (any, error) {
-	s, name := run.Backups(), run.Task().Scope.GetRepository()
+	s, name := Backups(run.Session), run.Task().Scope.GetRepository()
 	var o SweepRepository
 	if err := run.Arguments(&o); err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, name)
+	repo, err := Repositories(run.Session).Open(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +111,7 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 			err = run.Commit(ctx, "sweep", 0)
 		}
 		if err != nil {
-			return nil, s.Repositories().outsideCause(err)
+			return nil, Repositories(s.Session).outsideCause(err)
 		}
 	}
 	steps, committed := 0, time.Now()
@@ -126,14 +126,14 @@ func runSweep(ctx context.Context, run *TaskRun) (any, error) {
 	}
 	unrenewed, err := s.renewNewestLocks(ctx, repo, alive)
 	if err != nil {
-		return nil, s.Repositories().outsideCause(err)
+		return nil, Repositories(s.Session).outsideCause(err)
 	}
 	if err := expectNewestPoints(ctx, run, repo); err != nil {
-		return nil, s.Repositories().outsideCause(err)
+		return nil, Repositories(s.Session).outsideCause(err)
 	}
 	swept, err := repo.Sweep(ctx, backup.SweepOptions{Ended: s.taskEnded, Step: alive})
 	if err != nil {
-		return nil, s.Repositories().outsideCause(err)
+		return nil, Repositories(s.Session).outsideCause(err)
 	}
 	if _, recorded, _ := s.writer(ctx); recorded { // by the same state version
 		_, err = reportRun(ctx, run, &pb.ReportRun{DoubtfulObjects: new(uint64(swept.Doubtful))})
@@ -230,7 +230,7 @@ func expectNewestPoints(ctx context.Context, r *TaskRun, repo *backup.Repo) erro
 	for _, name := range names {
 		g.Start(func(ctx context.Context) error {
 			_, err := repo.Find(ctx, name)
-			if r.heartbeat(); backup.Outside(err) != "" {
+			if r.Heartbeat(); backup.Outside(err) != "" {
 				return err
 			}
 			if status.Of(err) == status.NotFound { // the sweep reports any other error
@@ -252,7 +252,7 @@ func expectNewestPoints(ctx context.Context, r *TaskRun, repo *backup.Repo) erro
 
 // newestPoints returns none while the cluster cannot record that one is missing.
 func newestPoints(ctx context.Context, r *TaskRun) (names []string, err error) {
-	rep, err := r.Policies().query(ctx, "", true)
+	rep, err := Policies(r.Session).query(ctx, "", true)
 	for _, p := range rep.GetProtections() {
 		if !rep.Policies.GetSurveys() || p.Record.GetRepository() != r.Task().Scope.GetRepository() || p.Record.Backups == nil {
 			continue

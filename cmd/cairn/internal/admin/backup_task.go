@@ -31,7 +31,7 @@ func (s BackupService) CreateIn(ctx context.Context, r CreateBackup) (made []Bac
 	if len(names) == 0 || len(names) > MaxBackupGroup {
 		return nil, status.Errorf(status.Invalid, "a backup to a registered repository takes 1 to %d volumes", MaxBackupGroup)
 	}
-	row, err := s.Repositories().get(ctx, repository)
+	row, err := Repositories(s.Session).get(ctx, repository)
 	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return nil, err
 	}
@@ -44,12 +44,12 @@ func (s BackupService) CreateIn(ctx context.Context, r CreateBackup) (made []Bac
 		if slices.Contains(args.Volumes, v.Id) {
 			return nil, status.Errorf(status.Invalid, "a volume is specified twice")
 		}
-		if err := r.checkRegistered(row, v); err != nil {
+		if err := r.CheckRegistered(row, v); err != nil {
 			return nil, err
 		}
 		args.Volumes = append(args.Volumes, v.Id)
 	}
-	err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: "backup", Arguments: args, Summary: fmt.Sprintf("back up %s to %s", units.Some(names), repository),
+	err = Repositories(s.Session).Run(ctx, repository, TaskSpec{Kind: "backup", Arguments: args, Summary: fmt.Sprintf("back up %s to %s", units.Some(names), repository),
 		Scope: &pb.TaskScope{ReadVolumes: args.Volumes, Locks: []string{fmt.Sprintf("backup %d to %s", args.Volumes[0], repository)}}}, &made)
 	return made, s.awaitInstant(ctx, err)
 }
@@ -65,25 +65,25 @@ func (s BackupService) awaitInstant(ctx context.Context, err error) error {
 	taken := func(t *pb.Task) bool {
 		return t.State == pb.TaskState_TASK_STATE_DONE || slices.Contains([]string{"copy", "bases"}, t.GetProgress().GetStep())
 	}
-	t, err := s.Tasks().WatchUntil(ctx, d.Task.Id, func(t *pb.Task) bool { return taken(t) || t.State == pb.TaskState_TASK_STATE_WAITING })
+	t, err := Tasks(s.Session).WatchUntil(ctx, d.Task.Id, func(t *pb.Task) bool { return taken(t) || t.State == pb.TaskState_TASK_STATE_WAITING })
 	switch {
 	case err != nil:
-		return &Detached{d.Task, err}
+		return &Detached{Task: d.Task, Err: err}
 	case TaskEnded(t):
-		err = resultOf(t, nil)
+		err = ResultOf(t, nil)
 	case !taken(t):
 		err = status.Errorf(status.Unavailable, "task %d has not taken its snapshot, so later writes may be in the backup: %s; it keeps trying, and `cairn task wait %[1]d` follows it", t.Id, t.Reason)
 	}
-	return &Detached{t, err}
+	return &Detached{Task: t, Err: err}
 }
 
 func runBackup(ctx context.Context, run *TaskRun) (any, error) {
-	g := groupBackup{BackupService: run.Backups(), steps: run}
+	g := groupBackup{BackupService: Backups(run.Session), steps: run}
 	if err := cmp.Or(run.Arguments(&g.backupArguments), run.Cursor(&g.at)); err != nil {
 		return nil, err
 	}
 	var err error
-	if g.repo, err = run.Repositories().Open(ctx, run.Task().Scope.GetRepository()); err != nil {
+	if g.repo, err = Repositories(run.Session).Open(ctx, run.Task().Scope.GetRepository()); err != nil {
 		return nil, err
 	}
 	if run.Step() != "copy" {
@@ -113,12 +113,12 @@ func (r RepoRef) Restore(ctx context.Context, asked RestoreNewVolume) error {
 	if err != nil {
 		return err
 	}
-	if r.ifNotExists() {
+	if r.IfNotExists() {
 		return r.ensureRestored(ctx, req, func() error { return r.Restore(ctx, asked) })
 	}
-	s := r.Session.Backups()
+	s := Backups(r.Session)
 	if r.Repo != nil {
-		if _, err := s.Tasks().Here(notRegistered); err != nil {
+		if _, err := Tasks(s.Session).Here(notRegistered); err != nil {
 			return err
 		}
 		req.lost = new(losses)
@@ -133,18 +133,18 @@ func (r RepoRef) Restore(ctx context.Context, asked RestoreNewVolume) error {
 		return err
 	}
 	req.Backup = b.Name()
-	was := valueOr(b.Settings, backup.VolumeSettings{})
+	was := ValueOr(b.Settings, backup.VolumeSettings{})
 	v, err := s.restoredVolume(ctx, req, was)
 	if err != nil {
 		return err
 	}
 	spec := TaskSpec{Kind: "restore", Arguments: restoreArguments{req, r.AsOf}, Summary: fmt.Sprintf("restore %s from %s to %s", req.Backup, r.Name, req.Name),
 		Scope: &pb.TaskScope{Creates: true, Repository: r.Name}, Join: true,
-		Check: func() error { return s.Volumes().checkCanFill(ctx, req.Name, req.Replicas) }}
+		Check: func() error { return Volumes(s.Session).CheckCanFill(ctx, req.Name, req.Replicas) }}
 	if v.WrappedBy != "" {
 		spec.Scope.Keys = []string{v.WrappedBy}
 	}
-	t, err := s.Tasks().Start(ctx, spec)
+	t, err := Tasks(s.Session).Start(ctx, spec)
 	if err != nil {
 		return req.explain(err, was, v)
 	}
@@ -166,19 +166,19 @@ func runRestore(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, err
 	}
 	args.saveIn(ctx, run)
-	repo, err := run.Repositories().OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
+	repo, err := Repositories(run.Session).OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
 	if err != nil {
 		return nil, err
 	}
 	if run.Step() != "restored" {
-		if err := run.Backups().Restore(ctx, repo, args.RestoreBackup); err != nil {
+		if err := Backups(run.Session).Restore(ctx, repo, args.RestoreBackup); err != nil {
 			return nil, err
 		}
 		if err := run.Commit(ctx, "restored", RestorePoint{Lost: args.lost.bounded(lostInCursor)}); err != nil {
 			return nil, err
 		}
 	}
-	if id, err := run.Backups().taskID(ctx); err == nil {
+	if id, err := Backups(run.Session).taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pin
 	}
 	return restored{Volume: args.Name, Backup: args.Backup, Lost: args.lost.bounded(lostInResult)}, nil
@@ -197,7 +197,7 @@ func (s BackupService) taskEnded(ctx context.Context, id backup.TaskID) (bool, e
 	if err != nil || id.Cluster != cluster {
 		return false, err
 	}
-	t, err := s.Tasks().Get(ctx, id.ID)
+	t, err := Tasks(s.Session).Get(ctx, id.ID)
 	if status.Of(err) == status.NotFound { // long ago, unless it is hidden from a tenant
 		return s.TaskRun.Task().Tenant == "", nil
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func init() {
-	for kind, steps := range map[string]taskFunc{
+	for kind, steps := range map[string]TaskFunc{
 		"backup":          runBackup,
 		"drill":           runDrill,
 		inPlaceKind:       runRestoreInPlace,

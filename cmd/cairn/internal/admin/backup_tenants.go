@@ -49,7 +49,7 @@ func (o repoOwner) has(x *backup.Index) bool {
 	return o.tenant == "" || tenantOf(x) == o.tenant && !o.former.made(x)
 }
 
-func tenantOf(x *backup.Index) string { return valueOr(x.Settings, backup.VolumeSettings{}).Tenant }
+func tenantOf(x *backup.Index) string { return ValueOr(x.Settings, backup.VolumeSettings{}).Tenant }
 
 // ownerAt returns the owner of a repository that this process has opened by its location. A tenant may have
 // changed the ID in the repository, and a path may have several spellings, so either identifies it.
@@ -57,7 +57,7 @@ func (s RepositoryService) ownerAt(ctx context.Context, repo *backup.Repo) (repo
 	rep, err := s.Meta.Query(ctx, repositoryQuery(&pb.RepositoryQuery{}))
 	for _, row := range rep.GetRepositories() {
 		if row.Tenant != "" && (row.Id != "" && row.Id == repo.Identity().ID || locationOwner(row.Url) == locationOwner(repo.String())) {
-			former, err := s.Backups().FormerTenants(ctx, row.Tenant)
+			former, err := Backups(s.Session).FormerTenants(ctx, row.Tenant)
 			return repoOwner{row.Tenant, former}, err
 		}
 	}
@@ -69,7 +69,7 @@ func (s BackupService) checkDefaultTenant(ctx context.Context, repo *backup.Repo
 	if err := s.checkNotFormer(ctx, x.Name(), x, tenantOf(x)); err != nil || s.TaskRun != nil { // for a task, see findToRestore
 		return err
 	}
-	owner, err := s.Repositories().ownerAt(ctx, repo)
+	owner, err := Repositories(s.Session).ownerAt(ctx, repo)
 	if err == nil && !owner.has(x) {
 		err = status.Errorf(status.Invalid, "backup %s is in a repository of tenant %s, but is not that tenant's: choose the new volume's tenant with --tenant NAME or --tenant ''",
 			x.Name(), owner.tenant)
@@ -91,7 +91,7 @@ func (o OverwriteOption) checkNotFormer(ctx context.Context, r RepoRef, name, st
 	if o.AcrossTenants {
 		return nil
 	}
-	former, err := r.Session.Backups().FormerTenants(ctx, tenant)
+	former, err := Backups(r.Session).FormerTenants(ctx, tenant)
 	if err != nil || former.UntilUnixNs == 0 {
 		return err
 	}
@@ -109,7 +109,7 @@ func askFormer(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	x, err := c.find(ctx, q)
-	return err == nil && valueOr(q.Former, FormerTenant{}).made(x), err
+	return err == nil && ValueOr(q.Former, FormerTenant{}).made(x), err
 }
 
 func errFormerTenant(name, tenant, remedy string) error {

@@ -48,7 +48,7 @@ func TestBackupsOfRenamedVolume(t *testing.T) {
 	if err != nil || len(older) != 2 || older[0].Name() != "old@3" || older[1].Name() != "new@2" {
 		t.Fatalf("backups of the volume: %v, %v", older, err)
 	}
-	if snapshotOf(v, older[0]) == nil {
+	if SnapshotOf(v, older[0]) == nil {
 		t.Error("the snapshot of the old name's backup is nobody's")
 	}
 }
@@ -64,7 +64,7 @@ func TestNewBackupID(t *testing.T) {
 
 // An out-of-space error is reported with a remedy.
 func TestFullPool(t *testing.T) {
-	err := fullPool("v", "", fmt.Errorf("write: %w", status.Errorf(status.NoSpace, "error 28: no space")))
+	err := FullPool("v", "", fmt.Errorf("write: %w", status.Errorf(status.NoSpace, "error 28: no space")))
 	if status.Of(err) != status.NoSpace || !strings.Contains(err.Error(), "cairn df") || !strings.Contains(err.Error(), "no space") || strings.Contains(err.Error(), "28") {
 		t.Error(err)
 	}

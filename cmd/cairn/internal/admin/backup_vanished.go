@@ -24,7 +24,7 @@ func (v verified) vanished(ctx context.Context, r RepoRef, selected string) (los
 	if r.Repo != nil || !r.AsOf.IsZero() {
 		return nil, nil
 	}
-	rep, _ := r.Policies().query(ctx, "", true) // updateCluster warns if the policies cannot be read
+	rep, _ := Policies(r.Session).query(ctx, "", true) // updateCluster warns if the policies cannot be read
 	for _, p := range rep.GetProtections() {
 		points := slices.DeleteFunc(p.Record.GetBackups().GetPoints(), func(point *pb.RecoveryPoint) bool { return !point.Complete })
 		if !rep.Policies.GetSurveys() || !p.Selected || len(points) == 0 || p.Record.Repository != r.Name {

@@ -69,8 +69,8 @@ func (r RepoRef) noteUnreachable(ctx context.Context) {
 	if r.Repo != nil {
 		return
 	}
-	if row, err := r.Repositories().get(ctx, r.Name); err == nil {
-		if _, err := r.Repositories().hostsUp(ctx, row); err == nil { // or else the task would wait
+	if row, err := Repositories(r.Session).get(ctx, r.Name); err == nil {
+		if _, err := Repositories(r.Session).hostsUp(ctx, row); err == nil { // or else the task would wait
 			r.updateCluster(ctx, surveyRequest{Damaged: true, unreachable: true}, nil)
 		}
 	}
@@ -125,7 +125,7 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 	if err := v.checkParts(ctx, c.repo, xs); err != nil {
 		return nil, err
 	}
-	bad, objects, err := c.Backups().verifyIndexes(ctx, c.repo, xs)
+	bad, objects, err := Backups(c.Session).verifyIndexes(ctx, c.repo, xs)
 	v.Objects = objects
 	for _, b := range bad {
 		v.Bad = append(v.Bad, BadBackup{Backup: b.Backup, Offset: b.Offset, Why: b.Why})
@@ -162,7 +162,7 @@ func (s BackupService) verifyIndexes(ctx context.Context, repo *backup.Repo, xs 
 	bar := s.Progress("verifying", total)
 	bad, objects, err = repo.Verify(ctx, xs, func(n int64) {
 		if bar.Add(n); n == 0 && s.TaskRun != nil {
-			s.TaskRun.heartbeat()
+			s.TaskRun.Heartbeat()
 		}
 	})
 	bar.Finish(err)

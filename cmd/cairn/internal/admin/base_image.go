@@ -20,11 +20,11 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// A base image is a volume with a snapshot named imageSnapshot, from which new disks are cloned.
-// The tag imageTag is set last, so a volume that has it is complete.
+// A base image is a volume with a snapshot named ImageSnapshot, from which new disks are cloned.
+// The tag ImageTag is set last, so a volume that has it is complete.
 const (
-	imageTag      = state.ImageTag
-	imageSnapshot = state.ImageSnapshot
+	ImageTag      = state.ImageTag
+	ImageSnapshot = state.ImageSnapshot
 )
 
 // Golden is the JSON form of a base image.
@@ -45,8 +45,8 @@ type Golden struct {
 // OfImages reports whether v is a base image or a VM's auxiliary volume, which have their own
 // commands.
 func OfImages(v *pb.Volume) bool {
-	_, image := v.Tags[imageTag]
-	_, seed := v.Tags[seedTag]
+	_, image := v.Tags[ImageTag]
+	_, seed := v.Tags[SeedTag]
 	return image || seed
 }
 
@@ -81,30 +81,30 @@ func (s ImageService) importImage(ctx context.Context, r ImportImage, src image.
 			return err
 		}
 	}
-	return s.Volumes().startImport(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, onlyTask: onlyTask}, src)
+	return Volumes(s.Session).startImport(ctx, importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, onlyTask: onlyTask}, src)
 }
 
 // finishImage turns an imported volume into a base image. It can be repeated.
 func (s ImageService) finishImage(ctx context.Context, name, from string) error {
 	if s.TaskRun == nil {
 		var cancel context.CancelFunc
-		ctx, cancel = uninterruptible(ctx)
+		ctx, cancel = Uninterruptible(ctx)
 		defer cancel()
 	}
 	v, err := s.Meta.Volume(ctx, name)
-	if err == nil && !slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == imageSnapshot }) {
-		_, err = s.Snapshots().Create(ctx, CreateSnapshot{Name: imageSnapshot, Volumes: []string{name}})
+	if err == nil && !slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return l.Name == ImageSnapshot }) {
+		_, err = Snapshots(s.Session).Create(ctx, CreateSnapshot{Name: ImageSnapshot, Volumes: []string{name}})
 	}
 	if err == nil {
-		err = s.Volumes().tag(ctx, name, imageTag, fileName(from))
+		err = Volumes(s.Session).Tag(ctx, name, ImageTag, fileName(from))
 	}
 	if err != nil && s.TaskRun == nil {
-		return errors.Join(err, s.Volumes().discardVolume(name))
+		return errors.Join(err, Volumes(s.Session).DiscardVolume(name))
 	}
 	return err
 }
 
-func (s VolumeService) tag(ctx context.Context, volume, name, value string) error {
+func (s VolumeService) Tag(ctx context.Context, volume, name, value string) error {
 	op := &pb.UpdateVolume{Volume: volume, SetTags: map[string]string{name: value}}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: op}})
 }
@@ -119,8 +119,8 @@ func fileName(from string) string {
 	return strings.ToValidUTF8(from[:min(len(from), 200)], "")
 }
 
-// find returns the volume of a base image, which may be a shared one.
-func (s ImageService) find(ctx context.Context, name string) (*pb.Volume, error) {
+// Find returns the volume of a base image, which may be a shared one.
+func (s ImageService) Find(ctx context.Context, name string) (*pb.Volume, error) {
 	v, err := s.volumeOrShared(ctx, name)
 	if status.Of(err) == status.NotFound {
 		return nil, status.Errorf(status.NotFound, "there is no image %q: `cairn image ls` lists them", name)
@@ -128,7 +128,7 @@ func (s ImageService) find(ctx context.Context, name string) (*pb.Volume, error)
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := v.Tags[imageTag]; !ok {
+	if _, ok := v.Tags[ImageTag]; !ok {
 		return nil, status.Errorf(status.Invalid, "%s is a volume, not an image: `cairn image ls` lists the images", name)
 	}
 	return v, nil
@@ -136,12 +136,12 @@ func (s ImageService) find(ctx context.Context, name string) (*pb.Volume, error)
 
 // Each calls take for each base image, including those that are shared with the caller's tenant.
 func (s ImageService) Each(ctx context.Context, take func(Golden)) error {
-	clones, err := s.Snapshots().Clones(ctx)
+	clones, err := Snapshots(s.Session).Clones(ctx)
 	if err != nil {
 		return err
 	}
 	each := func(v *pb.Volume) error {
-		from, ok := v.Tags[imageTag]
+		from, ok := v.Tags[ImageTag]
 		if !ok {
 			return nil
 		}
@@ -152,7 +152,7 @@ func (s ImageService) Each(ctx context.Context, take func(Golden)) error {
 		take(g)
 		return nil
 	}
-	if err := s.Volumes().Each(ctx, AllVolumes(), each); err != nil {
+	if err := Volumes(s.Session).Each(ctx, AllVolumes(), each); err != nil {
 		return err
 	}
 	return s.eachShared(ctx, "", each)
@@ -167,35 +167,35 @@ type RemoveImage struct {
 
 // Remove removes a base image that has no clones.
 func (s ImageService) Remove(ctx context.Context, r RemoveImage) error {
-	v, err := s.find(ctx, r.Name)
+	v, err := s.Find(ctx, r.Name)
 	if err != nil {
 		return err
 	}
 	if s.Meta.ForTenant() && v.Tenant == "" {
 		return status.Errorf(status.Permission, "image %s is only shared with your tenant: ask an operator to remove it", v.Name)
 	}
-	return s.Volumes().Remove(ctx, RemoveVolume{Name: r.Name, Keep: request.Span(DefaultKeep)})
+	return Volumes(s.Session).Remove(ctx, RemoveVolume{Name: r.Name, Keep: request.Span(DefaultKeep)})
 }
 
-func init() { objectKinds["image"] = objectKind{read: readImage} }
+func init() { ObjectKinds["image"] = ObjectKind{Read: readImage} }
 
 func readImage(ctx context.Context, s *Session, name string) (any, error) {
-	v, err := lookedUp(s.Images().find(ctx, name))
+	v, err := LookedUp(Images(s).Find(ctx, name))
 	return etag.Settings(v), err
 }
 
-// clone creates a volume from a base image. A size of 0 keeps the image's size, and an empty tenant
+// Clone creates a volume from a base image. A size of 0 keeps the image's size, and an empty tenant
 // keeps the image's tenant.
-func (s ImageService) clone(ctx context.Context, golden, name, tenant, wrappedBy string, size uint64) (*pb.Volume, error) {
-	g, err := s.find(ctx, golden)
+func (s ImageService) Clone(ctx context.Context, golden, name, tenant, wrappedBy string, size uint64) (*pb.Volume, error) {
+	g, err := s.Find(ctx, golden)
 	if err != nil {
 		return nil, err
 	}
-	op := &pb.CloneVolume{Volume: golden, Snapshot: imageSnapshot, Name: name, WrappedBy: wrappedBy}
+	op := &pb.CloneVolume{Volume: golden, Snapshot: ImageSnapshot, Name: name, WrappedBy: wrappedBy}
 	if tenant != "" && tenant != g.Tenant {
 		op.Tenant = &tenant
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: op}})
 	if err != nil {
@@ -207,10 +207,10 @@ func (s ImageService) clone(ctx context.Context, golden, name, tenant, wrappedBy
 	case size < has:
 		err = status.Errorf(status.Invalid, "a disk of %s is too small for image %s, which is %s", ids.FormatSize(size), golden, ids.FormatSize(has))
 	default:
-		err = s.Volumes().Grow(ctx, name, size)
+		err = Volumes(s.Session).Grow(ctx, name, size)
 	}
 	if err != nil {
-		return nil, errors.Join(err, s.Volumes().discardVolume(name))
+		return nil, errors.Join(err, Volumes(s.Session).DiscardVolume(name))
 	}
 	return res.Volume, nil
 }

@@ -25,7 +25,7 @@ type CloneSnapshot struct {
 
 // Clone creates a clone of a snapshot. No data is copied.
 func (s SnapshotService) Clone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureClone(ctx, r)
 	}
 	op := &pb.CloneVolume{Volume: r.Volume, Snapshot: r.Snapshot, Name: r.Name, Tenant: r.Tenant, WrappedBy: r.WrappedBy}
@@ -50,14 +50,14 @@ func (s VolumeService) Flatten(ctx context.Context, r FlattenVolume) error {
 		return err
 	}
 	if v.Origin == nil {
-		s.noteUnchanged()
+		s.NoteUnchanged()
 		s.Say("volume %s is not a clone", r.Name)
 		return nil
 	}
-	if err := s.Snapshots().ClearForFlatten(ctx, v, r.DropSnapshots); err != nil {
+	if err := Snapshots(s.Session).ClearForFlatten(ctx, v, r.DropSnapshots); err != nil {
 		return err
 	}
-	return s.Tasks().Run(ctx, FlattenTask(v), nil)
+	return Tasks(s.Session).Run(ctx, FlattenTask(v), nil)
 }
 
 // FlattenTask describes the task that flattens a clone.
@@ -79,11 +79,11 @@ func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&args); err != nil {
 		return nil, err
 	}
-	v, err := run.Meta.Volume(ctx, byID(args.Volume))
+	v, err := run.Meta.Volume(ctx, ByID(args.Volume))
 	if err != nil || v.Origin == nil {
 		return nil, err
 	}
-	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
+	return nil, run.FailEarly(Volumes(run.Session).WhileAttached(ctx, v.Name, func(host string) error {
 		if run.Step() != stepCopy {
 			if err := run.Commit(ctx, stepCopy, nil); err != nil {
 				return err
@@ -99,7 +99,7 @@ func runFlatten(ctx context.Context, run *TaskRun) (any, error) {
 func (s VolumeService) FlattenNow(ctx context.Context, name string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil {
-		err = s.Snapshots().ClearUnfinished(ctx, v)
+		err = Snapshots(s.Session).ClearUnfinished(ctx, v)
 	}
 	if err != nil {
 		return err
@@ -111,21 +111,21 @@ func (s VolumeService) FlattenNow(ctx context.Context, name string) error {
 
 func (s SnapshotService) ensureClone(ctx context.Context, r CloneSnapshot) (*pb.Volume, error) {
 	what := "volume " + r.Name
-	return ensure(s.Session, what, func() (*pb.Volume, error) {
-		v, err := s.Volumes().complete(ctx, r.Name)
+	return Ensure(s.Session, what, func() (*pb.Volume, error) {
+		v, err := Volumes(s.Session).Complete(ctx, r.Name)
 		if err != nil {
 			return nil, err
 		}
-		var d differences
-		d.given("tenant", v.Tenant, r.Tenant)
-		d.given("encryption key", v.WrappedBy, r.WrappedBy)
-		err = s.Volumes().compareOrigin(ctx, &d, v, r.Volume, r.Snapshot)
-		return v, cmp.Or(err, d.err(what))
+		var d Differences
+		d.Given("tenant", v.Tenant, r.Tenant)
+		d.Given("encryption key", v.WrappedBy, r.WrappedBy)
+		err = Volumes(s.Session).CompareOrigin(ctx, &d, v, r.Volume, r.Snapshot)
+		return v, cmp.Or(err, d.Err(what))
 	}, func() (*pb.Volume, error) {
 		v, err := s.Clone(ctx, r)
 		if err != nil {
 			return nil, err
 		}
-		return v, s.Volumes().recordOrigin(ctx, v.Name, r.Volume, r.Snapshot)
+		return v, Volumes(s.Session).RecordOrigin(ctx, v.Name, r.Volume, r.Snapshot)
 	})
 }

@@ -31,8 +31,8 @@ type poolKey struct{ host, addr string }
 
 func poolKeyOf(h *pb.Host) poolKey { return poolKey{h.Name, h.ControlAddr} }
 
-// callPooled makes a read-only call to a host, through the session's connection pool if it has one.
-func callPooled[Q any, R comparable](ctx context.Context, s *Session, h *pb.Host, call metaclient.HostCall[Q, R], q Q) (r R, err error) {
+// CallPooled makes a read-only call to a host, through the session's connection pool if it has one.
+func CallPooled[Q any, R comparable](ctx context.Context, s *Session, h *pb.Host, call metaclient.HostCall[Q, R], q Q) (r R, err error) {
 	if s.Conns == nil {
 		return metaclient.CallHost(ctx, s.Meta, h, call, q)
 	}
@@ -67,8 +67,8 @@ func (l *ConnPool) take(h *pb.Host) (conn *grpc.ClientConn, old bool, err error)
 	return conn, false, err
 }
 
-// keep closes the connections to all hosts except these.
-func (l *ConnPool) keep(hosts []*pb.HostState) {
+// Keep closes the connections to all hosts except these.
+func (l *ConnPool) Keep(hosts []*pb.HostState) {
 	if l != nil {
 		l.drop(func(to poolKey, _ *grpc.ClientConn) bool {
 			return !slices.ContainsFunc(hosts, func(h *pb.HostState) bool { return poolKeyOf(h.Host) == to })
@@ -77,7 +77,7 @@ func (l *ConnPool) keep(hosts []*pb.HostState) {
 }
 
 // Close closes all connections.
-func (l *ConnPool) Close() { l.keep(nil) }
+func (l *ConnPool) Close() { l.Keep(nil) }
 
 func (l *ConnPool) drop(which func(poolKey, *grpc.ClientConn) bool) {
 	var gone []*grpc.ClientConn

@@ -85,9 +85,9 @@ func (s UserService) changeUser(ctx context.Context, listed string, cmd *pb.Comm
 	if err := s.Do(ctx, cmd); err != nil || own {
 		return err
 	}
-	t, _, err := s.Security().Trust(ctx)
+	t, _, err := Security(s.Session).Trust(ctx)
 	if err == nil {
-		err = s.Security().awaitTrust(ctx, t.GetNumber())
+		err = Security(s.Session).awaitTrust(ctx, t.GetNumber())
 	}
 	if err != nil {
 		s.Say("the change is made, but the hosts may not have received it yet: %s", status.Plain(err))
@@ -173,7 +173,7 @@ func (s UserService) Logout(ctx context.Context, l *Login, force bool) error {
 
 // CheckRole refuses a role other than that of an existing user.
 func (s UserService) CheckRole(ctx context.Context, name, role string) error {
-	t, _, err := s.Security().Trust(ctx)
+	t, _, err := Security(s.Session).Trust(ctx)
 	if err != nil {
 		return err
 	}
@@ -191,13 +191,13 @@ func (s UserService) warnOfOtherRole(t *pb.Trust, listed, role string) {
 	}
 }
 
-// credentialsThat returns the matching credentials and unused login tokens, or errAbsent.
+// credentialsThat returns the matching credentials and unused login tokens, or ErrAbsent.
 func credentialsThat(ctx context.Context, s *Session, match func(User) bool) (found []User, err error) {
-	all, err := s.Users().List(ctx)
+	all, err := Users(s).List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	pending, err := s.Users().Pending(ctx)
+	pending, err := Users(s).Pending(ctx)
 	for _, u := range append(all, pending...) {
 		if u.LastUsed, u.ETag = "", ""; match(u) {
 			found = append(found, u)
@@ -205,7 +205,7 @@ func credentialsThat(ctx context.Context, s *Session, match func(User) bool) (fo
 	}
 	switch {
 	case len(found) == 0: // only an administrator sees them all
-		return nil, cmp.Or(err, errAbsent)
+		return nil, cmp.Or(err, ErrAbsent)
 	case status.Of(err) == status.Permission:
 		return found, nil
 	}
@@ -213,13 +213,13 @@ func credentialsThat(ctx context.Context, s *Session, match func(User) bool) (fo
 }
 
 func init() {
-	objectKinds["user"] = objectKind{read: readUser}
-	objectKinds["account"] = objectKind{read: readAccount}
-	objectKinds["credential"] = objectKind{read: readCredential}
+	ObjectKinds["user"] = ObjectKind{Read: readUser}
+	ObjectKinds["account"] = ObjectKind{Read: readAccount}
+	ObjectKinds["credential"] = ObjectKind{Read: readCredential}
 }
 
 func readUser(ctx context.Context, s *Session, name string) (any, error) {
-	if err := s.Users().checkSignOnName(ctx, name); err != nil {
+	if err := Users(s).checkSignOnName(ctx, name); err != nil {
 		return nil, err
 	}
 	return credentialsThat(ctx, s, func(u User) bool { return u.Name == name })
@@ -248,10 +248,10 @@ func tagAccounts(credentials []User) {
 }
 
 func readAccount(ctx context.Context, s *Session, name string) (any, error) {
-	all, err := s.Users().List(ctx)
+	all, err := Users(s).List(ctx)
 	account := accountsOf(all)[name]
 	if account == nil {
-		err = cmp.Or(err, errAbsent)
+		err = cmp.Or(err, ErrAbsent)
 	}
 	return account, err
 }

@@ -30,12 +30,12 @@ func (s VolumeService) dependents(ctx context.Context, name string) (snapshots, 
 	if err != nil {
 		return nil, nil, err
 	}
-	snapshots, clones = dependentsOf(v, byParent)
+	snapshots, clones = DependentsOf(v, byParent)
 	return snapshots, clones, nil
 }
 
-// dependentsOf is dependents, given all clones by the id of their parent.
-func dependentsOf(v *pb.Volume, byParent map[uint64][]*pb.Volume) (snapshots, clones []string) {
+// DependentsOf is dependents, given all clones by the id of their parent.
+func DependentsOf(v *pb.Volume, byParent map[uint64][]*pb.Volume) (snapshots, clones []string) {
 	snapshots, clones = []string{}, []string{}
 	for family := []*pb.Volume{v}; len(family) > 0; family = family[1:] {
 		for _, snapshot := range SnapshotsOf(family[0], nil) {
@@ -59,8 +59,8 @@ func lossTime(v *pb.Volume, l *pb.Layer) string {
 // LossTrustedTag has the time of a loss that a user has trusted, if that was no recovery of the volume itself.
 const LossTrustedTag = "cairn.loss-trusted"
 
-// untrustedLoss returns the time of a volume's last accepted loss, or 0 if a user has trusted the volume since.
-func untrustedLoss(v *pb.Volume) int64 {
+// UntrustedLoss returns the time of a volume's last accepted loss, or 0 if a user has trusted the volume since.
+func UntrustedLoss(v *pb.Volume) int64 {
 	at := max(v.DataLoss.GetUnixNs(), v.Recovered.GetUnixNs())
 	if v.Recovered == nil && (v.DataLoss.GetRecoveredUnixNs() >= at || v.Tags[LossTrustedTag] == fmt.Sprint(at)) {
 		return 0
@@ -68,32 +68,32 @@ func untrustedLoss(v *pb.Volume) int64 {
 	return at
 }
 
-// intactSnapshotOf is snapshotOf if the snapshot is known to hold what the backup has read from it.
-func intactSnapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
-	if l := snapshotOf(v, x); l != nil && !state.LossAffects(v, l) && x.Restores == state.Restores(v) {
+// IntactSnapshotOf is SnapshotOf if the snapshot is known to hold what the backup has read from it.
+func IntactSnapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
+	if l := SnapshotOf(v, x); l != nil && !state.LossAffects(v, l) && x.Restores == state.Restores(v) {
 		return l
 	}
 	return nil
 }
 
-// errSnapshotChanged has the kind of errSnapshotGone: the data of that moment no longer exists.
-func errSnapshotChanged(v *pb.Volume, snapshot string) error {
+// ErrSnapshotChanged has the kind of errSnapshotGone: the data of that moment no longer exists.
+func ErrSnapshotChanged(v *pb.Volume, snapshot string) error {
 	return status.Errorf(status.NotFound, "snapshot %s of volume %s may have lost data before its backup was complete: run the backup again", snapshot, v.Name)
 }
 
-// watchedSnapshot is the source of the backup x. A loss that is accepted while it is being read
+// WatchedSnapshot is the source of the backup x. A loss that is accepted while it is being read
 // fails the backup.
-type watchedSnapshot struct {
+type WatchedSnapshot struct {
 	Reader
 	Session *Session
 	Index   *backup.Index
 }
 
 // Unchanged is called by backup.Repo.Create.
-func (w watchedSnapshot) Unchanged(ctx context.Context) error {
-	v, err := w.Session.Meta.Volume(ctx, byID(w.Index.VolumeID))
-	if err == nil && snapshotOf(v, w.Index) != intactSnapshotOf(v, w.Index) {
-		return errSnapshotChanged(v, w.Index.Snapshot)
+func (w WatchedSnapshot) Unchanged(ctx context.Context) error {
+	v, err := w.Session.Meta.Volume(ctx, ByID(w.Index.VolumeID))
+	if err == nil && SnapshotOf(v, w.Index) != IntactSnapshotOf(v, w.Index) {
+		return ErrSnapshotChanged(v, w.Index.Snapshot)
 	}
 	return err
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestSnapshotsShowLoss(t *testing.T) {
-	v := &pb.Volume{Id: 7, Name: "db", Layers: []*pb.Layer{snapshotLayer(1, "base", ""), snapshotLayer(2, "running", ""), snapshotLayer(3, "new", "")}}
+	v := &pb.Volume{Id: 7, Name: "db", Layers: []*pb.Layer{SnapshotLayer(1, "base", ""), SnapshotLayer(2, "running", ""), SnapshotLayer(3, "new", "")}}
 	v.DataLoss = &pb.DataLoss{UnixNs: 1e18, BelowLayer: 3}
 	if l := SnapshotsOf(v, nil); l[1].DataLoss == "" || l[2].DataLoss != "" || ViewVolume(v).DataLoss != l[1].DataLoss {
 		t.Errorf("listed as %+v", l)
@@ -20,7 +20,7 @@ func TestSnapshotsShowLoss(t *testing.T) {
 func TestForcedTrustAcceptsLoss(t *testing.T) {
 	for _, missing := range []bool{false, true} {
 		c := &restoredCluster{force: true, volume: &pb.Volume{Id: 1, Name: "v", Replicas: 1, SizeBytes: 1 << 20, ChunkBytes: 1 << 20, RestoredUnixNs: 1, Top: 1, LastLayer: 1,
-			Layers: []*pb.Layer{snapshotLayer(0, "s", ""), {Id: 1, HasParent: true, State: pb.LayerState_LAYER_STATE_OPEN}}}}
+			Layers: []*pb.Layer{SnapshotLayer(0, "s", ""), {Id: 1, HasParent: true, State: pb.LayerState_LAYER_STATE_OPEN}}}}
 		if missing {
 			gone := ids.StoreID{9}
 			c.chunks = []*pb.Chunk{{Id: 1, Stores: [][]byte{gone[:]}}}

@@ -16,9 +16,9 @@ type DecryptOption struct {
 	Unencrypted bool `json:"unencrypted,omitempty" flag:"no-encrypt" doc:"allow an unencrypted copy of an encrypted volume"`
 }
 
-// refuse returns the error for an encrypted source whose target is not, unless the caller allows that.
+// Refuse returns the error for an encrypted source whose target is not, unless the caller allows that.
 // remedy says how to encrypt the target, or is "".
-func (o DecryptOption) refuse(source, target, remedy string) error {
+func (o DecryptOption) Refuse(source, target, remedy string) error {
 	if o.Unencrypted {
 		return nil
 	}
@@ -28,36 +28,36 @@ func (o DecryptOption) refuse(source, target, remedy string) error {
 	return status.Errorf(status.Conflict, "%s is encrypted, and %s is not: %sallow an unencrypted copy with --no-encrypt", source, target, remedy)
 }
 
-// checkVolumes is refuse for the first of the volumes that is encrypted.
-func (o DecryptOption) checkVolumes(target, remedy string, volumes ...*pb.Volume) error {
+// CheckVolumes is refuse for the first of the volumes that is encrypted.
+func (o DecryptOption) CheckVolumes(target, remedy string, volumes ...*pb.Volume) error {
 	for _, v := range volumes {
 		if policy.Encrypted(v) {
-			return o.refuse("volume "+v.Name, target, remedy)
+			return o.Refuse("volume "+v.Name, target, remedy)
 		}
 	}
 	return nil
 }
 
-// checkRegistered checks a backup to a registered repository.
-func (o DecryptOption) checkRegistered(row *pb.Repository, volumes ...*pb.Volume) error {
+// CheckRegistered checks a backup to a registered repository.
+func (o DecryptOption) CheckRegistered(row *pb.Repository, volumes ...*pb.Volume) error {
 	if row.Encrypted {
 		return nil
 	}
-	return o.checkVolumes("repository "+row.Name, "choose an encrypted repository", volumes...)
+	return o.CheckVolumes("repository "+row.Name, "choose an encrypted repository", volumes...)
 }
 
-// checkInto checks a restore into a volume, which is nil if it is new. key is that of the backup's volume.
-func (o DecryptOption) checkInto(backup, key string, v *pb.Volume) error {
+// CheckInto checks a restore into a volume, which is nil if it is new. key is that of the backup's volume.
+func (o DecryptOption) CheckInto(backup, key string, v *pb.Volume) error {
 	if key == "" || v == nil || v.WrappedBy != "" {
 		return nil
 	}
-	return o.refuse("the volume of backup "+backup, "volume "+v.Name, fmt.Sprintf("encrypt it first with `cairn volume rekey %s`", v.Name))
+	return o.Refuse("the volume of backup "+backup, "volume "+v.Name, fmt.Sprintf("encrypt it first with `cairn volume rekey %s`", v.Name))
 }
 
-// checkUnrecorded checks an unencrypted copy of a backup without settings, whose volume may have been encrypted.
+// CheckUnrecorded checks an unencrypted copy of a backup without settings, whose volume may have been encrypted.
 // remedy is as in refuse.
-func (o DecryptOption) checkUnrecorded(backup, remedy string) error {
-	return o.refuse("backup "+backup+" is from an earlier release and does not record whether its volume", "the copy", remedy)
+func (o DecryptOption) CheckUnrecorded(backup, remedy string) error {
+	return o.Refuse("backup "+backup+" is from an earlier release and does not record whether its volume", "the copy", remedy)
 }
 
 // OpenFunc opens a repository that is not registered. It creates an unencrypted one only if create is set.

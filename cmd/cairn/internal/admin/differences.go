@@ -16,28 +16,28 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// differences has one phrase for each setting that is not as requested.
-type differences []string
+// Differences has one phrase for each setting that is not as requested.
+type Differences []string
 
-// err returns the conflict that names the differences, or nil if there are none.
-func (d differences) err(what string) error {
+// Err returns the conflict that names the differences, or nil if there are none.
+func (d Differences) Err(what string) error {
 	if len(d) == 0 {
 		return nil
 	}
 	return status.Errorf(status.Conflict, "%s already exists with other settings: %s; change it, or choose another name", what, strings.Join(d, "; "))
 }
 
-// compare notes a setting whose values differ.
-func (d *differences) compare(setting string, has, want any) {
+// Compare notes a setting whose values differ.
+func (d *Differences) Compare(setting string, has, want any) {
 	if a, b := fmt.Sprint(has), fmt.Sprint(want); a != b {
 		*d = append(*d, fmt.Sprintf("%s is %s, not %s", setting, cmp.Or(a, "none"), cmp.Or(b, "none")))
 	}
 }
 
-// given is compare for a setting that the request may leave open, with a zero value or a nil pointer.
-func (d *differences) given(setting string, has, want any) {
+// Given is compare for a setting that the request may leave open, with a zero value or a nil pointer.
+func (d *Differences) Given(setting string, has, want any) {
 	if v := reflect.ValueOf(want); !v.IsZero() {
-		d.compare(setting, has, reflect.Indirect(v).Interface())
+		d.Compare(setting, has, reflect.Indirect(v).Interface())
 	}
 }
 
@@ -46,9 +46,9 @@ var settingNames = map[protoreflect.Name]string{"wrapped_by": "encryption key", 
 	"replicas": "replica count", "iops_max": "IOPS limit", "iops_min": "IOPS reservation", "url": "location",
 	"bytes_per_second_max": "bandwidth limit", "bytes_per_second_min": "bandwidth reservation"}
 
-// fields compares every field that is set in want with the field of that name in has, so that a new
+// Fields compares every field that is set in want with the field of that name in has, so that a new
 // setting needs no code here. The order of lists does not matter. They must not hold messages.
-func (d *differences) fields(prefix string, has, want proto.Message) {
+func (d *Differences) Fields(prefix string, has, want proto.Message) {
 	h, w := has.ProtoReflect(), want.ProtoReflect()
 	for i := range w.Descriptor().Fields().Len() {
 		f := w.Descriptor().Fields().Get(i)
@@ -63,33 +63,33 @@ func (d *differences) fields(prefix string, has, want proto.Message) {
 			from := len(*d)
 			for k, v := range b.Map().Range {
 				if a.Map().Has(k) {
-					d.compare(name+" "+k.String(), a.Map().Get(k), v)
+					d.Compare(name+" "+k.String(), a.Map().Get(k), v)
 				} else {
 					*d = append(*d, fmt.Sprintf("%s %s is missing", name, k))
 				}
 			}
 			slices.Sort((*d)[from:])
 		case f.IsList():
-			d.compare("list of "+name, sortedItems(a.List()), sortedItems(b.List()))
+			d.Compare("list of "+name, sortedItems(a.List()), sortedItems(b.List()))
 		case f.Message() != nil:
-			d.fields(prefix, a.Message().Interface(), b.Message().Interface())
+			d.Fields(prefix, a.Message().Interface(), b.Message().Interface())
 		case isSize && ids.FormatSize(a.Uint()) != ids.FormatSize(b.Uint()):
-			d.compare(name, ids.FormatSize(a.Uint()), ids.FormatSize(b.Uint()))
+			d.Compare(name, ids.FormatSize(a.Uint()), ids.FormatSize(b.Uint()))
 		default:
-			d.compare(name, a, b)
+			d.Compare(name, a, b)
 		}
 	}
 }
 
-// removed notes what has holds and want lacks, which fields cannot see. want is has with a request applied.
-func (d *differences) removed(has, want proto.Message) {
+// Removed notes what has holds and want lacks, which fields cannot see. want is has with a request applied.
+func (d *Differences) Removed(has, want proto.Message) {
 	w := want.ProtoReflect()
 	for f, v := range has.ProtoReflect().Range {
 		switch {
 		case !w.Has(f), f.IsMap() && v.Map().Len() > w.Get(f).Map().Len():
 			*d = append(*d, fmt.Sprintf("%s has a value that the request removes", cmp.Or(settingNames[f.Name()], strings.ReplaceAll(string(f.Name()), "_", " "))))
 		case f.Message() != nil && !f.IsMap() && !f.IsList():
-			d.removed(v.Message().Interface(), w.Get(f).Message().Interface())
+			d.Removed(v.Message().Interface(), w.Get(f).Message().Interface())
 		}
 	}
 }
@@ -103,9 +103,9 @@ func sortedItems(l protoreflect.List) string {
 	return strings.Join(slices.Compact(items), ",")
 }
 
-// tenant notes an object that belongs to a tenant although the request names none.
-func (d *differences) tenant(s *Session, has, want string) {
+// Tenant notes an object that belongs to a tenant although the request names none.
+func (d *Differences) Tenant(s *Session, has, want string) {
 	if want == "" && !s.Meta.ForTenant() {
-		d.compare("tenant", has, want)
+		d.Compare("tenant", has, want)
 	}
 }

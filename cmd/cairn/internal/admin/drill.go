@@ -65,7 +65,7 @@ func runDrill(ctx context.Context, run *TaskRun) (_ any, err error) {
 	if err := cmp.Or(run.Arguments(&d.args), run.Cursor(&d.at)); err != nil {
 		return nil, err
 	}
-	if d.repo, err = run.Repositories().Open(ctx, d.args.Repository); err != nil {
+	if d.repo, err = Repositories(run.Session).Open(ctx, d.args.Repository); err != nil {
 		return nil, notMismatch(err)
 	}
 	for _, step := range []func(context.Context) error{d.findParts, d.restore, d.compare, d.boot} {
@@ -73,7 +73,7 @@ func runDrill(ctx context.Context, run *TaskRun) (_ any, err error) {
 			return nil, d.traceDamage(ctx, err)
 		}
 	}
-	if id, err := run.Backups().taskID(ctx); err == nil {
+	if id, err := Backups(run.Session).taskID(ctx); err == nil {
 		_ = d.repo.Unpin(ctx, id) // otherwise a sweep removes the pins
 	}
 	result := drillResult{Booted: d.args.Boot}
@@ -93,11 +93,11 @@ func notMismatch(err error) error {
 
 // find pins a backup. The policy has recorded it as complete, so one that is missing is a mismatch.
 func (d *drill) find(ctx context.Context, name string) (*backup.Index, error) {
-	x, err := d.Backups().findToRestore(ctx, d.repo, name)
+	x, err := Backups(d.TaskRun.Session).findToRestore(ctx, d.repo, name)
 	if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
 		return nil, status.Errorf(status.Corrupt, "backup %s is missing from repository %s", name, d.args.Repository)
 	}
-	return x, d.Repositories().outsideCause(err)
+	return x, Repositories(d.TaskRun.Session).outsideCause(err)
 }
 
 // findParts finds the backups of the volumes, and holds their snapshots until the task ends.
@@ -111,7 +111,7 @@ func (d *drill) findParts(ctx context.Context) error {
 		}
 		content, err := d.repo.ReadDocument(ctx, x)
 		if err != nil {
-			return d.Repositories().outsideCause(err)
+			return Repositories(d.TaskRun.Session).outsideCause(err)
 		}
 		m, vm, err := parseManifest(name, content)
 		if err != nil {
@@ -127,9 +127,9 @@ func (d *drill) findParts(ctx context.Context) error {
 		if len(disks) != len(d.args.Volumes) || !slices.Contains(d.args.Volumes, x.VolumeID) {
 			return status.Errorf(status.Corrupt, "backup %s does not hold the volumes that policy %s backed up", d.args.Point, d.args.Policy)
 		}
-		v, err := d.Meta.Volume(ctx, byID(x.VolumeID))
+		v, err := d.Meta.Volume(ctx, ByID(x.VolumeID))
 		if err == nil {
-			err = d.Snapshots().Hold(ctx, SnapshotHold{Volume: byID(v.Id), Snapshot: d.args.Point, Hold: d.Owner()})
+			err = Snapshots(d.TaskRun.Session).Hold(ctx, SnapshotHold{Volume: ByID(v.Id), Snapshot: d.args.Point, Hold: d.Owner()})
 		}
 		if err != nil {
 			return fmt.Errorf("backup %s cannot be compared with its snapshot: %w", x.Name(), err)
@@ -152,7 +152,7 @@ func (d *drill) restore(ctx context.Context) error {
 			r.Key = cmp.Or(r.Key, p.source.WrappedBy)
 		}
 	}
-	if _, err := d.VMBackups().Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true}); err != nil {
+	if _, err := VMBackups(d.TaskRun.Session).Restore(ctx, d.repo, RestoreVM{RestoreBackup: r, NoNICs: true}); err != nil {
 		return err
 	}
 	d.at = drillCursor{}
@@ -161,16 +161,16 @@ func (d *drill) restore(ctx context.Context) error {
 
 // compare compares each backup, or the volume restored from it, with its snapshot.
 func (d *drill) compare(ctx context.Context) error {
-	for i := range d.inParts(len(d.parts), func(i int) int64 { return int64(d.parts[i].SizeBytes) }) {
+	for i := range d.InParts(len(d.parts), func(i int) int64 { return int64(d.parts[i].SizeBytes) }) {
 		if i < d.at.Part {
 			continue
 		}
 		p := d.parts[i]
 		var differs error
 		err := d.withRestored(ctx, p, func(restored Reader) error {
-			return d.Volumes().withDevice(ctx, ids.SnapshotName(p.source.Name, d.args.Point), func(source Reader) (err error) {
+			return Volumes(d.TaskRun.Session).WithDevice(ctx, ids.SnapshotName(p.source.Name, d.args.Point), func(source Reader) (err error) {
 				bar := d.Progress("comparing "+p.Name(), int64(source.Size()))
-				differs, err = compareDevices(ctx, restored, source, d.at.Offset, bar, func(offset int64) error {
+				differs, err = CompareDevices(ctx, restored, source, d.at.Offset, bar, func(offset int64) error {
 					return d.Commit(ctx, "compare", drillCursor{Part: d.at.Part, Offset: offset})
 				})
 				bar.Finish(cmp.Or(differs, err))
@@ -184,7 +184,7 @@ func (d *drill) compare(ctx context.Context) error {
 			return damage
 		}
 		if err != nil {
-			return notMismatch(d.Repositories().outsideCause(err))
+			return notMismatch(Repositories(d.TaskRun.Session).outsideCause(err))
 		}
 		d.at = drillCursor{Part: d.at.Part + 1}
 		if err := d.Commit(ctx, "compare", d.at); err != nil {
@@ -200,17 +200,17 @@ func (d *drill) withRestored(ctx context.Context, p drillPart, f func(Reader) er
 	if p.seed || !d.args.Boot {
 		return f(drilledBackup{d.repo.NewReader(ctx, p.Index), p.Index})
 	}
-	t, err := d.Tasks().Get(ctx, d.ID())
+	t, err := Tasks(d.TaskRun.Session).Get(ctx, d.ID())
 	if err != nil {
 		return err
 	}
 	for _, id := range t.OwnedVolumes {
-		v, err := d.Meta.Volume(ctx, byID(id))
+		v, err := d.Meta.Volume(ctx, ByID(id))
 		if err != nil && status.Of(err) != status.NotFound {
 			return err
 		}
-		if v.GetTags()[restoredFrom] == p.Name() {
-			return d.Volumes().withDevice(ctx, v.Name, f)
+		if v.GetTags()[RestoredFrom] == p.Name() {
+			return Volumes(d.TaskRun.Session).WithDevice(ctx, v.Name, f)
 		}
 	}
 	return status.Errorf(status.NotFound, "the volume to which backup %s was restored has been removed: run the drill again", p.Name())
@@ -225,7 +225,7 @@ func (d *drill) boot(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	if err := d.VMs().Start(ctx, StartVM{VM: d.scratch, NoWait: true}); err != nil {
+	if err := VMs(d.TaskRun.Session).Start(ctx, StartVM{VM: d.scratch, NoWait: true}); err != nil {
 		return notMismatch(fmt.Errorf("the backup equals its snapshots, but the restored VM does not start: %w", err))
 	}
 	for {
@@ -233,7 +233,7 @@ func (d *drill) boot(ctx context.Context) error {
 		switch {
 		case err == nil:
 			d.Say("the guest agent of the restored VM answered after %.0f s", time.Since(began).Seconds())
-			return notMismatch(d.VMs().StopWithin(ctx, d.scratch, true, 0))
+			return notMismatch(VMs(d.TaskRun.Session).StopWithin(ctx, d.scratch, true, 0))
 		case time.Since(began) > drillBootWait:
 			return GiveUp(status.Errorf(status.Timeout, "the backup equals its snapshots, but the guest agent of the restored VM did not answer within %v (%s): "+
 				"check that the guest starts qemu-guest-agent without a network, or turn off --boot", drillBootWait, status.Plain(err)))
@@ -245,13 +245,13 @@ func (d *drill) boot(ctx context.Context) error {
 }
 
 func (d *drill) pingGuest(ctx context.Context) error {
-	vm, err := d.VMs().Get(ctx, d.scratch)
+	vm, err := VMs(d.TaskRun.Session).Get(ctx, d.scratch)
 	if err != nil {
 		return err
 	}
 	if vm.Host == "" {
 		return Stopped(vm.Name)
 	}
-	_, err = metaclient.OnHost(ctx, d.Meta, vm.Host, pb.HostControlClient.ExecVM, &pb.ExecVMRequest{Vm: vm.Name, Ping: true, TimeoutMs: shortWait.Milliseconds()})
+	_, err = metaclient.OnHost(ctx, d.Meta, vm.Host, pb.HostControlClient.ExecVM, &pb.ExecVMRequest{Vm: vm.Name, Ping: true, TimeoutMs: ShortWait.Milliseconds()})
 	return err
 }

@@ -31,11 +31,11 @@ func (d *drill) recordVerdict(ctx context.Context, why string) error {
 		drilled = append(drilled, p.Index)
 	}
 	part := drilled[d.at.Part]
-	bad, _, err := d.repo.Verify(ctx, drilled, func(int64) { d.heartbeat() })
+	bad, _, err := d.repo.Verify(ctx, drilled, func(int64) { d.Heartbeat() })
 	if err != nil || slices.ContainsFunc(bad, func(b backup.Bad) bool { return b.Backup != "" }) {
 		return err
 	}
-	c, wrong := newCatalog(d.repo, d.heartbeat), map[string]bool{}
+	c, wrong := newCatalog(d.repo, d.Heartbeat), map[string]bool{}
 	for _, x := range c.complete(ctx, part.Volume) {
 		if wrong[x.ID] = x.ID == part.ID || wrong[x.Base]; wrong[x.ID] {
 			if err := d.repo.MarkDamaged(ctx, x, why); err != nil {

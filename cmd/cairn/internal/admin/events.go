@@ -97,7 +97,7 @@ const followPause = 250 * time.Millisecond
 // takeEvents calls take for each event after the given one, and returns the number of the last.
 func (s ClusterService) takeEvents(ctx context.Context, after uint64, take func(Event) error) (uint64, error) {
 	for {
-		qctx, cancel := context.WithTimeout(ctx, shortWait)
+		qctx, cancel := context.WithTimeout(ctx, ShortWait)
 		list, err := s.Events(qctx, after)
 		cancel()
 		if err != nil {

@@ -19,27 +19,27 @@ import (
 	"github.com/cairnstore/cairn/vmhook/agent"
 )
 
-// fixedCluster is a metadata service and its hosts that accept and record every command, and never change.
+// FixedCluster is a metadata service and its hosts that accept and record every command, and never change.
 // No guest has an agent.
-type fixedCluster struct {
+type FixedCluster struct {
 	pb.UnimplementedMetaServer
 	pb.UnimplementedHostControlServer
 	t   *testing.T
-	has *pb.QueryReply
+	Has *pb.QueryReply
 
 	mu   sync.Mutex
 	sent []*pb.Command
 }
 
-func (c *fixedCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	rep := proto.CloneOf(c.has)
+func (c *FixedCluster) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
+	rep := proto.CloneOf(c.Has)
 	rep.Volumes = slices.DeleteFunc(rep.Volumes, func(v *pb.Volume) bool {
 		return q.GetVolume() != "" && v.Name != q.GetVolume() && fmt.Sprintf("id:%d", v.Id) != q.GetVolume() || q.GetDeletedVolumes() != (v.DeletedUnixNs > 0)
 	})
 	return rep, nil
 }
 
-func (c *fixedCluster) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
+func (c *FixedCluster) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if cmd.GetOpenSession() == nil {
@@ -48,19 +48,19 @@ func (c *fixedCluster) Do(_ context.Context, cmd *pb.Command) (*pb.Result, error
 	return &pb.Result{Task: cmd.GetCreateTask().GetTask()}, nil
 }
 
-func (*fixedCluster) ExecVM(context.Context, *pb.ExecVMRequest) (*pb.ExecVMReply, error) {
+func (*FixedCluster) ExecVM(context.Context, *pb.ExecVMRequest) (*pb.ExecVMReply, error) {
 	return &pb.ExecVMReply{Status: uint32(status.Unsupported), Detail: "no agent"}, nil
 }
 
-func (*fixedCluster) UnplugVM(context.Context, *pb.UnplugVMRequest) (*pb.HostReply, error) {
+func (*FixedCluster) UnplugVM(context.Context, *pb.UnplugVMRequest) (*pb.HostReply, error) {
 	return &pb.HostReply{}, nil
 }
 
-func (*fixedCluster) ChangeVM(context.Context, *pb.VMRef) (*pb.ChangeVMReply, error) {
+func (*FixedCluster) ChangeVM(context.Context, *pb.VMRef) (*pb.ChangeVMReply, error) {
 	return &pb.ChangeVMReply{}, nil
 }
 
-func withFixedCluster(t *testing.T, has *pb.QueryReply) (*Session, *fixedCluster) {
+func WithFixedCluster(t *testing.T, has *pb.QueryReply) (*Session, *FixedCluster) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func withFixedCluster(t *testing.T, has *pb.QueryReply) (*Session, *fixedCluster
 	for _, h := range has.Hosts {
 		h.Up, h.Host.ControlAddr = true, l.Addr().String()
 	}
-	c, srv := &fixedCluster{t: t, has: has}, grpc.NewServer()
+	c, srv := &FixedCluster{t: t, Has: has}, grpc.NewServer()
 	pb.RegisterMetaServer(srv, c)
 	pb.RegisterHostControlServer(srv, c)
 	ended := make(chan error, 1)
@@ -79,34 +79,34 @@ func withFixedCluster(t *testing.T, has *pb.QueryReply) (*Session, *fixedCluster
 	return &Session{Meta: meta, Say: t.Logf}, c
 }
 
-// take returns the commands since its last call.
-func (c *fixedCluster) take() (sent []*pb.Command) {
+// Take returns the commands since its last call.
+func (c *FixedCluster) Take() (sent []*pb.Command) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sent, c.sent = c.sent, nil
 	return sent
 }
 
-// refused requires that an operation has failed with a text, and has changed nothing.
-func (c *fixedCluster) refused(text string, err error) {
+// Refused requires that an operation has failed with a text, and has changed nothing.
+func (c *FixedCluster) Refused(text string, err error) {
 	c.t.Helper()
-	if sent := c.take(); err == nil || !strings.Contains(err.Error(), text) || len(sent) > 0 {
+	if sent := c.Take(); err == nil || !strings.Contains(err.Error(), text) || len(sent) > 0 {
 		c.t.Errorf("got %v and the commands %v, want a refusal with %q", err, sent, text)
 	}
 }
 
-// accepted requires that an operation has succeeded, and returns its last command.
-func (c *fixedCluster) accepted(err error) *pb.Command {
+// Accepted requires that an operation has succeeded, and returns its last command.
+func (c *FixedCluster) Accepted(err error) *pb.Command {
 	c.t.Helper()
-	sent := c.take()
+	sent := c.Take()
 	if err != nil || len(sent) == 0 {
 		c.t.Fatalf("got %v and the commands %v", err, sent)
 	}
 	return sent[len(sent)-1]
 }
 
-// oneGuest returns a cluster with the VM web of tenant acme, which runs on host unless that is "".
-func oneGuest(host string, tpmChunks uint64) *pb.QueryReply {
+// OneGuest returns a cluster with the VM web of tenant acme, which runs on host unless that is "".
+func OneGuest(host string, tpmChunks uint64) *pb.QueryReply {
 	own := map[string]string{state.AuxiliaryTag: "web"}
 	vm := &pb.VM{Name: "web", Host: host, Desired: "stopped", Cpus: 1, MemoryBytes: 1 << 30, Volume: "os", Disks: []string{"data", "tpm", "seed"},
 		Roles: map[string]string{"tpm": state.RoleTPM, "seed": state.RoleSeed}, Needs: &pb.VMNeeds{Tenant: "acme"}}
@@ -118,7 +118,7 @@ func oneGuest(host string, tpmChunks uint64) *pb.QueryReply {
 		{Id: 5, Name: "spare", SizeBytes: agent.TPMVolumeBytes}}}
 }
 
-func wantRefusal(t *testing.T, err error, kind status.Kind, text string) {
+func WantRefusal(t *testing.T, err error, kind status.Kind, text string) {
 	t.Helper()
 	if status.Of(err) != kind || !strings.Contains(fmt.Sprint(err), text) {
 		t.Errorf("got %v; want %v with %q", err, kind, text)

@@ -40,14 +40,14 @@ func (s HostService) Ban(ctx context.Context, host string) error {
 	} else if err != nil {
 		return err
 	}
-	up := slices.DeleteFunc(inService(hosts), func(h string) bool { return h == host })
+	up := slices.DeleteFunc(InService(hosts), func(h string) bool { return h == host })
 	var errs []error
 	for _, v := range held.Volumes {
 		if v.HolderHost != host || v.Maintenance || v.Borrowed || slices.Contains(disks, v.Name) {
 			continue
 		}
 		v.HolderHost = ""
-		to, err := hostFor(v, withKeys(up, hosts, v), nil, true)
+		to, err := HostFor(v, WithKeys(up, hosts, v), nil, true)
 		if err == nil {
 			_, err = metaclient.OnHost(ctx, s.Meta, to, pb.HostControlClient.AttachVolume, &pb.AttachVolumeRequest{Volume: v.Name, Takeover: true, Force: true})
 		}

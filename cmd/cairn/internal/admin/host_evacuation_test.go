@@ -7,7 +7,7 @@ import (
 )
 
 func TestAllowRestartIsAdvisedOnlyIfItHelps(t *testing.T) {
-	s, m := withTwoVMs(t)
+	s, m := WithTwoVMs(t)
 	for _, c := range []struct {
 		vms   []string
 		allow bool
@@ -18,8 +18,8 @@ func TestAllowRestartIsAdvisedOnlyIfItHelps(t *testing.T) {
 		{[]string{"old", "paused"}, false, "--allow-restart would move only old"},
 		{[]string{"old", "paused"}, true, "warning: 1 VM cannot leave host host-1: remove the obstacles"},
 	} {
-		m.change(func() {
-			m.place = func(restart bool) (out []*pb.Departure) {
+		m.Change(func() {
+			m.Place = func(restart bool) (out []*pb.Departure) {
 				for _, name := range c.vms {
 					d := &pb.Departure{Vm: name, Obstacle: "it is " + name}
 					if restart && name == "old" {
@@ -32,7 +32,7 @@ func TestAllowRestartIsAdvisedOnlyIfItHelps(t *testing.T) {
 		})
 		d := &HostDetail{}
 		d.Name, d.VMs = "host-1", c.vms
-		_, err := s.Hosts().announceDepartures(t.Context(), d, Evacuation{AllowRestart: c.allow})
-		m.says(t, err, c.want)
+		_, err := Hosts(s).announceDepartures(t.Context(), d, Evacuation{AllowRestart: c.allow})
+		m.Says(t, err, c.want)
 	}
 }

@@ -19,7 +19,7 @@ func (s HostService) forecast(ctx context.Context, suppose func(*risk.Store), pr
 	var volumes []*pb.Volume
 	q := AssessedVolumes() // a new leader answers this only when it knows which hosts are up
 	q.WithLayouts = true
-	if err := s.Volumes().Each(ctx, q, func(v *pb.Volume) error { v.Layers, volumes = nil, append(volumes, v); return nil }); err != nil {
+	if err := Volumes(s.Session).Each(ctx, q, func(v *pb.Volume) error { v.Layers, volumes = nil, append(volumes, v); return nil }); err != nil {
 		return nil, err
 	}
 	states, err := s.Meta.Hosts(ctx)
@@ -62,7 +62,7 @@ func (s HostService) IfLost(ctx context.Context, name string) ([]health.Without,
 	if _, err := s.Meta.Members(ctx); err != nil { // a tenant may not see them
 		return nil, err
 	}
-	w, out := &health.Cluster{Hosts: hosts, Meta: s.MetaNodes().List(ctx)}, []health.Without{}
+	w, out := &health.Cluster{Hosts: hosts, Meta: MetaNodes(s.Session).List(ctx)}, []health.Without{}
 	noQuorum := w.QuorumNeeds(name, nil)
 	if noQuorum {
 		s.Say("warning: without the machine of host %s, %s", name, health.Outage{NoQuorum: true})
@@ -103,7 +103,7 @@ func (s HostService) checkSpare(ctx context.Context, name string, separateMeta b
 		return c, err
 	}
 	(&hostReports{HostPoll: s.PollHosts(ctx, []*pb.HostState{h}, &pb.HostStatusRequest{})}).mergeInto(w.Hosts)
-	w.Meta = s.MetaNodes().List(ctx)
+	w.Meta = MetaNodes(s.Session).List(ctx)
 	return clearanceOf(w, name, outage, separateMeta), ctx.Err()
 }
 

@@ -49,10 +49,10 @@ func TestMaintenanceIsRefusedIfTheQuorumIsInDoubt(t *testing.T) {
 			defer srv.Stop()
 			s := &Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{l.Addr().String()}})}
 			defer s.Meta.Close()
-			if _, err := s.Hosts().awaitSpare(t.Context(), "h1", Maintenance{}, time.Time{}); status.Of(err) != want {
+			if _, err := Hosts(s).awaitSpare(t.Context(), "h1", Maintenance{}, time.Time{}); status.Of(err) != want {
 				t.Errorf("got %v, want %v", err, want)
 			}
-			if _, err := s.Hosts().awaitSpare(t.Context(), "h1", Maintenance{Force: true}, time.Time{}); err != nil {
+			if _, err := Hosts(s).awaitSpare(t.Context(), "h1", Maintenance{Force: true}, time.Time{}); err != nil {
 				t.Errorf("forced: %v", err)
 			}
 		})

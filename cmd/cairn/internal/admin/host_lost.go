@@ -81,16 +81,16 @@ func (s HostService) refuseRunning(ctx context.Context, name string, dryRun bool
 // client continues on older data.
 func (s HostService) continueWithout(ctx context.Context, host string, l *LostVolume, stores lostStores) (err error) {
 	if l.v.HolderHost == host {
-		err = s.Volumes().forceDetach(ctx, l.v, host)
+		err = Volumes(s.Session).ForceDetach(ctx, l.v, host)
 		if k := status.Of(err); k == status.Fenced || k == status.Held && l.Action != lossRecover { // it has moved, or will move with its VM
 			l.Detach, err = false, nil
 		}
 	} else if l.Detach {
-		ctx, cancel := context.WithTimeout(ctx, shortWait+fenceWait)
+		ctx, cancel := context.WithTimeout(ctx, ShortWait+FenceWait)
 		defer cancel()
-		err = s.Volumes().Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
+		err = Volumes(s.Session).Detach(ctx, DetachVolume{Name: l.Volume, Force: true})
 	}
-	if err = evenUnfenced(err); err != nil || l.Action != lossRecover {
+	if err = EvenUnfenced(err); err != nil || l.Action != lossRecover {
 		return err
 	}
 	if slices.ContainsFunc(l.v.Members, func(m *pb.Member) bool { return state.Diverged(m) && !stores.gone[string(m.Store)] }) {
@@ -102,7 +102,7 @@ func (s HostService) continueWithout(ctx context.Context, host string, l *LostVo
 			r.Without = append(r.Without, m.Store)
 		}
 	}
-	report, err := s.Volumes().Recover(ctx, r)
+	report, err := Volumes(s.Session).Recover(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (s HostService) continueWithout(ctx context.Context, host string, l *LostVo
 		return status.Errorf(status.Conflict, "it would lose more than you accepted (%s): decide with `cairn volume recover %s`", report.Loss, l.Volume)
 	}
 	r.Accept = report.Token
-	_, err = s.Volumes().Recover(ctx, r)
+	_, err = Volumes(s.Session).Recover(ctx, r)
 	return err
 }
 

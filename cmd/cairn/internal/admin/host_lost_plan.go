@@ -97,7 +97,7 @@ func (s HostService) planLoss(ctx context.Context, host string, stores lostStore
 	w := &HostLoss{Host: host, Volumes: []LostVolume{}}
 	byParent := map[uint64][]*pb.Volume{}
 	for _, q := range []*pb.QueryRequest{AssessedVolumes(), DeletedVolumes()} {
-		err := s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
+		err := Volumes(s.Session).Each(ctx, q, func(v *pb.Volume) error {
 			if o := v.Origin; o != nil {
 				byParent[o.VolumeId] = append(byParent[o.VolumeId], v)
 			}
@@ -121,7 +121,7 @@ func (s HostService) planLoss(ctx context.Context, host string, stores lostStore
 			return nil, err
 		}
 		if left.decide(l); l.Action == lossRecover || l.Action == lossDelete {
-			l.Snapshots, l.Clones = dependentsOf(l.v, byParent)
+			l.Snapshots, l.Clones = DependentsOf(l.v, byParent)
 		}
 		if l.Action == lossRecover {
 			fmt.Fprintln(sum, host, l.v.Id, l.v.Revision, l.Loss)
@@ -143,7 +143,7 @@ type remains struct {
 
 func (s HostService) remainsOf(ctx context.Context, v *pb.Volume, stores lostStores) (*remains, error) {
 	r, next := &remains{lostStores: stores}, uint64(0)
-	return r, s.EachPage(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: byID(v.Id)}, WithChunks: true}, func(part *pb.QueryReply) error {
+	return r, s.EachPage(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volume{Volume: ByID(v.Id)}, WithChunks: true}, func(part *pb.QueryReply) error {
 		if len(part.Volumes) > 0 {
 			v = part.Volumes[0]
 		}

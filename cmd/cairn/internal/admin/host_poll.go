@@ -31,11 +31,11 @@ func (s *Session) PollHosts(ctx context.Context, hosts []*pb.HostState, ask *pb.
 			defer func() { <-turns }()
 			ctx, cancel := context.WithTimeout(ctx, health.HostWait)
 			defer cancel()
-			rep, err := callPooled(ctx, s, h.Host, pb.HostControlClient.HostStatus, ask)
+			rep, err := CallPooled(ctx, s, h.Host, pb.HostControlClient.HostStatus, ask)
 			if err != nil {
 				rep = nil
 			}
-			off := clockOffsetMs(rep.GetUnixNs(), time.Now())
+			off := ClockOffsetMs(rep.GetUnixNs(), time.Now())
 			mu.Lock()
 			defer mu.Unlock()
 			x.Replies[h.Host.Name], x.Clocks[h.Host.Name] = rep, off
@@ -45,9 +45,9 @@ func (s *Session) PollHosts(ctx context.Context, hosts []*pb.HostState, ask *pb.
 	return x
 }
 
-// clockOffsetMs returns by how many milliseconds a reported time is ahead of now, the time at which
+// ClockOffsetMs returns by how many milliseconds a reported time is ahead of now, the time at which
 // the report arrived. It returns 0 if no time was reported.
-func clockOffsetMs(unixNs int64, now time.Time) int64 {
+func ClockOffsetMs(unixNs int64, now time.Time) int64 {
 	if unixNs == 0 {
 		return 0
 	}

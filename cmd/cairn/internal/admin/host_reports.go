@@ -28,7 +28,7 @@ func (s HostService) collectReports(ctx context.Context, hosts []*pb.HostState, 
 	}
 	var wg sync.WaitGroup
 	var network *Network
-	wg.Go(func() { network, err = s.Routing().Show(ctx) })
+	wg.Go(func() { network, err = Routing(s.Session).Show(ctx) })
 	x := &hostReports{HostPoll: s.PollHosts(ctx, hosts, ask)}
 	if wg.Wait(); err != nil {
 		return nil, err

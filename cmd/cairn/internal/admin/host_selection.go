@@ -47,8 +47,8 @@ func LocalHosts(ctx context.Context, hosts []*pb.HostState) (here []string) {
 	return here
 }
 
-// inService returns the sorted names of the hosts that are up and accept new work.
-func inService(hosts []*pb.HostState) (names []string) {
+// InService returns the sorted names of the hosts that are up and accept new work.
+func InService(hosts []*pb.HostState) (names []string) {
 	for _, h := range hosts {
 		if h.Up && !state.TakesNothing(h.Host) {
 			names = append(names, h.Host.Name)
@@ -58,19 +58,19 @@ func inService(hosts []*pb.HostState) (names []string) {
 	return names
 }
 
-// intersect returns the elements of a that are also in b.
-func intersect(a, b []string) []string {
+// Intersect returns the elements of a that are also in b.
+func Intersect(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(name string) bool { return !slices.Contains(b, name) })
 }
 
-// hostFor picks the host for a volume. It prefers the current holder, unless that host is down and
+// HostFor picks the host for a volume. It prefers the current holder, unless that host is down and
 // may be overruled; then a host on this machine; then a host with a replica.
-func hostFor(v *pb.Volume, up, here []string, takeover bool) (string, error) {
+func HostFor(v *pb.Volume, up, here []string, takeover bool) (string, error) {
 	theirs := v.HolderHost != "" && !v.Maintenance && !v.Borrowed // otherwise any host may attach it
-	if !isDetached(v) && slices.Contains(up, v.HolderHost) || theirs && !takeover {
+	if !IsDetached(v) && slices.Contains(up, v.HolderHost) || theirs && !takeover {
 		return v.HolderHost, nil
 	}
-	for _, names := range [][]string{intersect(up, here), up} {
+	for _, names := range [][]string{Intersect(up, here), up} {
 		for _, m := range v.Members {
 			if m.InSync && slices.Contains(names, m.Host) {
 				return m.Host, nil
@@ -83,10 +83,10 @@ func hostFor(v *pb.Volume, up, here []string, takeover bool) (string, error) {
 	return "", status.Errorf(status.Unavailable, "no host is up: check them with `cairn host ls`")
 }
 
-// withKeys narrows up to the hosts that have the volume's encryption keys and those in more. The
+// WithKeys narrows up to the hosts that have the volume's encryption keys and those in more. The
 // volume's holder always stays. If no host has the keys, all stay, so that the chosen host's error
 // names the missing key.
-func withKeys(up []string, hosts []*pb.HostState, v *pb.Volume, more ...string) []string {
+func WithKeys(up []string, hosts []*pb.HostState, v *pb.Volume, more ...string) []string {
 	need := slices.Concat([]string{v.WrappedBy}, v.OtherKeys, v.OriginKeys, more)
 	var able []string
 	for _, h := range hosts {
@@ -97,7 +97,7 @@ func withKeys(up []string, hosts []*pb.HostState, v *pb.Volume, more ...string) 
 			able = append(able, h.Host.Name)
 		}
 	}
-	if able = intersect(up, able); len(able) > 0 {
+	if able = Intersect(up, able); len(able) > 0 {
 		return able
 	}
 	return up
@@ -114,9 +114,9 @@ func asSnapshot(v *pb.Volume, snapshot string) {
 	}
 }
 
-// chooseHost applies hostFor to the current state of the cluster. keys are needed in addition to
+// ChooseHost applies HostFor to the current state of the cluster. keys are needed in addition to
 // the volume's own.
-func (s VolumeService) chooseHost(ctx context.Context, v *pb.Volume, takeover bool, keys ...string) (string, error) {
+func (s VolumeService) ChooseHost(ctx context.Context, v *pb.Volume, takeover bool, keys ...string) (string, error) {
 	if s.Meta.ForTenant() {
 		return s.Meta.PlaceVolume(ctx, v.Name)
 	}
@@ -128,7 +128,7 @@ func (s VolumeService) chooseHost(ctx context.Context, v *pb.Volume, takeover bo
 	if s.WorkerHost == "" {
 		here = LocalHosts(ctx, hosts)
 	}
-	return hostFor(v, withKeys(inService(hosts), hosts, v, keys...), here, takeover)
+	return HostFor(v, WithKeys(InService(hosts), hosts, v, keys...), here, takeover)
 }
 
 // Elsewhere returns a notice if an attachment on the host on cannot be used from this machine, with
@@ -143,7 +143,7 @@ func (s VolumeService) Elsewhere(ctx context.Context, name, on string) (string, 
 		return "", nil
 	}
 	text := fmt.Sprintf("%s is attached on host %s and can be used only on that machine", name, on)
-	if near := intersect(here, inService(hosts)); len(near) > 0 && !s.Meta.ForTenant() {
+	if near := Intersect(here, InService(hosts)); len(near) > 0 && !s.Meta.ForTenant() {
 		text += fmt.Sprintf("; move it to this machine with `cairn volume attach %s --host %s --hand-over`", name, near[0])
 	}
 	return text, nil

@@ -28,14 +28,14 @@ func TestHostSelectionOrder(t *testing.T) {
 		{"nobody is up", "", "", "h1", false, ""},
 	} {
 		v := &pb.Volume{Id: 7, HolderHost: c.holder, Members: []*pb.Member{{Host: "h2", InSync: true}, {Host: "h3", InSync: true}}}
-		if got, err := hostFor(v, strings.Fields(c.up), strings.Fields(c.here), c.takeover); got != c.want || (err == nil) != (c.want != "") {
+		if got, err := HostFor(v, strings.Fields(c.up), strings.Fields(c.here), c.takeover); got != c.want || (err == nil) != (c.want != "") {
 			t.Errorf("%s: %q, %v, not %q", c.what, got, err, c.want)
 		}
 	}
 }
 
 func TestHostSelectionIgnoresAMaintenanceSession(t *testing.T) {
-	if got, err := hostFor(&pb.Volume{HolderHost: "h2", Maintenance: true}, []string{"h1", "h2"}, []string{"h1"}, false); got != "h1" {
+	if got, err := HostFor(&pb.Volume{HolderHost: "h2", Maintenance: true}, []string{"h1", "h2"}, []string{"h1"}, false); got != "h1" {
 		t.Errorf("the volume would be attached on %q instead of this machine: %v", got, err)
 	}
 }
@@ -54,7 +54,7 @@ func TestLocalHosts(t *testing.T) {
 		hosts = append(hosts, &pb.HostState{Host: &pb.Host{Name: name, ControlAddr: addr}})
 	}
 	here := LocalHosts(t.Context(), hosts)
-	if len(here) != 3 || len(intersect(here, []string{"loop", "named", "paths"})) != 3 {
+	if len(here) != 3 || len(Intersect(here, []string{"loop", "named", "paths"})) != 3 {
 		t.Errorf("here are %q", here)
 	}
 }
@@ -82,7 +82,7 @@ func TestHostSelectionPrefersHostsWithKeys(t *testing.T) {
 		"a rekey of one in use":    {&pb.Volume{WrappedBy: "old", HolderHost: "a"}, "new", "a c"},
 		"a key that is on no host": {&pb.Volume{WrappedBy: "lost"}, "", "a b c"},
 	} {
-		if got := strings.Join(withKeys([]string{"a", "b", "c"}, hosts, c.v, c.more), " "); got != c.want {
+		if got := strings.Join(WithKeys([]string{"a", "b", "c"}, hosts, c.v, c.more), " "); got != c.want {
 			t.Errorf("%s may go to %q instead of %q", what, got, c.want)
 		}
 	}

@@ -53,8 +53,8 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 		}
 		return nil
 	}
-	if err = s.Volumes().Each(ctx, AllVolumes(), add); err == nil && h.Host.Drained { // it cannot be removed before these have moved too
-		err = s.Volumes().Each(ctx, DeletedVolumes(), add)
+	if err = Volumes(s.Session).Each(ctx, AllVolumes(), add); err == nil && h.Host.Drained { // it cannot be removed before these have moved too
+		err = Volumes(s.Session).Each(ctx, DeletedVolumes(), add)
 	}
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func (s HostService) Show(ctx context.Context, name string) (*HostDetail, error)
 			d.VMs = append(d.VMs, vm.Name)
 		}
 	}
-	if len(d.VMs) > 0 && evacuating(h.Host) {
+	if len(d.VMs) > 0 && Evacuating(h.Host) {
 		if d.Departures, err = s.departures(ctx, name, h.Host.RestartsVms); err != nil && status.Of(err) != status.Permission { // a tenant may not ask
 			return nil, err
 		}
@@ -193,7 +193,7 @@ func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string
 	if err != nil {
 		return "", err
 	}
-	if token, err := s.Security().joinToken(ctx, op, permits...); status.Of(err) != status.Unsupported {
+	if token, err := Security(s.Session).JoinToken(ctx, op, permits...); status.Of(err) != status.Unsupported {
 		return token, err
 	}
 	// The cluster has no authentication, so the token is only a random secret.
@@ -208,9 +208,9 @@ func (s HostService) CreateToken(ctx context.Context, r CreateHostToken) (string
 	return token, nil
 }
 
-func init() { objectKinds["host"] = objectKind{read: readHost} }
+func init() { ObjectKinds["host"] = ObjectKind{Read: readHost} }
 
 func readHost(ctx context.Context, s *Session, name string) (any, error) {
-	h, err := lookedUp(s.Meta.Host(ctx, name))
+	h, err := LookedUp(s.Meta.Host(ctx, name))
 	return etag.HostSettings(h), err
 }

@@ -40,7 +40,7 @@ func (s *Session) Matches(ctx context.Context, o Object, tags []string) (bool, e
 
 // whole returns the volume or VM of a snapshot, or else o.
 func (o Object) whole() Object {
-	if parent := objectKinds[o.Kind].parent; parent != "" {
+	if parent := ObjectKinds[o.Kind].Parent; parent != "" {
 		name, _ := ids.ParseName(o.Name)
 		return Object{parent, name}
 	}

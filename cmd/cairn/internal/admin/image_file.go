@@ -26,9 +26,9 @@ type ImageFile struct {
 // Validate refuses a format that cannot be written.
 func (r ImageFile) Validate() error { return image.CheckOutput(r.Path, r.Format) }
 
-// write calls fill with an empty file, which gets its name once it is complete and durable. It never
+// Write calls fill with an empty file, which gets its name once it is complete and durable. It never
 // replaces a file. An error after the naming leaves the image in place.
-func (r ImageFile) write(fill func(*os.File) error) error {
+func (r ImageFile) Write(fill func(*os.File) error) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ func TestUnfinishedImageHasNoName(t *testing.T) {
 	if f := createUnnamed(to.Path); f == nil || f.Close() != nil {
 		t.Skip("the temporary directory does not support unnamed files")
 	}
-	err := to.write(func(f *os.File) error {
+	err := to.Write(func(f *os.File) error {
 		if left, err := os.ReadDir(filepath.Dir(to.Path)); err != nil || len(left) > 0 {
 			t.Errorf("the directory has %v: %v", left, err)
 		}
@@ -55,7 +55,7 @@ func TestKilledExportLeavesNoPart(t *testing.T) {
 
 func TestImageReplacesNoFile(t *testing.T) {
 	for what, write := range map[string]func(string, func(*os.File) error) error{
-		"unnamed": func(path string, fill func(*os.File) error) error { return ImageFile{Path: path}.write(fill) },
+		"unnamed": func(path string, fill func(*os.File) error) error { return ImageFile{Path: path}.Write(fill) },
 		"renamed": fillAndRename,
 	} {
 		path := filepath.Join(t.TempDir(), "v.raw")
@@ -69,11 +69,11 @@ func TestImageReplacesNoFile(t *testing.T) {
 
 func TestImageWithAMisleadingNameIsRefused(t *testing.T) {
 	to := ImageFile{Path: filepath.Join(t.TempDir(), "v.qcow2")}
-	if err := to.write(func(*os.File) error { return nil }); status.Of(err) != status.Invalid {
+	if err := to.Write(func(*os.File) error { return nil }); status.Of(err) != status.Invalid {
 		t.Errorf("without a format: %v", err)
 	}
 	to.Format = "raw"
-	if err := to.write(func(*os.File) error { return nil }); err != nil {
+	if err := to.Write(func(*os.File) error { return nil }); err != nil {
 		t.Error(err)
 	}
 }

@@ -37,7 +37,7 @@ func (s ImageService) Unshare(ctx context.Context, name string) error {
 }
 
 func (s ImageService) shareWith(ctx context.Context, name string, tenants []string) error {
-	v, err := s.find(ctx, name)
+	v, err := s.Find(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s ImageService) eachShared(ctx context.Context, name string, take func(*pb
 	if !s.Meta.ForTenant() {
 		return nil
 	}
-	return s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_SharedImages{SharedImages: name}}, take)
+	return Volumes(s.Session).Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_SharedImages{SharedImages: name}}, take)
 }
 
 // volumeOrShared returns a volume that the caller can see, or else the shared image of that name.

@@ -34,11 +34,11 @@ type UploadImage struct {
 // short or has another checksum, no image is created. Upload does not read after it has returned.
 func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 	args := importArgs{Name: r.Name, Replicas: r.Replicas, Image: true, from: cmp.Or(r.File, "upload")}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		args.Source = sourceRecord(args.from, fmt.Sprintf("%d bytes, uploaded", r.SizeBytes), r.SHA256)
-		return s.Volumes().ensureImported(ctx, args, args.from, func() error { return s.upload(ctx, r, args) })
+		return Volumes(s.Session).ensureImported(ctx, args, args.from, func() error { return s.upload(ctx, r, args) })
 	}
-	if err := s.Volumes().Unnamed(ctx, r.Name); err != nil {
+	if err := Volumes(s.Session).Unnamed(ctx, r.Name); err != nil {
 		return err
 	}
 	return s.upload(ctx, r, args)
@@ -57,7 +57,7 @@ func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs
 	} else if !r.MayConvert {
 		return status.Errorf(status.Permission, "only administrators may upload an image that must be unpacked or converted: upload a raw or ISO image, or use `cairn image import`")
 	}
-	run, err := s.Tasks().Here("the image is uploaded")
+	run, err := Tasks(s.Session).Here("the image is uploaded")
 	if err != nil {
 		return err
 	}

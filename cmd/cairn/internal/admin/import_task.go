@@ -89,7 +89,7 @@ const (
 )
 
 func (s VolumeService) startImport(ctx context.Context, args importArgs, src image.Source) error {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		detail, err := sourceDetail(src)
 		if err != nil {
 			return err
@@ -115,7 +115,7 @@ func (s VolumeService) startImport(ctx context.Context, args importArgs, src ima
 	if args.onlyTask {
 		return status.Errorf(status.Invalid, "no host can import this image (%s): run `cairn image import` on a host", why)
 	}
-	run, err := s.Tasks().Here(why)
+	run, err := Tasks(s.Session).Here(why)
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (s VolumeService) whyImportHere(ctx context.Context, name string, src image
 	case !isPublicURL(src.Path):
 		return "the URL may contain a secret, which the cluster would store", nil
 	}
-	if v, _ := s.Meta.Volume(ctx, partName(name, 1)); v.GetTags()[partOf] == name && v.Owner == "" { // a task could not replace it
+	if v, _ := s.Meta.Volume(ctx, PartName(name, 1)); v.GetTags()[PartOf] == name && v.Owner == "" { // a task could not replace it
 		return "an earlier import has left volume " + v.Name, nil
 	}
 	if addr, _ := netip.ParseAddr(u.Hostname()); !addr.IsLoopback() && u.Hostname() != "localhost" {
@@ -147,26 +147,26 @@ func (s VolumeService) whyImportHere(ctx context.Context, name string, src image
 // importAsTask runs an import task. If the command has to do the work instead, it returns why.
 func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why string, err error) {
 	spec := TaskSpec{Kind: "import", Arguments: args, Summary: fmt.Sprintf("import %s from %s", args.Name, fileName(args.URL)), Scope: &pb.TaskScope{Creates: true}, Join: true,
-		Check: func() error { return s.checkCanFill(ctx, args.Name, args.Replicas) }}
+		Check: func() error { return s.CheckCanFill(ctx, args.Name, args.Replicas) }}
 	if args.Key != "" {
 		spec.Scope.Keys = []string{args.Key}
 	}
-	t, err := s.Tasks().Start(ctx, spec)
+	t, err := Tasks(s.Session).Start(ctx, spec)
 	switch status.Of(err) {
 	case status.OK:
 	case status.Unsupported:
-		return noHostInService, nil
+		return NoHostInService, nil
 	case status.Permission:
 		return "only administrators may have a host download a URL", nil
 	default:
 		return "", err
 	}
 	// The host may lack a route, qemu-img or temporary space, which this machine has.
-	err = s.Tasks().Follow(ctx, t, nil)
+	err = Tasks(s.Session).Follow(ctx, t, nil)
 	if k := status.Of(err); k != status.Unavailable && k != status.Unsupported && k != status.NoSpace {
 		return "", err
 	}
-	if t, _ = s.Tasks().Get(ctx, t.Id); t.GetState() != pb.TaskState_TASK_STATE_FAILED || t.GetProgress().GetStep() != "" {
+	if t, _ = Tasks(s.Session).Get(ctx, t.Id); t.GetState() != pb.TaskState_TASK_STATE_FAILED || t.GetProgress().GetStep() != "" {
 		return "", err
 	}
 	if args.onlyTask {
@@ -193,25 +193,25 @@ func runImport(ctx context.Context, run *TaskRun) (any, error) {
 
 func importSteps(ctx context.Context, run *TaskRun, args importArgs, src image.Source) error {
 	if run.Step() != stepFinish {
-		op := CreateVolume{Name: args.Name, SizeBytes: args.SizeBytes, Replicas: args.Replicas, WrappedBy: args.Key}.proto()
+		op := CreateVolume{Name: args.Name, SizeBytes: args.SizeBytes, Replicas: args.Replicas, WrappedBy: args.Key}.Proto()
 		if err := importImage(ctx, run, op, src); err != nil {
 			return err
 		}
-		if err := run.Volumes().recordSource(ctx, args.Name, args.Source); err != nil || !args.Image {
+		if err := Volumes(run.Session).recordSource(ctx, args.Name, args.Source); err != nil || !args.Image {
 			return err
 		}
 		if err := run.Commit(ctx, stepFinish, nil); err != nil {
 			return err
 		}
 	}
-	return run.Images().finishImage(ctx, args.Name, cmp.Or(args.from, src.Path))
+	return Images(run.Session).finishImage(ctx, args.Name, cmp.Or(args.from, src.Path))
 }
 
 // importImage creates the volume op from an image. If op has no size, the volume is as large as the
 // image. If it needs a temporary file, a later attempt downloads it again, and then continues the copy.
 func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src image.Source) (err error) {
 	if canStream(op, src) {
-		return run.Volumes().importStream(ctx, op, src)
+		return Volumes(run.Session).importStream(ctx, op, src)
 	}
 	var at importCursor
 	if err := run.Cursor(&at); err != nil {
@@ -228,7 +228,7 @@ func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src ima
 		img, err = image.Open(ctx, src)
 	}
 	if err != nil {
-		return run.failEarly(err)
+		return run.FailEarly(err)
 	}
 	if in != nil {
 		return importDownload(ctx, run, op, in, at)
@@ -245,7 +245,7 @@ func importImage(ctx context.Context, run *TaskRun, op *pb.CreateVolume, src ima
 		return err
 	}
 	name := op.Name
-	return run.Volumes().fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
+	return Volumes(run.Session).FillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		v, err := run.Meta.Volume(ctx, op.Name) // by now the temporary name
 		if err != nil {
 			return err
@@ -293,7 +293,7 @@ func copyImage(img *image.Image, dev *copier.Target, bar Progress) copier.Job {
 			if n, err := img.ReadAt(buf, off); n < len(buf) {
 				return fmt.Errorf("cannot read the image at byte %d: %w", off+int64(n), err)
 			}
-			return writePiece(failFastWriter{dev}, buf, off)
+			return writePiece(FailFastWriter{dev}, buf, off)
 		}),
 	}
 }

@@ -30,7 +30,7 @@ func importDownload(ctx context.Context, run *TaskRun, op *pb.CreateVolume, in *
 	if err := commit(0); err != nil {
 		return err
 	}
-	return run.Volumes().fillVolume(ctx, op, func(dev *copier.Target, again bool) error {
+	return Volumes(run.Session).FillVolume(ctx, op, func(dev *copier.Target, again bool) error {
 		v, err := run.Meta.Volume(ctx, op.Name) // by now the temporary name
 		if err != nil {
 			return err
@@ -48,9 +48,9 @@ func importDownload(ctx context.Context, run *TaskRun, op *pb.CreateVolume, in *
 		err = copyInOrder(ctx, job, in.Fill, func(buf []byte, off int64) error {
 			defer bar.Add(int64(len(buf)))
 			if again {
-				return replacePiece(dev, failFastWriter{dev}, buf, off)
+				return replacePiece(dev, FailFastWriter{dev}, buf, off)
 			}
-			return writePiece(failFastWriter{dev}, buf, off)
+			return writePiece(FailFastWriter{dev}, buf, off)
 		})
 		bar.Finish(err)
 		return err
@@ -64,8 +64,8 @@ func copyInOrder(ctx context.Context, job copier.Job, read func([]byte) error, w
 	var pieces sync.Map // that have been read, by offset
 	var readErr error
 	job.Next = func(off int64) int64 {
-		buf := pieceBuffers.Get().(*[imagePiece]byte)
-		if readErr = read(buf[:min(imagePiece, job.End-off)]); readErr != nil {
+		buf := pieceBuffers.Get().(*[ImagePiece]byte)
+		if readErr = read(buf[:min(ImagePiece, job.End-off)]); readErr != nil {
 			return job.End
 		}
 		pieces.Store(off, buf)
@@ -73,7 +73,7 @@ func copyInOrder(ctx context.Context, job copier.Job, read func([]byte) error, w
 	}
 	job.Copy = func(_ context.Context, off, n int64) error {
 		piece, _ := pieces.LoadAndDelete(off)
-		buf := piece.(*[imagePiece]byte)
+		buf := piece.(*[ImagePiece]byte)
 		if err := write(buf[:n], off); err != nil {
 			return err // a failed request may still refer to the buffer
 		}
@@ -87,7 +87,7 @@ func copyInOrder(ctx context.Context, job copier.Job, read func([]byte) error, w
 // replacePiece is writePiece for a place to which an earlier attempt may have written. No checksum
 // covers those bytes, so they must not remain where buf has zeros.
 func replacePiece(from io.ReaderAt, to io.WriterAt, buf []byte, off int64) error {
-	piece := pieceBuffers.Get().(*[imagePiece]byte)
+	piece := pieceBuffers.Get().(*[ImagePiece]byte)
 	old := piece[:len(buf)]
 	if n, err := from.ReadAt(old, off); n < len(old) {
 		return err // a failed request may still refer to the buffer

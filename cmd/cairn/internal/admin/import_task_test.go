@@ -8,14 +8,14 @@ import (
 )
 
 func TestStepsRunHereWithoutCapableHosts(t *testing.T) {
-	m := newTaskMeta(t)
-	s := m.session(nil)
+	m := NewTaskMeta(t)
+	s := m.Session(nil)
 	spec := TaskSpec{Kind: "import", Arguments: importArgs{Name: "v", URL: "disk.raw"}}
-	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is not an HTTP or HTTPS URL") {
+	if err := Tasks(s).Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "is not an HTTP or HTTPS URL") {
 		t.Errorf("the steps of an import of a file: %v", err)
 	}
 	s.TaskOptions.Detach = true
-	if err := s.Tasks().Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--detach is not possible") {
+	if err := Tasks(s).Run(t.Context(), spec, nil); status.Of(err) != status.Invalid || !strings.Contains(err.Error(), "--detach is not possible") {
 		t.Errorf("with --detach: %v", err)
 	}
 }

@@ -64,7 +64,7 @@ func (s ClusterService) netEvents(ctx context.Context, hosts []*pb.HostState) (o
 	for i, h := range hosts {
 		if h.Up {
 			wg.Go(func() {
-				_ = s.Routing().Query(ctx, h.Host, &of[i], pb.HostControlClient.NetEvents, &pb.NetRequest{}) // on failure its events are missing; the host is reported as down elsewhere
+				_ = Routing(s.Session).Query(ctx, h.Host, &of[i], pb.HostControlClient.NetEvents, &pb.NetRequest{}) // on failure its events are missing; the host is reported as down elsewhere
 			})
 		}
 	}

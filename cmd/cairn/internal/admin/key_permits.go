@@ -97,7 +97,7 @@ func WithKeyHolder(ctx context.Context, hosts *pb.QueryReply, key string, wait t
 
 // checkKeysStay refuses to give up a host that is the last with a key that a volume needs, even a deleted one.
 func (s HostService) checkKeysStay(ctx context.Context, host string) error {
-	keys, err := s.Security().EncryptionKeys(ctx)
+	keys, err := Security(s.Session).EncryptionKeys(ctx)
 	keys = slices.DeleteFunc(keys, func(k EncryptionKey) bool {
 		return k.State == "missing" || k.State == "wrong" || !slices.Equal(k.Hosts, []string{host})
 	})
@@ -115,8 +115,8 @@ func (s HostService) checkKeysStay(ctx context.Context, host string) error {
 		}
 		return nil
 	}
-	if err := s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}, check); err != nil {
+	if err := Volumes(s.Session).Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}, check); err != nil {
 		return err
 	}
-	return s.Volumes().Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}}, check)
+	return Volumes(s.Session).Each(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}}, check)
 }

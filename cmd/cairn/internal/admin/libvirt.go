@@ -73,7 +73,7 @@ func (s VMService) LibvirtXML(ctx context.Context, r MachineXML) (string, error)
 // libvirtOf returns the NBD socket and the libvirt version for which to generate a volume's XML.
 func (s VMService) libvirtOf(ctx context.Context, v *pb.Volume, host, version string) (socket string, of libvirt.Version, err error) {
 	if host == "" {
-		if host, err = s.Volumes().chooseHost(ctx, v, false); err != nil {
+		if host, err = Volumes(s.Session).ChooseHost(ctx, v, false); err != nil {
 			return "", 0, err
 		}
 	}
@@ -132,7 +132,7 @@ func (g hostGateway) AttachUnused(ctx context.Context, volume string) error {
 	if err := g.Attach(ctx, volume); err != nil {
 		return err
 	}
-	open, err := g.s.Volumes().isOpen(ctx, g.host, volume)
+	open, err := Volumes(g.s).IsOpen(ctx, g.host, volume)
 	if open {
 		err = status.Errorf(status.Held, "volume %s is already open on host %s: only one VM can use a disk at a time", volume, g.host)
 	}
@@ -140,12 +140,12 @@ func (g hostGateway) AttachUnused(ctx context.Context, volume string) error {
 }
 
 func (g hostGateway) Arm(ctx context.Context, volume string) error {
-	_, _, err := g.s.Volumes().Arm(ctx, volume, g.host, false, false)
+	_, _, err := Volumes(g.s).Arm(ctx, volume, g.host, false, false)
 	return err
 }
 
 func (g hostGateway) DetachUnused(ctx context.Context, volume string) error {
-	if open, err := g.s.Volumes().staysOpen(ctx, g.host, volume); open || err != nil {
+	if open, err := Volumes(g.s).StaysOpen(ctx, g.host, volume); open || err != nil {
 		return err // another VM is using it
 	}
 	return metaclient.TellHost(ctx, g.s.Meta, g.host, pb.HostControlClient.DetachVolume, &pb.DetachVolumeRequest{Volume: volume})
@@ -158,7 +158,7 @@ func (g hostGateway) Armed(ctx context.Context) ([]string, error) {
 
 func (g hostGateway) SocketOf(ctx context.Context, volume string) (string, error) {
 	v, err := g.s.Meta.Volume(ctx, volume)
-	if err != nil || isDetached(v) {
+	if err != nil || IsDetached(v) {
 		return "", err
 	}
 	st, err := metaclient.OnHost(ctx, g.s.Meta, v.HolderHost, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{})

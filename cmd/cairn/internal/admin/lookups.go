@@ -35,8 +35,8 @@ func (s *Session) FindStore(ctx context.Context, name string) (*pb.StoreState, e
 	return nil, status.Errorf(status.Invalid, "%q matches the IDs of %d stores: specify a longer prefix", name, len(found))
 }
 
-// valueOr returns *p, or fallback if p is nil.
-func valueOr[T any](p *T, fallback T) T {
+// ValueOr returns *p, or fallback if p is nil.
+func ValueOr[T any](p *T, fallback T) T {
 	if p == nil {
 		return fallback
 	}

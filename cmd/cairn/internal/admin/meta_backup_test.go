@@ -67,7 +67,7 @@ func metaBackupWith(t *testing.T, edit func(*server.BackupHeader)) []byte {
 
 // saveMetaBackup saves b, and calls midway when half of it is written.
 func saveMetaBackup(t *testing.T, file string, b []byte, midway func() error) error {
-	return (&Session{Say: t.Logf}).MetaBackups().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+	return MetaBackups((&Session{Say: t.Logf})).saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
 		_, err := w.Write(b[:len(b)/2])
 		if err == nil && midway != nil {
 			err = midway()
@@ -225,7 +225,7 @@ func TestMetaBackupNoticesChangesWhileItChecksThePreviousOne(t *testing.T) {
 				t.Error(err)
 			}
 		}}
-		err := s.MetaBackups().saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
+		err := MetaBackups(s).saveBackup(t.Context(), file, file, nil, func(w io.Writer) error {
 			_, err := w.Write(metaBackupWith(t, func(*server.BackupHeader) {}))
 			return err
 		})
@@ -266,7 +266,7 @@ func TestMetaBackupRefusesASymbolicLink(t *testing.T) {
 func TestMetaBackupRefusesDirectory(t *testing.T) {
 	d := t.TempDir()
 	for _, name := range []string{d, d + "/"} {
-		if err := (&Session{}).MetaBackups().Backup(t.Context(), name, name, nil); status.Of(err) != status.Exists || !strings.Contains(err.Error(), filepath.Join(d, "cairn.meta")) {
+		if err := MetaBackups((&Session{})).Backup(t.Context(), name, name, nil); status.Of(err) != status.Exists || !strings.Contains(err.Error(), filepath.Join(d, "cairn.meta")) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -25,7 +25,7 @@ type CreateNodeToken struct {
 
 // CreateToken creates a single-use join token for a metadata node.
 func (s MetaNodeService) CreateToken(ctx context.Context, r CreateNodeToken) (string, error) {
-	return s.Security().joinToken(ctx, &pb.MakeToken{Name: keyring.AnyMeta + r.Replaces, Uses: 1, ValidSeconds: int64(r.ValidSeconds)})
+	return Security(s.Session).JoinToken(ctx, &pb.MakeToken{Name: keyring.AnyMeta + r.Replaces, Uses: 1, ValidSeconds: int64(r.ValidSeconds)})
 }
 
 // AddNode describes a new metadata node.
@@ -54,8 +54,8 @@ func (s MetaNodeService) Add(ctx context.Context, r AddNode) error {
 	if r.Replace != "" {
 		return s.Replace(ctx, r.API, r.Replace)
 	}
-	if s.ifNotExists() {
-		return s.observe(ctx, Object{"metadata node", r.API}, func() error { return s.Add(ctx, r) })
+	if s.IfNotExists() {
+		return s.Observe(ctx, Object{Kind: "metadata node", Name: r.API}, func() error { return s.Add(ctx, r) })
 	}
 	nodes, err := s.Meta.AddNode(ctx, r.API)
 	if err == nil {
@@ -123,10 +123,10 @@ func (s MetaNodeService) reportQuorum(nodes []*pb.NodeReply) {
 // MembershipWait is the timeout for adding or removing a node, which may have to catch up first.
 const MembershipWait = 2 * time.Minute
 
-func init() { objectKinds["metadata node"] = objectKind{read: readMetaNode} }
+func init() { ObjectKinds["metadata node"] = ObjectKind{Read: readMetaNode} }
 
 func readMetaNode(ctx context.Context, s *Session, name string) (any, error) {
 	all, err := s.Meta.Members(ctx)
-	n, err := firstThat(all, err, func(n *pb.NodeReply) bool { return slices.Contains([]string{n.Name, n.Id, n.Addr}, name) })
+	n, err := FirstThat(all, err, func(n *pb.NodeReply) bool { return slices.Contains([]string{n.Name, n.Id, n.Addr}, name) })
 	return []string{n.GetId(), n.GetAddr(), n.GetRole()}, err
 }

@@ -24,7 +24,7 @@ import (
 type NotifyService struct{ *Session }
 
 // Notifications returns the session's NotifyService.
-func (s *Session) Notifications() NotifyService { return NotifyService{s} }
+func Notifications(s *Session) NotifyService { return NotifyService{s} }
 
 // NotifyTarget is a target without its secrets.
 type NotifyTarget struct {
@@ -117,15 +117,15 @@ func (s NotifyService) Add(ctx context.Context, r AddNotifyTarget) (NotifyTarget
 		return NotifyTarget{}, err
 	}
 	create := func() (NotifyTarget, error) { return s.put(ctx, &pb.NotifyTarget{Name: r.Name}, r.NotifySettings) }
-	if !s.ifNotExists() {
+	if !s.IfNotExists() {
 		return create()
 	}
-	return ensure(s.Session, "notification target "+r.Name, func() (NotifyTarget, error) { return s.asRequested(ctx, r) }, create)
+	return Ensure(s.Session, "notification target "+r.Name, func() (NotifyTarget, error) { return s.asRequested(ctx, r) }, create)
 }
 
 // asRequested returns an existing target, unless its settings or secrets differ from the request.
 func (s NotifyService) asRequested(ctx context.Context, r AddNotifyTarget) (NotifyTarget, error) {
-	has, err := lookedUp(s.target(ctx, r.Name))
+	has, err := LookedUp(s.target(ctx, r.Name))
 	if err != nil {
 		return NotifyTarget{}, err
 	}
@@ -133,12 +133,12 @@ func (s NotifyService) asRequested(ctx context.Context, r AddNotifyTarget) (Noti
 	if _, err := r.applyTo(fresh); err != nil {
 		return NotifyTarget{}, err
 	}
-	var d differences
-	d.fields("", has, &pb.NotifyTarget{Kind: fresh.Kind, Server: fresh.Server, From: fresh.From, To: fresh.To})
-	d.given("TLS", has.Tls, r.TLS)
-	d.given("user", has.User, r.User)
-	d.given("severity", has.Severity, r.MinSeverity)
-	d.given("paused", has.Paused, r.Paused)
+	var d Differences
+	d.Fields("", has, &pb.NotifyTarget{Kind: fresh.Kind, Server: fresh.Server, From: fresh.From, To: fresh.To})
+	d.Given("TLS", has.Tls, r.TLS)
+	d.Given("user", has.User, r.User)
+	d.Given("severity", has.Severity, r.MinSeverity)
+	d.Given("paused", has.Paused, r.Paused)
 	if r.CA != nil && fresh.Ca != has.Ca {
 		d = append(d, "its certificate authorities differ")
 	}
@@ -151,13 +151,13 @@ func (s NotifyService) asRequested(ctx context.Context, r AddNotifyTarget) (Noti
 			d = append(d, "its password, token or URL differs")
 		}
 	}
-	return viewNotifyTarget(has, nil), d.err("notification target " + r.Name)
+	return viewNotifyTarget(has, nil), d.Err("notification target " + r.Name)
 }
 
-func init() { objectKinds["notification target"] = objectKind{read: readNotifyTarget} }
+func init() { ObjectKinds["notification target"] = ObjectKind{Read: readNotifyTarget} }
 
 func readNotifyTarget(ctx context.Context, s *Session, name string) (any, error) {
-	return lookedUp(s.Notifications().target(ctx, name))
+	return LookedUp(Notifications(s).target(ctx, name))
 }
 
 // Set changes the settings that the request names.

@@ -16,11 +16,11 @@ import (
 // snapshot PARENT@NAME.
 type Object struct{ Kind, Name string }
 
-// Fingerprint returns a hash of an object's settings, or errAbsent.
+// Fingerprint returns a hash of an object's settings, or ErrAbsent.
 func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, shortWait)
+	ctx, cancel := context.WithTimeout(ctx, ShortWait)
 	defer cancel()
-	settings, err := objectKinds[o.Kind].read(ctx, s, o.Name)
+	settings, err := ObjectKinds[o.Kind].Read(ctx, s, o.Name)
 	if err != nil {
 		return "", err
 	}
@@ -28,23 +28,23 @@ func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
 }
 
 // IsObjectKind reports whether Fingerprint supports a kind.
-func IsObjectKind(kind string) bool { return objectKinds[kind].read != nil }
+func IsObjectKind(kind string) bool { return ObjectKinds[kind].Read != nil }
 
-// objectKinds has the kinds of Object by name. The file of each subject adds its own in init.
-var objectKinds = map[string]objectKind{}
+// ObjectKinds has the kinds of Object by name. The file of each subject adds its own in init.
+var ObjectKinds = map[string]ObjectKind{}
 
-type objectKind struct {
-	// read returns the whole record, less the fields that change in normal operation, or errAbsent.
-	read func(ctx context.Context, s *Session, name string) (any, error)
-	// checkGone, if set, refuses if an absent object still exists in another form, which its removal was meant to
+type ObjectKind struct {
+	// Read returns the whole record, less the fields that change in normal operation, or ErrAbsent.
+	Read func(ctx context.Context, s *Session, name string) (any, error)
+	// CheckGone, if set, refuses if an absent object still exists in another form, which its removal was meant to
 	// destroy. permanent says that the removal allows no undelete.
-	checkGone func(ctx context.Context, s *Session, absent []string, permanent bool) error
-	// parent is the kind of PARENT, for an object that is named PARENT@NAME and shares its lock.
-	parent string
+	CheckGone func(ctx context.Context, s *Session, absent []string, permanent bool) error
+	// Parent is the kind of PARENT, for an object that is named PARENT@NAME and shares its lock.
+	Parent string
 }
 
-// withoutFields clears the fields of m, which may be nil, that names lists with blanks between them.
-func withoutFields(m proto.Message, names string) proto.Message {
+// WithoutFields clears the fields of m, which may be nil, that names lists with blanks between them.
+func WithoutFields(m proto.Message, names string) proto.Message {
 	if r := m.ProtoReflect(); r.IsValid() {
 		for _, name := range strings.Fields(names) {
 			r.Clear(r.Descriptor().Fields().ByName(protoreflect.Name(name)))

@@ -41,12 +41,12 @@ func TestRefusalByShareDoesNotMeanDown(t *testing.T) {
 	defer srv.Stop()
 	s := &Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{l.Addr().String()}})}
 	defer s.Meta.Close()
-	if lost, err := s.Volumes().HostLost(t.Context(), "h1", "v", true); lost || !overShare(err) {
+	if lost, err := Volumes(s).HostLost(t.Context(), "h1", "v", true); lost || !overShare(err) {
 		t.Errorf("the host is lost: %v, %v", lost, err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second) // ends the retries
 	defer cancel()
-	if err := s.Snapshots().closeSnapshot(ctx, "v@s", false); !overShare(err) {
+	if err := Snapshots(s).closeSnapshot(ctx, "v@s", false); !overShare(err) {
 		t.Errorf("closing a snapshot: %v", err)
 	}
 }

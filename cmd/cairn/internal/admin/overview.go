@@ -129,16 +129,16 @@ type VolumeRow struct {
 
 // VolumeRows lists all volumes briefly, with their last backups.
 func (s ClusterService) VolumeRows(ctx context.Context) ([]VolumeRow, error) {
-	protection, err := s.Policies().forStatus(ctx)
+	protection, err := Policies(s.Session).ForStatus(ctx)
 	if err != nil {
 		return nil, err
 	}
 	rows := []VolumeRow{}
-	err = s.Volumes().Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
+	err = Volumes(s.Session).Each(ctx, AssessedVolumes(), func(v *pb.Volume) error {
 		last, recent := protection.LastBackup(v.Id)
 		row := VolumeRow{ID: v.Id, Name: v.Name, Health: v.Health.State, HealthReason: v.Health.Reason, SizeBytes: v.SizeBytes, Allocated: min(state.AllocatedBytes(v), v.SizeBytes),
 			Replicas: v.Replicas, Tenant: v.Tenant, Tags: v.Tags, LastBackup: last, BackupDue: !recent && policy.HoldsUserData(v)}
-		if !isDetached(v) {
+		if !IsDetached(v) {
 			row.Holder = v.HolderHost
 		}
 		rows = append(rows, row)

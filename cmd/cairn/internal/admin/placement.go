@@ -177,11 +177,11 @@ func (s PlacementService) SetPolicy(ctx context.Context, r SetPlacement) (Policy
 		return ViewPolicy(ans.GetSettings()), err
 	}
 	p := ans.Settings
-	p.Policy, p.Order, p.Rebalance = placement.Named(valueOr(r.Policy, p.Policy)), placement.Named(valueOr(r.Order, p.Order)), valueOr(r.Rebalance, p.Rebalance)
+	p.Policy, p.Order, p.Rebalance = placement.Named(ValueOr(r.Policy, p.Policy)), placement.Named(ValueOr(r.Order, p.Order)), ValueOr(r.Rebalance, p.Rebalance)
 	p.AgeMs, p.QuantumMs, p.DelayMs, p.RestartMs = msOr(r.Age, p.AgeMs), msOr(r.Quantum, p.QuantumMs), msOr(r.Delay, p.DelayMs), msOr(r.Restart, p.RestartMs)
-	p.MovesAtOnce, p.BytesAtOnce, p.BytesPerSecond = valueOr(r.Moves, p.MovesAtOnce), valueOr(r.Bytes, p.BytesAtOnce), valueOr(r.Rate, p.BytesPerSecond)
-	p.MigrationBandwidthBytes, p.CoolMs, p.CoolPercent = valueOr(r.Migration, p.MigrationBandwidthBytes), msOr(r.Cool, p.CoolMs), valueOr(r.CoolAbove, p.CoolPercent)
-	p.RebuildMinBytes, p.RebuildMaxBytes, p.ComparePeriodMs = valueOr(r.RebuildMin, p.RebuildMinBytes), valueOr(r.RebuildMax, p.RebuildMaxBytes), msOr(r.Compare, p.ComparePeriodMs)
+	p.MovesAtOnce, p.BytesAtOnce, p.BytesPerSecond = ValueOr(r.Moves, p.MovesAtOnce), ValueOr(r.Bytes, p.BytesAtOnce), ValueOr(r.Rate, p.BytesPerSecond)
+	p.MigrationBandwidthBytes, p.CoolMs, p.CoolPercent = ValueOr(r.Migration, p.MigrationBandwidthBytes), msOr(r.Cool, p.CoolMs), ValueOr(r.CoolAbove, p.CoolPercent)
+	p.RebuildMinBytes, p.RebuildMaxBytes, p.ComparePeriodMs = ValueOr(r.RebuildMin, p.RebuildMinBytes), ValueOr(r.RebuildMax, p.RebuildMaxBytes), msOr(r.Compare, p.ComparePeriodMs)
 	for tenant, weight := range r.Weights {
 		if !(weight > 0) || math.IsInf(weight, 0) {
 			return Policy{}, status.Errorf(status.Invalid, "the weight of tenant %.63q must be above 0", tenant)
@@ -218,7 +218,7 @@ func (s PlacementService) Rebalance(ctx context.Context, r Rebalance) (*pb.Place
 	return s.AskScheduler(ctx, &pb.PlaceQuestion{Rebalance: true, MovesMax: r.Moves, BytesMax: r.Bytes, NoVms: r.Data, CarryOut: !r.DryRun})
 }
 
-func init() { objectKinds["placement"] = objectKind{read: readPlacement} }
+func init() { ObjectKinds["placement"] = ObjectKind{Read: readPlacement} }
 
 func readPlacement(ctx context.Context, s *Session, _ string) (any, error) {
 	answer, err := s.AskScheduler(ctx, &pb.PlaceQuestion{Settings: true})

@@ -24,7 +24,7 @@ import (
 type PolicyService struct{ *Session }
 
 // Policies returns the session's PolicyService.
-func (s *Session) Policies() PolicyService { return PolicyService{s} }
+func Policies(s *Session) PolicyService { return PolicyService{s} }
 
 const (
 	hourSeconds = 3600
@@ -85,7 +85,7 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 		return nil, err
 	}
 	out := []health.ProtectedVolume{}
-	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	err = Volumes(s.Session).Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		if x := w.Volume(v.Id); x != nil {
 			out = append(out, *x)
 		} else if v.Owner == "" && policy.HoldsUserData(v) {
@@ -96,8 +96,8 @@ func (s PolicyService) ListVolumes(ctx context.Context) ([]health.ProtectedVolum
 	return out, err
 }
 
-// forStatus is List for `cairn status`. It returns nil if there are no policies and no damaged backups.
-func (s PolicyService) forStatus(ctx context.Context) (*health.Protection, error) {
+// ForStatus is List for `cairn status`. It returns nil if there are no policies and no damaged backups.
+func (s PolicyService) ForStatus(ctx context.Context) (*health.Protection, error) {
 	w, err := s.List(ctx)
 	if err == nil && len(w.Policies)+len(w.Volumes)+len(w.Damaged)+len(w.Unreachable)+len(w.Standbys) == 0 { // a tenant sees only its own policies
 		return nil, nil
@@ -116,7 +116,7 @@ func (s PolicyService) Get(ctx context.Context, name string, points bool) (*heal
 
 // Set changes a policy, and creates it if it does not exist.
 func (s PolicyService) Set(ctx context.Context, r SetPolicy) (*health.Policy, error) {
-	if min(valueOr(r.EverySeconds, 0), valueOr(r.BackupEverySeconds, 0), valueOr(r.DrillEverySeconds, 0), valueOr(r.VerifyEverySeconds, 0)) < 0 {
+	if min(ValueOr(r.EverySeconds, 0), ValueOr(r.BackupEverySeconds, 0), ValueOr(r.DrillEverySeconds, 0), ValueOr(r.VerifyEverySeconds, 0)) < 0 {
 		return nil, status.Errorf(status.Invalid, "a duration cannot be negative")
 	}
 	name := r.Name
@@ -139,9 +139,9 @@ func (s PolicyService) Set(ctx context.Context, r SetPolicy) (*health.Policy, er
 	if err := r.applyTo(p); err != nil {
 		return nil, err
 	}
-	if s.ifNotExists() && had.Revision != 0 {
+	if s.IfNotExists() && had.Revision != 0 {
 		w, err := s.Get(ctx, name, false)
-		return w, cmp.Or(err, s.keepIfSame("policy "+name, had, p))
+		return w, cmp.Or(err, s.KeepIfSame("policy "+name, had, p))
 	}
 	if err := s.put(ctx, p); err != nil {
 		return nil, err
@@ -196,8 +196,8 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 	if r.Tags != nil {
 		sel.Tags = r.Tags
 	}
-	sel.Tenant, sel.All, sel.Metadata = valueOr(r.Tenant, sel.Tenant), valueOr(r.All, sel.All), valueOr(r.Metadata, sel.Metadata)
-	if p.Repository = valueOr(r.Repository, p.Repository); p.Repository == "" {
+	sel.Tenant, sel.All, sel.Metadata = ValueOr(r.Tenant, sel.Tenant), ValueOr(r.All, sel.All), ValueOr(r.Metadata, sel.Metadata)
+	if p.Repository = ValueOr(r.Repository, p.Repository); p.Repository == "" {
 		p.BackupEverySeconds, p.BackupAtSeconds, p.KeepBackups, p.DrillEverySeconds, p.VerifyEverySeconds, p.Boot = 0, nil, nil, 0, 0, false
 	}
 	if r.Keep != nil {
@@ -206,8 +206,8 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 	if r.KeepBackups != nil {
 		p.KeepBackups = r.KeepBackups
 	}
-	p.DrillEverySeconds, p.Boot = valueOr(r.DrillEverySeconds, p.DrillEverySeconds), valueOr(r.Boot, p.Boot)
-	p.VerifyEverySeconds = valueOr(r.VerifyEverySeconds, p.VerifyEverySeconds)
+	p.DrillEverySeconds, p.Boot = ValueOr(r.DrillEverySeconds, p.DrillEverySeconds), ValueOr(r.Boot, p.Boot)
+	p.VerifyEverySeconds = ValueOr(r.VerifyEverySeconds, p.VerifyEverySeconds)
 	everyRun := p.BackupAtSeconds == nil && p.BackupEverySeconds == p.EverySeconds
 	if r.BackupAt != nil {
 		var err error
@@ -216,7 +216,7 @@ func (r SetPolicy) applyTo(p *pb.ProtectionPolicy) error {
 		}
 	}
 	r.applyIntervals(p, everyRun)
-	p.From, p.FromCluster = valueOr(r.From, p.From), valueOr(r.FromCluster, p.FromCluster)
+	p.From, p.FromCluster = ValueOr(r.From, p.From), ValueOr(r.FromCluster, p.FromCluster)
 	return checkClusterID(p.FromCluster)
 }
 
@@ -318,13 +318,13 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 	}
 	for _, subject := range w.Subjects {
 		for _, id := range slices.DeleteFunc([]uint64{subject.Task, subject.DrillTask}, func(id uint64) bool { return id == 0 }) {
-			if err := s.Tasks().Cancel(ctx, id); err != nil && !slices.Contains([]status.Kind{status.Conflict, status.NotFound}, status.Of(err)) {
+			if err := Tasks(s.Session).Cancel(ctx, id); err != nil && !slices.Contains([]status.Kind{status.Conflict, status.NotFound}, status.Of(err)) {
 				return err
 			}
 		}
 	}
 	var snapshots []string
-	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	err = Volumes(s.Session).Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		for _, l := range v.Layers {
 			if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Owner == policy.Owner(name) {
 				snapshots = append(snapshots, ids.SnapshotName(v.Name, l.Name))
@@ -333,7 +333,7 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 		return nil
 	})
 	if err == nil {
-		err = s.Snapshots().Remove(ctx, RemoveSnapshots{Snapshots: snapshots})
+		err = Snapshots(s.Session).Remove(ctx, RemoveSnapshots{Snapshots: snapshots})
 	}
 	if err != nil {
 		return status.Errorf(status.Of(err), "policy %s is paused but not removed: %w", name, err)
@@ -341,10 +341,10 @@ func (s PolicyService) deleteSnapshots(ctx context.Context, name string) error {
 	return nil
 }
 
-func init() { objectKinds["policy"] = objectKind{read: readPolicy} }
+func init() { ObjectKinds["policy"] = ObjectKind{Read: readPolicy} }
 
 func readPolicy(ctx context.Context, s *Session, name string) (any, error) {
-	rep, err := lookedUp(s.Policies().one(ctx, name, false))
-	p, err := firstThat(rep.GetPolicies().GetPolicies(), err, func(p *pb.ProtectionPolicy) bool { return p.Name == name })
+	rep, err := LookedUp(Policies(s).one(ctx, name, false))
+	p, err := FirstThat(rep.GetPolicies().GetPolicies(), err, func(p *pb.ProtectionPolicy) bool { return p.Name == name })
 	return etag.Settings(p), err
 }

@@ -38,7 +38,7 @@ func (w *policyRun) backUpMetadata(r SnapshotBackup) error {
 			return GiveUp(err)
 		}
 		x.CutUnixNs = h.Time.UnixNano()
-		if err := w.Backups().orderDocument(w.ctx, w.repo, x); err != nil {
+		if err := Backups(w.TaskRun.Session).orderDocument(w.ctx, w.repo, x); err != nil {
 			return err
 		}
 		bar := w.Progress("backing up the metadata", size)
@@ -71,7 +71,7 @@ func WithMetaBackup(ctx context.Context, repo *backup.Repo, which string, f func
 	if err != nil {
 		return err
 	}
-	return withCopyInMemory(io.NewSectionReader(repo.NewReader(ctx, x), 0, int64(x.SizeBytes)), func(file string) error { return f(file, x.ID) })
+	return WithCopyInMemory(io.NewSectionReader(repo.NewReader(ctx, x), 0, int64(x.SizeBytes)), func(file string) error { return f(file, x.ID) })
 }
 
 func findMetaBackup(ctx context.Context, repo *backup.Repo, which string) (*backup.Index, error) {

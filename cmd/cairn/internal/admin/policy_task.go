@@ -43,13 +43,13 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, err
 	}
 	if !w.args.Metadata { // each attempt starts that backup over
-		if err := run.commitFurthest(ctx); err != nil {
+		if err := run.CommitFurthest(ctx); err != nil {
 			return nil, err
 		}
 	}
 	err := w.args.Do(w)
 	if err == nil && len(w.surveyed) > 0 { // the damaged ones may have expired
-		err = w.Repositories().outsideCause(surveyRepository(ctx, run, w.repo, surveyRequest{Names: w.surveyed}))
+		err = Repositories(w.TaskRun.Session).outsideCause(surveyRepository(ctx, run, w.repo, surveyRequest{Names: w.surveyed}))
 	}
 	w.reclaim()
 	return PolicyRunResult{w.args.Point, w.args.Repository}, err
@@ -59,8 +59,8 @@ func runPolicy(ctx context.Context, run *TaskRun) (any, error) {
 func (w *policyRun) reclaim() {
 	slices.Sort(w.expired)
 	for _, id := range slices.Compact(w.expired) { // a detached volume merges nothing by itself
-		if v, verr := w.Meta.Volume(w.ctx, byID(id)); verr == nil && v.DeletedUnixNs == 0 {
-			if rerr := w.Snapshots().Reclaim(w.ctx, v.Name, false); rerr != nil {
+		if v, verr := w.Meta.Volume(w.ctx, ByID(id)); verr == nil && v.DeletedUnixNs == 0 {
+			if rerr := Snapshots(w.TaskRun.Session).Reclaim(w.ctx, v.Name, false); rerr != nil {
 				w.Say("the space of the expired snapshots of volume %s is reclaimed later: %v", v.Name, rerr)
 			}
 		}
@@ -82,21 +82,21 @@ func (w *policyRun) Snapshot() (volumes []uint64, err error) {
 }
 
 func (w *policyRun) snapshotVolume() error {
-	v, err := w.Meta.Volume(w.ctx, byID(w.args.VolumeID))
+	v, err := w.Meta.Volume(w.ctx, ByID(w.args.VolumeID))
 	if err != nil || state.PolicySnapshot(v, w.args.Policy, w.args.Point) != nil {
 		return err
 	}
 	if v.DeletedUnixNs > 0 { // its name may be another volume's by now
 		return status.Errorf(status.NotFound, "volume %s was deleted before its snapshot was taken", v.Name)
 	}
-	_, err = w.Snapshots().CreateOwned(w.ctx, w.args.Point, []string{v.Name}, policy.Owner(w.args.Policy))
+	_, err = Snapshots(w.TaskRun.Session).CreateOwned(w.ctx, w.args.Point, []string{v.Name}, policy.Owner(w.args.Policy))
 	return err
 }
 
 func (w *policyRun) snapshotVM() (volumes []uint64, err error) {
-	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, w.args.Point)
+	snap, err := VMs(w.TaskRun.Session).SnapshotNamed(w.ctx, w.args.VM, w.args.Point)
 	if status.Of(err) == status.NotFound {
-		snap, err = w.VMs().Snapshot(w.ctx, SnapshotVM{VM: w.args.VM, Name: w.args.Point, Owner: policy.Owner(w.args.Policy)})
+		snap, err = VMs(w.TaskRun.Session).Snapshot(w.ctx, SnapshotVM{VM: w.args.VM, Name: w.args.Point, Owner: policy.Owner(w.args.Policy)})
 	}
 	for _, m := range snap.GetVolumes() {
 		volumes = append(volumes, m.VolumeId)
@@ -107,7 +107,7 @@ func (w *policyRun) snapshotVM() (volumes []uint64, err error) {
 // InUse implements policy.Worker. A snapshot that cannot be checked stays until the next run.
 func (w *policyRun) InUse(point *pb.RecoveryPoint) bool {
 	for _, id := range point.Volumes {
-		v, err := w.Meta.Volume(w.ctx, byID(id))
+		v, err := w.Meta.Volume(w.ctx, ByID(id))
 		if err == nil {
 			err = w.Meta.Unused(w.ctx, ids.SnapshotName(v.Name, point.Name), "")
 		}
@@ -124,8 +124,8 @@ func (w *policyRun) open() (err error) {
 	if w.repo != nil {
 		return nil
 	}
-	if w.cluster, err = w.Backups().clusterUUID(w.ctx); err == nil {
-		w.repo, err = w.Repositories().Open(w.ctx, w.args.Repository)
+	if w.cluster, err = Backups(w.TaskRun.Session).clusterUUID(w.ctx); err == nil {
+		w.repo, err = Repositories(w.TaskRun.Session).Open(w.ctx, w.args.Repository)
 	}
 	return err
 }
@@ -138,7 +138,7 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 	}
 	subject := policy.Subject{ID: &pb.PolicySubject{Metadata: w.args.Metadata}}
 	for _, id := range point.Volumes {
-		v, err := w.Meta.Volume(w.ctx, byID(id))
+		v, err := w.Meta.Volume(w.ctx, ByID(id))
 		if err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (w *policyRun) BackUp(point *pb.RecoveryPoint) error {
 	if status.Of(err) == status.Conflict { // the base's snapshot was deleted, and the next attempt chooses another
 		return Postpone(err)
 	}
-	return w.Repositories().outsideCause(err)
+	return Repositories(w.TaskRun.Session).outsideCause(err)
 }
 
 func (w *policyRun) copy(r SnapshotBackup, volumes []uint64) error {
@@ -165,12 +165,12 @@ func (w *policyRun) copy(r SnapshotBackup, volumes []uint64) error {
 	case w.args.Metadata:
 		return w.backUpMetadata(r)
 	case w.args.VM == "":
-		_, err := w.Backups().CopySnapshot(w.ctx, w.repo, r)
+		_, err := Backups(w.TaskRun.Session).CopySnapshot(w.ctx, w.repo, r)
 		return err
 	}
-	snap, err := w.VMs().SnapshotNamed(w.ctx, w.args.VM, r.Snapshot)
+	snap, err := VMs(w.TaskRun.Session).SnapshotNamed(w.ctx, w.args.VM, r.Snapshot)
 	if err == nil {
-		_, err = w.VMBackups().BackUpSnapshot(w.ctx, w.repo, snap, volumes, r)
+		_, err = VMBackups(w.TaskRun.Session).BackUpSnapshot(w.ctx, w.repo, snap, volumes, r)
 	}
 	return err
 }
@@ -191,7 +191,7 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 	if err := w.open(); err != nil {
 		return nil, err
 	}
-	c := newCatalog(w.repo, w.heartbeat)
+	c := newCatalog(w.repo, w.Heartbeat)
 	var damaged []*pb.RecoveryPoint
 	for _, point := range points {
 		x := c.find(w.ctx, w.nameOf(point))
@@ -219,7 +219,7 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 		err = surveyRepository(w.ctx, w.TaskRun, w.repo, surveyRequest{Names: w.surveyed})
 	}
 	if err != nil {
-		return nil, w.Repositories().outsideCause(err)
+		return nil, Repositories(w.TaskRun.Session).outsideCause(err)
 	}
 	for _, point := range missing {
 		w.Say("backup %s@%s was removed or is damaged, and no longer counts as a recovery point", point.StoredAs, point.Name)
@@ -230,16 +230,16 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 // Spares implements policy.Worker. A backup from before an accepted loss may be the only copy of what was lost.
 func (w *policyRun) Spares(point *pb.RecoveryPoint) (bool, error) {
 	for _, id := range point.Volumes {
-		v, err := w.Meta.Volume(w.ctx, byID(id))
+		v, err := w.Meta.Volume(w.ctx, ByID(id))
 		if err != nil && status.Of(err) != status.NotFound {
 			return false, err
 		}
-		if err == nil && policy.Good(point) && point.UnixNs <= untrustedLoss(v) {
+		if err == nil && policy.Good(point) && point.UnixNs <= UntrustedLoss(v) {
 			w.Say("keeping backup %s@%s from before a loss of data, until `cairn volume trust %s`", point.StoredAs, point.Name, v.Name)
 			return true, nil
 		}
 	}
-	t, err := w.Backups().waitingRestore(w.ctx, w.args.Repository, point.Name)
+	t, err := Backups(w.TaskRun.Session).waitingRestore(w.ctx, w.args.Repository, point.Name)
 	if t != nil {
 		w.Say("keeping backup %s@%s for now, because task %d is about to restore it", point.StoredAs, point.Name, t.Id)
 	}
@@ -253,10 +253,10 @@ func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
 	case err == nil && !w.isOwn(x, point):
 		return false, nil
 	case err != nil && status.Of(err) != status.NotFound && status.Of(err) != status.Corrupt:
-		return false, w.Repositories().outsideCause(err)
+		return false, Repositories(w.TaskRun.Session).outsideCause(err)
 	}
 	if w.args.VM != "" {
-		err = w.VMBackups().Expire(w.ctx, w.repo, point.StoredAs, point.Name)
+		err = VMBackups(w.TaskRun.Session).Expire(w.ctx, w.repo, point.StoredAs, point.Name)
 	} else if err = w.repo.Expire(w.ctx, name); status.Of(err) == status.NotFound {
 		err = nil
 	}
@@ -266,5 +266,5 @@ func (w *policyRun) Expire(point *pb.RecoveryPoint) (locked bool, err error) {
 	if err == nil && point.Complete {
 		w.Say("backup %s@%s has expired", point.StoredAs, point.Name)
 	}
-	return false, w.Repositories().outsideCause(err)
+	return false, Repositories(w.TaskRun.Session).outsideCause(err)
 }

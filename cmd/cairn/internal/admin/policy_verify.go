@@ -17,11 +17,11 @@ func runVerify(ctx context.Context, run *TaskRun) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := run.Backups().clusterUUID(ctx)
+	cluster, err := Backups(run.Session).clusterUUID(ctx)
 	if err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
+	repo, err := Repositories(run.Session).Open(ctx, run.Task().Scope.GetRepository())
 	if err != nil {
 		return nil, err
 	}
@@ -31,19 +31,19 @@ func runVerify(ctx context.Context, run *TaskRun) (any, error) {
 			names = append(names, storedName(res.Protection.Subject, point, cluster))
 		}
 	}
-	xs, err := findWithParts(ctx, repo, names, run.heartbeat)
+	xs, err := findWithParts(ctx, repo, names, run.Heartbeat)
 	if err != nil {
-		return nil, run.Repositories().outsideCause(err)
+		return nil, Repositories(run.Session).outsideCause(err)
 	}
-	bad, objects, err := run.Backups().verifyIndexes(ctx, repo, xs)
+	bad, objects, err := Backups(run.Session).verifyIndexes(ctx, repo, xs)
 	if err != nil {
-		return nil, run.Repositories().outsideCause(err)
+		return nil, Repositories(run.Session).outsideCause(err)
 	}
 	if len(bad) > 0 {
 		run.Say("%s cannot be restored, for example in %s: %s", units.Count(len(bad), "range"), units.Dash(bad[0].Backup), bad[0].Why)
 	}
 	err = surveyRepository(ctx, run, repo, surveyRequest{Names: names, Damaged: len(bad) > 0})
-	return map[string]int{"backups": len(xs), "objects": objects, "damagedRanges": len(bad)}, run.Repositories().outsideCause(err)
+	return map[string]int{"backups": len(xs), "objects": objects, "damagedRanges": len(bad)}, Repositories(run.Session).outsideCause(err)
 }
 
 // findWithParts returns the named backups and their parts, without those whose index is missing or damaged.

@@ -46,16 +46,16 @@ func (s *Session) LastEvents(ctx context.Context, after, n uint64) ([]*pb.Event,
 }
 
 // EachPage calls take for each page of a query's reply. It fails if the metadata service sends
-// nothing for shortWait, not counting the time spent in take. If a node fails midway, another node
+// nothing for ShortWait, not counting the time spent in take. If a node fails midway, another node
 // restarts from the first page.
 func (s *Session) EachPage(ctx context.Context, q *pb.QueryRequest, take func(*pb.QueryReply) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	late := time.AfterFunc(shortWait, func() { cancel(status.Timeout) })
+	late := time.AfterFunc(ShortWait, func() { cancel(status.Timeout) })
 	defer late.Stop()
 	return s.Meta.Each(ctx, q, func(part *pb.QueryReply, _ bool) error {
 		late.Stop()
-		defer late.Reset(shortWait)
+		defer late.Reset(ShortWait)
 		return take(part)
 	})
 }

@@ -16,22 +16,22 @@ func TestLastCopyOfAKeyIsNotForgottenUnasked(t *testing.T) {
 		}
 		return &pb.HostState{Host: h}
 	}
-	s, c := withFixedCluster(t, &pb.QueryReply{
+	s, c := WithFixedCluster(t, &pb.QueryReply{
 		Hosts: []*pb.HostState{host("a", "acme"), host("b", "old"), host("c", "gone"), host("d", "unused")},
 		Volumes: []*pb.Volume{{Id: 1, Name: "v", WrappedBy: "acme"}, {Id: 2, Name: "w", WrappedBy: "default", Layers: []*pb.Layer{{Keys: []string{"old"}}}},
 			{Id: 3, Name: "x", WrappedBy: "gone", DeletedUnixNs: 1}},
 		Repositories: []*pb.Repository{{Name: "nas", Encrypted: true}}})
 	for host, volume := range map[string]string{"a": "v", "b": "w", "c": "x"} {
-		c.refused("volume "+volume+" is lost", s.Hosts().Remove(t.Context(), RemoveHost{Name: host}))
+		c.Refused("volume "+volume+" is lost", Hosts(s).Remove(t.Context(), RemoveHost{Name: host}))
 	}
-	c.accepted(s.Hosts().Remove(t.Context(), RemoveHost{Name: "a", ForgetKey: true}))
-	c.accepted(s.Hosts().Remove(t.Context(), RemoveHost{Name: "d"}))
-	c.refused("--forget-key", s.Repositories().Remove(t.Context(), RemoveRepository{Name: "nas"}))
-	c.accepted(s.Repositories().Remove(t.Context(), RemoveRepository{Name: "nas", ForgetKey: true}))
+	c.Accepted(Hosts(s).Remove(t.Context(), RemoveHost{Name: "a", ForgetKey: true}))
+	c.Accepted(Hosts(s).Remove(t.Context(), RemoveHost{Name: "d"}))
+	c.Refused("--forget-key", Repositories(s).Remove(t.Context(), RemoveRepository{Name: "nas"}))
+	c.Accepted(Repositories(s).Remove(t.Context(), RemoveRepository{Name: "nas", ForgetKey: true}))
 }
 
 func TestUpgradeNamesVMsThatNeedBootDirs(t *testing.T) {
-	s, _ := withFixedCluster(t, &pb.QueryReply{Vms: []*pb.VM{{Name: "a", Kernel: "/boot/k"}, {Name: "b", Kernel: "/boot/k", PublicBoot: true},
+	s, _ := WithFixedCluster(t, &pb.QueryReply{Vms: []*pb.VM{{Name: "a", Kernel: "/boot/k"}, {Name: "b", Kernel: "/boot/k", PublicBoot: true},
 		{Name: "c", Kernel: "/var/lib/cairn/boot/k", PublicBoot: true}}})
 	said := ""
 	s.Say = func(format string, args ...any) { said += fmt.Sprintf(format, args...) }

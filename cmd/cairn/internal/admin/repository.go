@@ -24,7 +24,7 @@ import (
 type RepositoryService struct{ *Session }
 
 // Repositories returns the session's RepositoryService.
-func (s *Session) Repositories() RepositoryService { return RepositoryService{s} }
+func Repositories(s *Session) RepositoryService { return RepositoryService{s} }
 
 // Repository is the JSON form of a registered repository.
 type Repository struct {
@@ -152,11 +152,11 @@ func (s RepositoryService) Remove(ctx context.Context, r RemoveRepository) error
 func (s RepositoryService) Run(ctx context.Context, name string, spec TaskSpec, result any) error {
 	spec.Scope = cmp.Or(spec.Scope, &pb.TaskScope{})
 	spec.Scope.Repository = name
-	t, err := s.Tasks().Start(ctx, spec)
+	t, err := Tasks(s.Session).Start(ctx, spec)
 	if err != nil {
 		return err
 	}
-	return s.Tasks().Follow(ctx, t, result)
+	return Tasks(s.Session).Follow(ctx, t, result)
 }
 
 // Open opens the repository of the task that the session runs. If the repository cannot be reached,
@@ -231,9 +231,9 @@ func openRegistered(ctx context.Context, keys *vault.Vault, row *pb.Repository, 
 	return repo.AsOf(asOf)
 }
 
-func init() { objectKinds["repository"] = objectKind{read: readRepository} }
+func init() { ObjectKinds["repository"] = ObjectKind{Read: readRepository} }
 
 func readRepository(ctx context.Context, s *Session, name string) (any, error) {
-	row, err := lookedUp(s.Repositories().get(ctx, name))
+	row, err := LookedUp(Repositories(s).get(ctx, name))
 	return etag.Settings(row), err
 }

@@ -15,7 +15,7 @@ import (
 const shareInterval = 2 * time.Second
 
 // withinShare runs the steps of a task, and meanwhile keeps its share up to date.
-func withinShare(ctx context.Context, r *TaskRun, steps taskFunc) (any, error) {
+func withinShare(ctx context.Context, r *TaskRun, steps TaskFunc) (any, error) {
 	if r.Task().Scope.GetRepository() == "" || r.Task().Kind == state.SweepKind {
 		return steps(ctx, r)
 	}
@@ -27,7 +27,7 @@ func withinShare(ctx context.Context, r *TaskRun, steps taskFunc) (any, error) {
 		for linux.Sleep(polls, shareInterval) == nil {
 			_ = learnShare(polls, r)               // the last share stays
 			if attemptOf(r).bandwidth.Delaying() { // a small share is not a stall
-				r.heartbeat()
+				r.Heartbeat()
 			}
 		}
 	})
@@ -40,7 +40,7 @@ func withinShare(ctx context.Context, r *TaskRun, steps taskFunc) (any, error) {
 
 // learnShare gives the task an equal part of the limit.
 func learnShare(ctx context.Context, r *TaskRun) error {
-	row, err := r.Repositories().get(ctx, r.Task().Scope.GetRepository())
+	row, err := Repositories(r.Session).get(ctx, r.Task().Scope.GetRepository())
 	if err == nil && r.Task().Kind != state.SweepKind {
 		attemptOf(r).bandwidth.SetRate(row.BytesPerSecond / uint64(max(1, row.SharingTasks)))
 	}

@@ -138,11 +138,11 @@ func (r RepoRef) ask(ctx context.Context, op string, arguments any, data io.Writ
 
 // askAnyHost tries the repository's hosts in turn, until one can reach it.
 func (r RepoRef) askAnyHost(ctx context.Context, op string, arguments any, data repoSink, result any) error {
-	row, err := r.Repositories().get(ctx, r.Name)
+	row, err := Repositories(r.Session).get(ctx, r.Name)
 	if err != nil {
 		return err
 	}
-	hosts, err := r.Repositories().hostsUp(ctx, row)
+	hosts, err := Repositories(r.Session).hostsUp(ctx, row)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (s RepositoryService) hostsUp(ctx context.Context, row *pb.Repository) ([]*
 		return nil, err
 	}
 	var first, last []*pb.Host
-	serving := inService(all)
+	serving := InService(all)
 	for _, h := range all {
 		switch {
 		case !h.Up || !slices.Contains(row.Hosts, h.Host.Name):

@@ -31,7 +31,7 @@ func (s BackupService) openOrCreateIn(ctx context.Context, b backup.Bucket, p *b
 // Upgrade converts a repository to the newest format.
 func (r RepoRef) Upgrade(ctx context.Context, breakLock bool) error {
 	if r.Repo != nil {
-		return r.Repositories().upgradeRepo(ctx, r.Repo, breakLock)
+		return Repositories(r.Session).upgradeRepo(ctx, r.Repo, breakLock)
 	}
 	return r.Ask(ctx, "upgrade", breakLock, new(bool))
 }
@@ -45,7 +45,7 @@ func upgradeRegistered(ctx context.Context, c *repoCall) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return true, c.Repositories().upgradeRepo(ctx, repo, breakLock)
+	return true, Repositories(c.Session).upgradeRepo(ctx, repo, breakLock)
 }
 
 func (s RepositoryService) upgradeRepo(ctx context.Context, repo *backup.Repo, breakLock bool) error {

@@ -52,7 +52,7 @@ func (c *repoCall) setup(ctx context.Context) (setup repoSetup, row *pb.Reposito
 	default:
 		secrets, err = openSecrets(ctx, c.Vault, c.row)
 	}
-	if setup.Credentials != nil && isS3(row.Url) {
+	if setup.Credentials != nil && IsS3(row.Url) {
 		secrets.S3Credentials = *setup.Credentials
 	}
 	return setup, row, secrets, err
@@ -64,7 +64,7 @@ func inspectLocation(ctx context.Context, c *repoCall) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !isS3(row.Url) && !row.ReadOnly && !setup.Volatile {
+	if !IsS3(row.Url) && !row.ReadOnly && !setup.Volatile {
 		if err := linux.CheckPersistent(row.Url, c.hostDir); err != nil {
 			return nil, fmt.Errorf("cannot keep backups in %s: %w; mount a disk or share there, name another directory, or add --volatile for a test", row.Url, err)
 		}
@@ -141,7 +141,7 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 
 // bucketOf opens the storage of a registered repository. It reads nothing from the environment.
 func bucketOf(row *pb.Repository, secrets repoSecrets, create bool) (backup.Bucket, error) {
-	if !isS3(row.Url) {
+	if !IsS3(row.Url) {
 		if create {
 			if err := checkParentExists(row.Url); err != nil {
 				return nil, err

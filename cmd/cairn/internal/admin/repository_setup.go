@@ -91,7 +91,7 @@ func (s RepositoryService) Add(ctx context.Context, r AddRepository) (*AddedRepo
 	if err := cmp.Or(r.applyTo(row, r.URL), s.setHosts(ctx, row, r.Hosts)); err != nil {
 		return nil, err
 	}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureAdded(ctx, r, row)
 	}
 	if err := cmp.Or(state.CheckRepository(row), s.checkNameFree(ctx, r.Name)); err != nil {
@@ -148,7 +148,7 @@ func (a RepoConnection) applyTo(row *pb.Repository, location string) (err error)
 	if row.Url, err = parseLocation(location); err != nil {
 		return err
 	}
-	if row.Endpoint, row.Region = "", ""; isS3(row.Url) {
+	if row.Endpoint, row.Region = "", ""; IsS3(row.Url) {
 		row.Endpoint, row.Region = a.Endpoint, a.Region
 		return a.S3Credentials.check()
 	}
@@ -212,7 +212,7 @@ func (s RepositoryService) hostForSetup(ctx context.Context, row *pb.Repository)
 		return nil, err
 	}
 	for _, h := range hosts {
-		if !row.Encrypted && !isS3(row.Url) || h.Wraps[row.WrappedBy] != "" && !slices.Contains(h.WrongKeys, row.WrappedBy) {
+		if !row.Encrypted && !IsS3(row.Url) || h.Wraps[row.WrappedBy] != "" && !slices.Contains(h.WrongKeys, row.WrappedBy) {
 			return h, nil
 		}
 	}
@@ -259,7 +259,7 @@ func (s RepositoryService) register(ctx context.Context, row *pb.Repository) err
 	if err == nil {
 		return nil
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	return errors.Join(fmt.Errorf("repository %s is not registered, because %w; name only hosts that can open it with --hosts", row.Name, err),
 		s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{Name: row.Name}}}))
@@ -318,8 +318,8 @@ func (s RepositoryService) Set(ctx context.Context, r SetRepository) (Repository
 		return Repository{}, err
 	}
 	if len(r.Hosts) > 0 || r.Tenant != nil || r.Rate != nil { // first, because only the repository's hosts are given its secrets
-		row.BytesPerSecond = valueOr(r.Rate, row.BytesPerSecond)
-		if row.Tenant = valueOr(r.Tenant, row.Tenant); len(r.Hosts) > 0 {
+		row.BytesPerSecond = ValueOr(r.Rate, row.BytesPerSecond)
+		if row.Tenant = ValueOr(r.Tenant, row.Tenant); len(r.Hosts) > 0 {
 			err = s.setHosts(ctx, row, r.Hosts)
 		}
 		if err == nil {
@@ -354,7 +354,7 @@ func (s RepositoryService) setSecrets(ctx context.Context, row *pb.Repository, r
 	switch {
 	case r.URL != "":
 		err = r.applyTo(row, r.URL)
-	case r.NewCredentials && !isS3(row.Url):
+	case r.NewCredentials && !IsS3(row.Url):
 		err = status.Errorf(status.Invalid, "repository %s is a directory, and has no credentials", row.Name)
 	case r.NewCredentials:
 		err = r.S3Credentials.check()
@@ -405,7 +405,7 @@ func (s RepositoryService) changeLock(ctx context.Context, row *pb.Repository, p
 		return status.Errorf(status.Invalid, "repository %s is immutable, and its lock cannot be removed: choose a shorter period, of at least %s", row.Name, units.Span(backup.MinLock))
 	}
 	row.LockSeconds = units.Seconds(period)
-	rep, err := s.Policies().query(ctx, "", false)
+	rep, err := Policies(s.Session).query(ctx, "", false)
 	if err != nil {
 		return err
 	}
@@ -437,17 +437,17 @@ func (s RepositoryService) setUp(ctx context.Context, host *pb.Host, op string, 
 // ensureAdded compares neither credentials nor the passphrase, which only the hosts can read.
 func (s RepositoryService) ensureAdded(ctx context.Context, r AddRepository, want *pb.Repository) (*AddedRepository, error) {
 	what := "repository " + r.Name
-	return ensure(s.Session, what, func() (*AddedRepository, error) {
-		row, err := lookedUp(s.get(ctx, r.Name))
+	return Ensure(s.Session, what, func() (*AddedRepository, error) {
+		row, err := LookedUp(s.get(ctx, r.Name))
 		if err != nil {
 			return nil, err
 		}
-		var d differences
-		d.fields("", row, withoutFields(want, "wrapped_by encrypted read_only"))
-		d.compare("encrypted", row.Encrypted, !r.Unencrypted)
-		d.compare("read-only", row.ReadOnly, r.ReadOnly)
-		d.given("credentials key", cmp.Or(row.WrappedBy, r.Key), r.Key)
-		d.tenant(s.Session, row.Tenant, r.Tenant)
-		return &AddedRepository{Repository: viewRepository(row)}, d.err(what)
+		var d Differences
+		d.Fields("", row, WithoutFields(want, "wrapped_by encrypted read_only"))
+		d.Compare("encrypted", row.Encrypted, !r.Unencrypted)
+		d.Compare("read-only", row.ReadOnly, r.ReadOnly)
+		d.Given("credentials key", cmp.Or(row.WrappedBy, r.Key), r.Key)
+		d.Tenant(s.Session, row.Tenant, r.Tenant)
+		return &AddedRepository{Repository: viewRepository(row)}, d.Err(what)
 	}, func() (*AddedRepository, error) { return s.Add(ctx, r) })
 }

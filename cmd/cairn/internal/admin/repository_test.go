@@ -255,12 +255,12 @@ func backupOf(l *pb.Layer) *backup.Index {
 func TestBasesOfBackups(t *testing.T) {
 	const here, there = "backup:aa.1", "backup:bb.2"
 	layers := []*pb.Layer{
-		snapshotLayer(1, "removed", here), snapshotLayer(2, "previous", here), snapshotLayer(3, "prod-1", "policy:prod"),
-		snapshotLayer(4, "elsewhere", there), snapshotLayer(5, "running", here), snapshotLayer(6, "users", ""),
-		snapshotLayer(7, "new", "task:1"), snapshotLayer(8, "later", here),
+		SnapshotLayer(1, "removed", here), SnapshotLayer(2, "previous", here), SnapshotLayer(3, "prod-1", "policy:prod"),
+		SnapshotLayer(4, "elsewhere", there), SnapshotLayer(5, "running", here), SnapshotLayer(6, "users", ""),
+		SnapshotLayer(7, "new", "task:1"), SnapshotLayer(8, "later", here),
 	}
 	o := backupSource{v: &pb.Volume{Id: 7, Name: "db", Layers: layers}}
-	o.Complete = []*backup.Index{backupOf(layers[1]), backupOf(layers[2]), backupOf(snapshotLayer(6, "deleted", here)), backupOf(layers[7])}
+	o.Complete = []*backup.Index{backupOf(layers[1]), backupOf(layers[2]), backupOf(SnapshotLayer(6, "deleted", here)), backupOf(layers[7])}
 	o.others = []*backup.Index{backupOf(layers[4])}
 	x := o.newIndex("new", layers[6], false)
 	if x.Base != "prod-1" || o.newIndex("new", layers[6], true).Base != "" {
@@ -276,7 +276,7 @@ func TestBasesOfBackups(t *testing.T) {
 		t.Errorf("it deletes %v", deleted)
 	}
 	// Without an id, a snapshot that is newer than the base may be that of another disk at this place.
-	if o.obsolete(snapshotLayer(4, "other-disk", "backup:aa"), "backup:aa", x) || !o.obsolete(snapshotLayer(1, "removed", "backup:aa"), "backup:aa", x) {
+	if o.obsolete(SnapshotLayer(4, "other-disk", "backup:aa"), "backup:aa", x) || !o.obsolete(SnapshotLayer(1, "removed", "backup:aa"), "backup:aa", x) {
 		t.Error("a repository without an id deletes the wrong snapshots")
 	}
 }
@@ -324,11 +324,11 @@ func TestUnregisteredLockIsNotAdopted(t *testing.T) {
 
 // Later attempts of a sweep must not abandon restores that have begun since the command.
 func TestSweepAbandonsOnlyOnce(t *testing.T) {
-	h, m := &fakeHost{t: t, keys: hostKeys(t, 0)}, newTaskMeta(t, state.FeatureTasks)
+	h, m := &fakeHost{t: t, keys: hostKeys(t, 0)}, NewTaskMeta(t, state.FeatureTasks)
 	h.row = h.register(t.TempDir())
-	m.answer(&pb.QueryReply{ClusterUuid: "own", Repositories: []*pb.Repository{h.row}})
+	m.Answer(&pb.QueryReply{ClusterUuid: "own", Repositories: []*pb.Repository{h.row}})
 	var said []string
-	s := m.session(nil)
+	s := m.Session(nil)
 	s.Say = func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
 	s.TaskRun = NewTaskRun(s, &pb.Task{Arguments: []byte(`{"abandon":true}`), Scope: &pb.TaskScope{Repository: "nas"}})
 	for attempt, want := range []bool{true, false} {
@@ -355,7 +355,7 @@ func TestVerifyReportsAVMBackupThatLacksAVolume(t *testing.T) {
 	if err := errors.Join(repo.Begin(ctx, tpm), repo.Create(ctx, tpm, nil, nil, bytes.NewReader(nil), func(int64) {}), repo.PutDocument(ctx, manifest, []byte("{}"))); err != nil {
 		t.Fatal(err)
 	}
-	ref, names := RepoRef{Session: newTaskMeta(t).session(nil), Repo: repo}, []string{"", manifest.Volume, manifest.Name()}
+	ref, names := RepoRef{Session: NewTaskMeta(t).Session(nil), Repo: repo}, []string{"", manifest.Volume, manifest.Name()}
 	ref.Progress = func(string, int64) Progress { return HiddenProgress{} }
 	for _, name := range names {
 		if v, err := ref.Verify(ctx, name); err != nil || v.Backups != 2 {
@@ -389,8 +389,8 @@ func TestHintOfAWaitingTaskIsGivenOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ofVolume := s.Repositories().outsideCause(b.Put(t.Context(), "piece", []byte("data")))
-	err = s.Repositories().outsideCause(fmt.Errorf("VM web: %w", ofVolume))
+	ofVolume := Repositories(s).outsideCause(b.Put(t.Context(), "piece", []byte("data")))
+	err = Repositories(s).outsideCause(fmt.Errorf("VM web: %w", ofVolume))
 	if !IsPostponed(err) || strings.Count(status.Plain(err), "cairn repo set nas --credentials") != 1 {
 		t.Error(err)
 	}

@@ -47,7 +47,7 @@ func (behindHTTP) Endpoint() string { return "http://s3.example" }
 
 func TestOnlyANewUnencryptedRepositoryNeedsTLS(t *testing.T) {
 	ctx, b := t.Context(), behindHTTP{backup.NewMemStorage(false, time.Now()).Direct()}
-	s := newTaskMeta(t).session(nil).Backups()
+	s := Backups(NewTaskMeta(t).Session(nil))
 	for i, allowed := range []bool{false, true, false} { // the second creates it
 		r := AddRepository{Unencrypted: true, HTTPOption: HTTPOption{allowed}}
 		added := r.chooseSecrets(ctx, &pb.Repository{Endpoint: b.Endpoint()}, locationState{Exists: i == 2}, new(repoSetup))

@@ -18,7 +18,7 @@ import (
 // below the offset from.
 func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.Volume, from uint64, save func(RestorePoint) error) error {
 	if x.SizeBytes > v.SizeBytes {
-		err := s.Do(ctx, &pb.Command{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: byID(v.Id), SizeBytes: x.SizeBytes}}})
+		err := s.Do(ctx, &pb.Command{Op: &pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{Volume: ByID(v.Id), SizeBytes: x.SizeBytes}}})
 		if err != nil {
 			return fmt.Errorf("cannot grow volume %s to the size of backup %s: %w", v.Name, x.Name(), err)
 		}
@@ -27,7 +27,7 @@ func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *back
 	if err != nil {
 		return err
 	}
-	ret, err := s.Volumes().writeVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error {
+	ret, err := Volumes(s.Session).WriteVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error {
 		o := &overwriter{s: s, repo: repo, x: x, v: v, dev: dev, from: from, save: save}
 		if err := o.copy(ctx, known); err != nil {
 			return err
@@ -35,7 +35,7 @@ func (s BackupService) overwrite(ctx context.Context, repo *backup.Repo, x *back
 		return o.finish(ctx)
 	})
 	ret()
-	return fullPool(v.Name, v.Tenant, err)
+	return FullPool(v.Name, v.Tenant, err)
 }
 
 // knownBackup returns a backup that equals a snapshot of v: x itself, or the newest of v. If it
@@ -49,7 +49,7 @@ func (s BackupService) knownBackup(ctx context.Context, repo *backup.Repo, x *ba
 		return nil, err
 	}
 	usable := func(x *backup.Index) bool {
-		return x.ClusterUUID == cluster && x.Damage == "" && intactSnapshotOf(v, x) != nil
+		return x.ClusterUUID == cluster && x.Damage == "" && IntactSnapshotOf(v, x) != nil
 	}
 	if usable(x) {
 		return x, nil
@@ -82,8 +82,8 @@ func (o *overwriter) copy(ctx context.Context, known *backup.Index) error {
 	if known != nil {
 		req.From = known.Snapshot
 	}
-	err := o.s.Volumes().Diff(ctx, req, func(r *pb.Range) error {
-		if o.s.TaskRun.heartbeat(); (known != nil || !r.Zero) && r.Offset < o.x.SizeBytes {
+	err := Volumes(o.s.Session).Diff(ctx, req, func(r *pb.Range) error {
+		if o.s.TaskRun.Heartbeat(); (known != nil || !r.Zero) && r.Offset < o.x.SizeBytes {
 			changed.Add(r.Offset, min(r.Length, o.x.SizeBytes-r.Offset))
 		}
 		return nil
@@ -92,7 +92,7 @@ func (o *overwriter) copy(ctx context.Context, known *backup.Index) error {
 		return err
 	}
 	bar := o.s.Progress("restoring "+o.x.Name(), o.x.Bytes())
-	defer bar.Finish(errNoSummary)
+	defer bar.Finish(ErrNoSummary)
 	return o.repo.RestoreWith(ctx, o.x, backup.RestoreOptions{To: o, There: o, Zero: o.zero, Known: known, Changed: changed, From: o.from, Step: bar.Add,
 		Reached: func(offset uint64) error {
 			if err := o.flush(); err != nil {
@@ -106,7 +106,7 @@ func (o *overwriter) copy(ctx context.Context, known *backup.Index) error {
 func (o *overwriter) finish(ctx context.Context) error {
 	if end := o.x.SizeBytes; o.v.SizeBytes > end {
 		o.s.Say("volume %s keeps its size of %s, and holds zeros beyond the backup's %s", o.v.Name, ids.FormatSize(o.v.SizeBytes), ids.FormatSize(end))
-		err := o.s.Volumes().Diff(ctx, &pb.DiffRequest{Volume: o.v.Name}, func(r *pb.Range) error {
+		err := Volumes(o.s.Session).Diff(ctx, &pb.DiffRequest{Volume: o.v.Name}, func(r *pb.Range) error {
 			if begin := max(r.Offset, end); !r.Zero && r.Offset+r.Length > begin {
 				return o.zero(begin, r.Offset+r.Length-begin)
 			}
@@ -122,18 +122,18 @@ func (o *overwriter) finish(ctx context.Context) error {
 
 // ReadAt implements io.ReaderAt.
 func (o *overwriter) ReadAt(p []byte, off int64) (int, error) {
-	o.s.TaskRun.heartbeat()
+	o.s.TaskRun.Heartbeat()
 	return o.dev.ReadAt(p, off)
 }
 
 // WriteAt implements io.WriterAt.
 func (o *overwriter) WriteAt(p []byte, off int64) (int, error) {
 	o.written.Add(uint64(len(p)))
-	return failFastWriter{o.dev}.WriteAt(p, off)
+	return FailFastWriter{Dev: o.dev}.WriteAt(p, off)
 }
 
 func (o *overwriter) zero(off, n uint64) error {
-	o.s.TaskRun.heartbeat()
+	o.s.TaskRun.Heartbeat()
 	return o.dev.Device.(zeroingDevice).WriteZeroes(off, n, 0)
 }
 

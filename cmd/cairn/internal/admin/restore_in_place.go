@@ -107,10 +107,10 @@ func (r RepoRef) RestoreInto(ctx context.Context, req RestoreIntoVolume) (done R
 		err = r.checkSameVolume(ctx, req.Backup, b, v)
 	}
 	if err == nil && b.Settings != nil {
-		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.checkInto(b.Name(), b.Settings.Key, v),
+		err = cmp.Or(req.checkTenant(b.Name(), b.Settings.Tenant, "volume "+v.Name, v.Tenant), req.CheckInto(b.Name(), b.Settings.Key, v),
 			req.checkNotFormer(ctx, r, b.Name(), b.Name(), v.Tenant))
 	} else if err == nil && v.WrappedBy == "" {
-		err = req.checkUnrecorded(b.Name(), "run `cairn volume rekey "+v.Name+"` first")
+		err = req.CheckUnrecorded(b.Name(), "run `cairn volume rekey "+v.Name+"` first")
 	}
 	if err != nil {
 		return done, err
@@ -133,12 +133,12 @@ func (r RepoRef) checkRegistered() error {
 // startInPlace starts or joins the task, and follows it. what is "volume" or "VM".
 func (r RepoRef) startInPlace(ctx context.Context, req RestoreInPlace, what string, scope *pb.TaskScope, check func() error) (done RestoredInPlace, err error) {
 	scope.InPlace, scope.Repository = true, r.Name
-	t, err := r.Tasks().Start(ctx, TaskSpec{Kind: inPlaceKind, Arguments: inPlaceArguments{req, r.AsOf}, Scope: scope, Join: true, Check: check,
+	t, err := Tasks(r.Session).Start(ctx, TaskSpec{Kind: inPlaceKind, Arguments: inPlaceArguments{req, r.AsOf}, Scope: scope, Join: true, Check: check,
 		Summary: fmt.Sprintf("restore %s from %s into %s %s", req.Backup, r.Name, what, req.Into)})
 	if err != nil {
 		return done, err
 	}
-	if err := r.Tasks().Follow(ctx, t, &done); err != nil {
+	if err := Tasks(r.Session).Follow(ctx, t, &done); err != nil {
 		return done, err
 	}
 	r.Say("%s %s is restored; to undo that, run `%s`", what, req.Into, done.Undo)
@@ -154,7 +154,7 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, status.Errorf(status.Unsupported, "task %d was started before the cluster could restore in place: run the restore again", run.ID())
 	}
 	scope := run.Task().Scope
-	repo, err := run.Repositories().OpenAsOf(ctx, scope.Repository, args.AsOf)
+	repo, err := Repositories(run.Session).OpenAsOf(ctx, scope.Repository, args.AsOf)
 	if err != nil {
 		return nil, err
 	}
@@ -167,9 +167,9 @@ func runRestoreInPlace(ctx context.Context, run *TaskRun) (any, error) {
 		err = restoreInPlace(ctx, run, repo.Limited(args.Rate), p)
 	}
 	if err != nil {
-		return nil, run.Repositories().outsideCause(err)
+		return nil, Repositories(run.Session).outsideCause(err)
 	}
-	if id, err := run.Backups().taskID(ctx); err == nil {
+	if id, err := Backups(run.Session).taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
 	}
 	snapshot := ids.SnapshotName(args.Into, state.UndoSnapshot(run.ID()))
@@ -180,7 +180,7 @@ func planVolumeInPlace(ctx context.Context, r *TaskRun, _ *backup.Repo, req Rest
 	if err := (RestoreBackup{Backup: req.Backup, Name: req.Into}).check(); err != nil {
 		return inPlacePlan{}, err
 	}
-	v, err := r.Meta.Volume(ctx, byID(r.Task().Scope.WriteVolumes[0]))
+	v, err := r.Meta.Volume(ctx, ByID(r.Task().Scope.WriteVolumes[0]))
 	return inPlacePlan{parts: []inPlacePart{{backup: req.Backup, into: v}}}, err
 }
 
@@ -196,7 +196,7 @@ func restoreInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, p inPlac
 			return err
 		}
 	}
-	s, result := r.Backups(), &pb.InPlaceResult{Vm: p.vm, Omitted: strings.Join(p.omitted, ", "), Backups: map[uint64]string{}}
+	s, result := Backups(r.Session), &pb.InPlaceResult{Vm: p.vm, Omitted: strings.Join(p.omitted, ", "), Backups: map[uint64]string{}}
 	var indexes []*backup.Index
 	for _, part := range p.parts {
 		if part.empty != nil {
@@ -216,7 +216,7 @@ func restoreInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, p inPlac
 			return err
 		}
 	}
-	for i := range s.inParts(len(p.parts), func(i int) int64 { return indexes[i].Bytes() }) {
+	for i := range s.InParts(len(p.parts), func(i int) int64 { return indexes[i].Bytes() }) {
 		if i < at.Copied {
 			continue
 		}
@@ -234,7 +234,7 @@ func restoreInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, p inPlac
 
 // copyPart restores one volume, from the cursor on.
 func copyPart(ctx context.Context, r *TaskRun, repo *backup.Repo, part inPlacePart, x *backup.Index, at inPlaceCursor) error {
-	s := r.Backups()
+	s := Backups(r.Session)
 	save := func(point RestorePoint) error {
 		at.RestorePoint = point
 		return r.Commit(ctx, "copy", at)
@@ -254,13 +254,13 @@ func copyPart(ctx context.Context, r *TaskRun, repo *backup.Repo, part inPlacePa
 // snapshotScope takes a snapshot of the task's volume or VM, unless an earlier attempt has.
 func snapshotScope(ctx context.Context, r *TaskRun, name string) error {
 	scope := r.Task().Scope
-	v, err := r.Meta.Volume(ctx, byID(scope.WriteVolumes[0]))
+	v, err := r.Meta.Volume(ctx, ByID(scope.WriteVolumes[0]))
 	switch {
-	case err != nil, snapshotNamed(v, name).GetOwner() == r.Owner():
+	case err != nil, SnapshotNamed(v, name).GetOwner() == r.Owner():
 	case scope.Vm != "":
-		_, err = r.VMs().Snapshot(ctx, SnapshotVM{VM: scope.Vm, Name: name, Owner: r.Owner()})
+		_, err = VMs(r.Session).Snapshot(ctx, SnapshotVM{VM: scope.Vm, Name: name, Owner: r.Owner()})
 	default:
-		_, err = r.Snapshots().CreateOwned(ctx, name, []string{v.Name}, r.Owner())
+		_, err = Snapshots(r.Session).CreateOwned(ctx, name, []string{v.Name}, r.Owner())
 	}
 	return err
 }

@@ -35,7 +35,7 @@ func (r RepoRef) checkSameVolume(ctx context.Context, asked string, b Backup, v 
 	if asked != v.Name || restoredFromName(v) == asked {
 		return nil
 	}
-	own, err := r.Session.Backups().clusterUUID(ctx)
+	own, err := Backups(r.Session).clusterUUID(ctx)
 	if err == nil && (b.VolumeID != 0 && b.VolumeID != v.Id || b.ClusterID != "" && b.ClusterID != own) { // old backups omit them
 		err = errNamesake("volume", asked, b.ID)
 	}
@@ -53,7 +53,7 @@ func checkSameVM(asked string, m vmManifest, original, vm *pb.VM, root *pb.Volum
 
 // restoredFromName returns the name of the volume from whose backup v was last restored, or "".
 func restoredFromName(v *pb.Volume) string {
-	name, _ := ids.ParseName(v.GetTags()[restoredFrom])
+	name, _ := ids.ParseName(v.GetTags()[RestoredFrom])
 	return name
 }
 

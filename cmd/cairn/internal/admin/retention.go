@@ -38,17 +38,17 @@ func (s VolumeService) SetRetention(ctx context.Context, r SetRetention) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetRetention{SetRetention: &pb.SetRetention{MinimumSeconds: int64(*r.MinimumSeconds)}}})
 }
 
-// keptLonger explains why something was not deleted as soon as was asked.
-const keptLonger = "; it is kept that long because of the cluster's minimum undelete period (`cairn volume retention`)"
+// KeptLonger explains why something was not deleted as soon as was asked.
+const KeptLonger = "; it is kept that long because of the cluster's minimum undelete period (`cairn volume retention`)"
 
-// boundByMinimum reports whether the minimum undelete period is known to apply to the caller.
-func (s VolumeService) boundByMinimum(ctx context.Context) bool {
-	_, err := s.Users().Pending(ctx) // only administrators may
+// BoundByMinimum reports whether the minimum undelete period is known to apply to the caller.
+func (s VolumeService) BoundByMinimum(ctx context.Context) bool {
+	_, err := Users(s.Session).Pending(ctx) // only administrators may
 	return status.Of(err) == status.Permission
 }
 
-func init() { objectKinds["retention"] = objectKind{read: readRetention} }
+func init() { ObjectKinds["retention"] = ObjectKind{Read: readRetention} }
 
 func readRetention(ctx context.Context, s *Session, _ string) (any, error) {
-	return s.Volumes().Retention(ctx)
+	return Volumes(s).Retention(ctx)
 }

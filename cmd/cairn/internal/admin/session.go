@@ -19,8 +19,8 @@ import (
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
-// shortWait is the timeout of an operation's auxiliary steps.
-const shortWait = 30 * time.Second
+// ShortWait is the timeout of an operation's auxiliary steps.
+const ShortWait = 30 * time.Second
 
 // Session is an administrator's connection to a cluster.
 type Session struct {
@@ -50,10 +50,10 @@ func (s *Session) Do(ctx context.Context, c *pb.Command) error {
 	return err
 }
 
-// uninterruptible returns a context for a short step that must not be cancelled: a cancelled call
+// Uninterruptible returns a context for a short step that must not be cancelled: a cancelled call
 // might still take effect, and nothing would roll it back.
-func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), shortWait)
+func Uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), ShortWait)
 }
 
 // Progress displays the progress of a running operation.

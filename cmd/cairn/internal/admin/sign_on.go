@@ -28,8 +28,8 @@ func (s UserService) SignOn(ctx context.Context, op *pb.SignOn) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, signOnHostWait)
 	defer cancel()
-	if t, _, err := s.Security().Trust(ctx); err == nil {
-		_ = s.Security().awaitTrust(ctx, t.GetNumber()) // a late host gets the key with its next heartbeat
+	if t, _, err := Security(s.Session).Trust(ctx); err == nil {
+		_ = Security(s.Session).awaitTrust(ctx, t.GetNumber()) // a late host gets the key with its next heartbeat
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ type CreateSnapshot struct {
 
 // Create takes a user's snapshot.
 func (s SnapshotService) Create(ctx context.Context, r CreateSnapshot) (*Taken, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureTaken(ctx, r.Name, r.Volumes)
 	}
 	return s.CreateOwned(ctx, r.Name, r.Volumes, "")
@@ -86,7 +86,7 @@ func (s SnapshotService) Create(ctx context.Context, r CreateSnapshot) (*Taken, 
 // and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
 // and holds are refused.
 func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (*Taken, error) {
-	return s.create(ctx, volumes, &pb.NameSnapshots{Name: cmp.Or(name, defaultSnapshotName()), Owner: owner, Holds: holds})
+	return s.create(ctx, volumes, &pb.NameSnapshots{Name: cmp.Or(name, DefaultSnapshotName()), Owner: owner, Holds: holds})
 }
 
 // CreateDescribed is like Create, and records what the caller's own users call the snapshot.
@@ -96,64 +96,64 @@ func (s SnapshotService) CreateDescribed(ctx context.Context, name, description 
 }
 
 func (s SnapshotService) create(ctx context.Context, volumes []string, op *pb.NameSnapshots) (*Taken, error) {
-	return retrySnapshot(ctx, func() (*Taken, error) {
-		return s.take(ctx, groupSnapshot{volumes: volumes, op: proto.CloneOf(op),
-			commit: func(op *pb.NameSnapshots, _ []string) error {
+	return RetrySnapshot(ctx, func() (*Taken, error) {
+		return s.Take(ctx, GroupSnapshot{Volumes: volumes, Op: proto.CloneOf(op),
+			Commit: func(op *pb.NameSnapshots, _ []string) error {
 				return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
 			}})
 	})
 }
 
-// retrySnapshot repeats a snapshot that has collided with another one, or with a change of its
+// RetrySnapshot repeats a snapshot that has collided with another one, or with a change of its
 // subject. The pauses are random, so that two groups that have aborted each other do not meet again.
 // If the collisions persist, a task waits.
-func retrySnapshot[T any](ctx context.Context, take func() (T, error)) (T, error) {
+func RetrySnapshot[T any](ctx context.Context, take func() (T, error)) (T, error) {
 	for try := 1; ; try++ {
 		taken, err := take()
 		if !errors.Is(err, status.Conflict) {
 			return taken, err
 		}
-		if try == maxConflictRetries || linux.Sleep(ctx, time.Duration(try)*retryDelay/2+rand.N(retryDelay)) != nil {
+		if try == MaxConflictRetries || linux.Sleep(ctx, time.Duration(try)*RetryDelay/2+rand.N(RetryDelay)) != nil {
 			return taken, Postpone(err)
 		}
 	}
 }
 
-func defaultSnapshotName() string { return time.Now().UTC().Format("s-20060102-150405") }
+func DefaultSnapshotName() string { return time.Now().UTC().Format("s-20060102-150405") }
 
-// groupSnapshot describes a snapshot of one or more volumes.
-type groupSnapshot struct {
-	volumes []string
-	tpm     string            // the one that holds a TPM's state, if any
-	op      *pb.NameSnapshots // without the cuts
-	// commit names the cuts. frozen lists the VMs whose file systems were frozen for them.
-	commit func(op *pb.NameSnapshots, frozen []string) error
+// GroupSnapshot describes a snapshot of one or more volumes.
+type GroupSnapshot struct {
+	Volumes []string
+	Tpm     string            // the one that holds a TPM's state, if any
+	Op      *pb.NameSnapshots // without the cuts
+	// Commit names the cuts. frozen lists the VMs whose file systems were frozen for them.
+	Commit func(op *pb.NameSnapshots, frozen []string) error
 }
 
-func (s SnapshotService) take(ctx context.Context, g groupSnapshot) (taken *Taken, err error) {
-	if slices.Sort(g.volumes); len(slices.Compact(slices.Clone(g.volumes))) != len(g.volumes) {
+func (s SnapshotService) Take(ctx context.Context, g GroupSnapshot) (taken *Taken, err error) {
+	if slices.Sort(g.Volumes); len(slices.Compact(slices.Clone(g.Volumes))) != len(g.Volumes) {
 		return nil, status.Errorf(status.Invalid, "a volume is specified twice")
 	}
 	var group []*groupMember
 	taken = &Taken{}
-	for _, n := range g.volumes {
-		l, err := s.Volumes().borrow(ctx, n, forReading)
+	for _, n := range g.Volumes {
+		l, err := Volumes(s.Session).borrow(ctx, n, forReading)
 		if err != nil {
 			return nil, err
 		}
 		defer l.end()
-		group = append(group, &groupMember{volume: n, host: l.host, last: n == g.tpm})
-		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, g.op.Name))
+		group = append(group, &groupMember{volume: n, host: l.host, last: n == g.Tpm})
+		taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(n, g.Op.Name))
 	}
-	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: g.op.Name, Owner: g.op.Owner}))
+	began, cut, held, err := s.cutGroup(ctx, group, state.OwnerOf(&pb.Layer{Name: g.Op.Name, Owner: g.Op.Owner}))
 	for _, m := range group {
-		g.op.Cuts = append(g.op.Cuts, m.cut)
+		g.Op.Cuts = append(g.Op.Cuts, m.cut)
 		if m.frozen != "" && !slices.Contains(taken.Frozen, m.frozen) {
 			taken.Frozen = append(taken.Frozen, m.frozen)
 		}
 	}
 	if err == nil {
-		err = g.commit(g.op, taken.Frozen)
+		err = g.Commit(g.Op, taken.Frozen)
 	}
 	if state.IsFlattening(err) {
 		err = Postpone(err)
@@ -200,7 +200,7 @@ func (s SnapshotService) abandonCuts(ctx context.Context, group []*groupMember) 
 	if len(op.Cuts) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shortWait)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ShortWait)
 	defer cancel()
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_NameSnapshots{NameSnapshots: op}})
 }
@@ -319,7 +319,7 @@ func thawPrepared(ctx context.Context, hosts map[string]*pb.Host, group []*group
 // Clones returns the names of all clones, by parent snapshot.
 func (s SnapshotService) Clones(ctx context.Context) (map[SnapshotKey][]string, error) {
 	out := map[SnapshotKey][]string{}
-	err := s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	err := Volumes(s.Session).Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		if o := v.Origin; o != nil {
 			k := SnapshotKey{o.VolumeId, o.Layer}
 			out[k] = append(out[k], v.Name)
@@ -382,13 +382,13 @@ func (s SnapshotService) MarkDeleted(ctx context.Context, volume, snapshot strin
 func (s SnapshotService) Rollback(ctx context.Context, volume, snapshot string) error {
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: volume, Snapshot: snapshot}}})
 	if v := res.GetVolume(); v != nil { // also if no store has recorded the rollback
-		s.reportUndo(v, snapshot)
+		s.ReportUndo(v, snapshot)
 	}
 	return err
 }
 
-// reportUndo says how to undo the rollback of v to a snapshot.
-func (s SnapshotService) reportUndo(v *pb.Volume, snapshot string) {
+// ReportUndo says how to undo the rollback of v to a snapshot.
+func (s SnapshotService) ReportUndo(v *pb.Volume, snapshot string) {
 	if undo := state.UndoOfRollback(v, snapshot); undo != "" {
 		s.Say("for %.0f hours, unless %d more rollbacks follow, you can return volume %s to its previous contents with `cairn snapshot rollback %s`",
 			state.RollbackKeep.Hours(), state.MaxRollbackSnapshots/2, v.Name, ids.SnapshotName(v.Name, undo))
@@ -410,7 +410,7 @@ func (s SnapshotService) Each(ctx context.Context, volume *string, r ListSnapsho
 	if err != nil {
 		return err
 	}
-	return s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
+	return Volumes(s.Session).Each(ctx, q, func(v *pb.Volume) error {
 		for _, snapshot := range SnapshotsOf(v, clones) {
 			if r.All || snapshot.Owner != state.OwnerRollback {
 				take(snapshot)
@@ -432,7 +432,7 @@ func (s SnapshotService) openSnapshot(ctx context.Context, name, host string) (u
 	}
 	if host == "" {
 		asSnapshot(v, snapshot)
-		if host, err = s.Volumes().chooseHost(ctx, v, false); err != nil {
+		if host, err = Volumes(s.Session).ChooseHost(ctx, v, false); err != nil {
 			return "", "", false, err
 		}
 	}

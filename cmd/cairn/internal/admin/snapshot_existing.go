@@ -14,44 +14,44 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-var errUnnamedSnapshot = status.Errorf(status.Invalid, "a snapshot without a name is always new: give it a name, or omit --if-not-exists")
+var ErrUnnamedSnapshot = status.Errorf(status.Invalid, "a snapshot without a name is always new: give it a name, or omit --if-not-exists")
 
 // ensureTaken accepts a snapshot of several volumes only if it is one point in time.
 func (s SnapshotService) ensureTaken(ctx context.Context, name string, volumes []string) (*Taken, error) {
 	if name == "" {
-		return nil, errUnnamedSnapshot
+		return nil, ErrUnnamedSnapshot
 	}
-	return ensure(s.Session, "snapshot "+name, func() (*Taken, error) {
-		var d differences
+	return Ensure(s.Session, "snapshot "+name, func() (*Taken, error) {
+		var d Differences
 		var first *pb.Layer
 		taken := &Taken{}
 		for _, volume := range volumes {
 			l, err := findSnapshot(ctx, s.Session, volume, name)
 			switch first = cmp.Or(first, l); {
-			case errors.Is(err, errAbsent):
+			case errors.Is(err, ErrAbsent):
 				d = append(d, "it does not include volume "+volume)
 			case err != nil:
 				return nil, err
 			case l.CreatedUnixNs != first.CreatedUnixNs:
 				d = append(d, "that of volume "+volume+" was taken at another time")
 			default:
-				d.compare("owner", l.Owner, "")
+				d.Compare("owner", l.Owner, "")
 			}
 			taken.Snapshots = append(taken.Snapshots, ids.SnapshotName(volume, name))
 		}
 		if first == nil {
-			return nil, errAbsent
+			return nil, ErrAbsent
 		}
-		return taken, d.err("snapshot " + name)
+		return taken, d.Err("snapshot " + name)
 	}, func() (*Taken, error) { return s.CreateOwned(ctx, name, volumes, "") })
 }
 
 func findSnapshot(ctx context.Context, s *Session, volume, name string) (*pb.Layer, error) {
 	v, err := s.Meta.Volume(ctx, volume)
-	return firstThat(v.GetLayers(), err, func(l *pb.Layer) bool { return l.Name == name && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT })
+	return FirstThat(v.GetLayers(), err, func(l *pb.Layer) bool { return l.Name == name && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT })
 }
 
-func init() { objectKinds["snapshot"] = objectKind{read: readSnapshot, parent: "volume"} }
+func init() { ObjectKinds["snapshot"] = ObjectKind{Read: readSnapshot, Parent: "volume"} }
 
 func readSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	volume, snapshot, err := WantSnapshot(name)
@@ -62,8 +62,8 @@ func readSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	return etag.Settings(l), err
 }
 
-// snapshotNamed returns the layer of v that is the named snapshot, or nil.
-func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
+// SnapshotNamed returns the layer of v that is the named snapshot, or nil.
+func SnapshotNamed(v *pb.Volume, name string) *pb.Layer {
 	for _, l := range v.Layers {
 		if l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == name {
 			return l
@@ -72,8 +72,8 @@ func snapshotNamed(v *pb.Volume, name string) *pb.Layer {
 	return nil
 }
 
-// snapshotOf returns the layer of v that is a backup's snapshot, or nil.
-func snapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
+// SnapshotOf returns the layer of v that is a backup's snapshot, or nil.
+func SnapshotOf(v *pb.Volume, x *backup.Index) *pb.Layer {
 	for _, l := range v.Layers {
 		if v.Id == x.VolumeID && l.State == pb.LayerState_LAYER_STATE_SNAPSHOT && l.Name == x.Snapshot && l.CreatedUnixNs == x.CutUnixNs {
 			return l

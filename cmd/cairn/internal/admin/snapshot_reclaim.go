@@ -51,7 +51,7 @@ func (s SnapshotService) Reclaim(ctx context.Context, name string, wait bool) er
 	default:
 		s.Say("waiting until the space of the deleted snapshots of volume %s is reclaimed", name)
 	}
-	err = s.Volumes().WhileAttached(ctx, name, func(host string) error {
+	err = Volumes(s.Session).WhileAttached(ctx, name, func(host string) error {
 		return metaclient.TellHost(ctx, s.Meta, host, pb.HostControlClient.ReclaimVolume, &pb.VolumeRef{Volume: name})
 	})
 	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errMergeWaits) {

@@ -42,9 +42,9 @@ func TestGroupSnapshotThatLosesAHold(t *testing.T) {
 	} {
 		s, _ := withHost(t, &hostThatLosesAHold{lost: c.lost})
 		attempts := 0
-		_, err := retrySnapshot(t.Context(), func() (any, error) {
+		_, err := RetrySnapshot(t.Context(), func() (any, error) {
 			attempts++
-			_, _, _, err := s.Snapshots().cutGroup(t.Context(), []*groupMember{{volume: "a", host: "host-1"}, {volume: "b", host: "host-1"}}, "")
+			_, _, _, err := Snapshots(s).cutGroup(t.Context(), []*groupMember{{volume: "a", host: "host-1"}, {volume: "b", host: "host-1"}}, "")
 			return nil, err
 		})
 		if status.Of(err) != c.want || attempts != c.attempts {

@@ -26,22 +26,22 @@ func snapshotUnfinished(v *pb.Volume) bool {
 // layer, so the way to end it safely is to cut another snapshot and abandon that.
 func (s SnapshotService) ClearUnfinished(ctx context.Context, v *pb.Volume) (err error) {
 	for end := time.Now().Add(unfinishedWait); snapshotUnfinished(v) && time.Now().Before(end); {
-		if err := linux.Sleep(ctx, retryDelay); err != nil {
+		if err := linux.Sleep(ctx, RetryDelay); err != nil {
 			return err
 		}
-		if v, err = s.Meta.Volume(ctx, byID(v.Id)); err != nil {
+		if v, err = s.Meta.Volume(ctx, ByID(v.Id)); err != nil {
 			return err
 		}
 	}
-	if !snapshotUnfinished(v) || isDetached(v) {
+	if !snapshotUnfinished(v) || IsDetached(v) {
 		return nil
 	}
 	unwanted := errors.New("the snapshot is not wanted")
-	_, err = s.take(ctx, groupSnapshot{volumes: []string{v.Name}, op: &pb.NameSnapshots{}, commit: func(*pb.NameSnapshots, []string) error { return unwanted }})
+	_, err = s.Take(ctx, GroupSnapshot{Volumes: []string{v.Name}, Op: &pb.NameSnapshots{}, Commit: func(*pb.NameSnapshots, []string) error { return unwanted }})
 	if !errors.Is(err, unwanted) {
 		return err
 	}
-	if v, err = s.Meta.Volume(ctx, byID(v.Id)); err == nil && snapshotUnfinished(v) {
+	if v, err = s.Meta.Volume(ctx, ByID(v.Id)); err == nil && snapshotUnfinished(v) {
 		return status.Errorf(status.Conflict, "a snapshot of volume %s is being taken, or could not be abandoned: retry", v.Name)
 	}
 	return err

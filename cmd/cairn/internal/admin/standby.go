@@ -26,7 +26,7 @@ import (
 type StandbyService struct{ *Session }
 
 // Standbys returns the session's StandbyService.
-func (s *Session) Standbys() StandbyService { return StandbyService{s} }
+func Standbys(s *Session) StandbyService { return StandbyService{s} }
 
 // Promote selects the standbys to promote.
 type Promote struct {
@@ -64,7 +64,7 @@ var errNamesOrAll = status.Errorf(status.Invalid, "specify either the names of V
 
 // List returns the standbys, including promoted ones, and the cluster's id.
 func (s StandbyService) List(ctx context.Context) (_ []health.Standby, cluster string, err error) {
-	rep, err := s.Policies().query(ctx, "", false)
+	rep, err := Policies(s.Session).query(ctx, "", false)
 	return health.ViewStandbys(rep.GetPolicies().GetStandbys()), rep.GetClusterUuid(), err
 }
 
@@ -101,7 +101,7 @@ type RemoveStandby struct {
 
 // Remove deletes a standby with its volumes. Without force, it must hold a copy of another cluster's data.
 func (s StandbyService) Remove(ctx context.Context, r RemoveStandby) error {
-	rep, err := s.Policies().query(ctx, "", false)
+	rep, err := Policies(s.Session).query(ctx, "", false)
 	all := rep.GetPolicies().GetStandbys()
 	w, missing := findStandby(health.ViewStandbys(all), r.Name)
 	if !r.Force && slices.ContainsFunc(all, func(st *pb.StandbyStatus) bool { return st.Standby.Id == w.ID && mayHaveOwnData(st.Standby) }) {
@@ -159,14 +159,14 @@ const callOffPatience = 20 * time.Second
 func (s StandbyService) callOff(ctx context.Context, id string) (revoked bool) {
 	ctx, cancel := context.WithTimeout(ctx, callOffPatience)
 	defer cancel()
-	rep, _ := s.Policies().query(ctx, "", false) // the promotion reports errors
+	rep, _ := Policies(s.Session).query(ctx, "", false) // the promotion reports errors
 	i := slices.IndexFunc(rep.GetPolicies().GetStandbys(), func(st *pb.StandbyStatus) bool { return st.Standby.Id == id && st.Standby.Successor != "" })
 	if i < 0 {
 		return false
 	}
 	row := rep.Policies.Standbys[i].Standby
 	repositories := repositoriesOf(rep, row.Subject)
-	tasks, err := s.Tasks().List(ctx)
+	tasks, err := Tasks(s.Session).List(ctx)
 	for _, t := range tasks { // --repo may have named another
 		if name := t.Scope.GetRepository(); t.Kind == policy.DemoteKind && t.Standby == id && name != "" && !slices.Contains(repositories, name) {
 			repositories = append(repositories, name)
@@ -174,14 +174,14 @@ func (s StandbyService) callOff(ctx context.Context, id string) (revoked bool) {
 	}
 	var started []*pb.Task
 	for _, name := range repositories {
-		t, failure := s.Tasks().Start(ctx, TaskSpec{Kind: policy.RetireKind, Summary: "revoke the final backup of " + row.Name, Scope: &pb.TaskScope{Repository: name},
+		t, failure := Tasks(s.Session).Start(ctx, TaskSpec{Kind: policy.RetireKind, Summary: "revoke the final backup of " + row.Name, Scope: &pb.TaskScope{Repository: name},
 			Arguments: policy.StandbyTask{ID: id, Generation: row.Generation, Retired: backup.Resumed}})
 		if err = cmp.Or(err, failure); failure == nil {
 			started = append(started, t)
 		}
 	}
 	for _, t := range started {
-		_, failure := s.Tasks().Wait(ctx, t.Id)
+		_, failure := Tasks(s.Session).Wait(ctx, t.Id)
 		err = cmp.Or(err, failure)
 	}
 	if err != nil {
@@ -216,13 +216,13 @@ func (s StandbyService) sayPromoted(w health.Standby, was *pb.Standby) {
 
 // catchUp runs the policies that keep standbys once more. Whether that was enough is for the promotion to decide.
 func (s StandbyService) catchUp(ctx context.Context, names []string) error {
-	rep, err := s.Policies().query(ctx, "", false)
+	rep, err := Policies(s.Session).query(ctx, "", false)
 	for _, p := range rep.GetPolicies().GetPolicies() {
 		if p.From == "" {
 			continue
 		}
 		s.Say("waiting for a run of policy %s; `cairn task ls` shows its progress", p.Name)
-		_, err := s.Policies().Request(ctx, RequestRuns{Policy: p.Name, Names: names, anyOf: true})
+		_, err := Policies(s.Session).Request(ctx, RequestRuns{Policy: p.Name, Names: names, anyOf: true})
 		if err != nil && status.Of(err) != status.IO { // the metadata has recorded no outcome
 			return err
 		} else if err != nil {
@@ -264,7 +264,7 @@ func (s StandbyService) Demote(ctx context.Context, r Demote) ([]health.Standby,
 	case r.Force == (r.To != "") || r.Force && r.Repository != "":
 		return nil, status.Errorf(status.Invalid, "specify either --to with the id of the cluster that takes over, or --force to write no final backup")
 	}
-	rep, err := s.Policies().query(ctx, "", false)
+	rep, err := Policies(s.Session).query(ctx, "", false)
 	if err = cmp.Or(checkClusterID(r.To), err); err != nil {
 		return nil, err
 	}
@@ -286,7 +286,7 @@ func (s StandbyService) Demote(ctx context.Context, r Demote) ([]health.Standby,
 		if demoted = append(demoted, res.Standby.Id); res.Task.GetKind() != policy.DemoteKind {
 			continue
 		}
-		if _, failure := s.Tasks().Wait(ctx, res.Task.Id); failure != nil {
+		if _, failure := Tasks(s.Session).Wait(ctx, res.Task.Id); failure != nil {
 			err = errors.Join(err, fmt.Errorf("%s is a standby, but its demotion is not complete; run the command again: %w", res.Standby.Name, failure))
 		}
 	}
@@ -318,7 +318,7 @@ func policyOf(rep *pb.QueryReply, st *pb.ProtectionStatus) *pb.ProtectionPolicy 
 
 func (s StandbyService) toDemote(ctx context.Context, r Demote, rep *pb.QueryReply) (chosen []policy.Subject, err error) {
 	for _, name := range r.Names {
-		vm, err := s.VMs().Get(ctx, name)
+		vm, err := VMs(s.Session).Get(ctx, name)
 		if err == nil {
 			chosen = append(chosen, policy.OfVM(vm, nil))
 			continue
@@ -364,16 +364,16 @@ func (s StandbyService) demote(ctx context.Context, subject policy.Subject, r De
 			return res, err
 		}
 		last = true // the loan may have ended just now
-		for s.isBorrowed(ctx, subject.ID) && time.Now().Before(end) && linux.Sleep(ctx, retryDelay) == nil {
+		for s.isBorrowed(ctx, subject.ID) && time.Now().Before(end) && linux.Sleep(ctx, RetryDelay) == nil {
 			last = false
 		}
 	}
 }
 
 func (s StandbyService) isBorrowed(ctx context.Context, subject *pb.PolicySubject) bool {
-	names := []string{byID(subject.VolumeId)}
+	names := []string{ByID(subject.VolumeId)}
 	if subject.Vm != "" {
-		vm, _ := s.VMs().Get(ctx, subject.Vm) // the demotion reports errors
+		vm, _ := VMs(s.Session).Get(ctx, subject.Vm) // the demotion reports errors
 		names = state.VolumesOf(vm)
 	}
 	return slices.ContainsFunc(names, func(name string) bool {
@@ -382,12 +382,12 @@ func (s StandbyService) isBorrowed(ctx context.Context, subject *pb.PolicySubjec
 	})
 }
 
-func init() { objectKinds["standby"] = objectKind{read: readStandby} }
+func init() { ObjectKinds["standby"] = ObjectKind{Read: readStandby} }
 
 func readStandby(ctx context.Context, s *Session, name string) (any, error) {
-	all, _, err := s.Standbys().List(ctx)
+	all, _, err := Standbys(s).List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return lookedUp(findStandby(all, name))
+	return LookedUp(findStandby(all, name))
 }

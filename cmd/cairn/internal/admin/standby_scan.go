@@ -68,7 +68,7 @@ func runStandbyScan(ctx context.Context, run *TaskRun) (any, error) {
 }
 
 func readSources(ctx context.Context, r *TaskRun) (*sourceScan, error) {
-	rep, err := r.Policies().one(ctx, r.Task().Policy, false)
+	rep, err := Policies(r.Session).one(ctx, r.Task().Policy, false)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func readSources(ctx context.Context, r *TaskRun) (*sourceScan, error) {
 		return nil, err
 	}
 	s.tenants = rep.Tenants
-	repo, err := r.Repositories().Open(ctx, r.Task().Scope.Repository)
+	repo, err := Repositories(r.Session).Open(ctx, r.Task().Scope.Repository)
 	if err == nil && wasUnreachable {
 		err = surveyRepository(ctx, r, repo, surveyRequest{})
 	}
@@ -92,14 +92,14 @@ func readSources(ctx context.Context, r *TaskRun) (*sourceScan, error) {
 		return nil, err
 	}
 	s.recent, err = repo.Recent(ctx, func(x *backup.Index) bool {
-		r.heartbeat()
+		r.Heartbeat()
 		return s.enough(x)
 	})
 	s.superseded = map[*backup.Index]bool{}
 	for _, x := range s.newest() {
 		if err == nil && x.Lineage.Successor == s.cluster && !s.standbys[x.Lineage.ID].GetActive() {
 			s.superseded[x], err = repo.Superseded(ctx, x)
-			r.heartbeat()
+			r.Heartbeat()
 		}
 	}
 	return s, err
@@ -196,7 +196,7 @@ func (s *sourceScan) supersede(b *pb.SourceBackup, claims map[string][]*pb.Sourc
 func (s *sourceScan) choose(b *pb.SourceBackup, parts []*backup.Index) {
 	var volumes []*pb.Volume
 	for _, x := range parts {
-		was := valueOr(x.Settings, backup.VolumeSettings{})
+		was := ValueOr(x.Settings, backup.VolumeSettings{})
 		volumes = append(volumes, &pb.Volume{Name: x.Volume, Tenant: was.Tenant, Tags: was.Tags})
 		if i := slices.IndexFunc(s.tenants, func(t *pb.Tenant) bool { return t.Name == was.Tenant }); i >= 0 {
 			was.Key = cmp.Or(s.tenants[i].WrappedBy, was.Key)
@@ -278,13 +278,13 @@ func (w *policyRun) reportRival(c *catalog, name string) error {
 
 func runRetire(ctx context.Context, run *TaskRun) (any, error) {
 	var args policy.StandbyTask
-	cluster, err := run.Backups().clusterUUID(ctx)
+	cluster, err := Backups(run.Session).clusterUUID(ctx)
 	if err = cmp.Or(err, run.Arguments(&args)); err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
+	repo, err := Repositories(run.Session).Open(ctx, run.Task().Scope.GetRepository())
 	if err == nil {
 		err = repo.Retire(ctx, cluster, backup.Lineage{ID: args.ID, Generation: args.Generation}, run.Task().CreatedUnixNs, args.Retired)
 	}
-	return nil, run.Repositories().outsideCause(err)
+	return nil, Repositories(run.Session).outsideCause(err)
 }

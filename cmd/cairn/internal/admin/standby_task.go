@@ -32,7 +32,7 @@ func runStandbyUpdate(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, err
 	}
 	u := &standbyUpdate{TaskRun: run, standby: res.Standby, found: map[string]*backup.Index{}}
-	if u.repo, err = run.Repositories().Open(ctx, run.Task().Scope.Repository); err != nil {
+	if u.repo, err = Repositories(run.Session).Open(ctx, run.Task().Scope.Repository); err != nil {
 		return nil, err
 	}
 	attemptOf(run).update = u
@@ -43,7 +43,7 @@ func runStandbyUpdate(ctx context.Context, run *TaskRun) (any, error) {
 	if status.Of(err) == status.Corrupt {
 		err = fmt.Errorf("%w; run `cairn backup verify` in the source cluster, so that its next backup replaces the damaged data", err)
 	}
-	return PolicyRunResult{Point: args.Point}, run.Repositories().outsideCause(err)
+	return PolicyRunResult{Point: args.Point}, Repositories(run.Session).outsideCause(err)
 }
 
 // retarget reports whether the backup is gone, and the next attempt may take the newest one instead.
@@ -65,7 +65,7 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 	p, err := plan(ctx, ids.SnapshotName(u.standby.Applying.Name, u.standby.Applying.Backup))
 	for i, part := range p.parts {
 		if err == nil && part.into == nil {
-			p.parts[i].begun, err = u.Volumes().ownedVolume(ctx, part.create.Name)
+			p.parts[i].begun, err = Volumes(u.TaskRun.Session).OwnedVolume(ctx, part.create.Name)
 		}
 	}
 	if err == nil {
@@ -84,7 +84,7 @@ func (u *standbyUpdate) apply(ctx context.Context, point string) error {
 	}
 	v, err := u.Meta.Volume(ctx, volumes[0])
 	if err == nil && state.PolicySnapshot(v, u.Task().Policy, point) == nil {
-		_, err = u.Snapshots().CreateOwned(ctx, point, volumes, policy.Owner(u.Task().Policy))
+		_, err = Snapshots(u.TaskRun.Session).CreateOwned(ctx, point, volumes, policy.Owner(u.Task().Policy))
 	}
 	return err
 }
@@ -117,7 +117,7 @@ func (u *standbyUpdate) find(ctx context.Context, name string) (*backup.Index, e
 
 // known is knownBackup for a volume of the standby.
 func (u *standbyUpdate) known(ctx context.Context, v *pb.Volume) *backup.Index {
-	l, from := snapshotNamed(v, u.Task().Undo), v.Tags[restoredFrom]
+	l, from := SnapshotNamed(v, u.Task().Undo), v.Tags[RestoredFrom]
 	if l == nil || state.LossAffects(v, l) || !ids.IsSnapshot(from) {
 		return nil
 	}
@@ -155,10 +155,10 @@ func (u *standbyUpdate) checkNewVolumes(ctx context.Context, p inPlacePlan) erro
 		if err != nil {
 			return err
 		}
-		tenants = append(tenants, valueOr(part.create.Tenant, x.Settings.Tenant))
+		tenants = append(tenants, ValueOr(part.create.Tenant, x.Settings.Tenant))
 	}
 	rep, err := u.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	for _, name := range nonEmpty(tenants) {
+	for _, name := range NonEmpty(tenants) {
 		if err == nil && !slices.ContainsFunc(rep.Tenants, func(t *pb.Tenant) bool { return t.Name == name }) {
 			err = status.Errorf(status.NotFound, "%s belongs to tenant %s, which does not exist here: create it with `cairn tenant create %[2]s`", u.standby.Name, ids.ShellWord(name))
 		}

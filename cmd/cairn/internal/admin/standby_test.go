@@ -100,7 +100,7 @@ func TestStandbyPromotionDoubtsFutureBackup(t *testing.T) {
 	for ahead, want := range map[time.Duration]bool{time.Second: false, time.Hour: true} {
 		said := ""
 		s := &Session{Say: func(format string, _ ...any) { said += format }}
-		s.Standbys().sayPromoted(health.Standby{}, &pb.Standby{Exact: true, Point: &pb.RecoveryPoint{}, Applied: &pb.SourceBackup{CutUnixNs: int64(ahead)}})
+		Standbys(s).sayPromoted(health.Standby{}, &pb.Standby{Exact: true, Point: &pb.RecoveryPoint{}, Applied: &pb.SourceBackup{CutUnixNs: int64(ahead)}})
 		if strings.Contains(said, "may be older") != want {
 			t.Errorf("%v ahead: %s", ahead, said)
 		}

@@ -16,8 +16,8 @@ import (
 )
 
 func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan, err error) {
-	s := u.VMs()
-	from, err := s.VMBackups().readRestore(ctx, u.repo, RestoreVM{RestoreBackup: RestoreBackup{Backup: name, Name: u.standby.Name}})
+	s := VMs(u.TaskRun.Session)
+	from, err := VMBackups(s.Session).readRestore(ctx, u.repo, RestoreVM{RestoreBackup: RestoreBackup{Backup: name, Name: u.standby.Name}})
 	if err != nil {
 		return p, err
 	}
@@ -27,7 +27,7 @@ func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan,
 			leftOut = append(leftOut, "the data of disk "+d.Name+" (it is empty or older)")
 		}
 	}
-	old, volumes, err := s.VMBackups().withVolumes(ctx, u.standby.Name)
+	old, volumes, err := VMBackups(s.Session).withVolumes(ctx, u.standby.Name)
 	switch isNew := u.standby.Subject == nil; {
 	case isNew && old != nil:
 		err = errNameTaken("VM", old.Name)
@@ -103,7 +103,7 @@ func sameNIC(vm *pb.VM, n *pb.NIC) *pb.NIC {
 
 // connectNICs puts the NICs of vm on this cluster's networks.
 func (u *standbyUpdate) connectNICs(ctx context.Context, vm, old *pb.VM) error {
-	networks, err := u.Networks().List(ctx)
+	networks, err := Networks(u.TaskRun.Session).List(ctx)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (u *standbyUpdate) connectNICs(ctx context.Context, vm, old *pb.VM) error {
 
 // checkAddresses finds a conflict before the first copy. The metadata service would find it afterwards.
 func (u *standbyUpdate) checkAddresses(ctx context.Context, vm *pb.VM) error {
-	others, err := u.VMs().List(ctx)
+	others, err := VMs(u.TaskRun.Session).List(ctx)
 	for _, o := range others {
 		for _, n := range vm.Nics {
 			if slices.ContainsFunc(o.Nics, func(on *pb.NIC) bool {

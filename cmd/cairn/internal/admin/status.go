@@ -40,7 +40,7 @@ func (s MetaNodeService) List(ctx context.Context) []health.MetaNode {
 		if n.HeardUnixNs > 0 {
 			heard = units.Time(n.HeardUnixNs)
 		}
-		out = append(out, health.MetaNode{Heard: heard, DivergedAt: divergedAt[n.Id], ClockMs: clockOffsetMs(n.UnixNs, time.Now()), Program: n.Program, Version: n.Version, ID: cmp.Or(n.Name, n.Id), Name: n.Name, Member: n.Id, Role: n.Role, Addr: n.Addr, State: n.State, Leader: n.Leader, Term: n.Term, Applied: n.Applied,
+		out = append(out, health.MetaNode{Heard: heard, DivergedAt: divergedAt[n.Id], ClockMs: ClockOffsetMs(n.UnixNs, time.Now()), Program: n.Program, Version: n.Version, ID: cmp.Or(n.Name, n.Id), Name: n.Name, Member: n.Id, Role: n.Role, Addr: n.Addr, State: n.State, Leader: n.Leader, Term: n.Term, Applied: n.Applied,
 			StateHash: fmt.Sprintf("%016x", n.StateHash), FreeBytes: n.FreeBytes, Knows: n.Format, Uses: n.FormatInUse, Detail: n.Detail, Dir: n.Dir, WriteMs: n.WriteMs, Tiebreaker: n.Tiebreaker, RunsAsRoot: n.RunsAsRoot, Refused: n.Refused, Work: n.Work, AuditTroubles: n.AuditTroubles,
 			BackupUnixNs: n.BackupUnixNs, BackupProblem: n.BackupProblem, MissingFile: n.MissingFile, Deliveries: n.Deliveries, CertificateUntilUnixNs: n.CertificateUntilUnixNs})
 	}
@@ -67,7 +67,7 @@ func (s ClusterService) addDeleted(ctx context.Context, w *health.Cluster) error
 	if !w.Draining() {
 		return nil
 	}
-	return s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
+	return Volumes(s.Session).Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
 		w.Deleted = append(w.Deleted, ViewVolume(v))
 		return nil
 	})
@@ -91,7 +91,7 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	nodes := make(chan []health.MetaNode, 1)
-	wg.Go(func() { nodes <- s.MetaNodes().List(ctx) })
+	wg.Go(func() { nodes <- MetaNodes(s.Session).List(ctx) })
 	rep, err := s.Meta.Query(ctx, AssessedVolumes())
 	if err != nil {
 		w.Meta = <-nodes
@@ -114,17 +114,17 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	if err := s.addDeleted(ctx, w); err != nil {
 		return nil, err
 	}
-	if w.Tenants, err = s.Tenants().List(ctx); err != nil {
+	if w.Tenants, err = Tenants(s.Session).List(ctx); err != nil {
 		return nil, err
 	}
-	if w.Protection, err = s.Policies().forStatus(ctx); err != nil {
+	if w.Protection, err = Policies(s.Session).ForStatus(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.countLimited(ctx, w); err != nil {
 		return nil, err
 	}
 	if heard == nil {
-		if heard, err = s.Hosts().collectReports(ctx, hosts, &pb.HostStatusRequest{}); err != nil {
+		if heard, err = Hosts(s.Session).collectReports(ctx, hosts, &pb.HostStatusRequest{}); err != nil {
 			return nil, err
 		}
 	}
@@ -134,9 +134,9 @@ func (s ClusterService) statusFrom(ctx context.Context, heard *hostReports) (*he
 	w.Uncounted = health.VMAccounting(heard.vms, said, w.Tenants)
 	w.Meta = <-nodes
 	if !slices.ContainsFunc(w.Meta, func(m health.MetaNode) bool { return m.Leader }) {
-		w.Meta = s.MetaNodes().List(ctx) // the first list predates the leader that has since replied
+		w.Meta = MetaNodes(s.Session).List(ctx) // the first list predates the leader that has since replied
 	}
-	tasks, err := s.Tasks().query(ctx, &pb.TaskQuery{})
+	tasks, err := Tasks(s.Session).Query(ctx, &pb.TaskQuery{})
 	if err != nil {
 		return nil, err
 	}
@@ -183,11 +183,11 @@ func networkFindings(heard *hostReports) (fs []health.Finding) {
 
 // countLimited counts the objects that the status needs only to compare them with their limits.
 func (s ClusterService) countLimited(ctx context.Context, w *health.Cluster) error {
-	networks, err := s.Networks().List(ctx)
+	networks, err := Networks(s.Session).List(ctx)
 	if err != nil {
 		return err
 	}
-	repositories, err := s.Repositories().List(ctx)
+	repositories, err := Repositories(s.Session).List(ctx)
 	w.Networks, w.Repositories = len(networks), len(repositories)
 	return err
 }

@@ -167,7 +167,7 @@ const netWait = 2 * time.Second
 func (s RoutingService) Query(ctx context.Context, h *pb.Host, into any, call metaclient.HostCall[*pb.NetRequest, *pb.NetReply], q *pb.NetRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, netWait)
 	defer cancel()
-	r, err := callPooled(ctx, s.Session, h, call, q)
+	r, err := CallPooled(ctx, s.Session, h, call, q)
 	if err != nil {
 		return err
 	}
@@ -187,7 +187,7 @@ type AddRoute struct {
 
 // AddRoute adds a persistent static route on a host, or replaces the route to that destination.
 func (s RoutingService) AddRoute(ctx context.Context, r AddRoute) error {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureRoute(ctx, r.Host, r.Route, func() error { return s.AddRoute(ctx, r) })
 	}
 	return metaclient.TellHost(ctx, s.Meta, r.Host, pb.HostControlClient.AddRoute, &pb.RouteRequest{Route: r.Route})
@@ -204,8 +204,8 @@ type RemoveRoute struct {
 // RemoveRoute removes a host's static route to a destination.
 func (s RoutingService) RemoveRoute(ctx context.Context, r RemoveRoute) error {
 	rep, err := metaclient.OnHost(ctx, s.Meta, r.Host, pb.HostControlClient.RemoveRoute, &pb.RouteRequest{Route: r.To})
-	if status.Kind(rep.GetStatus()) == status.NotFound && s.ifExists() {
-		s.noteUnchanged()
+	if status.Kind(rep.GetStatus()) == status.NotFound && s.IfExists() {
+		s.NoteUnchanged()
 		return nil
 	}
 	return err
@@ -217,18 +217,18 @@ func (s RoutingService) ensureRoute(ctx context.Context, host, route string, add
 		return err
 	}
 	what := fmt.Sprintf("the route to %s on host %s", want.To, host)
-	return ensureDone(s.Session, what, func() error {
+	return EnsureDone(s.Session, what, func() error {
 		reports, err := s.Reports(ctx, []string{host})
 		if err != nil || reports[0].Network == nil {
-			return cmp.Or(err, errAbsent)
+			return cmp.Or(err, ErrAbsent)
 		}
-		has, err := firstThat(reports[0].Network.Routes, nil, func(r agent.Route) bool { return r.Owner == "added" && r.To == want.To.String() })
+		has, err := FirstThat(reports[0].Network.Routes, nil, func(r agent.Route) bool { return r.Owner == "added" && r.To == want.To.String() })
 		var hops []string
 		for _, hop := range want.Hops {
 			hops = append(hops, hop.String())
 		}
-		var d differences
-		d.compare("list of next hops", slices.Sorted(slices.Values(has.Hops)), slices.Sorted(slices.Values(hops)))
-		return cmp.Or(err, d.err(what))
+		var d Differences
+		d.Compare("list of next hops", slices.Sorted(slices.Values(has.Hops)), slices.Sorted(slices.Values(hops)))
+		return cmp.Or(err, d.Err(what))
 	}, add)
 }

@@ -63,7 +63,7 @@ func (s StoreService) Add(ctx context.Context, d AddStore) (*StoreDisk, error) {
 		}
 		d.Host = here[0]
 	}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureAdded(ctx, d)
 	}
 	rep, err := metaclient.OnHost(ctx, s.Meta, d.Host, pb.HostControlClient.AddStore, d.request())
@@ -164,7 +164,7 @@ type storeUsers struct {
 
 func (s StoreService) users(ctx context.Context, id []byte) (u storeUsers, err error) {
 	for _, q := range []*pb.QueryRequest{AllVolumes(), DeletedVolumes()} {
-		err := s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
+		err := Volumes(s.Session).Each(ctx, q, func(v *pb.Volume) error {
 			switch {
 			case !slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return bytes.Equal(m.Store, id) }):
 			case v.DeletedUnixNs > 0:
@@ -286,7 +286,7 @@ func removalAdvice(gone health.Disk, h health.Host) string {
 
 // ensureAdded leaves the comparison to the host, which also completes an interrupted addition.
 func (s StoreService) ensureAdded(ctx context.Context, r AddStore) (added *StoreDisk, err error) {
-	err = s.observe(ctx, Object{"stores", r.Host}, func() (err error) {
+	err = s.Observe(ctx, Object{Kind: "stores", Name: r.Host}, func() (err error) {
 		added, err = s.Add(ctx, r)
 		return err
 	})
@@ -296,7 +296,7 @@ func (s StoreService) ensureAdded(ctx context.Context, r AddStore) (added *Store
 	return added, err
 }
 
-func init() { objectKinds["stores"] = objectKind{read: readStores} }
+func init() { ObjectKinds["stores"] = ObjectKind{Read: readStores} }
 
 // readStores returns which stores of a host are in use.
 func readStores(ctx context.Context, s *Session, host string) (any, error) {

@@ -87,14 +87,14 @@ func (s StoreService) Replace(ctx context.Context, d ReplaceStore) (*Replacement
 		return nil, err
 	}
 	done := &Replacement{}
-	return done, s.Tasks().Run(ctx, TaskSpec{Kind: replaceKind, Join: true, Summary: fmt.Sprintf("replace store %x on host %s", st.Id[:4], st.Host),
+	return done, Tasks(s.Session).Run(ctx, TaskSpec{Kind: replaceKind, Join: true, Summary: fmt.Sprintf("replace store %x on host %s", st.Id[:4], st.Host),
 		Arguments: replaceArguments{hex.EncodeToString(st.Id), hex.EncodeToString(next.Store)}, Scope: &pb.TaskScope{Stores: [][]byte{st.Id, next.Store}}}, done)
 }
 
 // replacedAlready answers a command that is repeated after its task has finished. It returns unknown
 // unless a task has replaced old with the store that is on d now.
 func (s StoreService) replacedAlready(ctx context.Context, old string, d ReplaceStore, unknown error) (*Replacement, error) {
-	tasks, err := s.Tasks().List(ctx)
+	tasks, err := Tasks(s.Session).List(ctx)
 	if err != nil {
 		return nil, unknown
 	}
@@ -108,7 +108,7 @@ func (s StoreService) replacedAlready(ctx context.Context, old string, d Replace
 			continue
 		}
 		var r Replacement
-		if t, err = s.Tasks().Get(ctx, t.Id); err != nil || resultOf(t, &r) != nil {
+		if t, err = Tasks(s.Session).Get(ctx, t.Id); err != nil || ResultOf(t, &r) != nil {
 			continue
 		}
 		here := slices.Contains(on, r.Host)
@@ -172,7 +172,7 @@ func (s StoreService) checkSuccessor(ctx context.Context, st *pb.Store, next []b
 
 // awaitUp waits for a new store's first heartbeat, before which replicas would move elsewhere.
 func (s StoreService) awaitUp(ctx context.Context, id []byte) error {
-	for began := time.Now(); time.Since(began) < shortWait; linux.Sleep(ctx, storePoll) {
+	for began := time.Now(); time.Since(began) < ShortWait; linux.Sleep(ctx, storePoll) {
 		if st, err := s.FindStore(ctx, hex.EncodeToString(id)); err != nil || st.Up {
 			return err
 		}
@@ -189,7 +189,7 @@ func runStoreReplace(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Cursor(&r); err != nil {
 		return nil, err
 	}
-	s := run.Stores()
+	s := Stores(run.Session)
 	for _, step := range []struct {
 		name, next string
 		do         func(context.Context, *TaskRun) error
@@ -224,7 +224,7 @@ func (r *Replacement) describe(ctx context.Context, run *TaskRun) error {
 		return err
 	}
 	for id, into := range map[string]*StoreDisk{args.Old: &r.Old, args.New: &r.StoreDisk} {
-		d, err := run.Stores().Show(ctx, id)
+		d, err := Stores(run.Session).Show(ctx, id)
 		if err != nil {
 			return err
 		}
@@ -250,7 +250,7 @@ func (r *Replacement) remaining(ctx context.Context, s StoreService) (*pb.StoreS
 
 // awaitMoves waits until no volume has a replica on the old store. The gateways move them.
 func (r *Replacement) awaitMoves(ctx context.Context, run *TaskRun) error {
-	s := run.Stores()
+	s := Stores(run.Session)
 	var bar Progress
 	var shown, revisions uint64
 	for moved, pause := time.Now(), storePoll; ; pause = min(pause+pause/8, replacePoll) {
@@ -269,7 +269,7 @@ func (r *Replacement) awaitMoves(ctx context.Context, run *TaskRun) error {
 		arrived := next.Usage.GetLiveBytes()
 		if bar == nil {
 			bar = run.Progress("moving replicas", int64(arrived+old.Usage.GetLiveBytes()))
-			defer bar.Finish(errNoSummary)
+			defer bar.Finish(ErrNoSummary)
 		}
 		if arrived > shown {
 			bar.Add(int64(arrived - shown))
@@ -277,7 +277,7 @@ func (r *Replacement) awaitMoves(ctx context.Context, run *TaskRun) error {
 		}
 		if u.revisions != revisions {
 			revisions, moved = u.revisions, time.Now()
-			run.heartbeat()
+			run.Heartbeat()
 		}
 		if len(u.live)+len(u.deleted) == 0 || time.Since(moved) > replaceStall {
 			return Postpone(u.held(old.Store))
@@ -290,7 +290,7 @@ func (r *Replacement) awaitMoves(ctx context.Context, run *TaskRun) error {
 
 // verify reads everything on the new store.
 func (r *Replacement) verify(ctx context.Context, run *TaskRun) error {
-	s := run.Stores()
+	s := Stores(run.Session)
 	if _, err := s.Find(ctx, r.ID); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func (r Rescue) copy(ctx context.Context, name string, setSize func(int64) error
 	err = r.withStores(func(s *rescue.Stores) error {
 		im, err := s.Image(ctx, name, r.Keys)
 		if err == nil && im.Encrypted() {
-			err = r.refuse("volume "+name, "a rescued image", "")
+			err = r.Refuse("volume "+name, "a rescued image", "")
 		}
 		if err != nil {
 			return err
@@ -95,7 +95,7 @@ func (r Rescue) copy(ctx context.Context, name string, setSize func(int64) error
 
 // Export writes a volume or snapshot to a new file, which gets its name once it is complete.
 func (r Rescue) Export(ctx context.Context, name string, to ImageFile) (rep *rescue.Report, err error) {
-	err = to.write(func(f *os.File) (err error) {
+	err = to.Write(func(f *os.File) (err error) {
 		rep, err = r.copy(ctx, name, f.Truncate, func(off int64, b []byte) error {
 			_, err := f.WriteAt(b, off)
 			return err
@@ -110,10 +110,10 @@ func (r Rescue) ExportStream(ctx context.Context, name string, out *os.File) (*r
 	if term.IsTerminal(int(out.Fd())) {
 		return nil, status.Errorf(status.Invalid, "standard output is a terminal: specify a file, or pipe the output to a program")
 	}
-	zeros, end := make([]byte, imagePiece), int64(0)
+	zeros, end := make([]byte, ImagePiece), int64(0)
 	write := func(off int64, b []byte) error {
 		for end < off {
-			n, err := out.Write(zeros[:min(imagePiece, off-end)])
+			n, err := out.Write(zeros[:min(ImagePiece, off-end)])
 			if end += int64(n); err != nil || ctx.Err() != nil {
 				return errors.Join(err, ctx.Err())
 			}

@@ -110,7 +110,7 @@ func (s StoreService) Show(ctx context.Context, name string) (*StoreDetail, erro
 	for _, v := range rep.Volumes {
 		names[v.VolumeId] = fmt.Sprintf("id:%d", v.VolumeId)
 	}
-	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	err = Volumes(s.Session).Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		if names[v.Id] != "" {
 			names[v.Id] = v.Name
 		}
@@ -218,7 +218,7 @@ func (d *StoreDetail) Verified() string {
 
 // ReplicaCount counts the volumes that have a replica on a store.
 func (s StoreService) ReplicaCount(ctx context.Context, id []byte) (n int, err error) {
-	err = s.Volumes().Each(ctx, AllVolumes(), func(v *pb.Volume) error {
+	err = Volumes(s.Session).Each(ctx, AllVolumes(), func(v *pb.Volume) error {
 		if slices.ContainsFunc(v.Members, func(m *pb.Member) bool { return string(m.Store) == string(id) }) {
 			n++
 		}
@@ -262,7 +262,7 @@ func (s StoreService) Retire(ctx context.Context, r RetireStore) error {
 		return err
 	}
 	if !r.Undo {
-		if err := s.Hosts().warnStuck(ctx, func(x *risk.Store) bool { return x.ID == string(st.Id) }); err != nil {
+		if err := Hosts(s.Session).warnStuck(ctx, func(x *risk.Store) bool { return x.ID == string(st.Id) }); err != nil {
 			return err
 		}
 	}
@@ -281,9 +281,9 @@ func (s StoreService) Retire(ctx context.Context, r RetireStore) error {
 	return nil
 }
 
-func init() { objectKinds["store"] = objectKind{read: readStore} }
+func init() { ObjectKinds["store"] = ObjectKind{Read: readStore} }
 
 func readStore(ctx context.Context, s *Session, name string) (any, error) {
-	st, err := lookedUp(s.Stores().Find(ctx, name))
+	st, err := LookedUp(Stores(s).Find(ctx, name))
 	return etag.Settings(st), err
 }

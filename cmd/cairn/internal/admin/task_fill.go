@@ -15,12 +15,12 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// fillOwned is fillVolume for a worker. It continues with the volume of an earlier attempt, and does
+// fillOwned is FillVolume for a worker. It continues with the volume of an earlier attempt, and does
 // not call f if that one is complete. After an error the volume stays: the next attempt needs it, and
 // the metadata service removes it if there is none.
 func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
 	name := op.Name
-	v, err := s.ownedVolume(ctx, name)
+	v, err := s.OwnedVolume(ctx, name)
 	again := v != nil
 	if err == nil && !again {
 		v, err = s.createOwned(ctx, op)
@@ -29,9 +29,9 @@ func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f fun
 		return err
 	}
 	if op.Name = v.Name; v.Name != name {
-		ret, err := s.writeVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error { return f(dev, again) })
+		ret, err := s.WriteVolume(ctx, v.Id, v.Name, func(dev *copier.Target) error { return f(dev, again) })
 		if ret(); err != nil {
-			return fullPool(name, op.Tenant, err)
+			return FullPool(name, op.Tenant, err)
 		}
 		err = s.nameFilled(ctx, v.Id, name)
 		if status.Of(err) == status.Held { // its host could not detach it, and the end of the attempt does
@@ -41,20 +41,20 @@ func (s VolumeService) fillOwned(ctx context.Context, op *pb.CreateVolume, f fun
 			return fmt.Errorf("cannot rename volume %s to %s: %w", v.Name, name, err)
 		}
 	}
-	// The tag goes last, because ownedVolume finds a volume by it or by its final name.
-	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: byID(v.Id), RemoveTags: []string{partOf}}}})
+	// The tag goes last, because OwnedVolume finds a volume by it or by its final name.
+	return s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: ByID(v.Id), RemoveTags: []string{PartOf}}}})
 }
 
-// ownedVolume returns the volume of an earlier attempt that has, or is to get, this name. It returns
+// OwnedVolume returns the volume of an earlier attempt that has, or is to get, this name. It returns
 // nil if there is none.
-func (s VolumeService) ownedVolume(ctx context.Context, name string) (*pb.Volume, error) {
+func (s VolumeService) OwnedVolume(ctx context.Context, name string) (*pb.Volume, error) {
 	for _, id := range s.TaskRun.Task().OwnedVolumes {
-		v, err := s.Meta.Volume(ctx, byID(id))
+		v, err := s.Meta.Volume(ctx, ByID(id))
 		switch {
 		case status.Of(err) == status.NotFound:
 		case err != nil:
 			return nil, err
-		case v.Name == name || v.Unfinished && v.Tags[partOf] == name:
+		case v.Name == name || v.Unfinished && v.Tags[PartOf] == name:
 			return v, nil
 		}
 	}
@@ -63,14 +63,14 @@ func (s VolumeService) ownedVolume(ctx context.Context, name string) (*pb.Volume
 
 // createOwned creates the volume op under a temporary name.
 func (s VolumeService) createOwned(ctx context.Context, op *pb.CreateVolume) (_ *pb.Volume, err error) {
-	name, tags := op.Name, map[string]string{partOf: op.Name}
+	name, tags := op.Name, map[string]string{PartOf: op.Name}
 	maps.Copy(tags, op.Tags)
 	op.Tags = tags
-	for try := 1; try <= partTries; try++ {
+	for try := 1; try <= PartTries; try++ {
 		if err := s.Unnamed(ctx, name); err != nil {
 			return nil, err
 		}
-		op.Name = partName(name, try)
+		op.Name = PartName(name, try)
 		var res *pb.Result
 		if res, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: op}}); status.Of(err) != status.Exists {
 			return res.GetVolume(), err
@@ -86,18 +86,18 @@ func (s VolumeService) createOwned(ctx context.Context, op *pb.CreateVolume) (_ 
 func (s VolumeService) checkNotFilling(ctx context.Context, part, name string) error {
 	other, _ := s.Meta.Volume(ctx, part) // one that the caller may not see is unrelated
 	switch {
-	case other.GetTags()[partOf] != name:
+	case other.GetTags()[PartOf] != name:
 		return nil
 	case other.Owner != "":
-		return errOwned(name, other)
+		return ErrOwned(name, other)
 	}
-	return status.Errorf(status.Exists, "volume %s is being filled by a command, or that was interrupted; %s", part, discardHint(part))
+	return status.Errorf(status.Exists, "volume %s is being filled by a command, or that was interrupted; %s", part, DiscardHint(part))
 }
 
-// checkCanFill refuses a volume that a new task could not create. Only the task finds out about space
+// CheckCanFill refuses a volume that a new task could not create. Only the task finds out about space
 // and quotas.
-func (s VolumeService) checkCanFill(ctx context.Context, name string, replicas uint32) error {
-	if err := cmp.Or(state.CheckReplicas(replicas), s.Unnamed(ctx, name), s.checkNotFilling(ctx, partName(name, 1), name)); err != nil || replicas <= 1 {
+func (s VolumeService) CheckCanFill(ctx context.Context, name string, replicas uint32) error {
+	if err := cmp.Or(state.CheckReplicas(replicas), s.Unnamed(ctx, name), s.checkNotFilling(ctx, PartName(name, 1), name)); err != nil || replicas <= 1 {
 		return err
 	}
 	hosts, err := s.Meta.Hosts(ctx)
@@ -107,8 +107,8 @@ func (s VolumeService) checkCanFill(ctx context.Context, name string, replicas u
 	return err
 }
 
-// errOwned returns the error for a name that a task is about to give to its volume v.
-func errOwned(name string, v *pb.Volume) error {
+// ErrOwned returns the error for a name that a task is about to give to its volume v.
+func ErrOwned(name string, v *pb.Volume) error {
 	id := strings.TrimPrefix(v.Owner, "task:")
 	return status.Errorf(status.Exists, "task %s is creating volume %s: choose another name, or stop it with `cairn task cancel %[1]s`", id, name)
 }

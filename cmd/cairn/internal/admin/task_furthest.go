@@ -21,9 +21,9 @@ type furthest struct {
 	at              time.Time  // of the last commit
 }
 
-// commitFurthest makes the progress bars of this attempt commit the cursor. They must also count the
+// CommitFurthest makes the progress bars of this attempt commit the cursor. They must also count the
 // bytes that earlier attempts have copied.
-func (r *TaskRun) commitFurthest(ctx context.Context) error {
+func (r *TaskRun) CommitFurthest(ctx context.Context) error {
 	f := &furthest{run: r, ctx: ctx, start: r.Progress, at: time.Now()}
 	r.Progress = func(what string, total int64) Progress { return furthestBar{f.start(what, total), f} }
 	return r.Cursor(&f.committed)

@@ -22,7 +22,7 @@ func whileCopying(ctx context.Context, r *TaskRun, doing string, v *pb.Volume, h
 		return wait()
 	}
 	bar, shown := r.Progress(doing+" "+v.Name, int64(v.SizeBytes)), uint64(0)
-	defer bar.Finish(errNoSummary)
+	defer bar.Finish(ErrNoSummary)
 	// Nothing resumes from the cursor. A new one only tells that a crash was not in vain.
 	var furthest uint64
 	if err := r.Cursor(&furthest); err != nil {

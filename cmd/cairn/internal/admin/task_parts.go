@@ -4,9 +4,9 @@ package admin
 
 import "iter"
 
-// inParts yields the indexes of n parts. In a worker, a progress display that is started for one part
+// InParts yields the indexes of n parts. In a worker, a progress display that is started for one part
 // includes the bytes of the others, which size estimates.
-func (s *Session) inParts(n int, size func(i int) int64) iter.Seq[int] {
+func (s *Session) InParts(n int, size func(i int) int64) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		sizes := make([]uint64, n)
 		var before, after uint64
@@ -14,7 +14,7 @@ func (s *Session) inParts(n int, size func(i int) int64) iter.Seq[int] {
 			for i := range sizes {
 				sizes[i] = uint64(size(i))
 				after += sizes[i]
-				s.TaskRun.heartbeat()
+				s.TaskRun.Heartbeat()
 			}
 		}
 		defer s.setOtherParts(0, 0)

@@ -12,7 +12,7 @@ func TestProgressOfPartsAddsUp(t *testing.T) {
 	r.TaskRun = r
 	sizes, shown := []int64{100, 20, 4}, ""
 	show := func() { shown += fmt.Sprintf(" %d/%d", r.position().DoneBytes, r.position().TotalBytes) }
-	for i := range r.inParts(len(sizes), func(i int) int64 { return sizes[i] }) {
+	for i := range r.InParts(len(sizes), func(i int) int64 { return sizes[i] }) {
 		if i == 0 { // an earlier attempt has copied it
 			continue
 		}

@@ -16,7 +16,7 @@ func TestHeartbeatsAreNotShownAsBytes(t *testing.T) {
 		for range 3 {
 			before := r.position().DoneBytes
 			r.lastBeat = time.Time{}
-			if r.heartbeat(); r.position().DoneBytes <= before {
+			if r.Heartbeat(); r.position().DoneBytes <= before {
 				t.Fatal("the leader sees no progress")
 			}
 		}

@@ -59,7 +59,7 @@ type TaskRun struct {
 	beats    uint64    // heartbeats that progress.DoneBytes includes
 	lastBeat time.Time // of the last one
 
-	before, after uint64 // bytes of the parts around the current one; see inParts
+	before, after uint64 // bytes of the parts around the current one; see InParts
 }
 
 func NewTaskRun(s *Session, t *pb.Task) *TaskRun {
@@ -213,9 +213,9 @@ func (p taskProgress) Add(n int64) {
 	p.run.progress.DoneBytes += uint64(n)
 }
 
-// heartbeat reports work that is not measured in bytes. The leader takes a task for stalled unless its
+// Heartbeat reports work that is not measured in bytes. The leader takes a task for stalled unless its
 // bytes or its cursor change, so this adds a byte, which ViewTask hides and Finish takes back.
-func (r *TaskRun) heartbeat() {
+func (r *TaskRun) Heartbeat() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.lastBeat) >= heartbeatGap {
@@ -297,17 +297,17 @@ func IsPostponed(err error) bool {
 	return errors.As(err, &v) && v.wait
 }
 
-// failEarly makes an error final if the task has only just started: its command then fails as it
+// FailEarly makes an error final if the task has only just started: its command then fails as it
 // would in its own process, instead of waiting for something that may never have worked.
-func (r *TaskRun) failEarly(err error) error {
+func (r *TaskRun) FailEarly(err error) error {
 	if r.Attempt() <= 1 && r.Step() == "" {
 		return GiveUp(err)
 	}
 	return err
 }
 
-// errNoSummary ends a progress display without a summary line.
-var errNoSummary = errors.New("no summary")
+// ErrNoSummary ends a progress display without a summary line.
+var ErrNoSummary = errors.New("no summary")
 
 // A scratchResult is the result of a task whose volumes and VMs are removed when it is done.
 type scratchResult interface{ discardsOwned() }

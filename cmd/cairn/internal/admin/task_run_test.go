@@ -16,35 +16,35 @@ import (
 
 var testSpec = TaskSpec{Kind: "test", Arguments: "argument", Summary: "a test", Join: true}
 
-func startTask(m *taskMeta) uint64 {
-	t, err := m.session(nil).Tasks().Start(m.t.Context(), testSpec)
-	m.must(err)
+func startTask(m *TaskMeta) uint64 {
+	t, err := Tasks(m.Session(nil)).Start(m.T.Context(), testSpec)
+	m.Must(err)
 	return t.Id
 }
 
 // attemptTask assigns a task's next attempt, runs f as its steps, and returns the row afterwards.
-func attemptTask(m *taskMeta, id uint64, f taskFunc) *pb.Task {
-	a := &pb.TaskAttempt{Id: id, Attempt: m.row(id).Attempt}
+func attemptTask(m *TaskMeta, id uint64, f TaskFunc) *pb.Task {
+	a := &pb.TaskAttempt{Id: id, Attempt: m.Row(id).Attempt}
 	assign := &pb.AssignTasks{Assignments: []*pb.TaskAssignment{{Task: a, Host: "h"}}}
-	m.must(m.session(nil).Do(m.t.Context(), &pb.Command{Op: &pb.Command_AssignTasks{AssignTasks: assign}}))
+	m.Must(m.Session(nil).Do(m.T.Context(), &pb.Command{Op: &pb.Command_AssignTasks{AssignTasks: assign}}))
 	a.Attempt++
 	TaskKinds["test"] = f
-	m.t.Log(RunAttempt(m.t.Context(), m.session(a).Meta, "h", nil, a))
-	return m.row(id)
+	m.T.Log(RunAttempt(m.T.Context(), m.Session(a).Meta, "h", nil, a))
+	return m.Row(id)
 }
 
 // Two repositories can have different backups with the same name.
 func TestTaskOfAnotherRepositoryIsNotJoined(t *testing.T) {
-	m, other := newTaskMeta(t, state.FeatureTasks), testSpec
+	m, other := NewTaskMeta(t, state.FeatureTasks), testSpec
 	startTask(m)
 	other.Scope, other.Check = &pb.TaskScope{Repository: "other"}, func() error { return status.Errorf(status.Exists, "the name is taken") }
-	if task, err := m.session(nil).Tasks().Start(t.Context(), other); status.Of(err) != status.Exists {
+	if task, err := Tasks(m.Session(nil)).Start(t.Context(), other); status.Of(err) != status.Exists {
 		t.Errorf("got task %v, %v", task, err)
 	}
 }
 
 func TestErrorsOfStepsDecideTheTasksState(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
+	m := NewTaskMeta(t, state.FeatureTasks)
 	full, down := status.Errorf(status.NoSpace, "full \xff"), status.Errorf(status.Unavailable, "down")
 	for _, c := range []struct {
 		result any
@@ -61,19 +61,19 @@ func TestErrorsOfStepsDecideTheTasksState(t *testing.T) {
 	} {
 		id := startTask(m)
 		row := attemptTask(m, id, func(context.Context, *TaskRun) (any, error) { return c.result, c.err })
-		if ViewTask(row).State != c.state || TaskEnded(row) && status.Of(resultOf(row, nil)) != c.kind || (row.Reason == "") != (c.state == "done") {
+		if ViewTask(row).State != c.state || TaskEnded(row) && status.Of(ResultOf(row, nil)) != c.kind || (row.Reason == "") != (c.state == "done") {
 			t.Errorf("%v: %v", c.err, row)
 		}
 		if !TaskEnded(row) {
-			m.must(m.session(nil).Tasks().Cancel(t.Context(), id))
+			m.Must(Tasks(m.Session(nil)).Cancel(t.Context(), id))
 		}
 	}
 }
 
 // The caller sees the messages of all attempts once and in order, and then the result.
 func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
-	s, said := m.session(nil), []string{}
+	m := NewTaskMeta(t, state.FeatureTasks)
+	s, said := m.Session(nil), []string{}
 	s.Say = func(format string, args ...any) { said = append(said, fmt.Sprintf(format, args...)) }
 	steps := func(ctx context.Context, run *TaskRun) (any, error) {
 		var arg string
@@ -94,7 +94,7 @@ func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
 		}
 	}
 	var result string
-	m.must(s.Tasks().Run(t.Context(), testSpec, &result))
+	m.Must(Tasks(s).Run(t.Context(), testSpec, &result))
 	want := []string{`attempt 1, step "" at 0`, `attempt 2, step "count" at 1`, `attempt 3, step "count" at 2`}
 	if result != "argument" || len(said) != 4 || !slices.Equal(said[:3], want) || !strings.HasPrefix(said[3], "copying: 1 MiB in ") {
 		t.Errorf("result %q, messages %q", result, said)
@@ -102,10 +102,10 @@ func TestTaskResumesFromItsCursorAndRelaysItsLog(t *testing.T) {
 }
 
 func TestCancelledTaskStopsItsSteps(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
+	m := NewTaskMeta(t, state.FeatureTasks)
 	id := startTask(m)
 	row := attemptTask(m, id, func(ctx context.Context, run *TaskRun) (any, error) {
-		m.must(m.session(nil).Tasks().Cancel(ctx, id))
+		m.Must(Tasks(m.Session(nil)).Cancel(ctx, id))
 		if err := run.Commit(ctx, "late", nil); status.Of(err) != status.Fenced || run.Step() != "" {
 			t.Errorf("a commit after the cancellation: %v, step %q", err, run.Step())
 		}
@@ -119,30 +119,30 @@ func TestCancelledTaskStopsItsSteps(t *testing.T) {
 }
 
 func TestInterruptedOperationAndItsTask(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
+	m := NewTaskMeta(t, state.FeatureTasks)
 	interrupted := func(o TaskOptions, meanwhile func(id uint64)) (id uint64, err error) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		s := m.session(nil)
+		s := m.Session(nil)
 		s.TaskOptions = o
 		s.TaskOptions.Started = func(row *pb.Task) { id = row.Id; meanwhile(id); cancel() }
-		err = s.Tasks().Run(ctx, testSpec, nil)
+		err = Tasks(s).Run(ctx, testSpec, nil)
 		return id, err
 	}
 	nothing := func(uint64) {}
 	first, err := interrupted(TaskOptions{Detach: true}, nothing)
-	if d := (*Detached)(nil); !errors.As(err, &d) || d.Task.Id != first || TaskEnded(m.row(first)) {
-		t.Errorf("detached: %v, %v", err, m.row(first))
+	if d := (*Detached)(nil); !errors.As(err, &d) || d.Task.Id != first || TaskEnded(m.Row(first)) {
+		t.Errorf("detached: %v, %v", err, m.Row(first))
 	}
-	if id, err := interrupted(TaskOptions{Keep: true}, nothing); id != first || err == nil || TaskEnded(m.row(id)) {
-		t.Errorf("joined and kept: %v, %v", err, m.row(id))
+	if id, err := interrupted(TaskOptions{Keep: true}, nothing); id != first || err == nil || TaskEnded(m.Row(id)) {
+		t.Errorf("joined and kept: %v, %v", err, m.Row(id))
 	}
-	if id, err := interrupted(TaskOptions{}, nothing); id != first || err == nil || ViewTask(m.row(id)).State != "cancelled" {
-		t.Errorf("joined and interrupted: %v, %v", err, m.row(id))
+	if id, err := interrupted(TaskOptions{}, nothing); id != first || err == nil || ViewTask(m.Row(id)).State != "cancelled" {
+		t.Errorf("joined and interrupted: %v, %v", err, m.Row(id))
 	}
 	finish := func(id uint64) { attemptTask(m, id, func(context.Context, *TaskRun) (any, error) { return nil, nil }) }
 	if id, err := interrupted(TaskOptions{}, finish); id == first || err != nil {
-		t.Errorf("interrupted too late: %v, %v", err, m.row(id))
+		t.Errorf("interrupted too late: %v, %v", err, m.Row(id))
 	}
 }
 
@@ -158,11 +158,11 @@ func TestRecentTasksKeepsUnfinishedOnes(t *testing.T) {
 }
 
 func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
+	m := NewTaskMeta(t, state.FeatureTasks)
 	old := startTask(m)
 	restored, restorer := state.NewMem(), &state.Restorer{MadeUnixNs: time.Now().UnixNano()}
-	m.mu.Lock()
-	m.kv.Scan(nil, nil, func(k, v []byte) bool {
+	m.Mu.Lock()
+	m.Kv.Scan(nil, nil, func(k, v []byte) bool {
 		if k, v = restorer.Pair(k, v); k != nil {
 			restored.Set(k, v)
 		}
@@ -172,23 +172,23 @@ func TestCommandDoesNotJoinAPausedTask(t *testing.T) {
 		restored.Set(mark[0], mark[1])
 	}
 	state.Apply(restored, &pb.Command{TimeUnixNs: time.Now().UnixNano(), Op: &pb.Command_Housekeeping{Housekeeping: &pb.Housekeeping{Restored: 1}}})
-	m.kv = restored
-	m.mu.Unlock()
-	if again := m.row(startTask(m)); ViewTask(m.row(old)).State != "paused" || ViewTask(again).State != "queued" {
-		t.Errorf("the command waits for %v, and the restored task is %v", again, m.row(old))
+	m.Kv = restored
+	m.Mu.Unlock()
+	if again := m.Row(startTask(m)); ViewTask(m.Row(old)).State != "paused" || ViewTask(again).State != "queued" {
+		t.Errorf("the command waits for %v, and the restored task is %v", again, m.Row(old))
 	}
 }
 
 // The leader replaces a run that has waited five times in a row, and the status calls it stuck.
 func TestWaitsCountOnlyWhileACopyGetsNoFurther(t *testing.T) {
-	m := newTaskMeta(t, state.FeatureTasks)
+	m := NewTaskMeta(t, state.FeatureTasks)
 	id := startTask(m)
 	for i, c := range []struct {
 		disks []int64
 		waits uint32
 	}{{[]int64{10}, 1}, {[]int64{20}, 1}, {[]int64{20}, 2}, {nil, 3}, {[]int64{20, 5}, 1}, {[]int64{20, 5}, 2}} {
 		row := attemptTask(m, id, func(ctx context.Context, run *TaskRun) (any, error) {
-			m.must(run.commitFurthest(ctx))
+			m.Must(run.CommitFurthest(ctx))
 			lost := Postpone(errors.New("the link is down"))
 			for _, n := range c.disks {
 				bar := run.Progress("backing up", 20)

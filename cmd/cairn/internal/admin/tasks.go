@@ -22,7 +22,7 @@ import (
 type TaskService struct{ *Session }
 
 // Tasks returns the session's TaskService.
-func (s *Session) Tasks() TaskService { return TaskService{s} }
+func Tasks(s *Session) TaskService { return TaskService{s} }
 
 // TaskOptions says how a session treats the tasks that its operations start. By default an
 // operation waits for its task, and cancels it if the operation's context is cancelled.
@@ -66,7 +66,7 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 	}
 	t, err := s.Start(ctx, spec)
 	if status.Of(err) == status.Unsupported {
-		return s.RunHere(ctx, spec, result, noHostInService)
+		return s.RunHere(ctx, spec, result, NoHostInService)
 	}
 	if err != nil {
 		return err
@@ -74,8 +74,8 @@ func (s TaskService) Run(ctx context.Context, spec TaskSpec, result any) error {
 	return s.Follow(ctx, t, result)
 }
 
-// noHostInService is the reason for running a task's steps in the command's own process.
-const noHostInService = "every host that could run the task is drained or in maintenance"
+// NoHostInService is the reason for running a task's steps in the command's own process.
+const NoHostInService = "every host that could run the task is drained or in maintenance"
 
 // Here returns a run for steps that must stay in this process, for example because they read a
 // local file. If the session is not to wait, it fails with the reason why.
@@ -132,19 +132,19 @@ func (s TaskService) Start(ctx context.Context, spec TaskSpec) (*pb.Task, error)
 	}
 	if spec.Check != nil {
 		if err := spec.Check(); err != nil {
-			return nil, refusedInput{err}
+			return nil, RefusedInput{err}
 		}
 	}
-	ctx, cancel := uninterruptible(ctx) // a caller that is interrupted needs the id to cancel the task
+	ctx, cancel := Uninterruptible(ctx) // a caller that is interrupted needs the id to cancel the task
 	defer cancel()
 	res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: row}}})
 	return res.GetTask(), err
 }
 
-// refusedInput marks an error of TaskSpec.Check.
-type refusedInput struct{ error }
+// RefusedInput marks an error of TaskSpec.Check.
+type RefusedInput struct{ error }
 
-func (r refusedInput) Unwrap() error { return r.error }
+func (r RefusedInput) Unwrap() error { return r.error }
 
 // Follow treats a task that an operation has started as the session's TaskOptions say.
 func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
@@ -158,7 +158,7 @@ func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
 	defer w.endBar()
 	ended, err := w.untilEnd(ctx, t.Id)
 	if err != nil && errors.Is(ctx.Err(), context.Canceled) && !s.TaskOptions.Keep {
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		cerr := s.Cancel(ctx, t.Id)
 		if ended, _ = s.Get(ctx, t.Id); !TaskEnded(ended) && cerr != nil {
@@ -171,7 +171,7 @@ func (s TaskService) Follow(ctx context.Context, t *pb.Task, result any) error {
 	} else if err != nil {
 		return err
 	}
-	return resultOf(ended, result)
+	return ResultOf(ended, result)
 }
 
 // Wait relays a task's messages and progress until it ends, and returns its last state. The error
@@ -186,11 +186,11 @@ func (s TaskService) Wait(ctx context.Context, id uint64) (*pb.Task, error) {
 	if err != nil {
 		return nil, err
 	}
-	return t, resultOf(t, nil)
+	return t, ResultOf(t, nil)
 }
 
-// resultOf decodes the result of a task that has ended, or returns its error.
-func resultOf(t *pb.Task, result any) error {
+// ResultOf decodes the result of a task that has ended, or returns its error.
+func ResultOf(t *pb.Task, result any) error {
 	switch {
 	case t.State == pb.TaskState_TASK_STATE_CANCELLED && t.Reason != "":
 		return status.Errorf(status.Shutdown, "task %d was cancelled: %s", t.Id, t.Reason)
@@ -233,7 +233,7 @@ func (w *taskWatch) untilEnd(ctx context.Context, id uint64) (*pb.Task, error) {
 	defer stop()
 	changed := w.s.Meta.WatchTask(watching, id)
 	for away := false; ; {
-		t, err := w.s.Tasks().Get(ctx, id)
+		t, err := Tasks(w.s).Get(ctx, id)
 		switch k := status.Of(err); {
 		case err == nil:
 			away = false
@@ -294,7 +294,7 @@ func (w *taskWatch) showProgress(t *pb.Task) {
 // endBar ends the progress display without a summary, which is in the task's log.
 func (w *taskWatch) endBar() {
 	if w.bar != nil {
-		w.bar.Finish(errNoSummary)
+		w.bar.Finish(ErrNoSummary)
 		w.bar = nil
 	}
 }
@@ -302,7 +302,7 @@ func (w *taskWatch) endBar() {
 // Get returns one task.
 func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
 	if id != 0 { // which would select all
-		rep, err := s.query(ctx, &pb.TaskQuery{Id: id})
+		rep, err := s.Query(ctx, &pb.TaskQuery{Id: id})
 		if err != nil {
 			return nil, err
 		}
@@ -315,17 +315,17 @@ func (s TaskService) Get(ctx context.Context, id uint64) (*pb.Task, error) {
 
 // List returns the tasks that the caller may see, oldest first.
 func (s TaskService) List(ctx context.Context) ([]*pb.Task, error) {
-	rep, err := s.query(ctx, &pb.TaskQuery{})
+	rep, err := s.Query(ctx, &pb.TaskQuery{})
 	return rep.GetTasks(), err
 }
 
-func (s TaskService) query(ctx context.Context, q *pb.TaskQuery) (*pb.QueryReply, error) {
+func (s TaskService) Query(ctx context.Context, q *pb.TaskQuery) (*pb.QueryReply, error) {
 	return s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: q}})
 }
 
 // Unfinished returns the oldest task that has not ended and that match accepts, or nil.
 func (s TaskService) Unfinished(ctx context.Context, match func(*pb.Task) bool) (*pb.Task, error) {
-	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
+	rep, err := s.Query(ctx, &pb.TaskQuery{Active: true})
 	if i := slices.IndexFunc(rep.GetTasks(), match); i >= 0 {
 		return rep.Tasks[i], nil
 	}
@@ -346,7 +346,7 @@ type Resumed struct {
 
 // Resume lets the tasks and policies run again that a restore of the metadata has paused.
 func (s TaskService) Resume(ctx context.Context) (Resumed, error) {
-	rep, err := s.query(ctx, &pb.TaskQuery{Active: true})
+	rep, err := s.Query(ctx, &pb.TaskQuery{Active: true})
 	if err != nil {
 		return Resumed{}, err
 	}

@@ -40,12 +40,12 @@ func Decrypted(ctx context.Context, given *backup.Passphrase, file, name string,
 	if !encrypted {
 		return f(file)
 	}
-	return withCopyInMemory(plain, f)
+	return WithCopyInMemory(plain, f)
 }
 
-// withCopyInMemory calls f with the name of a copy of r. The copy is in no file system, so that it leaves no
+// WithCopyInMemory calls f with the name of a copy of r. The copy is in no file system, so that it leaves no
 // decrypted data behind, even if the process is killed.
-func withCopyInMemory(r io.Reader, f func(file string) error) (err error) {
+func WithCopyInMemory(r io.Reader, f func(file string) error) (err error) {
 	fd, err := unix.MemfdCreate("cairn", unix.MFD_CLOEXEC)
 	if err != nil {
 		return fmt.Errorf("cannot make a file in memory: %w", err)

@@ -31,8 +31,8 @@ func (s TenantService) List(ctx context.Context) ([]health.Tenant, error) {
 	return out, err
 }
 
-// named returns a tenant, or nil if it does not exist or name is "".
-func (s TenantService) named(ctx context.Context, name string) (*pb.Tenant, error) {
+// Named returns a tenant, or nil if it does not exist or name is "".
+func (s TenantService) Named(ctx context.Context, name string) (*pb.Tenant, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -82,7 +82,7 @@ func (s TenantService) Create(ctx context.Context, r CreateTenant) error {
 	if s.Repeat != nil && s.Repeat.IfNotExists && state.CheckName("tenant", r.Name) == nil {
 		return s.Set(ctx, SetTenant(r))
 	}
-	t, err := s.named(ctx, r.Name)
+	t, err := s.Named(ctx, r.Name)
 	if t != nil {
 		err = status.Errorf(status.Exists, "tenant %[1]s already exists; change it with `cairn tenant set %[1]s`", r.Name)
 	}
@@ -95,7 +95,7 @@ func (s TenantService) Create(ctx context.Context, r CreateTenant) error {
 // Set changes a tenant, and creates it if it does not exist.
 func (s TenantService) Set(ctx context.Context, r SetTenant) error {
 	if r.Unencrypted {
-		if valueOr(r.WrappedBy, "") != "" {
+		if ValueOr(r.WrappedBy, "") != "" {
 			return status.Errorf(status.Invalid, "--encrypt and --no-encrypt contradict each other: give only one")
 		}
 		r.WrappedBy = new("")
@@ -112,8 +112,8 @@ func (s TenantService) Set(ctx context.Context, r SetTenant) error {
 	}
 	op := &pb.SetTenant{Tenant: r.Name, WrappedBy: r.WrappedBy, CpuQuota: r.CPUs, MemoryQuotaBytes: r.MemoryBytes,
 		VolumeQuota: r.Volumes, SnapshotQuota: r.Snapshots, VmQuota: r.VMs, IopsMax: r.MaxIOPS, BytesPerSecondMax: r.MaxBandwidth,
-		LogicalQuotaBytes: valueOr(r.LogicalBytes, current.LogicalQuota), PhysicalQuotaBytes: valueOr(r.PhysicalBytes, current.PhysicalQuota)}
-	if s.ifNotExists() {
+		LogicalQuotaBytes: ValueOr(r.LogicalBytes, current.LogicalQuota), PhysicalQuotaBytes: ValueOr(r.PhysicalBytes, current.PhysicalQuota)}
+	if s.IfNotExists() {
 		return s.ensureTenant(ctx, r, op)
 	}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_SetTenant{SetTenant: op}})
@@ -131,9 +131,9 @@ func (s TenantService) Remove(ctx context.Context, r RemoveTenant) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{Tenant: r.Name}}})
 }
 
-// checkKnown refuses a name that may be a misspelt tenant's, under which a new volume would escape that
+// CheckKnown refuses a name that may be a misspelt tenant's, under which a new volume would escape that
 // tenant's key and quotas. The metadata allows it, so that a restore can bring a removed tenant back.
-func (s TenantService) checkKnown(ctx context.Context, name string) error {
+func (s TenantService) CheckKnown(ctx context.Context, name string) error {
 	if s.Meta.ForTenant() || state.CheckName("tenant", name) != nil { // the metadata checks both
 		return nil
 	}
@@ -143,26 +143,26 @@ func (s TenantService) checkKnown(ctx context.Context, name string) error {
 
 func (s TenantService) ensureTenant(ctx context.Context, r SetTenant, want *pb.SetTenant) error {
 	what := "tenant " + r.Name
-	return ensureDone(s.Session, what, func() error {
+	return EnsureDone(s.Session, what, func() error {
 		has, err := findTenant(ctx, s.Session, r.Name)
 		if err != nil {
 			return err
 		}
-		var d differences
-		if d.fields("", has, want); len(d) == 0 { // fields cannot see a zero in these two
-			d.given("logical quota", has.LogicalQuotaBytes, r.LogicalBytes)
-			d.given("physical quota", has.PhysicalQuotaBytes, r.PhysicalBytes)
+		var d Differences
+		if d.Fields("", has, want); len(d) == 0 { // fields cannot see a zero in these two
+			d.Given("logical quota", has.LogicalQuotaBytes, r.LogicalBytes)
+			d.Given("physical quota", has.PhysicalQuotaBytes, r.PhysicalBytes)
 		}
-		return d.err(what)
+		return d.Err(what)
 	}, func() error { return s.Set(ctx, r) })
 }
 
 func findTenant(ctx context.Context, s *Session, name string) (*pb.Tenant, error) {
 	rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tenants{Tenants: true}})
-	return firstThat(rep.GetTenants(), err, func(t *pb.Tenant) bool { return t.Name == name })
+	return FirstThat(rep.GetTenants(), err, func(t *pb.Tenant) bool { return t.Name == name })
 }
 
-func init() { objectKinds["tenant"] = objectKind{read: readTenant} }
+func init() { ObjectKinds["tenant"] = ObjectKind{Read: readTenant} }
 
 func readTenant(ctx context.Context, s *Session, name string) (any, error) {
 	t, err := findTenant(ctx, s, name)

@@ -16,13 +16,13 @@ import (
 
 // unrecordingCluster commits every command, but its only store cannot write a volume's record.
 type unrecordingCluster struct {
-	*fixedCluster
+	*FixedCluster
 	refreshed atomic.Bool
 }
 
 func (c *unrecordingCluster) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	res, err := c.fixedCluster.Do(ctx, cmd)
-	res.Volume, res.Volumes, res.Vm = c.has.Volumes[0], c.has.Volumes[:1], cmd.GetPutVm().GetVm()
+	res, err := c.FixedCluster.Do(ctx, cmd)
+	res.Volume, res.Volumes, res.Vm = c.Has.Volumes[0], c.Has.Volumes[:1], cmd.GetPutVm().GetVm()
 	if cmd.GetRollbackVm() != nil {
 		res.Vm = &pb.VM{Name: "web", StaleSeed: &pb.SeedChange{}}
 	}
@@ -44,7 +44,7 @@ func TestCommandIsCompletedWithoutItsRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	members, vm := []*pb.Member{{Host: "host-1"}}, &pb.VM{Name: "web"}
-	c, srv := &unrecordingCluster{fixedCluster: &fixedCluster{has: &pb.QueryReply{
+	c, srv := &unrecordingCluster{FixedCluster: &FixedCluster{Has: &pb.QueryReply{
 		Hosts:       []*pb.HostState{{Up: true, Host: &pb.Host{Name: "host-1", ControlAddr: l.Addr().String()}}},
 		Volumes:     []*pb.Volume{{Id: 1, Name: "v", HolderHost: "host-1", Members: members}, {Id: 2, Name: "part", Members: members}},
 		Vms:         []*pb.VM{vm},
@@ -58,15 +58,15 @@ func TestCommandIsCompletedWithoutItsRecord(t *testing.T) {
 	t.Cleanup(func() { _ = s.Meta.Close() })
 
 	const text = "the change is in effect, but no store has recorded it"
-	wantRefusal(t, s.VMs().Rollback(t.Context(), RollbackVM{VM: "web", Snapshot: "a"}), status.Unknown, text)
-	if !slices.ContainsFunc(c.take(), func(cmd *pb.Command) bool { return cmd.GetPutVm() != nil }) {
+	WantRefusal(t, VMs(s).Rollback(t.Context(), RollbackVM{VM: "web", Snapshot: "a"}), status.Unknown, text)
+	if !slices.ContainsFunc(c.Take(), func(cmd *pb.Command) bool { return cmd.GetPutVm() != nil }) {
 		t.Error("the seed of a VM that was rolled back is not renewed")
 	}
-	wantRefusal(t, s.Volumes().UndoShrink(t.Context(), UndoShrink{Name: "v"}), status.Unknown, text)
+	WantRefusal(t, Volumes(s).UndoShrink(t.Context(), UndoShrink{Name: "v"}), status.Unknown, text)
 	if !c.refreshed.Load() {
 		t.Error("the client is not told of the undone shrink")
 	}
-	if err := s.Volumes().FinishFilling(t.Context(), 2, "part", "w"); err != nil {
+	if err := Volumes(s).FinishFilling(t.Context(), 2, "part", "w"); err != nil {
 		t.Errorf("a complete import fails: %v", err)
 	}
 }

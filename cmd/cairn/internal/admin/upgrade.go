@@ -98,9 +98,9 @@ func (s ClusterService) Upgrade(ctx context.Context, r Upgrade) (*Upgraded, erro
 
 // look reads the cluster's status.
 func (u *upgrader) look(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, shortWait)
+	ctx, cancel := context.WithTimeout(ctx, ShortWait)
 	defer cancel()
-	w, err := u.Cluster().Status(ctx)
+	w, err := Cluster(u.Session).Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ const heartbeatWait = 5 * time.Second
 func (u *upgrader) awaitHeartbeats(ctx context.Context) error {
 	unheard := func(h health.Host) bool { return !h.Up && h.LastSeenMs < 0 }
 	for end := time.Now().Add(heartbeatWait); slices.ContainsFunc(u.cluster.Hosts, unheard) && time.Now().Before(end); {
-		if err := cmp.Or(linux.Sleep(ctx, retryDelay), u.look(ctx)); err != nil {
+		if err := cmp.Or(linux.Sleep(ctx, RetryDelay), u.look(ctx)); err != nil {
 			return err
 		}
 	}
@@ -213,7 +213,7 @@ func (u *upgrader) checkSpare(ctx context.Context, m health.Machine) error {
 	if u.AllowPause || len(u.cluster.Machines()) == 1 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, shortWait)
+	ctx, cancel := context.WithTimeout(ctx, ShortWait)
 	defer cancel()
 	retired := map[string]bool{}
 	for _, h := range u.cluster.Hosts {
@@ -229,7 +229,7 @@ func (u *upgrader) checkSpare(ctx context.Context, m health.Machine) error {
 		}
 	}
 	outage := health.Outage{NoQuorum: u.cluster.QuorumNeedsMachine(m)}
-	if _, err := u.Hosts().forecast(ctx, suppose, resync, func(v *pb.Volume, r risk.Risk) {
+	if _, err := Hosts(u.Session).forecast(ctx, suppose, resync, func(v *pb.Volume, r risk.Risk) {
 		if v.Name != scratchVolume {
 			outage.Add(v, r)
 		}
@@ -271,7 +271,7 @@ func (u *upgrader) backUpOnce(ctx context.Context, done *Upgraded) error {
 		before = "rollback"
 	}
 	done.Backup = filepath.Join(u.BackupDir, fmt.Sprintf("before-%s-%s.meta", before, time.Now().UTC().Format("20060102T150405Z")))
-	if err := u.MetaBackups().Backup(ctx, done.Backup, done.Backup, nil); err != nil {
+	if err := MetaBackups(u.Session).Backup(ctx, done.Backup, done.Backup, nil); err != nil {
 		return fmt.Errorf("cannot back up the metadata, so nothing was changed: %w", err)
 	}
 	return nil

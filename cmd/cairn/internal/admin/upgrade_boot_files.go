@@ -16,7 +16,7 @@ func (u *upgrader) warnOfBootFiles(ctx context.Context) error {
 		return nil
 	}
 	outside := func(file string) bool { return file != "" && !strings.HasPrefix(file, cage.DefaultBootDir+"/") }
-	vms, err := u.VMs().List(ctx)
+	vms, err := VMs(u.Session).List(ctx)
 	var names []string
 	for _, vm := range vms {
 		if vm.PublicBoot && (outside(vm.Kernel) || outside(vm.Initrd)) {

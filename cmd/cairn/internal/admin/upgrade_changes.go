@@ -22,11 +22,11 @@ func (u *upgrader) announceChanges(ctx context.Context) error {
 	if u.Rollback || u.cluster.StateVersion() >= state.SafeguardsFormat {
 		return nil
 	}
-	repositories, err := u.Repositories().List(ctx)
+	repositories, err := Repositories(u.Session).List(ctx)
 	if err != nil {
 		return err
 	}
-	placement, err := u.Placement().SetPolicy(ctx, SetPlacement{})
+	placement, err := Placement(u.Session).SetPolicy(ctx, SetPlacement{})
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func comingChanges(c *health.Cluster, repositories []Repository, order string) (
 	repos := func(match func(Repository) bool) []string {
 		return namesWhere(repositories, func(r Repository) (string, bool) { return r.Name, !r.ReadOnly && match(r) })
 	}
-	protection := valueOr(c.Protection, health.Protection{})
+	protection := ValueOr(c.Protection, health.Protection{})
 
 	encrypted := volumes(func(v health.Volume) bool { return v.Key != "" || len(v.Keys) > 0 })
 	add("exports of encrypted volumes (%s), and their backups to unencrypted repositories, fail without --no-encrypt, or its option in Proxmox VE and Cinder", encrypted)
@@ -74,9 +74,9 @@ func comingChanges(c *health.Cluster, repositories []Repository, order string) (
 	add("`cairn protect run` and `cairn protect drill` fail for policies that name what does not exist (%s): correct them with `cairn protect set`",
 		namesWhere(protection.Policies, func(p health.Policy) (string, bool) { return p.Name, len(p.Missing) > 0 }))
 	add("volumes that have replaced their originals (%s) share a name with those in repositories, so a restore needs NAME@ID until their next backup",
-		volumes(func(v health.Volume) bool { return strings.HasPrefix(v.Tags[restoredFrom], v.Name+"@") }))
+		volumes(func(v health.Volume) bool { return strings.HasPrefix(v.Tags[RestoredFrom], v.Name+"@") }))
 
-	add("images (%s) cannot be attached or changed once the upgrade is finished: use a clone", volumes(func(v health.Volume) bool { return v.Tags[imageTag] != "" && v.Holder != "" && !v.Borrowed }))
+	add("images (%s) cannot be attached or changed once the upgrade is finished: use a clone", volumes(func(v health.Volume) bool { return v.Tags[ImageTag] != "" && v.Holder != "" && !v.Borrowed }))
 	add("volumes with an idle client, as on a client machine (%s), are detached only with --force", volumes(func(v health.Volume) bool { return v.Client != "" }))
 	for _, domain := range []string{"rack", "zone"} {
 		if len(volumes(func(v health.Volume) bool { return v.Domain == domain })) > 0 {

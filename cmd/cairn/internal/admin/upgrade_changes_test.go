@@ -12,10 +12,10 @@ func TestUpgradeNamesTheChangesThatApply(t *testing.T) {
 	if got := comingChanges(&health.Cluster{Volumes: []health.Volume{{Name: "plain", Domain: "host"}}}, nil, "fifo"); len(got) > 0 {
 		t.Errorf("a cluster that meets none is told %q", got)
 	}
-	c := oneGuest("", 1)
+	c := OneGuest("", 1)
 	got := strings.Join(comingChanges(&health.Cluster{
-		Volumes: []health.Volume{{Name: "secret", Key: "default", Domain: "rack"}, {Name: "db", Tags: map[string]string{restoredFrom: "db@1"}, Client: "laptop"},
-			{Name: "debian", Tags: map[string]string{imageTag: "debian.raw"}, Holder: "h"}},
+		Volumes: []health.Volume{{Name: "secret", Key: "default", Domain: "rack"}, {Name: "db", Tags: map[string]string{RestoredFrom: "db@1"}, Client: "laptop"},
+			{Name: "debian", Tags: map[string]string{ImageTag: "debian.raw"}, Holder: "h"}},
 		Hosts:      []health.Host{{Name: "h", Stores: []health.Store{{}}, VMsOpen: "no namespaces"}},
 		Tenants:    []health.Tenant{{Name: "acme", Key: "acme"}, {Name: "free"}},
 		VMs:        append(c.Vms, &pb.VM{Name: "bare"}),

@@ -36,9 +36,9 @@ func (u *upgrader) createScratch(ctx context.Context, m health.Machine) error {
 	if err := u.removeScratch(ctx); err != nil { // of a machine that has left the cluster
 		return err
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
-	if _, err := u.Volumes().Create(ctx, CreateVolume{Name: scratchVolume, SizeBytes: scratchBytes, Tags: map[string]string{scratchTag: m.Name}}); err != nil {
+	if _, err := Volumes(u.Session).Create(ctx, CreateVolume{Name: scratchVolume, SizeBytes: scratchBytes, Tags: map[string]string{scratchTag: m.Name}}); err != nil {
 		return fmt.Errorf("cannot create the volume for testing I/O: %w", err)
 	}
 	u.begun = m.Name
@@ -49,11 +49,11 @@ func (u *upgrader) removeScratch(ctx context.Context) error {
 	if u.begun == "" {
 		return nil
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	err := u.detachScratch(ctx)
 	if err == nil {
-		err = u.Volumes().Remove(ctx, RemoveVolume{Name: scratchVolume, Force: true})
+		err = Volumes(u.Session).Remove(ctx, RemoveVolume{Name: scratchVolume, Force: true})
 	}
 	if err != nil {
 		return fmt.Errorf("cannot remove volume %s (%w): run the command again", scratchVolume, err)
@@ -67,7 +67,7 @@ func (u *upgrader) detachScratch(ctx context.Context) error {
 	if err != nil || v.HolderHost == "" {
 		return err
 	}
-	return u.Volumes().Detach(ctx, DetachVolume{Name: scratchVolume, Force: true})
+	return Volumes(u.Session).Detach(ctx, DetachVolume{Name: scratchVolume, Force: true})
 }
 
 // checkIO writes and reads the scratch volume through each host of a machine, or through another
@@ -96,7 +96,7 @@ func (u *upgrader) checkIO(ctx context.Context, m health.Machine) error {
 }
 
 func (u *upgrader) checkIOThrough(ctx context.Context, host string) error {
-	ctx, cancel := context.WithTimeout(ctx, max(u.Timeout, shortWait))
+	ctx, cancel := context.WithTimeout(ctx, max(u.Timeout, ShortWait))
 	defer cancel()
 	if err := u.detachScratch(ctx); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (u *upgrader) checkIOThrough(ctx context.Context, host string) error {
 // machine. A host elsewhere just attaches the volume, and the I/O goes through a host on this machine.
 // The result is nil if there is none.
 func (u *upgrader) openLocally(ctx context.Context, host string) (*nbdclient.Client, error) {
-	uri, _, err := u.Volumes().AttachOn(ctx, scratchVolume, host, false, false)
+	uri, _, err := Volumes(u.Session).AttachOn(ctx, scratchVolume, host, false, false)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (u *upgrader) openLocally(ctx context.Context, host string) (*nbdclient.Cli
 	if slices.Contains(here, host) {
 		return nbdclient.Dial(ctx, uri, nil)
 	}
-	if here = intersect(here, inService(hosts)); len(here) == 0 {
+	if here = Intersect(here, InService(hosts)); len(here) == 0 {
 		u.Say("warning: %s attaches volumes, but I/O was not tested: without authentication, that needs a host on this machine", host)
 		return nil, nil
 	}

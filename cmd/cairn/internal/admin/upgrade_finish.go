@@ -73,7 +73,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 	if u.cluster.StateVersion() < state.SafeguardsFormat {
 		s.Say("%s", outdatedClients)
 	}
-	if repositories, _ := s.Repositories().List(ctx); u.cluster.StateVersion() < orderedState { // a sweep gives the same advice
+	if repositories, _ := Repositories(s.Session).List(ctx); u.cluster.StateVersion() < OrderedState { // a sweep gives the same advice
 		for _, r := range slices.DeleteFunc(repositories, func(r Repository) bool { return r.ReadOnly }) {
 			s.Say("sweeps free no data from before the upgrade: if repository %s is complete and no earlier release writes to it, run `cairn repo sweep %[1]s --abandon` once", r.Name)
 		}
@@ -85,7 +85,7 @@ func (s ClusterService) FinishUpgrade(ctx context.Context, r FinishUpgrade) (uin
 }
 
 func (u *upgrader) missingDefaults(ctx context.Context) ([]health.MissingDefault, error) {
-	retention, err := u.Volumes().Retention(ctx)
+	retention, err := Volumes(u.Session).Retention(ctx)
 	return u.cluster.MissingDefaults(retention.MinimumSeconds), err
 }
 

@@ -124,7 +124,7 @@ func (u *upgrader) await(ctx context.Context, obstacle func(applied uint64) stri
 			u.Say("waiting: %s", why)
 			told = why
 		}
-		_ = linux.Sleep(ctx, min(retryDelay+waited/10, quietWait)) // the next round notices the end of ctx
+		_ = linux.Sleep(ctx, min(RetryDelay+waited/10, quietWait)) // the next round notices the end of ctx
 	}
 }
 
@@ -156,7 +156,7 @@ func (u *upgrader) maintain(ctx context.Context, m health.Machine, period time.D
 	if len(m.Hosts) == len(u.cluster.Hosts) { // no other host could take over
 		return nil
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	for _, h := range m.Hosts {
 		cmd := &pb.Command{Op: &pb.Command_MaintainHost{MaintainHost: &pb.MaintainHost{Host: h.Name, Seconds: units.Seconds(period), KeepVms: period > 0}}}

@@ -19,7 +19,7 @@ func (u *upgrader) checkRepositories(ctx context.Context) error {
 	}
 	first := u.unchecked == nil
 	if first {
-		all, err := u.Repositories().List(ctx)
+		all, err := Repositories(u.Session).List(ctx)
 		if err != nil {
 			return err
 		}
@@ -49,7 +49,7 @@ func (u *upgrader) checkRepositories(ctx context.Context) error {
 
 // formatOf looks at a repository itself if this machine has its directory, and otherwise asks its hosts.
 func (u *upgrader) formatOf(ctx context.Context, r Repository) (format int, err error) {
-	if !isS3(r.URL) {
+	if !IsS3(r.URL) {
 		if dir, err := backup.OpenDir(r.URL, false); err == nil {
 			if format, id, err := backup.FormatOf(ctx, dir); err == nil && id == r.ID {
 				return format, nil

@@ -4,16 +4,16 @@ package admin
 type UserService struct{ *Session }
 
 // Users returns the session's UserService.
-func (s *Session) Users() UserService { return UserService{s} }
+func Users(s *Session) UserService { return UserService{s} }
 
 // SecurityService manages the authentication mode, encryption keys and audit checkpoints.
 type SecurityService struct{ *Session }
 
 // Security returns the session's SecurityService.
-func (s *Session) Security() SecurityService { return SecurityService{s} }
+func Security(s *Session) SecurityService { return SecurityService{s} }
 
 // TenantService manages tenants and their quotas.
 type TenantService struct{ *Session }
 
 // Tenants returns the session's TenantService.
-func (s *Session) Tenants() TenantService { return TenantService{s} }
+func Tenants(s *Session) TenantService { return TenantService{s} }

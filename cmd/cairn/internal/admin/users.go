@@ -29,9 +29,9 @@ func (s SecurityService) Trust(ctx context.Context) (*pb.Trust, []*pb.NodeReply,
 	return rep.GetTrust(), rep.GetNodes(), err
 }
 
-// joinToken creates a join token and returns it. op specifies who may use the token and when it
+// JoinToken creates a join token and returns it. op specifies who may use the token and when it
 // expires.
-func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permits ...*pb.KeyPermit) (string, error) {
+func (s SecurityService) JoinToken(ctx context.Context, op *pb.MakeToken, permits ...*pb.KeyPermit) (string, error) {
 	trust, nodes, err := s.Trust(ctx)
 	if err != nil {
 		return "", err
@@ -50,7 +50,7 @@ func (s SecurityService) joinToken(ctx context.Context, op *pb.MakeToken, permit
 	if err := s.Do(ctx, &pb.Command{Op: &pb.Command_MakeToken{MakeToken: op}}); err != nil {
 		return "", err
 	}
-	s.Users().warnOfOtherRole(trust, op.Name, op.Role)
+	Users(s.Session).warnOfOtherRole(trust, op.Name, op.Role)
 	if op.Role == "" && len(nodes) == 1 && nodes[0].Addr == "127.0.0.1:7100" { // as the package configures it
 		s.Say("other machines cannot reach this cluster: run `cairn host set-address ADDRESS` first, and create a new token")
 	}
@@ -80,7 +80,7 @@ func (r NewCredential) Validate() error { return checkRoleName(cmp.Or(r.Role, "v
 
 // Invite creates a login token for a user and returns it.
 func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureInvited(ctx, r)
 	}
 	op, err := r.token(int64(r.ValidSeconds))
@@ -90,7 +90,7 @@ func (s UserService) Invite(ctx context.Context, r InviteUser) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return s.Security().joinToken(ctx, op)
+	return Security(s.Session).JoinToken(ctx, op)
 }
 
 func (r NewCredential) token(validSeconds int64) (*pb.MakeToken, error) {
@@ -121,7 +121,7 @@ func checkRoleName(role string) error {
 // console with it, or exchanges it for an API token. The token expires after valid, and the
 // resulting credential after key.
 func (s UserService) OneTimeLogin(ctx context.Context, name, role string, valid, key time.Duration) (string, error) {
-	token, err := s.Security().joinToken(ctx, &pb.MakeToken{Name: PersonName(name), Role: role, Uses: 1, ValidSeconds: units.Seconds(valid), KeySeconds: units.Seconds(key)})
+	token, err := Security(s.Session).JoinToken(ctx, &pb.MakeToken{Name: PersonName(name), Role: role, Uses: 1, ValidSeconds: units.Seconds(valid), KeySeconds: units.Seconds(key)})
 	if err != nil {
 		return "", err
 	}
@@ -134,14 +134,14 @@ func (s UserService) OneTimeLogin(ctx context.Context, name, role string, valid,
 
 // APIToken creates a credential encoded as a single string, for a program or a browser.
 func (s UserService) APIToken(ctx context.Context, r NewCredential) (string, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureCredential(ctx, r, "token", func() (string, error) { return s.APIToken(ctx, r) })
 	}
-	op, err := r.token(units.Seconds(shortWait))
+	op, err := r.token(units.Seconds(ShortWait))
 	if err != nil {
 		return "", err
 	}
-	ticket, err := s.Security().joinToken(ctx, op)
+	ticket, err := Security(s.Session).JoinToken(ctx, op)
 	if err != nil {
 		return "", err
 	}
@@ -269,7 +269,7 @@ func (s UserService) ensureCredential(ctx context.Context, r NewCredential, kind
 	}
 	name, role := state.UserName(op.Name), r.Role
 	what := "a credential of user " + name
-	return ensure(s.Session, what, func() (string, error) {
+	return Ensure(s.Session, what, func() (string, error) {
 		if _, err := s.Pending(ctx); err != nil { // only administrators may add users
 			return "", err
 		}
@@ -277,10 +277,10 @@ func (s UserService) ensureCredential(ctx context.Context, r NewCredential, kind
 			until, never := time.Parse(time.RFC3339, u.Until)
 			return u.Name == name && (kind == "" || u.Kind == kind) && (never != nil || until.After(time.Now()))
 		})
-		var d differences
+		var d Differences
 		if err == nil && !slices.ContainsFunc(found, func(u User) bool { return u.Role == role }) {
-			d.given("role", found[0].Role, role)
+			d.Given("role", found[0].Role, role)
 		}
-		return "", cmp.Or(err, d.err(what))
+		return "", cmp.Or(err, d.Err(what))
 	}, create)
 }

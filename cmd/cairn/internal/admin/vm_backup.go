@@ -38,7 +38,7 @@ type BackUpVM struct {
 // called with the volumes to back up.
 func (s VMBackupService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb.Volume) (*backup.Repo, error)) (made VMBackup, err error) {
 	repository := r.Repository
-	vm, err := s.VMs().Get(ctx, r.VM)
+	vm, err := VMs(s.Session).Get(ctx, r.VM)
 	if err := cmp.Or(r.checkRate(), err); err != nil {
 		return made, err
 	}
@@ -58,17 +58,17 @@ func (s VMBackupService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb
 		}
 	}
 	if repository != "" {
-		row, err := s.Repositories().get(ctx, repository)
+		row, err := Repositories(s.Session).get(ctx, repository)
 		if err == nil {
-			err = r.checkRegistered(row, volumes...)
+			err = r.CheckRegistered(row, volumes...)
 		}
 		if err != nil {
 			return made, err
 		}
-		err = s.Repositories().Run(ctx, repository, TaskSpec{Kind: kind, Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
-		return made, s.Backups().awaitInstant(ctx, err)
+		err = Repositories(s.Session).Run(ctx, repository, TaskSpec{Kind: kind, Arguments: r, Summary: fmt.Sprintf("back up VM %s to %s", vm.Name, repository), Scope: scope}, &made)
+		return made, Backups(s.Session).awaitInstant(ctx, err)
 	}
-	run, err := s.Tasks().Here(notRegistered)
+	run, err := Tasks(s.Session).Here(notRegistered)
 	if err != nil {
 		return made, err
 	}
@@ -92,7 +92,7 @@ func (s VMBackupService) BackUp(ctx context.Context, r BackUpVM, open func([]*pb
 // The next backup reuses the objects, and then deletes the snapshots.
 func (s VMBackupService) dropInterrupted(ctx context.Context, repo *backup.Repo, vm *pb.VM, breakLock bool) error {
 	if breakLock {
-		if err := s.Backups().locked(ctx, repo, state.VolumesOf(vm), true, func(context.Context) error { return nil }); err != nil {
+		if err := Backups(s.Session).locked(ctx, repo, state.VolumesOf(vm), true, func(context.Context) error { return nil }); err != nil {
 			return err
 		}
 	}
@@ -119,12 +119,12 @@ func runVMBackup(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&r); err != nil {
 		return nil, err
 	}
-	repo, err := run.Repositories().Open(ctx, run.Task().Scope.GetRepository())
+	repo, err := Repositories(run.Session).Open(ctx, run.Task().Scope.GetRepository())
 	if err != nil {
 		return nil, err
 	}
-	made, err := run.VMBackups().backUpSteps(ctx, run, repo, r)
-	return made, run.Repositories().outsideCause(err)
+	made, err := VMBackups(run.Session).backUpSteps(ctx, run, repo, r)
+	return made, Repositories(run.Session).outsideCause(err)
 }
 
 // backUpSteps runs the steps "snapshot", "copy" and "bases". Their cursor is the backup's ID.
@@ -163,7 +163,7 @@ func (s VMBackupService) backUpSteps(ctx context.Context, run *TaskRun, repo *ba
 			return made, err
 		}
 		l.Complete = append(l.Complete, x)
-		if err := s.Backups().KeepAsBase(ctx, repo, x); err != nil && status.Of(err) != status.NotFound { // a volume that is gone needs no base
+		if err := Backups(s.Session).KeepAsBase(ctx, repo, x); err != nil && status.Of(err) != status.NotFound { // a volume that is gone needs no base
 			return made, err
 		}
 	}
@@ -172,9 +172,9 @@ func (s VMBackupService) backUpSteps(ctx context.Context, run *TaskRun, repo *ba
 
 // abandonBackup deletes the snapshot and the incomplete parts of a backup that has failed.
 func (s VMBackupService) abandonBackup(ctx context.Context, repo *backup.Repo, snap *pb.VMSnapshot, cause error) {
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
-	if err := s.VMs().markSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
+	if err := VMs(s.Session).MarkSnapshotDeleted(ctx, snap.Vm.Name, snap.Name); err != nil {
 		s.Say("warning: snapshot %s of VM %s stays until the next backup: %v", snap.Name, snap.Vm.Name, err)
 		return
 	}
@@ -188,7 +188,7 @@ func (s VMBackupService) abandonBackup(ctx context.Context, repo *backup.Repo, s
 // committed first, so that the snapshot is found again.
 func (s VMBackupService) snapshotForBackup(ctx context.Context, run *TaskRun, repo *backup.Repo, vm string, id *string) (*pb.VMSnapshot, error) {
 	if *id != "" {
-		snap, err := s.VMs().SnapshotNamed(ctx, vm, backupSnapshot+*id)
+		snap, err := VMs(s.Session).SnapshotNamed(ctx, vm, backupSnapshot+*id)
 		if run.Step() == "copy" || err != nil && status.Of(err) != status.NotFound {
 			return snap, err
 		}
@@ -210,7 +210,7 @@ func (s VMBackupService) snapshotForBackup(ctx context.Context, run *TaskRun, re
 	if owner == "" { // nothing cleans up after a killed command but the next backup
 		owner = BaseOwner(repo)
 	}
-	snap, err := s.VMs().Snapshot(ctx, SnapshotVM{VM: vm, Name: backupSnapshot + *id, Owner: owner})
+	snap, err := VMs(s.Session).Snapshot(ctx, SnapshotVM{VM: vm, Name: backupSnapshot + *id, Owner: owner})
 	if err != nil {
 		return nil, err
 	}
@@ -230,13 +230,13 @@ func (s VMBackupService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, 
 		like.Volume = members[i].VolumeId
 		return like
 	}
-	for i := range s.inParts(len(members), func(i int) int64 { return s.Backups().bytesToCopy(ctx, repo, disk(i)) }) {
+	for i := range s.InParts(len(members), func(i int) int64 { return Backups(s.Session).bytesToCopy(ctx, repo, disk(i)) }) {
 		member := members[i]
-		part, err := s.Backups().CopySnapshot(ctx, repo, disk(i))
+		part, err := Backups(s.Session).CopySnapshot(ctx, repo, disk(i))
 		if err != nil {
 			return nil, fmt.Errorf("cannot back up volume %s of VM %s: %w", member.Name, snap.Vm.Name, err)
 		}
-		settings := valueOr(part.Settings, backup.VolumeSettings{})
+		settings := ValueOr(part.Settings, backup.VolumeSettings{})
 		m.Disks = append(m.Disks, manifestDisk{Name: member.Name, Backup: part.Name(), Tenant: settings.Tenant, Key: settings.Key})
 		x.Parts, x.ClusterUUID, x.Order = append(x.Parts, part.Name()), part.ClusterUUID, max(x.Order, part.Order)
 	}
@@ -253,12 +253,12 @@ func (s VMBackupService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, 
 	if s.TaskRun != nil {
 		x.Task, x.Attempt = s.TaskRun.ID(), uint64(s.TaskRun.Attempt())
 	}
-	first, err := s.Meta.Volume(ctx, byID(members[0].VolumeId))
+	first, err := s.Meta.Volume(ctx, ByID(members[0].VolumeId))
 	if err == nil {
 		err = noteRestore(ctx, repo, x, first)
 	}
 	if err != nil && status.Of(err) != status.NotFound {
-		return nil, s.Repositories().outsideCause(err)
+		return nil, Repositories(s.Session).outsideCause(err)
 	}
 	if m.Definition, err = protojson.Marshal(snap.Vm); err != nil {
 		return nil, err
@@ -267,5 +267,5 @@ func (s VMBackupService) BackUpSnapshot(ctx context.Context, repo *backup.Repo, 
 	if err != nil {
 		return nil, err
 	}
-	return x, s.Repositories().outsideCause(repo.PutDocument(ctx, x, content))
+	return x, Repositories(s.Session).outsideCause(repo.PutDocument(ctx, x, content))
 }

@@ -41,7 +41,7 @@ func (s VMBackupService) trimSnapshot(ctx context.Context, snap *pb.VMSnapshot, 
 	for _, m := range snap.Volumes {
 		if !slices.Contains(without, m.Name) {
 			volumes = append(volumes, m.VolumeId)
-		} else if err := s.Backups().deleteBackupSnapshot(ctx, m.Name, snap.Name); err != nil {
+		} else if err := Backups(s.Session).deleteBackupSnapshot(ctx, m.Name, snap.Name); err != nil {
 			return nil, err
 		}
 	}
@@ -50,7 +50,7 @@ func (s VMBackupService) trimSnapshot(ctx context.Context, snap *pb.VMSnapshot, 
 
 // leaveOut records a disk that gets no backup in a manifest, unless it has been purged since the snapshot.
 func (s VMBackupService) leaveOut(ctx context.Context, m *vmManifest, member *pb.VMVolume) error {
-	v, err := s.Meta.Volume(ctx, byID(member.VolumeId))
+	v, err := s.Meta.Volume(ctx, ByID(member.VolumeId))
 	if status.Of(err) == status.NotFound {
 		return nil
 	} else if err != nil {
@@ -77,9 +77,9 @@ func (s BackupService) restoreDisk(ctx context.Context, repo *backup.Repo, r Res
 	}
 	s.Say("disk %s was left out of the backup, so volume %s is empty", d.Name, r.Name)
 	for _, choice := range restoreChoices(v, was) {
-		op := choice.proto()
+		op := choice.Proto()
 		op.SizeBytes, op.Tags, op.Oversize = d.Empty.SizeBytes, maps.Clone(r.Tags), !op.Thick
-		err = s.Volumes().fillVolume(ctx, op, func(*copier.Target, bool) error {
+		err = Volumes(s.Session).FillVolume(ctx, op, func(*copier.Target, bool) error {
 			made, err := s.Meta.Volume(ctx, op.Name) // by now the temporary name
 			if err != nil {
 				return err

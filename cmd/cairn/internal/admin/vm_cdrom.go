@@ -33,7 +33,7 @@ func discName(vm *pb.VM, n int) string {
 		if n > 0 {
 			suffix += fmt.Sprint(n)
 		}
-		if name := withSuffix(vm.Name, suffix); !slices.Contains(state.VolumesOf(vm), name) {
+		if name := WithSuffix(vm.Name, suffix); !slices.Contains(state.VolumesOf(vm), name) {
 			return name
 		}
 	}
@@ -67,16 +67,16 @@ func (s VMService) load(ctx context.Context, c deviceChange, n int, image string
 	}
 	disk, err := s.Meta.Volume(ctx, c.vm.Volume)
 	if err == nil {
-		_, err = s.Images().find(ctx, image)
+		_, err = Images(s.Session).Find(ctx, image)
 	}
 	if err != nil {
 		return err
 	}
 	disc := discName(c.vm, n)
 	if _, err := s.Meta.Volume(ctx, disc); err == nil && !slices.Contains(c.Retire, disc) { // an earlier disc that has clones, or a user's volume
-		disc = withSuffix(disc, "-"+randomWord())
+		disc = WithSuffix(disc, "-"+RandomWord())
 	}
-	c.Clones = append(c.Clones, &pb.CloneVolume{Volume: image, Snapshot: imageSnapshot, Name: disc, Tenant: &disk.Tenant})
+	c.Clones = append(c.Clones, &pb.CloneVolume{Volume: image, Snapshot: ImageSnapshot, Name: disc, Tenant: &disk.Tenant})
 	c.Updates = append(c.Updates, &pb.UpdateVolume{Volume: disc, SetTags: map[string]string{state.AuxiliaryTag: c.vm.Name}})
 	c.vm.Disks, c.vm.Roles[disc], state.Drives(c.vm)[n].Volume = append(c.vm.Disks, disc), state.RoleCDROM, disc
 	return nil
@@ -111,10 +111,10 @@ type InsertDisc struct {
 // Without a drive's name, it takes the first empty drive, or else the only one. A stopped VM gets
 // the drive if it is the next one.
 func (s VMService) InsertDisc(ctx context.Context, r InsertDisc) error {
-	if _, err := s.Images().find(ctx, r.Image); err != nil {
+	if _, err := Images(s.Session).Find(ctx, r.Image); err != nil {
 		return err
 	}
-	if err := s.checkAddition(ctx, r.VM, r.Crossing, vmParts{images: []string{r.Image}}); err != nil {
+	if err := s.checkAddition(ctx, r.VM, r.Crossing, VMParts{images: []string{r.Image}}); err != nil {
 		return err
 	}
 	return s.changeDisc(ctx, r.VM, r.Drive, r.Image)
@@ -161,11 +161,11 @@ func (s VMService) changeDisc(ctx context.Context, name, drive, image string) er
 			return err
 		}
 	}
-	if _, err = s.assemble(ctx, c.AssembleVM); err == nil {
+	if _, err = s.Assemble(ctx, c.AssembleVM); err == nil {
 		return s.applyDisc(ctx, vm, state.Drives(vm)[n].Volume)
 	}
 	if len(c.Retire) > 0 { // the definition still has the old disc
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		if aerr := s.applyDefinition(ctx, vm); aerr != nil {
 			s.Say("warning: drive %s of VM %s may be empty until the VM's next start: %v", state.DriveName(n), name, aerr)

@@ -49,16 +49,16 @@ type CloneVM struct {
 func (s VMService) Clone(ctx context.Context, r CloneVM) (vm *pb.VM, err error) {
 	r.Hostname = cmp.Or(r.Hostname, seed.HostnameOf(r.Name))
 	r.nics, err = ParseNICs(r.NICs)
-	if err == nil && s.ifNotExists() {
+	if err == nil && s.IfNotExists() {
 		return s.ensureClone(ctx, r)
 	}
-	if err := cmp.Or(err, s.checkNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
+	if err := cmp.Or(err, s.CheckNameFree(ctx, r.Name), seed.Seed{Hostname: r.Hostname}.Possible()); err != nil {
 		return nil, err
 	}
 	var snap *pb.VMSnapshot
 	if r.Snapshot != "" {
 		snap, err = s.SnapshotNamed(ctx, r.VM, r.Snapshot)
-	} else if snap, err = s.Snapshot(ctx, SnapshotVM{VM: r.VM, Name: "clone-" + randomWord(), Owner: state.OwnerClone}); err == nil {
+	} else if snap, err = s.Snapshot(ctx, SnapshotVM{VM: r.VM, Name: "clone-" + RandomWord(), Owner: state.OwnerClone}); err == nil {
 		defer s.dropUncloned(ctx, snap)
 	}
 	if err != nil {
@@ -68,18 +68,18 @@ func (s VMService) Clone(ctx context.Context, r CloneVM) (vm *pb.VM, err error) 
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.assemble(ctx, op)
+	res, err := s.Assemble(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.renewSeed(ctx, res.Vm), s.flattenAuxiliary(ctx, res.Vm)); err != nil {
+	if err := errors.Join(s.RenewSeed(ctx, res.Vm), s.flattenAuxiliary(ctx, res.Vm)); err != nil {
 		return nil, fmt.Errorf("VM %s has been created, but: %w", r.Name, err)
 	}
 	return s.Get(ctx, r.Name)
 }
 
-// checkNameFree returns an error unless a new VM can have a name.
-func (s VMService) checkNameFree(ctx context.Context, name string) error {
+// CheckNameFree returns an error unless a new VM can have a name.
+func (s VMService) CheckNameFree(ctx context.Context, name string) error {
 	if err := state.CheckName("VM", name); err != nil {
 		return err
 	}
@@ -89,9 +89,9 @@ func (s VMService) checkNameFree(ctx context.Context, name string) error {
 	return nil
 }
 
-// assemble commits an AssembleVM. It is not interrupted, so that the caller knows the outcome.
-func (s VMService) assemble(ctx context.Context, op *pb.AssembleVM) (*pb.Result, error) {
-	ctx, cancel := uninterruptible(ctx)
+// Assemble commits an AssembleVM. It is not interrupted, so that the caller knows the outcome.
+func (s VMService) Assemble(ctx context.Context, op *pb.AssembleVM) (*pb.Result, error) {
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	return s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_AssembleVm{AssembleVm: op}})
 }
@@ -104,12 +104,12 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	}
 	vm := proto.CloneOf(snap.Vm)
 	vm.Name, vm.Id, vm.Needs = r.Name, 0, cmp.Or(now.Needs, &pb.VMNeeds{})
-	if err := r.checkSecretsStay(r.VM, vm, r.NewTPM); err != nil {
+	if err := r.CheckSecretsStay(r.VM, vm, r.NewTPM); err != nil {
 		return nil, err
 	}
-	moveToTenant(vm, r.Tenant)
+	MoveToTenant(vm, r.Tenant)
 	op := &pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Create: true}}
-	names := volumeNamesFor(snap.Vm, r.Name)
+	names := VolumeNamesFor(snap.Vm, r.Name)
 	for _, m := range snap.Volumes {
 		if m.Missing || slices.Contains(r.Without, m.Name) {
 			delete(names, m.Name)
@@ -120,21 +120,21 @@ func (s VMService) planClone(ctx context.Context, snap *pb.VMSnapshot, r CloneVM
 	if err := state.RenameVolumes(vm, names); err != nil {
 		return nil, err
 	}
-	op.Updates = auxiliaryTags(vm)
-	s.giveNewIdentity(vm, r.Hostname)
+	op.Updates = AuxiliaryTags(vm)
+	s.GiveNewIdentity(vm, r.Hostname)
 	if r.NoNICs || len(r.NICs) > 0 {
-		s.inheritRules(r.nics, vm.Nics)
+		s.InheritRules(r.nics, vm.Nics)
 		vm.Nics = r.nics
 	}
 	if r.Tenant != nil || len(r.NICs) > 0 {
-		err = s.checkTenants(ctx, vm, r.Crossing, vmParts{nics: vm.Nics})
+		err = s.CheckTenants(ctx, vm, r.Crossing, VMParts{Nics: vm.Nics})
 	}
-	return op, cmp.Or(err, s.resolveNetworks(ctx, vm.Nics))
+	return op, cmp.Or(err, s.ResolveNetworks(ctx, vm.Nics))
 }
 
-// moveToTenant gives a copy of a VM to a tenant, unless that is nil. In another tenant its disks use
+// MoveToTenant gives a copy of a VM to a tenant, unless that is nil. In another tenant its disks use
 // NBD, because one vhost-user-blk disk would let that tenant's users create more.
-func moveToTenant(vm *pb.VM, tenant *string) {
+func MoveToTenant(vm *pb.VM, tenant *string) {
 	if tenant != nil && *tenant != vm.Needs.Tenant {
 		vm.Needs.Tenant, vm.Transports = *tenant, nil
 	}
@@ -142,11 +142,11 @@ func moveToTenant(vm *pb.VM, tenant *string) {
 
 // planVolume adds to op the volume that takes the place of m.
 func (s VMService) planVolume(ctx context.Context, op *pb.AssembleVM, snap *pb.VMSnapshot, m *pb.VMVolume, name string, r CloneVM) error {
-	v, err := s.Meta.Volume(ctx, byID(m.VolumeId))
+	v, err := s.Meta.Volume(ctx, ByID(m.VolumeId))
 	if err != nil {
 		return err
 	}
-	tenant, role := valueOr(r.Tenant, v.Tenant), snap.Vm.Roles[m.Name]
+	tenant, role := ValueOr(r.Tenant, v.Tenant), snap.Vm.Roles[m.Name]
 	if role == state.RoleTPM && r.NewTPM {
 		key, err := s.keyFor(ctx, v, tenant)
 		op.Creates = append(op.Creates, &pb.CreateVolume{Name: name, SizeBytes: m.SizeBytes, Tenant: tenant, WrappedBy: key})
@@ -154,12 +154,12 @@ func (s VMService) planVolume(ctx context.Context, op *pb.AssembleVM, snap *pb.V
 	}
 	source, snapshot := &pb.Cut{VolumeId: v.Id, Layer: m.Layer}, snap.Name
 	if role == state.RoleCDROM && v.Origin != nil && isUnwritten(v) { // clone the image itself, so that the original can eject its disc
-		if image, err := s.Images().find(ctx, byID(v.Origin.VolumeId)); err == nil { // a tenant's user may not see it
-			source, snapshot = &pb.Cut{VolumeId: image.Id, Layer: v.Origin.Layer}, imageSnapshot
+		if image, err := Images(s.Session).Find(ctx, ByID(v.Origin.VolumeId)); err == nil { // a tenant's user may not see it
+			source, snapshot = &pb.Cut{VolumeId: image.Id, Layer: v.Origin.Layer}, ImageSnapshot
 		}
 	}
 	op.Sources = append(op.Sources, source)
-	op.Clones = append(op.Clones, &pb.CloneVolume{Volume: byID(source.VolumeId), Snapshot: snapshot, Name: name, Tenant: &tenant})
+	op.Clones = append(op.Clones, &pb.CloneVolume{Volume: ByID(source.VolumeId), Snapshot: snapshot, Name: name, Tenant: &tenant})
 	return nil
 }
 
@@ -177,9 +177,9 @@ func (s VMService) keyFor(ctx context.Context, like *pb.Volume, tenant string) (
 	return vault.Default, err
 }
 
-// volumeNamesFor maps the names of a VM's volumes to those for a copy of it with another name: web
+// VolumeNamesFor maps the names of a VM's volumes to those for a copy of it with another name: web
 // and web-data become copy and copy-data, and logs becomes copy-logs.
-func volumeNamesFor(vm *pb.VM, copyName string) map[string]string {
+func VolumeNamesFor(vm *pb.VM, copyName string) map[string]string {
 	names, taken := map[string]string{}, map[string]bool{}
 	for i, was := range state.VolumesOf(vm) {
 		name := copyName + "-" + strings.TrimPrefix(was, vm.GetNeeds().GetTenant()+".")
@@ -187,15 +187,15 @@ func volumeNamesFor(vm *pb.VM, copyName string) map[string]string {
 			name = copyName + rest
 		}
 		for n := i; taken[name] || state.CheckName("volume", name) != nil && n == i; n++ {
-			name = withSuffix(copyName, fmt.Sprintf("-disk%d", n))
+			name = WithSuffix(copyName, fmt.Sprintf("-disk%d", n))
 		}
 		names[was], taken[name] = name, true
 	}
 	return names
 }
 
-// auxiliaryTags returns the updates that make the volumes with a role a VM's own.
-func auxiliaryTags(vm *pb.VM) (updates []*pb.UpdateVolume) {
+// AuxiliaryTags returns the updates that make the volumes with a role a VM's own.
+func AuxiliaryTags(vm *pb.VM) (updates []*pb.UpdateVolume) {
 	for _, name := range vm.Disks {
 		if vm.Roles[name] != "" {
 			updates = append(updates, &pb.UpdateVolume{Volume: name, SetTags: map[string]string{state.AuxiliaryTag: vm.Name}})
@@ -204,8 +204,8 @@ func auxiliaryTags(vm *pb.VM) (updates []*pb.UpdateVolume) {
 	return updates
 }
 
-// giveNewIdentity changes the definition of a copy of a VM, so that both can run at the same time.
-func (s VMService) giveNewIdentity(vm *pb.VM, hostname string) {
+// GiveNewIdentity changes the definition of a copy of a VM, so that both can run at the same time.
+func (s VMService) GiveNewIdentity(vm *pb.VM, hostname string) {
 	for _, n := range vm.Nics {
 		if n.Network == "" && len(n.Addrs) > 0 && n.Addrs[0] != state.NoAddress {
 			s.Say("%s gets no IP address, because the original's (%s) is not from a network: specify one with --nic", n.Name, strings.Join(n.Addrs, ", "))
@@ -234,7 +234,7 @@ func (s VMService) flattenAuxiliary(ctx context.Context, vm *pb.VM) error {
 		}
 		v, err := s.Meta.Volume(ctx, name)
 		if err == nil && v.Origin != nil {
-			err = s.Volumes().FlattenNow(ctx, name)
+			err = Volumes(s.Session).FlattenNow(ctx, name)
 		}
 		if err != nil {
 			return fmt.Errorf("volume %s still depends on the original's; run `cairn volume flatten %[1]s`: %w", name, err)
@@ -246,17 +246,17 @@ func (s VMService) flattenAuxiliary(ctx context.Context, vm *pb.VM) error {
 // dropUncloned deletes the parts of a snapshot that was taken only to be cloned, but have no clone.
 // The others go with their clones.
 func (s VMService) dropUncloned(ctx context.Context, snap *pb.VMSnapshot) {
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	left, err := s.SnapshotNamed(ctx, snap.Vm.Name, snap.Name)
 	if status.Of(err) == status.NotFound {
 		return
 	}
-	clones, cerr := s.Snapshots().Clones(ctx)
+	clones, cerr := Snapshots(s.Session).Clones(ctx)
 	err = errors.Join(err, cerr)
 	for _, m := range left.GetVolumes() {
-		if !m.Missing && cerr == nil && len(clones[SnapshotKey{m.VolumeId, m.Layer}]) == 0 {
-			err = errors.Join(err, s.Snapshots().MarkDeleted(ctx, byID(m.VolumeId), snap.Name))
+		if !m.Missing && cerr == nil && len(clones[SnapshotKey{Volume: m.VolumeId, Layer: m.Layer}]) == 0 {
+			err = errors.Join(err, Snapshots(s.Session).MarkDeleted(ctx, ByID(m.VolumeId), snap.Name))
 		}
 	}
 	if err != nil {
@@ -264,8 +264,8 @@ func (s VMService) dropUncloned(ctx context.Context, snap *pb.VMSnapshot) {
 	}
 }
 
-// compareCopy compares the options that clones and restores share.
-func (s VMService) compareCopy(ctx context.Context, d *differences, vm *pb.VM, hostname string, nics []*pb.NIC, noNICs bool) error {
+// CompareCopy compares the options that clones and restores share.
+func (s VMService) CompareCopy(ctx context.Context, d *Differences, vm *pb.VM, hostname string, nics []*pb.NIC, noNICs bool) error {
 	if compareNICs(d, vm, nics, noNICs); hostname == "" || state.VolumeWithRole(vm, state.RoleSeed) == "" {
 		return nil
 	}
@@ -285,7 +285,7 @@ func (s VMService) eachClonedDisk(ctx context.Context, r CloneVM, take func(name
 		}
 		original = snap.Vm
 	}
-	names := volumeNamesFor(original, r.Name)
+	names := VolumeNamesFor(original, r.Name)
 	for _, parent := range state.VolumesOf(original) {
 		if err == nil && original.Roles[parent] == "" && !slices.Contains(r.Without, parent) {
 			err = take(names[parent], parent)
@@ -295,22 +295,22 @@ func (s VMService) eachClonedDisk(ctx context.Context, r CloneVM, take func(name
 }
 
 func (s VMService) ensureClone(ctx context.Context, r CloneVM) (*pb.VM, error) {
-	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error {
-		d.given("tenant", vm.GetNeeds().GetTenant(), r.Tenant)
+	return s.EnsureVM(ctx, r.Name, func(d *Differences, vm *pb.VM) error {
+		d.Given("tenant", vm.GetNeeds().GetTenant(), r.Tenant)
 		err := s.eachClonedDisk(ctx, r, func(name, parent string) error {
 			compareDisk(d, vm, name, "", "", "")
 			disk, err := s.Meta.Volume(ctx, name)
 			if err != nil {
 				return err
 			}
-			return s.Volumes().compareOrigin(ctx, d, disk, parent, r.Snapshot)
+			return Volumes(s.Session).CompareOrigin(ctx, d, disk, parent, r.Snapshot)
 		})
-		return cmp.Or(err, s.compareCopy(ctx, d, vm, r.Hostname, r.nics, r.NoNICs))
+		return cmp.Or(err, s.CompareCopy(ctx, d, vm, r.Hostname, r.nics, r.NoNICs))
 	}, func() (*pb.VM, error) {
 		vm, err := s.Clone(ctx, r)
 		if err != nil {
 			return nil, err
 		}
-		return vm, s.eachClonedDisk(ctx, r, func(name, parent string) error { return s.Volumes().recordOrigin(ctx, name, parent, r.Snapshot) })
+		return vm, s.eachClonedDisk(ctx, r, func(name, parent string) error { return Volumes(s.Session).RecordOrigin(ctx, name, parent, r.Snapshot) })
 	})
 }

@@ -68,7 +68,7 @@ func (d *VNCDisplay) Set(kind string) error {
 
 // Check makes those checks of Create that need no cluster.
 func (r CreateVM) Check() error {
-	disks := 1 + len(r.Disks) + len(nonEmpty(append([]string{r.Image, r.Firmware}, r.CDROMs...))) // an image brings a seed
+	disks := 1 + len(r.Disks) + len(NonEmpty(append([]string{r.Image, r.Firmware}, r.CDROMs...))) // an image brings a seed
 	if r.TPM {
 		disks++
 	}
@@ -76,7 +76,7 @@ func (r CreateVM) Check() error {
 	if err := cmp.Or(r.check(machine.Spec{Name: r.Name, Disks: make([]machine.Disk, disks)}), nicErr); err != nil || r.Image != "" {
 		return err
 	}
-	given := []bool{r.Size > 0, len(valueOr(r.Keys, nil)) > 0, valueOr(r.UserData, "") != "", r.Hostname != "", r.Key != "", r.Replicas > 0}
+	given := []bool{r.Size > 0, len(ValueOr(r.Keys, nil)) > 0, ValueOr(r.UserData, "") != "", r.Hostname != "", r.Key != "", r.Replicas > 0}
 	if i := slices.Index(given, true); i >= 0 {
 		return status.Errorf(status.Invalid, "--%s requires --image", []string{"size", "ssh-key", "user-data", "hostname", "encrypt", "replicas"}[i])
 	}
@@ -88,23 +88,23 @@ func (r CreateVM) Check() error {
 
 // Create defines a stopped VM, together with the volumes that it needs.
 func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
-	r.Transport, r.CDROMs = cmp.Or(r.Transport, state.TransportNBD), nonEmpty(r.CDROMs)
+	r.Transport, r.CDROMs = cmp.Or(r.Transport, state.TransportNBD), NonEmpty(r.CDROMs)
 	nics, err := ParseNICs(r.NICs)
 	if err := cmp.Or(r.Check(), err, state.CheckTransport(r.Transport), state.CheckBus(cmp.Or(r.Bus, state.BusVirtio))); err != nil {
 		return nil, err
 	}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureNew(ctx, r, nics)
 	}
 	vm := &pb.VM{Name: r.Name, Desired: "stopped", Cpus: 1, MemoryBytes: DefaultVMMemory, Volume: r.Volume, Disks: slices.Clone(r.Disks), Nics: nics,
 		Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{Restart: state.RestartAlways}}
 	r.applyTo(vm)
 	vm.Needs.Labels = r.Labels // including the empty ones
-	parts := vmParts{volumes: r.Disks, images: append([]string{r.Image}, r.CDROMs...), nics: nics}
+	parts := VMParts{volumes: r.Disks, images: append([]string{r.Image}, r.CDROMs...), Nics: nics}
 	if r.Image == "" {
 		parts.volumes = append([]string{r.Volume}, r.Disks...)
 	}
-	if err := s.checkTenants(ctx, vm, r.Crossing, parts); err != nil {
+	if err := s.CheckTenants(ctx, vm, r.Crossing, parts); err != nil {
 		return nil, err
 	}
 	if r.Image == "" && !r.TPM && len(r.CDROMs) == 0 && r.Firmware == "" {
@@ -113,65 +113,65 @@ func (s VMService) Create(ctx context.Context, r CreateVM) (*pb.VM, error) {
 	return s.createWithVolumes(ctx, vm, r)
 }
 
-// ensureVM creates a VM unless a complete one exists, in which compare finds no difference.
-func (s VMService) ensureVM(ctx context.Context, name string, compare func(*differences, *pb.VM) error, create func() (*pb.VM, error)) (*pb.VM, error) {
+// EnsureVM creates a VM unless a complete one exists, in which compare finds no difference.
+func (s VMService) EnsureVM(ctx context.Context, name string, compare func(*Differences, *pb.VM) error, create func() (*pb.VM, error)) (*pb.VM, error) {
 	what := "VM " + name
-	return ensure(s.Session, what, func() (*pb.VM, error) {
-		vm, err := lookedUp(s.Get(ctx, name))
+	return Ensure(s.Session, what, func() (*pb.VM, error) {
+		vm, err := LookedUp(s.Get(ctx, name))
 		switch {
 		case err != nil:
 			return nil, err
 		case vm.Owner != "":
-			return nil, unfinished(what, "it belongs to "+vm.Owner)
+			return nil, Unfinished(what, "it belongs to "+vm.Owner)
 		case vm.StaleSeed != nil && !vm.StaleSeed.NicsOnly:
-			return nil, unfinished(what, "its cloud-init seed is still the original's")
+			return nil, Unfinished(what, "its cloud-init seed is still the original's")
 		}
-		var d differences
+		var d Differences
 		err = compare(&d, vm)
-		return vm, cmp.Or(d.err(what), err)
+		return vm, cmp.Or(d.Err(what), err)
 	}, create)
 }
 
 func (s VMService) ensureNew(ctx context.Context, r CreateVM, nics []*pb.NIC) (*pb.VM, error) {
-	return s.ensureVM(ctx, r.Name, func(d *differences, vm *pb.VM) error { return s.compareNew(ctx, d, vm, r, nics) }, func() (*pb.VM, error) {
+	return s.EnsureVM(ctx, r.Name, func(d *Differences, vm *pb.VM) error { return s.compareNew(ctx, d, vm, r, nics) }, func() (*pb.VM, error) {
 		vm, err := s.Create(ctx, r)
 		if err != nil || r.Image == "" {
 			return vm, err
 		}
-		return vm, s.Volumes().recordOrigin(ctx, vm.Volume, r.Image, "")
+		return vm, Volumes(s.Session).RecordOrigin(ctx, vm.Volume, r.Image, "")
 	})
 }
 
 // compareCleared notes the settings of vm to which the request gives an empty value.
-func compareCleared(d *differences, vm *pb.VM, r VMSettings) {
+func compareCleared(d *Differences, vm *pb.VM, r VMSettings) {
 	has := proto.CloneOf(vm)
 	has.Hardware, has.PublicBoot = nil, false // the state sets them
 	maps.DeleteFunc(has.GetNeeds().GetLabels(), func(_, value string) bool { return value == "" })
 	applied := proto.CloneOf(has)
 	r.applyTo(applied)
-	d.removed(has, applied)
+	d.Removed(has, applied)
 }
 
 // compareCPU compares a model and its flags. The state replaces the default model, and adds flags to it.
-func compareCPU(d *differences, has, want *pb.VMHardware) {
+func compareCPU(d *Differences, has, want *pb.VMHardware) {
 	flags := slices.Clone(has.GetCpuFlags())
 	if cmp.Or(want.CpuModel, state.DefaultHardware) == state.DefaultHardware {
 		flags = slices.DeleteFunc(flags, func(f string) bool { return !slices.Contains(want.CpuFlags, f) })
 	} else {
-		d.compare("CPU model", has.GetCpuModel(), want.CpuModel)
+		d.Compare("CPU model", has.GetCpuModel(), want.CpuModel)
 	}
 	list := func(all []string) string { return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), ",") }
-	d.compare("list of CPU flags", list(flags), list(want.CpuFlags))
+	d.Compare("list of CPU flags", list(flags), list(want.CpuFlags))
 }
 
 // compareNew compares vm with the definition and the volumes of a new VM. It may have further disks and NICs.
-func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r CreateVM, nics []*pb.NIC) (err error) {
+func (s VMService) compareNew(ctx context.Context, d *Differences, vm *pb.VM, r CreateVM, nics []*pb.NIC) (err error) {
 	want := &pb.VM{Firmware: r.Firmware, Display: r.Display.String(), Needs: &pb.VMNeeds{}}
 	compareCleared(d, vm, r.VMSettings)
 	r.LocalTimezone = "" // a default, which depends on the caller's machine
 	if r.applyTo(want); r.CPUModel != nil {
 		compareCPU(d, vm.Hardware, want.Hardware)
-		withoutFields(want.Hardware, "cpu_model cpu_flags")
+		WithoutFields(want.Hardware, "cpu_model cpu_flags")
 	}
 	if want.Hardware.GetMachineType() == state.DefaultHardware { // the state has replaced it
 		want.Hardware.MachineType = ""
@@ -179,19 +179,19 @@ func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r 
 	has := proto.CloneOf(vm)
 	has.Needs = cmp.Or(has.Needs, &pb.VMNeeds{})
 	has.Needs.Restart, has.Needs.Domain = cmp.Or(has.Needs.Restart, state.RestartAlways), cmp.Or(has.Needs.Domain, "host")
-	d.fields("", has, withoutFields(proto.Clone(want), "boot"))
-	d.tenant(s.Session, has.Needs.Tenant, want.GetNeeds().GetTenant())
+	d.Fields("", has, WithoutFields(proto.Clone(want), "boot"))
+	d.Tenant(s.Session, has.Needs.Tenant, want.GetNeeds().GetTenant())
 	order := func(vm *pb.VM) string { return strings.ReplaceAll(strings.Join(vm.Boot, ","), state.BootDevice, "") }
-	d.given("boot order", order(vm), order(want))
-	d.given("TPM", state.VolumeWithRole(vm, state.RoleTPM) != "", r.TPM)
-	d.given("number of CD-ROM drives", len(slices.DeleteFunc(has.Sata, func(dev *pb.SATADevice) bool { return !dev.Cdrom })), len(r.CDROMs))
+	d.Given("boot order", order(vm), order(want))
+	d.Given("TPM", state.VolumeWithRole(vm, state.RoleTPM) != "", r.TPM)
+	d.Given("number of CD-ROM drives", len(slices.DeleteFunc(has.Sata, func(dev *pb.SATADevice) bool { return !dev.Cdrom })), len(r.CDROMs))
 	compareNICs(d, vm, nics, false)
 	for i, disk := range append([]string{cmp.Or(r.Volume, r.Name)}, r.Disks...) {
 		if disk, err = s.Meta.ResolveVolume(ctx, disk); err != nil {
 			return err
 		}
 		if compareDisk(d, vm, disk, "", r.Transport, r.Bus); i == 0 {
-			d.compare("first disk", vm.Volume, disk)
+			d.Compare("first disk", vm.Volume, disk)
 		}
 	}
 	if r.Image == "" {
@@ -201,11 +201,11 @@ func (s VMService) compareNew(ctx context.Context, d *differences, vm *pb.VM, r 
 	if err != nil {
 		return err
 	}
-	compareSettings(d, "the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
+	CompareSettings(d, "the first disk's ", disk, &pb.CreateVolume{SizeBytes: r.Size, Replicas: r.Replicas, WrappedBy: r.Key})
 	content, err := r.content(cmp.Or(r.Hostname, seed.HostnameOf(r.Name)))
 	content.Hostname = r.Hostname
 	if err != nil {
 		return err
 	}
-	return cmp.Or(s.Volumes().compareOrigin(ctx, d, disk, r.Image, ""), s.compareSeed(ctx, d, vm, content))
+	return cmp.Or(Volumes(s.Session).CompareOrigin(ctx, d, disk, r.Image, ""), s.compareSeed(ctx, d, vm, content))
 }

@@ -51,7 +51,7 @@ func (c deviceChange) replace(role, name string) {
 			if at := slices.Index(*list, old); at >= 0 {
 				(*list)[at] = name
 			}
-			*list = nonEmpty(*list)
+			*list = NonEmpty(*list)
 		}
 	}
 	if name == "" {
@@ -68,7 +68,7 @@ func (c deviceChange) replace(role, name string) {
 func (c deviceChange) renew(role string, on bool, disk *pb.Volume) {
 	name := ""
 	if on {
-		name = withSuffix(c.vm.Name, roleSuffixes[role])
+		name = WithSuffix(c.vm.Name, roleSuffixes[role])
 		c.Creates = append(c.Creates, &pb.CreateVolume{Name: name, SizeBytes: stateBytes[role], Tenant: disk.Tenant, WrappedBy: disk.WrappedBy})
 	}
 	c.replace(role, name)
@@ -88,7 +88,7 @@ func (s VMService) commitDevices(ctx context.Context, c deviceChange) error {
 	if vm.Desired != "stopped" {
 		return status.Errorf(status.Held, "VM %s is %s: stop it with `cairn vm stop %[1]s` before you change its firmware, TPM, CD-ROM drives or seed", vm.Name, vm.Desired)
 	}
-	res, err := s.assemble(ctx, c.AssembleVM)
+	res, err := s.Assemble(ctx, c.AssembleVM)
 	s.reportRetired(res.GetVolumes())
 	return err
 }
@@ -105,7 +105,7 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 		return err
 	}
 	c := newDeviceChange(vm)
-	if valueOr(to.Firmware, "") == "bios" {
+	if ValueOr(to.Firmware, "") == "bios" {
 		to.Firmware = new("")
 	}
 	if to.Firmware != nil && *to.Firmware != vm.Firmware {
@@ -120,7 +120,7 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 	}
 	ports := len(vm.Sata)
 	if to.CDROMs != nil {
-		if err := s.setDrives(ctx, c, nonEmpty(*to.CDROMs)); err != nil {
+		if err := s.setDrives(ctx, c, NonEmpty(*to.CDROMs)); err != nil {
 			return err
 		}
 	}
@@ -162,7 +162,7 @@ func (s VMService) checkFitsRole(ctx context.Context, volume, role string) error
 	if err != nil {
 		return err
 	}
-	if _, image := v.Tags[imageTag]; image {
+	if _, image := v.Tags[ImageTag]; image {
 		return status.Errorf(status.Invalid, "%s is an image: insert it with `cairn vm cdrom insert VM %[1]s`", volume)
 	}
 	if want := stateBytes[role]; want != 0 && v.SizeBytes != want {

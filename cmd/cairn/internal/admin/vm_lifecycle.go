@@ -22,7 +22,7 @@ import (
 
 // setDesired sets a VM's desired state and host, and retries after concurrent changes.
 func (s VMService) setDesired(ctx context.Context, name, desired, host string, q *pb.VMQueue) (err error) {
-	for range maxConflictRetries {
+	for range MaxConflictRetries {
 		vm, verr := s.Get(ctx, name)
 		if verr != nil {
 			return verr
@@ -57,7 +57,7 @@ func (s VMService) Start(ctx context.Context, r StartVM) error {
 	name, host := r.VM, r.Host
 	vm, err := s.Get(ctx, name)
 	if err = cmp.Or(err, state.CheckNotMoving(vm)); err == nil {
-		err = s.renewSeed(ctx, vm)
+		err = s.RenewSeed(ctx, vm)
 	}
 	if err != nil {
 		return err
@@ -146,7 +146,7 @@ func (s VMService) define(ctx context.Context, vm *pb.VM, transport, bus string,
 		}
 	}
 	vm.Volume, vm.Disks = disks[0], disks[1:]
-	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), checkTimezone(vm), s.resolveNetworks(ctx, vm.Nics)); err != nil {
+	if err := cmp.Or(addSATA(vm, bus, discs), markBootDevices(vm), checkTimezone(vm), s.ResolveNetworks(ctx, vm.Nics)); err != nil {
 		return nil, err
 	}
 	for _, n := range vm.Nics {
@@ -212,7 +212,7 @@ func (s VMService) ensureRunning(ctx context.Context, r StartVM) error {
 		return err == nil && vm.Desired == "running" && cmp.Or(r.Host, vm.Host) == vm.Host && s.View(ctx, vm).State == "running"
 	}
 	if running() {
-		s.noteUnchanged()
+		s.NoteUnchanged()
 		s.Say("VM %s is already running", r.VM)
 	} else if err := s.Start(ctx, r); status.Of(err) != status.Exists || !running() {
 		return err

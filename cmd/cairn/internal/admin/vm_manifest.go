@@ -232,7 +232,7 @@ func (r RepoRef) VMBackups(ctx context.Context, name string) (all []VMBackup, er
 // RemoveVMBackups deletes backups of VMs, each given as VM@ID, with the backups of their volumes. If
 // it is interrupted, what is left is listed as incomplete and can be removed in the same way.
 func (r RepoRef) RemoveVMBackups(ctx context.Context, names []string, o RemoveBackups) (err error) {
-	if r.ifExists() {
+	if r.IfExists() {
 		return r.removeListed(ctx, names, r.hasVMBackup, func(names []string) error { return r.RemoveVMBackups(ctx, names, o) })
 	}
 	var parts []string

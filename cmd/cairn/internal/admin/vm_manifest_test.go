@@ -94,7 +94,7 @@ func TestVMNameOfSeveralClustersIsAmbiguous(t *testing.T) {
 func TestVolumeNamesForACopy(t *testing.T) {
 	long := strings.Repeat("x", VolumeNameMax)
 	vm := &pb.VM{Name: "acme.web", Volume: "acme.web", Needs: &pb.VMNeeds{Tenant: "acme"}, Disks: []string{"acme.web-logs", "acme.logs", "acme.website", long, "id:7"}}
-	names := volumeNamesFor(vm, "acme.b")
+	names := VolumeNamesFor(vm, "acme.b")
 	var is []string
 	for _, was := range state.VolumesOf(vm) {
 		is = append(is, names[was])

@@ -44,7 +44,7 @@ func (s VMService) CancelMigration(ctx context.Context, name string) (*VM, error
 		return nil, tooLateToCancel(vm)
 	}
 	s.Say("VM %s stays on host %s", name, from)
-	if h, err := s.Meta.Host(ctx, from); err == nil && evacuating(h.Host) {
+	if h, err := s.Meta.Host(ctx, from); err == nil && Evacuating(h.Host) {
 		s.Say("host %s is being evacuated and will migrate it again later; `cairn host resume %s` ends that", from, from)
 	}
 	w := s.View(ctx, vm)
@@ -71,5 +71,5 @@ func (s VMService) requestCancel(ctx context.Context, vm *pb.VM) error {
 	return metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.CancelMigration, &pb.CancelMigrationRequest{Vm: vm.Name, Who: s.Who})
 }
 
-// evacuating reports whether the leader moves a host's VMs away.
-func evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }
+// Evacuating reports whether the leader moves a host's VMs away.
+func Evacuating(h *pb.Host) bool { return h.Drained || state.Away(h) && !h.KeepsVms }

@@ -25,7 +25,7 @@ func (s VMService) startAnywhere(ctx context.Context, vm *pb.VM, noWait bool) er
 		}
 		return status.Errorf(kind, "VM %s was not started: %s; `cairn place explain %[1]s` shows the other hosts", vm.Name, state.DescribeFailedStarts(failed))
 	}
-	for conflicts := 0; conflicts < maxConflictRetries; {
+	for conflicts := 0; conflicts < MaxConflictRetries; {
 		rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_PlaceVm{PlaceVm: ask}})
 		// After a failure, only a short wait is worthwhile. The queue then tries the same hosts again.
 		if k := status.Of(err); !noWait && (k == status.Unavailable || k == status.NoSpace && len(failed) == 0) {
@@ -65,7 +65,7 @@ func (s VMService) startAnywhere(ctx context.Context, vm *pb.VM, noWait bool) er
 			return err
 		}
 	}
-	return status.Errorf(status.Conflict, "VM %s could not be placed after %d attempts because of concurrent changes: retry", ask.Vm, maxConflictRetries)
+	return status.Errorf(status.Conflict, "VM %s could not be placed after %d attempts because of concurrent changes: retry", ask.Vm, MaxConflictRetries)
 }
 
 // startByQueue queues a VM, and waits a while for its start.

@@ -17,7 +17,7 @@ func (s VMService) checkHostAddrs(ctx context.Context, n *pb.NIC, addrs []string
 	if len(addrs) == 0 {
 		return nil
 	}
-	networks, err := s.Networks().List(ctx)
+	networks, err := Networks(s.Session).List(ctx)
 	if err != nil {
 		return err
 	}

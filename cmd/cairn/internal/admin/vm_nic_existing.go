@@ -17,9 +17,9 @@ import (
 )
 
 // compareNICs compares a VM's first NICs with want. With none, it must have no NIC.
-func compareNICs(d *differences, vm *pb.VM, want []*pb.NIC, none bool) {
+func compareNICs(d *Differences, vm *pb.VM, want []*pb.NIC, none bool) {
 	if none || len(vm.Nics) < len(want) {
-		d.compare("number of NICs", len(vm.Nics), len(want))
+		d.Compare("number of NICs", len(vm.Nics), len(want))
 		return
 	}
 	for i, n := range want {
@@ -36,40 +36,40 @@ func canonicalAddress(text string) string {
 	return text
 }
 
-func compareNIC(d *differences, has, want *pb.NIC) {
+func compareNIC(d *Differences, has, want *pb.NIC) {
 	for _, addr := range want.Addrs { // the state adds prefix lengths, and addresses of the other family
 		if !slices.ContainsFunc(has.Addrs, func(a string) bool { return strings.HasPrefix(canonicalAddress(a)+"/", canonicalAddress(addr)+"/") }) {
-			d.compare(has.Name+"'s address", cmp.Or(strings.Join(has.Addrs, ","), "none"), addr)
+			d.Compare(has.Name+"'s address", cmp.Or(strings.Join(has.Addrs, ","), "none"), addr)
 		}
 	}
 	if want.Network == "" && want.Vlan == 0 {
-		d.compare(has.Name+"'s vlan", has.Vlan, 0)
+		d.Compare(has.Name+"'s vlan", has.Vlan, 0)
 	}
-	d.given(has.Name+"'s MAC address", has.Mac, strings.ToLower(want.Mac))
+	d.Given(has.Name+"'s MAC address", has.Mac, strings.ToLower(want.Mac))
 	skip := "addrs mac"
 	if opensNIC(want.Allow) && len(has.Allow) == 0 {
 		skip += " allow"
 	}
-	d.fields(has.Name+"'s ", has, withoutFields(proto.Clone(want), skip))
+	d.Fields(has.Name+"'s ", has, WithoutFields(proto.Clone(want), skip))
 }
 
 // ensureNIC identifies a NIC by its MAC address if the request has one, and otherwise by its network.
 func (s VMService) ensureNIC(ctx context.Context, name string, want *pb.NIC, add func() (NIC, error)) (NIC, error) {
 	what := "this NIC of VM " + name
-	return ensure(s.Session, what, func() (NIC, error) {
+	return Ensure(s.Session, what, func() (NIC, error) {
 		vm, err := s.Get(ctx, name)
 		for _, n := range vm.GetNics() {
 			sameNetwork := want.Network != "" && n.Network == want.Network || n.Bridge == want.Bridge && n.Vlan == want.Vlan
 			if !strings.EqualFold(n.Mac, want.Mac) && (want.Mac != "" || !sameNetwork) {
 				continue
 			}
-			var d differences
+			var d Differences
 			if compareNIC(&d, n, want); len(d) == 0 {
 				return nicViews(&pb.VM{Nics: []*pb.NIC{n}}, nil)[0], s.checkPlugged(ctx, vm, n.Name)
 			}
-			err = d.err(what)
+			err = d.Err(what)
 		}
-		return NIC{}, cmp.Or(err, errAbsent)
+		return NIC{}, cmp.Or(err, ErrAbsent)
 	}, add)
 }
 
@@ -87,10 +87,10 @@ func (s VMService) checkPlugged(ctx context.Context, vm *pb.VM, nic string) erro
 	return cmp.Or(err, status.Errorf(status.Conflict, "%s is defined, but the running VM %s does not have it: stop and start the VM, or remove the NIC and retry", nic, vm.Name))
 }
 
-func init() { objectKinds["NIC"] = objectKind{read: readNIC} }
+func init() { ObjectKinds["NIC"] = ObjectKind{Read: readNIC} }
 
 func readNIC(ctx context.Context, s *Session, name string) (any, error) {
 	name, nic, _ := strings.Cut(name, "/")
-	vm, err := s.VMs().Get(ctx, name)
-	return firstThat(vm.GetNics(), err, func(n *pb.NIC) bool { return n.Name == nic })
+	vm, err := VMs(s).Get(ctx, name)
+	return FirstThat(vm.GetNics(), err, func(n *pb.NIC) bool { return n.Name == nic })
 }

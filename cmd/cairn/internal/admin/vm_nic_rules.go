@@ -29,9 +29,9 @@ func setRules(n *pb.NIC, rules []string) error {
 	return nil
 }
 
-// inheritRules gives each NIC that replaces one of the originals that one's rules, unless it has its own.
+// InheritRules gives each NIC that replaces one of the originals that one's rules, unless it has its own.
 // NAT has none, and admits only forwarded ports.
-func (s VMService) inheritRules(nics, originals []*pb.NIC) {
+func (s VMService) InheritRules(nics, originals []*pb.NIC) {
 	for i, n := range nics[:min(len(nics), len(originals))] {
 		if was := originals[i]; len(n.Allow) == 0 && len(was.Allow) > 0 && n.Bridge != state.UserMode {
 			n.Allow = was.Allow

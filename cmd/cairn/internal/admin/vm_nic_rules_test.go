@@ -44,7 +44,7 @@ func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
 
 func TestLibvirtXMLDropsNoRulesUnasked(t *testing.T) {
 	s, m := twoVMService(t)
-	m.change(func() { m.web.Nics[0].Allow = []string{"tcp:22"} })
+	m.Change(func() { m.Web.Nics[0].Allow = []string{"tcp:22"} })
 	_, err := s.LibvirtXML(t.Context(), MachineXML{DomainXML: DomainXML{Name: "web", Host: "host-1"}})
-	wantRefusal(t, err, status.Invalid, "--without-firewall")
+	WantRefusal(t, err, status.Invalid, "--without-firewall")
 }

@@ -35,17 +35,17 @@ type NICChange struct {
 }
 
 func (to NICChange) apply(n *pb.NIC) (err error) {
-	list := func(change *[]string, was []string) []string { return nonEmpty(valueOr(change, was)) }
+	list := func(change *[]string, was []string) []string { return NonEmpty(ValueOr(change, was)) }
 	n.Addrs, n.OwnGateways, n.OwnDns = list(to.Addrs, n.Addrs), list(to.Gateways, n.OwnGateways), list(to.DNS, n.OwnDns)
 	n.Trunks, n.ExtraMacs = list(to.Trunks, n.Trunks), list(to.ExtraMACs, n.ExtraMacs)
-	n.Mtu, n.BandwidthBytes, n.BootFile = valueOr(to.MTU, n.Mtu), valueOr(to.Bandwidth, n.BandwidthBytes), valueOr(to.BootFile, n.BootFile)
+	n.Mtu, n.BandwidthBytes, n.BootFile = ValueOr(to.MTU, n.Mtu), ValueOr(to.Bandwidth, n.BandwidthBytes), ValueOr(to.BootFile, n.BootFile)
 	if to.Addrs != nil && len(n.Addrs) == 0 {
 		return status.Errorf(status.Invalid, "give the NIC an address, or %s", state.NoAddress)
 	}
 	if to.Model != nil {
 		n.Model, err = nicModel(*to.Model)
 	}
-	return cmp.Or(err, setRules(n, valueOr(to.Allow, n.Allow)))
+	return cmp.Or(err, setRules(n, ValueOr(to.Allow, n.Allow)))
 }
 
 // SetNIC changes a NIC. The firewall of a running VM follows immediately; its guest gets another MTU,
@@ -61,7 +61,7 @@ func (s VMService) SetNIC(ctx context.Context, to NICChange) error {
 			return noNIC(name, card)
 		}
 		n := vm.Nics[at]
-		added := slices.DeleteFunc(slices.Clone(valueOr(to.Addrs, nil)), func(addr string) bool { return slices.Contains(n.Addrs, addr) })
+		added := slices.DeleteFunc(slices.Clone(ValueOr(to.Addrs, nil)), func(addr string) bool { return slices.Contains(n.Addrs, addr) })
 		return cmp.Or(s.checkHostAddrs(ctx, n, added), to.apply(n))
 	})
 	if err != nil {
@@ -93,7 +93,7 @@ func (s VMService) SetNIC(ctx context.Context, to NICChange) error {
 // restoreMTU takes back an MTU that the VM's host has refused, because the VM could not restart there,
 // and probably not fail over either. old and was are the VM and its NIC before the change.
 func (s VMService) restoreMTU(ctx context.Context, old *pb.VM, was *pb.NIC, refusal error) error {
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	vm, _, err := s.changeNICs(ctx, old.Name, func(vm *pb.VM) error {
 		for _, n := range vm.Nics {

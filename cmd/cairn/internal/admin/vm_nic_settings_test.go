@@ -69,7 +69,7 @@ func withOneVM(t *testing.T, queue *pb.VMQueue) (VMService, *oneVM) {
 	t.Cleanup(func() { srv.Stop(); <-ended })
 	c := metaclient.New(metaclient.Config{Addrs: []string{m.addr}})
 	t.Cleanup(func() { _ = c.Close() })
-	return (&Session{Meta: c, Say: t.Logf}).VMs(), m
+	return VMs((&Session{Meta: c, Say: t.Logf})), m
 }
 
 // With an MTU that its host has refused, the VM could neither restart nor fail over.

@@ -126,7 +126,7 @@ func (w NIC) String() string {
 const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PORT][,model=e1000e][,boot-file=URL], network=NETWORK[,…], or user[,forward=PORT:PORT]; further options are gateway, dns, mtu, trunk, extra-mac and bandwidth"
 
 // ParseNIC parses a NIC specification. For a NIC on a named network, the bridge and the VLAN stay
-// empty until resolveNetworks fills them in.
+// empty until ResolveNetworks fills them in.
 func ParseNIC(text string) (*pb.NIC, error) {
 	n := &pb.NIC{}
 	for _, part := range strings.Split(text, ",") {
@@ -211,9 +211,9 @@ func (s NetworkService) List(ctx context.Context) ([]*pb.Network, error) {
 	return rep.GetNetworks(), err
 }
 
-// resolveNetworks turns parsed NICs into those to store. It sets the bridge and the VLAN of each that
+// ResolveNetworks turns parsed NICs into those to store. It sets the bridge and the VLAN of each that
 // names a network, and drops the rule allowAll.
-func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
+func (s VMService) ResolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 	for _, n := range nics {
 		if opensNIC(n.Allow) {
 			n.Allow = nil
@@ -222,7 +222,7 @@ func (s VMService) resolveNetworks(ctx context.Context, nics []*pb.NIC) error {
 	if !slices.ContainsFunc(nics, func(n *pb.NIC) bool { return n.Bridge == "" }) {
 		return nil
 	}
-	all, err := s.Networks().List(ctx)
+	all, err := Networks(s.Session).List(ctx)
 	if err != nil {
 		return err
 	}
@@ -255,13 +255,13 @@ func (s VMService) AddNIC(ctx context.Context, r AddNIC) (NIC, error) {
 	if err != nil {
 		return NIC{}, err
 	}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureNIC(ctx, name, card, func() (NIC, error) { return s.AddNIC(ctx, r) })
 	}
-	if err := cmp.Or(s.resolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
+	if err := cmp.Or(s.ResolveNetworks(ctx, []*pb.NIC{card}), s.checkHostAddrs(ctx, card, card.Addrs)); err != nil {
 		return NIC{}, err
 	}
-	if err := s.checkAddition(ctx, name, r.Crossing, vmParts{nics: []*pb.NIC{card}}); err != nil {
+	if err := s.checkAddition(ctx, name, r.Crossing, VMParts{Nics: []*pb.NIC{card}}); err != nil {
 		return NIC{}, err
 	}
 	vm, had, err := s.changeNICs(ctx, name, func(vm *pb.VM) error { vm.Nics = append(vm.Nics, card); return nil })
@@ -276,11 +276,11 @@ func (s VMService) AddNIC(ctx context.Context, r AddNIC) (NIC, error) {
 		err = metaclient.TellHost(ctx, s.Meta, vm.Host, pb.HostControlClient.PlugNIC, &pb.NICRequest{Vm: name, Nic: added.Name})
 	}
 	if err != nil {
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		vm, _, uerr := s.changeNICs(ctx, name, func(vm *pb.VM) error { return deleteNIC(vm, added.Name) })
 		if uerr == nil {
-			uerr = s.renewSeed(ctx, vm)
+			uerr = s.RenewSeed(ctx, vm)
 		}
 		return NIC{}, errors.Join(err, uerr)
 	}
@@ -342,7 +342,7 @@ func (s VMService) changeNICs(ctx context.Context, name string, change func(*pb.
 			return nil, nil, err
 		}
 		res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: had.Revision}}})
-		if !errors.Is(err, status.Conflict) || try == maxConflictRetries {
+		if !errors.Is(err, status.Conflict) || try == MaxConflictRetries {
 			return res.GetVm(), had, err
 		}
 	}
@@ -400,16 +400,16 @@ func (s NetworkService) Replace(ctx context.Context, r SetVMNetwork) (VMNetwork,
 }
 
 func (s NetworkService) change(ctx context.Context, n *pb.Network, r SetVMNetwork) (VMNetwork, error) {
-	n.Bridge, n.Vlan, n.Mtu, n.BandwidthBytes = valueOr(r.Bridge, n.Bridge), valueOr(r.VLAN, n.Vlan), valueOr(r.MTU, n.Mtu), valueOr(r.Bandwidth, n.BandwidthBytes)
+	n.Bridge, n.Vlan, n.Mtu, n.BandwidthBytes = ValueOr(r.Bridge, n.Bridge), ValueOr(r.VLAN, n.Vlan), ValueOr(r.MTU, n.Mtu), ValueOr(r.Bandwidth, n.BandwidthBytes)
 	for list, to := range map[*[]string][]string{&n.Subnets: r.Subnets, &n.Ranges: r.Ranges, &n.Gateways: r.Gateways, &n.Dns: r.DNS, &n.Tenants: r.Tenants} {
 		if to != nil {
 			*list = to
 		}
 	}
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		if has, err := findNetwork(ctx, s.Session, n.Name); err == nil {
-			return NetworkView(has), s.keepIfSame("network "+n.Name, has, n)
-		} else if !errors.Is(err, errAbsent) {
+			return NetworkView(has), s.KeepIfSame("network "+n.Name, has, n)
+		} else if !errors.Is(err, ErrAbsent) {
 			return VMNetwork{}, err
 		}
 	}
@@ -453,11 +453,11 @@ func (s NetworkService) Remove(ctx context.Context, r RemoveVMNetwork) error {
 }
 
 func findNetwork(ctx context.Context, s *Session, name string) (*pb.Network, error) {
-	all, err := s.Networks().List(ctx)
-	return firstThat(all, err, func(n *pb.Network) bool { return n.Name == name })
+	all, err := Networks(s).List(ctx)
+	return FirstThat(all, err, func(n *pb.Network) bool { return n.Name == name })
 }
 
-func init() { objectKinds["network"] = objectKind{read: readNetwork} }
+func init() { ObjectKinds["network"] = ObjectKind{Read: readNetwork} }
 
 func readNetwork(ctx context.Context, s *Session, name string) (any, error) {
 	return findNetwork(ctx, s, name)

@@ -12,33 +12,33 @@ import (
 
 func TestUsedTPMIsNotDeletedUnasked(t *testing.T) {
 	ctx := t.Context()
-	s, c := withFixedCluster(t, oneGuest("", 1))
-	c.refused("--delete-tpm", s.VMs().Remove(ctx, RemoveVM{VM: "web", Now: true}))
-	c.refused("only key", s.VMs().setDevices(ctx, "web", VMDevices{TPM: new(false)}))
-	c.refused("only key", s.VMs().addDevice(ctx, "web", "spare", state.RoleTPM))
-	if last := c.accepted(s.VMs().RemoveDisk(ctx, RemoveVMDisk{VM: "web", Volume: "tpm"})); !slices.Contains(last.GetUpdateVolume().GetRemoveTags(), state.AuxiliaryTag) {
+	s, c := WithFixedCluster(t, OneGuest("", 1))
+	c.Refused("--delete-tpm", VMs(s).Remove(ctx, RemoveVM{VM: "web", Now: true}))
+	c.Refused("only key", VMs(s).setDevices(ctx, "web", VMDevices{TPM: new(false)}))
+	c.Refused("only key", VMs(s).addDevice(ctx, "web", "spare", state.RoleTPM))
+	if last := c.Accepted(VMs(s).RemoveDisk(ctx, RemoveVMDisk{VM: "web", Volume: "tpm"})); !slices.Contains(last.GetUpdateVolume().GetRemoveTags(), state.AuxiliaryTag) {
 		t.Errorf("the TPM state does not stay as an ordinary volume: %v", last)
 	}
-	c.accepted(s.VMs().Remove(ctx, RemoveVM{VM: "web", DeleteTPM: true}))
+	c.Accepted(VMs(s).Remove(ctx, RemoveVM{VM: "web", DeleteTPM: true}))
 
-	s, c = withFixedCluster(t, oneGuest("", 0))
-	c.accepted(s.VMs().Remove(ctx, RemoveVM{VM: "web"}))
+	s, c = WithFixedCluster(t, OneGuest("", 0))
+	c.Accepted(VMs(s).Remove(ctx, RemoveVM{VM: "web"}))
 }
 
 func TestCloneKeepsSecretsFromAnotherTenant(t *testing.T) {
-	has := oneGuest("", 1)
-	s, c := withFixedCluster(t, has)
+	has := OneGuest("", 1)
+	s, c := WithFixedCluster(t, has)
 	snap := &pb.VMSnapshot{Name: "s", Vm: has.Vms[0]}
 	for _, v := range has.Volumes[:4] {
 		snap.Volumes = append(snap.Volumes, &pb.VMVolume{Name: v.Name, VolumeId: v.Id})
 	}
 	plan := func(newTPM bool, how VMCopy) error {
-		_, err := s.VMs().planClone(t.Context(), snap, CloneVM{VM: "web", Name: "copy", NewTPM: newTPM, VMCopy: how})
+		_, err := VMs(s).planClone(t.Context(), snap, CloneVM{VM: "web", Name: "copy", NewTPM: newTPM, VMCopy: how})
 		return err
 	}
 	zeta := new("zeta")
-	c.refused("--without tpm,seed,", plan(false, VMCopy{Tenant: zeta}))
-	c.refused("--without seed,", plan(true, VMCopy{Tenant: zeta}))
+	c.Refused("--without tpm,seed,", plan(false, VMCopy{Tenant: zeta}))
+	c.Refused("--without seed,", plan(true, VMCopy{Tenant: zeta}))
 	if err := errors.Join(plan(false, VMCopy{}), plan(false, VMCopy{Tenant: new("acme")}), plan(false, VMCopy{Tenant: zeta, CopySecrets: true}),
 		plan(true, VMCopy{Tenant: zeta, Without: []string{"seed"}})); err != nil {
 		t.Error(err)
@@ -46,17 +46,17 @@ func TestCloneKeepsSecretsFromAnotherTenant(t *testing.T) {
 }
 
 func TestDiskStaysInAGuestWithoutAnAgent(t *testing.T) {
-	s, c := withFixedCluster(t, oneGuest("h", 0))
-	c.refused("add --force", s.VMs().RemoveDisk(t.Context(), RemoveVMDisk{VM: "web", Volume: "data"}))
-	c.accepted(s.VMs().RemoveDisk(t.Context(), RemoveVMDisk{VM: "web", Volume: "data", Force: true}))
+	s, c := WithFixedCluster(t, OneGuest("h", 0))
+	c.Refused("add --force", VMs(s).RemoveDisk(t.Context(), RemoveVMDisk{VM: "web", Volume: "data"}))
+	c.Accepted(VMs(s).RemoveDisk(t.Context(), RemoveVMDisk{VM: "web", Volume: "data", Force: true}))
 }
 
 func TestRemovedDeviceIsKeptForAUsersSnapshot(t *testing.T) {
-	m := newTaskMeta(t)
+	m := NewTaskMeta(t)
 	vm := &pb.VM{Name: "web", Id: 1, Roles: map[string]string{"tpm": state.RoleTPM}}
 	for owner, want := range map[string]time.Duration{"": 366 * 24 * time.Hour, "policy:p": DefaultKeep} {
-		m.answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: 7}}, VmSnapshots: []*pb.VMSnapshot{{Vm: vm, Owner: owner, Volumes: []*pb.VMVolume{{Name: "tpm", VolumeId: 7}}}}})
-		if keep, err := m.session(nil).VMs().keepRemoved(t.Context(), vm, "tpm"); err != nil || keep != want {
+		m.Answer(&pb.QueryReply{Volumes: []*pb.Volume{{Id: 7}}, VmSnapshots: []*pb.VMSnapshot{{Vm: vm, Owner: owner, Volumes: []*pb.VMVolume{{Name: "tpm", VolumeId: 7}}}}})
+		if keep, err := VMs(m.Session(nil)).keepRemoved(t.Context(), vm, "tpm"); err != nil || keep != want {
 			t.Errorf("with a snapshot of %q: %v, %v", owner, keep, err)
 		}
 	}

@@ -47,7 +47,7 @@ func (s VMService) Remove(ctx context.Context, r RemoveVM) error {
 	if d := res.DeletedVm; d != nil {
 		why := ""
 		if d.PurgeUnixNs-d.DeletedUnixNs > units.Seconds(keep)*1e9 {
-			why = keptLonger
+			why = KeptLonger
 		}
 		s.Say("VM %s has been removed; you can restore it with `cairn vm undelete id:%d` until %s%s", name, d.Vm.Id, units.Time(d.PurgeUnixNs), why)
 	}
@@ -75,7 +75,7 @@ func (s VMService) removeOwn(ctx context.Context, vm *pb.VM, disk string, keep t
 	if err != nil {
 		return err
 	}
-	if err = s.Volumes().Remove(ctx, RemoveVolume{Name: disk, Keep: request.Span(keep)}); status.Of(err) == status.Held && isDetached(v) && len(v.Layers) > 0 { // as by a clone of the VM
+	if err = Volumes(s.Session).Remove(ctx, RemoveVolume{Name: disk, Keep: request.Span(keep)}); status.Of(err) == status.Held && IsDetached(v) && len(v.Layers) > 0 { // as by a clone of the VM
 		s.Say("keeping volume %s, which you can remove later with `cairn volume rm %[1]s`: %s", disk, status.Plain(err))
 		return nil
 	}
@@ -99,7 +99,7 @@ func (s VMService) Undelete(ctx context.Context, r UndeleteVM) (*pb.VM, error) {
 	if err != nil {
 		return nil, err
 	}
-	return res.Vm, s.renewSeed(ctx, res.Vm)
+	return res.Vm, s.RenewSeed(ctx, res.Vm)
 }
 
 // DeletedVM is the JSON form of a VM that can be undeleted.
@@ -136,21 +136,21 @@ func checkVMsGone(ctx context.Context, s *Session, names []string, permanent boo
 	deleted := rep.GetDeletedVms()
 	slices.SortFunc(deleted, func(a, b *pb.DeletedVM) int { return cmp.Compare(b.DeletedUnixNs, a.DeletedUnixNs) })
 	for _, name := range names {
-		i := slices.IndexFunc(deleted, func(d *pb.DeletedVM) bool { return d.Vm.Name == name || byID(d.Vm.Id) == name })
+		i := slices.IndexFunc(deleted, func(d *pb.DeletedVM) bool { return d.Vm.Name == name || ByID(d.Vm.Id) == name })
 		if i < 0 {
 			continue
 		}
-		kept, err := s.Volumes().Retention(ctx)
+		kept, err := Volumes(s).Retention(ctx)
 		if err != nil {
 			return err
 		}
 		d := deleted[i]
 		left := time.Until(time.Unix(0, d.PurgeUnixNs)) - time.Minute // clocks differ
-		if kept.MinimumSeconds == 0 || left.Seconds() > float64(kept.MinimumSeconds) || !s.Volumes().boundByMinimum(ctx) {
+		if kept.MinimumSeconds == 0 || left.Seconds() > float64(kept.MinimumSeconds) || !Volumes(s).BoundByMinimum(ctx) {
 			return status.Errorf(status.Conflict, "VM %s is already deleted, but can be undeleted until %s: to delete it permanently, run `cairn vm undelete %s`, then `cairn vm rm %[1]s --now`",
-				d.Vm.Name, units.Time(d.PurgeUnixNs), byID(d.Vm.Id))
+				d.Vm.Name, units.Time(d.PurgeUnixNs), ByID(d.Vm.Id))
 		}
-		s.Say("VM %s can be undeleted until %s%s", name, units.Time(d.PurgeUnixNs), keptLonger)
+		s.Say("VM %s can be undeleted until %s%s", name, units.Time(d.PurgeUnixNs), KeptLonger)
 	}
 	return err
 }

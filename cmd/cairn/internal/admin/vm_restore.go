@@ -49,30 +49,30 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 	if err != nil {
 		return nil, err
 	}
-	if r.ifNotExists() {
+	if r.IfNotExists() {
 		return r.ensureRestoredVM(ctx, req, func() (*pb.VM, error) { return r.RestoreVM(ctx, asked) })
 	}
-	s := r.VMs()
+	s := VMs(r.Session)
 	m, original, err := r.chooseManifest(ctx, &req)
 	if err == nil {
-		err = asked.checkSecretsStay(original.Name, original, false)
+		err = asked.CheckSecretsStay(original.Name, original, false)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if r.Repo != nil {
-		if _, err := s.Tasks().Here(notRegistered); err != nil {
+		if _, err := Tasks(s.Session).Here(notRegistered); err != nil {
 			return nil, err
 		}
 		req.lost = new(losses)
-		vm, err := s.VMBackups().Restore(ctx, r.Repo, req)
+		vm, err := VMBackups(s.Session).Restore(ctx, r.Repo, req)
 		return vm, cmp.Or(err, req.lost.report(s.Say, "VM "+req.Name))
 	}
 	scope := &pb.TaskScope{Creates: true, Repository: r.Name}
 	var explain func(error) error
 	for _, d := range m.Disks {
 		was := backup.VolumeSettings{Tenant: d.Tenant, Key: d.Key}
-		v, err := s.Backups().restoredVolume(ctx, req.RestoreBackup, was)
+		v, err := Backups(s.Session).restoredVolume(ctx, req.RestoreBackup, was)
 		if err != nil {
 			return nil, err
 		}
@@ -80,14 +80,14 @@ func (r RepoRef) RestoreVM(ctx context.Context, asked RestoreNewVM) (*pb.VM, err
 			scope.Keys, explain = append(scope.Keys, v.WrappedBy), func(err error) error { return req.explain(err, was, v) }
 		}
 	}
-	t, err := s.Tasks().Start(ctx, TaskSpec{Kind: "vm-restore", Arguments: vmRestoreArguments{req, r.AsOf},
+	t, err := Tasks(s.Session).Start(ctx, TaskSpec{Kind: "vm-restore", Arguments: vmRestoreArguments{req, r.AsOf},
 		Summary: fmt.Sprintf("restore VM %s from %s to %s", req.Backup, r.Name, req.Name), Scope: scope, Join: true,
-		Check: func() error { return s.VMBackups().checkRestore(ctx, r.Name, req, m, original) }})
+		Check: func() error { return VMBackups(s.Session).checkRestore(ctx, r.Name, req, m, original) }})
 	if err != nil && explain != nil {
 		return nil, explain(err)
 	}
 	if err == nil {
-		err = s.Backups().followRestore(ctx, t, "VM "+req.Name)
+		err = Backups(s.Session).followRestore(ctx, t, "VM "+req.Name)
 	}
 	if r.chooseAgain(ctx, asked.Backup, manifestName(req.Backup), err) {
 		return r.RestoreVM(ctx, asked)
@@ -108,7 +108,7 @@ func (r RepoRef) chooseManifest(ctx context.Context, req *RestoreVM) (m vmManife
 	if err := cmp.Or(state.CheckName("VM", req.Name), req.check()); err != nil {
 		return m, nil, err
 	}
-	own, err := r.Session.Backups().clusterUUID(ctx)
+	own, err := Backups(r.Session).clusterUUID(ctx)
 	if err != nil {
 		return m, nil, err
 	}
@@ -127,14 +127,14 @@ func runVMRestore(ctx context.Context, run *TaskRun) (any, error) {
 		return nil, err
 	}
 	args.saveIn(ctx, run)
-	repo, err := run.Repositories().OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
+	repo, err := Repositories(run.Session).OpenAsOf(ctx, run.Task().Scope.GetRepository(), args.AsOf)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := run.VMBackups().Restore(ctx, repo, args.RestoreVM); err != nil {
+	if _, err := VMBackups(run.Session).Restore(ctx, repo, args.RestoreVM); err != nil {
 		return nil, err
 	}
-	if id, err := run.Backups().taskID(ctx); err == nil {
+	if id, err := Backups(run.Session).taskID(ctx); err == nil {
 		_ = repo.Unpin(ctx, id) // otherwise a sweep removes the pins
 	}
 	return restored{VM: args.Name, Backup: args.Backup, Lost: args.lost.bounded(lostInResult)}, nil
@@ -147,7 +147,7 @@ type vmRestore struct {
 	disks    []manifestDisk    // those to restore
 	indexes  []*backup.Index   // of the manifest, and then of those disks that have one
 	names    map[string]string // of the new volumes, by their names in original
-	mark     string            // the value of restoringTag
+	mark     string            // the value of RestoringTag
 }
 
 // Restore creates a stopped VM from the backup VM@ID, or resumes an interrupted restore. It checks
@@ -156,8 +156,8 @@ type vmRestore struct {
 //
 // The VM keeps the original's addresses and cloud-init identity, unless the original still has them.
 func (s VMBackupService) Restore(ctx context.Context, repo *backup.Repo, r RestoreVM) (*pb.VM, error) {
-	if vm, err := s.VMs().Get(ctx, r.Name); err == nil && s.TaskRun != nil && vm.Owner == s.TaskRun.Owner() { // an earlier attempt has created it
-		return vm, s.VMs().renewSeed(ctx, vm)
+	if vm, err := VMs(s.Session).Get(ctx, r.Name); err == nil && s.TaskRun != nil && vm.Owner == s.TaskRun.Owner() { // an earlier attempt has created it
+		return vm, VMs(s.Session).RenewSeed(ctx, vm)
 	}
 	if err := s.checkRestoredName(ctx, r.Name); err != nil {
 		return nil, err
@@ -168,7 +168,7 @@ func (s VMBackupService) Restore(ctx context.Context, repo *backup.Repo, r Resto
 	}
 	p, err := s.readRestore(ctx, repo, r)
 	if err != nil {
-		return nil, s.Repositories().outsideCause(err)
+		return nil, Repositories(s.Session).outsideCause(err)
 	}
 	if err := s.checkOwners(ctx, p, chosen); err != nil {
 		return nil, err
@@ -181,10 +181,10 @@ func (s VMBackupService) Restore(ctx context.Context, repo *backup.Repo, r Resto
 	if err != nil {
 		return nil, err
 	}
-	for i := range s.inParts(len(todo), func(i int) int64 { return s.Backups().bytesToRestore(ctx, repo, todo[i].Backup) }) {
+	for i := range s.InParts(len(todo), func(i int) int64 { return Backups(s.Session).bytesToRestore(ctx, repo, todo[i].Backup) }) {
 		d, one := todo[i], r.RestoreBackup
-		one.Backup, one.Name, one.Tags = d.Backup, p.names[d.Name], map[string]string{restoringTag: p.mark}
-		if err = s.Backups().restoreDisk(ctx, repo, one, d); err != nil {
+		one.Backup, one.Name, one.Tags = d.Backup, p.names[d.Name], map[string]string{RestoringTag: p.mark}
+		if err = Backups(s.Session).restoreDisk(ctx, repo, one, d); err != nil {
 			break
 		}
 	}
@@ -194,7 +194,7 @@ func (s VMBackupService) Restore(ctx context.Context, repo *backup.Repo, r Resto
 	if err != nil {
 		return nil, s.explainRemainingVolumes(ctx, p, err)
 	}
-	return vm, s.VMs().renewSeed(ctx, vm)
+	return vm, VMs(s.Session).RenewSeed(ctx, vm)
 }
 
 // readRestore reads the manifest, and finds the backups that it names. In a task, this pins them.
@@ -202,7 +202,7 @@ func (s VMBackupService) readRestore(ctx context.Context, repo *backup.Repo, r R
 	if _, _, err := parseVMBackupName(r.Backup); err != nil {
 		return nil, err
 	}
-	x, err := s.Backups().findToRestore(ctx, repo, manifestName(r.Backup))
+	x, err := Backups(s.Session).findToRestore(ctx, repo, manifestName(r.Backup))
 	if err != nil {
 		return nil, err
 	}
@@ -223,7 +223,7 @@ func (s VMBackupService) readRestore(ctx context.Context, repo *backup.Repo, r R
 		if d.leftOut() {
 			continue
 		}
-		part, err := s.Backups().findToRestore(ctx, repo, d.Backup)
+		part, err := Backups(s.Session).findToRestore(ctx, repo, d.Backup)
 		if status.Of(err) == status.NotFound && backup.Outside(err) == "" {
 			return nil, status.Errorf(status.NotFound, "backup %s is incomplete, because %s was deleted: restore another backup, or add --without %s", r.Backup, d.Backup, d.Name)
 		} else if err != nil {
@@ -241,7 +241,7 @@ func (s VMBackupService) readRestore(ctx context.Context, repo *backup.Repo, r R
 // planRestore chooses the volumes to restore, and their names.
 func planRestore(r RestoreVM, m vmManifest, original *pb.VM) (*vmRestore, error) {
 	p := &vmRestore{RestoreVM: r, original: original, names: map[string]string{}}
-	names, all := volumeNamesFor(original, r.Name), []*pb.VMVolume{}
+	names, all := VolumeNamesFor(original, r.Name), []*pb.VMVolume{}
 	for _, d := range m.Disks {
 		if all = append(all, &pb.VMVolume{Name: d.Name}); slices.Contains(r.Without, d.Name) {
 			continue
@@ -258,17 +258,17 @@ func planRestore(r RestoreVM, m vmManifest, original *pb.VM) (*vmRestore, error)
 func (s VMBackupService) disksToRestore(ctx context.Context, p *vmRestore) (todo []manifestDisk, err error) {
 	for _, d := range p.disks {
 		v, err := s.Meta.Volume(ctx, p.names[d.Name])
-		switch mark, marked := v.GetTags()[restoringTag]; {
+		switch mark, marked := v.GetTags()[RestoringTag]; {
 		case status.Of(err) == status.NotFound, s.TaskRun != nil && v.GetOwner() == s.TaskRun.Owner(): // a task finds its own volumes again
 			todo = append(todo, d)
 		case err != nil:
 			return nil, err
 		case v.Owner != "":
-			return nil, errOwned(v.Name, v)
+			return nil, ErrOwned(v.Name, v)
 		case marked && mark == p.mark && s.TaskRun == nil:
 			s.Say("volume %s is already restored", v.Name)
 		case marked:
-			return nil, status.Errorf(status.Exists, "volume %s is from an interrupted restore of another backup, or with other flags: repeat that command; %s", v.Name, discardHint(v.Name))
+			return nil, status.Errorf(status.Exists, "volume %s is from an interrupted restore of another backup, or with other flags: repeat that command; %s", v.Name, DiscardHint(v.Name))
 		default:
 			return nil, status.Errorf(status.Exists, "volume %s already exists: rename or remove it, or restore the VM under another name", v.Name)
 		}
@@ -281,11 +281,11 @@ func (s VMBackupService) explainRemainingVolumes(ctx context.Context, p *vmResto
 	if s.TaskRun != nil {
 		return cause
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	var kept []string
 	for _, d := range p.disks {
-		if v, err := s.Meta.Volume(ctx, p.names[d.Name]); err == nil && v.Tags[restoringTag] == p.mark {
+		if v, err := s.Meta.Volume(ctx, p.names[d.Name]); err == nil && v.Tags[RestoringTag] == p.mark {
 			kept = append(kept, v.Name)
 		}
 	}
@@ -297,17 +297,17 @@ func (s VMBackupService) explainRemainingVolumes(ctx context.Context, p *vmResto
 
 // assembleRestored creates the VM from its complete volumes.
 func (s VMBackupService) assembleRestored(ctx context.Context, p *vmRestore, vm *pb.VM) (*pb.VM, error) {
-	op := &pb.AssembleVM{Updates: auxiliaryTags(vm), Put: &pb.PutVM{Vm: vm, Create: true}}
+	op := &pb.AssembleVM{Updates: AuxiliaryTags(vm), Put: &pb.PutVM{Vm: vm, Create: true}}
 	for _, name := range state.VolumesOf(vm) {
-		op.Updates = append(op.Updates, &pb.UpdateVolume{Volume: name, RemoveTags: []string{restoringTag}})
+		op.Updates = append(op.Updates, &pb.UpdateVolume{Volume: name, RemoveTags: []string{RestoringTag}})
 	}
-	res, err := s.VMs().assemble(ctx, op)
+	res, err := VMs(s.Session).Assemble(ctx, op)
 	keeps := len(p.NICs) == 0 && slices.ContainsFunc(vm.Nics, func(n *pb.NIC) bool { return n.Mac != "" })
 	// Another VM may have taken an address meanwhile, and a tenant's users cannot choose addresses.
 	if k := status.Of(err); keeps && (k == status.Exists || k == status.Permission) {
 		s.Say("VM %s gets new addresses: %s", vm.Name, status.Plain(err))
-		s.VMs().giveNewIdentity(vm, p.hostname())
-		res, err = s.VMs().assemble(ctx, op)
+		VMs(s.Session).GiveNewIdentity(vm, p.hostname())
+		res, err = VMs(s.Session).Assemble(ctx, op)
 	}
 	return res.GetVm(), err
 }
@@ -337,31 +337,31 @@ func (s VMBackupService) restoredDefinition(ctx context.Context, p *vmRestore) (
 		vm.Transports = nil
 		s.Say("the disks of VM %s use NBD, because the backup is in a tenant's repository; `cairn vm disk set` changes that", vm.Name)
 	}
-	moveToTenant(vm, p.Tenant)
+	MoveToTenant(vm, p.Tenant)
 	if err := cmp.Or(state.RenameVolumes(vm, p.names), s.checkTenantsExist(ctx, p)); err != nil {
 		return nil, err
 	}
 	renew := p.NewAddresses || len(p.NICs) > 0 || p.writtenBy != "" && len(vm.Nics) > 0 && !p.NoNICs
 	if p.NoNICs || len(p.NICs) > 0 {
-		s.VMs().inheritRules(p.NICs, vm.Nics)
+		VMs(s.Session).InheritRules(p.NICs, vm.Nics)
 		vm.Nics = nil
 	} else if err := s.restoreNICs(ctx, p, vm, &renew); err != nil {
 		return nil, err
 	}
 	switch {
 	case renew:
-		s.VMs().giveNewIdentity(vm, p.hostname())
+		VMs(s.Session).GiveNewIdentity(vm, p.hostname())
 	case p.Hostname != "" && state.VolumeWithRole(vm, state.RoleSeed) != "":
 		vm.StaleSeed = &pb.SeedChange{Hostname: p.Hostname}
 	}
 	if len(p.NICs) > 0 {
 		vm.Nics = p.NICs
 	}
-	if err := s.VMs().resolveNetworks(ctx, vm.Nics); err != nil {
+	if err := VMs(s.Session).ResolveNetworks(ctx, vm.Nics); err != nil {
 		return nil, err
 	}
 	if p.Tenant != nil || len(p.NICs) > 0 {
-		if err := s.VMs().checkTenants(ctx, vm, p.Crossing, vmParts{nics: vm.Nics}); err != nil {
+		if err := VMs(s.Session).CheckTenants(ctx, vm, p.Crossing, VMParts{Nics: vm.Nics}); err != nil {
 			return nil, err
 		}
 	}
@@ -376,13 +376,13 @@ func (r RepoRef) ensureRestoredVM(ctx context.Context, req RestoreVM, restore fu
 	if err != nil {
 		return nil, err
 	}
-	return r.VMs().ensureVM(ctx, req.Name, func(d *differences, vm *pb.VM) error {
+	return VMs(r.Session).EnsureVM(ctx, req.Name, func(d *Differences, vm *pb.VM) error {
 		disk, err := r.Meta.Volume(ctx, vm.Volume)
-		if err := cmp.Or(err, r.Session.VMBackups().checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
+		if err := cmp.Or(err, VMBackups(r.Session).checkRestoredDisks(ctx, vm, original, m, req.Without)); err != nil {
 			return err
 		}
-		d.fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})
+		d.Fields("", vm, &pb.VM{Cpus: original.Cpus, MemoryBytes: original.MemoryBytes, Firmware: original.Firmware})
 		compareRestored(d, disk, req.RestoreBackup, 0)
-		return r.VMs().compareCopy(ctx, d, vm, req.Hostname, req.NICs, req.NoNICs)
+		return VMs(r.Session).CompareCopy(ctx, d, vm, req.Hostname, req.NICs, req.NoNICs)
 	}, restore)
 }

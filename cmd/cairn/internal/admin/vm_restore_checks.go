@@ -29,11 +29,11 @@ func (s VMBackupService) checkRestore(ctx context.Context, repository string, r 
 		return err
 	}
 	for _, d := range p.disks {
-		if err := s.Volumes().checkCanFill(ctx, p.names[d.Name], r.Replicas); err != nil {
+		if err := Volumes(s.Session).CheckCanFill(ctx, p.names[d.Name], r.Replicas); err != nil {
 			return err
 		}
 	}
-	row, err := s.Repositories().get(ctx, repository)
+	row, err := Repositories(s.Session).get(ctx, repository)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (s VMBackupService) checkRestore(ctx context.Context, repository string, r 
 }
 
 func (s VMBackupService) checkRestoredName(ctx context.Context, name string) error {
-	err := s.VMs().checkNameFree(ctx, name)
+	err := VMs(s.Session).CheckNameFree(ctx, name)
 	if status.Of(err) == status.Exists {
 		return status.Errorf(status.Exists, "VM %s already exists: give the restored VM another name, or remove that VM first", name)
 	}
@@ -70,7 +70,7 @@ func (s VMBackupService) checkTenantsExist(ctx context.Context, p *vmRestore) er
 // restoreNICs connects a VM's NICs to the networks of this cluster that have their networks' names.
 // It sets renew if the original, or another copy of it, is in the cluster.
 func (s VMBackupService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.VM, renew *bool) error {
-	others, err := s.VMs().List(ctx)
+	others, err := VMs(s.Session).List(ctx)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (s VMBackupService) restoreNICs(ctx context.Context, p *vmRestore, vm *pb.V
 		s.Say("VM %s gets its own addresses and cloud-init identity, because VM %s has the original's", vm.Name, others[at].Name)
 		*renew = true
 	}
-	networks, err := s.Networks().List(ctx)
+	networks, err := Networks(s.Session).List(ctx)
 	if err != nil {
 		return err
 	}
@@ -108,11 +108,11 @@ func (s VMBackupService) distrustTenant(ctx context.Context, repo *backup.Repo, 
 	switch {
 	case s.TaskRun == nil && !r.trusted:
 		var owner repoOwner
-		owner, err = s.Repositories().ownerAt(ctx, repo)
+		owner, err = Repositories(s.Session).ownerAt(ctx, repo)
 		r.writtenBy = owner.tenant
 	case s.TaskRun != nil && s.TaskRun.Task().Tenant == "" && s.TaskRun.Task().Scope.GetRepository() != "":
 		var row *pb.Repository
-		row, err = s.Repositories().query(ctx, &pb.RepositoryQuery{Name: s.TaskRun.Task().Scope.Repository, WithSecrets: true}) // as in Open
+		row, err = Repositories(s.Session).query(ctx, &pb.RepositoryQuery{Name: s.TaskRun.Task().Scope.Repository, WithSecrets: true}) // as in Open
 		r.writtenBy = row.GetTenant()
 	}
 	if r.writtenBy != "" && r.Tenant == nil {
@@ -124,7 +124,7 @@ func (s VMBackupService) distrustTenant(ctx context.Context, repo *backup.Repo, 
 // checkOwners refuses a manifest in a tenant's repository that names the backups of others. Unless the user
 // has chosen the tenant, it also refuses the VM of a former tenant.
 func (s VMBackupService) checkOwners(ctx context.Context, p *vmRestore, chosen bool) error {
-	former, err := s.Backups().FormerTenants(ctx, p.writtenBy)
+	former, err := Backups(s.Session).FormerTenants(ctx, p.writtenBy)
 	if err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (s VMBackupService) checkOwners(ctx context.Context, p *vmRestore, chosen b
 		return nil
 	}
 	for tenant := range tenants {
-		if err := s.Backups().checkNotFormer(ctx, p.Backup, p.indexes[0], tenant); err != nil {
+		if err := Backups(s.Session).checkNotFormer(ctx, p.Backup, p.indexes[0], tenant); err != nil {
 			return err
 		}
 	}
@@ -228,7 +228,7 @@ func networkCommand(n *pb.NIC) string {
 
 // warnOfHostNeeds tells the user what the hosts must have before the VM can start.
 func (s VMBackupService) warnOfHostNeeds(ctx context.Context, vm *pb.VM) error {
-	for _, file := range nonEmpty([]string{vm.Kernel, vm.Initrd}) {
+	for _, file := range NonEmpty([]string{vm.Kernel, vm.Initrd}) {
 		s.Say("warning: VM %s boots from the file %s on its host, which is not in the backup: copy it to the hosts, or name another with `cairn vm set`", vm.Name, file)
 	}
 	hosts, err := s.Meta.Hosts(ctx)
@@ -267,7 +267,7 @@ func (s VMBackupService) checkRestoredDisks(ctx context.Context, vm, original *p
 		}
 	}
 	if len(all) == 0 {
-		return otherSource("VM "+vm.Name, "the restore includes no disk by which to recognize it")
+		return OtherSource("VM "+vm.Name, "the restore includes no disk by which to recognize it")
 	}
 	return cmp.Or(all...)
 }

@@ -22,8 +22,8 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	if err := cmp.Or(req.checkRate(), r.checkRegistered(), state.CheckName("VM", req.Into)); err != nil {
 		return done, err
 	}
-	s, chosen := r.VMs(), RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: req.Into}, Without: req.Without}
-	vm, volumes, err := s.VMBackups().withVolumes(ctx, req.Into)
+	s, chosen := VMs(r.Session), RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: req.Into}, Without: req.Without}
+	vm, volumes, err := VMBackups(s.Session).withVolumes(ctx, req.Into)
 	if err != nil {
 		return done, err
 	}
@@ -51,11 +51,11 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 		tenant := cmp.Or(cmp.Or(part.into, volumes[vm.Volume]).GetTenant(), vm.GetNeeds().GetTenant())
 		tenants[tenant] = true
 		if err := cmp.Or(req.checkTenant(part.backup, cmp.Or(from.disks[i].Tenant, original.GetNeeds().GetTenant()), "VM "+vm.Name, tenant),
-			req.checkInto(part.backup, from.disks[i].Key, part.into)); err != nil {
+			req.CheckInto(part.backup, from.disks[i].Key, part.into)); err != nil {
 			return done, err
 		}
 		if d := from.disks[i]; part.into == nil {
-			v, err := s.Backups().restoredVolume(ctx, part.create, backup.VolumeSettings{Tenant: d.Tenant, Key: d.Key})
+			v, err := Backups(s.Session).restoredVolume(ctx, part.create, backup.VolumeSettings{Tenant: d.Tenant, Key: d.Key})
 			if err != nil {
 				return done, err
 			}
@@ -71,7 +71,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	}
 	args := req
 	args.Backup, args.OverwriteOption = chosen.Backup, OverwriteOption{} // the task does not check again
-	done, err = r.startInPlace(ctx, args, "VM", scope, func() error { return s.VMBackups().checkReturningDisks(ctx, from, p) })
+	done, err = r.startInPlace(ctx, args, "VM", scope, func() error { return VMBackups(s.Session).checkReturningDisks(ctx, from, p) })
 	if r.chooseAgain(ctx, req.Backup, manifestName(chosen.Backup), err) {
 		return r.RestoreVMInto(ctx, req)
 	}
@@ -80,7 +80,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 
 // withVolumes returns a VM, and its volumes by their names in its definition.
 func (s VMBackupService) withVolumes(ctx context.Context, name string) (*pb.VM, map[string]*pb.Volume, error) {
-	vm, err := s.VMs().Get(ctx, name)
+	vm, err := VMs(s.Session).Get(ctx, name)
 	volumes := map[string]*pb.Volume{}
 	for _, disk := range state.VolumesOf(vm) {
 		if err == nil {
@@ -96,7 +96,7 @@ func (s VMBackupService) checkReturningDisks(ctx context.Context, from *vmRestor
 		if part.into != nil {
 			continue
 		}
-		err := s.Volumes().Unnamed(ctx, part.create.Name)
+		err := Volumes(s.Session).Unnamed(ctx, part.create.Name)
 		if status.Of(err) == status.Exists {
 			return status.Errorf(status.Exists, "volume %s exists, but is not a disk of VM %s: to overwrite it, run `cairn vm disk add %[2]s %[1]s` first; "+
 				"otherwise rename it, or add --without %[3]s", part.create.Name, from.Name, from.disks[i].Name)
@@ -111,7 +111,7 @@ func (s VMBackupService) checkReturningDisks(ctx context.Context, from *vmRestor
 // matchDisks maps the volumes of a backup's definition to those of vm that take their place: by name,
 // by the name that a copy would have, as the first disk, or by their role.
 func matchDisks(original, vm *pb.VM) map[string]string {
-	names, free, ofCopy := map[string]string{}, state.VolumesOf(vm), volumeNamesFor(original, vm.Name)
+	names, free, ofCopy := map[string]string{}, state.VolumesOf(vm), VolumeNamesFor(original, vm.Name)
 	for _, same := range []func(was, is string) bool{
 		func(was, is string) bool { return was == is },
 		func(was, is string) bool { return ofCopy[was] == is },
@@ -168,16 +168,16 @@ func sameNICs(a, b *pb.VM) bool {
 
 // planVMInPlace reads the manifest in the task, and reports what else changes besides the disks' contents.
 func planVMInPlace(ctx context.Context, r *TaskRun, repo *backup.Repo, req RestoreInPlace) (p inPlacePlan, err error) {
-	s := r.VMs()
-	vm, volumes, err := s.VMBackups().withVolumes(ctx, r.Task().Scope.Vm)
+	s := VMs(r.Session)
+	vm, volumes, err := VMBackups(s.Session).withVolumes(ctx, r.Task().Scope.Vm)
 	if err != nil {
 		return p, err
 	}
 	chosen := RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: vm.Name}, Without: req.Without}
-	if err := s.VMBackups().distrustTenant(ctx, repo, &chosen); err != nil {
+	if err := VMBackups(s.Session).distrustTenant(ctx, repo, &chosen); err != nil {
 		return p, err
 	}
-	from, err := s.VMBackups().readRestore(ctx, repo, chosen)
+	from, err := VMBackups(s.Session).readRestore(ctx, repo, chosen)
 	if err != nil {
 		return p, err
 	}

@@ -10,8 +10,8 @@ import (
 )
 
 func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
-	m := newTaskMeta(t)
-	vms := m.session(nil).VMs()
+	m := NewTaskMeta(t)
+	vms := VMs(m.Session(nil))
 	vms.TaskRun = NewTaskRun(vms.Session, &pb.Task{Id: 1, Scope: &pb.TaskScope{Repository: "r"}})
 	for what, c := range map[string]struct {
 		vm   *pb.VM
@@ -25,13 +25,13 @@ func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
 		"others' networks": {&pb.VM{Nics: []*pb.NIC{{Bridge: "br0", Network: "storage"}}}, status.Permission},
 	} {
 		for tenant, want := range map[string]status.Kind{"acme": c.want, "": status.OK} {
-			m.answer(&pb.QueryReply{Repositories: []*pb.Repository{{Name: "r", Tenant: tenant}},
+			m.Answer(&pb.QueryReply{Repositories: []*pb.Repository{{Name: "r", Tenant: tenant}},
 				Networks: []*pb.Network{{Name: "lan", Bridge: "br0", Tenants: []string{"acme"}}, {Name: "storage", Bridge: "br1"}}})
 			c.vm.Name, c.vm.Volume = "acme.web", "acme.web"
 			p := &vmRestore{original: c.vm, names: map[string]string{"acme.web": "acme.web"}}
 			p.Name = "acme.web"
-			m.must(vms.VMBackups().distrustTenant(t.Context(), nil, &p.RestoreVM))
-			vm, err := vms.VMBackups().restoredDefinition(t.Context(), p)
+			m.Must(VMBackups(vms.Session).distrustTenant(t.Context(), nil, &p.RestoreVM))
+			vm, err := VMBackups(vms.Session).restoredDefinition(t.Context(), p)
 			if status.Of(err) != want || err == nil && (vm.Needs.Tenant != tenant || tenant != "" && vm.Nics[0].Mac != "") {
 				t.Errorf("%s, in a repository of %q: %v, %v", what, tenant, vm, err)
 			}
@@ -41,18 +41,18 @@ func TestVMFromATenantsRepositoryGetsOnlyWhatTheTenantMay(t *testing.T) {
 
 // The cluster that restores a VM may have other hosts than the one that chose its hardware.
 func TestRestoreWarnsOfWhatNoHostHas(t *testing.T) {
-	m := newTaskMeta(t)
+	m := NewTaskMeta(t)
 	platform := &pb.HostPlatform{MachineTypes: []string{"pc-q35-7.2"}, CpuModels: []string{"EPYC-v1"}}
-	m.answer(&pb.QueryReply{Hosts: []*pb.HostState{{Host: &pb.Host{Name: "h", Cpus: 1, Platform: platform}}}})
+	m.Answer(&pb.QueryReply{Hosts: []*pb.HostState{{Host: &pb.Host{Name: "h", Cpus: 1, Platform: platform}}}})
 	for want, vm := range map[string]*pb.VM{
 		"":                       {Hardware: &pb.VMHardware{MachineType: "pc-q35-7.2", CpuModel: "EPYC-v1"}},
 		"--cpu default":          {Hardware: &pb.VMHardware{CpuModel: "Haswell-v1"}},
 		"--machine-type default": {Hardware: &pb.VMHardware{MachineType: "pc-q35-10.0"}},
 		"ovmf":                   {Firmware: "uefi"},
 	} {
-		s, said := m.session(nil), ""
+		s, said := m.Session(nil), ""
 		s.Say = func(format string, args ...any) { said += fmt.Sprintf(format, args...) }
-		m.must(s.VMBackups().warnOfHostNeeds(t.Context(), vm))
+		m.Must(VMBackups(s).warnOfHostNeeds(t.Context(), vm))
 		if (said == "") != (want == "") || !strings.Contains(said, want) {
 			t.Errorf("%v: got %q, want %q", vm, said, want)
 		}

@@ -42,9 +42,9 @@ func (s VMService) checkNoUsedTPM(ctx context.Context, vm *pb.VM, otherwise stri
 		"keep it as an ordinary volume with `cairn vm disk rm %[1]s %s`%s", vm.Name, name, otherwise)
 }
 
-// checkSecretsStay refuses to give another tenant a copy of a VM's seed or, unless newTPM is set, of its TPM state.
-func (c VMCopy) checkSecretsStay(vm string, original *pb.VM, newTPM bool) error {
-	if to := valueOr(c.Tenant, ""); to == "" || to == original.GetNeeds().GetTenant() || c.CopySecrets {
+// CheckSecretsStay refuses to give another tenant a copy of a VM's seed or, unless newTPM is set, of its TPM state.
+func (c VMCopy) CheckSecretsStay(vm string, original *pb.VM, newTPM bool) error {
+	if to := ValueOr(c.Tenant, ""); to == "" || to == original.GetNeeds().GetTenant() || c.CopySecrets {
 		return nil
 	}
 	secrets := slices.DeleteFunc(state.VolumesOf(original), func(name string) bool {

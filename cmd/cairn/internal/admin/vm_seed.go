@@ -39,8 +39,8 @@ func (s VMService) checkSeed(content seed.Seed) error {
 }
 
 func (to SeedChange) content(hostname string) (content seed.Seed, err error) {
-	content = seed.Seed{Hostname: hostname, UserData: []byte(valueOr(to.UserData, ""))}
-	if lines := valueOr(to.Keys, nil); len(lines) > 0 {
+	content = seed.Seed{Hostname: hostname, UserData: []byte(ValueOr(to.UserData, ""))}
+	if lines := ValueOr(to.Keys, nil); len(lines) > 0 {
 		if content.Keys, err = seed.ParseKeys([]byte(strings.Join(lines, "\n"))); err != nil {
 			return content, fmt.Errorf("sshKeys: %w", err)
 		}
@@ -79,7 +79,7 @@ func (s VMService) setSeed(ctx context.Context, name string, to SeedChange) erro
 	if changed && vm.Host != "" {
 		s.Say("the guest applies the change at its next boot: `cairn vm reboot %s`", name)
 	}
-	return s.renewSeed(ctx, vm)
+	return s.RenewSeed(ctx, vm)
 }
 
 // addSeed gives a VM a blank seed with room for content, and returns the new definition.
@@ -88,7 +88,7 @@ func (s VMService) addSeed(ctx context.Context, vm *pb.VM, content seed.Seed) (*
 	if err != nil {
 		return nil, err
 	}
-	c, name := newDeviceChange(vm), withSuffix(vm.Name, roleSuffixes[state.RoleSeed])
+	c, name := newDeviceChange(vm), WithSuffix(vm.Name, roleSuffixes[state.RoleSeed])
 	c.Creates = append(c.Creates, &pb.CreateVolume{Name: name, SizeBytes: seedBytes(vm, content), Tenant: disk.Tenant, WrappedBy: disk.WrappedBy})
 	c.replace(state.RoleSeed, name)
 	if err := s.commitDevices(ctx, c); err != nil {
@@ -109,10 +109,10 @@ func (s VMService) fillSeed(ctx context.Context, vm *pb.VM, content seed.Seed) e
 	return cmp.Or(err, ctx.Err())
 }
 
-// renewSeed rewrites a VM's seed if the metadata marks it as stale, removes the mark, and updates vm.
+// RenewSeed rewrites a VM's seed if the metadata marks it as stale, removes the mark, and updates vm.
 // Start calls it, so an interrupted renewal is completed before the guest sees the seed. If only the
 // NICs have changed, a failure is a warning, because the host tries again when it starts the VM.
-func (s VMService) renewSeed(ctx context.Context, vm *pb.VM) error {
+func (s VMService) RenewSeed(ctx context.Context, vm *pb.VM) error {
 	for try := 0; vm.StaleSeed != nil; try++ {
 		soft, volume := vm.StaleSeed.NicsOnly, state.VolumeWithRole(vm, state.RoleSeed)
 		var err error
@@ -131,7 +131,7 @@ func (s VMService) renewSeed(ctx context.Context, vm *pb.VM) error {
 		vm.StaleSeed = nil // the host has seen this revision or a later one
 		res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_PutVm{PutVm: &pb.PutVM{Vm: vm, Revision: vm.Revision}}})
 		now := res.GetVm()
-		if errors.Is(err, status.Conflict) && try < maxConflictRetries {
+		if errors.Is(err, status.Conflict) && try < MaxConflictRetries {
 			now, err = s.Get(ctx, vm.Name)
 		}
 		if err != nil {
@@ -155,7 +155,7 @@ func (s VMService) followNICs(ctx context.Context, old, vm *pb.VM) error {
 			return nil
 		}
 	}
-	err := s.renewSeed(ctx, vm)
+	err := s.RenewSeed(ctx, vm)
 	if err == nil && changed && vm.StaleSeed == nil && vm.Host != "" {
 		s.Say("cloud-init configures the guest's network at its next boot: `cairn vm reboot %s`", vm.Name)
 	}
@@ -173,9 +173,9 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 	refuse := func(kind status.Kind, why error) error {
 		return status.Errorf(kind, "cannot change the cloud-init seed %s: %w", req.Volume, why)
 	}
-	for range maxConflictRetries {
+	for range MaxConflictRetries {
 		var rep *pb.RenewSeedReply
-		err := s.Volumes().WhileAttached(ctx, req.Volume, func(host string) (err error) {
+		err := Volumes(s.Session).WhileAttached(ctx, req.Volume, func(host string) (err error) {
 			rep, err = metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.RenewSeed, req)
 			return err
 		})
@@ -186,7 +186,7 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 			return false, refuse(status.Unsupported, errForeignSeed)
 		case rep.NeedsBytes == 0:
 			if rep.Changed {
-				s.noteChanged()
+				s.NoteChanged()
 			}
 			return rep.Changed, nil
 		}
@@ -195,7 +195,7 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 			err = refuse(status.Held, errSeedTooSmall)
 		}
 		if err == nil {
-			err = s.Volumes().Grow(ctx, req.Volume, seed.VolumeBytes(int(rep.NeedsBytes)))
+			err = Volumes(s.Session).Grow(ctx, req.Volume, seed.VolumeBytes(int(rep.NeedsBytes)))
 		}
 		if err != nil {
 			return false, err
@@ -205,18 +205,18 @@ func (s VMService) writeSeed(ctx context.Context, vm *pb.VM, req *pb.RenewSeedRe
 }
 
 // compareSeed reads a VM's seed, which its creation writes last.
-func (s VMService) compareSeed(ctx context.Context, d *differences, vm *pb.VM, want seed.Seed) error {
+func (s VMService) compareSeed(ctx context.Context, d *Differences, vm *pb.VM, want seed.Seed) error {
 	volume := state.VolumeWithRole(vm, state.RoleSeed)
 	if volume == "" {
-		return unfinished("VM "+vm.Name, "it has no cloud-init seed")
+		return Unfinished("VM "+vm.Name, "it has no cloud-init seed")
 	}
-	return s.Volumes().withDevice(ctx, volume, func(dev Reader) error {
+	return Volumes(s.Session).WithDevice(ctx, volume, func(dev Reader) error {
 		img := make([]byte, min(dev.Size(), seed.ImageMax))
 		if _, err := dev.ReadAt(img, 0); err != nil {
 			return err
 		}
 		if seed.Blank(img) {
-			return unfinished("VM "+vm.Name, "its cloud-init seed is empty")
+			return Unfinished("VM "+vm.Name, "its cloud-init seed is empty")
 		}
 		*d = append(*d, want.Differences(img)...)
 		return nil

@@ -4,10 +4,10 @@ package admin
 type VMService struct{ *Session }
 
 // VMs returns the session's VMService.
-func (s *Session) VMs() VMService { return VMService{s} }
+func VMs(s *Session) VMService { return VMService{s} }
 
 // NetworkService manages the networks from which VM NICs get their addresses.
 type NetworkService struct{ *Session }
 
 // Networks returns the session's NetworkService.
-func (s *Session) Networks() NetworkService { return NetworkService{s} }
+func Networks(s *Session) NetworkService { return NetworkService{s} }

@@ -51,30 +51,30 @@ type VMSettings struct {
 
 // check refuses settings with which every start would fail. spec has what else is known of the VM.
 func (r VMSettings) check(spec machine.Spec) error {
-	if _, err := strconv.ParseUint(valueOr(r.CPUModel, ""), 10, 8); err == nil {
+	if _, err := strconv.ParseUint(ValueOr(r.CPUModel, ""), 10, 8); err == nil {
 		return status.Errorf(status.Invalid, "--cpu takes a CPU model: for the number of vCPUs, use --cpus %s", *r.CPUModel)
 	}
-	if !slices.Contains([]string{"", "service", "batch"}, valueOr(r.Class, "")) {
+	if !slices.Contains([]string{"", "service", "batch"}, ValueOr(r.Class, "")) {
 		return status.Errorf(status.Invalid, "--class %q is not service or batch", *r.Class)
 	}
-	if !slices.Contains([]string{"", state.RestartAlways, state.RestartOnFailure, state.RestartNever}, valueOr(r.Restart, "")) {
+	if !slices.Contains([]string{"", state.RestartAlways, state.RestartOnFailure, state.RestartNever}, ValueOr(r.Restart, "")) {
 		return status.Errorf(status.Invalid, "--restart %q is not always, on-failure or never", *r.Restart)
 	}
-	spec.CPUs, spec.MemoryBytes = int(valueOr(r.CPUs, 1)), valueOr(r.Memory, DefaultVMMemory)
-	spec.Kernel, spec.Initrd, spec.Append = valueOr(r.Kernel, spec.Kernel), valueOr(r.Initrd, ""), valueOr(r.Append, "")
+	spec.CPUs, spec.MemoryBytes = int(ValueOr(r.CPUs, 1)), ValueOr(r.Memory, DefaultVMMemory)
+	spec.Kernel, spec.Initrd, spec.Append = ValueOr(r.Kernel, spec.Kernel), ValueOr(r.Initrd, ""), ValueOr(r.Append, "")
 	return spec.Possible()
 }
 
 func (r VMSettings) applyTo(vm *pb.VM) {
-	vm.Cpus, vm.MemoryBytes = valueOr(r.CPUs, vm.Cpus), valueOr(r.Memory, vm.MemoryBytes)
-	vm.Initrd, vm.Append, vm.Timezone = valueOr(r.Initrd, vm.Initrd), valueOr(r.Append, vm.Append), valueOr(r.Timezone, vm.Timezone)
+	vm.Cpus, vm.MemoryBytes = ValueOr(r.CPUs, vm.Cpus), ValueOr(r.Memory, vm.MemoryBytes)
+	vm.Initrd, vm.Append, vm.Timezone = ValueOr(r.Initrd, vm.Initrd), ValueOr(r.Append, vm.Append), ValueOr(r.Timezone, vm.Timezone)
 	if r.Kernel != nil {
 		vm.Kernel, vm.PublicBoot = *r.Kernel, false // the state marks it again if it must
 	}
 	if r.Boot != nil {
-		vm.Boot = nonEmpty(r.Boot)
+		vm.Boot = NonEmpty(r.Boot)
 	}
-	switch vm.Profile = valueOr(r.Profile, vm.Profile); valueOr(r.Profile, "") {
+	switch vm.Profile = ValueOr(r.Profile, vm.Profile); ValueOr(r.Profile, "") {
 	case "none":
 		vm.Profile = ""
 	case state.ProfileWindows:
@@ -85,16 +85,16 @@ func (r VMSettings) applyTo(vm *pb.VM) {
 	}
 	if r.MachineType != nil || r.Queues != nil {
 		hw := hardwareOf(vm)
-		hw.MachineType, hw.Queues = valueOr(r.MachineType, hw.MachineType), valueOr(r.Queues, hw.Queues)
+		hw.MachineType, hw.Queues = ValueOr(r.MachineType, hw.MachineType), ValueOr(r.Queues, hw.Queues)
 	}
 	vm.Needs = cmp.Or(vm.Needs, &pb.VMNeeds{})
 	r.applyNeeds(vm.Needs)
 }
 
 func (r VMSettings) applyNeeds(n *pb.VMNeeds) {
-	n.Tenant, n.Priority, n.Networks = valueOr(r.Tenant, n.Tenant), valueOr(r.Priority, n.Priority), nonEmpty(valueOr(r.Networks, n.Networks))
-	n.DiskBytes, n.BandwidthBytes = valueOr(r.LocalDisk, n.DiskBytes), valueOr(r.Bandwidth, n.BandwidthBytes)
-	n.Group, n.Near, n.Apart, n.Domain = valueOr(r.Group, n.Group), valueOr(r.Near, n.Near), valueOr(r.Apart, n.Apart), valueOr(r.Domain, n.Domain)
+	n.Tenant, n.Priority, n.Networks = ValueOr(r.Tenant, n.Tenant), ValueOr(r.Priority, n.Priority), NonEmpty(ValueOr(r.Networks, n.Networks))
+	n.DiskBytes, n.BandwidthBytes = ValueOr(r.LocalDisk, n.DiskBytes), ValueOr(r.Bandwidth, n.BandwidthBytes)
+	n.Group, n.Near, n.Apart, n.Domain = ValueOr(r.Group, n.Group), ValueOr(r.Near, n.Near), ValueOr(r.Apart, n.Apart), ValueOr(r.Domain, n.Domain)
 	if r.Class != nil {
 		n.Batch = *r.Class == "batch"
 	}

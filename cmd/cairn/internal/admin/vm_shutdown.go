@@ -28,7 +28,7 @@ type StopVM struct {
 
 // ShutdownWait returns the time that a guest gets to shut down.
 func ShutdownWait(timeout *request.Span) time.Duration {
-	return valueOr(timeout, request.Span(DefaultShutdownTimeout)).Duration()
+	return ValueOr(timeout, request.Span(DefaultShutdownTimeout)).Duration()
 }
 
 func checkShutdownTimeout(timeout *request.Span) error {
@@ -207,7 +207,7 @@ func (s VMService) reboot(ctx context.Context, name string, force bool, wait tim
 	if vm.Host == "" {
 		return Stopped(vm.Name)
 	}
-	if err := s.renewSeed(ctx, vm); err != nil {
+	if err := s.RenewSeed(ctx, vm); err != nil {
 		return err
 	}
 	if vm.Desired == "paused" && wait > 0 { // it stays running even if it does not shut down

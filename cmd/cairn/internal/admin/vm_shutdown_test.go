@@ -19,19 +19,19 @@ import (
 // deafGuest is a VM that ignores the power button. Like one of 1.2.0, its host cuts the power at the
 // request's timeout or the call's deadline.
 type deafGuest struct {
-	*twoVMs
+	*TwoVMs
 	down  bool
 	calls []string
 }
 
 func (m *deafGuest) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	rep, err := m.twoVMs.Query(ctx, q)
-	m.change(func() { rep.Hosts[0].Up = !m.down })
+	rep, err := m.TwoVMs.Query(ctx, q)
+	m.Change(func() { rep.Hosts[0].Up = !m.down })
 	return rep, err
 }
 
 func (m *deafGuest) called(what string) (*pb.HostReply, error) {
-	m.change(func() { m.calls = append(m.calls, what) })
+	m.Change(func() { m.calls = append(m.calls, what) })
 	return &pb.HostReply{Forced: what == "cut"}, nil
 }
 
@@ -56,7 +56,7 @@ func (m *deafGuest) ResumeVM(context.Context, *pb.VMRef) (*pb.HostReply, error) 
 }
 
 // serveInstead returns s with a connection to server, which stands in for m.
-func serveInstead(t *testing.T, s VMService, m *twoVMs, server interface {
+func serveInstead(t *testing.T, s VMService, m *TwoVMs, server interface {
 	pb.MetaServer
 	pb.HostControlServer
 }) VMService {
@@ -64,14 +64,14 @@ func serveInstead(t *testing.T, s VMService, m *twoVMs, server interface {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.addr = l.Addr().String()
+	m.Addr = l.Addr().String()
 	srv := grpc.NewServer()
 	pb.RegisterMetaServer(srv, server)
 	pb.RegisterHostControlServer(srv, server)
 	ended := make(chan error, 1)
 	go func() { ended <- srv.Serve(l) }()
 	t.Cleanup(func() { srv.Stop(); <-ended })
-	s.Meta = metaclient.New(metaclient.Config{Addrs: []string{m.addr}})
+	s.Meta = metaclient.New(metaclient.Config{Addrs: []string{m.Addr}})
 	t.Cleanup(func() { _ = s.Meta.Close() })
 	return s
 }
@@ -99,12 +99,12 @@ func TestPowerIsCutOnlyOnRequest(t *testing.T) {
 			status.OK, []string{"cut"}, "stopped", "was forced off"},
 	} {
 		s, two := twoVMService(t)
-		two.web.Desired = c.before
-		m := &deafGuest{twoVMs: two, down: c.down}
+		two.Web.Desired = c.before
+		m := &deafGuest{TwoVMs: two, down: c.down}
 		err := c.do(serveInstead(t, s, two, m))
-		m.change(func() {
-			if status.Of(err) != c.kind || !slices.Equal(m.calls, c.calls) || m.web.Desired != c.after || !strings.Contains(m.said.String(), c.says) {
-				t.Errorf("%s: got %v and %q after the calls %v; the VM is %s", name, err, m.said.String(), m.calls, m.web.Desired)
+		m.Change(func() {
+			if status.Of(err) != c.kind || !slices.Equal(m.calls, c.calls) || m.Web.Desired != c.after || !strings.Contains(m.Said.String(), c.says) {
+				t.Errorf("%s: got %v and %q after the calls %v; the VM is %s", name, err, m.Said.String(), m.calls, m.Web.Desired)
 			}
 		})
 	}

@@ -40,14 +40,14 @@ func WantVMSnapshot(s string) (vm, snapshot string, err error) {
 // Snapshot takes a snapshot of a VM's definition and of all its volumes at one instant. If the VM is
 // changed meanwhile, the volumes are cut again.
 func (s VMService) Snapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureSnapshot(ctx, r)
 	}
-	r.Name = cmp.Or(r.Name, defaultSnapshotName())
+	r.Name = cmp.Or(r.Name, DefaultSnapshotName())
 	if err := state.CheckName("snapshot", r.Name); err != nil {
 		return nil, err
 	}
-	return retrySnapshot(ctx, func() (*pb.VMSnapshot, error) { return s.snapshotOnce(ctx, r) })
+	return RetrySnapshot(ctx, func() (*pb.VMSnapshot, error) { return s.snapshotOnce(ctx, r) })
 }
 
 func (s VMService) snapshotOnce(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
@@ -62,9 +62,9 @@ func (s VMService) snapshotOnce(ctx context.Context, r SnapshotVM) (*pb.VMSnapsh
 		return nil, err
 	}
 	var res *pb.Result
-	_, err = s.Snapshots().take(ctx, groupSnapshot{
-		volumes: state.VolumesOf(vm), tpm: state.VolumeWithRole(vm, state.RoleTPM), op: &pb.NameSnapshots{Name: r.Name, Owner: r.Owner},
-		commit: func(op *pb.NameSnapshots, frozen []string) (err error) {
+	_, err = Snapshots(s.Session).Take(ctx, GroupSnapshot{
+		Volumes: state.VolumesOf(vm), Tpm: state.VolumeWithRole(vm, state.RoleTPM), Op: &pb.NameSnapshots{Name: r.Name, Owner: r.Owner},
+		Commit: func(op *pb.NameSnapshots, frozen []string) (err error) {
 			whole := &pb.SnapshotVM{Vm: vm.Name, Revision: vm.Revision, Snapshots: op, Frozen: slices.Contains(frozen, vm.Name)}
 			res, err = s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_SnapshotVm{SnapshotVm: whole}})
 			return err
@@ -169,7 +169,7 @@ func (s VMService) RemoveSnapshot(ctx context.Context, r RemoveVMSnapshot) error
 	}
 	var volumes []string
 	for _, m := range snap.Volumes {
-		v, err := s.Meta.Volume(ctx, byID(m.VolumeId))
+		v, err := s.Meta.Volume(ctx, ByID(m.VolumeId))
 		if m.Missing || status.Of(err) == status.NotFound || v.GetDeletedUnixNs() > 0 {
 			continue
 		}
@@ -181,18 +181,18 @@ func (s VMService) RemoveSnapshot(ctx context.Context, r RemoveVMSnapshot) error
 		}
 		volumes = append(volumes, v.Name)
 	}
-	if err := s.markSnapshotDeleted(ctx, r.VM, r.Snapshot); err != nil {
+	if err := s.MarkSnapshotDeleted(ctx, r.VM, r.Snapshot); err != nil {
 		return err
 	}
 	for _, volume := range volumes {
-		if err := s.Snapshots().Reclaim(ctx, volume, false); err != nil {
+		if err := Snapshots(s.Session).Reclaim(ctx, volume, false); err != nil {
 			return fmt.Errorf("the snapshot is deleted, but its space has not been reclaimed: %w", err)
 		}
 	}
 	return nil
 }
 
-func (s VMService) markSnapshotDeleted(ctx context.Context, vm, name string) error {
+func (s VMService) MarkSnapshotDeleted(ctx context.Context, vm, name string) error {
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVmSnapshot{DeleteVmSnapshot: &pb.DeleteVMSnapshot{Vm: vm, Name: name}}})
 }
 
@@ -251,11 +251,11 @@ func (s VMService) Rollback(ctx context.Context, r RollbackVM) (err error) {
 			continue
 		}
 		if v, err := s.Meta.Volume(ctx, name); err == nil { // an event names the snapshot too
-			s.Snapshots().reportUndo(v, r.Snapshot)
+			Snapshots(s.Session).ReportUndo(v, r.Snapshot)
 		}
 	}
 	s.reportKeptRules(snap.Vm, res.Vm)
-	return errors.Join(s.renewSeed(ctx, res.Vm), err)
+	return errors.Join(s.RenewSeed(ctx, res.Vm), err)
 }
 
 // checkRestartQuota refuses a definition with which a VM of tenant could not start after a stop.
@@ -319,25 +319,25 @@ func (s VMService) reportRetired(volumes []*pb.Volume) {
 
 func (s VMService) ensureSnapshot(ctx context.Context, r SnapshotVM) (*pb.VMSnapshot, error) {
 	if r.Name == "" {
-		return nil, errUnnamedSnapshot
+		return nil, ErrUnnamedSnapshot
 	}
 	what := "snapshot " + ids.SnapshotName(r.VM, r.Name)
-	return ensure(s.Session, what, func() (*pb.VMSnapshot, error) {
+	return Ensure(s.Session, what, func() (*pb.VMSnapshot, error) {
 		snap, err := findVMSnapshot(ctx, s.Session, r.VM, r.Name)
-		var d differences
-		d.compare("owner", snap.GetOwner(), r.Owner)
-		return snap, cmp.Or(err, d.err(what))
+		var d Differences
+		d.Compare("owner", snap.GetOwner(), r.Owner)
+		return snap, cmp.Or(err, d.Err(what))
 	}, func() (*pb.VMSnapshot, error) { return s.Snapshot(ctx, r) })
 }
 
 func findVMSnapshot(ctx context.Context, s *Session, vm, name string) (*pb.VMSnapshot, error) {
-	if _, err := s.VMs().Get(ctx, vm); err != nil {
+	if _, err := VMs(s).Get(ctx, vm); err != nil {
 		return nil, err
 	}
-	return lookedUp(s.VMs().SnapshotNamed(ctx, vm, name))
+	return LookedUp(VMs(s).SnapshotNamed(ctx, vm, name))
 }
 
-func init() { objectKinds["VM snapshot"] = objectKind{read: readVMSnapshot, parent: "VM"} }
+func init() { ObjectKinds["VM snapshot"] = ObjectKind{Read: readVMSnapshot, Parent: "VM"} }
 
 func readVMSnapshot(ctx context.Context, s *Session, name string) (any, error) {
 	vm, snapshot := ids.ParseName(name)

@@ -219,26 +219,26 @@ func (s VMService) Inspect(ctx context.Context, vm *pb.VM) (*QEMU, error) {
 }
 
 func init() {
-	objectKinds["VM"] = objectKind{read: readVM, checkGone: checkVMsGone}
-	objectKinds["guest"] = objectKind{read: readGuest}
+	ObjectKinds["VM"] = ObjectKind{Read: readVM, CheckGone: checkVMsGone}
+	ObjectKinds["guest"] = ObjectKind{Read: readGuest}
 }
 
 func readVM(ctx context.Context, s *Session, name string) (any, error) {
-	vm, err := lookedUp(s.VMs().Get(ctx, name))
+	vm, err := LookedUp(VMs(s).Get(ctx, name))
 	return etag.Settings(vm), err
 }
 
 // readGuest returns a VM's definition together with what runs on its host, because a command may only
 // apply a definition that an interrupted one has left.
 func readGuest(ctx context.Context, s *Session, name string) (any, error) {
-	vm, err := lookedUp(s.VMs().Get(ctx, name))
-	if withoutFields(vm, "revision start_pending"); vm.GetHost() == "" {
+	vm, err := LookedUp(VMs(s).Get(ctx, name))
+	if WithoutFields(vm, "revision start_pending"); vm.GetHost() == "" {
 		return vm, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, viewWait)
 	defer cancel()
-	w := s.VMs().View(ctx, vm)
-	running, err := s.VMs().Inspect(ctx, vm)
+	w := VMs(s).View(ctx, vm)
+	running, err := VMs(s).Inspect(ctx, vm)
 	if err != nil || strings.HasPrefix(w.State, "unknown") {
 		return nil, status.Errorf(status.Unknown, "the state of VM %s on host %s is unknown", name, vm.Host)
 	}

@@ -18,30 +18,30 @@ type Crossing struct {
 	AcrossTenants bool `json:"acrossTenants,omitempty" flag:"across-tenants" doc:"allow volumes, images and networks that do not belong to the VM's tenant"`
 }
 
-// vmParts are what a VM is about to get.
-type vmParts struct {
+// VMParts are what a VM is about to get.
+type VMParts struct {
 	volumes, images []string
-	nics            []*pb.NIC
+	Nics            []*pb.NIC
 }
 
-// checkAddition is checkTenants for a VM that exists. What it already has stays allowed.
-func (s VMService) checkAddition(ctx context.Context, name string, c Crossing, add vmParts) error {
+// checkAddition is CheckTenants for a VM that exists. What it already has stays allowed.
+func (s VMService) checkAddition(ctx context.Context, name string, c Crossing, add VMParts) error {
 	vm, err := s.Get(ctx, name)
 	if err != nil {
 		return err
 	}
 	add.volumes = slices.DeleteFunc(add.volumes, func(v string) bool { return v == vm.Volume || slices.Contains(vm.Disks, v) })
-	return s.checkTenants(ctx, vm, c, add)
+	return s.CheckTenants(ctx, vm, c, add)
 }
 
-// checkTenants refuses parts that would pass from one owner to another. A tenant's VM may have only that tenant's
+// CheckTenants refuses parts that would pass from one owner to another. A tenant's VM may have only that tenant's
 // volumes, but also images and networks of no tenant. A VM of no tenant may have the volumes of one tenant at most.
-func (s VMService) checkTenants(ctx context.Context, vm *pb.VM, c Crossing, add vmParts) error {
+func (s VMService) CheckTenants(ctx context.Context, vm *pb.VM, c Crossing, add VMParts) error {
 	if c.AcrossTenants {
 		return nil
 	}
 	tenant := vm.GetNeeds().GetTenant()
-	names := nonEmpty(slices.Concat(add.volumes, add.images))
+	names := NonEmpty(slices.Concat(add.volumes, add.images))
 	if tenant == "" && len(names) > 0 && vm.Volume != "" {
 		names = slices.Insert(names, 0, vm.Volume)
 	}
@@ -62,12 +62,12 @@ func (s VMService) checkTenants(ctx context.Context, vm *pb.VM, c Crossing, add 
 				v.Name, v.Tenant, because, owner)
 		}
 	}
-	if tenant == "" || len(add.nics) == 0 {
+	if tenant == "" || len(add.Nics) == 0 {
 		return nil
 	}
-	networks, err := s.Networks().List(ctx)
+	networks, err := Networks(s.Session).List(ctx)
 	for _, network := range networks {
-		if len(network.Tenants) > 0 && !slices.Contains(network.Tenants, tenant) && slices.ContainsFunc(add.nics, func(n *pb.NIC) bool {
+		if len(network.Tenants) > 0 && !slices.Contains(network.Tenants, tenant) && slices.ContainsFunc(add.Nics, func(n *pb.NIC) bool {
 			return n.Bridge == "" && n.Network == network.Name || n.Bridge == network.Bridge && n.Vlan == network.Vlan
 		}) {
 			err = cmp.Or(err, status.Errorf(status.Invalid, "network %s is for tenant %s, and VM %s belongs to tenant %s: choose another network, or add --across-tenants",
@@ -77,12 +77,12 @@ func (s VMService) checkTenants(ctx context.Context, vm *pb.VM, c Crossing, add 
 	return err
 }
 
-// checkUpdate is checkTenants for the discs of r and, if it moves the VM to another tenant, for all that the VM has.
+// checkUpdate is CheckTenants for the discs of r and, if it moves the VM to another tenant, for all that the VM has.
 func (s VMService) checkUpdate(ctx context.Context, vm *pb.VM, r SetVM) error {
-	add := vmParts{images: valueOr(r.CDROMs, nil)}
-	if to := valueOr(r.Tenant, vm.GetNeeds().GetTenant()); to != vm.GetNeeds().GetTenant() {
-		add.volumes, add.nics = append([]string{vm.Volume}, vm.Disks...), vm.Nics
+	add := VMParts{images: ValueOr(r.CDROMs, nil)}
+	if to := ValueOr(r.Tenant, vm.GetNeeds().GetTenant()); to != vm.GetNeeds().GetTenant() {
+		add.volumes, add.Nics = append([]string{vm.Volume}, vm.Disks...), vm.Nics
 		vm = &pb.VM{Name: vm.Name, Needs: &pb.VMNeeds{Tenant: to}}
 	}
-	return s.checkTenants(ctx, vm, r.Crossing, add)
+	return s.CheckTenants(ctx, vm, r.Crossing, add)
 }

@@ -11,16 +11,16 @@ import (
 )
 
 // twoTenants has every volume that is asked for. One named TENANT.NAME belongs to that tenant.
-type twoTenants struct{ *twoVMs }
+type twoTenants struct{ *TwoVMs }
 
 func (m twoTenants) Query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
-	rep, err := m.twoVMs.Query(ctx, q)
+	rep, err := m.TwoVMs.Query(ctx, q)
 	v := rep.Volumes[0]
 	if tenant, _, has := strings.Cut(v.Name, "."); has {
 		v.Tenant = tenant
 	}
 	if strings.HasSuffix(v.Name, "iso") {
-		v.Tags = map[string]string{imageTag: "x.iso"}
+		v.Tags = map[string]string{ImageTag: "x.iso"}
 	}
 	rep.Networks = append(rep.Networks, &pb.Network{Name: "theirs", Bridge: "br1", Tenants: []string{"zeta"}}, &pb.Network{Name: "tagged", Bridge: "br2", Vlan: 5},
 		&pb.Network{Name: "addressed", Bridge: "br3", Subnets: []string{"10.0.9.0/24"}})
@@ -32,7 +32,7 @@ func (m twoTenants) Do(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 	for i, n := range cmd.GetPutVm().GetVm().GetNics() {
 		n.Name = fmt.Sprint("nic", i)
 	}
-	return m.twoVMs.Do(ctx, cmd)
+	return m.TwoVMs.Do(ctx, cmd)
 }
 
 func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
@@ -54,7 +54,7 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 		"disc":              s.InsertDisc(ctx, InsertDisc{VM: "web", Image: "zeta.iso"}),
 		"drives":            s.Update(ctx, SetVM{VM: "web", VMDevices: VMDevices{CDROMs: &[]string{"zeta.iso"}}}),
 		"new tenant":        s.Update(ctx, SetVM{VM: "web", VMSettings: VMSettings{Tenant: new("zeta")}}),
-		"its disk moves":    s.Volumes().Update(ctx, UpdateVolume{Name: "c", Tenant: new("zeta")}),
+		"its disk moves":    Volumes(s.Session).Update(ctx, UpdateVolume{Name: "c", Tenant: new("zeta")}),
 		"network":           addNIC("network=theirs"),
 		"its bridge":        addNIC("bridge=br1"),
 		"clone":             cloned,
@@ -70,7 +70,7 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 		"own disk":          s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "acme.v"}),
 		"on request":        s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Crossing: Crossing{true}}),
 		"repeated":          s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
-		"image of nobody":   s.checkAddition(ctx, "web", Crossing{}, vmParts{images: []string{"iso"}}),
+		"image of nobody":   s.checkAddition(ctx, "web", Crossing{}, VMParts{images: []string{"iso"}}),
 		"network of nobody": create(CreateVM{Volume: "acme.v", NICs: []string{"network=lan"}}, "acme"),
 		"VM of no tenant":   create(CreateVM{Volume: "acme.v", Disks: []string{"v"}}, ""),
 	} {
@@ -83,9 +83,9 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 // Without subnets, new NICs get no address, and may send from any.
 func TestNetworkKeepsOmittedSubnets(t *testing.T) {
 	s, m := twoVMService(t)
-	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
+	networks := Networks(serveInstead(t, s, m, twoTenants{m}).Session)
 	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "addressed", Bridge: new("br3")})
-	wantRefusal(t, err, status.Invalid, "10.0.9.0/24")
+	WantRefusal(t, err, status.Invalid, "10.0.9.0/24")
 	if n, err := networks.Replace(t.Context(), SetVMNetwork{Name: "addressed", Bridge: new("br3"), Subnets: []string{}}); err != nil || len(n.Subnets) > 0 {
 		t.Errorf("got %+v, %v", n, err)
 	}
@@ -93,9 +93,9 @@ func TestNetworkKeepsOmittedSubnets(t *testing.T) {
 
 func TestNetworkKeepsAnOmittedVLAN(t *testing.T) {
 	s, m := twoVMService(t)
-	networks := serveInstead(t, s, m, twoTenants{m}).Networks()
+	networks := Networks(serveInstead(t, s, m, twoTenants{m}).Session)
 	_, err := networks.Replace(t.Context(), SetVMNetwork{Name: "tagged", Bridge: new("br2")})
-	wantRefusal(t, err, status.Invalid, "vlan (5)")
+	WantRefusal(t, err, status.Invalid, "vlan (5)")
 	if n, err := networks.Replace(t.Context(), SetVMNetwork{Name: "tagged", Bridge: new("br2"), VLAN: new(uint32)}); err != nil || n.VLAN != 0 {
 		t.Errorf("got %+v, %v", n, err)
 	}

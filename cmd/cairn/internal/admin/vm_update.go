@@ -20,8 +20,8 @@ import (
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 
-// nonEmpty returns words without the empty strings.
-func nonEmpty(words []string) []string {
+// NonEmpty returns words without the empty strings.
+func NonEmpty(words []string) []string {
 	return slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "" })
 }
 
@@ -67,7 +67,7 @@ func (s VMService) Update(ctx context.Context, r SetVM) error {
 		return err
 	}
 	return s.changeVM(ctx, r.VM, func(vm *pb.VM) error {
-		vm.Display = valueOr(r.Display, vm.Display)
+		vm.Display = ValueOr(r.Display, vm.Display)
 		if r.applyTo(vm); r.Boot == nil {
 			return nil
 		}
@@ -93,7 +93,7 @@ func (s VMService) changeVM(ctx context.Context, name string, change func(vm *pb
 		if err == nil {
 			break
 		}
-		if !errors.Is(err, status.Conflict) || n == maxConflictRetries {
+		if !errors.Is(err, status.Conflict) || n == MaxConflictRetries {
 			return err
 		}
 	}
@@ -155,7 +155,7 @@ type AddVMDisk struct {
 // AddDisk adds a volume to a VM, and hot-plugs it if the VM is running. With a role, the volume
 // becomes a device of a stopped VM instead. Without a transport and a bus, a new disk uses NBD and virtio.
 func (s VMService) AddDisk(ctx context.Context, r AddVMDisk) error {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureDisk(ctx, r)
 	}
 	name, volume, role, transport, bus := r.VM, r.Volume, r.Role, r.Transport, r.Bus
@@ -168,7 +168,7 @@ func (s VMService) AddDisk(ctx context.Context, r AddVMDisk) error {
 	if role != "" && bus != "" {
 		return status.Errorf(status.Invalid, "only a disk has a choice of bus, and not a VM's %s: leave out the bus", role)
 	}
-	if err := s.checkAddition(ctx, name, r.Crossing, vmParts{volumes: []string{volume}}); err != nil {
+	if err := s.checkAddition(ctx, name, r.Crossing, VMParts{volumes: []string{volume}}); err != nil {
 		return err
 	}
 	if role != "" {
@@ -263,9 +263,9 @@ func (s VMService) plainDiskName(ctx context.Context, volume string) (string, er
 		return "", err
 	}
 	v, err := s.Meta.Volume(ctx, name)
-	if _, image := v.GetTags()[imageTag]; image {
+	if _, image := v.GetTags()[ImageTag]; image {
 		err = status.Errorf(status.Invalid, "%s is an image, which a guest must not write to: use a clone from `cairn volume clone %[1]s@%s NAME`, "+
-			"`cairn vm create --image %[1]s`, or `cairn vm cdrom insert VM %[1]s`", name, imageSnapshot)
+			"`cairn vm create --image %[1]s`, or `cairn vm cdrom insert VM %[1]s`", name, ImageSnapshot)
 	}
 	return name, err
 }
@@ -341,7 +341,7 @@ func (s VMService) checkAgentAnswers(ctx context.Context, vm *pb.VM, volume stri
 	if vm.Host == "" || vm.Roles[volume] != "" || onSATA { // the guest does not write to it, or the host refuses
 		return nil
 	}
-	_, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ExecVM, &pb.ExecVMRequest{Vm: vm.Name, Ping: true, TimeoutMs: shortWait.Milliseconds()})
+	_, err := metaclient.OnHost(ctx, s.Meta, vm.Host, pb.HostControlClient.ExecVM, &pb.ExecVMRequest{Vm: vm.Name, Ping: true, TimeoutMs: ShortWait.Milliseconds()})
 	if err == nil || status.Of(err) == status.NotFound { // no machine runs
 		return nil
 	}
@@ -362,7 +362,7 @@ func (s VMService) keepRemoved(ctx context.Context, vm *pb.VM, volume string) (t
 	return time.Duration(state.RetiredKeepSeconds(snapshots, v.GetId())) * time.Second, err
 }
 
-func compareDisk(d *differences, vm *pb.VM, volume, role, transport, bus string) {
+func compareDisk(d *Differences, vm *pb.VM, volume, role, transport, bus string) {
 	if !slices.Contains(state.VolumesOf(vm), volume) {
 		*d = append(*d, "disk "+volume+" is missing")
 		return
@@ -371,9 +371,9 @@ func compareDisk(d *differences, vm *pb.VM, volume, role, transport, bus string)
 	if slices.ContainsFunc(vm.Sata, func(dev *pb.SATADevice) bool { return dev.Volume == volume }) {
 		on = state.BusSATA
 	}
-	d.compare("the role of "+volume, vm.Roles[volume], role)
-	d.given("the bus of "+volume, on, bus)
-	d.given("the transport of "+volume, cmp.Or(vm.Transports[volume], state.TransportNBD), transport)
+	d.Compare("the role of "+volume, vm.Roles[volume], role)
+	d.Given("the bus of "+volume, on, bus)
+	d.Given("the transport of "+volume, cmp.Or(vm.Transports[volume], state.TransportNBD), transport)
 }
 
 // ensureDisk also adds a disk that is defined already, which completes an interrupted hot-plug.
@@ -386,23 +386,23 @@ func (s VMService) ensureDisk(ctx context.Context, r AddVMDisk) error {
 	if err != nil {
 		return err
 	}
-	var d differences
+	var d Differences
 	if slices.Contains(state.VolumesOf(vm), volume) {
 		compareDisk(&d, vm, volume, r.Role, r.Transport, r.Bus)
 	}
 	if len(d) > 0 {
-		return d.err("this disk of VM " + name)
+		return d.Err("this disk of VM " + name)
 	}
-	return s.observe(ctx, Object{"guest", name}, func() error { return s.AddDisk(ctx, r) })
+	return s.Observe(ctx, Object{Kind: "guest", Name: name}, func() error { return s.AddDisk(ctx, r) })
 }
 
-func init() { objectKinds["disk"] = objectKind{read: readDisk} }
+func init() { ObjectKinds["disk"] = ObjectKind{Read: readDisk} }
 
 func readDisk(ctx context.Context, s *Session, name string) (any, error) {
 	name, volume, _ := strings.Cut(name, "/")
-	vm, err := s.VMs().Get(ctx, name)
+	vm, err := VMs(s).Get(ctx, name)
 	if err == nil {
-		volume, err = lookedUp(s.Meta.ResolveVolume(ctx, volume))
+		volume, err = LookedUp(s.Meta.ResolveVolume(ctx, volume))
 	}
-	return firstThat(append(vm.GetDisks(), vm.GetVolume()), err, func(disk string) bool { return disk == volume })
+	return FirstThat(append(vm.GetDisks(), vm.GetVolume()), err, func(disk string) bool { return disk == volume })
 }

@@ -22,7 +22,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 		err = s.checkSeed(content)
 	}
 	if err == nil {
-		err = s.checkNameFree(ctx, vm.Name)
+		err = s.CheckNameFree(ctx, vm.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 	defer func() {
 		for _, name := range made {
 			if err != nil {
-				err = errors.Join(err, s.Volumes().discardVolume(name))
+				err = errors.Join(err, Volumes(s.Session).DiscardVolume(name))
 			}
 		}
 	}()
@@ -40,11 +40,11 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 		disk, err = s.Meta.Volume(ctx, vm.Volume)
 	} else {
 		vm.Volume = cmp.Or(vm.Volume, vm.Name)
-		if disk, err = s.Images().clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Key, from.Size); err == nil {
+		if disk, err = Images(s.Session).Clone(ctx, from.Image, vm.Volume, vm.GetNeeds().GetTenant(), from.Key, from.Size); err == nil {
 			made = append(made, disk.Name)
 		}
 		if err == nil && from.Replicas != 0 {
-			err = s.Volumes().SetReplicas(ctx, disk.Name, from.Replicas)
+			err = Volumes(s.Session).SetReplicas(ctx, disk.Name, from.Replicas)
 		}
 	}
 	if err != nil {
@@ -53,7 +53,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 	vm.Roles = map[string]string{}
 	var discs []string // by drive
 	own := func(to *pb.VM, role machine.Kind, make func(name string) error) error {
-		name := withSuffix(vm.Name, roleSuffixes[string(role)])
+		name := WithSuffix(vm.Name, roleSuffixes[string(role)])
 		if role == machine.CDROM {
 			name = discName(to, len(discs))
 		}
@@ -62,16 +62,16 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 		}
 		made = append(made, name)
 		to.Disks, to.Roles[name] = append(to.Disks, name), string(role)
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
-		return s.Volumes().tag(ctx, name, seedTag, vm.Name)
+		return Volumes(s.Session).Tag(ctx, name, SeedTag, vm.Name)
 	}
 	for _, image := range from.CDROMs {
 		disc := ""
 		if image != EmptyDrive && err == nil {
 			err = own(vm, machine.CDROM, func(name string) (err error) {
 				disc = name
-				_, err = s.Images().clone(ctx, image, name, disk.Tenant, "", 0)
+				_, err = Images(s.Session).Clone(ctx, image, name, disk.Tenant, "", 0)
 				return err
 			})
 		}
@@ -86,7 +86,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 	if err != nil {
 		return nil, err
 	}
-	whole, cancel := uninterruptible(ctx) // otherwise it would be unknown whether the VM exists
+	whole, cancel := Uninterruptible(ctx) // otherwise it would be unknown whether the VM exists
 	defer cancel()
 	def, err := s.define(whole, vm, from.Transport, from.Bus, discs)
 	if err != nil || from.Image == "" {
@@ -101,7 +101,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 // adds a blank one to vm. If a step fails, the VM is deleted.
 func (s VMService) createSeed(ctx context.Context, vm *pb.VM, content seed.Seed, addVolume func(bytes uint64) error) (*pb.VM, error) {
 	do := func(cmd *pb.Command) (*pb.Result, error) {
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		return s.Meta.Do(ctx, cmd)
 	}
@@ -117,9 +117,9 @@ func (s VMService) createSeed(ctx context.Context, vm *pb.VM, content seed.Seed,
 		err = s.fillSeed(ctx, res.Vm, content)
 	}
 	if err == nil {
-		whole, cancel := uninterruptible(ctx)
+		whole, cancel := Uninterruptible(ctx)
 		defer cancel()
-		err = s.renewSeed(whole, res.Vm)
+		err = s.RenewSeed(whole, res.Vm)
 	}
 	if err != nil {
 		_, derr := do(&pb.Command{Op: &pb.Command_DeleteVm{DeleteVm: &pb.DeleteVM{Name: vm.Name, Discard: true}}})
@@ -132,7 +132,7 @@ func (s VMService) createSeed(ctx context.Context, vm *pb.VM, content seed.Seed,
 // volume has the same tenant and wrapping key as disk.
 func (s VMService) stateVolumeCreator(ctx context.Context, disk *pb.Volume, replicas uint32, sizeBytes uint64) func(name string) error {
 	return func(name string) error {
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		return s.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{Name: name, SizeBytes: sizeBytes, Replicas: replicas, Tenant: disk.Tenant, WrappedBy: disk.WrappedBy}}})
 	}

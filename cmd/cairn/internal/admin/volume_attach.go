@@ -32,7 +32,7 @@ func (s VolumeService) HandOver(ctx context.Context, name, host string, force bo
 		return err
 	}
 	if lost, err := s.detachIfLost(ctx, name, v.HolderHost, force); lost || err != nil {
-		return evenUnfenced(err)
+		return EvenUnfenced(err)
 	}
 	err = metaclient.TellHost(ctx, s.Meta, v.HolderHost, pb.HostControlClient.HandOverVolume, &pb.HandOverVolumeRequest{Volume: name, Host: host, Session: st.Session, Force: force})
 	if err != nil {
@@ -69,7 +69,7 @@ func ViewVolume(v *pb.Volume) health.Volume {
 
 // OriginName returns the name of a clone's parent as VOLUME@SNAPSHOT.
 func (s VolumeService) OriginName(ctx context.Context, o *health.Origin) (string, error) {
-	v, err := s.Images().volumeOrShared(ctx, byID(o.VolumeID))
+	v, err := Images(s.Session).volumeOrShared(ctx, ByID(o.VolumeID))
 	if status.Of(err) == status.NotFound { // a parent exists as long as its clones do, so it is hidden from the caller
 		return "a volume outside your tenant", nil
 	}
@@ -172,7 +172,7 @@ func (s VolumeService) AttachOn(ctx context.Context, name, host string, takeover
 		return "", "", status.Errorf(status.Permission, "only cluster operators can choose the host: omit --host")
 	}
 	if ids.IsSnapshot(name) {
-		uri, on, _, err = s.Snapshots().openSnapshot(ctx, name, host)
+		uri, on, _, err = Snapshots(s.Session).openSnapshot(ctx, name, host)
 		return uri, on, err
 	}
 	v, err := s.Meta.Volume(ctx, name)
@@ -180,7 +180,7 @@ func (s VolumeService) AttachOn(ctx context.Context, name, host string, takeover
 		return "", "", err
 	}
 	if host == "" {
-		if host, err = s.chooseHost(ctx, v, takeover); err != nil {
+		if host, err = s.ChooseHost(ctx, v, takeover); err != nil {
 			return "", "", err
 		}
 	}
@@ -220,12 +220,12 @@ func (s VolumeService) Arm(ctx context.Context, name, host string, takeover, for
 	return rep.GetUri(), host, err
 }
 
-func init() { objectKinds["attachment"] = objectKind{read: readAttachment} }
+func init() { ObjectKinds["attachment"] = ObjectKind{Read: readAttachment} }
 
 func readAttachment(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {
 		return nil, status.Errorf(status.Unsupported, "the metadata does not record where snapshot %s is attached", name)
 	}
 	v, err := liveVolume(ctx, s, name)
-	return withoutFields(v, etag.VolumeContent), err
+	return WithoutFields(v, etag.VolumeContent), err
 }

@@ -68,7 +68,7 @@ func withHost(t *testing.T, host pb.HostControlServer) (*Session, *fakeMeta) {
 // A resize succeeds even if the repair that held the volume has ended in the meantime.
 func TestResizeRacesWithDetach(t *testing.T) {
 	s, _ := withIdleHost(t)
-	if err := s.Volumes().awaitNewSize(t.Context(), &pb.Volume{Name: "v", HolderHost: "host-1"}); err != nil {
+	if err := Volumes(s).awaitNewSize(t.Context(), &pb.Volume{Name: "v", HolderHost: "host-1"}); err != nil {
 		t.Error(err)
 	}
 }
@@ -76,10 +76,10 @@ func TestResizeRacesWithDetach(t *testing.T) {
 // A detach succeeds if the host detaches the volume on its own between the query and the request.
 func TestDetachRacesWithHostDetach(t *testing.T) {
 	s, m := withIdleHost(t)
-	if err := s.Volumes().detach(t.Context(), "v"); err != nil {
+	if err := Volumes(s).detach(t.Context(), "v"); err != nil {
 		t.Errorf("let go meanwhile: %v", err)
 	}
-	if m.stays = true; status.Of(s.Volumes().detach(t.Context(), "v")) != status.NotFound {
+	if m.stays = true; status.Of(Volumes(s).detach(t.Context(), "v")) != status.NotFound {
 		t.Error("a host that does not know its volume is not told of")
 	}
 }

@@ -28,7 +28,7 @@ import (
 // even if it fails.
 
 const (
-	retryDelay       = 200 * time.Millisecond // delay between retries
+	RetryDelay       = 200 * time.Millisecond // delay between retries
 	reconnectTimeout = 30 * time.Second       // how long to retry after losing the host in the middle of an operation
 	borrowTries      = 10                     // retries of one read, each on a new connection
 )
@@ -53,7 +53,7 @@ const (
 // borrow borrows a volume from the host where it is attached. If it is detached, borrow picks the
 // best host that also has the given encryption keys.
 func (s VolumeService) borrow(ctx context.Context, name string, mode loanMode, keys ...string) (*loan, error) {
-	for ; ; linux.Sleep(ctx, retryDelay) {
+	for ; ; linux.Sleep(ctx, RetryDelay) {
 		base, snapshot := ids.ParseName(name)
 		v, err := s.Meta.Volume(ctx, base)
 		if err != nil {
@@ -66,7 +66,7 @@ func (s VolumeService) borrow(ctx context.Context, name string, mode loanMode, k
 		}
 		host := s.WorkerHost // a worker can open only the NBD socket of its own host
 		if s.TaskRun == nil || base == name && v.Owner != s.TaskRun.Owner() {
-			if host, err = s.chooseHost(ctx, v, false, keys...); err != nil {
+			if host, err = s.ChooseHost(ctx, v, false, keys...); err != nil {
 				return nil, err
 			}
 		}
@@ -109,7 +109,7 @@ func (s VolumeService) borrowFrom(ctx context.Context, host, name string, mode l
 	}
 	return &loan{uri: rep.Uri, host: host, ticket: rep.Ticket, socketID: rep.SocketId, end: sync.OnceFunc(func() {
 		defer cancel()
-		late := time.AfterFunc(shortWait, cancel)
+		late := time.AfterFunc(ShortWait, cancel)
 		defer late.Stop()
 		err := st.CloseSend()
 		if err == nil {
@@ -153,9 +153,9 @@ type Reader interface {
 	Extents(off, n uint64) []nbd.Extent
 }
 
-// withDevice opens a volume over NBD while f reads it. If the volume moves to another host or its
+// WithDevice opens a volume over NBD while f reads it. If the volume moves to another host or its
 // host restarts, the reader reconnects transparently.
-func (s VolumeService) withDevice(ctx context.Context, name string, f func(Reader) error) error {
+func (s VolumeService) WithDevice(ctx context.Context, name string, f func(Reader) error) error {
 	return s.withLent(ctx, name, func(r *LentReader) error { return f(r) })
 }
 
@@ -234,17 +234,17 @@ func (r *LentReader) reopen(lost *nbdclient.Client) error {
 		if err == nil || status.Of(err) == status.Permission || errors.Is(err, errNameReused) || r.ctx.Err() != nil || time.Now().After(end) {
 			return err
 		}
-		linux.Sleep(r.ctx, retryDelay)
+		linux.Sleep(r.ctx, RetryDelay)
 	}
 }
 
 // open borrows the volume and connects to it.
 func (r *LentReader) open() error {
-	l, err := r.s.Volumes().borrow(r.ctx, r.name, forReading)
+	l, err := Volumes(r.s).borrow(r.ctx, r.name, forReading)
 	if err != nil {
 		return err
 	}
-	dev, err := r.s.Volumes().openLoan(r.ctx, l)
+	dev, err := Volumes(r.s).openLoan(r.ctx, l)
 	if err != nil {
 		l.end()
 		return err
@@ -267,7 +267,7 @@ func (r *LentReader) checkSame() error {
 	if err != nil {
 		return err
 	}
-	switch of := (SnapshotKey{v.Id, snapshotNamed(v, snapshot).GetId()}); r.of {
+	switch of := (SnapshotKey{v.Id, SnapshotNamed(v, snapshot).GetId()}); r.of {
 	case SnapshotKey{}:
 		r.of = of
 	case of:

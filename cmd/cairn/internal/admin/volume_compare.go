@@ -17,10 +17,10 @@ type differenceAt int64
 
 func (d differenceAt) Error() string { return fmt.Sprintf("byte %d is not the same", int64(d)) }
 
-// compareDevices compares a and b from an offset on, and skips only what is a hole in both. differs
+// CompareDevices compares a and b from an offset on, and skips only what is a hole in both. differs
 // describes a difference, and err a failure to read. commit is called periodically with an offset
 // below which they are equal.
-func compareDevices(ctx context.Context, a, b Reader, from int64, bar Progress, commit func(int64) error) (differs, err error) {
+func CompareDevices(ctx context.Context, a, b Reader, from int64, bar Progress, commit func(int64) error) (differs, err error) {
 	if a.Size() != b.Size() {
 		return fmt.Errorf("it has %d bytes instead of %d", a.Size(), b.Size()), nil
 	}
@@ -42,7 +42,7 @@ func compareDevices(ctx context.Context, a, b Reader, from int64, bar Progress, 
 }
 
 func comparePiece(a, b io.ReaderAt, buf []byte, off int64) error {
-	other := pieceBuffers.Get().(*[imagePiece]byte)
+	other := pieceBuffers.Get().(*[ImagePiece]byte)
 	_, errA := a.ReadAt(buf, off)
 	_, errB := b.ReadAt(other[:len(buf)], off)
 	if err := errors.Join(errA, errB); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestCompareDevices(t *testing.T) {
-	const size = 100 * imagePiece
+	const size = 100 * ImagePiece
 	type pieces = map[int64][]byte
 	ones, broken := bytes.Repeat([]byte{1}, 10), errors.New("unreadable")
 	for name, c := range map[string]struct {
@@ -22,18 +22,18 @@ func TestCompareDevices(t *testing.T) {
 	}{
 		"equal":                     {a: pieces{3: ones, 99: ones}, b: pieces{3: ones, 99: ones}, reads: 4},
 		"zeros equal a hole":        {a: pieces{3: {0}, 50: ones}, b: pieces{7: {0}, 50: ones}, reads: 6},
-		"one byte":                  {a: pieces{3: ones}, b: pieces{3: ones[:9]}, differs: fmt.Sprintf("byte %d is not the same", 3*imagePiece+9)},
-		"data only in the first":    {a: pieces{0: ones, 40: ones, 90: ones}, b: pieces{0: ones, 90: ones}, differs: fmt.Sprintf("byte %d is not the same", 40*imagePiece)},
-		"data only in the second":   {a: pieces{0: ones}, b: pieces{0: ones, 99: ones}, differs: fmt.Sprintf("byte %d is not the same", 99*imagePiece)},
+		"one byte":                  {a: pieces{3: ones}, b: pieces{3: ones[:9]}, differs: fmt.Sprintf("byte %d is not the same", 3*ImagePiece+9)},
+		"data only in the first":    {a: pieces{0: ones, 40: ones, 90: ones}, b: pieces{0: ones, 90: ones}, differs: fmt.Sprintf("byte %d is not the same", 40*ImagePiece)},
+		"data only in the second":   {a: pieces{0: ones}, b: pieces{0: ones, 99: ones}, differs: fmt.Sprintf("byte %d is not the same", 99*ImagePiece)},
 		"sizes":                     {bSize: size + 4096, differs: fmt.Sprintf("it has %d bytes instead of %d", size, size+4096)},
-		"resumed":                   {a: pieces{3: ones, 9: ones}, b: pieces{9: ones}, from: 4 * imagePiece, reads: 2},
+		"resumed":                   {a: pieces{3: ones, 9: ones}, b: pieces{9: ones}, from: 4 * ImagePiece, reads: 2},
 		"an error is no difference": {a: pieces{3: ones}, err: broken},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var reads atomic.Int64
 			var cursor int64
-			a, b := pieceDevice{size, c.a, &reads, nil}, pieceDevice{max(size, c.bSize), c.b, &reads, c.err}
-			differs, err := compareDevices(t.Context(), a, b, c.from, HiddenProgress{}, func(at int64) error { cursor = at; return nil })
+			a, b := PieceDevice{Bytes: size, Pieces: c.a, Reads: &reads, Err: nil}, PieceDevice{Bytes: max(size, c.bSize), Pieces: c.b, Reads: &reads, Err: c.err}
+			differs, err := CompareDevices(t.Context(), a, b, c.from, HiddenProgress{}, func(at int64) error { cursor = at; return nil })
 			if !errors.Is(err, c.err) || (differs != nil) != (c.differs != "") || differs != nil && differs.Error() != c.differs {
 				t.Fatalf("differs: %v, error: %v; want %q, %v", differs, err, c.differs, c.err)
 			}

@@ -34,26 +34,26 @@ type CreateVolume struct {
 	QoSChange
 }
 
-// proto converts the request and applies its defaults.
-func (r CreateVolume) proto() *pb.CreateVolume {
+// Proto converts the request and applies its defaults.
+func (r CreateVolume) Proto() *pb.CreateVolume {
 	return &pb.CreateVolume{Name: r.Name, SizeBytes: r.SizeBytes, Replicas: r.Replicas, Domain: cmp.Or(r.Domain, "host"),
 		Tenant: r.Tenant, Thick: r.Thick, WrappedBy: r.WrappedBy, Tags: r.Tags, Qos: r.QoSChange.applyTo(nil)}
 }
 
 // Create creates an empty volume.
 func (s VolumeService) Create(ctx context.Context, r CreateVolume) (*pb.Volume, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		all, err := s.ensureMany(ctx, []string{r.Name}, r)
 		return cmp.Or(all...), err
 	}
-	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: r.proto()}})
+	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: r.Proto()}})
 	return res.GetVolume(), err
 }
 
 // CreateMany atomically creates one volume like r for each of names, which must not be empty.
 // It ignores r.Name.
 func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateVolume) ([]*pb.Volume, error) {
-	if s.ifNotExists() {
+	if s.IfNotExists() {
 		return s.ensureMany(ctx, names, r)
 	}
 	r.Name = names[0]
@@ -65,7 +65,7 @@ func (s VolumeService) CreateMany(ctx context.Context, names []string, r CreateV
 		s.noteOversize(ctx, v)
 		return []*pb.Volume{v}, nil
 	}
-	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Like: r.proto(), Names: names}}})
+	res, err := s.create(ctx, &pb.Command{Op: &pb.Command_CreateVolumes{CreateVolumes: &pb.CreateVolumes{Like: r.Proto(), Names: names}}})
 	if err == nil && len(res.Volumes) > 0 {
 		s.noteOversize(ctx, res.Volumes[0])
 	}
@@ -96,7 +96,7 @@ const (
 // first.
 func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	op := cmp.Or(cmd.GetCreateVolume(), cmd.GetCreateVolumes().GetLike())
-	if err := cmp.Or(s.checkUserTags(ctx, "", op.Tags), s.Tenants().checkKnown(ctx, op.Tenant), s.checkDomainsKnown(ctx, op)); err != nil {
+	if err := cmp.Or(s.checkUserTags(ctx, "", op.Tags), Tenants(s.Session).CheckKnown(ctx, op.Tenant), s.checkDomainsKnown(ctx, op)); err != nil {
 		return nil, err
 	}
 	wait := time.NewTimer(firstHostMaxWait)
@@ -123,8 +123,8 @@ func (s VolumeService) create(ctx context.Context, cmd *pb.Command) (*pb.Result,
 	}
 }
 
-// complete returns a volume, unless something is still filling it.
-func (s VolumeService) complete(ctx context.Context, name string) (*pb.Volume, error) {
+// Complete returns a volume, unless something is still filling it.
+func (s VolumeService) Complete(ctx context.Context, name string) (*pb.Volume, error) {
 	if err := state.CheckName("volume", name); err != nil {
 		return nil, err
 	}
@@ -132,22 +132,22 @@ func (s VolumeService) complete(ctx context.Context, name string) (*pb.Volume, e
 	switch {
 	case err != nil:
 		return nil, err
-	case v.Unfinished || v.Tags[state.UnfinishedTag] != "" || v.Tags[restoringTag] != "":
-		return nil, unfinished("volume "+name, "an import or a restore has not completed")
+	case v.Unfinished || v.Tags[state.UnfinishedTag] != "" || v.Tags[RestoringTag] != "":
+		return nil, Unfinished("volume "+name, "an import or a restore has not completed")
 	case v.Owner != "":
-		return nil, unfinished("volume "+name, "it belongs to "+v.Owner)
+		return nil, Unfinished("volume "+name, "it belongs to "+v.Owner)
 	}
 	return v, nil
 }
 
-// compareSettings compares the settings that want gives.
-func compareSettings(d *differences, prefix string, v *pb.Volume, want *pb.CreateVolume) {
+// CompareSettings compares the settings that want gives.
+func CompareSettings(d *Differences, prefix string, v *pb.Volume, want *pb.CreateVolume) {
 	v = proto.CloneOf(v)
 	v.Qos, v.Replicas = state.OwnQos(v), max(v.Replicas, v.ReplicasWanted)
-	if v.Tags[imageTag] != "" && want.Tags[imageTag] == "" {
+	if v.Tags[ImageTag] != "" && want.Tags[ImageTag] == "" {
 		*d = append(*d, "it is an image")
 	}
-	d.fields(prefix, v, want)
+	d.Fields(prefix, v, want)
 }
 
 // ensureMany creates those of the volumes that are missing, and none if another one differs.
@@ -157,29 +157,29 @@ func (s VolumeService) ensureMany(ctx context.Context, names []string, r CreateV
 	find := func() error {
 		all, missing = nil, nil
 		for _, r.Name = range names {
-			v, err := s.complete(ctx, r.Name)
-			if errors.Is(err, errAbsent) {
+			v, err := s.Complete(ctx, r.Name)
+			if errors.Is(err, ErrAbsent) {
 				missing = append(missing, r.Name)
 				continue
 			} else if err != nil {
 				return status.New(status.Of(err), err.Error()) // a creation completes nothing
 			}
-			var d differences
-			want := r.proto()
+			var d Differences
+			want := r.Proto()
 			want.Domain = r.Domain // without its default
-			compareSettings(&d, "", v, want)
-			d.tenant(s.Session, v.Tenant, r.Tenant)
-			d.removed(state.OwnQos(v), cmp.Or(r.QoSChange.applyTo(state.OwnQos(v)), state.OwnQos(v)))
+			CompareSettings(&d, "", v, want)
+			d.Tenant(s.Session, v.Tenant, r.Tenant)
+			d.Removed(state.OwnQos(v), cmp.Or(r.QoSChange.applyTo(state.OwnQos(v)), state.OwnQos(v)))
 			if all = append(all, v); len(d) > 0 {
-				return d.err("volume " + r.Name)
+				return d.Err("volume " + r.Name)
 			}
 		}
 		if len(missing) > 0 {
-			return errAbsent
+			return ErrAbsent
 		}
 		return nil
 	}
-	err := ensureDone(s.Session, "volume "+units.Some(names), find, func() error {
+	err := EnsureDone(s.Session, "volume "+units.Some(names), find, func() error {
 		made, err := s.CreateMany(ctx, missing, r)
 		all = append(all, made...)
 		return err

@@ -16,7 +16,7 @@ import (
 
 // hadName reports whether name, which may be id:N, refers to a deleted volume.
 func hadName(v *pb.Volume, name string) bool {
-	return v.Name == name || strings.HasPrefix(name+".", byID(v.Id)+".")
+	return v.Name == name || strings.HasPrefix(name+".", ByID(v.Id)+".")
 }
 
 // checkVolumesGone accepts the last deleted volume of each name if the caller's --now would have kept it too.
@@ -25,7 +25,7 @@ func checkVolumesGone(ctx context.Context, s *Session, names []string, permanent
 		return nil
 	}
 	last, hasClones := map[string]*pb.Volume{}, map[uint64]bool{}
-	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
+	err := Volumes(s).Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
 		hasClones[v.GetOrigin().GetVolumeId()] = true
 		for _, name := range names {
 			if hadName(v, name) && v.DeletedUnixNs > last[name].GetDeletedUnixNs() {
@@ -37,37 +37,37 @@ func checkVolumesGone(ctx context.Context, s *Session, names []string, permanent
 	for _, name := range names {
 		switch v := last[name]; {
 		case err != nil || v == nil || v.PurgeUnixNs <= max(v.DeletedUnixNs, time.Now().UnixNano()):
-		case v.Prolonged && (hasClones[v.Id] || s.Volumes().boundByMinimum(ctx)):
-			s.Say("volume %s can be undeleted until %s%s", name, units.Time(v.PurgeUnixNs), keptLonger)
+		case v.Prolonged && (hasClones[v.Id] || Volumes(s).BoundByMinimum(ctx)):
+			s.Say("volume %s can be undeleted until %s%s", name, units.Time(v.PurgeUnixNs), KeptLonger)
 		default:
 			return status.Errorf(status.Conflict, "volume %s is already deleted, but can be undeleted until %s: an administrator can delete it permanently with `cairn volume purge %s`",
-				name, units.Time(v.PurgeUnixNs), byID(v.Id))
+				name, units.Time(v.PurgeUnixNs), ByID(v.Id))
 		}
 	}
 	return err
 }
 
 func init() {
-	objectKinds["deleted volume"] = objectKind{read: readDeletedVolume, checkGone: checkPurged}
+	ObjectKinds["deleted volume"] = ObjectKind{Read: readDeletedVolume, CheckGone: checkPurged}
 }
 
 func readDeletedVolume(ctx context.Context, s *Session, name string) (any, error) {
 	var found []uint64
-	err := s.Volumes().Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
+	err := Volumes(s).Each(ctx, DeletedVolumes(), func(v *pb.Volume) error {
 		if hadName(v, name) {
 			found = append(found, v.Id)
 		}
 		return nil
 	})
 	if len(found) == 0 {
-		err = cmp.Or(err, errAbsent)
+		err = cmp.Or(err, ErrAbsent)
 	}
 	return found, err
 }
 
 // checkPurged refuses to take a volume that has not even been deleted for a purged one.
 func checkPurged(ctx context.Context, s *Session, names []string, _ bool) error {
-	live, err := s.existing(ctx, "volume", names)
+	live, err := s.Existing(ctx, "volume", names)
 	if len(live) == 0 {
 		return err
 	}

@@ -32,15 +32,15 @@ const (
 	probeWait  = 3 * time.Second        // timeout of a trivial call to a host
 	probeEvery = 250 * time.Millisecond // retry interval while a host is unreachable
 	lostAfter  = 10 * time.Second       // downtime after which a host counts as lost; a restart takes less
-	fenceWait  = 15 * time.Second       // timeout of step 2: one lease plus the attach
+	FenceWait  = 15 * time.Second       // timeout of step 2: one lease plus the attach
 )
 
 // errUnfenced is in the error of a detach whose step 2 has failed.
 var errUnfenced = errors.New("its replicas may still accept writes from its previous host")
 
-// evenUnfenced takes the result of a detach for a caller that goes on to attach, recover or delete the volume.
+// EvenUnfenced takes the result of a detach for a caller that goes on to attach, recover or delete the volume.
 // Each of those fences the previous host itself.
-func evenUnfenced(err error) error {
+func EvenUnfenced(err error) error {
 	if errors.Is(err, errUnfenced) {
 		return nil
 	}
@@ -48,7 +48,7 @@ func evenUnfenced(err error) error {
 }
 
 func (s VolumeService) detach(ctx context.Context, name string) error {
-	return evenUnfenced(s.Detach(ctx, DetachVolume{Name: name}))
+	return EvenUnfenced(s.Detach(ctx, DetachVolume{Name: name}))
 }
 
 // DetachVolume describes how to detach a volume.
@@ -67,7 +67,7 @@ func (s VolumeService) Detach(ctx context.Context, r DetachVolume) error {
 		return s.DetachFrom(ctx, r.Name, r.Host, r.Force)
 	}
 	if ids.IsSnapshot(r.Name) {
-		return s.Snapshots().closeSnapshot(ctx, r.Name, r.Force)
+		return Snapshots(s.Session).closeSnapshot(ctx, r.Name, r.Force)
 	}
 	v, err := s.Meta.Volume(ctx, r.Name)
 	if err != nil {
@@ -127,7 +127,7 @@ func (s VolumeService) checkNotPassedOn(ctx context.Context, v *pb.Volume) error
 // EndEpoch detaches v from the host that holds it, for its client. It returns status.NotFound if that host
 // does not serve the volume, and status.Fenced if v is out of date.
 func (s VolumeService) EndEpoch(ctx context.Context, v *pb.Volume, force bool) error {
-	return evenUnfenced(s.endEpoch(ctx, v, force))
+	return EvenUnfenced(s.endEpoch(ctx, v, force))
 }
 
 func (s VolumeService) endEpoch(ctx context.Context, v *pb.Volume, force bool) error {
@@ -136,13 +136,13 @@ func (s VolumeService) endEpoch(ctx context.Context, v *pb.Volume, force bool) e
 		return err
 	}
 	if lost {
-		return s.forceDetach(ctx, v, v.HolderHost)
+		return s.ForceDetach(ctx, v, v.HolderHost)
 	}
 	err = s.askHolder(ctx, v, &pb.DetachVolumeRequest{Volume: v.Name, Force: force})
 	if status.Of(err) != status.NotFound || !force || v.Maintenance {
 		return err
 	}
-	return s.forceDetach(ctx, v, "") // the host failed to attach it again
+	return s.ForceDetach(ctx, v, "") // the host failed to attach it again
 }
 
 // askHolder asks v's host to detach it. A gateway reports success also if its external client has
@@ -152,7 +152,7 @@ func (s VolumeService) askHolder(ctx context.Context, v *pb.Volume, r *pb.Detach
 	if err != nil || v.Client == "" {
 		return err
 	}
-	now, err := s.Meta.Volume(ctx, byID(v.Id))
+	now, err := s.Meta.Volume(ctx, ByID(v.Id))
 	if err == nil && now.HolderHost != "" && now.Client == v.Client && now.Epoch > v.Epoch {
 		return status.Errorf(status.Fenced, "volume %s has moved to host %s with its client %s: retry", v.Name, now.HolderHost, v.Client)
 	}
@@ -182,7 +182,7 @@ func (s VolumeService) DetachFrom(ctx context.Context, name, host string, force 
 		}
 	}
 	if !force {
-		open, err := s.staysOpen(ctx, host, name)
+		open, err := s.StaysOpen(ctx, host, name)
 		if open {
 			err = status.Errorf(status.Held, "volume %s is open on host %s: stop its client first, or use --force", name, host)
 		}
@@ -206,7 +206,7 @@ func (s VolumeService) detachIfLost(ctx context.Context, name, host string, forc
 	}
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && v.HolderHost == host {
-		err = s.forceDetach(ctx, v, host)
+		err = s.ForceDetach(ctx, v, host)
 	} else if err == nil && v.HolderHost == "" && v.Moved { // an earlier attempt has not sealed the replicas
 		err = s.fence(ctx, v, host)
 	}
@@ -254,9 +254,9 @@ func hintIfHolderDown(err error, v *pb.Volume, asked string) error {
 	return fmt.Errorf("%w; if that host is lost, run `cairn volume detach %s` first", err, v.Name)
 }
 
-// forceDetach ends v's epoch in the metadata and fences its holder, without the help of the
+// ForceDetach ends v's epoch in the metadata and fences its holder, without the help of the
 // host named lost.
-func (s VolumeService) forceDetach(ctx context.Context, v *pb.Volume, lost string) error {
+func (s VolumeService) ForceDetach(ctx context.Context, v *pb.Volume, lost string) error {
 	err := s.Do(ctx, &pb.Command{Op: &pb.Command_ForceDetach{ForceDetach: &pb.ForceDetach{VolumeId: v.Id, Epoch: v.Epoch}}})
 	if err != nil {
 		return err
@@ -267,7 +267,7 @@ func (s VolumeService) forceDetach(ctx context.Context, v *pb.Volume, lost strin
 
 // fence seals the replicas of a volume that was detached by force, or fails with errUnfenced.
 func (s VolumeService) fence(ctx context.Context, v *pb.Volume, lost string) error {
-	ctx, cancel := context.WithTimeout(ctx, fenceWait)
+	ctx, cancel := context.WithTimeout(ctx, FenceWait)
 	defer cancel()
 	hosts, err := s.fencingHosts(ctx, v, lost)
 	for _, host := range hosts {
@@ -317,15 +317,15 @@ func (s VolumeService) fencingHosts(ctx context.Context, v *pb.Volume, lost stri
 	}
 }
 
-func (s VolumeService) isOpen(ctx context.Context, host, volume string) (bool, error) {
+func (s VolumeService) IsOpen(ctx context.Context, host, volume string) (bool, error) {
 	st, err := metaclient.OnHost(ctx, s.Meta, host, pb.HostControlClient.VolumeStats, &pb.VolumeRef{Volume: volume})
 	return st.GetConnections() > 0, err
 }
 
-// staysOpen reports whether a volume is still open after closeGrace.
-func (s VolumeService) staysOpen(ctx context.Context, host, volume string) (bool, error) {
+// StaysOpen reports whether a volume is still open after closeGrace.
+func (s VolumeService) StaysOpen(ctx context.Context, host, volume string) (bool, error) {
 	for end := time.Now().Add(closeGrace); ; {
-		open, err := s.isOpen(ctx, host, volume)
+		open, err := s.IsOpen(ctx, host, volume)
 		if !open { // an error means that it is not attached; it may be armed
 			return false, nil
 		}

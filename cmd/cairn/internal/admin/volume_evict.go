@@ -13,7 +13,7 @@ import (
 // leaves a later attachment alone: if v is out of date, the error is status.Fenced.
 func (s VolumeService) Evict(ctx context.Context, v *pb.Volume) error {
 	if v.HolderHost == "" && v.Moved { // an earlier attempt has not sealed the replicas
-		_ = s.fence(ctx, v, "") // see evenUnfenced
+		_ = s.fence(ctx, v, "") // see EvenUnfenced
 	}
 	if v.HolderHost == "" || v.Client == "" {
 		return nil
@@ -23,11 +23,11 @@ func (s VolumeService) Evict(ctx context.Context, v *pb.Volume) error {
 		return err
 	}
 	if lost {
-		return evenUnfenced(s.forceDetach(ctx, v, v.HolderHost))
+		return EvenUnfenced(s.ForceDetach(ctx, v, v.HolderHost))
 	}
 	err = s.askHolder(ctx, v, &pb.DetachVolumeRequest{Volume: v.Name, Force: true, Epoch: v.Epoch})
 	if status.Of(err) == status.NotFound { // the host does not serve it
-		return evenUnfenced(s.forceDetach(ctx, v, ""))
+		return EvenUnfenced(s.ForceDetach(ctx, v, ""))
 	}
 	return err
 }

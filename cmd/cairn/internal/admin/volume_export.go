@@ -39,11 +39,11 @@ func (s VolumeService) checkExport(ctx context.Context, name string, o ExportVol
 	if err != nil {
 		return err
 	}
-	if l := snapshotNamed(v, snapshot); l != nil && lossTime(v, l) != "" && !o.AcceptLoss {
+	if l := SnapshotNamed(v, snapshot); l != nil && lossTime(v, l) != "" && !o.AcceptLoss {
 		return status.Errorf(status.Conflict, "snapshot %s may hold other data than when it was taken, because a loss was accepted at %s: export a backup from before that, "+
 			"or add --accept-loss", name, lossTime(v, l))
 	}
-	return o.checkVolumes("an exported image", "", v)
+	return o.CheckVolumes("an exported image", "", v)
 }
 
 // Export writes a volume as it was at one instant, or a snapshot, to a new file.
@@ -51,7 +51,7 @@ func (s VolumeService) Export(ctx context.Context, name string, to ExportVolume)
 	if err := s.checkExport(ctx, name, to); err != nil {
 		return err
 	}
-	return to.write(func(f *os.File) error {
+	return to.Write(func(f *os.File) error {
 		return s.atOneInstant(ctx, name, true, func(dev Reader) error {
 			if err := f.Truncate(0); err != nil { // it may be starting again
 				return err
@@ -109,7 +109,7 @@ func skipHoles(dev Reader, bar Progress) func(int64) int64 {
 			off, start, extents = max(off, next), next, extents[1:]
 		}
 		if off < end {
-			off -= off % imagePiece
+			off -= off % ImagePiece
 		}
 		bar.Add(off - from)
 		return off
@@ -144,7 +144,7 @@ func stream(ctx context.Context, out io.Writer, from io.ReaderAt, end int64, ste
 	turn := func(off int64) chan struct{} { return turns[off/copier.Piece%copier.Depth] }
 	turn(0) <- struct{}{}
 	return copier.Job{End: end, Next: func(off int64) int64 { return off }, Copy: func(ctx context.Context, off, n int64) error {
-		buf := pieceBuffers.Get().(*[imagePiece]byte)
+		buf := pieceBuffers.Get().(*[ImagePiece]byte)
 		if _, err := from.ReadAt(buf[:n], off); err != nil {
 			return err // a failed request may still refer to the buffer
 		}

@@ -35,7 +35,7 @@ func TestRenameNoReplace(t *testing.T) {
 
 // A stream preserves the byte order, including a final partial piece.
 func TestExportStreamKeepsOrder(t *testing.T) {
-	data := make([]byte, 5*imagePiece+4096)
+	data := make([]byte, 5*ImagePiece+4096)
 	for i := range data {
 		data[i] = byte(i >> 12)
 	}
@@ -57,7 +57,7 @@ func TestPartName(t *testing.T) {
 		{strings.Repeat("x", 59), 1, strings.Repeat("x", 58) + ".part"},
 		{strings.Repeat("x", 63), 3, strings.Repeat("x", 57) + ".part3"},
 	} {
-		if got := partName(c.name, c.try); got != c.want {
+		if got := PartName(c.name, c.try); got != c.want {
 			t.Errorf("%s, %d: %s", c.name, c.try, got)
 		}
 	}
@@ -115,9 +115,9 @@ func TestExportSkipsHoles(t *testing.T) {
 		dev   *sparseDevice
 		reads int64
 	}{
-		{&sparseDevice{size: 64<<30 + 8192, blocks: []uint64{0, 8192, imagePiece - 4096, 3*imagePiece + 4096, holeWindow - 4096, holeWindow, 64<<30 + 4096}}, 5},
+		{&sparseDevice{size: 64<<30 + 8192, blocks: []uint64{0, 8192, ImagePiece - 4096, 3*ImagePiece + 4096, holeWindow - 4096, holeWindow, 64<<30 + 4096}}, 5},
 		{&sparseDevice{size: 64 << 30}, 0},
-		{&sparseDevice{size: 4 * imagePiece, blocks: []uint64{2 * imagePiece}, silent: true}, 4},
+		{&sparseDevice{size: 4 * ImagePiece, blocks: []uint64{2 * ImagePiece}, silent: true}, 4},
 	} {
 		f, err := os.Create(filepath.Join(t.TempDir(), "image"))
 		if err != nil {
@@ -125,7 +125,7 @@ func TestExportSkipsHoles(t *testing.T) {
 		}
 		bar := &countingBar{}
 		s := &Session{Progress: func(string, int64) Progress { return bar }}
-		if err := s.Volumes().exportTo(t.Context(), "v", f, c.dev); err != nil {
+		if err := Volumes(s).exportTo(t.Context(), "v", f, c.dev); err != nil {
 			t.Fatal(err)
 		}
 		if reads := c.dev.reads.Load(); reads != c.reads || bar.Load() != int64(c.dev.size) {

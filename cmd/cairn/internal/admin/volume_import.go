@@ -41,18 +41,18 @@ func checkNoDevice(volume string) error {
 
 const (
 	ImageWait    = 24 * time.Hour // timeout of an import or export; the user can interrupt it earlier
-	imagePiece   = copier.Piece
+	ImagePiece   = copier.Piece
 	imageWorkers = copier.Depth
 )
 
-// failFastWriter aborts all pending writes when one write fails. On a full pool, a write could
+// FailFastWriter aborts all pending writes when one write fails. On a full pool, a write could
 // otherwise wait for free space indefinitely.
-type failFastWriter struct{ dev *copier.Target }
+type FailFastWriter struct{ Dev *copier.Target }
 
-func (f failFastWriter) WriteAt(p []byte, off int64) (int, error) {
-	n, err := f.dev.WriteAt(p, off)
+func (f FailFastWriter) WriteAt(p []byte, off int64) (int, error) {
+	n, err := f.Dev.WriteAt(p, off)
 	if err != nil {
-		go func() { _ = f.dev.Close() }() // the Close in onDevice returns the same error
+		go func() { _ = f.Dev.Close() }() // the Close in onDevice returns the same error
 	}
 	return n, err
 }
@@ -61,27 +61,27 @@ func (f failFastWriter) WriteAt(p []byte, off int64) (int, error) {
 // final name never refers to incomplete data.
 const partSuffix = ".part"
 
-// partOf is the tag of a volume that is being filled. Its value is the final name.
-const partOf = state.PartOfTag
+// PartOf is the tag of a volume that is being filled. Its value is the final name.
+const PartOf = state.PartOfTag
 
-// partName returns the temporary name of a volume. Later tries get a number, in case an unrelated
+// PartName returns the temporary name of a volume. Later tries get a number, in case an unrelated
 // volume has that name.
-func partName(name string, try int) string {
+func PartName(name string, try int) string {
 	suffix := partSuffix
 	if try > 1 {
 		suffix += strconv.Itoa(try)
 	}
-	return withSuffix(name, suffix)
+	return WithSuffix(name, suffix)
 }
 
-// withSuffix appends suffix to name, and truncates name if the result would be too long.
-func withSuffix(name, suffix string) string {
+// WithSuffix appends suffix to name, and truncates name if the result would be too long.
+func WithSuffix(name, suffix string) string {
 	return name[:min(len(name), VolumeNameMax-len(suffix))] + suffix
 }
 
 const (
 	VolumeNameMax = 63
-	partTries     = 9
+	PartTries     = 9
 )
 
 // Unnamed returns an error if name is not a valid volume name or is already in use.
@@ -99,17 +99,17 @@ func (s VolumeService) Unnamed(ctx context.Context, name string) error {
 	return err
 }
 
-// beginFilling creates the volume op under a temporary name and tags it with partOf. If op has tags
+// beginFilling creates the volume op under a temporary name and tags it with PartOf. If op has tags
 // that identify the source, an interrupted fill from the same source is resumed, and again is true.
 // The remains of an interrupted fill that cannot be resumed are replaced.
 func (s VolumeService) beginFilling(ctx context.Context, op *pb.CreateVolume) (id uint64, again bool, err error) {
 	name, from := op.Name, op.Tags
-	op.Tags = map[string]string{partOf: name}
+	op.Tags = map[string]string{PartOf: name}
 	maps.Copy(op.Tags, from)
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
-	for try := 1; try <= partTries; try++ {
-		op.Name = partName(name, try)
+	for try := 1; try <= PartTries; try++ {
+		op.Name = PartName(name, try)
 		create := func() (uint64, error) {
 			res, err := s.Meta.Do(ctx, &pb.Command{Op: &pb.Command_CreateVolume{CreateVolume: op}})
 			return res.GetVolume().GetId(), err
@@ -122,25 +122,25 @@ func (s VolumeService) beginFilling(ctx context.Context, op *pb.CreateVolume) (i
 			return 0, false, errors.Join(err, verr)
 		}
 		had := maps.Clone(v.Tags)
-		delete(had, partOf)
-		switch of := v.Tags[partOf]; {
-		case of != name && (of != "" || had[restoredFrom] == ""): // an unrelated volume that happens to have this name
+		delete(had, PartOf)
+		switch of := v.Tags[PartOf]; {
+		case of != name && (of != "" || had[RestoredFrom] == ""): // an unrelated volume that happens to have this name
 			continue
 		case v.Owner != "":
-			return 0, false, errOwned(name, v)
+			return 0, false, ErrOwned(name, v)
 		case len(from) > 0 && hasTags(v, from) && v.SizeBytes == op.SizeBytes && (op.WrappedBy == "" || op.WrappedBy == v.WrappedBy):
 			s.Say("resuming with volume %s", op.Name)
 			return v.Id, true, nil
 		case len(had) == 0 && len(SnapshotsOf(v, nil)) > 0:
-			return 0, false, status.Errorf(status.Exists, "volume %s, from an unfinished import, is not replaced because it has snapshots; %s", op.Name, discardHint(op.Name))
+			return 0, false, status.Errorf(status.Exists, "volume %s, from an unfinished import, is not replaced because it has snapshots; %s", op.Name, DiscardHint(op.Name))
 		case len(had) == 0 && len(v.Layers) == 0: // never snapshotted; the metadata service refuses the deletion while a command is filling it
-			if s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: byID(v.Id)}}}) == nil {
+			if s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: ByID(v.Id)}}}) == nil {
 				s.Say("removed volume %s, which an interrupted import had left", op.Name)
 				id, err = create()
 				return id, false, err
 			}
 		}
-		return 0, false, status.Errorf(status.Exists, "volume %s is being filled from another source, or that was interrupted; %s", op.Name, discardHint(op.Name))
+		return 0, false, status.Errorf(status.Exists, "volume %s is being filled from another source, or that was interrupted; %s", op.Name, DiscardHint(op.Name))
 	}
 	return 0, false, err
 }
@@ -155,17 +155,17 @@ func hasTags(v *pb.Volume, tags map[string]string) bool {
 	return true
 }
 
-// byID returns the name that refers to a volume by its id.
-func byID(id uint64) string { return fmt.Sprintf("id:%d", id) }
+// ByID returns the name that refers to a volume by its id.
+func ByID(id uint64) string { return fmt.Sprintf("id:%d", id) }
 
-// discardHint tells the user how to remove a partly filled volume.
-func discardHint(name string) string {
+// DiscardHint tells the user how to remove a partly filled volume.
+func DiscardHint(name string) string {
 	return fmt.Sprintf("to discard it, run `cairn volume detach %s` if it is attached, then `cairn volume rm %s --now`", name, name)
 }
 
-// fillVolume creates a volume and calls f to fill it. After a failure it removes the volume, unless
+// FillVolume creates a volume and calls f to fill it. After a failure it removes the volume, unless
 // the fill can be resumed. In a worker it does what fillOwned says.
-func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
+func (s VolumeService) FillVolume(ctx context.Context, op *pb.CreateVolume, f func(dev *copier.Target, again bool) error) error {
 	if s.TaskRun != nil {
 		return s.fillOwned(ctx, op, f)
 	}
@@ -177,10 +177,10 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	if err != nil {
 		return err
 	}
-	ret, err := s.writeVolume(ctx, id, op.Name, func(dev *copier.Target) error { return f(dev, again) })
+	ret, err := s.WriteVolume(ctx, id, op.Name, func(dev *copier.Target) error { return f(dev, again) })
 	defer ret()
 	if err != nil { // it must not be removed if another command has completed it
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
 		_ = s.checkNotReplaced(ctx, id, op.Name, func(replaced error) { err = replaced }) // after another error, the first one stands
 	}
@@ -191,15 +191,15 @@ func (s VolumeService) fillVolume(ctx context.Context, op *pb.CreateVolume, f fu
 	case errors.Is(err, errReplaced):
 		return err
 	case tagged && (ctx.Err() != nil || k == status.Unavailable || k == status.Timeout || k == status.Held):
-		return fmt.Errorf("%w; the partial data is kept in volume %s: run the same command to resume; %s", err, op.Name, discardHint(op.Name))
+		return fmt.Errorf("%w; the partial data is kept in volume %s: run the same command to resume; %s", err, op.Name, DiscardHint(op.Name))
 	}
-	return errors.Join(fullPool(name, op.Tenant, err), s.discardVolume(byID(id)))
+	return errors.Join(FullPool(name, op.Tenant, err), s.DiscardVolume(ByID(id)))
 }
 
-// writeVolume borrows a volume, lets f write to it, and flushes. The caller must call ret, which
+// WriteVolume borrows a volume, lets f write to it, and flushes. The caller must call ret, which
 // returns the volume, even after an error. While the volume is not borrowed, a concurrent import may
 // replace it and reuse its name. Every step therefore checks its id.
-func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, f func(*copier.Target) error) (ret func(), err error) {
+func (s VolumeService) WriteVolume(ctx context.Context, id uint64, name string, f func(*copier.Target) error) (ret func(), err error) {
 	l, err := s.borrow(ctx, name, forWriting)
 	if err != nil {
 		return func() {}, err
@@ -212,8 +212,8 @@ func (s VolumeService) writeVolume(ctx context.Context, id uint64, name string, 
 	})
 }
 
-// fullPool adds a remedy to an out-of-space error. NBD does not tell whether a quota was the cause.
-func fullPool(name, tenant string, err error) error {
+// FullPool adds a remedy to an out-of-space error. NBD does not tell whether a quota was the cause.
+func FullPool(name, tenant string, err error) error {
 	if status.Of(err) != status.NoSpace {
 		return err
 	}
@@ -227,14 +227,14 @@ func fullPool(name, tenant string, err error) error {
 
 // FinishFilling detaches a completely filled volume and gives it its final name.
 func (s VolumeService) FinishFilling(ctx context.Context, id uint64, part, name string) error {
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
-	v, err := s.Meta.Volume(ctx, byID(id))
+	v, err := s.Meta.Volume(ctx, ByID(id))
 	if err == nil && v.HolderHost != "" {
 		err = s.detach(ctx, part)
 	}
 	if err == nil {
-		err = s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: byID(id), RemoveTags: []string{partOf}}}})
+		err = s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: ByID(id), RemoveTags: []string{PartOf}}}})
 	}
 	if err == nil {
 		err = s.nameFilled(ctx, id, name)
@@ -247,7 +247,7 @@ func (s VolumeService) FinishFilling(ctx context.Context, id uint64, part, name 
 
 // nameFilled gives a complete volume its final name. Its data is safe even if its stores still record the temporary one.
 func (s VolumeService) nameFilled(ctx context.Context, id uint64, name string) error {
-	err := s.Rename(ctx, byID(id), name)
+	err := s.Rename(ctx, ByID(id), name)
 	if errors.Is(err, metaclient.ErrUnrecorded) {
 		s.Say("warning: volume %s is complete and has its name: %v", name, err)
 		return nil
@@ -255,14 +255,14 @@ func (s VolumeService) nameFilled(ctx context.Context, id uint64, name string) e
 	return err
 }
 
-// discardVolume removes a volume that could not be filled or is no longer needed. It uses its own
+// DiscardVolume removes a volume that could not be filled or is no longer needed. It uses its own
 // context because the operation's may have ended.
-func (s VolumeService) discardVolume(name string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), shortWait)
+func (s VolumeService) DiscardVolume(name string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), ShortWait)
 	defer cancel()
 	err := s.discardNow(ctx, name)
 	for try := 1; try < discardTries && (status.Of(err) == status.Held || status.Of(err) == status.NotFound); try++ {
-		linux.Sleep(ctx, retryDelay) // its host is still attaching or detaching it for this operation
+		linux.Sleep(ctx, RetryDelay) // its host is still attaching or detaching it for this operation
 		err = s.discardNow(ctx, name)
 	}
 	if err != nil {
@@ -276,7 +276,7 @@ const discardTries = 10
 func (s VolumeService) discardNow(ctx context.Context, name string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && v.HolderHost != "" {
-		err = evenUnfenced(s.Detach(ctx, DetachVolume{Name: v.Name, Force: true})) // force: on a full pool, a write may be waiting for space that this volume occupies
+		err = EvenUnfenced(s.Detach(ctx, DetachVolume{Name: v.Name, Force: true})) // force: on a full pool, a write may be waiting for space that this volume occupies
 	}
 	if err != nil {
 		return err
@@ -290,13 +290,13 @@ func writePiece(dev io.WriterAt, buf []byte, off int64) error {
 	return err
 }
 
-// pieceBuffers holds buffers of imagePiece bytes.
-var pieceBuffers = sync.Pool{New: func() any { return new([imagePiece]byte) }}
+// pieceBuffers holds buffers of ImagePiece bytes.
+var pieceBuffers = sync.Pool{New: func() any { return new([ImagePiece]byte) }}
 
 // copyPiece returns a copier.Job's Copy, which calls move with a buffer and adds to bar.
 func copyPiece(bar Progress, move func(buf []byte, off int64) error) func(context.Context, int64, int64) error {
 	return func(_ context.Context, off, n int64) error {
-		buf := pieceBuffers.Get().(*[imagePiece]byte)
+		buf := pieceBuffers.Get().(*[ImagePiece]byte)
 		clear(buf[:n])
 		if err := move(buf[:n], off); err != nil {
 			return err // a failed request may still refer to the buffer
@@ -323,7 +323,7 @@ func (s VolumeService) onDevice(ctx context.Context, id uint64, name string, l *
 				again, err = s.borrow(ctx, name, forWriting)
 			}
 			if err != nil {
-				linux.Sleep(ctx, retryDelay)
+				linux.Sleep(ctx, RetryDelay)
 				return nil, err
 			}
 			*l = *again
@@ -355,7 +355,7 @@ var errReplaced = errors.New("it was removed meanwhile, or replaced by another i
 
 // checkNotReplaced returns an error unless the volume still has this name. If it does not, abort is called.
 func (s VolumeService) checkNotReplaced(ctx context.Context, id uint64, name string, abort context.CancelCauseFunc) error {
-	v, err := s.Meta.Volume(ctx, byID(id))
+	v, err := s.Meta.Volume(ctx, ByID(id))
 	if status.Of(err) == status.NotFound || err == nil && v.Name != name {
 		err = status.Errorf(status.Conflict, "cannot fill volume %s: %w", name, errReplaced)
 		abort(err)
@@ -367,20 +367,20 @@ func (s VolumeService) checkNotReplaced(ctx context.Context, id uint64, name str
 func (s VolumeService) ensureImported(ctx context.Context, a importArgs, from string, create func() error) error {
 	what, want := "volume "+a.Name, &pb.CreateVolume{SizeBytes: a.SizeBytes, Replicas: a.Replicas, WrappedBy: a.Key}
 	if a.Image {
-		what, want.Tags = "image "+a.Name, map[string]string{imageTag: fileName(from)}
+		what, want.Tags = "image "+a.Name, map[string]string{ImageTag: fileName(from)}
 	}
-	return ensureDone(s.Session, what, func() error {
-		v, err := s.complete(ctx, a.Name)
+	return EnsureDone(s.Session, what, func() error {
+		v, err := s.Complete(ctx, a.Name)
 		if err != nil {
 			return err
 		}
-		if a.Image && v.Tags[imageTag] == "" {
-			return unfinished(what, "it is only a volume")
+		if a.Image && v.Tags[ImageTag] == "" {
+			return Unfinished(what, "it is only a volume")
 		}
-		var d differences
-		compareSettings(&d, "", v, want)
-		d.tenant(s.Session, v.Tenant, "")
-		return cmp.Or(d.err(what), checkImported(what, v, a.Source))
+		var d Differences
+		CompareSettings(&d, "", v, want)
+		d.Tenant(s.Session, v.Tenant, "")
+		return cmp.Or(d.Err(what), checkImported(what, v, a.Source))
 	}, func() error {
 		if err := s.Unnamed(ctx, a.Name); err != nil {
 			return err

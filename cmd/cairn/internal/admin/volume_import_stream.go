@@ -29,9 +29,9 @@ func canStream(op *pb.CreateVolume, src image.Source) bool {
 // importStream fills a new volume from a stream.
 func (s VolumeService) importStream(ctx context.Context, op *pb.CreateVolume, src image.Source) error {
 	name, size := op.Name, int64(op.SizeBytes)
-	return s.fillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
+	return s.FillVolume(ctx, op, func(dev *copier.Target, _ bool) error {
 		bar := s.Progress("importing "+name, size)
-		err := streamIn(ctx, failFastWriter{dev}, src.In, size, bar.Add, src.CheckEnd)
+		err := streamIn(ctx, FailFastWriter{dev}, src.In, size, bar.Add, src.CheckEnd)
 		bar.Finish(err)
 		return err
 	})
@@ -54,7 +54,7 @@ func streamIn(ctx context.Context, to io.WriterAt, in io.Reader, size int64, ste
 	pieces := make(chan piece, imageWorkers)
 	go func() { // a pipe read cannot be cancelled, so an interrupted command abandons this goroutine
 		for p := (piece{}); p.err == nil; {
-			p.data = make([]byte, imagePiece)
+			p.data = make([]byte, ImagePiece)
 			var n int
 			n, p.err = io.ReadFull(in, p.data)
 			if p.data = p.data[:n]; errors.Is(p.err, io.ErrUnexpectedEOF) {

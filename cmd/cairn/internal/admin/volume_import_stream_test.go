@@ -19,8 +19,8 @@ func (w memDisk) WriteAt(p []byte, off int64) (int, error) { return copy(w[off:]
 var checkEnd = image.Source{}.CheckEnd
 
 func TestStreamIn(t *testing.T) {
-	image := append(append(bytes.Repeat([]byte{1}, imagePiece), make([]byte, 2*imagePiece)...), "the end"...)
-	disk := make(memDisk, 4*imagePiece)
+	image := append(append(bytes.Repeat([]byte{1}, ImagePiece), make([]byte, 2*ImagePiece)...), "the end"...)
+	disk := make(memDisk, 4*ImagePiece)
 	if err := streamIn(t.Context(), disk, iotest.HalfReader(bytes.NewReader(image)), int64(len(disk)), func(int64) {}, checkEnd); err != nil || !bytes.Equal(disk[:len(image)], image) {
 		t.Errorf("what was written is not what came: %v", err)
 	}

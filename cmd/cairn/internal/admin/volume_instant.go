@@ -29,24 +29,24 @@ import (
 // and changes no metadata, and so is one of which no snapshot can be taken.
 func (s VolumeService) atOneInstant(ctx context.Context, name string, repeatable bool, read func(Reader) error) error {
 	if ids.IsSnapshot(name) {
-		return s.withDevice(ctx, name, read)
+		return s.WithDevice(ctx, name, read)
 	}
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil {
 		return err
 	}
-	if isDetached(v) || repeatable && s.Meta.Unused(ctx, v.Name, v.HolderHost) == nil {
+	if IsDetached(v) || repeatable && s.Meta.Unused(ctx, v.Name, v.HolderHost) == nil {
 		if err := s.whileUnwritten(ctx, name, read); !repeatable || !errors.Is(err, errWritten) {
 			return err
 		}
 		s.Say("volume %s was written meanwhile, so the export starts again from a snapshot", name)
 	}
-	snapshot := "export-" + randomWord()
-	_, refused := s.Snapshots().CreateOwned(ctx, snapshot, []string{name}, state.OwnerExport)
+	snapshot := "export-" + RandomWord()
+	_, refused := Snapshots(s.Session).CreateOwned(ctx, snapshot, []string{name}, state.OwnerExport)
 	switch {
 	case refused == nil:
 		defer s.leaseSnapshot(ctx, v, snapshot)()
-		return s.withDevice(ctx, ids.SnapshotName(name, snapshot), read)
+		return s.WithDevice(ctx, ids.SnapshotName(name, snapshot), read)
 	case ctx.Err() != nil:
 		return refused
 	}
@@ -61,14 +61,14 @@ func (s VolumeService) leaseSnapshot(ctx context.Context, v *pb.Volume, snapshot
 	renewing, stop := context.WithCancel(ctx)
 	go func() {
 		for linux.Sleep(renewing, state.ExportLease/4) == nil {
-			_ = s.Snapshots().SetOwner(renewing, byID(v.Id), snapshot, state.OwnerExport) // reading fails once the snapshot is gone
+			_ = Snapshots(s.Session).SetOwner(renewing, ByID(v.Id), snapshot, state.OwnerExport) // reading fails once the snapshot is gone
 		}
 	}()
 	return func() {
 		stop()
-		ctx, cancel := uninterruptible(ctx)
+		ctx, cancel := Uninterruptible(ctx)
 		defer cancel()
-		if err := s.Snapshots().MarkDeleted(ctx, byID(v.Id), snapshot); err != nil && status.Of(err) != status.NotFound {
+		if err := Snapshots(s.Session).MarkDeleted(ctx, ByID(v.Id), snapshot); err != nil && status.Of(err) != status.NotFound {
 			s.Say("the cluster deletes snapshot %s later: %v", ids.SnapshotName(v.Name, snapshot), err)
 		}
 	}
@@ -76,7 +76,7 @@ func (s VolumeService) leaseSnapshot(ctx context.Context, v *pb.Volume, snapshot
 
 var errWritten = errors.New("was written during the export, so the image is not of one instant")
 
-// whileUnwritten is withDevice, and fails with errWritten if the volume has changed while read ran.
+// whileUnwritten is WithDevice, and fails with errWritten if the volume has changed while read ran.
 func (s VolumeService) whileUnwritten(ctx context.Context, name string, read func(Reader) error) error {
 	return s.withLent(ctx, name, func(r *LentReader) error {
 		err := readUnwritten(ctx, r, r.countWrites, read)
@@ -102,7 +102,7 @@ func (r *LentReader) countWrites() writeCount {
 	if l == nil {
 		return writeCount{}
 	}
-	ctx, cancel := context.WithTimeout(r.ctx, shortWait)
+	ctx, cancel := context.WithTimeout(r.ctx, ShortWait)
 	defer cancel()
 	st, _ := metaclient.OnHost(ctx, r.s.Meta, l.host, pb.HostControlClient.HostStatus, &pb.HostStatusRequest{}) // then it is unknown
 	for _, a := range st.GetAttachments() {
@@ -180,5 +180,5 @@ func (d *digestReader) readAll(ctx context.Context) error {
 	}.Run(ctx)
 }
 
-// randomWord returns eight characters that make a name unique.
-func randomWord() string { return strings.ToLower(rand.Text()[:8]) }
+// RandomWord returns eight characters that make a name unique.
+func RandomWord() string { return strings.ToLower(rand.Text()[:8]) }

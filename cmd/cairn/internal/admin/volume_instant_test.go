@@ -19,7 +19,7 @@ func TestDirectReadIsOfOneInstantOrFails(t *testing.T) {
 		"written in another epoch": {[]writeCount{{epoch: 1}, {epoch: 3}}, true, errWritten, 0},
 		"no count":                 {[]writeCount{{}}, false, errWritten, 0},
 	} {
-		dev := &sparseDevice{size: 4 * imagePiece, blocks: []uint64{imagePiece, 3 * imagePiece}}
+		dev := &sparseDevice{size: 4 * ImagePiece, blocks: []uint64{ImagePiece, 3 * ImagePiece}}
 		count := func() writeCount {
 			now := c.counts[0]
 			c.counts = c.counts[min(1, len(c.counts)-1):]
@@ -28,7 +28,7 @@ func TestDirectReadIsOfOneInstantOrFails(t *testing.T) {
 		err := readUnwritten(t.Context(), dev, count, func(r Reader) error {
 			err := stream(t.Context(), io.Discard, r, int64(r.Size()), func(int64) {})
 			if c.changed {
-				dev.blocks[1] = 2 * imagePiece // the same bytes in another piece
+				dev.blocks[1] = 2 * ImagePiece // the same bytes in another piece
 			}
 			return err
 		})

@@ -25,7 +25,7 @@ func (s VolumeService) Recover(ctx context.Context, r *pb.RecoverVolumeRequest) 
 	if err != nil {
 		return nil, err
 	}
-	host, err := s.chooseHost(ctx, v, true)
+	host, err := s.ChooseHost(ctx, v, true)
 	if err != nil {
 		return nil, err
 	}
@@ -117,12 +117,12 @@ func (s VolumeService) awaitNewSize(ctx context.Context, v *pb.Volume) error {
 // shrinkPastSnapshots shrinks a volume. It deletes snapshots only once nothing else stands in the
 // way, which the gateway checks before the metadata refuses because of them.
 func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r ResizeVolume) error {
-	owned, err := s.Snapshots().blockingSnapshots(ctx, v, r.DropSnapshots, "shrink", "are larger than "+ids.FormatSize(r.SizeBytes),
+	owned, err := Snapshots(s.Session).blockingSnapshots(ctx, v, r.DropSnapshots, "shrink", "are larger than "+ids.FormatSize(r.SizeBytes),
 		func(l *pb.Layer) bool { return l.SizeBytes > r.SizeBytes })
 	if err != nil {
 		return err
 	}
-	if err := s.Snapshots().ClearUnfinished(ctx, v); err != nil {
+	if err := Snapshots(s.Session).ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
 	q := &pb.ShrinkVolumeRequest{Volume: v.Name, SizeBytes: r.SizeBytes, DiscardTail: r.DiscardTail, KeepSeconds: units.Seconds(r.Keep.Duration()), Force: r.Force}
@@ -130,7 +130,7 @@ func (s VolumeService) shrinkPastSnapshots(ctx context.Context, v *pb.Volume, r 
 	if why := reason.Of(err); len(owned) == 0 || why.GetCode() != pb.Reason_SNAPSHOT_TOO_LARGE || why.Snapshot != owned[0].Name {
 		return err
 	}
-	if err := s.Snapshots().dropSnapshots(ctx, v, owned); err != nil {
+	if err := Snapshots(s.Session).dropSnapshots(ctx, v, owned); err != nil {
 		return err
 	}
 	return s.shrink(ctx, v, q)
@@ -146,7 +146,7 @@ func (s VolumeService) shrink(ctx context.Context, v *pb.Volume, r *pb.ShrinkVol
 	}
 	when := "within " + units.Span(time.Duration(r.KeepSeconds)*time.Second)
 	if now, err := s.Meta.Volume(ctx, v.Name); err == nil && now.TailKeptUnixNs > 0 && now.TailKeptUnixNs == now.UndoUnixNs {
-		when = "until " + units.Time(now.UndoUnixNs) + keptLonger
+		when = "until " + units.Time(now.UndoUnixNs) + KeptLonger
 	}
 	s.Say("volume %s is now %s; `cairn volume undo-shrink %s` restores it to %s %s", v.Name, ids.FormatSize(r.SizeBytes), v.Name, ids.FormatSize(max(v.SizeBytes, v.ShrunkFrom)), when)
 	return nil
@@ -169,8 +169,8 @@ func (s VolumeService) UndoShrink(ctx context.Context, r UndoShrink) error {
 	return errors.Join(s.awaitNewSize(ctx, res.Volume), err)
 }
 
-// isDetached reports whether no host holds a volume, other than to repair it.
-func isDetached(v *pb.Volume) bool { return v.HolderHost == "" || v.Maintenance }
+// IsDetached reports whether no host holds a volume, other than to repair it.
+func IsDetached(v *pb.Volume) bool { return v.HolderHost == "" || v.Maintenance }
 
 // removeRetries limits the attempts to remove a volume that a host is copying in the background.
 const removeRetries = 10
@@ -191,7 +191,7 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 		r.Keep = 0
 	}
 	v, err := s.Meta.Volume(ctx, r.Name)
-	if err == nil && len(v.Layers) > 0 && isDetached(v) && !r.Force { // a client may be reading its snapshots
+	if err == nil && len(v.Layers) > 0 && IsDetached(v) && !r.Force { // a client may be reading its snapshots
 		err = s.Meta.Unused(ctx, r.Name, "")
 	}
 	if err != nil {
@@ -201,7 +201,7 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 	res, err := s.Meta.Do(ctx, op)
 	if status.Of(err) == status.Held && v.HolderHost != "" && (r.Force || v.Borrowed) {
 		lost, derr := s.detachIfLost(ctx, r.Name, v.HolderHost, false)
-		if evenUnfenced(derr) != nil {
+		if EvenUnfenced(derr) != nil {
 			return derr
 		}
 		if lost {
@@ -216,14 +216,14 @@ func (s VolumeService) Remove(ctx context.Context, r RemoveVolume) error {
 		if err == nil {
 			res, err = s.Meta.Do(ctx, op)
 		}
-		if err != nil && linux.Sleep(ctx, retryDelay) != nil {
+		if err != nil && linux.Sleep(ctx, RetryDelay) != nil {
 			break
 		}
 	}
 	if err == nil && (r.Keep > 0 || res.Volume.Prolonged) {
 		why := ""
 		if res.Volume.Prolonged {
-			why = keptLonger + ", and uses space and quota unless an administrator purges it"
+			why = KeptLonger + ", and uses space and quota unless an administrator purges it"
 		}
 		s.Say("volume %s has been removed; you can restore it with `cairn volume undelete id:%d` until %s%s", r.Name, res.Volume.Id, units.Time(res.Volume.PurgeUnixNs), why)
 	}

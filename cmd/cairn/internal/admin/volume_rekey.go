@@ -36,7 +36,7 @@ func (s VolumeService) Rekey(ctx context.Context, r RekeyVolume) error {
 			return fmt.Errorf("cannot encrypt volume %s, which belongs to the same VM: %w", aux.Name, err)
 		}
 	}
-	return s.Tasks().Run(ctx, rekeyTask(v, r.WrappedBy), nil)
+	return Tasks(s.Session).Run(ctx, rekeyTask(v, r.WrappedBy), nil)
 }
 
 // plainAuxiliary returns the unencrypted seeds, UEFI variables and TPM states of the VMs whose first disk is v.
@@ -61,12 +61,12 @@ func (s VolumeService) plainAuxiliary(ctx context.Context, v *pb.Volume) (plain 
 
 // encryptAuxiliary waits for its task, unless the command is detached.
 func (s VolumeService) encryptAuxiliary(ctx context.Context, v *pb.Volume, key string) error {
-	t, err := s.Tasks().Start(ctx, rekeyTask(v, key))
+	t, err := Tasks(s.Session).Start(ctx, rekeyTask(v, key))
 	if err != nil {
 		return err
 	}
 	if s.Say("task %d is encrypting volume %s of the same VM", t.Id, v.Name); !s.TaskOptions.Detach {
-		_, err = s.Tasks().Wait(ctx, t.Id)
+		_, err = Tasks(s.Session).Wait(ctx, t.Id)
 	}
 	return err
 }
@@ -78,11 +78,11 @@ func rekeyTask(v *pb.Volume, key string) TaskSpec {
 
 // startTenantRekey starts a task that gives a volume its tenant's key, unless it has that key.
 func (s VolumeService) startTenantRekey(ctx context.Context, v *pb.Volume) error {
-	tenant, err := s.Tenants().named(ctx, v.Tenant)
+	tenant, err := Tenants(s.Session).Named(ctx, v.Tenant)
 	if err != nil || tenant.GetWrappedBy() == "" || tenant.WrappedBy == v.WrappedBy {
 		return err
 	}
-	t, err := s.Tasks().Start(ctx, rekeyTask(v, ""))
+	t, err := Tasks(s.Session).Start(ctx, rekeyTask(v, ""))
 	switch status.Of(err) {
 	case status.OK:
 		s.Say("task %d is encrypting volume %s with key %s of its tenant", t.Id, v.Name, tenant.WrappedBy)
@@ -110,18 +110,18 @@ func runRekey(ctx context.Context, run *TaskRun) (any, error) {
 	if err := run.Arguments(&args); err != nil {
 		return nil, err
 	}
-	v, err := run.Meta.Volume(ctx, byID(args.Volume))
+	v, err := run.Meta.Volume(ctx, ByID(args.Volume))
 	if err != nil {
 		return nil, err
 	}
-	tenant, err := run.Tenants().named(ctx, v.Tenant)
+	tenant, err := Tenants(run.Session).Named(ctx, v.Tenant)
 	if err != nil {
 		return nil, err
 	}
 	if args.Key, err = state.KeyForRekey(tenant, v, args.Key, run.Task().GetTenant() != "" || run.Meta.ForTenant()); err != nil {
 		return nil, err
 	}
-	return nil, run.failEarly(run.Volumes().WhileAttached(ctx, v.Name, func(host string) error {
+	return nil, run.FailEarly(Volumes(run.Session).WhileAttached(ctx, v.Name, func(host string) error {
 		if run.ID() != 0 {
 			return rekeyInHalves(ctx, run, v, host, args.Key)
 		}
@@ -147,7 +147,7 @@ func rekeyInHalves(ctx context.Context, run *TaskRun, v *pb.Volume, host, key st
 		if err := rotate(&pb.RekeyRequest{Volume: v.Name, WrappedBy: key, FinishOnly: true}); err != nil {
 			return err
 		}
-		now, err := run.Meta.Volume(ctx, byID(v.Id))
+		now, err := run.Meta.Volume(ctx, ByID(v.Id))
 		if now.GetRekeying() {
 			return status.Errorf(status.Unavailable, "volume %s has its new key, but host %s stopped before all older blocks were rewritten", v.Name, host)
 		}

@@ -24,10 +24,10 @@ import (
 const (
 	sourceTag   = "cairn.source"
 	checksumTag = "cairn.sha256"   // that an import has verified
-	salvagedTag = "cairn.salvaged" // the backup that was restored with losses
+	SalvagedTag = "cairn.salvaged" // the backup that was restored with losses
 )
 
-func otherSource(what, why string) error {
+func OtherSource(what, why string) error {
 	return status.Errorf(status.Conflict, "%s already exists, but %s; nothing was copied, so keep the source: choose another name, or check %[1]s and remove it first", what, why)
 }
 
@@ -68,11 +68,11 @@ func (s VolumeService) recordSource(ctx context.Context, name string, tags map[s
 	if len(tags) == 0 {
 		return nil
 	}
-	ctx, cancel := uninterruptible(ctx)
+	ctx, cancel := Uninterruptible(ctx)
 	defer cancel()
 	v, err := s.Meta.Volume(ctx, name)
 	if err == nil && !hasTags(v, tags) {
-		err = s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: byID(v.Id), SetTags: tags}}})
+		err = s.Do(ctx, &pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: ByID(v.Id), SetTags: tags}}})
 	}
 	if err != nil {
 		return fmt.Errorf("volume %s is complete, but its source could not be recorded: %w", name, err)
@@ -88,26 +88,26 @@ func checkImported(what string, v *pb.Volume, want map[string]string) error {
 	}
 	switch has := v.Tags[tag]; {
 	case want[tag] == "":
-		return otherSource(what, "a pipe or a device cannot be compared with it")
+		return OtherSource(what, "a pipe or a device cannot be compared with it")
 	case has == "":
-		return otherSource(what, fmt.Sprintf("has no record of its %s, which only an import with %s leaves", noun, flags))
+		return OtherSource(what, fmt.Sprintf("has no record of its %s, which only an import with %s leaves", noun, flags))
 	case has != want[tag]:
-		return otherSource(what, fmt.Sprintf("its %s is %s, not %s", noun, has, want[tag]))
+		return OtherSource(what, fmt.Sprintf("its %s is %s, not %s", noun, has, want[tag]))
 	}
 	return nil
 }
 
 // cloneRecord returns the sourceTag of a clone. It uses ids, because names can be reused.
 func (s VolumeService) cloneRecord(ctx context.Context, parent, snapshot string) (string, error) {
-	p, err := s.Images().volumeOrShared(ctx, parent)
+	p, err := Images(s.Session).volumeOrShared(ctx, parent)
 	if err != nil || snapshot == "" {
-		return "clone of " + byID(p.GetId()), err
+		return "clone of " + ByID(p.GetId()), err
 	}
-	return fmt.Sprintf("clone of %s@%s (layer %d)", byID(p.Id), snapshot, snapshotNamed(p, snapshot).GetId()), nil
+	return fmt.Sprintf("clone of %s@%s (layer %d)", ByID(p.Id), snapshot, SnapshotNamed(p, snapshot).GetId()), nil
 }
 
-// recordOrigin records the parent of a new clone that the cluster flattens by itself.
-func (s VolumeService) recordOrigin(ctx context.Context, name, parent, snapshot string) error {
+// RecordOrigin records the parent of a new clone that the cluster flattens by itself.
+func (s VolumeService) RecordOrigin(ctx context.Context, name, parent, snapshot string) error {
 	v, err := s.Meta.Volume(ctx, name)
 	if err != nil || v.Origin != nil && !v.Parting {
 		return err
@@ -119,8 +119,8 @@ func (s VolumeService) recordOrigin(ctx context.Context, name, parent, snapshot 
 	return s.recordSource(ctx, name, map[string]string{sourceTag: record})
 }
 
-// compareOrigin notes a volume that is not a clone of the given snapshot, or of any snapshot of parent for "".
-func (s VolumeService) compareOrigin(ctx context.Context, d *differences, v *pb.Volume, parent, snapshot string) (err error) {
+// CompareOrigin notes a volume that is not a clone of the given snapshot, or of any snapshot of parent for "".
+func (s VolumeService) CompareOrigin(ctx context.Context, d *Differences, v *pb.Volume, parent, snapshot string) (err error) {
 	var has string
 	if v.Origin != nil {
 		has, err = s.OriginName(ctx, &health.Origin{VolumeID: v.Origin.VolumeId, Layer: v.Origin.Layer})
@@ -132,6 +132,6 @@ func (s VolumeService) compareOrigin(ctx context.Context, d *differences, v *pb.
 	} else {
 		parent = ids.SnapshotName(parent, snapshot)
 	}
-	d.compare("the parent of "+v.Name, has, parent)
+	d.Compare("the parent of "+v.Name, has, parent)
 	return err
 }

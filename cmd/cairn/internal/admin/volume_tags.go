@@ -12,7 +12,7 @@ import (
 // checkUserTags refuses to give a volume an internal tag, or another value for one. volume is "" for a
 // new one.
 func (s VolumeService) checkUserTags(ctx context.Context, volume string, tags map[string]string) error {
-	for _, name := range []string{imageTag, seedTag, restoringTag, sourceTag, checksumTag, salvagedTag} {
+	for _, name := range []string{ImageTag, SeedTag, RestoringTag, sourceTag, checksumTag, SalvagedTag} {
 		value, set := tags[name]
 		if set && volume != "" {
 			v, err := s.Meta.Volume(ctx, volume)
@@ -29,12 +29,12 @@ func (s VolumeService) checkUserTags(ctx context.Context, volume string, tags ma
 	return nil
 }
 
-// restoredFrom is the tag that names the backup from which a volume was restored.
-const restoredFrom = state.RestoredFromTag
+// RestoredFrom is the tag that names the backup from which a volume was restored.
+const RestoredFrom = state.RestoredFromTag
 
-// restoringTag marks the volumes of a VM's restore until the VM exists. Its value identifies the
+// RestoringTag marks the volumes of a VM's restore until the VM exists. Its value identifies the
 // restore, so that only a repetition of the same command takes them over.
-const restoringTag = "cairn.vm-restore"
+const RestoringTag = "cairn.vm-restore"
 
-// seedTag marks a VM's auxiliary volumes.
-const seedTag = state.AuxiliaryTag
+// SeedTag marks a VM's auxiliary volumes.
+const SeedTag = state.AuxiliaryTag

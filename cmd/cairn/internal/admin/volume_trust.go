@@ -75,11 +75,11 @@ func (t *Truster) commitFound(ctx context.Context, v *pb.Volume, f *pb.FoundVolu
 	f = proto.CloneOf(f)
 	for ; len(f.Chunks) > 2*chunksAtOnce; f.Chunks = f.Chunks[chunksAtOnce:] {
 		part := &pb.FoundVolume{Revision: f.Revision, Chunks: f.Chunks[:chunksAtOnce], InSync: f.InSync, Record: f.Record, More: true}
-		if err := t.commit(ctx, &pb.TrustVolume{Volume: byID(v.Id), Found: part}); err != nil {
+		if err := t.commit(ctx, &pb.TrustVolume{Volume: ByID(v.Id), Found: part}); err != nil {
 			return err
 		}
 	}
-	return t.commit(ctx, &pb.TrustVolume{Volume: byID(v.Id), Found: f, AcceptLoss: forced})
+	return t.commit(ctx, &pb.TrustVolume{Volume: ByID(v.Id), Found: f, AcceptLoss: forced})
 }
 
 func (t *Truster) query(ctx context.Context, q *pb.QueryRequest) (*pb.QueryReply, error) {
@@ -133,7 +133,7 @@ func (t *Truster) open(ctx context.Context, id uint64, parents map[uint32]uint32
 			err = errNeedsVersion(v, state.RevertFormat)
 		}
 		if status.Of(err) == status.Conflict {
-			if linux.Sleep(ctx, retryDelay) == nil {
+			if linux.Sleep(ctx, RetryDelay) == nil {
 				continue
 			}
 		}
@@ -216,7 +216,7 @@ func (t *Truster) report(v *pb.Volume, res *survey.Result, recorded bool) {
 func (t *Truster) reportLoss(ctx context.Context, v *pb.Volume) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	snapshots, clones, err := t.Session.Volumes().dependents(ctx, byID(v.Id))
+	snapshots, clones, err := Volumes(t.Session).dependents(ctx, ByID(v.Id))
 	if err != nil {
 		t.Session.Say("warning: volume %s may have lost data, and its snapshots and clones cannot be listed: %v", v.Name, err)
 	} else if all := slices.Concat(snapshots, clones); len(all) > 0 {
@@ -258,7 +258,7 @@ func (t *Truster) survey(ctx context.Context, in survey.Input, hosts []*pb.HostS
 		return nil, false, err
 	}
 	if v.DeletedUnixNs == 0 { // hosts search by name
-		if in.Header, err = t.Session.Volumes().findHeader(ctx, v, hosts, in.Stores); err != nil {
+		if in.Header, err = Volumes(t.Session).findHeader(ctx, v, hosts, in.Stores); err != nil {
 			return nil, false, err
 		}
 	}
@@ -369,7 +369,7 @@ func callWhileStarting[Q any, R comparable](ctx context.Context, s *Session, h *
 	defer cancel()
 	for began := linux.SinceBoot(); ; {
 		rep, err := metaclient.CallHost(ctx, s.Meta, h, call, q)
-		if status.Of(err) != status.Unavailable || linux.SinceBoot()-began >= daemonStartTimeout || linux.Sleep(ctx, retryDelay) != nil {
+		if status.Of(err) != status.Unavailable || linux.SinceBoot()-began >= daemonStartTimeout || linux.Sleep(ctx, RetryDelay) != nil {
 			return rep, err
 		}
 	}

@@ -69,7 +69,7 @@ func trustHeaders(ctx context.Context, t *Truster, volumes []*pb.Volume) error {
 
 // toTrust returns the named volumes or, if there are no names, all closed volumes.
 func toTrust(ctx context.Context, s *Session, names []string) (out []*pb.Volume, err error) {
-	ctx, cancel := context.WithTimeout(ctx, shortWait)
+	ctx, cancel := context.WithTimeout(ctx, ShortWait)
 	defer cancel()
 	for _, name := range names {
 		v, err := s.Meta.Volume(ctx, name)
@@ -126,11 +126,11 @@ func trustOne(ctx context.Context, t *Truster, v *pb.Volume) error {
 		if _, hopeless := health.LeftHealth(w); hopeless {
 			return status.Errorf(status.Corrupt, "volume %s has no in-sync replica, and trust does not change that; run `cairn volume recover %s` to see what can be recovered", v.Name, v.Name)
 		}
-		if at := untrustedLoss(v); at != 0 && !t.Force { // repeating the command that has accepted a loss must not confirm it
+		if at := UntrustedLoss(v); at != 0 && !t.Force { // repeating the command that has accepted a loss must not confirm it
 			if err := t.Trust(ctx, v); err != nil { // it checks the caller's role
 				return err
 			}
-			return t.Session.Volumes().tag(ctx, byID(v.Id), LossTrustedTag, fmt.Sprint(at))
+			return Volumes(t.Session).Tag(ctx, ByID(v.Id), LossTrustedTag, fmt.Sprint(at))
 		}
 		t.Session.Say("volume %s is open, and was not recovered: there is nothing to trust", v.Name)
 		return nil

@@ -37,11 +37,11 @@ func (c QoSChange) applyTo(current *pb.Qos) *pb.Qos {
 		return nil
 	}
 	q := &pb.Qos{
-		IopsMax:           valueOr(c.MaxIOPS, current.GetIopsMax()),
-		IopsMin:           valueOr(c.MinIOPS, current.GetIopsMin()),
-		BytesPerSecondMax: valueOr(c.MaxBandwidth, current.GetBytesPerSecondMax()),
-		BytesPerSecondMin: valueOr(c.MinBandwidth, current.GetBytesPerSecondMin()),
-		BurstMs:           valueOr(c.BurstMs, current.GetBurstMs()),
+		IopsMax:           ValueOr(c.MaxIOPS, current.GetIopsMax()),
+		IopsMin:           ValueOr(c.MinIOPS, current.GetIopsMin()),
+		BytesPerSecondMax: ValueOr(c.MaxBandwidth, current.GetBytesPerSecondMax()),
+		BytesPerSecondMin: ValueOr(c.MinBandwidth, current.GetBytesPerSecondMin()),
+		BurstMs:           ValueOr(c.BurstMs, current.GetBurstMs()),
 	}
 	return q
 }
@@ -69,7 +69,7 @@ func (s VolumeService) Update(ctx context.Context, r UpdateVolume) error {
 	if err := s.checkUserTags(ctx, r.Name, r.SetTags); err != nil {
 		return err
 	}
-	if to := valueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.TaskRun == nil { // a task changes only its own volumes
+	if to := ValueOr(r.Tenant, ""); to != "" && !r.AcrossTenants && s.TaskRun == nil { // a task changes only its own volumes
 		if err := s.checkNewOwner(ctx, r.Name, to); err != nil {
 			return err
 		}
@@ -135,14 +135,14 @@ func (s VolumeService) Rename(ctx context.Context, name, newName string) error {
 
 // liveVolume returns a volume that is not deleted, which id:N also finds.
 func liveVolume(ctx context.Context, s *Session, name string) (*pb.Volume, error) {
-	v, err := lookedUp(s.Meta.Volume(ctx, name))
+	v, err := LookedUp(s.Meta.Volume(ctx, name))
 	if v.GetDeletedUnixNs() != 0 {
-		return nil, errAbsent
+		return nil, ErrAbsent
 	}
 	return v, err
 }
 
-func init() { objectKinds["volume"] = objectKind{read: readVolume, checkGone: checkVolumesGone} }
+func init() { ObjectKinds["volume"] = ObjectKind{Read: readVolume, CheckGone: checkVolumesGone} }
 
 func readVolume(ctx context.Context, s *Session, name string) (any, error) {
 	if ids.IsSnapshot(name) {

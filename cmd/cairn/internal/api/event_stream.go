@@ -76,7 +76,7 @@ func (s *Server) changes(w http.ResponseWriter, r *http.Request) {
 	defer wg.Wait()
 	wg.Go(func() {
 		defer cancel()
-		_ = sess.Cluster().FollowEvents(ctx, after, func(e admin.Event) error { // after an error the client reconnects
+		_ = admin.Cluster(sess).FollowEvents(ctx, after, func(e admin.Event) error { // after an error the client reconnects
 			b, err := json.Marshal(e)
 			if err != nil {
 				return err

@@ -48,7 +48,7 @@ var uploadImage = mutate(http.MethodPut, "/images/{name}", "uploadImage", "Uploa
 		return withFlags[imageUpload]("image import {Name} {File}")(in)
 	},
 	func(ctx context.Context, s *admin.Session, in imageUpload) (none, error) {
-		return none{}, s.Images().Upload(ctx, in.request)
+		return none{}, admin.Images(s).Upload(ctx, in.request)
 	})
 
 func (in *imageUpload) receive(w http.ResponseWriter, r *http.Request, who *caller) (err error) {

@@ -11,7 +11,7 @@ func TestLastAdministratorStays(t *testing.T) {
 	t.Parallel()
 	n := newSignOnNode(t) // the cheapest cluster with authentication
 	login := func(name string) *browser {
-		token, err := n.admin.Users().APIToken(t.Context(), admin.NewCredential{Name: name, Role: "admin"})
+		token, err := admin.Users(n.admin).APIToken(t.Context(), admin.NewCredential{Name: name, Role: "admin"})
 		n.must(err)
 		return n.browser(t, token)
 	}

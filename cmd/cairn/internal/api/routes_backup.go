@@ -108,7 +108,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 	}
 	repo, err := in.open(ctx, false)
 	if status.Of(err) == status.NotFound { // the first backup creates it, unless there has been one
-		return []admin.Backup{}, s.Backups().CheckNotUnmounted(ctx, in.Where)
+		return []admin.Backup{}, admin.Backups(s).CheckNotUnmounted(ctx, in.Where)
 	}
 	if err != nil {
 		return nil, err
@@ -117,11 +117,11 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backu
 }
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
-	err = s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
+	err = admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
 		NewRepositoryOption: admin.NewRepositoryOption{NewRepository: in.NewRepository},
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
-				return s.Backups().OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, admin.HTTPOption{})
+				return admin.Backups(s).OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, admin.HTTPOption{})
 			}
 			return in.open(ctx, in.Passphrase != "")
 		},

@@ -14,22 +14,24 @@ import (
 var clusterOps = []op{
 	get("/status", "status", "Show the cluster's status and its problems", seeCluster, fixedCommand[none]("status", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (*health.Cluster, error) {
-			return s.Cluster().Status(ctx)
+			return admin.Cluster(s).Status(ctx)
 		}),
 	get("/summary", "summary", "Show the cluster's status with volume counts instead of the volume list", seeCluster, fixedCommand[none]("status"), summary),
 	get("/overview", "overview", "Show the cluster's problems by cause, its space with the trend, and the volumes without a recent backup", seeCluster, fixedCommand[overviewRequest]("status"), overview),
 	get("/df", "df", "Show space usage", seeCluster, fixedCommand[none]("df", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) (*admin.Pool, error) { return s.Cluster().Pool(ctx) }),
+		func(ctx context.Context, s *admin.Session, _ none) (*admin.Pool, error) {
+			return admin.Cluster(s).Pool(ctx)
+		}),
 	get("/events", "events", "List the event log", []rpc{queryRPC(&pb.QueryRequest_Events{Events: &pb.Events{}})},
-		withFlags[admin.ListEvents]("events -o json"), call((*admin.Session).Cluster, admin.ClusterService.ListEvents)),
+		withFlags[admin.ListEvents]("events -o json"), call(admin.Cluster, admin.ClusterService.ListEvents)),
 	get("/heat", "heat", "List the most active chunks, of the most active volumes or of one volume", []rpc{queryRPC(&pb.QueryRequest_Place{Place: &pb.PlaceQuestion{}})},
 		withFlags[ofVolume]("top --chunks {Volume} -o json"),
 		func(ctx context.Context, s *admin.Session, in ofVolume) (*admin.Heat, error) {
-			return s.Volumes().Heat(ctx, in.Volume)
+			return admin.Volumes(s).Heat(ctx, in.Volume)
 		}),
 	get("/incidents", "incidents", "List host outages and the events that followed them", seeCluster, fixedCommand[none]("events", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Incident, error) {
-			return s.Cluster().Incidents(ctx)
+			return admin.Cluster(s).Incidents(ctx)
 		}),
 }
 
@@ -63,11 +65,11 @@ func overview(ctx context.Context, s *admin.Session, in overviewRequest) (*admin
 	if sample := in.sampler.Recent(); in.Sampled && sample != nil {
 		return sample, nil
 	}
-	return s.Cluster().Overview(ctx, in.past)
+	return admin.Cluster(s).Overview(ctx, in.past)
 }
 
 func summary(ctx context.Context, s *admin.Session, _ none) (*Summary, error) {
-	w, age, err := s.Cluster().CachedStatus(ctx)
+	w, age, err := admin.Cluster(s).CachedStatus(ctx)
 	if w == nil {
 		return nil, err
 	}

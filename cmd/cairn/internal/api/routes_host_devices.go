@@ -12,6 +12,6 @@ var hostDeviceOps = []op{
 	get("/hosts/{name}/devices", "hostDevices", "List a host's block devices, and what each one holds", []rpc{hostRPC("ListBlockDevices")},
 		withFlags[admin.ListHostDevices]("host devices {Name} -o json"),
 		func(ctx context.Context, s *admin.Session, in admin.ListHostDevices) (*admin.HostDevices, error) {
-			return s.Hosts().Devices(ctx, in)
+			return admin.Hosts(s).Devices(ctx, in)
 		}),
 }

@@ -18,7 +18,7 @@ var imageOps = []op{
 	get("/images", "images", "List the base images", seeVolumes, fixedCommand[none]("image", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Golden, error) {
 			out := []admin.Golden{}
-			err := s.Images().Each(ctx, func(g admin.Golden) { out = append(out, g) })
+			err := admin.Images(s).Each(ctx, func(g admin.Golden) { out = append(out, g) })
 			return out, err
 		}),
 	mutate(http.MethodPost, "/images", "importImage", "Import a base image from a URL", []rpc{commandRPC(&pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: &pb.Task{Kind: "import"}}})},
@@ -27,11 +27,11 @@ var imageOps = []op{
 				in.Path = "URL" // it may hold a secret, and other users see the line
 			}
 			return request.Words("image import {Name} {Path}", &in)
-		}, do((*admin.Session).Images, admin.ImageService.ImportOnHost)),
+		}, do(admin.Images, admin.ImageService.ImportOnHost)),
 	mutate(http.MethodDelete, "/images/{name}", "removeImage", "Delete an image that has no clones; it can be undeleted for a day", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		withFlags[admin.RemoveImage]("image rm {Name}"), do((*admin.Session).Images, admin.ImageService.Remove)),
+		withFlags[admin.RemoveImage]("image rm {Name}"), do(admin.Images, admin.ImageService.Remove)),
 	mutate(http.MethodPost, "/images/{name}/share", "shareImage", "Let tenants create VMs and clones from an image", sharesImage,
-		withFlags[admin.ShareImage]("image share {Name}"), do((*admin.Session).Images, admin.ImageService.Share)),
+		withFlags[admin.ShareImage]("image share {Name}"), do(admin.Images, admin.ImageService.Share)),
 	mutate(http.MethodDelete, "/images/{name}/share", "unshareImage", "Stop sharing an image; its clones keep working", sharesImage,
-		withFlags[named]("image unshare {Name}"), byName((*admin.Session).Images, admin.ImageService.Unshare)),
+		withFlags[named]("image unshare {Name}"), byName(admin.Images, admin.ImageService.Unshare)),
 }

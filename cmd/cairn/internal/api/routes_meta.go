@@ -23,21 +23,21 @@ var makeToken = []rpc{commandRPC(&pb.Command_MakeToken{MakeToken: &pb.MakeToken{
 var metaOps = []op{
 	get("/meta", "metaNodes", "List the metadata nodes and the leader", seeCluster, fixedCommand[none]("meta", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.MetaNode, error) {
-			return s.MetaNodes().List(ctx), nil
+			return admin.MetaNodes(s).List(ctx), nil
 		}),
 	mutate(http.MethodPost, "/meta/token", "metaToken", "Create a join token for a new metadata node", makeToken,
 		withFlags[admin.CreateNodeToken]("meta token"),
 		func(ctx context.Context, s *admin.Session, in admin.CreateNodeToken) (*JoinToken, error) {
-			token, err := s.MetaNodes().CreateToken(ctx, in)
+			token, err := admin.MetaNodes(s).CreateToken(ctx, in)
 			return &JoinToken{Token: token}, err
 		}),
 	mutate(http.MethodPost, "/meta", "addMetaNode", "Add a running metadata node to the cluster", []rpc{metaRPC("AddNode")},
-		withFlags[admin.AddNode]("meta add"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Add)),
+		withFlags[admin.AddNode]("meta add"), do(admin.MetaNodes, admin.MetaNodeService.Add)),
 	mutate(http.MethodDelete, "/meta/{name}", "removeMetaNode", "Permanently remove a metadata node", []rpc{metaRPC("RemoveNode")},
-		withFlags[admin.RemoveNode]("meta remove {Name}"), do((*admin.Session).MetaNodes, admin.MetaNodeService.Remove)),
+		withFlags[admin.RemoveNode]("meta remove {Name}"), do(admin.MetaNodes, admin.MetaNodeService.Remove)),
 	mutate(http.MethodPost, "/upgrade/finish", "finishUpgrade", "Enable the new release's features, and give up the rollback", []rpc{metaRPC("FinishUpgrade")}, withFlags[admin.FinishUpgrade]("upgrade finish"),
 		func(ctx context.Context, s *admin.Session, in admin.FinishUpgrade) (Upgraded, error) {
-			version, err := s.Cluster().FinishUpgrade(ctx, in)
+			version, err := admin.Cluster(s).FinishUpgrade(ctx, in)
 			return Upgraded{StateVersion: version}, err
 		}),
 }

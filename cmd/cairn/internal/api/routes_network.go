@@ -13,7 +13,7 @@ import (
 var networkOps = []op{
 	get("/networks", "networks", "List the VM networks", []rpc{queryRPC(&pb.QueryRequest_Networks{Networks: true})}, fixedCommand[none]("vm", "network", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.VMNetwork, error) {
-			all, err := s.Networks().List(ctx)
+			all, err := admin.Networks(s).List(ctx)
 			out := []admin.VMNetwork{}
 			for _, n := range all {
 				out = append(out, admin.NetworkView(n))
@@ -21,13 +21,13 @@ var networkOps = []op{
 			return out, err
 		}),
 	mutate(http.MethodPost, "/networks/{name}", "setNetwork", "Create a VM network, or replace its settings for new NICs", []rpc{commandRPC(&pb.Command_PutNetwork{PutNetwork: &pb.PutNetwork{}})},
-		withFlags[admin.SetVMNetwork]("vm network set {Name}"), call((*admin.Session).Networks, admin.NetworkService.Replace)),
+		withFlags[admin.SetVMNetwork]("vm network set {Name}"), call(admin.Networks, admin.NetworkService.Replace)),
 	mutate(http.MethodDelete, "/networks/{name}", "removeNetwork", "Remove a network that no VM uses", []rpc{commandRPC(&pb.Command_DeleteNetwork{DeleteNetwork: &pb.DeleteNetwork{}})},
-		withFlags[admin.RemoveVMNetwork]("vm network rm {Name}"), do((*admin.Session).Networks, admin.NetworkService.Remove)),
+		withFlags[admin.RemoveVMNetwork]("vm network rm {Name}"), do(admin.Networks, admin.NetworkService.Remove)),
 	mutate(http.MethodPost, "/vms/{name}/nics", "addNIC", "Add a NIC to a VM, with hot-plug if it is running", putVM,
-		withFlags[admin.AddNIC]("vm nic add {VM} {NIC}"), call((*admin.Session).VMs, admin.VMService.AddNIC)),
+		withFlags[admin.AddNIC]("vm nic add {VM} {NIC}"), call(admin.VMs, admin.VMService.AddNIC)),
 	mutate(http.MethodPost, "/vms/{name}/nics/{nic}", "setNIC", "Change the settings of a NIC that the request names", putVM,
-		withFlags[admin.NICChange]("vm nic set {VM} {NIC}"), do((*admin.Session).VMs, admin.VMService.SetNIC)),
+		withFlags[admin.NICChange]("vm nic set {VM} {NIC}"), do(admin.VMs, admin.VMService.SetNIC)),
 	mutate(http.MethodDelete, "/vms/{name}/nics/{nic}", "removeNIC", "Remove a NIC from a VM, even while it is running", putVM,
-		withFlags[admin.RemoveNIC]("vm nic rm {VM} {NIC}"), do((*admin.Session).VMs, admin.VMService.RemoveNIC)),
+		withFlags[admin.RemoveNIC]("vm nic rm {VM} {NIC}"), do(admin.VMs, admin.VMService.RemoveNIC)),
 }

@@ -17,24 +17,24 @@ var notifyOps = []op{
 	get("/notification-targets", "notifyTargets", "List the targets of notifications", []rpc{queryRPC(&pb.QueryRequest_NotifyTargets{NotifyTargets: true})},
 		fixedCommand[none]("notify", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.NotifyTarget, error) {
-			return s.Notifications().List(ctx)
+			return admin.Notifications(s).List(ctx)
 		}),
 	mutate(http.MethodPost, "/notification-targets", "addNotifyTarget", "Send notifications by mail or to a webhook", putNotifyTarget,
 		func(in admin.AddNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify add {Name}", &in), in.NotifySettings)
 		},
-		call((*admin.Session).Notifications, admin.NotifyService.Add)),
+		call(admin.Notifications, admin.NotifyService.Add)),
 	mutate(http.MethodPost, "/notification-targets/{name}", "setNotifyTarget", "Change the settings of a notification target that the request names", putNotifyTarget,
 		func(in admin.SetNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify set {Name}", &in), in.NotifySettings)
 		},
-		call((*admin.Session).Notifications, admin.NotifyService.Set)),
+		call(admin.Notifications, admin.NotifyService.Set)),
 	mutate(http.MethodPost, "/notification-targets/{name}/test", "testNotifyTarget", "Send a test message", []rpc{{pb.Notifier_TestTarget_FullMethodName, nil}},
 		withFlags[admin.TestNotifyTarget]("notify test {Name}"),
-		call((*admin.Session).Notifications, admin.NotifyService.Test)),
+		call(admin.Notifications, admin.NotifyService.Test)),
 	mutate(http.MethodDelete, "/notification-targets/{name}", "removeNotifyTarget", "Remove a notification target",
 		[]rpc{commandRPC(&pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{}})},
-		withFlags[admin.RemoveNotifyTarget]("notify rm {Name}"), do((*admin.Session).Notifications, admin.NotifyService.Remove)),
+		withFlags[admin.RemoveNotifyTarget]("notify rm {Name}"), do(admin.Notifications, admin.NotifyService.Remove)),
 }
 
 // withNotifyFiles adds placeholders for the settings that the command reads from files.

@@ -38,12 +38,12 @@ var placementOps = []op{
 	mutate(http.MethodPost, "/placement", "setPlacement", "Change the given settings of the scheduling policy", []rpc{commandRPC(&pb.Command_SetPlacement{SetPlacement: &pb.SetPlacement{}})},
 		withFlags[admin.SetPlacement]("place policy"),
 		ifAnyOption(func(ctx context.Context, s *admin.Session, in admin.SetPlacement) (PlacementPolicy, error) {
-			p, err := s.Placement().SetPolicy(ctx, in)
+			p, err := admin.Placement(s).SetPolicy(ctx, in)
 			return PlacementPolicy(p), err
 		})),
 }
 
 func startMoves(ctx context.Context, s *admin.Session, in admin.Rebalance) ([]*pb.PlaceMove, error) {
-	ans, err := s.Placement().Rebalance(ctx, in)
+	ans, err := admin.Placement(s).Rebalance(ctx, in)
 	return ans.GetMoves(), err
 }

@@ -19,7 +19,7 @@ var (
 var policyOps = []op{
 	get("/policies", "policies", "List the protection policies", seePolicies, fixedCommand[none]("protect", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Policy, error) {
-			w, err := s.Policies().List(ctx)
+			w, err := admin.Policies(s).List(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -28,17 +28,17 @@ var policyOps = []op{
 	get("/recovery-points", "recoveryPoints", "List the volumes with their policies and newest good recovery points", seePolicies,
 		fixedCommand[none]("protect", "ls", "--volumes", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.ProtectedVolume, error) {
-			return s.Policies().ListVolumes(ctx)
+			return admin.Policies(s).ListVolumes(ctx)
 		}),
 	get("/policies/{name}", "policy", "Show a policy with its recovery points", seePolicies,
 		func(in named) []string { return []string{"protect", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Policy, error) {
-			return s.Policies().Get(ctx, in.Name, true)
+			return admin.Policies(s).Get(ctx, in.Name, true)
 		}),
 	mutate(http.MethodPost, "/policies/{name}", "setPolicy", "Create a policy, or change the given settings", putPolicy,
-		withFlags[admin.SetPolicy]("protect set {Name}"), call((*admin.Session).Policies, admin.PolicyService.Set)),
+		withFlags[admin.SetPolicy]("protect set {Name}"), call(admin.Policies, admin.PolicyService.Set)),
 	mutate(http.MethodDelete, "/policies/{name}", "removePolicy", "Remove a policy; its backups stay", []rpc{commandRPC(&pb.Command_DeletePolicy{DeletePolicy: &pb.DeletePolicy{}})},
-		withFlags[admin.RemovePolicy]("protect rm {Name}"), call((*admin.Session).Policies, admin.PolicyService.Remove)),
+		withFlags[admin.RemovePolicy]("protect rm {Name}"), call(admin.Policies, admin.PolicyService.Remove)),
 	pausePolicyOp("pause", "Pause a policy's schedule"),
 	pausePolicyOp("resume", "Resume a paused policy"),
 	runPolicyOp("run", "Run a policy now"),
@@ -49,7 +49,7 @@ func pausePolicyOp(verb, does string) op {
 	return mutate(http.MethodPost, "/policies/{name}/"+verb, verb+"Policy", does, putPolicy,
 		func(in named) []string { return []string{"protect", verb, in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Policy, error) {
-			return s.Policies().Pause(ctx, in.Name, verb == "pause")
+			return admin.Policies(s).Pause(ctx, in.Name, verb == "pause")
 		})
 }
 
@@ -58,6 +58,6 @@ func runPolicyOp(verb, does string) op {
 		withFlags[admin.RequestRuns]("protect "+verb+" {Policy} {Names}"),
 		func(ctx context.Context, s *admin.Session, in admin.RequestRuns) ([]health.Subject, error) {
 			in.Drill = verb == "drill"
-			return s.Policies().Request(ctx, in)
+			return admin.Policies(s).Request(ctx, in)
 		})
 }

@@ -59,25 +59,25 @@ func startsTask(kind string) []rpc {
 var repositoryOps = []op{
 	get("/repositories", "repositories", "List the registered backup repositories", seeRepositories, fixedCommand[none]("repo", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Repository, error) {
-			return s.Repositories().List(ctx)
+			return admin.Repositories(s).List(ctx)
 		}),
 	get("/repositories/{name}", "repository", "Show a registered repository", seeRepositories,
 		func(in named) []string { return []string{"repo", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (admin.Repository, error) {
-			return s.Repositories().Show(ctx, in.Name)
+			return admin.Repositories(s).Show(ctx, in.Name)
 		}),
 	mutate(http.MethodPost, "/repositories", "addRepository", "Register a new or existing repository", setUpRepository,
-		withFlags[admin.AddRepository]("repo add {Name} {URL}"), call((*admin.Session).Repositories, admin.RepositoryService.Add)),
+		withFlags[admin.AddRepository]("repo add {Name} {URL}"), call(admin.Repositories, admin.RepositoryService.Add)),
 	mutate(http.MethodPost, "/repositories/{name}", "setRepository", "Change the given settings of a repository", setUpRepository,
 		func(in admin.SetRepository) []string {
 			return request.Words("repo set {Name}", new(normalizeRepository(in)))
 		},
 		func(ctx context.Context, s *admin.Session, in admin.SetRepository) (admin.Repository, error) {
-			return s.Repositories().Set(ctx, normalizeRepository(in))
+			return admin.Repositories(s).Set(ctx, normalizeRepository(in))
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}", "removeRepository", "Remove a repository's registration; its backups stay",
 		[]rpc{commandRPC(&pb.Command_DeleteRepository{DeleteRepository: &pb.DeleteRepository{}})},
-		withFlags[admin.RemoveRepository]("repo rm {Name}"), do((*admin.Session).Repositories, admin.RepositoryService.Remove)),
+		withFlags[admin.RemoveRepository]("repo rm {Name}"), do(admin.Repositories, admin.RepositoryService.Remove)),
 	mutate(http.MethodPost, "/repositories/{name}/sweep", "sweepRepository", "Free the space of deleted backups", startsTask("sweep"),
 		withFlags[sweepRepository]("repo sweep {Name}"),
 		func(ctx context.Context, s *admin.Session, in sweepRepository) (admin.Swept, error) {
@@ -94,7 +94,7 @@ var repositoryOps = []op{
 			return repo.Show(ctx, in.Backup)
 		})),
 	mutate(http.MethodPost, "/repositories/{name}/backups", "backUpToRepository", "Back up volumes incrementally", startsTask("backup"),
-		withFlags[admin.CreateBackup]("backup create {Volumes} {Location}"), call((*admin.Session).Backups, admin.BackupService.CreateIn)),
+		withFlags[admin.CreateBackup]("backup create {Volumes} {Location}"), call(admin.Backups, admin.BackupService.CreateIn)),
 	mutate(http.MethodDelete, "/repositories/{name}/backups/{backup}", "removeBackup", "Delete a backup", useRepository,
 		withFlags[removeBackup]("backup rm {Name} {Backup}"),
 		func(ctx context.Context, s *admin.Session, in removeBackup) (none, error) {
@@ -123,7 +123,7 @@ func restoreAndShow(ctx context.Context, repo admin.RepoRef, r admin.RestoreNewV
 	if err := repo.Restore(ctx, r); err != nil {
 		return nil, err
 	}
-	return repo.Volumes().Show(ctx, r.Name)
+	return admin.Volumes(repo.Session).Show(ctx, r.Name)
 }
 
 // normalizeRepository applies two rules that only the API has: a lock period of 0 changes nothing, and

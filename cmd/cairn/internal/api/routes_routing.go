@@ -37,14 +37,14 @@ var seeNetwork = []rpc{hostRPC("NetReport")}
 var routingOps = []op{
 	get("/network", "network", "Show the storage network's paths between hosts", seeNetwork, fixedCommand[none]("net", "show", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (*admin.Network, error) {
-			return s.Routing().Show(ctx)
+			return admin.Routing(s).Show(ctx)
 		}),
 	get("/routes", "routes", "List the storage network's routes in the hosts' kernels", seeNetwork, withFlags[ofHost]("route ls {Host} -o json"), routes),
 	get("/hosts/{name}/network-events", "networkEvents", "List a host's network events with their causes", []rpc{hostRPC("NetEvents")}, withFlags[networkEventsAfter]("route watch {Name} --once -o json"),
 		func(ctx context.Context, s *admin.Session, in networkEventsAfter) (events []NetworkEvent, err error) {
 			h, err := s.Meta.Host(ctx, in.Name)
 			if err == nil {
-				err = s.Routing().Query(ctx, h.Host, &events, pb.HostControlClient.NetEvents, &pb.NetRequest{After: in.After})
+				err = admin.Routing(s).Query(ctx, h.Host, &events, pb.HostControlClient.NetEvents, &pb.NetRequest{After: in.After})
 			}
 			return events, err
 		}),
@@ -56,19 +56,19 @@ var routingOps = []op{
 			if _, err := agent.ParseRoute(strings.Fields(in.Route)); err != nil {
 				return none{}, err
 			}
-			return none{}, s.Routing().AddRoute(ctx, in)
+			return none{}, admin.Routing(s).AddRoute(ctx, in)
 		}),
 	mutate(http.MethodDelete, "/hosts/{name}/routes", "removeRoute", "Remove a static route from a host", []rpc{hostRPC("RemoveRoute")}, withFlags[admin.RemoveRoute]("route rm --host {Host} {To}"),
 		func(ctx context.Context, s *admin.Session, in admin.RemoveRoute) (none, error) {
 			if _, err := agent.ParseDestination(in.To); err != nil {
 				return none{}, err
 			}
-			return none{}, s.Routing().RemoveRoute(ctx, in)
+			return none{}, admin.Routing(s).RemoveRoute(ctx, in)
 		}),
 }
 
 func routes(ctx context.Context, s *admin.Session, in ofHost) (out []HostRoute, err error) {
-	reports, err := s.Routing().Reports(ctx, strings.Fields(in.Host))
+	reports, err := admin.Routing(s).Reports(ctx, strings.Fields(in.Host))
 	for _, r := range reports {
 		if r.Network == nil {
 			continue

@@ -59,17 +59,17 @@ var securityOps = []op{
 		}, secure),
 	get("/keys", "keys", "List the encryption keys, and the hosts that have each one", seeCluster, fixedCommand[none]("key", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.EncryptionKey, error) {
-			return s.Security().EncryptionKeys(ctx)
+			return admin.Security(s).EncryptionKeys(ctx)
 		}),
 	mutate(http.MethodPost, "/keys/{name}/adopt", "adoptKey", "Make one host's encryption key the cluster's key of that name", []rpc{commandRPC(&pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{}})},
-		withFlags[admin.AdoptKey]("key adopt {Name}"), do((*admin.Session).Security, admin.SecurityService.AdoptKey)),
+		withFlags[admin.AdoptKey]("key adopt {Name}"), do(admin.Security, admin.SecurityService.AdoptKey)),
 	get("/audit", "audit", "List the latest lines of this node's audit log, newest first", seeTokens, fixedCommand[auditSearch](), searchAudit),
 	get("/audit/search", "searchAudit", "Search the audit logs of all metadata nodes", []rpc{metaRPC("SearchAudit")},
-		withFlags[admin.SearchAudit]("audit -o json"), call((*admin.Session).Security, admin.SecurityService.SearchAudit)),
+		withFlags[admin.SearchAudit]("audit -o json"), call(admin.Security, admin.SecurityService.SearchAudit)),
 }
 
 func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (*Authentication, error) {
-	t, err := s.Security().SetMode(ctx, in)
+	t, err := admin.Security(s).SetMode(ctx, in)
 	out := &Authentication{Mode: t.GetMode()}
 	for _, id := range t.GetKeys() {
 		if id.RemovedUnixNs == 0 {

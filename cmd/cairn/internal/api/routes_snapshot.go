@@ -30,26 +30,26 @@ var snapshotOps = []op{
 	get("/snapshots", "snapshots", "List the snapshots of all volumes or of one", seeVolumes,
 		withFlags[snapshotListing]("volume snapshot ls {Volume} -o json"), snapshots),
 	mutate(http.MethodPost, "/snapshots", "takeSnapshot", "Create a snapshot of a volume, or a consistent snapshot of several", []rpc{commandRPC(&pb.Command_NameSnapshots{NameSnapshots: &pb.NameSnapshots{}})},
-		withFlags[admin.CreateSnapshot]("volume snapshot create {Volumes}"), call((*admin.Session).Snapshots, admin.SnapshotService.Create)),
+		withFlags[admin.CreateSnapshot]("volume snapshot create {Volumes}"), call(admin.Snapshots, admin.SnapshotService.Create)),
 	mutate(http.MethodDelete, "/volumes/{name}/snapshots/{snapshot}", "removeSnapshot", "Delete a snapshot and reclaim its space", []rpc{commandRPC(&pb.Command_DeleteSnapshot{DeleteSnapshot: &pb.DeleteSnapshot{}})},
 		withFlags[snapshotRemoval]("volume snapshot rm {Name}@{Snapshot}"),
 		func(ctx context.Context, s *admin.Session, in snapshotRemoval) (none, error) {
 			in.Snapshots = []string{in.full()}
-			return none{}, s.Snapshots().Remove(ctx, in.RemoveSnapshots)
+			return none{}, admin.Snapshots(s).Remove(ctx, in.RemoveSnapshots)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/hold", "holdSnapshot", "Protect a snapshot from deletion", changeHolds,
-		withFlags[admin.SnapshotHold]("snapshot hold {Volume}@{Snapshot}"), do((*admin.Session).Snapshots, admin.SnapshotService.Hold)),
+		withFlags[admin.SnapshotHold]("snapshot hold {Volume}@{Snapshot}"), do(admin.Snapshots, admin.SnapshotService.Hold)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/release", "releaseSnapshot", "Release a hold on a snapshot", changeHolds,
-		withFlags[admin.SnapshotHold]("snapshot release {Volume}@{Snapshot}"), do((*admin.Session).Snapshots, admin.SnapshotService.Release)),
+		withFlags[admin.SnapshotHold]("snapshot release {Volume}@{Snapshot}"), do(admin.Snapshots, admin.SnapshotService.Release)),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/rollback", "rollbackVolume", "Roll a detached volume back to a snapshot", []rpc{commandRPC(&pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{}})},
 		func(in oneSnapshot) []string { return []string{"volume", "rollback", in.full()} },
 		func(ctx context.Context, s *admin.Session, in oneSnapshot) (none, error) {
-			return none{}, s.Snapshots().Rollback(ctx, in.Name, in.Snapshot)
+			return none{}, admin.Snapshots(s).Rollback(ctx, in.Name, in.Snapshot)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/snapshots/{snapshot}/clone", "cloneVolume", "Clone a snapshot to a new volume", []rpc{commandRPC(&pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{}})},
 		withFlags[admin.CloneSnapshot]("volume clone {Volume}@{Snapshot} {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.CloneSnapshot) (*health.Volume, error) {
-			clone, err := s.Snapshots().Clone(ctx, in)
+			clone, err := admin.Snapshots(s).Clone(ctx, in)
 			if err != nil {
 				return nil, err
 			}
@@ -63,6 +63,6 @@ func snapshots(ctx context.Context, s *admin.Session, in snapshotListing) ([]adm
 		volume = &in.Volume
 	}
 	out := []admin.Snapshot{}
-	err := s.Snapshots().Each(ctx, volume, in.ListSnapshots, func(w admin.Snapshot) { out = append(out, w) })
+	err := admin.Snapshots(s).Each(ctx, volume, in.ListSnapshots, func(w admin.Snapshot) { out = append(out, w) })
 	return out, err
 }

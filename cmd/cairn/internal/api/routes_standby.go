@@ -14,13 +14,13 @@ import (
 var standbyOps = []op{
 	get("/standbys", "standbys", "List the standbys with the age of their data", seePolicies, fixedCommand[none]("standby", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Standby, error) {
-			all, _, err := s.Standbys().List(ctx)
+			all, _, err := admin.Standbys(s).List(ctx)
 			return all, err
 		}),
 	mutate(http.MethodPost, "/standbys/promote", "promoteStandbys", "Make standbys writable", []rpc{commandRPC(&pb.Command_PromoteStandby{PromoteStandby: &pb.PromoteStandby{}})},
-		withFlags[admin.Promote]("standby promote {Names}"), call((*admin.Session).Standbys, admin.StandbyService.Promote)),
+		withFlags[admin.Promote]("standby promote {Names}"), call(admin.Standbys, admin.StandbyService.Promote)),
 	mutate(http.MethodPost, "/standbys/demote", "demoteToStandbys", "Turn volumes and VMs into standbys", []rpc{commandRPC(&pb.Command_DemoteSubject{DemoteSubject: &pb.DemoteSubject{}})},
-		withFlags[admin.Demote]("standby demote {Names}"), call((*admin.Session).Standbys, admin.StandbyService.Demote)),
+		withFlags[admin.Demote]("standby demote {Names}"), call(admin.Standbys, admin.StandbyService.Demote)),
 	mutate(http.MethodDelete, "/standbys/{name}", "removeStandby", "Delete a standby with its volumes", []rpc{commandRPC(&pb.Command_DeleteStandby{DeleteStandby: &pb.DeleteStandby{}})},
-		withFlags[admin.RemoveStandby]("standby rm {Name}"), do((*admin.Session).Standbys, admin.StandbyService.Remove)),
+		withFlags[admin.RemoveStandby]("standby rm {Name}"), do(admin.Standbys, admin.StandbyService.Remove)),
 }

@@ -33,7 +33,7 @@ var (
 var storeOps = []op{
 	get("/stores", "stores", "List the stores with their disks", seeCluster, fixedCommand[none]("store", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) (stores []health.Store, err error) {
-			hosts, err := s.Hosts().List(ctx)
+			hosts, err := admin.Hosts(s).List(ctx)
 			for _, h := range hosts {
 				stores = append(stores, h.Stores...)
 			}
@@ -41,15 +41,15 @@ var storeOps = []op{
 		}),
 	get("/stores/{name}", "store", "Show a store: its disk, contents and last scrub", []rpc{hostRPC("ShowStore")}, func(in named) []string { return []string{"store", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*admin.StoreDetail, error) {
-			return s.Stores().Show(ctx, in.Name)
+			return admin.Stores(s).Show(ctx, in.Name)
 		}),
 	mutate(http.MethodPost, "/stores/{name}/retire", "retireStore", "Drain a store: move its replicas to other stores", retireStore,
-		withFlags[admin.RetireStore]("store retire {Name}"), do((*admin.Session).Stores, admin.StoreService.Retire)),
+		withFlags[admin.RetireStore]("store retire {Name}"), do(admin.Stores, admin.StoreService.Retire)),
 	mutate(http.MethodDelete, "/stores/{name}", "removeStore", "Remove a drained store from its host and from the cluster", []rpc{commandRPC(&pb.Command_RemoveStore{RemoveStore: &pb.RemoveStore{}})},
-		withFlags[admin.RemoveStore]("store rm {Name}"), do((*admin.Session).Stores, admin.StoreService.Remove)),
+		withFlags[admin.RemoveStore]("store rm {Name}"), do(admin.Stores, admin.StoreService.Remove)),
 	mutate(http.MethodPost, "/stores/{name}/resume", "resumeStore", "Return a drained store to service", retireStore, withFlags[named]("store resume {Name}"),
 		func(ctx context.Context, s *admin.Session, in named) (none, error) {
-			return none{}, s.Stores().Retire(ctx, admin.RetireStore{Name: in.Name, Undo: true})
+			return none{}, admin.Stores(s).Retire(ctx, admin.RetireStore{Name: in.Name, Undo: true})
 		}),
 	mutate(http.MethodPost, "/hosts/{name}/stores", "addStore", "Add a disk to a running host", addStore,
 		withFlags[admin.AddStore]("store add {Path}"),
@@ -57,17 +57,17 @@ var storeOps = []op{
 			if err := checkAbsolute(in.NewDisk); err != nil {
 				return nil, err
 			}
-			return s.Stores().Add(ctx, in)
+			return admin.Stores(s).Add(ctx, in)
 		}),
 	mutate(http.MethodPost, "/stores/{name}/replace", "replaceStore", "Replace a working or failed disk of a running host", addStore, withFlags[admin.ReplaceStore]("store replace {Old} {Path}"), replaceStore),
 	mutate(http.MethodPost, "/hosts/{name}/format", "formatStore", "Create an empty store on a replaced or foreign disk", []rpc{hostRPC("FormatStore")},
 		withFlags[admin.FormatStore]("store format {Path}"),
 		func(ctx context.Context, s *admin.Session, in admin.FormatStore) (*admin.StoreDisk, error) {
-			id, err := s.Stores().Format(ctx, in)
+			id, err := admin.Stores(s).Format(ctx, in)
 			return &admin.StoreDisk{ID: id, Host: in.Host, Disk: health.Disk{Path: in.Path}}, err
 		}),
 	mutate(http.MethodPost, "/stores/{name}/grow", "growStore", "Grow a store while it serves", []rpc{hostRPC("GrowStore")},
-		withFlags[admin.GrowStore]("store grow {Name}"), call((*admin.Session).Stores, admin.StoreService.Grow)),
+		withFlags[admin.GrowStore]("store grow {Name}"), call(admin.Stores, admin.StoreService.Grow)),
 	mutate(http.MethodPost, "/stores/{name}/scrub", "scrubStore", "Scrub a store in the background", scrubStore, withFlags[admin.ScrubStore]("store scrub {Name}"), runScrub),
 	mutate(http.MethodPost, "/stores/{name}/verify", "verifyStore", "Verify a store at full speed, and fail if it is damaged", scrubStore, withFlags[named]("store verify {Name}"),
 		func(ctx context.Context, s *admin.Session, in named) (*admin.StoreDetail, error) {
@@ -76,7 +76,7 @@ var storeOps = []op{
 }
 
 func replaceStore(ctx context.Context, s *admin.Session, in admin.ReplaceStore) (*admin.Replacement, error) {
-	old, err := s.Stores().Find(ctx, in.Old)
+	old, err := admin.Stores(s).Find(ctx, in.Old)
 	if err != nil {
 		return nil, err
 	}
@@ -84,16 +84,16 @@ func replaceStore(ctx context.Context, s *admin.Session, in admin.ReplaceStore) 
 		return nil, err
 	}
 	in.Host = cmp.Or(in.Host, old.Host)
-	return s.Stores().Replace(ctx, in)
+	return admin.Stores(s).Replace(ctx, in)
 }
 
 func runScrub(ctx context.Context, s *admin.Session, in admin.ScrubStore) (*admin.StoreDetail, error) {
-	done, err := s.Stores().Scrub(ctx, in)
+	done, err := admin.Stores(s).Scrub(ctx, in)
 	switch {
 	case err != nil:
 		return nil, err
 	case done != nil:
 		return done, done.Verdict()
 	}
-	return s.Stores().Show(ctx, in.Name)
+	return admin.Stores(s).Show(ctx, in.Name)
 }

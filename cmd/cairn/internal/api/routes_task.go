@@ -30,10 +30,10 @@ var taskOps = []op{
 			if in.ID > firstRequestID {
 				return nil, status.Errorf(status.Invalid, "task %d is a request that a node runs itself, and cannot be cancelled", in.ID)
 			}
-			if err := s.Tasks().Cancel(ctx, in.ID); err != nil {
+			if err := admin.Tasks(s).Cancel(ctx, in.ID); err != nil {
 				return nil, err
 			}
-			t, err := s.Tasks().Get(ctx, in.ID)
+			t, err := admin.Tasks(s).Get(ctx, in.ID)
 			if err != nil {
 				return nil, err
 			}
@@ -43,12 +43,12 @@ var taskOps = []op{
 	mutate(http.MethodPost, "/tasks/resume", "resumeTasks", "Resume tasks and policies after a metadata restore", []rpc{commandRPC(&pb.Command_ResumeTasks{ResumeTasks: &pb.ResumeTasks{}})},
 		fixedCommand[none]("task", "resume"),
 		func(ctx context.Context, s *admin.Session, _ none) (admin.Resumed, error) {
-			return s.Tasks().Resume(ctx)
+			return admin.Tasks(s).Resume(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/flatten", "flattenVolume", "Make a clone independent of its parent snapshot", []rpc{hostRPC("FlattenVolume")},
-		withFlags[admin.FlattenVolume]("volume flatten {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Flatten)),
+		withFlags[admin.FlattenVolume]("volume flatten {Name}"), do(admin.Volumes, admin.VolumeService.Flatten)),
 	mutate(http.MethodPost, "/volumes/{name}/rekey", "rekeyVolume", "Rotate a volume's encryption key, or encrypt it", []rpc{hostRPC("RotateVolumeKey")},
-		withFlags[admin.RekeyVolume]("volume rekey {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Rekey)),
+		withFlags[admin.RekeyVolume]("volume rekey {Name}"), do(admin.Volumes, admin.VolumeService.Rekey)),
 }
 
 // tasksWait is how long a list waits for the cluster's tasks. Without a quorum it then shows only
@@ -63,7 +63,7 @@ func (s *Server) listTasks(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), tasksWait)
 	defer cancel()
 	requests := s.tasks.visibleTo(ctx, who)
-	rows, _ := session(who, nil, nil).Tasks().List(ctx)
+	rows, _ := admin.Tasks(session(who, nil, nil)).List(ctx)
 	writeJSON(w, http.StatusOK, merged(requests, recentOfEach(rows, maxTasks)))
 }
 
@@ -82,7 +82,7 @@ func (s *Server) showTask(w http.ResponseWriter, r *http.Request) {
 	requests := slices.DeleteFunc(s.tasks.visibleTo(ctx, who), func(t Task) bool { return t.ID != id })
 	var rows []*pb.Task
 	if id <= firstRequestID {
-		t, err := session(who, nil, nil).Tasks().Get(ctx, id)
+		t, err := admin.Tasks(session(who, nil, nil)).Get(ctx, id)
 		if err != nil {
 			writeError(w, err)
 			return

@@ -16,12 +16,12 @@ var setTenant = []rpc{commandRPC(&pb.Command_SetTenant{SetTenant: &pb.SetTenant{
 var tenantOps = []op{
 	get("/tenants", "tenants", "List the tenants and their quotas", seeTenants, fixedCommand[none]("tenant", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Tenant, error) {
-			return s.Tenants().List(ctx)
+			return admin.Tenants(s).List(ctx)
 		}),
 	mutate(http.MethodPost, "/tenants", "createTenant", "Create a tenant", setTenant,
-		withFlags[admin.CreateTenant]("tenant create {Name}"), do((*admin.Session).Tenants, admin.TenantService.Create)),
+		withFlags[admin.CreateTenant]("tenant create {Name}"), do(admin.Tenants, admin.TenantService.Create)),
 	mutate(http.MethodPost, "/tenants/{name}", "setTenant", "Change the given quotas and limits of a tenant, and create it if it does not exist", setTenant,
-		withFlags[admin.SetTenant]("tenant set {Name}"), ifAnyOption(do((*admin.Session).Tenants, admin.TenantService.Set))),
+		withFlags[admin.SetTenant]("tenant set {Name}"), ifAnyOption(do(admin.Tenants, admin.TenantService.Set))),
 	mutate(http.MethodDelete, "/tenants/{name}", "removeTenant", "Remove a tenant that has no volumes", []rpc{commandRPC(&pb.Command_RemoveTenant{RemoveTenant: &pb.RemoveTenant{}})},
-		withFlags[admin.RemoveTenant]("tenant rm {Name}"), do((*admin.Session).Tenants, admin.TenantService.Remove)),
+		withFlags[admin.RemoveTenant]("tenant rm {Name}"), do(admin.Tenants, admin.TenantService.Remove)),
 }

@@ -32,7 +32,7 @@ var vmBackupOps = []op{
 			if err := state.CheckName("repository", in.Repository); err != nil {
 				return admin.VMBackup{}, err
 			}
-			return s.VMBackups().BackUp(ctx, in, nil)
+			return admin.VMBackups(s).BackUp(ctx, in, nil)
 		}),
 	mutate(http.MethodDelete, "/repositories/{name}/vm-backups/{backup}", "removeVMBackup", "Delete a backup of a VM, with those of its volumes", useRepository,
 		withFlags[removeBackup]("vm backup rm {Name} {Backup}"),
@@ -46,6 +46,6 @@ var vmBackupOps = []op{
 			if err != nil {
 				return nil, err
 			}
-			return new(repo.VMs().View(ctx, vm)), nil
+			return new(admin.VMs(repo.Session).View(ctx, vm)), nil
 		})),
 }

@@ -42,17 +42,17 @@ const maxGuestOutput = 256 << 10
 
 var vmControlOps = []op{
 	mutate(http.MethodPost, "/vms/{name}", "setVM", "Change a VM, immediately where possible and otherwise at its next start", putVM,
-		setVMCommandLine, do((*admin.Session).VMs, admin.VMService.Update)),
+		setVMCommandLine, do(admin.VMs, admin.VMService.Update)),
 	mutate(http.MethodPost, "/vms/{name}/pause", "pauseVM", "Pause a VM, keeping its memory", []rpc{hostRPC("PauseVM")},
-		withFlags[named]("vm pause {Name}"), byName((*admin.Session).VMs, admin.VMService.Pause)),
+		withFlags[named]("vm pause {Name}"), byName(admin.VMs, admin.VMService.Pause)),
 	mutate(http.MethodPost, "/vms/{name}/resume", "resumeVM", "Resume a paused VM", []rpc{hostRPC("ResumeVM")},
-		withFlags[named]("vm resume {Name}"), byName((*admin.Session).VMs, admin.VMService.Resume)),
+		withFlags[named]("vm resume {Name}"), byName(admin.VMs, admin.VMService.Resume)),
 	mutate(http.MethodPost, "/vms/{name}/reset", "resetVM", "Hard-reset a VM", []rpc{hostRPC("RebootVM")},
-		withFlags[named]("vm reset {Name}"), byName((*admin.Session).VMs, admin.VMService.Reset)),
+		withFlags[named]("vm reset {Name}"), byName(admin.VMs, admin.VMService.Reset)),
 	get("/vms/{name}/log", "vmLog", "Show the end of a VM's serial console log, or of QEMU's", []rpc{hostRPC("VMLog")}, withFlags[admin.ReadVMLog]("vm logs {VM}"),
 		func(ctx context.Context, s *admin.Session, in admin.ReadVMLog) (Text, error) {
 			var log bytes.Buffer
-			err := s.VMs().Log(ctx, in, &machine.Text{To: &log})
+			err := admin.VMs(s).Log(ctx, in, &machine.Text{To: &log})
 			log.Next(max(0, log.Len()-maxGuestOutput))
 			return Text{Text: strings.ToValidUTF8(log.String(), "")}, err
 		}),
@@ -67,7 +67,7 @@ var vmControlOps = []op{
 		withFlags[admin.MachineXML]("vm xml {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.MachineXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
-			text, err := s.VMs().LibvirtXML(ctx, in)
+			text, err := admin.VMs(s).LibvirtXML(ctx, in)
 			return Text{Text: text}, err
 		}),
 }
@@ -75,7 +75,7 @@ var vmControlOps = []op{
 func execInVM(ctx context.Context, s *admin.Session, in admin.ExecInVM) (*ProgramResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.TimeoutMs)*time.Millisecond+readWait)
 	defer cancel()
-	rep, err := s.VMs().Exec(ctx, in)
+	rep, err := admin.VMs(s).Exec(ctx, in)
 	if err != nil && !rep.GetWithheld() {
 		return nil, err
 	}

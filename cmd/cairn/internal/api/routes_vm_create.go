@@ -32,7 +32,7 @@ var vmCreateOps = []op{
 	mutate(http.MethodPost, "/vms/{name}/cloud-init", "setCloudInit", "Replace a VM's SSH keys or user data, from the guest's next boot", []rpc{hostRPC("RenewSeed")},
 		func(in seedChange) []string { return withSeedFiles([]string{"vm", "set", in.Name}, in.SeedChange) },
 		func(ctx context.Context, s *admin.Session, in seedChange) (none, error) {
-			return none{}, s.VMs().Update(ctx, admin.SetVM{VM: in.Name, SeedChange: in.SeedChange})
+			return none{}, admin.VMs(s).Update(ctx, admin.SetVM{VM: in.Name, SeedChange: in.SeedChange})
 		}),
 }
 

@@ -18,7 +18,7 @@ func TestOptionsOfVMsAndBackups(t *testing.T) {
 		"group": "web", "apart": "db", "domain": "rack", "labels": fields{"ssd": "yes"}, "class": "batch"})
 	a.post("/vms/m", fields{"append": "quiet", "labels": fields{"gpu": "no"}})
 	a.post("/vms/m/nics/nic0", fields{"model": "e1000e"})
-	vm, err := c.admin.VMs().Get(t.Context(), "m")
+	vm, err := admin.VMs(c.admin).Get(t.Context(), "m")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,12 +23,12 @@ var volumeOps = []op{
 	get("/volumes/{name}", "volume", "Show a volume and the state of its replicas", seeVolumes,
 		func(in named) []string { return []string{"volume", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Volume, error) {
-			return s.Volumes().Show(ctx, in.Name)
+			return admin.Volumes(s).Show(ctx, in.Name)
 		}),
 	get("/volumes/{name}/stats", "volumeStats", "Show a volume's I/O statistics: requests, errors, bytes and latency", []rpc{hostRPC("VolumeStats")},
 		func(in named) []string { return []string{"volume", "stats", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*admin.VolumeStats, error) {
-			w, err := s.Volumes().Stats(ctx, in.Name)
+			w, err := admin.Volumes(s).Stats(ctx, in.Name)
 			if err = ignoreDetached(ctx, s, in.Name, err); err == nil && w == nil {
 				w = &admin.VolumeStats{Volume: in.Name, Ops: []admin.OpStats{}}
 			}
@@ -42,9 +42,9 @@ var volumeOps = []op{
 	mutate(http.MethodPost, "/volumes", "createVolume", "Create a volume", []rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}})},
 		withFlags[admin.CreateVolume]("volume create {Name}"), create),
 	mutate(http.MethodPost, "/volumes/{name}/attach", "attachVolume", "Attach a volume on a host", []rpc{hostRPC("AttachVolume")},
-		withFlags[admin.AttachVolume]("volume attach {Name}"), call((*admin.Session).Volumes, admin.VolumeService.Attach)),
+		withFlags[admin.AttachVolume]("volume attach {Name}"), call(admin.Volumes, admin.VolumeService.Attach)),
 	mutate(http.MethodPost, "/volumes/{name}/detach", "detachVolume", "Flush and detach a volume", []rpc{hostRPC("DetachVolume")},
-		withFlags[admin.DetachVolume]("volume detach {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Detach)),
+		withFlags[admin.DetachVolume]("volume detach {Name}"), do(admin.Volumes, admin.VolumeService.Detach)),
 	mutate(http.MethodPost, "/volumes/{name}/resize", "resizeVolume", "Grow or shrink a volume", []rpc{commandRPC(&pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{}})},
 		func(in admin.ResizeVolume) []string {
 			words := request.Words("volume resize {Name}", &in)
@@ -52,21 +52,21 @@ var volumeOps = []op{
 				words[i+4] = "+" + words[i+4]
 			}
 			return words
-		}, do((*admin.Session).Volumes, admin.VolumeService.Resize)),
+		}, do(admin.Volumes, admin.VolumeService.Resize)),
 	mutate(http.MethodPost, "/volumes/{name}/rename", "renameVolume", "Rename a detached volume", []rpc{commandRPC(&pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{}})},
 		withFlags[rename]("volume rename {Name} {New}"),
 		func(ctx context.Context, s *admin.Session, in rename) (none, error) {
-			return none{}, s.Volumes().Rename(ctx, in.Name, in.New)
+			return none{}, admin.Volumes(s).Rename(ctx, in.Name, in.New)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/replicas", "setReplicas", "Set a volume's replica count", []rpc{commandRPC(&pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{}})},
 		withFlags[setReplicas]("volume set {Name} --replicas {Replicas}"),
 		func(ctx context.Context, s *admin.Session, in setReplicas) (none, error) {
-			return none{}, s.Volumes().SetReplicas(ctx, in.Name, in.Replicas)
+			return none{}, admin.Volumes(s).SetReplicas(ctx, in.Name, in.Replicas)
 		}),
 	mutate(http.MethodDelete, "/volumes/{name}", "removeVolume", "Delete a volume; it can be undeleted until its retention period ends", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		withFlags[admin.RemoveVolume]("volume rm {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Remove)),
+		withFlags[admin.RemoveVolume]("volume rm {Name}"), do(admin.Volumes, admin.VolumeService.Remove)),
 	mutate(http.MethodPost, "/volumes/{name}/undelete", "undeleteVolume", "Undelete a volume", []rpc{commandRPC(&pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{}})},
-		withFlags[admin.UndeleteVolume]("volume undelete {Name}"), do((*admin.Session).Volumes, admin.VolumeService.Undelete)),
+		withFlags[admin.UndeleteVolume]("volume undelete {Name}"), do(admin.Volumes, admin.VolumeService.Undelete)),
 }
 
 // errPageFull stops an iteration when the page is complete.
@@ -77,7 +77,7 @@ func volumes(ctx context.Context, s *admin.Session, in page) ([]health.Volume, e
 	if in.Deleted {
 		q = admin.DeletedVolumes()
 	}
-	err := s.Volumes().Each(ctx, q, func(v *pb.Volume) error {
+	err := admin.Volumes(s).Each(ctx, q, func(v *pb.Volume) error {
 		if v.Id > in.After && strings.Contains(v.Name, in.Search) {
 			out = append(out, admin.ViewVolume(v))
 		}
@@ -96,7 +96,7 @@ const maxChunks = 4096 // per response
 
 func chunks(ctx context.Context, s *admin.Session, in chunkPage) ([]admin.Chunk, error) {
 	out := []admin.Chunk{}
-	err := s.Volumes().EachChunk(ctx, in.Name, func(c admin.Chunk) error {
+	err := admin.Volumes(s).EachChunk(ctx, in.Name, func(c admin.Chunk) error {
 		if c.Offset >= in.From {
 			out = append(out, c)
 		}
@@ -122,7 +122,7 @@ func ignoreDetached(ctx context.Context, s *admin.Session, name string, err erro
 }
 
 func create(ctx context.Context, s *admin.Session, in admin.CreateVolume) ([]health.Volume, error) {
-	v, err := s.Volumes().Create(ctx, in)
+	v, err := admin.Volumes(s).Create(ctx, in)
 	if err != nil {
 		return nil, err
 	}

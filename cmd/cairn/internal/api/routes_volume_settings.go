@@ -31,19 +31,19 @@ const maxRanges = 16384 // per response
 var volumeSettingOps = []op{
 	get("/volume-rows", "volumeRows", "List all volumes briefly, with their last backups by a policy", seeVolumes, fixedCommand[none]("volume", "ls"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]admin.VolumeRow, error) {
-			return s.Cluster().VolumeRows(ctx)
+			return admin.Cluster(s).VolumeRows(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}", "setVolume", "Change a volume's replica count, QoS limits, tags or tenant", []rpc{commandRPC(&pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{}})},
-		withFlags[admin.UpdateVolume]("volume set {Name}"), ifAnyOption(do((*admin.Session).Volumes, admin.VolumeService.Update))),
+		withFlags[admin.UpdateVolume]("volume set {Name}"), ifAnyOption(do(admin.Volumes, admin.VolumeService.Update))),
 	get("/volumes/{name}/diff", "diffVolume", "List the ranges that changed between two snapshots, or since a snapshot", []rpc{hostRPC("DiffVolume")}, comparison.command,
 		func(ctx context.Context, s *admin.Session, in comparison) (*admin.Changes, error) {
-			return s.Volumes().Changes(ctx, admin.CompareVolume{Volume: in.Name, From: in.From, To: in.To, Offset: in.Offset, Limit: maxRanges})
+			return admin.Volumes(s).Changes(ctx, admin.CompareVolume{Volume: in.Name, From: in.From, To: in.To, Offset: in.Offset, Limit: maxRanges})
 		}),
 	get("/volumes/{name}/xml", "volumeXML", "Show the libvirt disk XML for a volume", seeVolumes,
 		withFlags[admin.DiskXML]("volume xml {Name}"),
 		func(ctx context.Context, s *admin.Session, in admin.DiskXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
-			text, err := s.VMs().LibvirtDiskXML(ctx, in)
+			text, err := admin.VMs(s).LibvirtDiskXML(ctx, in)
 			return Text{Text: text}, err
 		}),
 }

@@ -214,7 +214,7 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	if own.want(200, "GET", "/me", nil, &me); me.Name != "ann" || me.Role != "viewer" {
 		t.Errorf("her own other token is %+v's", me)
 	}
-	if err := c.admin.Users().Remove(t.Context(), admin.RemoveUser{Name: "ann"}); err != nil {
+	if err := admin.Users(c.admin).Remove(t.Context(), admin.RemoveUser{Name: "ann"}); err != nil {
 		t.Fatal(err)
 	}
 	for end := time.Now().Add(10 * time.Second); viewer.ask("GET", "/volumes", nil, nil) != 401; {
@@ -305,7 +305,7 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	trust, nodes, err := c.admin.Security().Trust(t.Context())
+	trust, nodes, err := admin.Security(c.admin).Trust(t.Context())
 	if err == nil {
 		err = keys.Update(trust)
 	}
@@ -313,7 +313,7 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 		t.Fatal(err)
 	}
 	s := &admin.Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{nodes[0].Addr}, Keys: keys}), Say: t.Logf}
-	token, err := s.Users().OwnToken(t.Context(), &admin.Login{Name: "ann"}, 0)
+	token, err := admin.Users(s).OwnToken(t.Context(), &admin.Login{Name: "ann"}, 0)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +326,7 @@ func (c *cluster) token(t *testing.T, name, role string) string {
 	if tenant, user, is := strings.Cut(name, "/"); is {
 		r.Name, r.Role, r.Tenant = user, "", tenant
 	}
-	token, err := c.admin.Users().APIToken(t.Context(), r)
+	token, err := admin.Users(c.admin).APIToken(t.Context(), r)
 	if err != nil {
 		t.Fatal(err)
 	}

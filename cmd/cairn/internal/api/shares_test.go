@@ -144,7 +144,7 @@ func TestCallersKeepToTheirShares(t *testing.T) {
 }
 
 func testWatchShares(t *testing.T, c *cluster) {
-	trust, nodes, err := c.admin.Security().Trust(t.Context())
+	trust, nodes, err := admin.Security(c.admin).Trust(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +210,7 @@ func testSessions(t *testing.T, c *cluster) {
 	page.want(200, "GET", "/volumes", nil, nil, "Cairn-Session", "secret")
 
 	awaitEnd = c.openChanges(t, "127.0.0.1", "Cookie: "+cookie, "Cairn-Session: secret")
-	if err := c.admin.Users().Remove(t.Context(), admin.RemoveUser{Name: "dee"}); err != nil {
+	if err := admin.Users(c.admin).Remove(t.Context(), admin.RemoveUser{Name: "dee"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd()

@@ -28,7 +28,7 @@ type signOnTerms struct {
 
 // nodeUsers returns the user service with this node's own credential.
 func (s *Server) nodeUsers() admin.UserService {
-	return (&admin.Session{Meta: s.meta, Who: s.cfg.ID, Say: func(string, ...any) {}}).Users()
+	return admin.Users((&admin.Session{Meta: s.meta, Who: s.cfg.ID, Say: func(string, ...any) {}}))
 }
 
 // openSignOnSession enrols a new key for a user, and starts its session in place of the request's.

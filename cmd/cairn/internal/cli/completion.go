@@ -23,7 +23,7 @@ var volumeNames, deletedNames = namesOf(admin.AllVolumes()), namesOf(admin.Delet
 
 func namesOf(volumes *pb.QueryRequest) nameLister {
 	return func(ctx context.Context, s *admin.Session) (out []string, err error) {
-		err = s.Volumes().Each(ctx, volumes, func(v *pb.Volume) error {
+		err = admin.Volumes(s).Each(ctx, volumes, func(v *pb.Volume) error {
 			out = append(out, v.Name)
 			return nil
 		})
@@ -32,7 +32,7 @@ func namesOf(volumes *pb.QueryRequest) nameLister {
 }
 
 func snapshotNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	err = s.Volumes().Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
+	err = admin.Volumes(s).Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
 		for _, w := range admin.SnapshotsOf(v, nil) {
 			out = append(out, ids.SnapshotName(w.Volume, w.Name))
 		}
@@ -68,7 +68,7 @@ func nodeNames(ctx context.Context, s *admin.Session) (out []string, err error) 
 }
 
 func vmNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	all, err := s.VMs().List(ctx)
+	all, err := admin.VMs(s).List(ctx)
 	for _, v := range all {
 		out = append(out, v.Name)
 	}
@@ -76,7 +76,7 @@ func vmNames(ctx context.Context, s *admin.Session) (out []string, err error) {
 }
 
 func vmSnapshotNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	all, err := s.VMs().ListSnapshots(ctx, "")
+	all, err := admin.VMs(s).ListSnapshots(ctx, "")
 	for _, w := range all {
 		out = append(out, ids.SnapshotName(w.VM, w.Name))
 	}
@@ -84,12 +84,12 @@ func vmSnapshotNames(ctx context.Context, s *admin.Session) (out []string, err e
 }
 
 func imageNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	err = s.Images().Each(ctx, func(g admin.Golden) { out = append(out, g.Name) })
+	err = admin.Images(s).Each(ctx, func(g admin.Golden) { out = append(out, g.Name) })
 	return out, err
 }
 
 func tenantNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	ts, err := s.Tenants().List(ctx)
+	ts, err := admin.Tenants(s).List(ctx)
 	for _, t := range ts {
 		if t.Name != "" {
 			out = append(out, t.Name)

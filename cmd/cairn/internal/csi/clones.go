@@ -48,7 +48,7 @@ func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *conten
 		r.Tenant = &op.Tenant
 	}
 	if from.snapshot != "" {
-		_, err := d.s.Snapshots().Clone(ctx, r)
+		_, err := admin.Snapshots(d.s).Clone(ctx, r)
 		return err
 	}
 	leave, err := d.lock(ctx, "clone "+r.Volume) // concurrent snapshots of a volume would abort each other
@@ -59,11 +59,11 @@ func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *conten
 	if r.Snapshot, err = d.takeBase(ctx, from.volume); err != nil {
 		return err
 	}
-	if _, err = d.s.Snapshots().Clone(ctx, r); err == nil {
+	if _, err = admin.Snapshots(d.s).Clone(ctx, r); err == nil {
 		return nil
 	}
-	_ = d.s.Snapshots().MarkDeleted(ctx, r.Volume, r.Snapshot) // refused if it has clones; sweep makes up for a failure
-	if status.Of(err) == status.NotFound {                     // a shared snapshot may just have gone with its last clone
+	_ = admin.Snapshots(d.s).MarkDeleted(ctx, r.Volume, r.Snapshot) // refused if it has clones; sweep makes up for a failure
+	if status.Of(err) == status.NotFound {                          // a shared snapshot may just have gone with its last clone
 		return status.Errorf(status.Conflict, "cannot clone volume %s at the moment: %w", from.volume.Name, err)
 	}
 	return err
@@ -73,7 +73,7 @@ func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *conten
 // Its name is random, so that no later request mistakes it for its own.
 func (d *driver) takeBase(ctx context.Context, v *pb.Volume) (string, error) {
 	name := basePrefix + hashed(rand.Text())
-	if _, err := d.s.Snapshots().CreateOwned(ctx, name, []string{v.Name}, state.OwnerClone); err != nil {
+	if _, err := admin.Snapshots(d.s).CreateOwned(ctx, name, []string{v.Name}, state.OwnerClone); err != nil {
 		return "", err
 	}
 	v, err := d.s.Meta.Volume(ctx, byID(v))
@@ -85,7 +85,7 @@ func (d *driver) takeBase(ctx context.Context, v *pb.Volume) (string, error) {
 	if previous == nil || d.differ(ctx, v, previous, l) {
 		return name, nil
 	}
-	return previous.Name, d.s.Snapshots().MarkDeleted(ctx, byID(v), name)
+	return previous.Name, admin.Snapshots(d.s).MarkDeleted(ctx, byID(v), name)
 }
 
 // previousBase returns the nearest snapshot for clones below l, or nil.
@@ -114,7 +114,7 @@ func (d *driver) differ(ctx context.Context, v *pb.Volume, a, b *pb.Layer) bool 
 	}
 	ctx, cancel := context.WithTimeout(ctx, compareWait)
 	defer cancel()
-	return d.s.Volumes().Diff(ctx, &pb.DiffRequest{Volume: v.Name, From: a.Name, To: b.Name}, func(*pb.Range) error { return errors.New("changed") }) != nil
+	return admin.Volumes(d.s).Diff(ctx, &pb.DiffRequest{Volume: v.Name, From: a.Name, To: b.Name}, func(*pb.Range) error { return errors.New("changed") }) != nil
 }
 
 // mustFlatten reports whether a new clone has to be flattened to keep within cairn's limits.
@@ -161,10 +161,10 @@ func flattens(t *pb.Task, v *pb.Volume) bool {
 
 // startFlatten starts a task that flattens v, unless there is one. The task outlives the driver.
 func (d *driver) startFlatten(ctx context.Context, v *pb.Volume) error {
-	if err := d.s.Snapshots().ClearUnfinished(ctx, v); err != nil {
+	if err := admin.Snapshots(d.s).ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
-	_, err := d.s.Tasks().Start(ctx, flattenTask(v))
+	_, err := admin.Tasks(d.s).Start(ctx, flattenTask(v))
 	if status.Of(err) == status.Unsupported { // no host is in service; the next sweep tries again
 		return nil
 	}
@@ -184,12 +184,12 @@ func (d *driver) endFlatten(ctx context.Context, v *pb.Volume) error {
 		}
 	}
 	for {
-		t, err := d.s.Tasks().Unfinished(ctx, func(t *pb.Task) bool { return flattens(t, v) })
+		t, err := admin.Tasks(d.s).Unfinished(ctx, func(t *pb.Task) bool { return flattens(t, v) })
 		if t == nil || err != nil {
 			return err
 		}
 		if !required || t.State == pb.TaskState_TASK_STATE_WAITING || t.State == pb.TaskState_TASK_STATE_PAUSED {
-			if err := d.s.Tasks().Cancel(ctx, t.Id); err != nil && status.Of(err) != status.Conflict { // it has just ended
+			if err := admin.Tasks(d.s).Cancel(ctx, t.Id); err != nil && status.Of(err) != status.Conflict { // it has just ended
 				return err
 			}
 		}

@@ -159,7 +159,7 @@ func (f fixture) withDevice(id string, use func(*client.Client) error) {
 	f.Helper()
 	dev, err := client.Dial(f.Context(), f.attach(id, ""), nil)
 	f.must(err)
-	f.must(errors.Join(use(dev), dev.Close(), f.d.s.Volumes().Detach(f.Context(), admin.DetachVolume{Name: f.get(id).Name, Force: true})))
+	f.must(errors.Join(use(dev), dev.Close(), admin.Volumes(f.d.s).Detach(f.Context(), admin.DetachVolume{Name: f.get(id).Name, Force: true})))
 }
 
 // write fills a volume's first block with b.

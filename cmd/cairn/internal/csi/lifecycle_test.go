@@ -71,7 +71,7 @@ func foreignHandles(f fixture) {
 // bareHandles uses a volume as the releases have made it.
 func bareHandles(f fixture) {
 	r := f.request("")
-	v, err := f.d.s.Volumes().Create(f.Context(), admin.CreateVolume{Name: prefix + hashed(r.Name), SizeBytes: 1 << 20, Tags: map[string]string{nameTag: r.Name}})
+	v, err := admin.Volumes(f.d.s).Create(f.Context(), admin.CreateVolume{Name: prefix + hashed(r.Name), SizeBytes: 1 << 20, Tags: map[string]string{nameTag: r.Name}})
 	f.must(err)
 	id := fmt.Sprint(v.Id)
 	f.must(f.publish(f.Context(), f.d, id, "a"))
@@ -260,7 +260,7 @@ func undeleteDuringSweep(f fixture) {
 }
 
 func staticVolume(f fixture) {
-	v, err := f.d.s.Volumes().Create(f.Context(), admin.CreateVolume{Name: "existing", SizeBytes: 1 << 20})
+	v, err := admin.Volumes(f.d.s).Create(f.Context(), admin.CreateVolume{Name: "existing", SizeBytes: 1 << 20})
 	f.must(err)
 	id := f.handleIn(f.cairn("csi", "pv", "existing", "--claim", "shop/old", "--read-only"), "shop/old")
 	f.refused(codes.FailedPrecondition, remove(f.Context(), f.d, id))

@@ -24,7 +24,7 @@ func (d *driver) volumes(ctx context.Context, want func(*pb.Volume) bool) (out [
 	if err != nil {
 		return nil, err
 	}
-	err = d.s.Volumes().Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
+	err = admin.Volumes(d.s).Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
 		if want(v) {
 			out = append(out, found{v, cluster})
 		}

@@ -90,7 +90,7 @@ func (d *driver) ControllerModifyVolume(ctx context.Context, r *csi.ControllerMo
 	if err := op.QoSChange.Check(v.Volume); err != nil { // before the replica count changes
 		return nil, err
 	}
-	if err := d.s.Volumes().Update(ctx, op); err != nil {
+	if err := admin.Volumes(d.s).Update(ctx, op); err != nil {
 		return nil, err
 	}
 	return &csi.ControllerModifyVolumeResponse{}, nil

@@ -84,10 +84,10 @@ func (d *driver) takeInventory(ctx context.Context) (*inventory, error) {
 		}
 		return nil
 	}
-	if err := d.s.Volumes().Each(ctx, admin.AllVolumes(), take); err != nil {
+	if err := admin.Volumes(d.s).Each(ctx, admin.AllVolumes(), take); err != nil {
 		return nil, err
 	}
-	return x, d.s.Volumes().Each(ctx, admin.DeletedVolumes(), take)
+	return x, admin.Volumes(d.s).Each(ctx, admin.DeletedVolumes(), take)
 }
 
 // sweep makes one pass. It takes an incomplete object for a leftover if it was created before old.
@@ -109,7 +109,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 	unfinished := madeByDriver.MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
 		v.WriterHost == "" && (v.ChunkCount == 0 || v.WrappedBy != "" && v.ChunkCount == 1 || v.Parting) && v.CreatedUnixNs < oldUnixNs
 	if unfinished { // either this succeeds, or a late CreateVolume does
-		if err := d.s.Volumes().Update(ctx, admin.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {
+		if err := admin.Volumes(d.s).Update(ctx, admin.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {
 			return err
 		}
 	}
@@ -128,7 +128,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 	var errs []error
 	for _, l := range v.Layers {
 		if isBase(l) && len(l.Holds) == 0 && l.CreatedUnixNs < oldUnixNs && !x.cloned[admin.SnapshotKey{Volume: v.Id, Layer: l.Id}] {
-			errs = append(errs, d.s.Snapshots().MarkDeleted(ctx, byID(v), l.Name))
+			errs = append(errs, admin.Snapshots(d.s).MarkDeleted(ctx, byID(v), l.Name))
 		}
 	}
 	return errors.Join(errs...)
@@ -138,7 +138,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 // clone of another tenant's volume.
 func (d *driver) releaseAndRemove(ctx context.Context, v found) error {
 	if v.Parting && v.Borrowed {
-		if err := d.s.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name}); err != nil {
+		if err := admin.Volumes(d.s).Detach(ctx, admin.DetachVolume{Name: v.Name}); err != nil {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (d *driver) startFlattens(ctx context.Context, x *inventory) error {
 	if len(todo) == 0 {
 		return nil
 	}
-	tasks, err := d.s.Tasks().List(ctx)
+	tasks, err := admin.Tasks(d.s).List(ctx)
 	if err != nil {
 		return err
 	}

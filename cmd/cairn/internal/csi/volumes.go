@@ -95,7 +95,7 @@ func (d *driver) existing(ctx context.Context, name string) (found, error) {
 	if err != nil || !abandoned(v.Volume) {
 		return v, err
 	}
-	if err := d.s.Volumes().Rename(ctx, byID(v.Volume), name+"-"+strconv.FormatUint(v.Id, 10)); err != nil {
+	if err := admin.Volumes(d.s).Rename(ctx, byID(v.Volume), name+"-"+strconv.FormatUint(v.Id, 10)); err != nil {
 		return found{}, err
 	}
 	return found{}, status.NotFound
@@ -208,7 +208,7 @@ func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 		return err
 	}
 	op.Tags = tagsFor(r, cluster)
-	_, err = d.s.Volumes().Create(ctx, *op)
+	_, err = admin.Volumes(d.s).Create(ctx, *op)
 	return err
 }
 
@@ -222,7 +222,7 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 	}
 	size, err := sizeFor(r, v.SizeBytes)
 	if err == nil && size > v.SizeBytes {
-		err = d.s.Volumes().Grow(ctx, byID(v.Volume), size)
+		err = admin.Volumes(d.s).Grow(ctx, byID(v.Volume), size)
 	}
 	if err != nil {
 		return v, err
@@ -239,7 +239,7 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 		update.SetTags[flattenTag] = "true"
 		defer d.sweepSoon()
 	}
-	if err := d.s.Volumes().Update(ctx, update); err != nil {
+	if err := admin.Volumes(d.s).Update(ctx, update); err != nil {
 		return v, err
 	}
 	return d.read(ctx, byID(v.Volume))

@@ -76,7 +76,7 @@ type part struct {
 
 func parts(s *admin.Session) []part {
 	return []part{
-		{"status", func(ctx context.Context) (any, error) { return s.Cluster().Status(ctx) }},
+		{"status", func(ctx context.Context) (any, error) { return admin.Cluster(s).Status(ctx) }},
 		{"events", func(ctx context.Context) (any, error) {
 			out := []admin.Event{}
 			all, err := s.AllEvents(ctx, 0)
@@ -85,13 +85,13 @@ func parts(s *admin.Session) []part {
 			}
 			return out, err
 		}},
-		{"df", func(ctx context.Context) (any, error) { return s.Cluster().Pool(ctx) }},
-		{"network", func(ctx context.Context) (any, error) { return s.Routing().Show(ctx) }},
+		{"df", func(ctx context.Context) (any, error) { return admin.Cluster(s).Pool(ctx) }},
+		{"network", func(ctx context.Context) (any, error) { return admin.Routing(s).Show(ctx) }},
 		{"vms", func(ctx context.Context) (any, error) {
 			out := []admin.VM{}
 			rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
 			for _, vm := range rep.GetVms() {
-				w := s.VMs().View(ctx, vm)
+				w := admin.VMs(s).View(ctx, vm)
 				w.Last = nil // a guest's output may contain secrets
 				out = append(out, w)
 			}

@@ -35,30 +35,30 @@ func found(errs error, kind, name string, removal ...error) error {
 }
 
 func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
-	protection, err := s.Policies().List(ctx)
+	protection, err := admin.Policies(s).List(ctx)
 	if err != nil {
 		return err
 	}
 	for _, p := range protection.Policies {
-		_, err := s.Policies().Remove(ctx, admin.RemovePolicy{Name: p.Name})
+		_, err := admin.Policies(s).Remove(ctx, admin.RemovePolicy{Name: p.Name})
 		errs = found(errs, "policy", p.Name, err)
 	}
-	repos, err := s.Repositories().List(ctx)
+	repos, err := admin.Repositories(s).List(ctx)
 	for _, r := range repos {
-		errs = found(errs, "repository", r.Name, s.Repositories().Remove(ctx, admin.RemoveRepository{Name: r.Name, ForgetKey: true}))
+		errs = found(errs, "repository", r.Name, admin.Repositories(s).Remove(ctx, admin.RemoveRepository{Name: r.Name, ForgetKey: true}))
 	}
 	return errors.Join(errs, err)
 }
 
 func removeVMs(ctx context.Context, s *admin.Session) error {
-	vms, errs := s.VMs().List(ctx)
+	vms, errs := admin.VMs(s).List(ctx)
 	for _, vm := range vms {
-		errs = found(errs, "VM", vm.Name, s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Force: true}),
-			s.VMs().Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true, DeleteTPM: true}))
+		errs = found(errs, "VM", vm.Name, admin.VMs(s).Stop(ctx, admin.StopVM{VM: vm.Name, Force: true}),
+			admin.VMs(s).Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true, DeleteTPM: true}))
 	}
-	networks, err := s.Networks().List(ctx)
+	networks, err := admin.Networks(s).List(ctx)
 	for _, n := range networks {
-		errs = found(errs, "network", n.Name, s.Networks().Remove(ctx, admin.RemoveVMNetwork{Name: n.Name}))
+		errs = found(errs, "network", n.Name, admin.Networks(s).Remove(ctx, admin.RemoveVMNetwork{Name: n.Name}))
 	}
 	return errors.Join(errs, err)
 }
@@ -66,19 +66,19 @@ func removeVMs(ctx context.Context, s *admin.Session) error {
 func removeVolumes(ctx context.Context, s *admin.Session) error {
 	live, errs := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
 	for _, v := range live.GetVolumes() {
-		errs = found(errs, "volume", v.Name, s.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true}), s.Volumes().Remove(ctx, admin.RemoveVolume{Name: v.Name, Force: true}))
+		errs = found(errs, "volume", v.Name, admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true}), admin.Volumes(s).Remove(ctx, admin.RemoveVolume{Name: v.Name, Force: true}))
 	}
 	deleted, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}})
 	for _, v := range deleted.GetVolumes() {
-		errs = found(errs, "deleted volume", v.Name, s.Volumes().Purge(ctx, admin.PurgeVolume{Name: fmt.Sprint("id:", v.Id)}))
+		errs = found(errs, "deleted volume", v.Name, admin.Volumes(s).Purge(ctx, admin.PurgeVolume{Name: fmt.Sprint("id:", v.Id)}))
 	}
 	return errors.Join(errs, err)
 }
 
 func removeTenants(ctx context.Context, s *admin.Session) error {
-	tenants, errs := s.Tenants().List(ctx)
+	tenants, errs := admin.Tenants(s).List(ctx)
 	for _, t := range tenants {
-		errs = found(errs, "tenant", t.Name, s.Tenants().Remove(ctx, admin.RemoveTenant{Name: t.Name}))
+		errs = found(errs, "tenant", t.Name, admin.Tenants(s).Remove(ctx, admin.RemoveTenant{Name: t.Name}))
 	}
 	return errs
 }

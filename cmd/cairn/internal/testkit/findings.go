@@ -111,7 +111,7 @@ func (c *Cluster) AwaitExpiry(after time.Duration) {
 	s := c.Session()
 	until(c.T, findingTimeout, fmt.Sprint("the expiry of ", *c.unresolved()), func() bool {
 		c.Cairn("status") // for the message of a timeout
-		w, err := s.Cluster().Status(c.T.Context())
+		w, err := admin.Cluster(s).Status(c.T.Context())
 		return err == nil && len(alarms(health.Findings(w, time.Now().Add(after)))) == 0
 	})
 	*c.unresolved() = nil

@@ -95,7 +95,7 @@ An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.R
 
 // create backs up to r.Location, which may be the name of a registered repository.
 func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r admin.CreateBackup, done func(admin.Backup)) error {
-	name, err := s.Repositories().Resolve(ctx, r.Location)
+	name, err := admin.Repositories(s).Resolve(ctx, r.Location)
 	switch {
 	case err != nil:
 		return err
@@ -103,7 +103,7 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 		return command.Usagef("--begin needs a directory or s3://, as does --finish: a backup to a registered repository freezes a VM's file systems through its guest agent")
 	case name != "":
 		r.Location = name
-		made, err := s.Backups().CreateIn(ctx, r)
+		made, err := admin.Backups(s).CreateIn(ctx, r)
 		for _, b := range made {
 			done(b)
 		}
@@ -111,7 +111,7 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 	}
 	r.Open = pass.ForBackup(ctx, s, r.Location)
 	r.Done = func(x *backup.Index) { done(admin.ViewBackup(x, true)) }
-	return s.Backups().Create(ctx, r)
+	return admin.Backups(s).Create(ctx, r)
 }
 
 // Restore returns `cairn backup restore`.

@@ -81,7 +81,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 			if r.Ask != nil { // there is a terminal
 				r.Confirm = func(ctx context.Context, phrase string) error { return confirmPhrase(ctx, phrase, prompt.Ask) }
 			}
-			added, err := s.Repositories().Add(ctx, r)
+			added, err := admin.Repositories(s).Add(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -183,7 +183,7 @@ func repoList(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "ls", Short: "List the registered repositories", Args: cobra.NoArgs, Example: "  cairn repo ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, err := s.Repositories().List(ctx)
+			all, err := admin.Repositories(s).List(ctx)
 			l := out.List("NAME", "LOCATION", "HOSTS", "TENANT", "ENCRYPTED", "LOCK", "ACCESS")
 			for _, r := range all {
 				l.Add(r, r.Name, r.URL, units.Dash(strings.Join(r.Hosts, ",")), units.Dash(r.Tenant), yesNo(r.Encrypted), lockPeriod(r), accessMode(r))
@@ -198,7 +198,7 @@ func repoShow(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "show NAME", Short: "Show a registered repository", Args: cobra.ExactArgs(1), Example: "  cairn repo show offsite",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			r, err := s.Repositories().Show(ctx, args[0])
+			r, err := admin.Repositories(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -243,7 +243,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 			case len(r.Hosts) == 0 && r.Tenant == nil && r.LockSeconds == nil && r.Rate == nil && r.Key == "":
 				return command.Usagef("nothing to change: see `%s --help`", cmd.CommandPath())
 			}
-			saved, err := s.Repositories().Set(ctx, r)
+			saved, err := admin.Repositories(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -264,7 +264,7 @@ phrase or passphrase, so an encrypted repository takes --forget-key.`,
 		Example: "  cairn repo rm nas",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Repositories().Remove(ctx, r)
+			return admin.Repositories(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

@@ -122,7 +122,7 @@ kill -9, run the same command again.` + locationHelp,
 					return err
 				}
 			}
-			repo, err := c.Offline().Backups().EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
+			repo, err := admin.Backups(c.Offline()).EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
 			if err != nil {
 				return err
 			}

@@ -29,7 +29,7 @@ showing its lines if a node did not answer.`,
 		Example: "  cairn audit --search db\n  cairn audit --search user/ann --since 7d --reads -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				found, err := s.Security().SearchAudit(ctx, r)
+				found, err := admin.Security(s).SearchAudit(ctx, r)
 				if err != nil {
 					return err
 				}

@@ -29,7 +29,7 @@ EFFECTIVE is what the empty cluster would hold, and WRITABLE the new data that s
 replica needs a host of its own, so a small or full host can limit both. The rows share one pool.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if quick {
-				r, err := s.Cluster().Capacity(ctx)
+				r, err := admin.Cluster(s).Capacity(ctx)
 				if err != nil {
 					return err
 				}
@@ -41,7 +41,7 @@ replica needs a host of its own, so a small or full host can limit both. The row
 				return out.Show(r, nil, [][]string{{"raw", ids.FormatSize(r.Raw)}, {"usable", ids.FormatSize(r.Usable)},
 					{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
 			}
-			p, err := s.Cluster().Pool(ctx)
+			p, err := admin.Cluster(s).Pool(ctx)
 			if err != nil {
 				return err
 			}

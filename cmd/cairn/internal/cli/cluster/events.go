@@ -24,11 +24,11 @@ func Events(c *command.Cluster) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if follow {
 				return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-					return s.Cluster().FollowEvents(ctx, r.After, func(e admin.Event) error { return printEvent(&out, e) })
+					return admin.Cluster(s).FollowEvents(ctx, r.After, func(e admin.Event) error { return printEvent(&out, e) })
 				})
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				list, err := s.Cluster().ListEvents(ctx, r)
+				list, err := admin.Cluster(s).ListEvents(ctx, r)
 				if err != nil {
 					return err
 				}

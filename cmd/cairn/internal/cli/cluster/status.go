@@ -43,7 +43,7 @@ follows the convention of monitoring plugins: 0 healthy or information only, 1 w
 			}
 			var w *health.Cluster
 			err := c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				if w, err = s.Cluster().Status(ctx); w == nil {
+				if w, err = admin.Cluster(s).Status(ctx); w == nil {
 					return err
 				}
 				if out.JSON() {

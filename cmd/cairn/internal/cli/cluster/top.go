@@ -81,7 +81,7 @@ bytes read and written, with a half-life of ten minutes.`,
 }
 
 func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.Flag) error {
-	heat, err := s.Volumes().Heat(ctx, volume)
+	heat, err := admin.Volumes(s).Heat(ctx, volume)
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ type topSampler struct {
 // and no requests.
 func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 	if t.before == nil {
-		if t.before, err = t.s.Cluster().Activity(ctx); err != nil {
+		if t.before, err = admin.Cluster(t.s).Activity(ctx); err != nil {
 			return sample, err
 		}
 		t.at = time.Now()
@@ -128,13 +128,13 @@ func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 	if err := linux.Sleep(ctx, t.every); err != nil {
 		return sample, err
 	}
-	now, err := t.s.Cluster().Activity(ctx)
+	now, err := admin.Cluster(t.s).Activity(ctx)
 	if err != nil {
 		return sample, err
 	}
 	before, seconds := t.before, time.Since(t.at).Seconds()
 	t.before, t.at = now, time.Now()
-	volumes, err := t.s.Volumes().Attached(ctx)
+	volumes, err := admin.Volumes(t.s).Attached(ctx)
 	if err != nil {
 		return sample, err
 	}
@@ -151,7 +151,7 @@ func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 		total.Add(io)
 		sample.volumes = append(sample.volumes, topLine{v.Name, v.HolderHost, v.Health.State, io.Rate(t.at.Unix(), seconds)})
 	}
-	hosts, err := t.s.Hosts().List(ctx)
+	hosts, err := admin.Hosts(t.s).List(ctx)
 	for _, h := range hosts {
 		state := "down"
 		if h.Up {

@@ -55,7 +55,7 @@ func stopVMs(metaAddrs []string) (err error) {
 	defer func() { err = errors.Join(err, s.Meta.Close()) }()
 	ctx, cancel := context.WithTimeout(context.Background(), command.Wait)
 	defer cancel()
-	vms, err := s.VMs().List(ctx)
+	vms, err := admin.VMs(s).List(ctx)
 	if err != nil {
 		return nil // without metadata the VMs are unknown; the hosts are stopped anyway
 	}
@@ -66,7 +66,7 @@ func stopVMs(metaAddrs []string) (err error) {
 			continue
 		}
 		all.Go(func() {
-			if err := s.VMs().Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: new(request.Span(downGrace))}); err != nil {
+			if err := admin.VMs(s).Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: new(request.Span(downGrace))}); err != nil {
 				command.Say("VM %s: %v", vm.Name, err)
 			}
 		})

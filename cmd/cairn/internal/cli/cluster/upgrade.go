@@ -68,7 +68,7 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 			r.Single = r.Single || text != "" && !strings.Contains(text, machineWord)
 		}
 		return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) (err error) {
-			done, err = s.Cluster().Upgrade(ctx, r)
+			done, err = admin.Cluster(s).Upgrade(ctx, r)
 			return err
 		})
 	}
@@ -95,7 +95,7 @@ The command is refused while the cluster lacks a safe default that new clusters 
 with the command that sets it. --decline finishes the upgrade without them.`,
 		Example: "  cairn upgrade finish",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) (err error) {
-			version, err = s.Cluster().FinishUpgrade(ctx, r)
+			version, err = admin.Cluster(s).FinishUpgrade(ctx, r)
 			return err
 		}),
 	}

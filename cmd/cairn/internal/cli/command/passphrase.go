@@ -63,7 +63,7 @@ func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo strin
 			return p.Open(ctx, repo, time.Time{})
 		}
 		return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
-			return s.Backups().OpenOrCreate(ctx, repo, given, p.create)
+			return admin.Backups(s).OpenOrCreate(ctx, repo, given, p.create)
 		})
 	}
 }

@@ -42,7 +42,7 @@ func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref adm
 		return ref, err
 	}
 	if s.Meta != nil {
-		if ref.Name, err = s.Repositories().Resolve(ctx, arg); err != nil || ref.Name != "" {
+		if ref.Name, err = admin.Repositories(s).Resolve(ctx, arg); err != nil || ref.Name != "" {
 			return ref, err
 		}
 	}
@@ -85,7 +85,7 @@ const lookupWait = 10 * time.Second
 func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err error) {
 	if admin.MayBeRegistered(arg) {
 		err = a.Cluster.With(ctx, lookupWait, func(ctx context.Context, s *admin.Session) (err error) {
-			name, err = s.Repositories().Resolve(ctx, arg)
+			name, err = admin.Repositories(s).Resolve(ctx, arg)
 			return err
 		})
 	}

@@ -23,7 +23,7 @@ func hostDevicesCommand(c *command.Cluster) *cobra.Command {
 signature needs --erase. The others cannot be used.`,
 		Example: "  cairn host devices host-2\n  cairn host devices host-2 -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			found, err := s.Hosts().Devices(ctx, admin.ListHostDevices{Name: args[0]})
+			found, err := admin.Hosts(s).Devices(ctx, admin.ListHostDevices{Name: args[0]})
 			if err != nil {
 				return err
 			}

@@ -29,12 +29,12 @@ instead, which moves no replicas.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Hosts().Drain(ctx, r)
+			return admin.Hosts(s).Drain(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
-		return s.Hosts().Show(ctx, args[0])
+		return admin.Hosts(s).Show(ctx, args[0])
 	})
 }
 
@@ -44,7 +44,7 @@ func hostResumeCommand(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("host"),
 		Example:     "  cairn host resume host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Hosts().Resume(ctx, args[0])
+			return admin.Hosts(s).Resume(ctx, args[0])
 		}),
 	}
 }
@@ -57,7 +57,9 @@ func hostBanCommand(c *command.Cluster) *cobra.Command {
 		Use: "ban NAME", Short: "Permanently ban a compromised host and serve its volumes elsewhere", Args: cobra.ExactArgs(1),
 		Annotations: command.Acts(),
 		Example:     "  cairn host ban host-2",
-		RunE:        c.Run(banWait, func(ctx context.Context, s *admin.Session, args []string) error { return s.Hosts().Ban(ctx, args[0]) }),
+		RunE: c.Run(banWait, func(ctx context.Context, s *admin.Session, args []string) error {
+			return admin.Hosts(s).Ban(ctx, args[0])
+		}),
 	}
 }
 
@@ -68,7 +70,7 @@ func hostRemoveCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn host rm host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Hosts().Remove(ctx, r)
+			return admin.Hosts(s).Remove(ctx, r)
 		}),
 	}, &r)
 }
@@ -101,7 +103,7 @@ host permanently or to empty its disks, use "cairn host drain".`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.Name = args[0]
 			return c.With(cmd.Context(), command.Wait+r.Wait.Duration(), func(ctx context.Context, s *admin.Session) error {
-				return s.Hosts().Maintain(ctx, r)
+				return admin.Hosts(s).Maintain(ctx, r)
 			})
 		},
 	}

@@ -39,9 +39,9 @@ is then revoked.`,
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if revoke != "" {
-				return s.Hosts().RevokeToken(ctx, revoke)
+				return admin.Hosts(s).RevokeToken(ctx, revoke)
 			}
-			token, err := s.Hosts().CreateToken(ctx, r)
+			token, err := admin.Hosts(s).CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -39,7 +39,7 @@ returns after all, run "cairn host resume".`,
 		Example: "  cairn host lost host-2 --dry-run\n  cairn host lost host-2\n  cairn host lost host-2 --accept 1f0c9a53d2e47b86",
 		RunE: c.Run(lostWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := s.Hosts().DeclareLost(ctx, r)
+			w, err := admin.Hosts(s).DeclareLost(ctx, r)
 			if w != nil {
 				err = cmp.Or(out.Show(w, []string{"VOLUME", "ACTION", "LOSS", "ALSO AFFECTS"}, lossRows(w)), err)
 			}

@@ -24,7 +24,7 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn host ls\n  cairn host ls -o json",
 		Use:     "ls", Short: "List hosts", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			hs, err := s.Hosts().List(ctx)
+			hs, err := admin.Hosts(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -82,7 +82,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 			if lost {
 				return showWithout(ctx, s, &out, args[0])
 			}
-			d, err := s.Hosts().Show(ctx, args[0])
+			d, err := admin.Hosts(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -94,7 +94,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 }
 
 func showWithout(ctx context.Context, s *admin.Session, out *output.Flag, host string) error {
-	vs, err := s.Hosts().IfLost(ctx, host)
+	vs, err := admin.Hosts(s).IfLost(ctx, host)
 	if err != nil {
 		return err
 	}

@@ -29,11 +29,11 @@ renew a lease, and a VM could then run twice.`,
 		Example: "  cairn host witnesses\n  cairn host witnesses --lost host-2,host-3",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if len(r.Hosts) > 0 {
-				if err := s.Hosts().LoseWitnesses(ctx, r); err != nil || !out.JSON() {
+				if err := admin.Hosts(s).LoseWitnesses(ctx, r); err != nil || !out.JSON() {
 					return err
 				}
 			}
-			all, err := s.Hosts().Witnesses(ctx)
+			all, err := admin.Hosts(s).Witnesses(ctx)
 			if err != nil {
 				return err
 			}

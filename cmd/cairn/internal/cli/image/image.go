@@ -40,14 +40,14 @@ An image is stored as a volume with a snapshot. VMs get clones of that snapshot,
 			}
 			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error {
 				r.Name, r.Path = args[0], args[1]
-				return s.Images().Import(ctx, r)
+				return admin.Images(s).Import(ctx, r)
 			})
 		},
 	}
 	command.Bind(cmd, &r)
 	return c.AsTask(c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		var found any
-		err := s.Images().Each(ctx, func(g admin.Golden) {
+		err := admin.Images(s).Each(ctx, func(g admin.Golden) {
 			if g.Name == args[0] {
 				found = g
 			}
@@ -63,7 +63,7 @@ func imageList(c *command.Cluster) *cobra.Command {
 		Example: "  cairn image ls",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error {
 			l := out.List("IMAGE", "SIZE", "CREATED", "SOURCE", "CLONES", "SHARED WITH")
-			return l.End(s.Images().Each(ctx, func(g admin.Golden) {
+			return l.End(admin.Images(s).Each(ctx, func(g admin.Golden) {
 				l.Add(g, g.Name, ids.FormatSize(g.SizeBytes), g.Created, units.Dash(output.Cell(g.From)), units.Dash(strings.Join(g.Clones, ",")), sharedWith(g))
 			}))
 		}),
@@ -77,7 +77,7 @@ func imageRemove(c *command.Cluster) *cobra.Command {
 		Example: "  cairn image rm debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Images().Remove(ctx, r)
+			return admin.Images(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

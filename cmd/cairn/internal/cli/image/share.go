@@ -23,7 +23,7 @@ that way, but cannot change or delete it. The command replaces the image's earli
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Name = args[0]
-		return s.Images().Share(ctx, r)
+		return admin.Images(s).Share(ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }
@@ -34,7 +34,7 @@ func imageUnshare(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("image"),
 		Example:     "  cairn image unshare debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Images().Unshare(ctx, args[0])
+			return admin.Images(s).Unshare(ctx, args[0])
 		}),
 	}
 }

@@ -26,7 +26,7 @@ func keyListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List the encryption keys, and the hosts that have each one", Args: cobra.NoArgs,
 		Example: "  cairn key ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			keys, err := s.Security().EncryptionKeys(ctx)
+			keys, err := admin.Security(s).EncryptionKeys(ctx)
 			if err != nil {
 				return err
 			}
@@ -53,7 +53,7 @@ No volume changes: existing volumes still need the key that wrapped them, so kee
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			err := s.Security().AdoptKey(ctx, r)
+			err := admin.Security(s).AdoptKey(ctx, r)
 			if err == nil {
 				command.Say("the cluster's key %s is that of host %s; keep all other key files, because existing volumes may need them", r.Name, r.Host)
 			}

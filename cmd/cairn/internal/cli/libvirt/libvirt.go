@@ -22,7 +22,7 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := s.VMs().LibvirtDiskXML(ctx, r)
+			text, err := admin.VMs(s).LibvirtDiskXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}
@@ -40,7 +40,7 @@ func DomainXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := s.VMs().LibvirtXML(ctx, r)
+			text, err := admin.VMs(s).LibvirtXML(ctx, r)
 			fmt.Print(text)
 			return err
 		}),
@@ -67,7 +67,7 @@ func Command() *cobra.Command {
 			defer s.Meta.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
-			text, err := s.VMs().LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
+			text, err := admin.VMs(s).LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
 			fmt.Print(text)
 			return err
 		},
@@ -84,7 +84,7 @@ func Command() *cobra.Command {
 			defer s.Meta.Close()
 			log := command.Log(cfg.LogFormat)
 			command.Starting(log).Done("watching")
-			return s.VMs().WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, log)
+			return admin.VMs(s).WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, log)
 		},
 	}
 	watch.Flags().StringVar(&socket, "socket", libvirt.DefaultSocket, "path of libvirtd's socket")

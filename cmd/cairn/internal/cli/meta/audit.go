@@ -44,7 +44,7 @@ each audit log's last line every hour.`,
 			}
 			var noted []audit.Note
 			if err := c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				noted, err = s.Security().AuditNotes(ctx)
+				noted, err = admin.Security(s).AuditNotes(ctx)
 				return err
 			}); err != nil {
 				command.Say("cannot compare the log with the hashes that the cluster recorded: %v", err)

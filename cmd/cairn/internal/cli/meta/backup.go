@@ -51,9 +51,9 @@ Use either with "cairn meta restore" when the other nodes' directories are perma
 				}
 				return command.ToPipe(args[0], os.Stdout, func(file string) error {
 					if node != "" {
-						return s.MetaBackups().BackupDirectory(ctx, node, file, args[0], repo)
+						return admin.MetaBackups(s).BackupDirectory(ctx, node, file, args[0], repo)
 					}
-					return s.MetaBackups().BackupOrRescue(ctx, file, args[0], repo, rescue)
+					return admin.MetaBackups(s).BackupOrRescue(ctx, file, args[0], repo, rescue)
 				})
 			}
 			if node != "" {

@@ -32,11 +32,11 @@ interrupted, run it again to resume.
 For a node that is already a member, the command records its new address.`,
 		Example: "  cairn meta add --api 10.0.0.4:7100\n  cairn meta add --api 10.0.0.4:7100 --replace meta-2   # meta-2 is dead",
 		Args:    cobra.NoArgs,
-		RunE:    c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error { return s.MetaNodes().Add(ctx, r) }),
+		RunE:    c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error { return admin.MetaNodes(s).Add(ctx, r) }),
 	}
 	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, _ []string) (any, error) {
-		return s.MetaNodes().List(ctx), nil
+		return admin.MetaNodes(s).List(ctx), nil
 	})
 }
 
@@ -51,7 +51,7 @@ of the other nodes are reachable. The node's directory cannot be used again.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(admin.MembershipWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.MetaNodes().Remove(ctx, r)
+			return admin.MetaNodes(s).Remove(ctx, r)
 		}),
 	}, &r)
 }
@@ -68,7 +68,7 @@ Use --for if the new node reuses the name of a dead one.`,
 		Example: "  cairn meta token\n  cairn meta token --for meta-2",
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			token, err := s.MetaNodes().CreateToken(ctx, r)
+			token, err := admin.MetaNodes(s).CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -75,7 +75,7 @@ func metaListCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn meta ls",
 		Use:     "ls", Short: "List the metadata nodes and show the leader", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			ms := s.MetaNodes().List(ctx)
+			ms := admin.MetaNodes(s).List(ctx)
 			header, rows := command.MetaTable(ms)
 			return out.Show(ms, header, rows)
 		}),

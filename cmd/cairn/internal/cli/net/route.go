@@ -42,7 +42,7 @@ func routeAddCommand(c *command.Cluster) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Route = strings.Join(args, " ")
-				return s.Routing().AddRoute(ctx, r)
+				return admin.Routing(s).AddRoute(ctx, r)
 			})
 		},
 	}
@@ -69,7 +69,7 @@ func routeRemoveCommand(c *command.Cluster) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.To = args[0]
-				return s.Routing().RemoveRoute(ctx, r)
+				return admin.Routing(s).RemoveRoute(ctx, r)
 			})
 		},
 	}
@@ -89,7 +89,7 @@ func routeListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls [HOST…]", Short: "List the storage network routes in the hosts' kernels",
 		Example: "  cairn route ls host-1",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			reports, err := s.Routing().Reports(ctx, args)
+			reports, err := admin.Routing(s).Reports(ctx, args)
 			if err != nil {
 				return err
 			}
@@ -149,7 +149,7 @@ func watchRoutes(ctx context.Context, s *admin.Session, only []string, asJSON, o
 				continue
 			}
 			var evs []agent.Event
-			err := s.Routing().Query(ctx, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
+			err := admin.Routing(s).Query(ctx, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
 			if err != nil && once {
 				return err
 			}

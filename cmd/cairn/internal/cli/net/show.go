@@ -31,7 +31,7 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 			if err := command.CheckOutputFile(svg, `<svg [^>]* font-family="sans-serif" font-size="14" text-anchor="middle">`); err != nil {
 				return err
 			}
-			w, err := s.Routing().Show(ctx)
+			w, err := admin.Routing(s).Show(ctx)
 			if err != nil {
 				return err
 			}

@@ -25,7 +25,7 @@ func Command(c *command.Cluster) *cobra.Command {
 		Example: "  cairn notify rm ops",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Notifications().Remove(ctx, r)
+			return admin.Notifications(s).Remove(ctx, r)
 		}),
 	}, &r))
 	return cmd
@@ -42,7 +42,7 @@ func add(c *command.Cluster) *cobra.Command {
 			"  cairn notify add pager --url-file url.txt --severity critical",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			t, err := s.Notifications().Add(ctx, r)
+			t, err := admin.Notifications(s).Add(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -60,7 +60,7 @@ func set(c *command.Cluster) *cobra.Command {
 		Example: "  cairn notify set ops --to ann@example.com,bob@example.com\n  cairn notify set ops --paused\n  cairn notify set ops --paused=false",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			t, err := s.Notifications().Set(ctx, r)
+			t, err := admin.Notifications(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -110,7 +110,7 @@ func list(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List notification targets and their last deliveries", Args: cobra.NoArgs,
 		Example: "  cairn notify ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			targets, err := s.Notifications().List(ctx)
+			targets, err := admin.Notifications(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -131,7 +131,7 @@ func test(c *command.Cluster) *cobra.Command {
 		Example: "  cairn notify test ops --all-nodes",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			res, err := s.Notifications().Test(ctx, r)
+			res, err := admin.Notifications(s).Test(ctx, r)
 			if err != nil {
 				return err
 			}

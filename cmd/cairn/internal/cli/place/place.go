@@ -48,7 +48,7 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 		Example: "  cairn place policy\n  cairn place policy --policy fewest-hosts --order shortest-first --age 30m\n  cairn place policy --order fair --weight red=2 --weight blue=1\n  cairn place policy --restart-after 1m --rebalance all --moves-at-once 2\n  cairn place policy --rebuild-min 50M --rebuild-max 400M",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				v, err := s.Placement().SetPolicy(ctx, r)
+				v, err := admin.Placement(s).SetPolicy(ctx, r)
 				switch {
 				case err != nil:
 					return err
@@ -77,7 +77,7 @@ The metadata leader does the same automatically, as far as "cairn place policy -
 		Example: "  cairn place rebalance --dry-run\n  cairn place rebalance --moves 4 --bytes 512M\n  cairn place rebalance --data",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				ans, err := s.Placement().Rebalance(ctx, r)
+				ans, err := admin.Placement(s).Rebalance(ctx, r)
 				if err != nil {
 					return err
 				}

@@ -26,7 +26,7 @@ func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
 	var out output.Flag
 	cmd.Args, cmd.Annotations = cobra.ExactArgs(1), command.Sets("policy")
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		w, err := s.Policies().Pause(ctx, args[0], paused)
+		w, err := admin.Policies(s).Pause(ctx, args[0], paused)
 		if err != nil {
 			return err
 		}
@@ -45,7 +45,7 @@ func remove(c *command.Cluster) *cobra.Command {
 		Example: "  cairn protect rm prod\n  cairn protect rm prod --drop-snapshots",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := s.Policies().Remove(ctx, r)
+			w, err := admin.Policies(s).Remove(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -85,7 +85,7 @@ func request(c *command.Cluster, drill bool, cmd *cobra.Command) *cobra.Command 
 	cmd.Args = cobra.MinimumNArgs(1)
 	cmd.RunE = c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Policy, r.Names = args[0], args[1:]
-		subjects, err := s.Policies().Request(ctx, r)
+		subjects, err := admin.Policies(s).Request(ctx, r)
 		if subjects == nil || r.Detach && !out.JSON() {
 			return err
 		}

@@ -35,7 +35,7 @@ standby of each volume and VM, and each run updates it to the newest backup.`,
   cairn protect set dr --from site-a --all --every 1m --keep hourly=24`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := s.Policies().Set(ctx, r)
+			w, err := admin.Policies(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -31,7 +31,7 @@ newest good snapshot and backup.`,
 			if volumes {
 				return listVolumes(ctx, s, &out)
 			}
-			w, err := s.Policies().List(ctx)
+			w, err := admin.Policies(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,7 @@ newest good snapshot and backup.`,
 }
 
 func listVolumes(ctx context.Context, s *admin.Session, out *output.Flag) error {
-	volumes, err := s.Policies().ListVolumes(ctx)
+	volumes, err := admin.Policies(s).ListVolumes(ctx)
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func show(c *command.Cluster) *cobra.Command {
 one of them, or "metadata", also list its snapshots and backups.`,
 		Example: "  cairn protect show prod\n  cairn protect show prod db",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.Policies().Get(ctx, args[0], len(args) > 1 || out.JSON())
+			w, err := admin.Policies(s).Get(ctx, args[0], len(args) > 1 || out.JSON())
 			if err != nil {
 				return err
 			}

@@ -54,7 +54,7 @@ func listStandbys(c *command.Cluster) *cobra.Command {
 snapshot. A policy with --from creates and updates standbys.`,
 		Example: "  cairn standby ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, cluster, err := s.Standbys().List(ctx)
+			all, cluster, err := admin.Standbys(s).List(ctx)
 			if cluster != "" && !out.JSON() {
 				command.Say("cluster id: %s", cluster)
 			}
@@ -77,7 +77,7 @@ cluster the winner of a split brain.`,
 		Example: "  cairn standby promote web\n  cairn standby promote --all --force",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Names = args
-			all, err := s.Standbys().Promote(ctx, r)
+			all, err := admin.Standbys(s).Promote(ctx, r)
 			return showStandbys(&out, all, err)
 		}),
 	}
@@ -97,7 +97,7 @@ cluster's data in a held snapshot.`,
 		Example: "  cairn standby demote web --to 6f1c2a9e-41d7-4b0a-9c53-0e8d7b2f6a14\n  cairn standby demote --all --force",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Names = args
-			all, err := s.Standbys().Demote(ctx, r)
+			all, err := admin.Standbys(s).Demote(ctx, r)
 			return showStandbys(&out, all, err)
 		}),
 	}
@@ -113,7 +113,7 @@ copy. A policy that still selects the source creates the standby again.`,
 		Example: "  cairn standby rm web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Standbys().Remove(ctx, r)
+			return admin.Standbys(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

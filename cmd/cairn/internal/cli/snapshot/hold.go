@@ -36,7 +36,7 @@ func holdCommand(c *command.Cluster, change func(admin.SnapshotService, context.
 		if r.Volume, r.Snapshot, err = admin.WantSnapshot(args[0]); err != nil {
 			return err
 		}
-		return change(s.Snapshots(), ctx, r)
+		return change(admin.Snapshots(s), ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }

@@ -81,7 +81,7 @@ func splitNames(args []string, flag string) (volumes []string, name string, err 
 }
 
 func showSnapshot(ctx context.Context, s *admin.Session, r admin.CreateSnapshot, out *output.Flag) error {
-	v, err := s.Snapshots().Create(ctx, r)
+	v, err := admin.Snapshots(s).Create(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 				volume = &args[0]
 			}
 			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES", "OWNER", "HOLDS")
-			return l.End(s.Snapshots().Each(ctx, volume, r, func(w admin.Snapshot) {
+			return l.End(admin.Snapshots(s).Each(ctx, volume, r, func(w admin.Snapshot) {
 				taken := w.Created
 				if w.DataLoss != "" {
 					taken += " (possible data loss)"
@@ -131,7 +131,7 @@ A snapshot that has clones, holds or connected clients is not deleted, and the e
 		Example: "  cairn snapshot rm db@monday db@tuesday\n  cairn snapshot rm db@monday --wait",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Snapshots = args
-			return s.Snapshots().Remove(ctx, r)
+			return admin.Snapshots(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -27,7 +27,7 @@ are never erased.`,
 		Example: "  cairn store add /dev/disk/by-id/nvme-eui.0025385b\n  cairn store add /srv/cairn/store-2 --size 2T --host host-2",
 		RunE: c.Run(formatWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			d.Path = args[0]
-			added, err := s.Stores().Add(ctx, d)
+			added, err := admin.Stores(s).Add(ctx, d)
 			if err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ With only PATH and --host, the command is the same as "cairn store format".`,
 				if id := storeAt(d.Old); id != "" && d.Host == "" && d.Old != d.Path { // the path may be an alias
 					d.Old = id
 				}
-				done, err := s.Stores().Replace(ctx, d)
+				done, err := admin.Stores(s).Replace(ctx, d)
 				if err != nil {
 					return err
 				}

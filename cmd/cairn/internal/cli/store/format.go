@@ -41,7 +41,7 @@ in use, or that the host can use, is never formatted.`,
 }
 
 func format(ctx context.Context, s *admin.Session, out *output.Flag, r admin.FormatStore) error {
-	id, err := s.Stores().Format(ctx, r)
+	id, err := admin.Stores(s).Format(ctx, r)
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,7 @@ func grow(ctx context.Context, c *command.Cluster, r admin.GrowStore) (g *admin.
 		r.Name = found.Label.ID.String()
 	}
 	err = c.With(ctx, command.Long, func(ctx context.Context, s *admin.Session) (err error) {
-		g, err = s.Stores().Grow(ctx, r)
+		g, err = admin.Stores(s).Grow(ctx, r)
 		return err
 	})
 	return g, err

@@ -33,7 +33,7 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List stores", Args: cobra.NoArgs,
 		Example: "  cairn store ls\n  cairn store ls -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			hs, err := s.Hosts().List(ctx)
+			hs, err := admin.Hosts(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -95,7 +95,7 @@ func storeShowCommand(c *command.Cluster) *cobra.Command {
 		Long:    "Show a store's disk, contents and scrub status. STORE is the store's ID or a unique prefix of it.",
 		Example: "  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			d, err := s.Stores().Show(ctx, args[0])
+			d, err := admin.Stores(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -123,7 +123,7 @@ command again.`,
 				limit = 7 * 24 * time.Hour
 			}
 			return c.With(cmd.Context(), limit, func(ctx context.Context, s *admin.Session) error {
-				d, err := s.Stores().Scrub(ctx, r)
+				d, err := admin.Stores(s).Scrub(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -133,7 +133,7 @@ command again.`,
 				if !out.JSON() {
 					return nil
 				}
-				if d, err = s.Stores().Show(ctx, args[0]); err != nil {
+				if d, err = admin.Stores(s).Show(ctx, args[0]); err != nil {
 					return err
 				}
 				return out.Show(d, nil, nil)
@@ -166,7 +166,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 				return cmp.Or(out.Show(rep, nil, [][]string{{text}}), damageError(args[0], rep))
 			}
 			return c.With(cmd.Context(), 24*time.Hour, func(ctx context.Context, s *admin.Session) error {
-				d, err := s.Stores().Scrub(ctx, admin.ScrubStore{Name: args[0], Pace: 1 << 40, Wait: true})
+				d, err := admin.Stores(s).Scrub(ctx, admin.ScrubStore{Name: args[0], Pace: 1 << 40, Wait: true})
 				if err != nil {
 					return err
 				}
@@ -194,7 +194,7 @@ To return the store to service, run "cairn store resume".`,
 		Example: "  cairn store retire 63978029\n  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Stores().Retire(ctx, r)
+			return admin.Stores(s).Retire(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -208,7 +208,7 @@ func storeResumeCommand(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("store"),
 		Example:     "  cairn store resume 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Stores().Retire(ctx, admin.RetireStore{Name: args[0], Undo: true})
+			return admin.Stores(s).Retire(ctx, admin.RetireStore{Name: args[0], Undo: true})
 		}),
 	}
 }
@@ -224,7 +224,7 @@ If the host is down, its configuration stays, and the store rejoins empty if the
 		Example: "  cairn store drain 63978029\n  cairn store rm 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Stores().Remove(ctx, r)
+			return admin.Stores(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

@@ -40,7 +40,7 @@ func list(c *command.Cluster) *cobra.Command {
 		Long:    fmt.Sprintf("List all unfinished tasks and the %d that ended last, oldest first.", endedShown),
 		Example: "  cairn task ls\n  cairn task ls --all -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			tasks, err := s.Tasks().List(ctx)
+			tasks, err := admin.Tasks(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -79,7 +79,7 @@ func withID(c *command.Cluster, timeout time.Duration, f func(ctx context.Contex
 		if err != nil {
 			return command.Usagef("%q is not a valid task id: `cairn task ls` lists them", args[0])
 		}
-		return c.With(cmd.Context(), timeout, func(ctx context.Context, s *admin.Session) error { return f(ctx, s.Tasks(), id) })
+		return c.With(cmd.Context(), timeout, func(ctx context.Context, s *admin.Session) error { return f(ctx, admin.Tasks(s), id) })
 	}
 }
 
@@ -185,7 +185,7 @@ Do this only if the original cluster no longer runs. Otherwise both would write 
 repositories, and expire each other's backups.`,
 		Example: "  cairn task resume",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			r, err := s.Tasks().Resume(ctx)
+			r, err := admin.Tasks(s).Resume(ctx)
 			if err != nil {
 				return err
 			}

@@ -30,7 +30,7 @@ but not yet purged. PHYSICAL counts allocated chunks, once for each replica. STO
 stores, which includes what only snapshots hold; it is measured every 10 seconds while any tenant has a
 physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for each volume.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			views, err := s.Tenants().List(ctx)
+			views, err := admin.Tenants(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,7 @@ physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for ea
 		Example: "  cairn tenant rm acme",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Tenants().Remove(ctx, r)
+			return admin.Tenants(s).Remove(ctx, r)
 		}),
 	}, &r)
 	cmd.AddCommand(ls, tenantSet(c, false), tenantCreate(c), rm)
@@ -104,9 +104,9 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if mustBeNew {
-					return s.Tenants().Create(ctx, admin.CreateTenant(r))
+					return admin.Tenants(s).Create(ctx, admin.CreateTenant(r))
 				}
-				return s.Tenants().Set(ctx, r)
+				return admin.Tenants(s).Set(ctx, r)
 			})
 		},
 	}
@@ -118,7 +118,7 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 
 // findTenant returns the tenant with a name, or nil if there is none.
 func findTenant(ctx context.Context, s *admin.Session, name string) (*health.Tenant, error) {
-	all, err := s.Tenants().List(ctx)
+	all, err := admin.Tenants(s).List(ctx)
 	if i := slices.IndexFunc(all, func(t health.Tenant) bool { return t.Name == name }); i >= 0 {
 		return &all[i], nil
 	}

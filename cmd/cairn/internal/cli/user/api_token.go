@@ -42,7 +42,7 @@ your permissions and is valid for as long as your credential, or for --key-valid
 			}
 			r.Name = args[0]
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				token, err := s.Users().APIToken(ctx, r)
+				token, err := admin.Users(s).APIToken(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -70,7 +70,7 @@ func ownToken(c *command.Cluster, cmd *cobra.Command, out *output.Flag, valid ti
 		return err
 	}
 	return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-		token, err := s.Users().OwnToken(ctx, l, valid)
+		token, err := admin.Users(s).OwnToken(ctx, l, valid)
 		if err != nil {
 			return err
 		}

@@ -29,9 +29,9 @@ only their own. The kinds are:
 The time of last use may be up to an hour behind.`,
 		Example: "  cairn user ls\n  cairn user ls --pending",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			list := s.Users().List
+			list := admin.Users(s).List
 			if pending {
-				list = s.Users().Pending
+				list = admin.Users(s).Pending
 			}
 			users, err := list(ctx)
 			if err != nil {
@@ -60,7 +60,7 @@ if neither role includes the other.`,
 		Example: "  cairn user set ann --role viewer",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Users().SetRole(ctx, r)
+			return admin.Users(s).SetRole(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)
@@ -77,7 +77,7 @@ Administrators can revoke anyone's credentials, and other users their own.`,
 		Example: "  cairn user revoke 5f0c2a91be47",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.ID = args[0]
-			return s.Users().Revoke(ctx, r)
+			return admin.Users(s).Revoke(ctx, r)
 		}),
 	}, &r)
 }

@@ -74,7 +74,7 @@ tokens stay valid.`,
 				return command.Usagef("you are not logged in on this machine; if you have logins for several clusters, select one with --meta")
 			}
 			err = c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Users().Logout(ctx, cmp.Or(c.UsedLogin(), l), force)
+				return admin.Users(s).Logout(ctx, cmp.Or(c.UsedLogin(), l), force)
 			})
 			if errors.Is(err, status.Held) {
 				return err

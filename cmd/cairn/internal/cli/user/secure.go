@@ -47,7 +47,7 @@ error names them.`,
 				r.Mode = keyring.Require
 			}
 			return c.With(cmd.Context(), secureWait, func(ctx context.Context, s *admin.Session) error {
-				t, err := s.Security().SetMode(ctx, r)
+				t, err := admin.Security(s).SetMode(ctx, r)
 				if err != nil {
 					return err
 				}

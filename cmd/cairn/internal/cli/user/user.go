@@ -21,7 +21,7 @@ func Command(c *command.Cluster) *cobra.Command {
 		Example: "  cairn user rm ann\n  cairn user rm acme/bob",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Users().Remove(ctx, r)
+			return admin.Users(s).Remove(ctx, r)
 		}),
 	}, &r))
 	return cmd
@@ -53,7 +53,7 @@ creates begin with the tenant's name and a dot.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			token, err := s.Users().Invite(ctx, r)
+			token, err := admin.Users(s).Invite(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -46,13 +46,13 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 			}
 			r.VM = args[0]
 			return arg.Cluster.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
-				registered, err := s.Repositories().Resolve(ctx, args[1])
+				registered, err := admin.Repositories(s).Resolve(ctx, args[1])
 				if err != nil {
 					return err
 				}
 				r.Repository = registered
-				made, err := s.VMBackups().BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
-					return s.Backups().OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
+				made, err := admin.VMBackups(s).BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
+					return admin.Backups(s).OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
 				})
 				if err != nil {
 					return err

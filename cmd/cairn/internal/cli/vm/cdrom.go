@@ -21,7 +21,7 @@ A stopped VM gets a new drive if it has none, or if --drive names the next one.`
 		Example: "  cairn vm cdrom insert win drivers\n  cairn vm cdrom insert win drivers --drive cdrom1",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			in.VM, in.Image = args[0], args[1]
-			return s.VMs().InsertDisc(ctx, in)
+			return admin.VMs(s).InsertDisc(ctx, in)
 		}),
 	}
 	eject := &cobra.Command{
@@ -29,7 +29,7 @@ A stopped VM gets a new drive if it has none, or if --drive names the next one.`
 		Example: "  cairn vm cdrom eject win\n  cairn vm cdrom eject win --drive cdrom1",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			out.VM = args[0]
-			return s.VMs().EjectDisc(ctx, out)
+			return admin.VMs(s).EjectDisc(ctx, out)
 		}),
 	}
 	return command.Group(&cobra.Command{Use: "cdrom", Short: "Insert and eject discs; \"cairn vm show\" lists a VM's drives"},

@@ -25,7 +25,7 @@ func console(c *command.Cluster) *cobra.Command {
 		Use:     "console NAME", Short: "Connect to a VM's serial console (Ctrl-] to exit)", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				conn, err := s.VMs().Connect(ctx, args[0], "console")
+				conn, err := admin.VMs(s).Connect(ctx, args[0], "console")
 				if err != nil {
 					return err
 				}
@@ -92,7 +92,7 @@ func display(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm display web\n  cairn vm display web --listen 127.0.0.1:5901",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return s.VMs().ShowDisplay(ctx, r) })
+			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).ShowDisplay(ctx, r) })
 		},
 	}
 	cmd.Flags().StringVar(&r.Listen, "listen", "127.0.0.1:0", "loopback address for the VNC viewer, which must run as your user")
@@ -108,7 +108,7 @@ func logs(c *command.Cluster) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				return s.VMs().Log(ctx, r, &machine.Text{To: os.Stdout})
+				return admin.VMs(s).Log(ctx, r, &machine.Text{To: os.Stdout})
 			})
 		},
 	}

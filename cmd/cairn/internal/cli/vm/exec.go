@@ -38,7 +38,7 @@ is started directly, without a shell.`,
 			}
 			var rep *pb.ExecVMReply
 			err := c.With(cmd.Context(), time.Duration(r.TimeoutMs)*time.Millisecond+command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				rep, err = s.VMs().Exec(ctx, r)
+				rep, err = admin.VMs(s).Exec(ctx, r)
 				return err
 			})
 			_, oerr := fromGuest(os.Stdout).Write(rep.GetOut())

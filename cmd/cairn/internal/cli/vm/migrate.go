@@ -44,14 +44,14 @@ Interrupting the command does not stop the migration; --cancel does.`,
 		},
 		RunE: c.Run(migrateWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if cancel {
-				w, err := s.VMs().CancelMigration(ctx, args[0])
+				w, err := admin.VMs(s).CancelMigration(ctx, args[0])
 				if err != nil {
 					return err
 				}
 				return out.Result(w, "")
 			}
 			how.VM = args[0]
-			w, err := s.VMs().Migrate(ctx, how)
+			w, err := admin.VMs(s).Migrate(ctx, how)
 			if err != nil {
 				return err
 			}

@@ -27,7 +27,7 @@ func nic(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm nic add web bridge=br0,vlan=5\n  cairn vm nic add web network=lan,ip=10.0.5.20",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.NIC = args[0], args[1]
-			w, err := s.VMs().AddNIC(ctx, r)
+			w, err := admin.VMs(s).AddNIC(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -38,7 +38,7 @@ func nic(c *command.Cluster) *cobra.Command {
 		Use: "rm VM NIC", Short: "Remove a NIC from a VM", Args: cobra.ExactArgs(2), Example: "  cairn vm nic rm web nic1",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			removal.VM, removal.NIC = args[0], args[1]
-			return s.VMs().RemoveNIC(ctx, removal)
+			return admin.VMs(s).RemoveNIC(ctx, removal)
 		}),
 	}, &removal)
 	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, command.Bind(add, &r), nicSet(c), rm)
@@ -60,7 +60,7 @@ or --boot-file at its next start.`,
 	}
 	cmd.RunE = c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.VM, r.NIC = args[0], args[1]
-		return s.VMs().SetNIC(ctx, r)
+		return admin.VMs(s).SetNIC(ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }
@@ -71,7 +71,7 @@ func network(c *command.Cluster) *cobra.Command {
 		Use: "rm NAME", Short: "Remove a network that no VM uses", Args: cobra.ExactArgs(1), Example: "  cairn vm network rm lan",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Networks().Remove(ctx, r)
+			return admin.Networks(s).Remove(ctx, r)
 		}),
 	}, &r))
 }
@@ -84,7 +84,7 @@ func networkSet(c *command.Cluster) *cobra.Command {
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Name = args[0]
-		_, err := s.Networks().Set(ctx, r)
+		_, err := admin.Networks(s).Set(ctx, r)
 		return err
 	})
 	return c.WithObject(command.Bind(cmd, &r), func(ctx context.Context, s *admin.Session, args []string) (any, error) {
@@ -110,7 +110,7 @@ func networkCreate(c *command.Cluster) *cobra.Command {
 
 // findNetwork returns the network with a name, or nil if there is none.
 func findNetwork(ctx context.Context, s *admin.Session, name string) (*pb.Network, error) {
-	all, err := s.Networks().List(ctx)
+	all, err := admin.Networks(s).List(ctx)
 	if i := slices.IndexFunc(all, func(n *pb.Network) bool { return n.Name == name }); i >= 0 {
 		return all[i], nil
 	}
@@ -122,7 +122,7 @@ func networkList(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "ls", Short: "List VM networks", Args: cobra.NoArgs, Example: "  cairn vm network ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, err := s.Networks().List(ctx)
+			all, err := admin.Networks(s).List(ctx)
 			if err != nil {
 				return err
 			}

@@ -23,7 +23,7 @@ The VM's name and addresses are free at once. "cairn vm undelete" brings it back
 		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			return s.VMs().Remove(ctx, r)
+			return admin.VMs(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)
@@ -35,7 +35,7 @@ func diskRemove(c *command.Cluster) *cobra.Command {
 		Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return s.VMs().RemoveDisk(ctx, r)
+			return admin.VMs(s).RemoveDisk(ctx, r)
 		}),
 	}, &r)
 }
@@ -49,7 +49,7 @@ func undelete(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm ls --deleted\n  cairn vm undelete web\n  cairn vm undelete id:7 --name web-old --new-addresses",
 		RunE: c.Run(wholeWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			vm, err := s.VMs().Undelete(ctx, r)
+			vm, err := admin.VMs(s).Undelete(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -60,7 +60,7 @@ func undelete(c *command.Cluster) *cobra.Command {
 }
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {
-	all, err := s.VMs().Deleted(ctx)
+	all, err := admin.VMs(s).Deleted(ctx)
 	if err != nil {
 		return err
 	}

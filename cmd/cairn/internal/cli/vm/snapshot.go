@@ -48,7 +48,7 @@ If the guest runs qemu-guest-agent, its file systems are frozen for the snapshot
 			}
 			return c.With(cmd.Context(), wholeWait, func(ctx context.Context, s *admin.Session) error {
 				r.VM, r.Name = vm, cmp.Or(name, r.Name)
-				snap, err := s.VMs().Snapshot(ctx, r)
+				snap, err := admin.VMs(s).Snapshot(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -65,7 +65,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 		Use: "ls [VM]", Aliases: []string{"list"}, Short: "List snapshots of VMs", Args: cobra.MaximumNArgs(1),
 		Example: "  cairn vm snapshot ls web\n  cairn vm snapshot ls -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-			all, err := s.VMs().ListSnapshots(ctx, strings.Join(args, ""))
+			all, err := admin.VMs(s).ListSnapshots(ctx, strings.Join(args, ""))
 			if err != nil {
 				return err
 			}
@@ -96,7 +96,7 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 				vm, name, err := admin.WantVMSnapshot(arg)
 				if err == nil {
 					r.VM, r.Snapshot = vm, name
-					err = s.VMs().RemoveSnapshot(ctx, r)
+					err = admin.VMs(s).RemoveSnapshot(ctx, r)
 				}
 				if err != nil {
 					return err
@@ -123,7 +123,7 @@ returns. The VM keeps its tenant and its placement settings.`,
 			if r.VM, r.Snapshot, err = admin.WantVMSnapshot(args[0]); err != nil {
 				return err
 			}
-			if err := s.VMs().Rollback(ctx, r); err != nil {
+			if err := admin.VMs(s).Rollback(ctx, r); err != nil {
 				return err
 			}
 			return showResult(ctx, s, &out, r.VM)
@@ -137,11 +137,11 @@ func showResult(ctx context.Context, s *admin.Session, out *output.Flag, name st
 	if !out.JSON() {
 		return nil
 	}
-	vm, err := s.VMs().Get(ctx, name)
+	vm, err := admin.VMs(s).Get(ctx, name)
 	if err != nil {
 		return fmt.Errorf("the command succeeded, but its result cannot be read: %w", err)
 	}
-	return out.Show(s.VMs().View(ctx, vm), nil, nil)
+	return out.Show(admin.VMs(s).View(ctx, vm), nil, nil)
 }
 
 func clone(c *command.Cluster) *cobra.Command {
@@ -163,7 +163,7 @@ same TPM keys as the original. Use --new-tpm if nothing is sealed.`,
 				}
 			}
 			return c.With(cmd.Context(), 2*wholeWait, func(ctx context.Context, s *admin.Session) error {
-				if _, err := s.VMs().Clone(ctx, r); err != nil {
+				if _, err := admin.VMs(s).Clone(ctx, r); err != nil {
 					return err
 				}
 				return showResult(ctx, s, &out, r.Name)

@@ -21,7 +21,7 @@ order set by "cairn place policy", and starts when its turn comes.`,
 		Example: "  cairn vm start web\n  cairn vm start web --host host-2\n  cairn vm start night-job --no-wait",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.NoWait = args[0], r.NoWait || !queue
-			return s.VMs().Start(ctx, r)
+			return admin.VMs(s).Start(ctx, r)
 		}),
 	}
 	aliasFlag(command.Bind(cmd, &r), "no-queue", "no-wait")

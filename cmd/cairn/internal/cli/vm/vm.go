@@ -40,7 +40,7 @@ func create(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			return c.With(cmd.Context(), 4*command.Wait, func(ctx context.Context, s *admin.Session) error {
-				_, err := s.VMs().Create(ctx, r)
+				_, err := admin.VMs(s).Create(ctx, r)
 				return err
 			})
 		},
@@ -62,7 +62,7 @@ func set(c *command.Cluster) *cobra.Command {
 			if err := r.Check(); err != nil {
 				return err
 			}
-			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Update(ctx, r) })
+			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Update(ctx, r) })
 		},
 	}
 	return bindSettings(cmd, &r, &files, "file with SSH public keys that replace those in the cloud-init seed, from the next boot; may be repeated; '' removes all",
@@ -76,7 +76,7 @@ func diskAdd(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm disk add web data\n  cairn vm disk add web db --transport vhost-user\n  cairn vm disk add web old-tpm --as tpm",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return s.VMs().AddDisk(ctx, r)
+			return admin.VMs(s).AddDisk(ctx, r)
 		}),
 	}
 	return withVM(c, command.Bind(cmd, &r))
@@ -89,7 +89,7 @@ func diskSet(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm disk set web data --transport vhost-user\n  cairn vm disk set win c --bus virtio",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return s.VMs().SetDisk(ctx, r)
+			return admin.VMs(s).SetDisk(ctx, r)
 		}),
 	}
 	return withVM(c, command.Bind(cmd, &r))
@@ -108,7 +108,7 @@ func stop(c *command.Cluster) *cobra.Command {
 command fails and leaves it running. Only --force and --timeout cut its power.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Stop(ctx, r) })
+			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Stop(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)
@@ -120,7 +120,7 @@ func reboot(c *command.Cluster) *cobra.Command {
 		Use: "reboot NAME", Short: "Reboot a VM gracefully", Args: cobra.ExactArgs(1), Example: "  cairn vm reboot web\n  cairn vm reboot web --timeout 10s",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return s.VMs().Reboot(ctx, r) })
+			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Reboot(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)
@@ -131,7 +131,7 @@ func reset(c *command.Cluster) *cobra.Command {
 		Use: "reset NAME", Short: "Hard-reset a VM", Args: cobra.ExactArgs(1), Example: "  cairn vm reset web",
 		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.VMs().Reset(ctx, args[0])
+			return admin.VMs(s).Reset(ctx, args[0])
 		}),
 	}
 }
@@ -141,7 +141,7 @@ func simple(c *command.Cluster, use, short string, run func(admin.VMService, con
 		Use: use + " NAME", Short: short, Args: cobra.ExactArgs(1), Example: "  cairn vm " + use + " web",
 		Annotations: command.Sets("guest"),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return run(s.VMs(), ctx, args[0])
+			return run(admin.VMs(s), ctx, args[0])
 		}),
 	}
 }
@@ -156,13 +156,13 @@ func list(c *command.Cluster) *cobra.Command {
 			if deleted {
 				return listDeleted(ctx, s, &out)
 			}
-			all, err := s.VMs().List(ctx)
+			all, err := admin.VMs(s).List(ctx)
 			if err != nil {
 				return err
 			}
 			l := out.List("VM", "STATE", "HOST", "CPUS", "MEMORY", "DISKS")
 			for _, vm := range all {
-				w := s.VMs().View(ctx, vm)
+				w := admin.VMs(s).View(ctx, vm)
 				l.Add(w, w.Name, w.State, units.Dash(w.Host), fmt.Sprint(w.CPUs), ids.FormatSize(w.Memory), fmt.Sprint(w.Disks))
 			}
 			return l.End(nil)
@@ -180,7 +180,7 @@ func show(c *command.Cluster) *cobra.Command {
 		Use:     "show NAME", Short: "Show a VM", Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			w, err := s.VMs().Show(ctx, r)
+			w, err := admin.VMs(s).Show(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -193,7 +193,7 @@ func show(c *command.Cluster) *cobra.Command {
 // withVM adds -o json to a command whose first argument is a VM. It prints what `cairn vm show` does.
 func withVM(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
-		return s.VMs().Show(ctx, admin.ShowVM{VM: args[0]})
+		return admin.VMs(s).Show(ctx, admin.ShowVM{VM: args[0]})
 	})
 }
 

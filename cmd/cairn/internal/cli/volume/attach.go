@@ -48,12 +48,12 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := s.Volumes().Attach(ctx, r)
+			w, err := admin.Volumes(s).Attach(ctx, r)
 			if err != nil {
 				return err
 			}
 			if r.Host == "" || device {
-				away, err := s.Volumes().Elsewhere(ctx, args[0], w.Host)
+				away, err := admin.Volumes(s).Elsewhere(ctx, args[0], w.Host)
 				switch {
 				case err != nil:
 					return err
@@ -107,7 +107,7 @@ has it open, even an idle one. If the volume has moved to another host, it stays
 		Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().Detach(ctx, r)
+			return admin.Volumes(s).Detach(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -27,7 +27,7 @@ snapshot to undo the rollback, or delete it to free its space.`,
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return s.Snapshots().Rollback(ctx, v, snap)
+				return admin.Snapshots(s).Rollback(ctx, v, snap)
 			})
 		},
 	}
@@ -53,7 +53,7 @@ clone meanwhile.`,
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Volume, r.Snapshot, r.Name = v, snap, args[1]
-				clone, err := s.Snapshots().Clone(ctx, r)
+				clone, err := admin.Snapshots(s).Clone(ctx, r)
 				if err != nil || !out.JSON() {
 					return err
 				}
@@ -75,7 +75,7 @@ may be in use. Delete the clone's own snapshots first, because they also read fr
 		Example: "  cairn volume flatten vm1\n  cairn volume flatten vm1 --detach",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().Flatten(ctx, r)
+			return admin.Volumes(s).Flatten(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)

@@ -45,7 +45,7 @@ data therefore counts as changed.`,
 }
 
 func showDiff(ctx context.Context, s *admin.Session, ask admin.CompareVolume, out *output.Flag) error {
-	v, err := s.Volumes().Changes(ctx, ask)
+	v, err := admin.Volumes(s).Changes(ctx, ask)
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ listed has no chunk. It reads as zeros or, in a clone, from the parent snapshot.
 		Example: "  cairn volume map db\n  cairn volume map db -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			l := out.List("OFFSET", "LENGTH", "CHUNK", "STATE", "REPLICAS")
-			return l.End(s.Volumes().EachChunk(ctx, args[0], func(w admin.Chunk) error {
+			return l.End(admin.Volumes(s).EachChunk(ctx, args[0], func(w admin.Chunk) error {
 				l.Add(w, fmt.Sprint(w.Offset), ids.FormatSize(w.Length), fmt.Sprint(w.Chunk), w.State, replicasText(w.Copies))
 				return nil
 			}))

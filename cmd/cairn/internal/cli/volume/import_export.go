@@ -28,9 +28,9 @@ is not encrypted, so an encrypted volume needs --no-encrypt.`,
 		Example: "  cairn volume export root root.raw\n  cairn volume export root@monday root.raw\n  cairn volume export root@monday - | zstd > root.raw.zst",
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if to.Path = args[1]; to.Path == "-" {
-				return s.Volumes().ExportStream(ctx, args[0], os.Stdout, to)
+				return admin.Volumes(s).ExportStream(ctx, args[0], os.Stdout, to)
 			}
-			return s.Volumes().Export(ctx, args[0], to)
+			return admin.Volumes(s).Export(ctx, args[0], to)
 		}),
 	}
 	return command.Bind(command.WithFile(cmd), &to)
@@ -57,11 +57,11 @@ it is refused until you give --format, because a guest can write an image to its
 		Example: "  cairn volume import root debian.raw\n  cairn volume import root debian.qcow2 --size 20G\n  cairn volume import root https://example.net/debian.raw.xz --detach\n  ssh old cat /dev/vg/root | cairn volume import root -",
 		Args:    cobra.ExactArgs(2),
 		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			if err := s.Volumes().Unnamed(ctx, args[0]); err != nil && !s.Repeat.IfNotExists { // before anything is unpacked
+			if err := admin.Volumes(s).Unnamed(ctx, args[0]); err != nil && !s.Repeat.IfNotExists { // before anything is unpacked
 				return err
 			}
 			r.Name = args[0]
-			return s.Volumes().Import(ctx, r, image.Source{Path: args[1], In: os.Stdin, Say: command.Say, Web: true})
+			return admin.Volumes(s).Import(ctx, r, image.Source{Path: args[1], In: os.Stdin, Say: command.Say, Web: true})
 		}),
 	}
 	command.Local(command.Bind(cmd, &r), "it concerns a pipe or a local file", "allow-truncated", "plain-temp")

@@ -104,7 +104,7 @@ and their next backups read all data.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), recoverWait, func(ctx context.Context, s *admin.Session) error {
 				r.Name = args[0]
-				w, err := s.Volumes().RecoverWithout(ctx, r)
+				w, err := admin.Volumes(s).RecoverWithout(ctx, r)
 				if err != nil {
 					return err
 				}

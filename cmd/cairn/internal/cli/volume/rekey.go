@@ -24,7 +24,7 @@ reference then takes twice the space. Snapshots are unchanged and still need the
 		Example: "  cairn volume rekey db\n  cairn volume rekey db --encrypt=acme   # switch to another [[key]]",
 		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().Rekey(ctx, r)
+			return admin.Volumes(s).Rekey(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)

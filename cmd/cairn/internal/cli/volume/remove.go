@@ -22,7 +22,7 @@ func volumeRemove(c *command.Cluster) *cobra.Command {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				var errs []error
 				for _, r.Name = range args {
-					errs = append(errs, s.Volumes().Remove(ctx, r))
+					errs = append(errs, admin.Volumes(s).Remove(ctx, r))
 				}
 				return errors.Join(errs...)
 			})
@@ -38,7 +38,7 @@ func volumeUndelete(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume ls --deleted\n  cairn volume undelete id:7 --name db-old",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().Undelete(ctx, r)
+			return admin.Volumes(s).Undelete(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -52,7 +52,7 @@ func volumePurge(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume purge id:7",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().Purge(ctx, r)
+			return admin.Volumes(s).Purge(ctx, r)
 		}),
 	}, &r)
 }

@@ -51,7 +51,7 @@ During the --keep period, "cairn volume undo-shrink" restores the old size and a
 			"  cairn volume resize db --size 50G --keep 72h\n  cairn volume resize db --size 50G --discard-tail",
 		RunE: c.Run(shrinkWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name, r.Relative = args[0], size.relative
-			return s.Volumes().Resize(ctx, r)
+			return admin.Volumes(s).Resize(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -67,7 +67,7 @@ func volumeUndoShrink(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume undo-shrink db",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return s.Volumes().UndoShrink(ctx, r)
+			return admin.Volumes(s).UndoShrink(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -25,10 +25,10 @@ they can change it. A change applies to later deletions.`,
 		Example: "  cairn volume retention\n  cairn volume retention --minimum 3d\n  cairn volume retention --minimum 0   # none",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-		if err := s.Volumes().SetRetention(ctx, set); err != nil {
+		if err := admin.Volumes(s).SetRetention(ctx, set); err != nil {
 			return err
 		}
-		r, err := s.Volumes().Retention(ctx)
+		r, err := admin.Volumes(s).Retention(ctx)
 		if err != nil {
 			return err
 		}

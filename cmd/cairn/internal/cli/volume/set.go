@@ -39,7 +39,7 @@ on the volume's host first.`,
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Name, r.WarnMissingTags = args[0], true
-				return s.Volumes().Update(ctx, r)
+				return admin.Volumes(s).Update(ctx, r)
 			})
 		},
 	}

@@ -23,7 +23,7 @@ func volumeStats(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume stats db\n  cairn volume stats db -o json | jq '.ops[] | select(.op==\"write\").p99Us'",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.Volumes().Stats(ctx, args[0])
+			w, err := admin.Volumes(s).Stats(ctx, args[0])
 			if err != nil {
 				return err
 			}

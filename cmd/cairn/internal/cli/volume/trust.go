@@ -36,7 +36,7 @@ have now, and the unencrypted blocks that it allows. Use it only if you know tha
 tampered with. It takes effect at the next attach.`,
 		Example: "  cairn volume trust db web\n  cairn volume trust --all",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().TrustNamed(ctx, args, r)
+			return admin.Volumes(s).TrustNamed(ctx, args, r)
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "open every volume that is closed after a metadata restore")

@@ -37,7 +37,7 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				made, err := s.Volumes().CreateMany(ctx, args, r)
+				made, err := admin.Volumes(s).CreateMany(ctx, args, r)
 				if err != nil {
 					return err
 				}
@@ -77,7 +77,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 			}
 			l := out.List("NAME", "SIZE", "ALLOCATED", "REPLICAS", "STATE", "ATTACHED ON", "HEALTH")
 			aside := 0
-			err := l.End(s.Volumes().EachNamed(ctx, names, func(v *pb.Volume) error {
+			err := l.End(admin.Volumes(s).EachNamed(ctx, names, func(v *pb.Volume) error {
 				if !all && len(names) == 0 && !out.JSON() && admin.OfImages(v) {
 					aside++
 					return nil
@@ -99,7 +99,7 @@ func volumeList(c *command.Cluster) *cobra.Command {
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {
 	l := out.List("ID", "NAME", "SIZE", "ALLOCATED", "DELETED", "PURGED AT")
-	return l.End(s.Volumes().Each(ctx, admin.DeletedVolumes(), func(v *pb.Volume) error {
+	return l.End(admin.Volumes(s).Each(ctx, admin.DeletedVolumes(), func(v *pb.Volume) error {
 		w := admin.ViewVolume(v)
 		l.Add(w, fmt.Sprintf("id:%d", w.ID), w.Name, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Allocated), w.Deleted, w.PurgeAt)
 		return nil
@@ -112,7 +112,7 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume show db",
 		Use:     "show NAME", Short: "Show a volume and the state of its replicas", Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := s.Volumes().Show(ctx, args[0])
+			w, err := admin.Volumes(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -124,7 +124,7 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 				rows = append(rows, []string{"snapshots", strings.Join(w.Snapshots, " ")})
 			}
 			if w.Origin != nil {
-				from, err := s.Volumes().OriginName(ctx, w.Origin)
+				from, err := admin.Volumes(s).OriginName(ctx, w.Origin)
 				if err != nil {
 					return err
 				}
@@ -151,7 +151,7 @@ func volumeRename(c *command.Cluster) *cobra.Command {
 		Use:     "rename NAME NEW", Short: "Rename a detached volume", Args: cobra.ExactArgs(2),
 		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return s.Volumes().Rename(ctx, args[0], args[1])
+			return admin.Volumes(s).Rename(ctx, args[0], args[1])
 		}),
 	}
 }

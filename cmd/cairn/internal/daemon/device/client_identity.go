@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -88,7 +89,7 @@ func (g *gateways) awaitGone(ctx context.Context, v *pb.Volume) error {
 			if k := status.Of(err); k != status.Unavailable && k != status.Timeout {
 				return err
 			}
-			if lost, err := g.admin.Volumes().HostLost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
+			if lost, err := admin.Volumes(g.admin).HostLost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
 				return err // if the client has moved meanwhile, the detach fails on its epoch
 			}
 			seen = time.Now()

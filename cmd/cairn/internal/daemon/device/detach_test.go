@@ -28,14 +28,14 @@ func TestDetachFollowsFailover(t *testing.T) {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: v.Client}).leave(ctx, true)
 	}
 	byAdmin := func(ctx context.Context, v *pb.Volume) error {
-		return session.Volumes().Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true})
+		return admin.Volumes(session).Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true})
 	}
 	byOtherClient := func(ctx context.Context, v *pb.Volume) error {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: "other"}).free(ctx, v, true)
 	}
 	byEviction := func(ctx context.Context, v *pb.Volume) (err error) { // as the CSI controller does
 		for {
-			if err = session.Volumes().Evict(ctx, v); status.Of(err) != status.Fenced {
+			if err = admin.Volumes(session).Evict(ctx, v); status.Of(err) != status.Fenced {
 				return err
 			}
 			if v, err = meta.Volume(ctx, v.Name); err != nil {

@@ -158,7 +158,7 @@ func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 	if v.Client != "" && force {
 		return g.detachClient(ctx, v.Client, true)
 	}
-	err := g.admin.Volumes().EndEpoch(ctx, v, force)
+	err := admin.Volumes(g.admin).EndEpoch(ctx, v, force)
 	if status.Of(err) == status.NotFound {
 		return nil
 	}
@@ -398,7 +398,7 @@ func (g *gateways) detachClient(ctx context.Context, client string, force bool) 
 			return err
 		}
 		unserved := v.Epoch == tried // the host's attach is incomplete or was interrupted
-		err = g.admin.Volumes().EndEpoch(ctx, v, force || unserved)
+		err = admin.Volumes(g.admin).EndEpoch(ctx, v, force || unserved)
 		again := status.Of(err) == status.Fenced || status.Of(err) == status.NotFound && !unserved
 		if !again || linux.Sleep(ctx, redialEvery) != nil {
 			return err

@@ -26,15 +26,15 @@ type borrower struct {
 // newBorrower adds a user to a tenant, and gives the tenant a volume TENANT.USER.
 func newBorrower(t *testing.T, root *admin.Session, hosts []*Host, tenant, user string) borrower {
 	t.Helper()
-	if _, err := root.Volumes().Create(t.Context(), admin.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
+	if _, err := admin.Volumes(root).Create(t.Context(), admin.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
 		t.Fatal(err)
 	}
-	token, err := root.Users().APIToken(t.Context(), admin.NewCredential{Name: user, Tenant: tenant, KeySeconds: 3600})
+	token, err := admin.Users(root).APIToken(t.Context(), admin.NewCredential{Name: user, Tenant: tenant, KeySeconds: 3600})
 	if err != nil {
 		t.Fatal(err)
 	}
 	keys, err := keyring.OfPortable(token)
-	trust, _, terr := root.Security().Trust(t.Context())
+	trust, _, terr := admin.Security(root).Trust(t.Context())
 	if err = errors.Join(err, terr); err == nil {
 		err = keys.Update(access.ListFor(tenant, trust))
 	}
@@ -126,7 +126,7 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 	if _, err := dev.ReadAt(got, 0); err != nil || !bytes.Equal(got, data) {
 		t.Errorf("the data differs: %v", err)
 	}
-	if err := root.Users().Remove(t.Context(), admin.RemoveUser{Name: "acme/ann"}); err != nil {
+	if err := admin.Users(root).Remove(t.Context(), admin.RemoveUser{Name: "acme/ann"}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "a removed user cannot read", func() bool {
@@ -136,7 +136,7 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 }
 
 func checkTicketIsNoSecondWriter(t *testing.T, root *admin.Session, bob borrower) {
-	if _, _, err := root.Volumes().AttachOn(t.Context(), "acme.ann", "", false, false); err != nil {
+	if _, _, err := admin.Volumes(root).AttachOn(t.Context(), "acme.ann", "", false, false); err != nil {
 		t.Fatal(err)
 	}
 	for write, want := range map[bool]status.Kind{true: status.Held, false: status.OK} {
@@ -156,9 +156,9 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 		}
 	}
 	create := func(tenant string) {
-		_, err := root.Volumes().Create(ctx, admin.CreateVolume{Name: "db", SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant})
+		_, err := admin.Volumes(root).Create(ctx, admin.CreateVolume{Name: "db", SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant})
 		must(err)
-		_, err = root.Snapshots().CreateOwned(ctx, "s", []string{"db"}, "")
+		_, err = admin.Snapshots(root).CreateOwned(ctx, "s", []string{"db"}, "")
 		must(err)
 	}
 	attach := func(host string) error {
@@ -180,7 +180,7 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 	if err := attach(h.Name); status.Of(err) != status.Conflict {
 		t.Errorf("attaching the new volume's snapshot: %v", err)
 	}
-	must(root.Volumes().Detach(ctx, admin.DetachVolume{Name: "db@s"}))
+	must(admin.Volumes(root).Detach(ctx, admin.DetachVolume{Name: "db@s"}))
 	must(attach(h.Name))
 	bob.open(alias, "db@s", "", status.OK)
 }

@@ -90,7 +90,7 @@ func TestLiveness(t *testing.T) {
 
 func (s *site) backup() string {
 	file := s.path("backup")
-	s.must((&admin.Session{Meta: s.admin, Say: s.t.Logf}).MetaBackups().Backup(s.t.Context(), file, file, nil))
+	s.must(admin.MetaBackups((&admin.Session{Meta: s.admin, Say: s.t.Logf})).Backup(s.t.Context(), file, file, nil))
 	return file
 }
 

@@ -133,7 +133,7 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 		if job.Repository, err = proto.Marshal(rep.Repositories[0]); err != nil {
 			return nil, err
 		}
-		if job.Former, err = (&admin.Session{Meta: h.meta}).Backups().FormerTenants(ctx, rep.Repositories[0].Tenant); err != nil {
+		if job.Former, err = admin.Backups((&admin.Session{Meta: h.meta})).FormerTenants(ctx, rep.Repositories[0].Tenant); err != nil {
 			return nil, err
 		}
 		if job.Rate, err = h.callersBandwidth(ctx); err != nil {

@@ -87,7 +87,7 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	a, b := s.path("a"), s.path("b")
-	h, stores := s.fromFile(a), (&admin.Session{Meta: s.admin, Say: t.Logf}).Stores()
+	h, stores := s.fromFile(a), admin.Stores((&admin.Session{Meta: s.admin, Say: t.Logf}))
 	old := s.probe(a).Label.ID.String()
 	s.refused(stores.Remove(t.Context(), admin.RemoveStore{Name: old}), status.Conflict, "in service")
 	s.must(stores.Retire(t.Context(), admin.RetireStore{Name: old}))
@@ -192,9 +192,9 @@ func TestNothingIsCreatedInMemoryUnasked(t *testing.T) {
 
 	session := &admin.Session{Meta: s.admin, Say: t.Logf}
 	for _, volatile := range []bool{false, true} {
-		_, listed := session.Stores().Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
-		_, added := session.Stores().Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
-		_, repo := session.Repositories().Add(t.Context(), admin.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
+		_, listed := admin.Stores(session).Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
+		_, added := admin.Stores(session).Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
+		_, repo := admin.Repositories(session).Add(t.Context(), admin.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
 		for _, err := range []error{listed, added, repo} {
 			if volatile {
 				s.must(err)

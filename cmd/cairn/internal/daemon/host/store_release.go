@@ -24,7 +24,7 @@ func (c *control) ReleaseStore(ctx context.Context, r *pb.StoreRef) (*pb.HostRep
 // release removes a store's table from the configuration, and closes the store.
 func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 	d, only := h.disks.of(id[:]), len(h.disks.all()) == 1
-	stores := (&admin.Session{Meta: h.meta}).Stores()
+	stores := admin.Stores((&admin.Session{Meta: h.meta}))
 	if d == nil || only && !d.inUse { // a configuration needs one table
 		if stores.CheckEmpty(ctx, id[:]) == nil { // otherwise the metadata service refuses to remove it
 			h.disks.inventory.SetRemoved(id, true)

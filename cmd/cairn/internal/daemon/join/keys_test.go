@@ -26,7 +26,7 @@ func TestJoinFetchesPermittedKeys(t *testing.T) {
 	must(t, os.WriteFile(one.configFile("host.toml"), text, 0o600), vault.NewFile(one.configFile("old")), vault.NewFile(one.configFile("acme")))
 	one.ctl("enable", "cairn-meta", "cairn-host")
 	for key, want := range map[string]status.Kind{"kms": status.Unsupported, "typo": status.NotFound} {
-		if _, err := one.root().Hosts().CreateToken(ctx, admin.CreateHostToken{Uses: 1, ValidSeconds: 3600, Keys: []string{key}}); status.Of(err) != want {
+		if _, err := admin.Hosts(one.root()).CreateToken(ctx, admin.CreateHostToken{Uses: 1, ValidSeconds: 3600, Keys: []string{key}}); status.Of(err) != want {
 			t.Errorf("a token with key %s: %v", key, err)
 		}
 	}

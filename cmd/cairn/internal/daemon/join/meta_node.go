@@ -207,7 +207,7 @@ func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.T
 		return err
 	}
 	m.Say("waiting until %s has caught up and votes", cfg.ID)
-	nodes := (&admin.Session{Meta: c, Who: cfg.ID, Say: m.Say}).MetaNodes()
+	nodes := admin.MetaNodes((&admin.Session{Meta: c, Who: cfg.ID, Say: m.Say}))
 	replaces := slices.ContainsFunc(members, func(n *pb.NodeReply) bool { return n.Name == replace && n.Addr != cfg.API })
 	await(ctx, func(context.Context) bool { // the node may still be starting, or the leader waiting to reconnect
 		if replaces {

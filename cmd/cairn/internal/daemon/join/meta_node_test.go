@@ -68,11 +68,11 @@ func TestRemovedNodesLoseTheirKeys(t *testing.T) {
 		all[n].NoStart = n == 4
 		must(t, all[n].JoinMeta(ctx, config.NewNode{Token: all[1].metaToken(""), Name: fmt.Sprint("meta-", n), Address: address}, ""))
 	}
-	must(t, all[3].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-3"}))
-	must(t, all[1].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-1"}))
-	must(t, all[2].root().MetaNodes().Remove(ctx, admin.RemoveNode{Name: "meta-4"}))
+	must(t, admin.MetaNodes(all[3].root()).Remove(ctx, admin.RemoveNode{Name: "meta-3"}))
+	must(t, admin.MetaNodes(all[1].root()).Remove(ctx, admin.RemoveNode{Name: "meta-1"}))
+	must(t, admin.MetaNodes(all[2].root()).Remove(ctx, admin.RemoveNode{Name: "meta-4"}))
 	all[2].wantVoters("meta-2@127.79.7.2")
-	trust, _, err := all[2].root().Security().Trust(ctx)
+	trust, _, err := admin.Security(all[2].root()).Trust(ctx)
 	must(t, err)
 	for _, id := range trust.Keys {
 		if stays := id.Name == keyring.AnyMeta+"meta-2" || id.Name == keyring.HostName("host-1"); stays != (id.RemovedUnixNs == 0) {

@@ -165,14 +165,14 @@ func TestLongGrowAndMove(t *testing.T) {
 		}
 	}
 	one.ctl("enable", "cairn-meta", "cairn-host")
-	_, err := one.root().Volumes().Create(ctx, admin.CreateVolume{Name: "v", SizeBytes: 64 << 20, WrappedBy: vault.Default})
+	_, err := admin.Volumes(one.root()).Create(ctx, admin.CreateVolume{Name: "v", SizeBytes: 64 << 20, WrappedBy: vault.Default})
 	must(t, err)
-	uri, _, err := one.root().Volumes().AttachOn(ctx, "v", "host-1", false, false)
+	uri, _, err := admin.Volumes(one.root()).AttachOn(ctx, "v", "host-1", false, false)
 	must(t, err)
 	stop := writeAndVerify(t, uri)
 	healthy := func() {
 		t.Helper()
-		volumes := one.root().Volumes()
+		volumes := admin.Volumes(one.root())
 		if !await(ctx, func(ctx context.Context) bool {
 			v, err := volumes.Show(ctx, "v")
 			return err == nil && v.Health == "healthy" && v.Replicas == 3
@@ -212,7 +212,7 @@ func TestLongGrowAndMove(t *testing.T) {
 	}
 
 	one.powerOff()
-	uri, _, err = all[2].root().Volumes().AttachOn(ctx, "v", "host-3", true, true)
+	uri, _, err = admin.Volumes(all[2].root()).AttachOn(ctx, "v", "host-3", true, true)
 	must(t, err)
 	disk, err := nbdclient.Dial(ctx, uri, nil)
 	must(t, err)

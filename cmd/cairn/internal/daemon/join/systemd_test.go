@@ -113,14 +113,14 @@ func (m *testMachine) root() *admin.Session {
 func (m *testMachine) hostToken(r admin.CreateHostToken) string {
 	m.t.Helper()
 	r.Uses, r.ValidSeconds = 1, 3600
-	token, err := m.root().Hosts().CreateToken(m.t.Context(), r)
+	token, err := admin.Hosts(m.root()).CreateToken(m.t.Context(), r)
 	must(m.t, err)
 	return token
 }
 
 func (m *testMachine) metaToken(name string) string {
 	m.t.Helper()
-	token, err := m.root().MetaNodes().CreateToken(m.t.Context(), admin.CreateNodeToken{Replaces: name, ValidSeconds: 3600})
+	token, err := admin.MetaNodes(m.root()).CreateToken(m.t.Context(), admin.CreateNodeToken{Replaces: name, ValidSeconds: 3600})
 	must(m.t, err)
 	return token
 }

@@ -31,7 +31,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 		create(ctx, t, s, "a", "")
 		create(ctx, t, s, "b", "")
 		create(ctx, t, s, "disk", "")
-		if _, err := s.VMs().Create(ctx, admin.CreateVM{Name: "web", Volume: "disk"}); err != nil {
+		if _, err := admin.VMs(s).Create(ctx, admin.CreateVM{Name: "web", Volume: "disk"}); err != nil {
 			t.Fatal(err)
 		}
 		snapshots := func(name string) int {
@@ -43,10 +43,10 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 		}
 		for last, backUp := range map[string]func(*backup.Repo) error{
 			"b": func(repo *backup.Repo) error {
-				return s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
+				return admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
 			},
 			"disk": func(repo *backup.Repo) error {
-				_, err := s.VMBackups().BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
+				_, err := admin.VMBackups(s).BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
 				return err
 			},
 		} {

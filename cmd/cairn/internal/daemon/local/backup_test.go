@@ -28,7 +28,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
 		id := ""
 		for ; id == ""; linux.Sleep(ctx, 50*time.Millisecond) {
-			w, err := s.Cluster().Status(ctx)
+			w, err := admin.Cluster(s).Status(ctx)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -36,7 +36,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 		}
 		create(ctx, t, s, "v", "")
 		var own *backup.Index
-		if err := s.Backups().Create(ctx, admin.CreateBackup{Volumes: []string{"v"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
+		if err := admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{"v"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
 			t.Fatal(err)
 		}
 		addForeign := func(name string, cutUnixNs int64) {
@@ -50,14 +50,14 @@ func TestABackupNamesItsCluster(t *testing.T) {
 			}
 		}
 		addForeign("older", own.CutUnixNs-1)
-		if x, err := s.Backups().Find(ctx, repo, "v"); err != nil || x.ClusterUUID != id {
+		if x, err := admin.Backups(s).Find(ctx, repo, "v"); err != nil || x.ClusterUUID != id {
 			t.Errorf("the newest backup is %+v, and the cluster is %s: %v", x, id, err)
 		}
 		addForeign("newer", own.CutUnixNs+1)
-		if _, err := s.Backups().Find(ctx, repo, "v"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), own.Name()+" of this cluster") {
+		if _, err := admin.Backups(s).Find(ctx, repo, "v"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), own.Name()+" of this cluster") {
 			t.Errorf("the newest backup is another cluster's: %v", err)
 		}
-		if _, err := s.Backups().Find(ctx, repo, "v@newer"); err != nil {
+		if _, err := admin.Backups(s).Find(ctx, repo, "v@newer"); err != nil {
 			t.Errorf("by its full name: %v", err)
 		}
 	})
@@ -75,12 +75,12 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 	}
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
-		err := s.Backups().Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "same"})
+		err := admin.Backups(s).Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "same"})
 		if status.Of(err) != status.NotFound || !strings.Contains(err.Error(), "--no-encrypt") {
 			t.Errorf("the cluster lacks the original's key: %v", err)
 		}
 		other := "zeta"
-		if err := s.Backups().Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "other", Tenant: &other}); err != nil {
+		if err := admin.Backups(s).Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "other", Tenant: &other}); err != nil {
 			t.Fatal(err)
 		}
 		if v, err := s.Meta.Volume(ctx, "other"); err != nil || v.Tenant != other || v.WrappedBy != "default" {
@@ -92,7 +92,7 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := admin.RestoreBackup{Backup: "early", Name: "early"}
-		if err := s.Backups().Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
+		if err := admin.Backups(s).Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
 			t.Errorf("a backup without settings: %v", err)
 		}
 		to := admin.ExportImage{ImageFile: admin.ImageFile{Path: t.TempDir() + "/early.raw"}}
@@ -100,7 +100,7 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 			t.Errorf("its export: %v", err)
 		}
 		r.Unencrypted = true
-		if err := s.Backups().Restore(ctx, repo, r); err != nil {
+		if err := admin.Backups(s).Restore(ctx, repo, r); err != nil {
 			t.Error(err)
 		}
 	})

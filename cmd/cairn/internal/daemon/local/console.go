@@ -32,7 +32,7 @@ func (l *Cluster) console(ctx context.Context) string {
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}
-	token, err := s.Users().OneTimeLogin(ctx, name, "admin", loginValid, loginKey)
+	token, err := admin.Users(s).OneTimeLogin(ctx, name, "admin", loginValid, loginKey)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
 		if status.Of(err) != status.Unsupported { // Unsupported: authentication is off
 			l.say("cannot create a login for the console: %v", err)

@@ -22,7 +22,7 @@ func TestUpReplacesNoMissingPart(t *testing.T) {
 		t.Fatal(err)
 	}
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
-		w, err := s.Cluster().Status(ctx)
+		w, err := admin.Cluster(s).Status(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -32,7 +32,7 @@ func TestUpReplacesNoMissingPart(t *testing.T) {
 		if _, err := os.Stat(store); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("the missing store was created again: %v", err)
 		}
-		if _, err := s.Stores().Format(ctx, admin.FormatStore{Host: "host-2", Path: store}); err != nil {
+		if _, err := admin.Stores(s).Format(ctx, admin.FormatStore{Host: "host-2", Path: store}); err != nil {
 			t.Error(err)
 		}
 	})

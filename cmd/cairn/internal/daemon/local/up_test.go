@@ -47,7 +47,7 @@ func TestUpKeepsDataAcrossRestart(t *testing.T) {
 	const text = "what the last one wrote"
 	dir := t.TempDir()
 	open := func(ctx context.Context, s *admin.Session) *nbdclient.Client {
-		uri, _, err := s.Volumes().AttachOn(ctx, "v", "", false, false)
+		uri, _, err := admin.Volumes(s).AttachOn(ctx, "v", "", false, false)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,7 +25,7 @@ const (
 func (m *Node) newNotifier() (run func(context.Context)) {
 	meta := client.New(client.Config{Addrs: m.Cfg.APIs(), Who: m.Cfg.ID, Keys: m.keys, GiveUp: leaderWait})
 	s := &admin.Session{Meta: meta, Conns: &admin.ConnPool{Meta: meta}, Who: m.Cfg.ID, Say: func(string, ...any) {}}
-	m.notifier = notifier.New(notifier.Config{Node: m.Cfg.ID, Dir: m.keys.Dir(), Meta: meta, Status: s.Cluster().Status, Log: m.log})
+	m.notifier = notifier.New(notifier.Config{Node: m.Cfg.ID, Dir: m.keys.Dir(), Meta: meta, Status: admin.Cluster(s).Status, Log: m.log})
 	return func(ctx context.Context) {
 		m.notifier.Run(ctx)
 		s.Conns.Close()
