@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -115,7 +115,7 @@ func TestLongDrainLacksFailureDomains(t *testing.T) {
 func awaitEmpty(c *testkit.Cluster, store string) {
 	c.T.Helper()
 	testkit.Until(c.T, "the store is empty", func() bool {
-		return testkit.Decode[admin.StoreDetail](c.T, c.OK("store", "show", store, "-o", "json")).CopiesLeft == 0
+		return testkit.Decode[clusterops.StoreDetail](c.T, c.OK("store", "show", store, "-o", "json")).CopiesLeft == 0
 	})
 }
 

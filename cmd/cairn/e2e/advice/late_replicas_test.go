@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -13,7 +13,7 @@ import (
 func recoverAccepting(c *testkit.Cluster, args ...string) {
 	testkit.Until(c.T, "the volume is recovered", func() bool {
 		r := c.Cairn(append(args, "-o", "json")...)
-		return r.Status == 0 && c.Cairn(append(args, "--accept", testkit.Decode[admin.Recovery](c.T, r.Out).Token)...).Status == 0
+		return r.Status == 0 && c.Cairn(append(args, "--accept", testkit.Decode[volumeops.Recovery](c.T, r.Out).Token)...).Status == 0
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/nbd"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
@@ -39,7 +39,7 @@ func attachBackup(n *testkit.Cluster, repo, name string) attachment {
 	cmd.Stderr, cmd.SysProcAttr = &said, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.StdoutPipe()
 	n.Must(errors.Join(err, cmd.Start()))
-	var b admin.AttachedBackup
+	var b backupops.AttachedBackup
 	if err := json.NewDecoder(out).Decode(&b); err != nil {
 		n.T.Fatal(err, cmd.Wait(), said.String())
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -98,7 +98,7 @@ func TestLongBackupRepositoryEncryption(t *testing.T) {
 		t.Errorf("the storage reads %v", found)
 	}
 	n.OK("volume", "backup", "verify", repo)
-	first := testkit.Decode[[]admin.Backup](t, n.OK("volume", "backup", "ls", repo, volume, "-o", "json"))[0]
+	first := testkit.Decode[[]backupops.Backup](t, n.OK("volume", "backup", "ls", repo, volume, "-o", "json"))[0]
 	n.OK("volume", "restore", repo, volume+"@"+first.ID, "r")
 	if !bytes.Equal(n.Image("r"), img) {
 		t.Error("what was restored is not what was backed up")

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -49,7 +49,7 @@ func TestLongBackupGroupIsCrashConsistent(t *testing.T) {
 		n.OK("volume", "rm", "--now", "data-then", "log-then")
 	}
 	k.End()
-	w := testkit.Decode[admin.Backup](t, n.OK("volume", "backup", "show", repo, "log", "-o", "json"))
+	w := testkit.Decode[backupops.Backup](t, n.OK("volume", "backup", "show", repo, "log", "-o", "json"))
 	if w.Base == "" {
 		t.Errorf("the second backup is not made upon the first: %+v", w)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -177,7 +177,7 @@ func TestStatusReportsDamageWithoutAPolicy(t *testing.T) {
 func TestAdministratorDeletesOlderRecoveryPoints(t *testing.T) {
 	n := withNAS(t)
 	protectPaused(n, "--volume", "db")
-	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
+	all := testkit.Decode[[]backupops.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
 	n.Refuses("with --force", "backup", "rm", "nas", all[0].Name())
 	n.Refuses("the newest good one stays", "backup", "rm", "nas", all[0].Name(), all[len(all)-1].Name(), "--force")
 	n.OK("backup", "rm", "nas", all[0].Name(), "--force")
@@ -267,7 +267,7 @@ func TestLongVerificationNoticesLostIndexes(t *testing.T) {
 	testenv.Long(t)
 	n := withNAS(t)
 	protectPaused(n, "--volume", "db")
-	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
+	all := testkit.Decode[[]backupops.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
 	dir, away, newest := n.Beside("repo/volumes/db"), n.Beside("away"), all[len(all)-1]
 	index := filepath.Join(dir, newest.ID)
 	for _, c := range []struct {
@@ -317,7 +317,7 @@ func TestLongVerificationNoticesLostIndexes(t *testing.T) {
 func TestForceKeepsTheLastGoodBackup(t *testing.T) {
 	n := withNAS(t)
 	protectPaused(n, "--volume", "db")
-	all := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
+	all := testkit.Decode[[]backupops.Backup](t, n.OK("backup", "ls", "nas", "-o", "json"))
 	n.Must(os.Truncate(n.Beside("repo/volumes/db/"+all[len(all)-1].ID), 0))
 	n.Refuses("no good backup would be left", "backup", "rm", "nas", all[len(all)-2].Name(), "--force")
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -71,7 +71,7 @@ func checkBackupAfterFailure(n *testkit.Cluster, repo string) {
 		if !bytes.Equal(backupImage(n, repo, name), n.Image("db")) {
 			n.T.Errorf("%v: backup %s lacks what was written before its command", flags, name)
 		}
-		if w := testkit.Decode[admin.Backup](n.T, n.OK("backup", "show", repo, name, "-o", "json")); (w.Base == "") != (flags != nil) {
+		if w := testkit.Decode[backupops.Backup](n.T, n.OK("backup", "show", repo, name, "-o", "json")); (w.Base == "") != (flags != nil) {
 			n.T.Errorf("with flags %q the backup has the base %q", flags, w.Base)
 		}
 		checkOnlySnapshot(n, name)
@@ -90,7 +90,7 @@ func checkBackupAfterFailure(n *testkit.Cluster, repo string) {
 	n.OK("volume", "create", "log", "--size", "16M")
 	n.OK("backup", "create", "db", "log", repo, "--begin")
 	name = n.OK("backup", "create", "db", repo, "--finish", "--full") // as if the copy of the group were killed after db
-	if w := testkit.Decode[admin.Backup](n.T, n.OK("backup", "show", repo, name, "-o", "json")); w.Base != "" {
+	if w := testkit.Decode[backupops.Backup](n.T, n.OK("backup", "show", repo, name, "-o", "json")); w.Base != "" {
 		n.T.Errorf("--full after --begin made an incremental backup: %+v", w)
 	}
 	if out := n.OK("backup", "create", "db", "log", repo, "--finish"); out != name+"\n"+strings.Replace(name, "db@", "log@", 1) {
@@ -98,7 +98,7 @@ func checkBackupAfterFailure(n *testkit.Cluster, repo string) {
 	}
 
 	n.OK("backup", "create", "db", repo, "--begin")
-	all := testkit.Decode[[]admin.Backup](n.T, n.OK("backup", "ls", repo, "-o", "json"))
+	all := testkit.Decode[[]backupops.Backup](n.T, n.OK("backup", "ls", repo, "-o", "json"))
 	incomplete := all[len(all)-1]
 	if r := n.Cairn("backup", "rm", repo, "db@"+incomplete.ID); r.Status != 0 || !strings.Contains(r.Err, "cairn snapshot rm db@"+incomplete.Snapshot) {
 		n.T.Errorf("removing an incomplete backup does not mention its snapshot: %d, %s", r.Status, r.Err)

@@ -20,7 +20,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -113,7 +113,7 @@ func TestLongBackupAndRestore(t *testing.T) {
 		n.OK("volume", "resize", "v", "--size", "300M")
 		write("write -P 4 299M 1M")
 		second, two := n.Image("v"), n.OK("volume", "backup", "v", c.repo)
-		w := testkit.Decode[admin.Backup](t, n.OK("volume", "backup", "show", c.repo, "v", "-o", "json"))
+		w := testkit.Decode[backupops.Backup](t, n.OK("volume", "backup", "show", c.repo, "v", "-o", "json"))
 		if w.Volume+"@"+w.ID != two || w.Base == "" || w.Read > 8<<20 || w.Written > 3<<20 {
 			t.Fatalf("the second backup %s is %+v", two, w)
 		}
@@ -200,7 +200,7 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 	cmd := n.StartCommand("volume", "backup", "v", repo, "--bwlimit", "8M")
 	testkit.Until(t, "the backup has saved its progress", func() bool {
 		r := n.Cairn("backup", "ls", repo, "-o", "json")
-		return r.Status == 0 && slices.ContainsFunc(testkit.Decode[[]admin.Backup](t, r.Out), func(b admin.Backup) bool { return b.Written > 0 })
+		return r.Status == 0 && slices.ContainsFunc(testkit.Decode[[]backupops.Backup](t, r.Out), func(b backupops.Backup) bool { return b.Written > 0 })
 	})
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -208,7 +208,7 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 	n.Fails("volume v is being backed up in "+repo+" by "+command.Who()+", process "+fmt.Sprint(cmd.Process.Pid), "volume", "backup", "v", repo)
 	n.Fails("volume v is being backed up", "volume", "backup", "rm", repo)
 	n.KillCommand(cmd)
-	cut := testkit.Decode[[]admin.Backup](t, n.OK("volume", "backup", "ls", repo, "-o", "json"))
+	cut := testkit.Decode[[]backupops.Backup](t, n.OK("volume", "backup", "ls", repo, "-o", "json"))
 	if len(cut) != 1 || cut[0].Complete {
 		t.Fatalf("after the kill: %+v", cut)
 	}
@@ -221,7 +221,7 @@ func TestLongBackupAndRestoreResumeAfterKill(t *testing.T) {
 	if !slices.ContainsFunc(dataObjects(t, repo), func(f string) bool { return slices.Contains(early, f) }) {
 		t.Fatal("everything was written again")
 	}
-	w := testkit.Decode[admin.Backup](t, n.OK("volume", "backup", "show", repo, "v", "-o", "json"))
+	w := testkit.Decode[backupops.Backup](t, n.OK("volume", "backup", "show", repo, "v", "-o", "json"))
 	if name != "v@"+w.ID || w.Base != cut[0].ID || w.Read != 1<<20 {
 		t.Fatalf("the command printed %s, and the backup after the resumed one is %+v", name, w)
 	}

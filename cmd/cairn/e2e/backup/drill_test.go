@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -18,7 +18,7 @@ import (
 // All its checksums are right.
 func loseChanges(n *testkit.Cluster, location, volume string) {
 	ctx := n.T.Context()
-	repo, err := admin.OpenRepo(ctx, location, true, &backup.Passphrase{})
+	repo, err := backupops.OpenRepo(ctx, location, true, &backup.Passphrase{})
 	n.Must(err)
 	x, err := repo.Find(ctx, volume)
 	n.Must(err)
@@ -49,7 +49,7 @@ func TestDrillFindsABackupThatLacksChanges(t *testing.T) {
 	if r := n.Cairn("protect", "drill", "prod"); r.Status != testkit.ExitFailed || !strings.Contains(r.Err, "differs from its snapshot: byte 0 ") {
 		t.Fatalf("the drill of a wrong backup: %+v", r)
 	}
-	if b := testkit.Decode[admin.Backup](t, n.OK("backup", "show", n.Beside("repo"), "db", "-o", "json")); !strings.Contains(b.Damaged, "differs") {
+	if b := testkit.Decode[backupops.Backup](t, n.OK("backup", "show", n.Beside("repo"), "db", "-o", "json")); !strings.Contains(b.Damaged, "differs") {
 		t.Errorf("the repository lacks the verdict: %+v", b)
 	}
 	n.Cairn("backup", "verify", "nas") // right checksums do not overrule it

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -99,7 +100,7 @@ func TestLongVMBackupWithoutAScratchDisk(t *testing.T) {
 	check := func(repo, name string) {
 		t.Helper()
 		n.OK("vm", "restore", repo, "web", name)
-		vm, err := admin.VMs(n.Session()).Get(t.Context(), name)
+		vm, err := vmops.VMs(n.Session()).Get(t.Context(), name)
 		n.Must(err)
 		if len(vm.Disks) != 2 || !bytes.Equal(n.Image(vm.Disks[0]), make([]byte, 2<<20)) || !bytes.Equal(n.Image(vm.Disks[1]), n.Image("data")) {
 			t.Errorf("VM %s has the wrong disks: %v", name, vm.Disks)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -39,10 +39,10 @@ func TestOldRepositoryIsUpgradedAndEmptied(t *testing.T) {
 	warns("--abandon`", "backup", "rm", nas)
 	warns("`cairn backup rm nas db@20260104-030405-678`", "repo", "sweep", "nas")
 	n.OK("backup", "rm", "nas", "db@20260104-030405-678")
-	if swept := testkit.Decode[admin.Swept](t, n.OK("repo", "sweep", "nas", "-o", "json")); swept.Freed != 0 || swept.Doubtful != 2 {
+	if swept := testkit.Decode[backupops.Swept](t, n.OK("repo", "sweep", "nas", "-o", "json")); swept.Freed != 0 || swept.Doubtful != 2 {
 		t.Errorf("before --abandon: %+v", swept)
 	}
-	if swept := testkit.Decode[admin.Swept](t, n.OK("repo", "sweep", "nas", "--abandon", "-o", "json")); swept.Freed != 2 || swept.Doubtful != 0 {
+	if swept := testkit.Decode[backupops.Swept](t, n.OK("repo", "sweep", "nas", "--abandon", "-o", "json")); swept.Freed != 2 || swept.Doubtful != 0 {
 		t.Errorf("with --abandon: %+v", swept)
 	}
 	if !bytes.Equal(backupImage(n, "nas", second), want) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -62,7 +62,7 @@ func TestPolicyProtectsVolumesVMsAndMetadata(t *testing.T) {
 		t.Errorf("the metadata's backup: %+v", r)
 	}
 	n.Refuses("there is no repository sage", "vm", "backup", "web", "sage")
-	for _, b := range testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", "safe", "-o", "json")) {
+	for _, b := range testkit.Decode[[]backupops.Backup](t, n.OK("backup", "ls", "safe", "-o", "json")) {
 		n.Refuses("is a recovery point of policy prod", "backup", "rm", "safe", b.Name())
 	}
 	n.AwaitStatus(0, "volumes without a policy: scratch", "LAST BACKUP")

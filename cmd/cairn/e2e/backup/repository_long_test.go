@@ -21,6 +21,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -117,15 +118,15 @@ func TestLongBackupTasksSurvive(t *testing.T) {
 	if again := survive(1, func() bool { return g.entries.Load() >= 2 }, "backup", "create", "db", "s3"); again == 0 || again >= pieces {
 		t.Errorf("after the loss of its host the backup has written %d of %d MiB", again, pieces)
 	}
-	if b := testkit.Decode[admin.Backup](t, n.OK("backup", "show", "s3", "db", "-o", "json")); b.Read != pieces<<20 || len(snapshotsOf(n, "db")) != 1 {
+	if b := testkit.Decode[backupops.Backup](t, n.OK("backup", "show", "s3", "db", "-o", "json")); b.Read != pieces<<20 || len(snapshotsOf(n, "db")) != 1 {
 		t.Errorf("the backup is %+v, and the snapshots are %v", b, snapshotsOf(n, "db"))
 	}
 	n.InSync("db")
 
-	var cursor admin.RestorePoint
+	var cursor backupops.RestorePoint
 	again := survive(2, func() bool {
 		if row, err := admin.Tasks(s).Get(t.Context(), 2); err == nil && len(row.GetProgress().GetCursor()) > 0 {
-			cursor = testkit.Decode[admin.RestorePoint](t, string(row.Progress.Cursor))
+			cursor = testkit.Decode[backupops.RestorePoint](t, string(row.Progress.Cursor))
 		}
 		return cursor.Offset > 0
 	}, "backup", "restore", "s3", "db", "again")
@@ -147,7 +148,7 @@ func checkCancelledTasksLeaveNothing(n *testkit.Cluster, g *s3Gate) {
 		n.OK("task", "cancel", fmt.Sprint(id))
 	}
 	g.slow.Store(false)
-	n.OK("backup", "rm", "s3", testkit.Decode[admin.Backup](n.T, n.OK("backup", "show", "s3", "db", "-o", "json")).Name())
+	n.OK("backup", "rm", "s3", testkit.Decode[backupops.Backup](n.T, n.OK("backup", "show", "s3", "db", "-o", "json")).Name())
 	n.OK("repo", "sweep", "s3")
 	for o := range g.direct.ListObjects(n.T.Context(), "disks", minio.ListObjectsOptions{Prefix: "one/data/", Recursive: true}) {
 		n.T.Fatalf("the repository still has %s, %v", o.Key, o.Err)
@@ -178,7 +179,7 @@ func TestLongImmutableRepositoryAfterDisaster(t *testing.T) {
 		n.OK("repo", "set", "offsite", "--credentials")
 		n.OK("task", "wait", fmt.Sprint(id))
 	}
-	b := testkit.Decode[admin.Backup](t, n.OK("backup", "show", "offsite", "db", "-o", "json"))
+	b := testkit.Decode[backupops.Backup](t, n.OK("backup", "show", "offsite", "db", "-o", "json"))
 	n.Fails("until", "backup", "rm", "offsite", b.Name())
 	n.OK("meta", "backup", n.Beside("meta"))
 	if stored, err := os.ReadFile(n.Beside("meta")); err != nil || !bytes.Contains(stored, []byte("s3://disks/one")) || bytes.Contains(stored, []byte(secret)) {
@@ -191,7 +192,7 @@ func TestLongImmutableRepositoryAfterDisaster(t *testing.T) {
 	}
 
 	n = testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1", "--store-size", "1G")
-	added := testkit.Decode[admin.AddedRepository](t, n.OK("repo", "add", "old", "s3://disks/one", "--hosts", "all", "--passphrase-file", secretFile(n, phrase), "-o", "json"))
+	added := testkit.Decode[backupops.AddedRepository](t, n.OK("repo", "add", "old", "s3://disks/one", "--hosts", "all", "--passphrase-file", secretFile(n, phrase), "-o", "json"))
 	if added.New || added.LockSeconds != 30*24*3600 {
 		t.Errorf("registered as %+v", added)
 	}

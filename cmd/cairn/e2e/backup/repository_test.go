@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -25,9 +27,9 @@ func secretFile(n *testkit.Cluster, text string) string {
 }
 
 // backUp backs one volume up, and returns the backup.
-func backUp(n *testkit.Cluster, volume, repo string) admin.Backup {
+func backUp(n *testkit.Cluster, volume, repo string) backupops.Backup {
 	n.T.Helper()
-	return testkit.Decode[[]admin.Backup](n.T, n.OK("backup", "create", volume, repo, "--no-encrypt", "-o", "json"))[0]
+	return testkit.Decode[[]backupops.Backup](n.T, n.OK("backup", "create", volume, repo, "--no-encrypt", "-o", "json"))[0]
 }
 
 func snapshotsOf(n *testkit.Cluster, volume string) []string {
@@ -58,7 +60,7 @@ func TestRegisteredRepository(t *testing.T) {
 	n.OK("volume", "create", "db", "--size", "16M", "--encrypt")
 
 	// Backups to two repositories take turns, and each builds on its own previous one.
-	last := map[string]admin.Backup{}
+	last := map[string]backupops.Backup{}
 	for i, repo := range []string{"nas", path, "nas", path} {
 		n.WriteTo("db", byte(i+1))
 		b := backUp(n, "db", repo)
@@ -77,7 +79,7 @@ func TestRegisteredRepository(t *testing.T) {
 	if !bytes.Equal(n.Image("again"), n.Image("db")) || settingsOf(n, "again")["encryptedWith"] != "default" {
 		t.Errorf("the restored volume differs: %v", settingsOf(n, "again"))
 	}
-	var all []admin.Backup
+	var all []backupops.Backup
 	n.AskAPI("ci", "GET", "/repositories/nas/backups", &all)
 	if len(all) != 3 {
 		t.Fatalf("the API lists %+v", all)
@@ -86,7 +88,7 @@ func TestRegisteredRepository(t *testing.T) {
 	if got := snapshotsOf(n, "db"); len(got) != 1 {
 		t.Errorf("the snapshot of a deleted backup stays: %v", got)
 	}
-	if swept := testkit.Decode[admin.Swept](t, n.OK("repo", "sweep", "nas", "-o", "json")); swept.Freed == 0 {
+	if swept := testkit.Decode[backupops.Swept](t, n.OK("repo", "sweep", "nas", "-o", "json")); swept.Freed == 0 {
 		t.Error("the sweep has freed nothing")
 	}
 	n.OK("repo", "sweep", "nas", "--abandon")
@@ -123,7 +125,7 @@ func checkUnmountedShares(n *testkit.Cluster, registered, path string) {
 func checkSecretsStayWithListedHosts(n *testkit.Cluster) {
 	l, err := local.Open(n.Dir)
 	n.Must(err)
-	host := command.NewSession(l.MetaAddrs(), &admin.Login{Keys: n.WithKey(n.Dir, "identity", "host-3")}, command.GiveUp).Meta
+	host := command.NewSession(l.MetaAddrs(), &userops.Login{Keys: n.WithKey(n.Dir, "identity", "host-3")}, command.GiveUp).Meta
 	defer func() { n.Must(host.Close()) }()
 	ask := func(q *pb.RepositoryQuery, task *pb.TaskAttempt) ([]*pb.Repository, error) {
 		q.Name = "nas"

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -17,7 +18,7 @@ func TestRestoreOfTheLatestBackupOutlastsItsExpiry(t *testing.T) {
 	n.WriteTo("db", 7)
 	n.OK("repo", "add", "safe", repo, "--hosts", "host-2", "--no-encrypt")
 	n.OK("backup", "create", "db", repo)
-	first := testkit.Decode[[]admin.Backup](t, n.OK("backup", "ls", repo, "-o", "json"))[0].Name()
+	first := testkit.Decode[[]backupops.Backup](t, n.OK("backup", "ls", repo, "-o", "json"))[0].Name()
 	n.OK("host", "maintenance", "host-2", "--for", "1h")
 	restore := n.StartCommand("backup", "restore", "safe", "db", "back")
 	n.AwaitTask(1, "exists", func(admin.TaskView) bool { return true })

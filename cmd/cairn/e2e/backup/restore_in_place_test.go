@@ -18,6 +18,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -189,7 +190,7 @@ func TestLongRestoreVMInPlace(t *testing.T) {
 	changed := changeVolume(n, "acme.root", "write -P 7 0 2M")
 	check := func(cpus uint32, disk string, root []byte) {
 		t.Helper()
-		vm, err := admin.VMs(n.Session()).Get(t.Context(), "acme.web")
+		vm, err := vmops.VMs(n.Session()).Get(t.Context(), "acme.web")
 		if err != nil || vm.Cpus != cpus || !slices.Equal(vm.Disks, []string{disk}) {
 			t.Fatalf("the VM is %v, %v", vm, err)
 		}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -17,7 +18,7 @@ func TestTenantSeesBackupsOfAnAdministratorsPolicy(t *testing.T) {
 	n.OK("protect", "run", "daily")
 
 	bob := &admin.Session{Meta: n.LoggedIn("bob", "--tenant", "acme").Meta}
-	rows, err := admin.Cluster(bob).VolumeRows(t.Context())
+	rows, err := clusterops.Cluster(bob).VolumeRows(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].LastBackup == "" || rows[0].BackupDue {
 		t.Errorf("the tenant sees %+v, %v", rows, err)
 	}

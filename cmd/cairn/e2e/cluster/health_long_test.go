@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -55,7 +55,7 @@ func TestLongEveryViewShowsTheSameHealth(t *testing.T) {
 	n.OK("volume", "detach", "detached")
 	n.OK("volume", "attach", "orphaned", "--host", "host-3")
 	awaitHealth(n, map[string]string{"served": "healthy", "orphaned": "healthy", "detached": "healthy", "clone": "healthy"})
-	free := testkit.Decode[admin.Room](t, n.OK("df", "--quick", "-o", "json")).Free
+	free := testkit.Decode[clusterops.Room](t, n.OK("df", "--quick", "-o", "json")).Free
 
 	n.Signal(syscall.SIGSTOP, "host-3")
 	defer n.Signal(syscall.SIGCONT, "host-3", "meta-3")
@@ -63,7 +63,7 @@ func TestLongEveryViewShowsTheSameHealth(t *testing.T) {
 	if out := n.OK("volume", "ls", "orphaned"); !strings.HasSuffix(strings.TrimSpace(out), "unavailable") {
 		t.Errorf("volume ls:\n%s", out)
 	}
-	if left := testkit.Decode[admin.Room](t, n.OK("df", "--quick", "-o", "json")).Free; left > free*3/4 {
+	if left := testkit.Decode[clusterops.Room](t, n.OK("df", "--quick", "-o", "json")).Free; left > free*3/4 {
 		t.Errorf("%d bytes were free on three hosts, and %d are on two", free, left)
 	}
 	n.AwaitStatus(2, "!! 1 volume unavailable: attached on host-3, which is down")

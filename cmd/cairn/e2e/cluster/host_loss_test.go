@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -38,7 +38,7 @@ func TestHostLossRebuildsReplicas(t *testing.T) {
 	}
 	oneEach := func() {
 		t.Helper()
-		chunks := testkit.Decode[[]admin.Chunk](t, m.OK("volume", "map", "racks", "-o", "json"))
+		chunks := testkit.Decode[[]volumeops.Chunk](t, m.OK("volume", "map", "racks", "-o", "json"))
 		if len(chunks) != 8 {
 			t.Fatalf("%d chunks of 8", len(chunks))
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/chunk/mount"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -125,10 +125,10 @@ func TestHostLost(t *testing.T) {
 	}
 	c.OK("volume", "rm", "alone", "--now")
 
-	var preview admin.HostLoss
+	var preview clusterops.HostLoss
 	testkit.Until(t, "the preview has a loss", func() bool {
 		if r := c.Cairn("host", "lost", "host-1", "--dry-run", "-o", "json"); r.Status == 0 {
-			preview = testkit.Decode[admin.HostLoss](t, r.Out)
+			preview = testkit.Decode[clusterops.HostLoss](t, r.Out)
 		}
 		return preview.Token != ""
 	})

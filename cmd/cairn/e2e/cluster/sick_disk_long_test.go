@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -98,7 +98,7 @@ func TestLongStoreOpensOnceItsLossIsAccepted(t *testing.T) {
 	accept := "store drain " + old.ID[:8] + " --accept-loss"
 	n.AwaitFinding("disk-unused", accept).Run(accept)
 	advised := n.AwaitFinding("volume-needs-recovery").Command("volume recover")
-	report := testkit.Decode[admin.Recovery](t, n.OK(append(advised, "-o", "json")...))
+	report := testkit.Decode[volumeops.Recovery](t, n.OK(append(advised, "-o", "json")...))
 	if len(report.Copies) != 1 {
 		t.Errorf("the report counts the drain's empty target as a replica: %+v", report)
 	}

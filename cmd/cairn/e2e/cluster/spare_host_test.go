@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -84,7 +84,7 @@ func TestLongUnservedVolumesAreRebuilt(t *testing.T) {
 	m.Stop("host-1", syscall.SIGKILL)
 	testkit.Until(t, "the deleted volume is rebuilt", func() bool { return !strings.Contains(m.OK("volume", "ls", "--deleted", "-o", "json"), "host-1") })
 	testkit.Until(t, "the attached volume is rebuilt", func() bool {
-		d := testkit.Decode[admin.HostDetail](t, m.OK("host", "show", "host-1", "-o", "json"))
+		d := testkit.Decode[clusterops.HostDetail](t, m.OK("host", "show", "host-1", "-o", "json"))
 		return len(d.Copies) == 0 && slices.Equal(d.Volumes, []string{"v"})
 	})
 	show := func() health.Volume {

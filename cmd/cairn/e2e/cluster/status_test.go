@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -80,7 +80,7 @@ func checkTwoHostsDown(n *testkit.Cluster) {
 		if s.Host != "host-2" {
 			continue
 		}
-		if x := testkit.Decode[admin.StoreDetail](n.T, n.OK("store", "show", s.ID, "-o", "json")); x.CopiesLeft != 2 || !strings.Contains(x.State, "not reached") {
+		if x := testkit.Decode[clusterops.StoreDetail](n.T, n.OK("store", "show", s.ID, "-o", "json")); x.CopiesLeft != 2 || !strings.Contains(x.State, "not reached") {
 			n.T.Errorf("a store whose host does not answer: %+v", x)
 		}
 	}
@@ -97,7 +97,7 @@ func checkOnlyReplicaCorrupt(n *testkit.Cluster) {
 	n.OK("volume", "create", "one", "--size", "64M", "--replicas", "1")
 	uri := n.WriteTo("one", 77)
 	on := testkit.Decode[health.Volume](t, n.OK("volume", "show", "one", "-o", "json")).Members[0]
-	corruptBlock(t, testkit.Decode[admin.StoreDetail](t, n.OK("store", "show", on.Store, "-o", "json")).Path, 77)
+	corruptBlock(t, testkit.Decode[clusterops.StoreDetail](t, n.OK("store", "show", on.Store, "-o", "json")).Path, 77)
 	if r := n.Cairn("store", "verify", on.Store); r.Status != testkit.ExitFailed {
 		t.Errorf("a damaged store is verified: %+v", r)
 	}

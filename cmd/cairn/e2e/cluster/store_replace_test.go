@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -93,7 +93,7 @@ func TestLongDevicesOfARunningHost(t *testing.T) {
 	m.OK("store", "verify", old) // the host has closed it
 	testkit.Tool(t, "truncate", "-s", "2G", testkit.Tool(t, "losetup", "--noheadings", "--output", "BACK-FILE", next))
 	testkit.Tool(t, "losetup", "--set-capacity", next)
-	if g := testkit.Decode[admin.GrownStore](t, m.OK("store", "grow", next, "-o", "json")); g.To-g.From != 1<<30 {
+	if g := testkit.Decode[clusterops.GrownStore](t, m.OK("store", "grow", next, "-o", "json")); g.To-g.From != 1<<30 {
 		t.Errorf("grown: %+v", g)
 	}
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "read -P 91 0 8M", uri)

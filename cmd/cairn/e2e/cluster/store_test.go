@@ -13,14 +13,14 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
-func showStore(n *testkit.Cluster, id string) admin.StoreDetail {
+func showStore(n *testkit.Cluster, id string) clusterops.StoreDetail {
 	n.T.Helper()
-	return testkit.Decode[admin.StoreDetail](n.T, n.OK("store", "show", id, "-o", "json"))
+	return testkit.Decode[clusterops.StoreDetail](n.T, n.OK("store", "show", id, "-o", "json"))
 }
 
 // This test covers the store commands: list, show, scrub and verify; draining a store under a
@@ -33,7 +33,7 @@ func TestStoreCommands(t *testing.T) {
 	uri := strings.TrimSpace(n.OK("volume", "attach", "v", "--host", "host-1"))
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write -P 90 0 64M", "-c", "flush", uri)
 	n.InSync("v")
-	var used []admin.StoreDetail // stores with a replica, except on the gateway's host
+	var used []clusterops.StoreDetail // stores with a replica, except on the gateway's host
 	for _, s := range testkit.Decode[[]health.Store](t, n.OK("store", "ls", "-o", "json")) {
 		if x := showStore(n, s.ID[:8]); x.Host != "host-1" && x.Live >= 64<<20 {
 			used = append(used, x)
@@ -78,12 +78,12 @@ func TestStoreCommands(t *testing.T) {
 	}
 }
 
-func checkScrubAndVerify(n *testkit.Cluster, goes, stays admin.StoreDetail) {
+func checkScrubAndVerify(n *testkit.Cluster, goes, stays clusterops.StoreDetail) {
 	n.OK("store", "scrub", goes.ID, "--pace", "4G", "--wait")
 	if s := showStore(n, goes.ID).Scrub; s.Running || s.Verified < 64<<20>>12 || s.AgeS < 0 || s.BadBlocks != 0 {
 		n.T.Errorf("after a scrub: %+v", s)
 	}
-	if s := testkit.Decode[admin.StoreDetail](n.T, n.OK("store", "verify", stays.ID, "-o", "json")); s.ID != stays.ID || s.Scrub.AgeS < 0 || len(s.Bad) != 0 {
+	if s := testkit.Decode[clusterops.StoreDetail](n.T, n.OK("store", "verify", stays.ID, "-o", "json")); s.ID != stays.ID || s.Scrub.AgeS < 0 || len(s.Bad) != 0 {
 		n.T.Errorf("a verified store: %+v", s)
 	}
 	for say, args := range map[string][]string{"no store": {"store", "show", "zz"}, "there is no file": {"store", "dump", n.Dir + "/nothing"}} {
@@ -95,7 +95,7 @@ func checkScrubAndVerify(n *testkit.Cluster, goes, stays admin.StoreDetail) {
 
 // checkStoreDrain drains a store while the volume at uri is attached, then a second one whose
 // replicas have nowhere to go, and resumes both.
-func checkStoreDrain(n *testkit.Cluster, goes, stays admin.StoreDetail, uri string) {
+func checkStoreDrain(n *testkit.Cluster, goes, stays clusterops.StoreDetail, uri string) {
 	t := n.T
 	n.OK("store", "retire", goes.ID)
 	testkit.Until(t, "the retired store is empty, and the volume whole elsewhere", func() bool {
@@ -110,12 +110,12 @@ func checkStoreDrain(n *testkit.Cluster, goes, stays admin.StoreDetail, uri stri
 		return in == 3 && x.Retired && x.CopiesLeft == 0 && x.Live == 0
 	})
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "read -P 90 0 64M", uri)
-	whole := testkit.Decode[admin.Pool](t, n.OK("df", "-o", "json"))
+	whole := testkit.Decode[clusterops.Pool](t, n.OK("df", "-o", "json"))
 	if r := n.Cairn("store", "retire", stays.ID); r.Status != 0 || !strings.Contains(r.Err, "warning: v: more replicas than") {
 		t.Errorf("two of four stores are retired under a volume of three copies: %+v", r)
 	}
 	testkit.Tool(t, "qemu-io", "-f", "raw", "-c", "write -P 91 128M 1M", "-c", "flush", uri) // a new chunk
-	if p := testkit.Decode[admin.Pool](t, n.OK("df", "-o", "json")); p.Retired < 64<<20 || p.Capacity >= whole.Capacity || p.Capacity+stays.Capacity != whole.Capacity {
+	if p := testkit.Decode[clusterops.Pool](t, n.OK("df", "-o", "json")); p.Retired < 64<<20 || p.Capacity >= whole.Capacity || p.Capacity+stays.Capacity != whole.Capacity {
 		t.Errorf("with another store of %d retired, of which 64 MiB are live: %+v, before %+v", stays.Capacity, p, whole)
 	}
 	n.OK("store", "retire", stays.ID, "--undo")
@@ -129,7 +129,7 @@ func checkStoreDrain(n *testkit.Cluster, goes, stays admin.StoreDetail, uri stri
 }
 
 // checkOfflineStoreCommands inspects stores whose hosts are down, and grows one.
-func checkOfflineStoreCommands(n *testkit.Cluster, goes, stays admin.StoreDetail) {
+func checkOfflineStoreCommands(n *testkit.Cluster, goes, stays clusterops.StoreDetail) {
 	for _, path := range []string{goes.Path, stays.Path} {
 		if r := n.Cairn("store", "verify", path); r.Status != 0 {
 			n.T.Errorf("a sound store: %+v", r)
@@ -229,14 +229,14 @@ func TestStoreOnBlockDevice(t *testing.T) {
 		stores = testkit.Decode[[]health.Store](t, m.OK("store", "ls", "-o", "json"))
 		return len(stores) == 1 && stores[0].Live >= 32<<20
 	})
-	small := testkit.Decode[admin.StoreDetail](t, m.OK("store", "show", stores[0].ID, "-o", "json"))
+	small := testkit.Decode[clusterops.StoreDetail](t, m.OK("store", "show", stores[0].ID, "-o", "json"))
 	if small.Path != mine || small.Kind != "device" {
 		t.Errorf("the store is on %s, a %s", small.Path, small.Kind)
 	}
 	m.Stop("host-1", syscall.SIGTERM)
 	growDevice(t, mine)
 	readsAgain()
-	if x := testkit.Decode[admin.StoreDetail](t, m.OK("store", "show", small.ID, "-o", "json")); x.Size != 2<<30 || x.Capacity < 2*small.Capacity {
+	if x := testkit.Decode[clusterops.StoreDetail](t, m.OK("store", "show", small.ID, "-o", "json")); x.Size != 2<<30 || x.Capacity < 2*small.Capacity {
 		t.Errorf("grown from %+v to %+v", small, x)
 	}
 	m.Stop("host-1", syscall.SIGTERM)

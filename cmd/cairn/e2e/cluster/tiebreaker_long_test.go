@@ -16,7 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -258,11 +258,11 @@ func TestLongTiebreakerVMFailover(t *testing.T) {
 	testenv.Long(t)
 	testkit.NeedQEMU(t)
 	tr := twoHostsAndTiebreaker(t, testkit.Binary(t))
-	runsOn := func(n int) (vm admin.VM) {
+	runsOn := func(n int) (vm vmops.VM) {
 		t.Helper()
 		tr.await(tiebreaker, "vm show web -o json", func(out string) bool {
 			if out != "" {
-				vm = testkit.Decode[admin.VM](t, out)
+				vm = testkit.Decode[vmops.VM](t, out)
 			}
 			return vm.State == "running" && vm.Step == "" && vm.Host == fmt.Sprint("host-", n) && vm.Pid > 0
 		})

@@ -7,7 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -35,7 +36,7 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	n.OK("volume", "attach", "db")
 	ask(200, ann, "POST", "/volumes/db/detach", "{}")
 	n.OK("volume", "rekey", "copy")
-	store := testkit.Decode[admin.StoreDisk](t, n.OK("store", "add", n.Beside("disk"), "--host", "host-1", "--size", "1G", "--thin", "-o", "json"))
+	store := testkit.Decode[clusterops.StoreDisk](t, n.OK("store", "add", n.Beside("disk"), "--host", "host-1", "--size", "1G", "--thin", "-o", "json"))
 	n.OK("store", "scrub", store.ID)
 
 	n.OK("repo", "add", "nas", n.Beside("nas"), "--hosts", "all", "--no-encrypt")
@@ -60,7 +61,7 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	ask(200, ann, "GET", "/audit/search?since=1h", "")
 	ask(403, n.OK("api", "token", "vic", "--role", "viewer"), "GET", "/audit/search", "")
 
-	all := testkit.Decode[admin.AuditResult](t, n.OK("audit", "--search", "shrunk", "-o", "json"))
+	all := testkit.Decode[userops.AuditResult](t, n.OK("audit", "--search", "shrunk", "-o", "json"))
 	if len(all.Lines) != 1 || len(all.Searched) != 3 {
 		t.Fatalf("%+v", all)
 	}
@@ -69,7 +70,7 @@ func TestLogsNameTheUserBehindHostsAndTasks(t *testing.T) {
 	defer n.Signal(syscall.SIGCONT, others...)
 	res := n.Cairn("audit", "--search", "SHRUNK", "-o", "json")
 	wantLines(t, res.Err, others[0]+" was not searched", others[1]+" was not searched")
-	found := testkit.Decode[admin.AuditResult](t, res.Out)
+	found := testkit.Decode[userops.AuditResult](t, res.Out)
 	if len(found.Lines) != 1 || len(found.Missing) != 2 || res.Status != 1 {
 		t.Fatalf("without a quorum: %+v", found)
 	}

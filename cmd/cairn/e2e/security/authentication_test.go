@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -161,7 +161,7 @@ func TestSecureUnderLoad(t *testing.T) {
 	if r := <-wrote; r.Status != 0 || strings.Contains(r.Out+r.Err, "verify:") {
 		t.Fatalf("fio while the cluster was secured: %d %s %s", r.Status, r.Out, r.Err)
 	}
-	for _, e := range testkit.Decode[[]admin.Event](t, m.OK("events", "-o", "json")) {
+	for _, e := range testkit.Decode[[]clusterops.Event](t, m.OK("events", "-o", "json")) {
 		if strings.Contains(e.What, "out of sync") || strings.Contains(e.What, "excluded") {
 			t.Errorf("a copy was left out: %s", e.What)
 		}

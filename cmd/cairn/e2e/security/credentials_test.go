@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -51,9 +51,9 @@ func (h loginHome) fails(says string, args ...string) {
 	}
 }
 
-func credentialsOf(t *testing.T, ok func(...string) string, name string, flags ...string) []admin.User {
-	all := testkit.Decode[[]admin.User](t, ok(append([]string{"user", "ls", "-o", "json"}, flags...)...))
-	return slices.DeleteFunc(all, func(u admin.User) bool { return name != "" && u.Name != name })
+func credentialsOf(t *testing.T, ok func(...string) string, name string, flags ...string) []userops.User {
+	all := testkit.Decode[[]userops.User](t, ok(append([]string{"user", "ls", "-o", "json"}, flags...)...))
+	return slices.DeleteFunc(all, func(u userops.User) bool { return name != "" && u.Name != name })
 }
 
 // tokenStatus returns the HTTP status of a request for the volumes with an API token.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -90,7 +90,7 @@ func checkRetention(u testkit.User) {
 	if !strings.HasPrefix(string(u.Image("acme.b")), "datadata") {
 		u.T.Error("the undeleted clone has lost its data")
 	}
-	if r := testkit.Decode[admin.Retention](u.T, u.OK("volume", "retention", "--minimum", "0", "-o", "json")); r.MinimumSeconds != 0 {
+	if r := testkit.Decode[volumeops.Retention](u.T, u.OK("volume", "retention", "--minimum", "0", "-o", "json")); r.MinimumSeconds != 0 {
 		u.T.Errorf("the period is %+v", r)
 	}
 	u.Want("", "volume", "rm", "acme.c", "--now")

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/internal/release"
@@ -127,7 +127,7 @@ func (f fixtureCluster) checkThirdRelease() {
 	f.ok("vm", "undelete", "deleted")
 	f.ok("vm", "restore", f.path("vm-repo"), "web", "copy")
 	for name, value := range map[string]int{"web": 6, "deleted": 6, "copy": 7} {
-		f.holds(testkit.Decode[admin.VM](f.T, f.ok("vm", "show", name, "-o", "json")).Disks[0], value)
+		f.holds(testkit.Decode[vmops.VM](f.T, f.ok("vm", "show", name, "-o", "json")).Disks[0], value)
 	}
 }
 

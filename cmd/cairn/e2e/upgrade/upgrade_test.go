@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -69,14 +69,14 @@ func (u *upgrade) drive(install installer, args ...string) (r testkit.Result, re
 }
 
 // changes runs an upgrade or a rollback, which must succeed with a number of requests.
-func (u *upgrade) changes(machines int, args ...string) admin.Upgraded {
+func (u *upgrade) changes(machines int, args ...string) clusterops.Upgraded {
 	u.T.Helper()
 	r, requests := u.drive(u.install, append(args, "-o", "json")...)
 	if r.Status != testkit.ExitOK || len(requests) != machines || strings.Contains(r.Err, "warning") {
 		u.T.Fatalf("status %d after %v, want %d machines", r.Status, requests, machines)
 	}
 	u.checkNothingLeft()
-	return testkit.Decode[admin.Upgraded](u.T, r.Out)
+	return testkit.Decode[clusterops.Upgraded](u.T, r.Out)
 }
 
 // refuses checks that an upgrade or a rollback stops before it runs a command.
@@ -195,7 +195,7 @@ func TestLongUpgradeStopsUndoesAndResumes(t *testing.T) {
 	if r.Status != testkit.ExitOK || len(requests) != 2 {
 		t.Fatalf("the rest: status %d after %v", r.Status, requests)
 	}
-	testkit.Tool(t, u.current, "meta", "restore", "--check", filepath.Join(u.Dir, testkit.Decode[admin.Upgraded](t, r.Out).Backup))
+	testkit.Tool(t, u.current, "meta", "restore", "--check", filepath.Join(u.Dir, testkit.Decode[clusterops.Upgraded](t, r.Out).Backup))
 	u.changes(0, args...)
 	u.OK("upgrade", "finish")
 	u.verify("host-1")

@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
 // drivesOf describes a VM's CD-ROM drives.
-func drivesOf(vm admin.VM) string {
+func drivesOf(vm vmops.VM) string {
 	var drives []string
 	for _, d := range vm.CDROMs {
 		drives = append(drives, "{"+d.Name+" "+d.Volume+"}")

@@ -10,20 +10,20 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 
 // pressKey returns the VM as it was before.
-func pressKey(c *testkit.Cluster, name string) admin.VM {
+func pressKey(c *testkit.Cluster, name string) vmops.VM {
 	testkit.Until(c.T, "the guest boots", func() bool { return strings.Contains(c.Serial(name), guest.KeyPrompt) })
 	vm := c.VMOn(name)
 	sendKey(c, vm)
 	return vm
 }
 
-func sendKey(c *testkit.Cluster, vm admin.VM) {
+func sendKey(c *testkit.Cluster, vm vmops.VM) {
 	console, err := net.Dial("unix", vm.Console)
 	c.Must(err)
 	c.T.Cleanup(func() { _ = console.Close() })
@@ -35,7 +35,7 @@ func sendKey(c *testkit.Cluster, vm admin.VM) {
 func checkCrash(c *testkit.Cluster, s guest.Sector, why string) {
 	c.StartSector("m", s, "host-1")
 	was := pressKey(c, "m")
-	c.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "running" && vm.Pid != was.Pid && vm.Step == "" })
+	c.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "running" && vm.Pid != was.Pid && vm.Step == "" })
 	for _, command := range []string{"status", "events"} {
 		testkit.WantText(c.T, c.Cairn(command), why)
 	}
@@ -94,7 +94,7 @@ func TestLongGuestThatWaitsForItsDiskIsKept(t *testing.T) {
 	t.Cleanup(func() { c.KillMachinesOf("m") })
 	c.OK("vm", "start", "m")
 	c.AwaitFinding("vm-waits-for-disk", "resolve the problem of its volume")
-	was := c.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "io-error" })
+	was := c.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "io-error" })
 	c.OK("tenant", "set", "acme", "--physical", "10G")
 	c.AwaitRecovery("no-space-errors") // that stays for an hour
 	if c.KeepsWriting("m"); c.VMOn("m").Pid != was.Pid {

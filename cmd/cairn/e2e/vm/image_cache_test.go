@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -44,7 +44,7 @@ func TestLongImageFollowsItsVM(t *testing.T) {
 		return rep.Place.Steps[slices.IndexFunc(rep.Place.Steps, func(s *pb.PlaceStep) bool { return s.Step == "stay" })].NetworkBytes
 	}
 	testkit.Until(t, "the remote reads have a price", func() bool { return staying() > 0 })
-	c.AwaitVM("m", func(vm admin.VM) bool { return vm.LocalReads != nil && *vm.LocalReads >= 0.9 })
+	c.AwaitVM("m", func(vm vmops.VM) bool { return vm.LocalReads != nil && *vm.LocalReads >= 0.9 })
 	testkit.Until(t, "the cached reads are free", func() bool { return staying() == 0 })
 
 	c.OK("vm", "create", "n", "--image", "os", "--memory", "64M", "--near", "g")

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -33,7 +33,7 @@ func TestVMFromImage(t *testing.T) {
 	}
 	n.OK("vm", "create", "web", "--image", "debian", "--size", "64M", "--ssh-key", key, "--user-data", user, "--hostname", "www",
 		"--nic", "bridge=br0,mac=02:00:00:00:00:07,ip=10.0.0.7/24", "--nic", "user")
-	if vm := testkit.Decode[admin.VM](t, n.OK("vm", "show", "web", "-o", "json")); fmt.Sprint(vm.Disks) != "[web web-seed]" {
+	if vm := testkit.Decode[vmops.VM](t, n.OK("vm", "show", "web", "-o", "json")); fmt.Sprint(vm.Disks) != "[web web-seed]" {
 		t.Errorf("its disks: %v", vm.Disks)
 	}
 	if disk := n.Image("web"); len(disk) != 64<<20 || !bytes.Equal(disk[:len(img)], img) {
@@ -115,7 +115,7 @@ func TestLongVMMountsCloudInitSeed(t *testing.T) {
 		"--memory", fmt.Sprint(guest.MemoryBytes), "--kernel", boot.Kernel, "--initrd", boot.Initrd, "--append", boot.Append)
 	t.Cleanup(func() { n.Cairn("vm", "stop", "web", "--force") }) // QEMU would outlive the cluster
 	n.OK("vm", "start", "web")
-	c, err := guest.Dial(ctx, testkit.Decode[admin.VM](t, n.OK("vm", "show", "web", "-o", "json")).Console)
+	c, err := guest.Dial(ctx, testkit.Decode[vmops.VM](t, n.OK("vm", "show", "web", "-o", "json")).Console)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestLongVMMountsCloudInitSeed(t *testing.T) {
 		t.Errorf("the seed says %q, %v", is, err)
 	}
 	for _, disc := range []string{"web-seed", "web-cdrom"} { // the test's kernel has no driver for the second drive
-		if says := testkit.Decode[admin.VM](t, n.OK("vm", "show", "web", "--qemu", "-o", "json")).QEMU.Says["query-block"]; !strings.Contains(string(says), disc) {
+		if says := testkit.Decode[vmops.VM](t, n.OK("vm", "show", "web", "--qemu", "-o", "json")).QEMU.Says["query-block"]; !strings.Contains(string(says), disc) {
 			t.Errorf("no drive has %s: %s", disc, says)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -20,7 +20,7 @@ func TestLongInterruptedStartAndStopComplete(t *testing.T) {
 	c.StartSector("m", guest.Writer, "host-1") // it ignores the power button
 	s := c.Session()
 	definition := func() *pb.VM {
-		vm, err := admin.VMs(s).Get(t.Context(), "m")
+		vm, err := vmops.VMs(s).Get(t.Context(), "m")
 		c.Must(err)
 		return vm
 	}
@@ -33,7 +33,7 @@ func TestLongInterruptedStartAndStopComplete(t *testing.T) {
 			c.Must(syscall.Kill(int(pid), syscall.SIGKILL))
 			c.Start("host-1")
 		}
-		c.AwaitVM("m", func(vm admin.VM) bool { return vm.Desired == "stopped" && !testkit.IsAlive(pid) })
+		c.AwaitVM("m", func(vm vmops.VM) bool { return vm.Desired == "stopped" && !testkit.IsAlive(pid) })
 
 		// This is the first step of `cairn vm start`.
 		c.Must(s.Do(t.Context(), &pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "m", Revision: definition().Revision, Host: "host-1", Desired: "running"}}}))
@@ -50,7 +50,7 @@ func TestLongStopFollowsAMigration(t *testing.T) {
 	c.StartSector("m", guest.PowersOff, "host-1")
 	testkit.Until(t, "the guest boots", func() bool { return strings.Contains(c.Serial("m"), guest.KeyPrompt) })
 	stop := c.StartCommand("vm", "stop", "m", "--timeout", "10m")
-	c.AwaitVM("m", func(vm admin.VM) bool { return vm.Reason == "it is being stopped" })
+	c.AwaitVM("m", func(vm vmops.VM) bool { return vm.Reason == "it is being stopped" })
 	g := &testkit.Guest{Cluster: c, Name: "m"}
 	g.Move("host-2")
 	time.Sleep(time.Second) // for a stop that wrongly ends here

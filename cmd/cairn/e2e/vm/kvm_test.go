@@ -12,7 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/vmhook/kvm"
@@ -30,7 +30,7 @@ func TestStoppedGuestIsRestartedUnderKVM(t *testing.T) {
 	needKVM(t)
 	c := testkit.Up(t, testkit.Dir(t), "--hosts", "1", "--meta-nodes", "1", "--store-size", "256M")
 	checkCrash(c, guest.StopsKVM, "KVM stopped the guest")
-	hw, host := testkit.Decode[admin.VM](t, c.OK("vm", "show", "m", "-o", "json")).Hardware, platformOf(c, "host-1")
+	hw, host := testkit.Decode[vmops.VM](t, c.OK("vm", "show", "m", "-o", "json")).Hardware, platformOf(c, "host-1")
 	for _, f := range []string{"ibpb", "ssbd", "amd-ssbd", "md-clear"} {
 		if hw.CPUVendor != host.CPUVendor || slices.Contains(host.CPUFlags, f) != slices.Contains(strings.Split(hw.CPUFlags, ","), "+"+f) {
 			t.Errorf("the default CPU %+v does not fit the host's %s with %v", hw, host.CPUVendor, host.CPUFlags)
@@ -56,7 +56,7 @@ func TestLongEmulatingHostIsAvoidedUnderKVM(t *testing.T) {
 	c.Start("host-2")
 	testkit.WantText(t, c.Cairn("status"), "host host-2 cannot use KVM")
 	c.OK("vm", "set", "m", "--cpu", "default")
-	if after := testkit.Decode[admin.VM](t, c.OK("vm", "show", "m", "-o", "json")).Hardware; *after != *before {
+	if after := testkit.Decode[vmops.VM](t, c.OK("vm", "show", "m", "-o", "json")).Hardware; *after != *before {
 		t.Errorf("the default has changed from %+v to %+v", before, after)
 	}
 	c.OK("vm", "set", "m", "--cpu", "qemu64")

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
@@ -86,7 +86,7 @@ func TestConsoleOutputReachesOnlyItsOwner(t *testing.T) {
 			r := as("vm", "logs", "web")
 			return sees && r.Status == 0 || !sees && strings.Contains(r.Err, "may not do this")
 		})
-		if shown := testkit.Decode[admin.VM](t, as("vm", "show", "web", "-o", "json").Out); shown.State != "crashed" || strings.Contains(fmt.Sprint(shown), "secret") != sees {
+		if shown := testkit.Decode[vmops.VM](t, as("vm", "show", "web", "-o", "json").Out); shown.State != "crashed" || strings.Contains(fmt.Sprint(shown), "secret") != sees {
 			t.Errorf("the %s sees %+v", role, shown)
 		}
 	}
@@ -109,7 +109,7 @@ func checkLogsOfRemovedVMs(n *testkit.Cluster, says func() bool) {
 	n.OK("volume", "create", "b", "--size", "4M", "--replicas", "1")
 	n.OK("vm", "create", "short", "--volume", "b", "--memory", "32M")
 	n.OK("vm", "start", "short")
-	folder := filepath.Dir(n.AwaitVM("short", func(vm admin.VM) bool { return vm.Log != "" }).Log)
+	folder := filepath.Dir(n.AwaitVM("short", func(vm vmops.VM) bool { return vm.Log != "" }).Log)
 	n.OK("vm", "stop", "short", "--force")
 	n.OK("vm", "rm", "short", "--now")
 	testkit.Until(t, "the directory of a removed VM is gone", func() bool {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -67,8 +67,8 @@ func TestMaintenanceMovesPausedVM(t *testing.T) {
 	c.Start("host-3")
 	c.StartSector("m", guest.Writer, "host-1")
 	c.OK("vm", "pause", "m")
-	pausedOn := func(host string) admin.VM {
-		return c.AwaitVM("m", func(vm admin.VM) bool {
+	pausedOn := func(host string) vmops.VM {
+		return c.AwaitVM("m", func(vm vmops.VM) bool {
 			return vm.Host == host && vm.Step == "" && vm.State == "paused" && vm.Desired == "paused"
 		})
 	}

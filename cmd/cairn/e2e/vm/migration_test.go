@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -81,7 +81,7 @@ func TestCancelMigration(t *testing.T) {
 	slow := make(chan testkit.Result, 1)
 	go func() { slow <- m.Cairn("vm", "migrate", "m", "--to", "host-2") }()
 	testkit.Until(t, "it is sent at the cluster's limit", func() bool {
-		p := testkit.Decode[admin.VM](t, m.OK("vm", "show", "m", "-o", "json")).Migration
+		p := testkit.Decode[vmops.VM](t, m.OK("vm", "show", "m", "-o", "json")).Migration
 		return p != nil && p.Sent > 1<<20 && p.Rate > 0 && p.Rate < 2<<20
 	})
 	m.Fails("--cancel", "vm", "migrate", "m", "--cold")

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/proto/linux"
 )
@@ -131,7 +131,7 @@ func networkBoot(t *testing.T, firmware string, cases []bootCase) {
 		awaitConsole(n, "m", "booted "+c.want)
 		t.Logf("booted with %+v", c)
 		(&testkit.Guest{Cluster: n, Ctx: t.Context(), Name: "m"}).Move("host-2") // with its boot ROM
-		n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "running" && vm.Host == "host-2" })
+		n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "running" && vm.Host == "host-2" })
 		n.OK("vm", "stop", "m", "--force")
 	}
 }

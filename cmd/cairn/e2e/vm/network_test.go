@@ -12,7 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -45,9 +45,9 @@ func (l *lan) create(name string, more ...string) {
 	l.T.Cleanup(func() { l.Cairn("vm", "stop", name, "--force") })
 }
 
-func (l *lan) show(name string) admin.VM {
+func (l *lan) show(name string) vmops.VM {
 	l.T.Helper()
-	return testkit.Decode[admin.VM](l.T, l.OK("vm", "show", name, "-o", "json"))
+	return testkit.Decode[vmops.VM](l.T, l.OK("vm", "show", name, "-o", "json"))
 }
 
 // run runs a command in a guest and returns its output.

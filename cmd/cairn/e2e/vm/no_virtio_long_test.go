@@ -16,7 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
@@ -151,7 +151,7 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 	host := g.Pid("host-3")
 	g.Signal(syscall.SIGKILL, "host-3") // its supervisor restarts it
 	testkit.Until(t, "the host process ends", func() bool { return !testkit.IsAlive(int64(host)) })
-	was := g.AwaitVM("win", func(vm admin.VM) bool { return vm.State == "running" })
+	was := g.AwaitVM("win", func(vm vmops.VM) bool { return vm.State == "running" })
 	g.OK("vm", "cdrom", "eject", "win", "--drive", "cdrom0")
 	check("after a restart of its host process", "- tools", first.GenerationID)
 	g.OK("vm", "snapshot", "win@a")
@@ -159,7 +159,7 @@ func TestLongGuestWithoutVirtio(t *testing.T) {
 
 	g.Sh(ejectInGuest)
 	g.Signal(syscall.SIGSTOP, was.Host)
-	g.AwaitVM("win", func(vm admin.VM) bool { return vm.State == "running" && vm.Host != was.Host })
+	g.AwaitVM("win", func(vm vmops.VM) bool { return vm.State == "running" && vm.Host != was.Host })
 	g.Signal(syscall.SIGCONT, was.Host)
 	testkit.Until(t, "the old QEMU ends", func() bool { return !testkit.IsAlive(was.Pid) })
 	g.Sh(up, "mount /dev/sda /mnt")

@@ -11,7 +11,8 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -27,8 +28,8 @@ func linkProgram(t *testing.T, name, dir string) {
 	}
 }
 
-func platformOf(m *testkit.Cluster, host string) admin.HostPlatform {
-	return testkit.Decode[admin.HostDetail](m.T, m.OK("host", "show", host, "-o", "json")).Platform
+func platformOf(m *testkit.Cluster, host string) clusterops.HostPlatform {
+	return testkit.Decode[clusterops.HostDetail](m.T, m.OK("host", "show", host, "-o", "json")).Platform
 }
 
 // The VM of a lost host runs again on the host that has swtpm, although the other one is emptier.
@@ -107,9 +108,9 @@ func TestFailedStartTriesTheNextHost(t *testing.T) {
 	if err := errors.Join(os.Rename(kernel, kernel+".away"), syscall.Kill(int(m.VMOn("m").Pid), syscall.SIGKILL)); err != nil {
 		t.Fatal(err)
 	}
-	var vm admin.VM
+	var vm vmops.VM
 	testkit.Until(t, "the VM is given up", func() bool {
-		vm = testkit.Decode[admin.VM](t, m.OK("vm", "show", "m", "-o", "json"))
+		vm = testkit.Decode[vmops.VM](t, m.OK("vm", "show", "m", "-o", "json"))
 		return vm.Desired == "stopped"
 	})
 	r := m.Cairn("vm", "start", "m")

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -17,7 +17,7 @@ import (
 func startTenantVM(u testkit.User) (ended func() bool) {
 	u.T.Helper()
 	u.Want("", "vm", "start", "acme.a")
-	pid := int(u.AwaitVM("acme.a", func(vm admin.VM) bool { return vm.Pid > 0 }).Pid)
+	pid := int(u.AwaitVM("acme.a", func(vm vmops.VM) bool { return vm.Pid > 0 }).Pid)
 	return func() bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -24,10 +24,10 @@ func TestLongVMRestartsUntilCrashed(t *testing.T) {
 	n.OK("vm", "start", "m")
 	for range 4 {
 		was := killVM(n, "m")
-		n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "running" && vm.Pid != was && vm.Step == "" })
+		n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "running" && vm.Pid != was && vm.Step == "" })
 	}
 	killVM(n, "m")
-	vm := n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "crashed" })
+	vm := n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "crashed" })
 	if vm.Desired != "stopped" || vm.Host != "" {
 		t.Errorf("a crashed VM is %+v", vm)
 	}
@@ -45,7 +45,7 @@ func TestLongVMRestartsUntilCrashed(t *testing.T) {
 		t.Errorf("the result or the events do not say that the power was cut: %+v", r)
 	}
 	t.Logf("a guest that does not answer is stopped after %v, 2s of them its own", time.Since(begun))
-	n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "stopped" && vm.Desired == "stopped" && vm.Host == "" })
+	n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "stopped" && vm.Desired == "stopped" && vm.Host == "" })
 	n.OK("vm", "rm", "m")
 }
 
@@ -60,22 +60,22 @@ func TestLongVMRestartsAfterDiskTakeover(t *testing.T) {
 	n.OK("vm", "create", "m", "--volume", "v", "--memory", "64M")
 	t.Cleanup(func() { n.Cairn("vm", "stop", "m", "--force") })
 	n.OK("vm", "start", "m", "--host", "host-1")
-	was := n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "running" })
+	was := n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "running" })
 	n.Refuses("--force", "volume", "attach", "v", "--host", "host-2", "--takeover")
 	n.OK("volume", "attach", "v", "--host", "host-2", "--takeover", "--force")
-	n.AwaitVM("m", func(vm admin.VM) bool {
+	n.AwaitVM("m", func(vm vmops.VM) bool {
 		return vm.Pid == 0 && strings.Contains(vm.Reason, "host-2 has taken over its volume v")
 	})
 	n.AwaitFinding("vm-starting", "once the cause is gone")
 	n.OK("volume", "detach", "v")
 	n.AwaitRecovery()
-	n.AwaitVM("m", func(vm admin.VM) bool { return vm.State == "running" && vm.Pid != was.Pid && vm.Host == "host-1" })
+	n.AwaitVM("m", func(vm vmops.VM) bool { return vm.State == "running" && vm.Pid != was.Pid && vm.Host == "host-1" })
 }
 
 // killVM kills a VM's QEMU, as the OOM killer would, and returns its process ID.
 func killVM(n *testkit.Cluster, name string) int64 {
 	n.T.Helper()
-	vm := n.AwaitVM(name, func(vm admin.VM) bool { return vm.Pid > 0 })
+	vm := n.AwaitVM(name, func(vm vmops.VM) bool { return vm.Pid > 0 })
 	if err := syscall.Kill(int(vm.Pid), syscall.SIGKILL); err != nil {
 		n.T.Fatal(err)
 	}

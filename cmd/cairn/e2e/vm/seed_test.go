@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -63,7 +64,7 @@ func TestSeedFollowsDefinition(t *testing.T) {
 	n.GoldenImage("debian")
 	seedHas := func(vm string, texts ...string) string {
 		t.Helper()
-		if testkit.Decode[admin.VM](t, n.OK("vm", "show", vm, "-o", "json")).StaleSeed {
+		if testkit.Decode[vmops.VM](t, n.OK("vm", "show", vm, "-o", "json")).StaleSeed {
 			t.Errorf("the seed of %s is marked as stale", vm)
 		}
 		seed := string(n.Image(vm + "-seed"))
@@ -184,7 +185,7 @@ func TestLongRunningGuestGetsSeedAndNICSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	meta := metaclient.New(metaclient.Config{Addrs: cluster.MetaAddrs(), Who: "test"})
-	vm, err := admin.VMs((&admin.Session{Meta: meta})).Get(ctx, "web")
+	vm, err := vmops.VMs((&admin.Session{Meta: meta})).Get(ctx, "web")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,20 +13,21 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
 // vmJSON runs a command that prints a VM with -o json.
-func vmJSON(n *testkit.Cluster, args ...string) admin.VM {
+func vmJSON(n *testkit.Cluster, args ...string) vmops.VM {
 	n.T.Helper()
-	return testkit.Decode[admin.VM](n.T, n.OK(append(args, "-o", "json")...))
+	return testkit.Decode[vmops.VM](n.T, n.OK(append(args, "-o", "json")...))
 }
 
 // wantSeed requires the files that a guest would find in a VM's seed to have the host name and the
 // first NIC of the VM.
-func wantSeed(n *testkit.Cluster, vm admin.VM, hostname string) {
+func wantSeed(n *testkit.Cluster, vm vmops.VM, hostname string) {
 	n.T.Helper()
 	img := string(n.Image(vm.Name + "-seed"))
 	current := img[strings.LastIndex(img, "instance-id"):] // a renewed seed has its new files last
@@ -85,7 +86,7 @@ func TestVMAsOneObject(t *testing.T) {
 	}
 	wantSeed(n, twin, "twin")
 	wantMark(n, 1, "twin", "twin-tpm")
-	if list := testkit.Decode[[]admin.VMSnapshot](t, n.OK("vm", "snapshot", "ls", "-o", "json")); len(list) != 1 || list[0].Name != "a" || len(list[0].Missing) > 0 {
+	if list := testkit.Decode[[]vmops.VMSnapshot](t, n.OK("vm", "snapshot", "ls", "-o", "json")); len(list) != 1 || list[0].Name != "a" || len(list[0].Missing) > 0 {
 		t.Errorf("snapshots: %+v", list)
 	}
 
@@ -103,7 +104,7 @@ func TestVMAsOneObject(t *testing.T) {
 	first := strings.TrimSpace(n.OK("vm", "backup", "web", repo))
 	mark(n, "web-tpm", 3)
 	n.OK("repo", "add", "offsite", repo, "--hosts", "all", "--no-encrypt")
-	if b := testkit.Decode[admin.VMBackup](t, n.OK("vm", "backup", "create", "web", "offsite", "-o", "json")); !b.Complete || len(b.Volumes) != 5 || b.Written > 1<<20 {
+	if b := testkit.Decode[backupops.VMBackup](t, n.OK("vm", "backup", "create", "web", "offsite", "-o", "json")); !b.Complete || len(b.Volumes) != 5 || b.Written > 1<<20 {
 		t.Errorf("the second backup: %+v", b)
 	}
 	n.Refuses("VM web already exists", "vm", "restore", "offsite", "web")
@@ -159,7 +160,7 @@ func TestLongVMWithUEFIAndTPMComesBack(t *testing.T) {
 	testkit.Until(t, "the guest agent answers", func() bool { return len(g.Show().IPs) > 0 })
 	g.TPM(testkit.TPMDefine)
 	g.Store("aaaa")
-	if snap := testkit.Decode[admin.VMSnapshot](t, n.OK("vm", "snapshot", "m@a", "-o", "json")); !snap.Frozen {
+	if snap := testkit.Decode[vmops.VMSnapshot](t, n.OK("vm", "snapshot", "m@a", "-o", "json")); !snap.Frozen {
 		t.Errorf("the guest was not frozen: %+v", snap)
 	}
 	variables := n.Image("m-uefi@a")
@@ -173,7 +174,7 @@ func TestLongVMWithUEFIAndTPMComesBack(t *testing.T) {
 	variables = n.Image(strings.Replace(name, "@", "-uefi@backup-", 1))
 
 	n.OK("vm", "pause", "m")
-	if snap := testkit.Decode[admin.VMSnapshot](t, n.OK("vm", "snapshot", "m@paused", "-o", "json")); snap.Frozen {
+	if snap := testkit.Decode[vmops.VMSnapshot](t, n.OK("vm", "snapshot", "m@paused", "-o", "json")); snap.Frozen {
 		t.Errorf("a paused guest was frozen: %+v", snap)
 	}
 	n.Refuses("--restart", "vm", "rollback", "m@a")

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -48,13 +48,13 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 	if r := bob.As("vm", "start", name); r.Status != 0 || !strings.Contains(r.Err, "could not start it") {
 		t.Fatalf("the tenant's start: %+v", r)
 	}
-	host := c.AwaitVM(name, func(vm admin.VM) bool { return vm.Pid > 0 && vm.Step == "" }).Host
+	host := c.AwaitVM(name, func(vm vmops.VM) bool { return vm.Pid > 0 && vm.Step == "" }).Host
 	c.Must(os.Remove(vmDir(rep.PlaceHost)))
 
 	testkit.Until(t, "the guest is busy", func() bool { return strings.Contains(c.OK("vm", "logs", name), guest.BusyFilled) })
 	slow := make(chan testkit.Result, 1)
 	go func() { slow <- c.Cairn("vm", "migrate", name, "--bandwidth", "1M") }()
-	c.AwaitVM(name, func(vm admin.VM) bool { return vm.Migration != nil })
+	c.AwaitVM(name, func(vm vmops.VM) bool { return vm.Migration != nil })
 	cancel := &pb.CancelMigrationRequest{Vm: name, Who: "somebody else"}
 	if r := bob.As("vm", "migrate", name, "--cancel"); r.Status == 0 || !strings.Contains(r.Err, "may not do this") {
 		t.Errorf("the tenant cancels: %+v", r)

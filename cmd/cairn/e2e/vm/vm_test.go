@@ -17,7 +17,8 @@ import (
 	"unicode/utf16"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/vm"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
@@ -68,7 +69,7 @@ func TestLongVMConsoleLogsAndQEMUState(t *testing.T) {
 	if out := g.OK("vm", "logs", "m"); !strings.Contains(out, "answer-42") {
 		t.Errorf("the log has nothing of the console: %q", out)
 	}
-	q := testkit.Decode[admin.VM](t, g.OK("vm", "show", "m", "--qemu", "-o", "json")).QEMU
+	q := testkit.Decode[vmops.VM](t, g.OK("vm", "show", "m", "--qemu", "-o", "json")).QEMU
 	if !strings.Contains(strings.Join(q.Command, " "), "guest=m") || !strings.Contains(string(q.Says["query-status"]), "running") {
 		t.Errorf("its QEMU: %+v", q)
 	}
@@ -144,7 +145,7 @@ func TestLongVMGuestAgent(t *testing.T) {
 	g := testkit.BootVM(t, 1)
 	g.Sh("ip link set lo up; ip addr add 192.0.2.7/32 dev lo",
 		"mkfs.ext4 -q -F /dev/vda && mount /dev/vda /mnt")
-	if taken := testkit.Decode[admin.Taken](t, g.OK("volume", "snapshot", "v", "--name", "before", "-o", "json")); len(taken.Frozen) != 0 || !strings.Contains(taken.NotFrozen["m"], "qemu-guest-agent") {
+	if taken := testkit.Decode[volumeops.Taken](t, g.OK("volume", "snapshot", "v", "--name", "before", "-o", "json")); len(taken.Frozen) != 0 || !strings.Contains(taken.NotFrozen["m"], "qemu-guest-agent") {
 		t.Errorf("without an agent %v stood still", taken.Frozen)
 	}
 	g.Sh(`mkdir -p /run /var/run; qemu-ga -d -m virtio-serial -p /dev/$(basename $(dirname $(grep -l org.qemu.guest_agent.0 /sys/class/virtio-ports/*/name))) -f /tmp/ga.pid -t /tmp -l /tmp/ga.log`)
@@ -160,7 +161,7 @@ func TestLongVMGuestAgent(t *testing.T) {
 	g.Refuses("is still running", inside("1ms", "sleep 600")...)
 
 	g.Sh("echo unsynced > /mnt/file")
-	if taken := testkit.Decode[admin.Taken](t, g.OK("volume", "snapshot", "v", "--name", "now", "-o", "json")); fmt.Sprint(taken.Frozen) != "[m]" {
+	if taken := testkit.Decode[volumeops.Taken](t, g.OK("volume", "snapshot", "v", "--name", "now", "-o", "json")); fmt.Sprint(taken.Frozen) != "[m]" {
 		t.Errorf("the VM that uses it did not stand still: %+v", taken)
 	}
 	g.Sh("echo more > /mnt/file; sync") // the file system is thawed

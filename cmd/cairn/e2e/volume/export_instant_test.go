@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/status"
@@ -21,7 +21,7 @@ func exportAround(n *testkit.Cluster, volume string, meanwhile func()) (image []
 	done := make(chan error, 1)
 	s := n.Session()
 	go func() {
-		done <- errors.Join(admin.Volumes(s).ExportStream(n.T.Context(), volume, w, admin.ExportVolume{}), w.Close())
+		done <- errors.Join(volumeops.Volumes(s).ExportStream(n.T.Context(), volume, w, volumeops.ExportVolume{}), w.Close())
 	}()
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(r, first); err != nil {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -30,7 +30,7 @@ func TestImportExportWithUnusualNamesAndPipes(t *testing.T) {
 	// An import leaves alone a user's volume that has the name of its temporary volume, and accepts
 	// a name of the maximum length.
 	n.OK("volume", "create", "x.part", "--size", "4K", "--tag", "mine=yes")
-	long := strings.Repeat("x", admin.VolumeNameMax)
+	long := strings.Repeat("x", volumeops.VolumeNameMax)
 	for _, name := range []string{"x", long} {
 		n.OK("volume", "import", name, img)
 		if v := testkit.Decode[health.Volume](t, n.OK("volume", "show", name, "-o", "json")); len(v.Tags) > 0 || v.Holder != "" {

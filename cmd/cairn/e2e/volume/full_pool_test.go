@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/status"
@@ -80,7 +80,7 @@ func TestLongFullPoolAcceptsOverwrites(t *testing.T) {
 	t.Parallel()
 	p := &fullPool{Cluster: testkit.Up(t, testkit.Dir(t), "--store-size", "512M"), devs: map[string]*nbdclient.Client{}, written: map[string]int64{}}
 	writable := func() int64 {
-		return int64(testkit.Decode[admin.Pool](t, p.OK("df", "-o", "json")).ByReplicas[2].Writable)
+		return int64(testkit.Decode[clusterops.Pool](t, p.OK("df", "-o", "json")).ByReplicas[2].Writable)
 	}
 	promised := writable()
 	if r := p.Cairn("volume", "create", "large", "--size", "340M"); r.Status != testkit.ExitOK || !strings.Contains(r.Err, "holds only") {

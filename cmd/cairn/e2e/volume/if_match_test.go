@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -51,8 +51,8 @@ func TestChangesNameWhatTheySaw(t *testing.T) {
 
 	ok("api token zoe --role viewer")
 	account := func() string {
-		users := testkit.Decode[[]admin.User](t, ok("user ls -o json"))
-		return users[slices.IndexFunc(users, func(u admin.User) bool { return u.Name == "zoe" })].ETag
+		users := testkit.Decode[[]userops.User](t, ok("user ls -o json"))
+		return users[slices.IndexFunc(users, func(u userops.User) bool { return u.Name == "zoe" })].ETag
 	}
 	asViewer := account()
 	ok("user set zoe --role operator --if-match", asViewer)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -26,7 +26,7 @@ func TestImageImportAndRemove(t *testing.T) {
 	if !bytes.Equal(n.Image("web"), img) {
 		t.Error("a clone is not the image")
 	}
-	is := testkit.Decode[[]admin.Golden](t, n.OK("image", "ls", "-o", "json"))
+	is := testkit.Decode[[]volumeops.Golden](t, n.OK("image", "ls", "-o", "json"))
 	if len(is) != 1 || is[0].Name != "debian" || is[0].From != "debian.raw" || is[0].SizeBytes != uint64(len(img)) || fmt.Sprint(is[0].Clones) != "[web]" {
 		t.Errorf("images: %+v", is)
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 
@@ -14,8 +14,8 @@ func TestOwnedSnapshotsAreDroppedOnRequest(t *testing.T) {
 	t.Parallel()
 	n := testkit.Shared(t)
 	repo := n.Beside("repo")
-	list := func() []admin.Snapshot {
-		return testkit.Decode[[]admin.Snapshot](t, n.OK("snapshot", "ls", "c", "-o", "json"))
+	list := func() []volumeops.Snapshot {
+		return testkit.Decode[[]volumeops.Snapshot](t, n.OK("snapshot", "ls", "c", "-o", "json"))
 	}
 	n.OK("volume", "create", "o", "--size", "128M")
 	n.OK("snapshot", "create", "o@s")

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -123,8 +123,8 @@ func TestLongSnapshotGroupIsAtomicUnderKills(t *testing.T) {
 		n.InSync("w")
 	}
 	t.Logf("%d of %d snapshots were taken", taken, rounds)
-	took := testkit.Decode[admin.Taken](t, n.OK("volume", "snapshot", "v", "w", "--name", "last", "-o", "json"))
-	if took.HeldMs > float64(admin.GroupHold.Milliseconds()) {
+	took := testkit.Decode[volumeops.Taken](t, n.OK("volume", "snapshot", "v", "w", "--name", "last", "-o", "json"))
+	if took.HeldMs > float64(volumeops.GroupHold.Milliseconds()) {
 		t.Fatalf("writes were held for longer than they may: %+v", took)
 	}
 	testkit.CheckConsistent(t, "last", n.Image("v@last"), n.Image("w@last"))

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -58,7 +58,7 @@ func TestVolumeDiffAndMap(t *testing.T) {
 	diff([]rangeView{{0, 64 * m, false}, {128 * m, 128 * m, false}}, "c") // data of a parent is listed in whole chunks
 
 	n.InSync("v")
-	chunks := testkit.Decode[[]admin.Chunk](t, n.OK("volume", "map", "v", "-o", "json"))
+	chunks := testkit.Decode[[]volumeops.Chunk](t, n.OK("volume", "map", "v", "-o", "json"))
 	var offs []uint64
 	for _, c := range chunks {
 		offs = append(offs, c.Offset)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -32,9 +32,9 @@ func TestVolumeShrinkAndUndelete(t *testing.T) {
 			t.Fatalf("%s does not read as %s: %s", where, pattern, out)
 		}
 	}
-	df := func() admin.Pool {
+	df := func() clusterops.Pool {
 		t.Helper()
-		p := testkit.Decode[admin.Pool](t, n.OK("df", "-o", "json"))
+		p := testkit.Decode[clusterops.Pool](t, n.OK("df", "-o", "json"))
 		if p.Capacity != p.Live+p.Reclaimable+p.Free || p.Live != p.OfVolumes+p.OfDeleted+p.OfNobody || len(p.Silent) > 0 {
 			t.Fatalf("df does not add up: %+v", p)
 		}

@@ -12,7 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
@@ -28,7 +29,7 @@ func TestWhyAndStats(t *testing.T) {
 	uri := n.OK("volume", "attach", "v", "--host", "host-1")
 	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", "write 0 4M", "-c", "flush")
 	done := func() uint64 {
-		var st admin.VolumeStats
+		var st volumeops.VolumeStats
 		if err := json.Unmarshal([]byte(n.OK("volume", "stats", "v", "-o", "json")), &st); err != nil {
 			t.Fatal(err)
 		}
@@ -40,7 +41,7 @@ func TestWhyAndStats(t *testing.T) {
 		return 0
 	}
 	var written uint64
-	var ws []admin.SlowRequest
+	var ws []clusterops.SlowRequest
 	found := -1
 	// If this process is descheduled, the stall lasts longer, and the writes finish by excluding host-3.
 	testkit.Until(t, "a write has waited for the reply of host-3", func() bool {
@@ -49,10 +50,10 @@ func TestWhyAndStats(t *testing.T) {
 		testkit.Until(t, "the load runs", func() bool { return done() >= written+500 })
 		stallBriefly(n, "host-3")
 		written += stopLoad()
-		ws = testkit.Decode[[]admin.SlowRequest](t, n.OK("why", "--volume", "v", "--top", "64", "-o", "json"))
-		found = slices.IndexFunc(ws, func(w admin.SlowRequest) bool {
+		ws = testkit.Decode[[]clusterops.SlowRequest](t, n.OK("why", "--volume", "v", "--top", "64", "-o", "json"))
+		found = slices.IndexFunc(ws, func(w clusterops.SlowRequest) bool {
 			l := w.Slowest()
-			return w.Op == "write" && l.Host == "host-3" && l.TimeUs > 200_000 && strings.Contains(admin.Verdict([]admin.SlowRequest{w}), " of host-3")
+			return w.Op == "write" && l.Host == "host-3" && l.TimeUs > 200_000 && strings.Contains(clusterops.Verdict([]clusterops.SlowRequest{w}), " of host-3")
 		})
 		return found >= 0
 	})
@@ -66,7 +67,7 @@ func TestWhyAndStats(t *testing.T) {
 	}
 	top := max(4, found+1) // a busy machine may have delayed other requests for longer
 	r := n.Cairn("why", "--volume", "v", "--top", fmt.Sprint(top))
-	if r.Status != 0 || !strings.Contains(r.Out, "host-3") || !strings.Contains(r.Err, admin.Verdict(ws[:top])) || len(strings.Split(r.Out, "\n")) != top+1 {
+	if r.Status != 0 || !strings.Contains(r.Out, "host-3") || !strings.Contains(r.Err, clusterops.Verdict(ws[:top])) || len(strings.Split(r.Out, "\n")) != top+1 {
 		t.Errorf("why: %s\n%s", r.Out, r.Err)
 	}
 	t.Logf("\n%s\n%s\n%s", r.Out, r.Err, n.OK("volume", "stats", "v"))

@@ -1,13 +1,13 @@
-// Package admin implements cairn's administrative operations, including those that need several
-// calls to the metadata service and the hosts.
+// Package admin is the base of cairn's administrative operations: the Session, which is a connection to a cluster,
+// tasks, and the means to repeat an operation or to make it conditional.
 //
-// A Session is a connection to a cluster. It gives access to one service for each kind of object,
-// such as Volumes, Snapshots, Backups and VMs. A service validates a request, applies defaults and
-// runs the steps. Operations leave nothing half done when they fail or are retried.
+// The operations are in the packages below it. Each may import those before it: userops, volumeops, vmops, backupops,
+// clusterops. They have one service for each kind of object, such as volumeops.Volumes(session). A service is a view of
+// a Session without state of its own. It validates a request, applies defaults and runs the steps. Operations leave
+// nothing half done when they fail or are retried.
 //
-// The command line, the HTTP API and the CSI driver only translate their input into service calls.
-// This package parses no flags and prints no tables: it reports messages and progress through the
-// Session.
+// The command line, the HTTP API and the CSI driver only translate their input into service calls. These packages
+// parse no flags and print no tables: they report messages and progress through the Session.
 package admin
 
 import (

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -76,7 +77,7 @@ func (s *Server) changes(w http.ResponseWriter, r *http.Request) {
 	defer wg.Wait()
 	wg.Go(func() {
 		defer cancel()
-		_ = admin.Cluster(sess).FollowEvents(ctx, after, func(e admin.Event) error { // after an error the client reconnects
+		_ = clusterops.Cluster(sess).FollowEvents(ctx, after, func(e clusterops.Event) error { // after an error the client reconnects
 			b, err := json.Marshal(e)
 			if err != nil {
 				return err

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
@@ -66,7 +68,7 @@ func (s *Server) sampleActivity() {
 		case <-tick.C:
 		}
 		ctx, cancel := context.WithTimeout(s.ctx, history.FineStep*time.Second)
-		if now, err := admin.Cluster(sess).Activity(ctx); err == nil { // on error the history has a gap
+		if now, err := clusterops.Cluster(sess).Activity(ctx); err == nil { // on error the history has a gap
 			at := time.Now()
 			s.rates.Take(float64(at.UnixMilli())/1000, now.Sample)
 			s.rates.Copies(at.Unix(), now.Out, func(volume string) bool { return now.Attached[volume] })
@@ -83,7 +85,7 @@ func (s *Server) sampleActivity() {
 func (s *Server) sampleOverview(sess *admin.Session) {
 	ctx, cancel := context.WithTimeout(s.ctx, history.FineStep*time.Second/2)
 	defer cancel()
-	s.overview.Sample(ctx, admin.Cluster(sess), s.rates)
+	s.overview.Sample(ctx, clusterops.Cluster(sess), s.rates)
 }
 
 const historySeconds = 3600 // default time range
@@ -153,7 +155,7 @@ func (s *Server) points(ctx context.Context, who *caller, in historyRequest) ([]
 		_, err := who.meta.Host(ctx, in.Host)
 		return s.rates.HostPoints(in.Host, now, seconds), err
 	case in.Store != "":
-		st, err := admin.Stores(session(who, nil, nil)).Find(ctx, in.Store)
+		st, err := clusterops.Stores(session(who, nil, nil)).Find(ctx, in.Store)
 		return s.rates.DiskPoints(hex.EncodeToString(st.GetId()), now, seconds), err
 	}
 	return s.rates.Points("", now, seconds), nil
@@ -168,7 +170,7 @@ type loadRequest struct {
 func (s *Server) loadPoints(ctx context.Context, who *caller, in loadRequest) ([]history.Load, error) {
 	now, seconds := time.Now().Unix(), int64(cmp.Or(in.Seconds, historySeconds))
 	if in.VM != "" && in.Host == "" { // the metadata service decides whether the caller may see the VM
-		vm, err := admin.VMs(session(who, nil, nil)).Get(ctx, in.VM)
+		vm, err := vmops.VMs(session(who, nil, nil)).Get(ctx, in.VM)
 		if err != nil {
 			return nil, err
 		}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 )
@@ -37,13 +37,13 @@ func TestHostDetailsAndLoadHistory(t *testing.T) {
 		a.want(codes[0], "GET", path, nil, nil)
 		bob.want(codes[1], "GET", path, nil, nil)
 	}
-	addr := read[admin.HostDetail](a, "/hosts/host-1").Control
+	addr := read[clusterops.HostDetail](a, "/hosts/host-1").Control
 	for _, path := range []string{"/hosts", "/hosts/h1"} { // its name for tenants
 		if got := jsonText(t, read[any](bob, path)); strings.Contains(got, addr) {
 			t.Errorf("%s shows the address %q to a tenant's user: %s", path, addr, got)
 		}
 	}
-	if got := read[admin.HostDetail](a, "/hosts/host-1").Version; got != build.Version() {
+	if got := read[clusterops.HostDetail](a, "/hosts/host-1").Version; got != build.Version() {
 		t.Errorf("the version of a running host is %q", got)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/share"
@@ -38,7 +39,7 @@ type imageUpload struct {
 	SHA256   string `json:"-" query:"sha256" flag:"sha256" doc:"expected SHA-256 checksum of the file"`
 	Replicas uint32 `json:"-" query:"replicas" flag:"replicas" doc:"number of replicas, 1 to 5; default 3, or as many as there are failure domains"`
 
-	request admin.UploadImage `json:"-"`
+	request volumeops.UploadImage `json:"-"`
 }
 
 var uploadImage = mutate(http.MethodPut, "/images/{name}", "uploadImage", "Upload a base image",
@@ -48,14 +49,14 @@ var uploadImage = mutate(http.MethodPut, "/images/{name}", "uploadImage", "Uploa
 		return withFlags[imageUpload]("image import {Name} {File}")(in)
 	},
 	func(ctx context.Context, s *admin.Session, in imageUpload) (none, error) {
-		return none{}, admin.Images(s).Upload(ctx, in.request)
+		return none{}, volumeops.Images(s).Upload(ctx, in.request)
 	})
 
 func (in *imageUpload) receive(w http.ResponseWriter, r *http.Request, who *caller) (err error) {
 	if r.ContentLength <= 0 && r.URL.Query().Get("only") == "" {
 		return status.Errorf(status.Invalid, "the body must be the image, with a Content-Length above 0")
 	}
-	in.request = admin.UploadImage{Name: in.Name, File: in.File, Format: in.Format, SizeBytes: r.ContentLength, Replicas: in.Replicas,
+	in.request = volumeops.UploadImage{Name: in.Name, File: in.File, Format: in.Format, SizeBytes: r.ContentLength, Replicas: in.Replicas,
 		Content: &patientBody{r.Body, http.NewResponseController(w)}, MayConvert: (&op{requires: seeTokens}).allowed(who.peer) == nil}
 	if in.SHA256 != "" {
 		in.request.SHA256, err = image.ParseSHA256(in.SHA256)

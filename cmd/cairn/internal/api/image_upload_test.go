@@ -13,7 +13,8 @@ import (
 	"testing/iotest"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 )
 
@@ -79,10 +80,10 @@ func uploads(t *testing.T, c *cluster, a *browser) {
 	}
 
 	send(eve, fmt.Sprintf("/images/red.good?file=disk.img&sha256=%x", sha256.Sum256(content)), content, http.StatusOK, "")
-	if images := read[[]admin.Golden](eve, "/images"); len(images) != 1 || images[0].From != "disk.img" || images[0].SizeBytes != 4<<20+4096 || len(read[[]admin.VolumeRow](eve, "/volume-rows")) != 1 {
-		t.Fatalf("the images are %+v, and the volumes %+v", images, read[[]admin.VolumeRow](eve, "/volume-rows"))
+	if images := read[[]volumeops.Golden](eve, "/images"); len(images) != 1 || images[0].From != "disk.img" || images[0].SizeBytes != 4<<20+4096 || len(read[[]clusterops.VolumeRow](eve, "/volume-rows")) != 1 {
+		t.Fatalf("the images are %+v, and the volumes %+v", images, read[[]clusterops.VolumeRow](eve, "/volume-rows"))
 	}
-	if got := read[admin.Changes](eve, "/volumes/red.good/diff"); got.Changed != 3<<20+4096 || got.Ranges[len(got.Ranges)-1].Offset != 4<<20 {
+	if got := read[volumeops.Changes](eve, "/volumes/red.good/diff"); got.Changed != 3<<20+4096 || got.Ranges[len(got.Ranges)-1].Offset != 4<<20 {
 		t.Errorf("the image has %+v", got)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -177,7 +177,7 @@ func (s *Server) join(ctx context.Context, from share.Owner, token string) (stri
 	}
 	defer release()
 	t.Doors = keyring.NewTicket(t.Name, s.meta.Nodes(ctx)).Doors
-	word, err := admin.JoinPortable(ctx, t)
+	word, err := userops.JoinPortable(ctx, t)
 	if err != nil {
 		_ = linux.Sleep(ctx, wrongWait) // ends early if the client disconnects
 	}

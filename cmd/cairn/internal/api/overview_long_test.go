@@ -7,7 +7,7 @@ import (
 
 	chaoscluster "github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 )
 
@@ -26,10 +26,10 @@ func TestLongSampledOverview(t *testing.T) {
 	err := chaoscluster.Poll(t.Context(), time.Second, 2*time.Minute, "a sample", func() (bool, error) {
 		volumes++
 		a.post("/volumes", fields{"name": "v" + time.Now().Format("150405.000"), "sizeBytes": 1 << 20})
-		if now := read[admin.Overview](a, "/overview"); now.Volumes.All != volumes {
+		if now := read[clusterops.Overview](a, "/overview"); now.Volumes.All != volumes {
 			t.Fatalf("the overview counts %d of %d volumes", now.Volumes.All, volumes)
 		}
-		sample := read[admin.Overview](a, sampled)
+		sample := read[clusterops.Overview](a, sampled)
 		if sample.Hosts.Up != hosts || sample.Volumes.All < volumes && sample.AgeMs == 0 {
 			t.Fatalf("with %d volumes, the sample is %+v", volumes, sample)
 		}

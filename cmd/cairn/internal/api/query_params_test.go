@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -15,7 +15,7 @@ func loggedInWithVolume(t *testing.T) (*browser, health.Volume) {
 	b := c.browser(t, "")
 	b.want(200, "POST", "/login", api.Login{Token: c.login}, nil)
 	var made []health.Volume
-	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "db", SizeBytes: 64 << 20}, &made)
+	b.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "db", SizeBytes: 64 << 20}, &made)
 	return b, made[0]
 }
 
@@ -39,7 +39,7 @@ func TestDeletedVolumeIDDoesNotResolveToSuccessor(t *testing.T) {
 	b.want(200, "POST", path+"/attach", nil, nil)
 	b.want(200, "POST", path+"/detach", nil, nil)
 	b.want(200, "DELETE", path, nil, nil)
-	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "db", SizeBytes: 64 << 20}, nil)
+	b.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "db", SizeBytes: 64 << 20}, nil)
 	b.want(404, "POST", path+"/resize", json.RawMessage(`{"sizeBytes": 4096}`), nil)
 	b.want(404, "POST", path+"/attach", nil, nil)
 }

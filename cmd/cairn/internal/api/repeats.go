@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -141,9 +143,9 @@ func (o *op) removedObject(r *http.Request) admin.Object {
 // isPermanent reports whether a request for a removal allows no undelete.
 func isPermanent(in any) bool {
 	switch r := in.(type) {
-	case *admin.RemoveVolume:
+	case *volumeops.RemoveVolume:
 		return r.Now || r.Keep == 0
-	case *admin.RemoveVM:
+	case *vmops.RemoveVM:
 		return r.Now || r.Keep == 0
 	}
 	return false

@@ -1,8 +1,6 @@
 package api
 
-import (
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-)
+import "github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 
 // This file defines the operations' inputs. Field names match those of `-o json` where both exist.
 // Fields tagged `path` or `query` come from the URL.
@@ -17,7 +15,7 @@ type page struct {
 	Search string `json:"-" query:"search" doc:"return only names that contain this text"`
 	After  uint64 `json:"-" query:"after" doc:"return only higher IDs; pass the last ID of the previous page"`
 	Limit  uint64 `json:"-" query:"limit" doc:"maximum number of results; 0 for all"`
-	admin.ListVolumes
+	volumeops.ListVolumes
 }
 
 // chunkPage selects a page of a volume's chunks.

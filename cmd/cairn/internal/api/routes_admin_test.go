@@ -7,7 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -71,12 +74,12 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	var login, token api.Token
 	a.want(http.StatusOK, "POST", "/users", fields{"name": "bob", "tenant": "acme"}, &login)
 	a.want(http.StatusOK, "POST", "/api-tokens", fields{"name": "ci", "role": "operator"}, &token)
-	if pending := read[[]admin.User](a, "/login-tokens"); !slices.ContainsFunc(pending, func(u admin.User) bool { return u.Name == "acme/bob" }) {
+	if pending := read[[]userops.User](a, "/login-tokens"); !slices.ContainsFunc(pending, func(u userops.User) bool { return u.Name == "acme/bob" }) {
 		t.Errorf("the unused tokens are %+v", pending)
 	}
 	bob, ci := c.browser(t, ""), c.browser(t, token.Token)
 	bob.want(http.StatusOK, "POST", "/login", api.Login{Token: login.Token}, nil)
-	if own := read[[]admin.User](bob, "/users"); len(own) != 1 || own[0].Name != "acme/bob" {
+	if own := read[[]userops.User](bob, "/users"); len(own) != 1 || own[0].Name != "acme/bob" {
 		t.Errorf("a tenant's user sees %+v", own)
 	}
 	for _, task := range read[[]api.Task](ci, "/tasks") {
@@ -91,8 +94,8 @@ func tenantsAndUsers(t *testing.T, c *cluster, a *browser) {
 	if role := read[api.Me](ci, "/me").Role; role != "viewer" {
 		t.Errorf("the role is %s", role)
 	}
-	all := read[[]admin.User](a, "/users")
-	id := all[slices.IndexFunc(all, func(u admin.User) bool { return u.Name == "ci" })].ID
+	all := read[[]userops.User](a, "/users")
+	id := all[slices.IndexFunc(all, func(u userops.User) bool { return u.Name == "ci" })].ID
 	bob.want(http.StatusNotFound, "DELETE", "/credentials/"+id, nil, nil)
 	a.want(http.StatusOK, "DELETE", "/credentials/"+id, nil, nil)
 	a.want(http.StatusOK, "DELETE", "/users/acme%2Fbob", nil, nil)
@@ -138,7 +141,7 @@ func volumeSettings(t *testing.T, _ *cluster, a *browser) {
 	if v := read[health.Volume](a, "/volumes/v"); v.SizeBytes != 128<<20 || v.Qos.IOPS != 500 || v.Qos.BurstMs != 2000 || len(v.Tags) != 1 {
 		t.Errorf("%+v", v)
 	}
-	if rows := read[[]admin.VolumeRow](a, "/volume-rows"); len(rows) != 1 || rows[0].Tags["tier"] != "gold" || !rows[0].BackupDue || read[admin.Overview](a, "/overview").WithoutBackup.Count != 1 {
+	if rows := read[[]clusterops.VolumeRow](a, "/volume-rows"); len(rows) != 1 || rows[0].Tags["tier"] != "gold" || !rows[0].BackupDue || read[clusterops.Overview](a, "/overview").WithoutBackup.Count != 1 {
 		t.Errorf("%+v", rows)
 	}
 	if xml := read[api.Text](a, "/volumes/v/xml?target=vdc").Text; !strings.Contains(xml, "vdc") {
@@ -162,10 +165,10 @@ func vmSettings(t *testing.T, _ *cluster, a *browser) {
 	a.refused(http.StatusBadRequest, "POST", "/vms/m", fields{"cpus": 0}, "")
 	a.post("/vms/m", fields{"memoryBytes": 256 << 20, "restart": "never", "display": "", "priority": -2})
 	a.post("/vms/m/disks/disk/transport", fields{"bus": "sata"})
-	if m := read[admin.VM](a, "/vms/m"); m.CPUs != 2 || m.Memory != 256<<20 || m.Restart != "never" || m.Display != "" || m.Priority != -2 || !strings.Contains(jsonText(t, m), `"sataDisks":["disk"]`) {
+	if m := read[vmops.VM](a, "/vms/m"); m.CPUs != 2 || m.Memory != 256<<20 || m.Restart != "never" || m.Display != "" || m.Priority != -2 || !strings.Contains(jsonText(t, m), `"sataDisks":["disk"]`) {
 		t.Errorf("%+v", m)
 	}
-	if read[admin.Explained](a, "/vms/m/placement").VM != "m" {
+	if read[clusterops.Explained](a, "/vms/m/placement").VM != "m" {
 		t.Error("the placement of another VM is explained")
 	}
 	var line api.Line
@@ -181,7 +184,7 @@ func clusterSettings(t *testing.T, _ *cluster, a *browser) {
 		t.Errorf("%+v", p)
 	}
 	a.refused(http.StatusBadRequest, "POST", "/retention", fields{}, "nothing to change")
-	if a.post("/retention", fields{"minimumSeconds": 7200}); read[admin.Retention](a, "/retention").MinimumSeconds != 7200 {
+	if a.post("/retention", fields{"minimumSeconds": 7200}); read[volumeops.Retention](a, "/retention").MinimumSeconds != 7200 {
 		t.Error("the period is unchanged")
 	}
 	var report api.Done
@@ -194,9 +197,9 @@ func clusterSettings(t *testing.T, _ *cluster, a *browser) {
 func disks(t *testing.T, _ *cluster, a *browser) {
 	dir := t.TempDir()
 	a.refused(http.StatusBadRequest, "POST", "/hosts/host-1/stores", fields{"path": "relative", "sizeBytes": 1 << 30}, "absolute")
-	var added admin.StoreDisk
+	var added clusterops.StoreDisk
 	a.want(http.StatusOK, "POST", "/hosts/host-1/stores", fields{"path": filepath.Join(dir, "a"), "sizeBytes": 1 << 30, "thin": true}, &added)
-	var grown admin.GrownStore
+	var grown clusterops.GrownStore
 	if a.want(http.StatusOK, "POST", "/stores/"+added.ID+"/grow", fields{"sizeBytes": 2 << 30}, &grown); grown.To <= grown.From {
 		t.Errorf("%+v", grown)
 	}

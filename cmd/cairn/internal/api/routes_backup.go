@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
 	"github.com/cairnstore/cairn/meta/state"
@@ -46,7 +47,7 @@ func (r *repository) configure(s *Server) error {
 
 func (r repository) open(ctx context.Context, create bool) (*backup.Repo, error) {
 	if r.Passphrase == "" {
-		return admin.OpenRepo(ctx, r.Where, create, &backup.Passphrase{})
+		return backupops.OpenRepo(ctx, r.Where, create, &backup.Passphrase{})
 	}
 	r.opened.mu.Lock()
 	defer r.opened.mu.Unlock()
@@ -57,7 +58,7 @@ func (r repository) open(ctx context.Context, create bool) (*backup.Repo, error)
 	if err != nil {
 		return nil, err
 	}
-	repo, err := admin.OpenRepo(ctx, r.Where, create, &backup.Passphrase{Text: text})
+	repo, err := backupops.OpenRepo(ctx, r.Where, create, &backup.Passphrase{Text: text})
 	if err == nil {
 		r.opened.repo = repo
 	}
@@ -81,13 +82,13 @@ type backupsOf struct {
 type newBackup struct {
 	repository
 	named
-	admin.BackupOptions
+	backupops.BackupOptions
 	NewRepository bool `json:"newRepository,omitempty" flag:"new-repository" doc:"create a repository although the node's directory had another one before"`
 }
 
 type restore struct {
 	repository
-	admin.RestoreNewVolume
+	backupops.RestoreNewVolume
 }
 
 // The repository holds every tenant's backups, so all these operations require cluster-wide access.
@@ -102,30 +103,30 @@ var backupOps = []op{
 		withFlags[restore]("volume restore {Where} {Backup} {Name}"), restoreVolume),
 }
 
-func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]admin.Backup, error) {
+func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]backupops.Backup, error) {
 	if err := checkBackupName(in.Volume); err != nil && in.Volume != "" {
 		return nil, err
 	}
 	repo, err := in.open(ctx, false)
 	if status.Of(err) == status.NotFound { // the first backup creates it, unless there has been one
-		return []admin.Backup{}, admin.Backups(s).CheckNotUnmounted(ctx, in.Where)
+		return []backupops.Backup{}, backupops.Backups(s).CheckNotUnmounted(ctx, in.Where)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return admin.RepoRef{Session: s, Repo: repo}.Backups(ctx, in.Volume)
+	return backupops.RepoRef{Session: s, Repo: repo}.Backups(ctx, in.Volume)
 }
 
-func backUp(ctx context.Context, s *admin.Session, in newBackup) (made admin.Backup, err error) {
-	err = admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
-		NewRepositoryOption: admin.NewRepositoryOption{NewRepository: in.NewRepository},
+func backUp(ctx context.Context, s *admin.Session, in newBackup) (made backupops.Backup, err error) {
+	err = backupops.Backups(s).Create(ctx, backupops.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
+		NewRepositoryOption: backupops.NewRepositoryOption{NewRepository: in.NewRepository},
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
-				return admin.Backups(s).OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, admin.HTTPOption{})
+				return backupops.Backups(s).OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, backupops.HTTPOption{})
 			}
 			return in.open(ctx, in.Passphrase != "")
 		},
-		Done: func(x *backup.Index) { made = admin.ViewBackup(x, true) }})
+		Done: func(x *backup.Index) { made = backupops.ViewBackup(x, true) }})
 	return made, err
 }
 
@@ -137,5 +138,5 @@ func restoreVolume(ctx context.Context, s *admin.Session, in restore) (*health.V
 	if err != nil {
 		return nil, err
 	}
-	return restoreAndShow(ctx, admin.RepoRef{Session: s, Repo: repo}, in.RestoreNewVolume)
+	return restoreAndShow(ctx, backupops.RepoRef{Session: s, Repo: repo}, in.RestoreNewVolume)
 }

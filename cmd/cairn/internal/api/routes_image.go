@@ -8,6 +8,7 @@ import (
 	"net/url"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -16,22 +17,22 @@ var sharesImage = []rpc{commandRPC(&pb.Command_ShareImage{ShareImage: &pb.ShareI
 
 var imageOps = []op{
 	get("/images", "images", "List the base images", seeVolumes, fixedCommand[none]("image", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]admin.Golden, error) {
-			out := []admin.Golden{}
-			err := admin.Images(s).Each(ctx, func(g admin.Golden) { out = append(out, g) })
+		func(ctx context.Context, s *admin.Session, _ none) ([]volumeops.Golden, error) {
+			out := []volumeops.Golden{}
+			err := volumeops.Images(s).Each(ctx, func(g volumeops.Golden) { out = append(out, g) })
 			return out, err
 		}),
 	mutate(http.MethodPost, "/images", "importImage", "Import a base image from a URL", []rpc{commandRPC(&pb.Command_CreateTask{CreateTask: &pb.CreateTask{Task: &pb.Task{Kind: "import"}}})},
-		func(in admin.ImportImage) []string {
+		func(in volumeops.ImportImage) []string {
 			if u, err := url.Parse(in.Path); err != nil || u.User != nil || u.RawQuery != "" {
 				in.Path = "URL" // it may hold a secret, and other users see the line
 			}
 			return request.Words("image import {Name} {Path}", &in)
-		}, do(admin.Images, admin.ImageService.ImportOnHost)),
+		}, do(volumeops.Images, volumeops.ImageService.ImportOnHost)),
 	mutate(http.MethodDelete, "/images/{name}", "removeImage", "Delete an image that has no clones; it can be undeleted for a day", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		withFlags[admin.RemoveImage]("image rm {Name}"), do(admin.Images, admin.ImageService.Remove)),
+		withFlags[volumeops.RemoveImage]("image rm {Name}"), do(volumeops.Images, volumeops.ImageService.Remove)),
 	mutate(http.MethodPost, "/images/{name}/share", "shareImage", "Let tenants create VMs and clones from an image", sharesImage,
-		withFlags[admin.ShareImage]("image share {Name}"), do(admin.Images, admin.ImageService.Share)),
+		withFlags[volumeops.ShareImage]("image share {Name}"), do(volumeops.Images, volumeops.ImageService.Share)),
 	mutate(http.MethodDelete, "/images/{name}/share", "unshareImage", "Stop sharing an image; its clones keep working", sharesImage,
-		withFlags[named]("image unshare {Name}"), byName(admin.Images, admin.ImageService.Unshare)),
+		withFlags[named]("image unshare {Name}"), byName(volumeops.Images, volumeops.ImageService.Unshare)),
 }

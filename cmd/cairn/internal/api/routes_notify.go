@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -16,29 +17,29 @@ var putNotifyTarget = []rpc{commandRPC(&pb.Command_PutNotifyTarget{PutNotifyTarg
 var notifyOps = []op{
 	get("/notification-targets", "notifyTargets", "List the targets of notifications", []rpc{queryRPC(&pb.QueryRequest_NotifyTargets{NotifyTargets: true})},
 		fixedCommand[none]("notify", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]admin.NotifyTarget, error) {
-			return admin.Notifications(s).List(ctx)
+		func(ctx context.Context, s *admin.Session, _ none) ([]clusterops.NotifyTarget, error) {
+			return clusterops.Notifications(s).List(ctx)
 		}),
 	mutate(http.MethodPost, "/notification-targets", "addNotifyTarget", "Send notifications by mail or to a webhook", putNotifyTarget,
-		func(in admin.AddNotifyTarget) []string {
+		func(in clusterops.AddNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify add {Name}", &in), in.NotifySettings)
 		},
-		call(admin.Notifications, admin.NotifyService.Add)),
+		call(clusterops.Notifications, clusterops.NotifyService.Add)),
 	mutate(http.MethodPost, "/notification-targets/{name}", "setNotifyTarget", "Change the settings of a notification target that the request names", putNotifyTarget,
-		func(in admin.SetNotifyTarget) []string {
+		func(in clusterops.SetNotifyTarget) []string {
 			return withNotifyFiles(request.Words("notify set {Name}", &in), in.NotifySettings)
 		},
-		call(admin.Notifications, admin.NotifyService.Set)),
+		call(clusterops.Notifications, clusterops.NotifyService.Set)),
 	mutate(http.MethodPost, "/notification-targets/{name}/test", "testNotifyTarget", "Send a test message", []rpc{{pb.Notifier_TestTarget_FullMethodName, nil}},
-		withFlags[admin.TestNotifyTarget]("notify test {Name}"),
-		call(admin.Notifications, admin.NotifyService.Test)),
+		withFlags[clusterops.TestNotifyTarget]("notify test {Name}"),
+		call(clusterops.Notifications, clusterops.NotifyService.Test)),
 	mutate(http.MethodDelete, "/notification-targets/{name}", "removeNotifyTarget", "Remove a notification target",
 		[]rpc{commandRPC(&pb.Command_DeleteNotifyTarget{DeleteNotifyTarget: &pb.DeleteNotifyTarget{}})},
-		withFlags[admin.RemoveNotifyTarget]("notify rm {Name}"), do(admin.Notifications, admin.NotifyService.Remove)),
+		withFlags[clusterops.RemoveNotifyTarget]("notify rm {Name}"), do(clusterops.Notifications, clusterops.NotifyService.Remove)),
 }
 
 // withNotifyFiles adds placeholders for the settings that the command reads from files.
-func withNotifyFiles(cmd []string, in admin.NotifySettings) []string {
+func withNotifyFiles(cmd []string, in clusterops.NotifySettings) []string {
 	file := func(flag string, text *string) {
 		if text != nil && *text == "" {
 			cmd = append(cmd, flag, "")

@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -19,7 +20,7 @@ var (
 var policyOps = []op{
 	get("/policies", "policies", "List the protection policies", seePolicies, fixedCommand[none]("protect", "ls", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.Policy, error) {
-			w, err := admin.Policies(s).List(ctx)
+			w, err := backupops.Policies(s).List(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -28,17 +29,17 @@ var policyOps = []op{
 	get("/recovery-points", "recoveryPoints", "List the volumes with their policies and newest good recovery points", seePolicies,
 		fixedCommand[none]("protect", "ls", "--volumes", "-o", "json"),
 		func(ctx context.Context, s *admin.Session, _ none) ([]health.ProtectedVolume, error) {
-			return admin.Policies(s).ListVolumes(ctx)
+			return backupops.Policies(s).ListVolumes(ctx)
 		}),
 	get("/policies/{name}", "policy", "Show a policy with its recovery points", seePolicies,
 		func(in named) []string { return []string{"protect", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Policy, error) {
-			return admin.Policies(s).Get(ctx, in.Name, true)
+			return backupops.Policies(s).Get(ctx, in.Name, true)
 		}),
 	mutate(http.MethodPost, "/policies/{name}", "setPolicy", "Create a policy, or change the given settings", putPolicy,
-		withFlags[admin.SetPolicy]("protect set {Name}"), call(admin.Policies, admin.PolicyService.Set)),
+		withFlags[backupops.SetPolicy]("protect set {Name}"), call(backupops.Policies, backupops.PolicyService.Set)),
 	mutate(http.MethodDelete, "/policies/{name}", "removePolicy", "Remove a policy; its backups stay", []rpc{commandRPC(&pb.Command_DeletePolicy{DeletePolicy: &pb.DeletePolicy{}})},
-		withFlags[admin.RemovePolicy]("protect rm {Name}"), call(admin.Policies, admin.PolicyService.Remove)),
+		withFlags[backupops.RemovePolicy]("protect rm {Name}"), call(backupops.Policies, backupops.PolicyService.Remove)),
 	pausePolicyOp("pause", "Pause a policy's schedule"),
 	pausePolicyOp("resume", "Resume a paused policy"),
 	runPolicyOp("run", "Run a policy now"),
@@ -49,15 +50,15 @@ func pausePolicyOp(verb, does string) op {
 	return mutate(http.MethodPost, "/policies/{name}/"+verb, verb+"Policy", does, putPolicy,
 		func(in named) []string { return []string{"protect", verb, in.Name} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Policy, error) {
-			return admin.Policies(s).Pause(ctx, in.Name, verb == "pause")
+			return backupops.Policies(s).Pause(ctx, in.Name, verb == "pause")
 		})
 }
 
 func runPolicyOp(verb, does string) op {
 	return mutate(http.MethodPost, "/policies/{name}/"+verb, verb+"Policy", does, []rpc{commandRPC(&pb.Command_RequestRun{RequestRun: &pb.RequestRun{}})},
-		withFlags[admin.RequestRuns]("protect "+verb+" {Policy} {Names}"),
-		func(ctx context.Context, s *admin.Session, in admin.RequestRuns) ([]health.Subject, error) {
+		withFlags[backupops.RequestRuns]("protect "+verb+" {Policy} {Names}"),
+		func(ctx context.Context, s *admin.Session, in backupops.RequestRuns) ([]health.Subject, error) {
 			in.Drill = verb == "drill"
-			return admin.Policies(s).Request(ctx, in)
+			return backupops.Policies(s).Request(ctx, in)
 		})
 }

@@ -6,28 +6,28 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 )
 
 type restoreInto struct {
-	admin.InRepository
-	admin.RestoreIntoVolume
+	backupops.InRepository
+	backupops.RestoreIntoVolume
 }
 
 type restoreVMInto struct {
-	admin.InRepository
-	admin.RestoreInPlace
+	backupops.InRepository
+	backupops.RestoreInPlace
 }
 
 var inPlaceOps = []op{
 	mutate(http.MethodPost, "/repositories/{name}/restore-in-place", "restoreInPlace", "Restore a backup into an existing volume", startsTask("restore-in-place"),
 		withFlags[restoreInto]("backup restore {Repository} {Backup} --into {Into}"),
-		inRepository(func(ctx context.Context, repo admin.RepoRef, in restoreInto) (admin.RestoredInPlace, error) {
+		inRepository(func(ctx context.Context, repo backupops.RepoRef, in restoreInto) (backupops.RestoredInPlace, error) {
 			return repo.RestoreInto(ctx, in.RestoreIntoVolume)
 		})),
 	mutate(http.MethodPost, "/repositories/{name}/vm-restore-in-place", "restoreVMInPlace", "Restore a backup into an existing VM", startsTask("restore-in-place"),
 		withFlags[restoreVMInto]("vm restore {Repository} {Backup} --into {Into}"),
-		inRepository(func(ctx context.Context, repo admin.RepoRef, in restoreVMInto) (admin.RestoredInPlace, error) {
+		inRepository(func(ctx context.Context, repo backupops.RepoRef, in restoreVMInto) (backupops.RestoredInPlace, error) {
 			return repo.RestoreVMInto(ctx, in.RestoreInPlace)
 		})),
 }

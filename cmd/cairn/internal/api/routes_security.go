@@ -9,6 +9,7 @@ import (
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -51,25 +52,25 @@ var changeTrust = []rpc{commandRPC(&pb.Command_ChangeTrust{ChangeTrust: &pb.Chan
 
 var securityOps = []op{
 	mutate(http.MethodPost, "/authentication", "secure", "Enable authentication, or change whether it is required", changeTrust,
-		func(in admin.SetAuthentication) []string {
+		func(in userops.SetAuthentication) []string {
 			if in.Mode == keyring.Require {
 				return request.Words("secure --require", &in)
 			}
 			return request.Words("secure", &in)
 		}, secure),
 	get("/keys", "keys", "List the encryption keys, and the hosts that have each one", seeCluster, fixedCommand[none]("key", "ls", "-o", "json"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]admin.EncryptionKey, error) {
-			return admin.Security(s).EncryptionKeys(ctx)
+		func(ctx context.Context, s *admin.Session, _ none) ([]userops.EncryptionKey, error) {
+			return userops.Security(s).EncryptionKeys(ctx)
 		}),
 	mutate(http.MethodPost, "/keys/{name}/adopt", "adoptKey", "Make one host's encryption key the cluster's key of that name", []rpc{commandRPC(&pb.Command_AdoptKey{AdoptKey: &pb.AdoptKey{}})},
-		withFlags[admin.AdoptKey]("key adopt {Name}"), do(admin.Security, admin.SecurityService.AdoptKey)),
+		withFlags[userops.AdoptKey]("key adopt {Name}"), do(userops.Security, userops.SecurityService.AdoptKey)),
 	get("/audit", "audit", "List the latest lines of this node's audit log, newest first", seeTokens, fixedCommand[auditSearch](), searchAudit),
 	get("/audit/search", "searchAudit", "Search the audit logs of all metadata nodes", []rpc{metaRPC("SearchAudit")},
-		withFlags[admin.SearchAudit]("audit -o json"), call(admin.Security, admin.SecurityService.SearchAudit)),
+		withFlags[userops.SearchAudit]("audit -o json"), call(userops.Security, userops.SecurityService.SearchAudit)),
 }
 
-func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (*Authentication, error) {
-	t, err := admin.Security(s).SetMode(ctx, in)
+func secure(ctx context.Context, s *admin.Session, in userops.SetAuthentication) (*Authentication, error) {
+	t, err := userops.Security(s).SetMode(ctx, in)
 	out := &Authentication{Mode: t.GetMode()}
 	for _, id := range t.GetKeys() {
 		if id.RemovedUnixNs == 0 {
@@ -81,7 +82,7 @@ func secure(ctx context.Context, s *admin.Session, in admin.SetAuthentication) (
 
 func searchAudit(_ context.Context, _ *admin.Session, in auditSearch) (out []AuditEntry, err error) {
 	q := &pb.AuditSearch{Text: in.Search, Reads: in.Reads, Machines: true}
-	entries, err := in.log.Recent(int(min(cmp.Or(in.Last, admin.DefaultAuditLines), audit.MaxFound)), func(e audit.Entry) bool { return e.Matches(q) })
+	entries, err := in.log.Recent(int(min(cmp.Or(in.Last, userops.DefaultAuditLines), audit.MaxFound)), func(e audit.Entry) bool { return e.Matches(q) })
 	for _, e := range entries {
 		out = append(out, AuditEntry(e))
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -46,9 +47,9 @@ var taskOps = []op{
 			return admin.Tasks(s).Resume(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/flatten", "flattenVolume", "Make a clone independent of its parent snapshot", []rpc{hostRPC("FlattenVolume")},
-		withFlags[admin.FlattenVolume]("volume flatten {Name}"), do(admin.Volumes, admin.VolumeService.Flatten)),
+		withFlags[volumeops.FlattenVolume]("volume flatten {Name}"), do(volumeops.Volumes, volumeops.VolumeService.Flatten)),
 	mutate(http.MethodPost, "/volumes/{name}/rekey", "rekeyVolume", "Rotate a volume's encryption key, or encrypt it", []rpc{hostRPC("RotateVolumeKey")},
-		withFlags[admin.RekeyVolume]("volume rekey {Name}"), do(admin.Volumes, admin.VolumeService.Rekey)),
+		withFlags[volumeops.RekeyVolume]("volume rekey {Name}"), do(volumeops.Volumes, volumeops.VolumeService.Rekey)),
 }
 
 // tasksWait is how long a list waits for the cluster's tasks. Without a quorum it then shows only

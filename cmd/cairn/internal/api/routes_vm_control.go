@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
@@ -42,40 +43,40 @@ const maxGuestOutput = 256 << 10
 
 var vmControlOps = []op{
 	mutate(http.MethodPost, "/vms/{name}", "setVM", "Change a VM, immediately where possible and otherwise at its next start", putVM,
-		setVMCommandLine, do(admin.VMs, admin.VMService.Update)),
+		setVMCommandLine, do(vmops.VMs, vmops.VMService.Update)),
 	mutate(http.MethodPost, "/vms/{name}/pause", "pauseVM", "Pause a VM, keeping its memory", []rpc{hostRPC("PauseVM")},
-		withFlags[named]("vm pause {Name}"), byName(admin.VMs, admin.VMService.Pause)),
+		withFlags[named]("vm pause {Name}"), byName(vmops.VMs, vmops.VMService.Pause)),
 	mutate(http.MethodPost, "/vms/{name}/resume", "resumeVM", "Resume a paused VM", []rpc{hostRPC("ResumeVM")},
-		withFlags[named]("vm resume {Name}"), byName(admin.VMs, admin.VMService.Resume)),
+		withFlags[named]("vm resume {Name}"), byName(vmops.VMs, vmops.VMService.Resume)),
 	mutate(http.MethodPost, "/vms/{name}/reset", "resetVM", "Hard-reset a VM", []rpc{hostRPC("RebootVM")},
-		withFlags[named]("vm reset {Name}"), byName(admin.VMs, admin.VMService.Reset)),
-	get("/vms/{name}/log", "vmLog", "Show the end of a VM's serial console log, or of QEMU's", []rpc{hostRPC("VMLog")}, withFlags[admin.ReadVMLog]("vm logs {VM}"),
-		func(ctx context.Context, s *admin.Session, in admin.ReadVMLog) (Text, error) {
+		withFlags[named]("vm reset {Name}"), byName(vmops.VMs, vmops.VMService.Reset)),
+	get("/vms/{name}/log", "vmLog", "Show the end of a VM's serial console log, or of QEMU's", []rpc{hostRPC("VMLog")}, withFlags[vmops.ReadVMLog]("vm logs {VM}"),
+		func(ctx context.Context, s *admin.Session, in vmops.ReadVMLog) (Text, error) {
 			var log bytes.Buffer
-			err := admin.VMs(s).Log(ctx, in, &machine.Text{To: &log})
+			err := vmops.VMs(s).Log(ctx, in, &machine.Text{To: &log})
 			log.Next(max(0, log.Len()-maxGuestOutput))
 			return Text{Text: strings.ToValidUTF8(log.String(), "")}, err
 		}),
 	mutate(http.MethodPost, "/vms/{name}/exec", "execInVM", "Run a program in a VM through the guest agent", []rpc{hostRPC("ExecVM")},
-		func(in admin.ExecInVM) []string { // other users see the line, and the arguments may be secret
+		func(in vmops.ExecInVM) []string { // other users see the line, and the arguments may be secret
 			if len(in.Argv) > 1 {
 				in.Argv = []string{in.Argv[0], "ARGUMENTS"}
 			}
 			return slices.Concat(request.Words("vm exec {VM}", &in), []string{"--"}, in.Argv)
 		}, execInVM),
 	get("/vms/{name}/xml", "vmXML", "Show a VM as libvirt domain XML that uses the same volumes", seeVMs,
-		withFlags[admin.MachineXML]("vm xml {Name}"),
-		func(ctx context.Context, s *admin.Session, in admin.MachineXML) (Text, error) {
+		withFlags[vmops.MachineXML]("vm xml {Name}"),
+		func(ctx context.Context, s *admin.Session, in vmops.MachineXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
-			text, err := admin.VMs(s).LibvirtXML(ctx, in)
+			text, err := vmops.VMs(s).LibvirtXML(ctx, in)
 			return Text{Text: text}, err
 		}),
 }
 
-func execInVM(ctx context.Context, s *admin.Session, in admin.ExecInVM) (*ProgramResult, error) {
+func execInVM(ctx context.Context, s *admin.Session, in vmops.ExecInVM) (*ProgramResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.TimeoutMs)*time.Millisecond+readWait)
 	defer cancel()
-	rep, err := admin.VMs(s).Exec(ctx, in)
+	rep, err := vmops.VMs(s).Exec(ctx, in)
 	if err != nil && !rep.GetWithheld() {
 		return nil, err
 	}

@@ -9,36 +9,37 @@ import (
 	"reflect"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 type seedChange struct {
 	named
-	admin.SeedChange
+	vmops.SeedChange
 }
 
 var vmCreateOps = []op{
 	mutate(http.MethodPost, "/vms", "createVM", "Create a VM; without a volume or an image, it boots from the first of its disks", putVM,
-		func(in admin.CreateVM) []string {
+		func(in vmops.CreateVM) []string {
 			if in = normalizeVM(in); in.Profile != nil { // the command would use its machine's time zone
 				in.Timezone = cmp.Or(in.Timezone, new("UTC"))
 			}
 			return withSeedFiles(request.Words("vm create {Name}", &in), in.SeedChange)
 		},
-		viewVM(func(s admin.VMService, ctx context.Context, in admin.CreateVM) (*pb.VM, error) {
+		viewVM(func(s vmops.VMService, ctx context.Context, in vmops.CreateVM) (*pb.VM, error) {
 			return s.Create(ctx, normalizeVM(in))
 		})),
 	mutate(http.MethodPost, "/vms/{name}/cloud-init", "setCloudInit", "Replace a VM's SSH keys or user data, from the guest's next boot", []rpc{hostRPC("RenewSeed")},
 		func(in seedChange) []string { return withSeedFiles([]string{"vm", "set", in.Name}, in.SeedChange) },
 		func(ctx context.Context, s *admin.Session, in seedChange) (none, error) {
-			return none{}, admin.VMs(s).Update(ctx, admin.SetVM{VM: in.Name, SeedChange: in.SeedChange})
+			return none{}, vmops.VMs(s).Update(ctx, vmops.SetVM{VM: in.Name, SeedChange: in.SeedChange})
 		}),
 }
 
 // normalizeVM applies two rules that only the API has: an empty or zero field selects the default, and the
 // disks may include the first one.
-func normalizeVM(in admin.CreateVM) admin.CreateVM {
+func normalizeVM(in vmops.CreateVM) vmops.CreateVM {
 	for o := range request.Options(&in) {
 		if v := reflect.Indirect(o.Value); v.IsValid() && (v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0) {
 			o.Value.SetZero()
@@ -50,12 +51,12 @@ func normalizeVM(in admin.CreateVM) admin.CreateVM {
 	return in
 }
 
-func setVMCommandLine(in admin.SetVM) []string {
+func setVMCommandLine(in vmops.SetVM) []string {
 	return withSeedFiles(request.Words("vm set {VM}", &in), in.SeedChange)
 }
 
 // withSeedFiles names files in place of a seed's content, which may be secret.
-func withSeedFiles(line []string, content admin.SeedChange) []string {
+func withSeedFiles(line []string, content vmops.SeedChange) []string {
 	if content.Keys != nil {
 		line = append(line, "--ssh-key", "keys.pub")
 	}

@@ -10,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -28,7 +29,7 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 		http.ServeContent(w, r, "debian.raw", time.Time{}, bytes.NewReader(bytes.Repeat([]byte("disk"), 1<<18)))
 	}))
 	defer site.Close()
-	boss.want(200, "POST", "/volumes", admin.CreateVolume{Name: "data", SizeBytes: 64 << 20}, nil) // waits for the host
+	boss.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "data", SizeBytes: 64 << 20}, nil) // waits for the host
 	operator.want(403, "POST", "/images", body{"name": "debian", "url": site.URL}, nil)
 	boss.want(400, "POST", "/images", body{"name": "debian", "url": t.TempDir()}, nil)
 	boss.want(400, "POST", "/images", body{"name": "debian", "url": site.URL + "?token=secret"}, nil)
@@ -37,14 +38,14 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 	lan := body{"bridge": "br0", "subnets": []string{"10.0.5.0/24"}, "gateways": []string{"10.0.5.1"}, "mtu": 1400}
 	operator.want(403, "POST", "/networks/lan", lan, nil)
 	boss.want(200, "POST", "/networks/lan", lan, nil)
-	var networks []admin.VMNetwork
+	var networks []vmops.VMNetwork
 	if operator.want(200, "GET", "/networks", nil, &networks); len(networks) != 1 || networks[0].MTU != 1400 {
 		t.Errorf("networks: %+v", networks)
 	}
 
 	operator.want(400, "POST", "/vms", body{"name": "web", "disks": []string{"data"}, "sshKeys": []string{key}}, nil)
 	operator.want(400, "POST", "/vms", body{"name": "web", "image": "debian", "sshKeys": []string{"no key"}}, nil)
-	var vm admin.VM
+	var vm vmops.VM
 	operator.want(200, "POST", "/vms", body{"name": "web", "image": "debian", "sizeBytes": 8 << 20, "disks": []string{"data"}, "firmware": "uefi",
 		"cpuModel": "host", "queues": 2,
 		"nics": []string{"network=lan"}, "sshKeys": []string{key}, "userData": "#cloud-config\npassword: secret\n"}, &vm)
@@ -58,7 +59,7 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 	operator.want(200, "DELETE", "/vms/web/nics/nic0", nil, nil)
 	operator.want(200, "POST", "/vms/web/cloud-init", body{"userData": "#cloud-config\nhostname: other\n"}, nil)
 	bob.want(404, "POST", "/vms/web/cloud-init", body{"sshKeys": []string{}}, nil)
-	var on admin.Attached
+	var on volumeops.Attached
 	boss.want(200, "POST", "/volumes/web-seed/attach", struct{}{}, &on)
 	dev, err := nbdclient.Dial(t.Context(), on.URI, nil)
 	if err != nil {
@@ -79,7 +80,7 @@ func TestVMFromImageWithNetworkAndKeys(t *testing.T) {
 		t.Errorf("the tasks show a secret: %v", tasks)
 	}
 
-	var images []admin.Golden
+	var images []volumeops.Golden
 	if operator.want(200, "GET", "/images", nil, &images); len(images) != 1 || fmt.Sprint(images[0].Clones) != "[web]" {
 		t.Errorf("images: %+v", images)
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -18,7 +18,7 @@ func TestOptionsOfVMsAndBackups(t *testing.T) {
 		"group": "web", "apart": "db", "domain": "rack", "labels": fields{"ssd": "yes"}, "class": "batch"})
 	a.post("/vms/m", fields{"append": "quiet", "labels": fields{"gpu": "no"}})
 	a.post("/vms/m/nics/nic0", fields{"model": "e1000e"})
-	vm, err := admin.VMs(c.admin).Get(t.Context(), "m")
+	vm, err := vmops.VMs(c.admin).Get(t.Context(), "m")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func TestOptionsOfVMsAndBackups(t *testing.T) {
 	}
 	a.refused(http.StatusBadRequest, "POST", "/vms/m/stop", fields{"timeout": "2h"}, "between 1ms and 1h")
 	a.want(http.StatusOK, "DELETE", "/vms/m?now=true", nil, nil)
-	if kept := read[[]admin.DeletedVM](a, "/deleted-vms"); len(kept) > 0 {
+	if kept := read[[]vmops.DeletedVM](a, "/deleted-vms"); len(kept) > 0 {
 		t.Errorf("still there: %+v", kept)
 	}
 

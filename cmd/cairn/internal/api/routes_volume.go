@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -23,14 +25,14 @@ var volumeOps = []op{
 	get("/volumes/{name}", "volume", "Show a volume and the state of its replicas", seeVolumes,
 		func(in named) []string { return []string{"volume", "show", in.Name, "-o", "json"} },
 		func(ctx context.Context, s *admin.Session, in named) (*health.Volume, error) {
-			return admin.Volumes(s).Show(ctx, in.Name)
+			return volumeops.Volumes(s).Show(ctx, in.Name)
 		}),
 	get("/volumes/{name}/stats", "volumeStats", "Show a volume's I/O statistics: requests, errors, bytes and latency", []rpc{hostRPC("VolumeStats")},
 		func(in named) []string { return []string{"volume", "stats", in.Name, "-o", "json"} },
-		func(ctx context.Context, s *admin.Session, in named) (*admin.VolumeStats, error) {
-			w, err := admin.Volumes(s).Stats(ctx, in.Name)
+		func(ctx context.Context, s *admin.Session, in named) (*volumeops.VolumeStats, error) {
+			w, err := volumeops.Volumes(s).Stats(ctx, in.Name)
 			if err = ignoreDetached(ctx, s, in.Name, err); err == nil && w == nil {
-				w = &admin.VolumeStats{Volume: in.Name, Ops: []admin.OpStats{}}
+				w = &volumeops.VolumeStats{Volume: in.Name, Ops: []volumeops.OpStats{}}
 			}
 			return w, err
 		}),
@@ -40,46 +42,46 @@ var volumeOps = []op{
 		func(in named) []string { return []string{"why", in.Name, "-o", "json"} }, why),
 
 	mutate(http.MethodPost, "/volumes", "createVolume", "Create a volume", []rpc{commandRPC(&pb.Command_CreateVolume{CreateVolume: &pb.CreateVolume{}})},
-		withFlags[admin.CreateVolume]("volume create {Name}"), create),
+		withFlags[volumeops.CreateVolume]("volume create {Name}"), create),
 	mutate(http.MethodPost, "/volumes/{name}/attach", "attachVolume", "Attach a volume on a host", []rpc{hostRPC("AttachVolume")},
-		withFlags[admin.AttachVolume]("volume attach {Name}"), call(admin.Volumes, admin.VolumeService.Attach)),
+		withFlags[volumeops.AttachVolume]("volume attach {Name}"), call(volumeops.Volumes, volumeops.VolumeService.Attach)),
 	mutate(http.MethodPost, "/volumes/{name}/detach", "detachVolume", "Flush and detach a volume", []rpc{hostRPC("DetachVolume")},
-		withFlags[admin.DetachVolume]("volume detach {Name}"), do(admin.Volumes, admin.VolumeService.Detach)),
+		withFlags[volumeops.DetachVolume]("volume detach {Name}"), do(volumeops.Volumes, volumeops.VolumeService.Detach)),
 	mutate(http.MethodPost, "/volumes/{name}/resize", "resizeVolume", "Grow or shrink a volume", []rpc{commandRPC(&pb.Command_ResizeVolume{ResizeVolume: &pb.ResizeVolume{}})},
-		func(in admin.ResizeVolume) []string {
+		func(in volumeops.ResizeVolume) []string {
 			words := request.Words("volume resize {Name}", &in)
 			if i := slices.Index(words[3:], "--size"); i >= 0 && in.Relative {
 				words[i+4] = "+" + words[i+4]
 			}
 			return words
-		}, do(admin.Volumes, admin.VolumeService.Resize)),
+		}, do(volumeops.Volumes, volumeops.VolumeService.Resize)),
 	mutate(http.MethodPost, "/volumes/{name}/rename", "renameVolume", "Rename a detached volume", []rpc{commandRPC(&pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{}})},
 		withFlags[rename]("volume rename {Name} {New}"),
 		func(ctx context.Context, s *admin.Session, in rename) (none, error) {
-			return none{}, admin.Volumes(s).Rename(ctx, in.Name, in.New)
+			return none{}, volumeops.Volumes(s).Rename(ctx, in.Name, in.New)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}/replicas", "setReplicas", "Set a volume's replica count", []rpc{commandRPC(&pb.Command_SetReplicas{SetReplicas: &pb.SetReplicas{}})},
 		withFlags[setReplicas]("volume set {Name} --replicas {Replicas}"),
 		func(ctx context.Context, s *admin.Session, in setReplicas) (none, error) {
-			return none{}, admin.Volumes(s).SetReplicas(ctx, in.Name, in.Replicas)
+			return none{}, volumeops.Volumes(s).SetReplicas(ctx, in.Name, in.Replicas)
 		}),
 	mutate(http.MethodDelete, "/volumes/{name}", "removeVolume", "Delete a volume; it can be undeleted until its retention period ends", []rpc{commandRPC(&pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{}})},
-		withFlags[admin.RemoveVolume]("volume rm {Name}"), do(admin.Volumes, admin.VolumeService.Remove)),
+		withFlags[volumeops.RemoveVolume]("volume rm {Name}"), do(volumeops.Volumes, volumeops.VolumeService.Remove)),
 	mutate(http.MethodPost, "/volumes/{name}/undelete", "undeleteVolume", "Undelete a volume", []rpc{commandRPC(&pb.Command_UndeleteVolume{UndeleteVolume: &pb.UndeleteVolume{}})},
-		withFlags[admin.UndeleteVolume]("volume undelete {Name}"), do(admin.Volumes, admin.VolumeService.Undelete)),
+		withFlags[volumeops.UndeleteVolume]("volume undelete {Name}"), do(volumeops.Volumes, volumeops.VolumeService.Undelete)),
 }
 
 // errPageFull stops an iteration when the page is complete.
 var errPageFull = errors.New("the page is full")
 
 func volumes(ctx context.Context, s *admin.Session, in page) ([]health.Volume, error) {
-	q, out := admin.AssessedVolumes(), []health.Volume{}
+	q, out := volumeops.AssessedVolumes(), []health.Volume{}
 	if in.Deleted {
-		q = admin.DeletedVolumes()
+		q = volumeops.DeletedVolumes()
 	}
-	err := admin.Volumes(s).Each(ctx, q, func(v *pb.Volume) error {
+	err := volumeops.Volumes(s).Each(ctx, q, func(v *pb.Volume) error {
 		if v.Id > in.After && strings.Contains(v.Name, in.Search) {
-			out = append(out, admin.ViewVolume(v))
+			out = append(out, volumeops.ViewVolume(v))
 		}
 		if in.Limit > 0 && uint64(len(out)) == in.Limit {
 			return errPageFull
@@ -94,9 +96,9 @@ func volumes(ctx context.Context, s *admin.Session, in page) ([]health.Volume, e
 
 const maxChunks = 4096 // per response
 
-func chunks(ctx context.Context, s *admin.Session, in chunkPage) ([]admin.Chunk, error) {
-	out := []admin.Chunk{}
-	err := admin.Volumes(s).EachChunk(ctx, in.Name, func(c admin.Chunk) error {
+func chunks(ctx context.Context, s *admin.Session, in chunkPage) ([]volumeops.Chunk, error) {
+	out := []volumeops.Chunk{}
+	err := volumeops.Volumes(s).EachChunk(ctx, in.Name, func(c volumeops.Chunk) error {
 		if c.Offset >= in.From {
 			out = append(out, c)
 		}
@@ -121,19 +123,19 @@ func ignoreDetached(ctx context.Context, s *admin.Session, name string, err erro
 	return err
 }
 
-func create(ctx context.Context, s *admin.Session, in admin.CreateVolume) ([]health.Volume, error) {
-	v, err := admin.Volumes(s).Create(ctx, in)
+func create(ctx context.Context, s *admin.Session, in volumeops.CreateVolume) ([]health.Volume, error) {
+	v, err := volumeops.Volumes(s).Create(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	return []health.Volume{admin.ViewVolume(v)}, nil
+	return []health.Volume{volumeops.ViewVolume(v)}, nil
 }
 
-func why(ctx context.Context, s *admin.Session, in named) ([]admin.SlowRequest, error) {
-	rep, err := admin.HeldBy(ctx, s, in.Name, pb.HostControlClient.SlowRequests)
-	out := []admin.SlowRequest{}
+func why(ctx context.Context, s *admin.Session, in named) ([]clusterops.SlowRequest, error) {
+	rep, err := volumeops.HeldBy(ctx, s, in.Name, pb.HostControlClient.SlowRequests)
+	out := []clusterops.SlowRequest{}
 	for _, q := range rep.GetRequests() {
-		out = append(out, admin.ViewSlow(q))
+		out = append(out, clusterops.ViewSlow(q))
 	}
 	return out, ignoreDetached(ctx, s, in.Name, err)
 }

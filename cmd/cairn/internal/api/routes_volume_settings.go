@@ -8,6 +8,9 @@ import (
 	"net/http"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -30,20 +33,20 @@ const maxRanges = 16384 // per response
 
 var volumeSettingOps = []op{
 	get("/volume-rows", "volumeRows", "List all volumes briefly, with their last backups by a policy", seeVolumes, fixedCommand[none]("volume", "ls"),
-		func(ctx context.Context, s *admin.Session, _ none) ([]admin.VolumeRow, error) {
-			return admin.Cluster(s).VolumeRows(ctx)
+		func(ctx context.Context, s *admin.Session, _ none) ([]clusterops.VolumeRow, error) {
+			return clusterops.Cluster(s).VolumeRows(ctx)
 		}),
 	mutate(http.MethodPost, "/volumes/{name}", "setVolume", "Change a volume's replica count, QoS limits, tags or tenant", []rpc{commandRPC(&pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{}})},
-		withFlags[admin.UpdateVolume]("volume set {Name}"), ifAnyOption(do(admin.Volumes, admin.VolumeService.Update))),
+		withFlags[volumeops.UpdateVolume]("volume set {Name}"), ifAnyOption(do(volumeops.Volumes, volumeops.VolumeService.Update))),
 	get("/volumes/{name}/diff", "diffVolume", "List the ranges that changed between two snapshots, or since a snapshot", []rpc{hostRPC("DiffVolume")}, comparison.command,
-		func(ctx context.Context, s *admin.Session, in comparison) (*admin.Changes, error) {
-			return admin.Volumes(s).Changes(ctx, admin.CompareVolume{Volume: in.Name, From: in.From, To: in.To, Offset: in.Offset, Limit: maxRanges})
+		func(ctx context.Context, s *admin.Session, in comparison) (*volumeops.Changes, error) {
+			return volumeops.Volumes(s).Changes(ctx, volumeops.CompareVolume{Volume: in.Name, From: in.From, To: in.To, Offset: in.Offset, Limit: maxRanges})
 		}),
 	get("/volumes/{name}/xml", "volumeXML", "Show the libvirt disk XML for a volume", seeVolumes,
-		withFlags[admin.DiskXML]("volume xml {Name}"),
-		func(ctx context.Context, s *admin.Session, in admin.DiskXML) (Text, error) {
+		withFlags[vmops.DiskXML]("volume xml {Name}"),
+		func(ctx context.Context, s *admin.Session, in vmops.DiskXML) (Text, error) {
 			in.Libvirt = cmp.Or(in.Libvirt, anyLibvirt)
-			text, err := admin.VMs(s).LibvirtDiskXML(ctx, in)
+			text, err := vmops.VMs(s).LibvirtDiskXML(ctx, in)
 			return Text{Text: text}, err
 		}),
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/console"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
@@ -59,7 +60,7 @@ type Server struct {
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 
-	overview  admin.OverviewSampler // for callers who may see the whole cluster
+	overview  clusterops.OverviewSampler // for callers who may see the whole cluster
 	terminals terminals
 	encrypted openRepo
 }

@@ -15,6 +15,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api/apitest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
@@ -173,9 +177,9 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	c.browser(t, "").want(403, "POST", "/login", api.Login{Token: c.login}, nil)
 
 	var made []health.Volume
-	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}, &made)
-	b.want(409, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}, nil)
-	var on admin.Attached
+	b.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "v", SizeBytes: 64 << 20}, &made)
+	b.want(409, "POST", "/volumes", volumeops.CreateVolume{Name: "v", SizeBytes: 64 << 20}, nil)
+	var on volumeops.Attached
 	b.want(200, "POST", "/volumes/v/attach", struct{}{}, &on)
 	if len(made) != 1 || made[0].Name != "v" || on.URI == "" {
 		t.Errorf("made %+v, attached %+v", made, on)
@@ -195,18 +199,18 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	if b.want(200, "GET", "/tasks", nil, &tasks); len(tasks) != 6 || tasks[4].State != "failed" || tasks[0].Command != "cairn volume rollback v@s" {
 		t.Errorf("tasks: %+v", tasks)
 	}
-	var events []admin.Event
+	var events []clusterops.Event
 	if b.want(200, "GET", "/events?last=1", nil, &events); len(events) != 1 {
 		t.Errorf("the last event is %+v", events)
 	}
 	b.want(200, "GET", "/events", nil, &events) // hosts add their own events at any time
-	if !slices.ContainsFunc(events, func(e admin.Event) bool { return strings.Contains(e.What, "rolled back") && e.Who == me.Name }) {
+	if !slices.ContainsFunc(events, func(e clusterops.Event) bool { return strings.Contains(e.What, "rolled back") && e.Who == me.Name }) {
 		t.Errorf("%s did it, and the log says %+v", me.Name, events)
 	}
 
 	viewer := c.browser(t, c.token(t, "ann", "viewer"))
 	viewer.want(200, "GET", "/summary", nil, nil)
-	viewer.want(403, "POST", "/volumes", admin.CreateVolume{Name: "w", SizeBytes: 64 << 20}, nil)
+	viewer.want(403, "POST", "/volumes", volumeops.CreateVolume{Name: "w", SizeBytes: 64 << 20}, nil)
 	if viewer.want(200, "GET", "/me", nil, &me); me.Name != "ann" || me.May["createVolume"] || !me.May["volumes"] {
 		t.Errorf("a viewer is %+v", me)
 	}
@@ -214,7 +218,7 @@ func TestLoginRolesAndRevocation(t *testing.T) {
 	if own.want(200, "GET", "/me", nil, &me); me.Name != "ann" || me.Role != "viewer" {
 		t.Errorf("her own other token is %+v's", me)
 	}
-	if err := admin.Users(c.admin).Remove(t.Context(), admin.RemoveUser{Name: "ann"}); err != nil {
+	if err := userops.Users(c.admin).Remove(t.Context(), userops.RemoveUser{Name: "ann"}); err != nil {
 		t.Fatal(err)
 	}
 	for end := time.Now().Add(10 * time.Second); viewer.ask("GET", "/volumes", nil, nil) != 401; {
@@ -231,7 +235,7 @@ func TestChunksAndBackups(t *testing.T) {
 	c := up(t, false)
 	b := c.browser(t, c.token(t, "ann", "operator"))
 	open := func(name string) *nbdclient.Client {
-		var on admin.Attached
+		var on volumeops.Attached
 		b.want(200, "POST", "/volumes/"+name+"/attach", struct{}{}, &on)
 		dev, err := nbdclient.Dial(t.Context(), on.URI, nil)
 		if err != nil {
@@ -239,7 +243,7 @@ func TestChunksAndBackups(t *testing.T) {
 		}
 		return dev
 	}
-	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "v", SizeBytes: 256 << 20}, nil)
+	b.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "v", SizeBytes: 256 << 20}, nil)
 	data, dev := bytes.Repeat([]byte{7}, 4096), open("v")
 	for _, off := range []int64{0, 128 << 20, 192 << 20} {
 		if _, err := dev.WriteAt(data, off); err != nil {
@@ -249,16 +253,16 @@ func TestChunksAndBackups(t *testing.T) {
 	if err := errors.Join(dev.Flush(), dev.Close()); err != nil {
 		t.Fatal(err)
 	}
-	var chunks []admin.Chunk
+	var chunks []volumeops.Chunk
 	if b.want(200, "GET", "/volumes/v/map?from=1&limit=1", nil, &chunks); len(chunks) != 1 || chunks[0].Offset != 128<<20 || chunks[0].Copies[0].Host != "host-1" {
 		t.Errorf("the second chunk is %+v", chunks)
 	}
 
-	var all []admin.Backup
+	var all []backupops.Backup
 	if b.want(200, "GET", "/backups", nil, &all); len(all) != 0 {
 		t.Errorf("before the first backup: %+v", all)
 	}
-	var made admin.Backup
+	var made backupops.Backup
 	b.want(200, "POST", "/volumes/v/backups", struct{}{}, &made)
 	viewer := c.browser(t, c.token(t, "bob", "viewer"))
 	if viewer.want(200, "GET", "/backups?volume=v", nil, &all); len(all) != 1 || !reflect.DeepEqual(all[0], made) || made.Chunks != 3 {
@@ -305,7 +309,7 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	trust, nodes, err := admin.Security(c.admin).Trust(t.Context())
+	trust, nodes, err := userops.Security(c.admin).Trust(t.Context())
 	if err == nil {
 		err = keys.Update(trust)
 	}
@@ -313,7 +317,7 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 		t.Fatal(err)
 	}
 	s := &admin.Session{Meta: metaclient.New(metaclient.Config{Addrs: []string{nodes[0].Addr}, Keys: keys}), Say: t.Logf}
-	token, err := admin.Users(s).OwnToken(t.Context(), &admin.Login{Name: "ann"}, 0)
+	token, err := userops.Users(s).OwnToken(t.Context(), &userops.Login{Name: "ann"}, 0)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -322,11 +326,11 @@ func (c *cluster) ownToken(t *testing.T, word string) string {
 
 func (c *cluster) token(t *testing.T, name, role string) string {
 	t.Helper()
-	r := admin.NewCredential{Name: name, Role: role, KeySeconds: 3600}
+	r := userops.NewCredential{Name: name, Role: role, KeySeconds: 3600}
 	if tenant, user, is := strings.Cut(name, "/"); is {
 		r.Name, r.Role, r.Tenant = user, "", tenant
 	}
-	token, err := admin.Users(c.admin).APIToken(t.Context(), r)
+	token, err := userops.Users(c.admin).APIToken(t.Context(), r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -340,9 +344,9 @@ func TestTenantIsolation(t *testing.T) {
 		t.Fatal(err)
 	}
 	boss := c.browser(t, c.token(t, "boss", "admin"))
-	boss.want(200, "POST", "/volumes", admin.CreateVolume{Name: "secret", SizeBytes: 64 << 20}, nil)
+	boss.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "secret", SizeBytes: 64 << 20}, nil)
 	bob := c.browser(t, c.token(t, "acme/bob", "tenant"))
-	bob.want(200, "POST", "/volumes", admin.CreateVolume{Name: "acme.v", SizeBytes: 64 << 20}, nil)
+	bob.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "acme.v", SizeBytes: 64 << 20}, nil)
 	var vs []health.Volume
 	if bob.want(200, "GET", "/volumes", nil, &vs); len(vs) != 1 || vs[0].Name != "acme.v" {
 		t.Errorf("he sees %+v", vs)
@@ -367,7 +371,7 @@ func TestTenantIsolation(t *testing.T) {
 func TestInvalidRequestsAreRefused(t *testing.T) {
 	c := up(t, true)
 	b := c.browser(t, "")
-	v := admin.CreateVolume{Name: "v", SizeBytes: 64 << 20}
+	v := volumeops.CreateVolume{Name: "v", SizeBytes: 64 << 20}
 	b.want(403, "POST", "/volumes", v, nil, "Origin", "http://evil.example")
 	b.want(403, "POST", "/volumes", v, nil, "Sec-Fetch-Site", "cross-site")
 	b.want(403, "GET", "/volumes", nil, nil, "Host", "evil.example")
@@ -394,7 +398,7 @@ func TestEventStreamReportsChanges(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	b.want(200, "POST", "/volumes", admin.CreateVolume{Name: "fresh", SizeBytes: 64 << 20}, nil)
+	b.want(200, "POST", "/volumes", volumeops.CreateVolume{Name: "fresh", SizeBytes: 64 << 20}, nil)
 	var heard strings.Builder
 	buf := make([]byte, 4096)
 	for !strings.Contains(heard.String(), "event: happened") || !strings.Contains(heard.String(), "fresh") {

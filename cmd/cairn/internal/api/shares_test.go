@@ -14,7 +14,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -144,7 +144,7 @@ func TestCallersKeepToTheirShares(t *testing.T) {
 }
 
 func testWatchShares(t *testing.T, c *cluster) {
-	trust, nodes, err := admin.Security(c.admin).Trust(t.Context())
+	trust, nodes, err := userops.Security(c.admin).Trust(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +210,7 @@ func testSessions(t *testing.T, c *cluster) {
 	page.want(200, "GET", "/volumes", nil, nil, "Cairn-Session", "secret")
 
 	awaitEnd = c.openChanges(t, "127.0.0.1", "Cookie: "+cookie, "Cairn-Session: secret")
-	if err := admin.Users(c.admin).Remove(t.Context(), admin.RemoveUser{Name: "dee"}); err != nil {
+	if err := userops.Users(c.admin).Remove(t.Context(), userops.RemoveUser{Name: "dee"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd()

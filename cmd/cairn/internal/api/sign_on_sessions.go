@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/idp"
 	"github.com/cairnstore/cairn/internal/signon"
 	"github.com/cairnstore/cairn/meta/state"
@@ -27,8 +28,8 @@ type signOnTerms struct {
 }
 
 // nodeUsers returns the user service with this node's own credential.
-func (s *Server) nodeUsers() admin.UserService {
-	return admin.Users((&admin.Session{Meta: s.meta, Who: s.cfg.ID, Say: func(string, ...any) {}}))
+func (s *Server) nodeUsers() userops.UserService {
+	return userops.Users((&admin.Session{Meta: s.meta, Who: s.cfg.ID, Say: func(string, ...any) {}}))
 }
 
 // openSignOnSession enrols a new key for a user, and starts its session in place of the request's.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
@@ -87,8 +88,8 @@ func (n *signOnNode) restart(change func()) {
 func (n *signOnNode) awaitUsers(names ...string) {
 	n.t.Helper()
 	n.until("the users are "+strings.Join(names, ", "), func() bool {
-		users, err := admin.Users(n.admin).List(n.t.Context())
-		return err == nil && slices.EqualFunc(users, names, func(u admin.User, name string) bool { return u.Name == name })
+		users, err := userops.Users(n.admin).List(n.t.Context())
+		return err == nil && slices.EqualFunc(users, names, func(u userops.User, name string) bool { return u.Name == name })
 	})
 }
 
@@ -166,7 +167,7 @@ func TestSignOnWithWrongSettings(t *testing.T) {
 func TestSignOnEndsWithItsMapping(t *testing.T) {
 	t.Parallel()
 	n := newSignOnNode(t)
-	token, err := admin.Users(n.admin).APIToken(t.Context(), admin.NewCredential{Name: "ann", Role: "operator"})
+	token, err := userops.Users(n.admin).APIToken(t.Context(), userops.NewCredential{Name: "ann", Role: "operator"})
 	n.must(err)
 	ann, vic := n.browser(t, ""), n.browser(t, "")
 	var me api.Me
@@ -195,7 +196,7 @@ func TestSignOnEndsWithItsMapping(t *testing.T) {
 func TestSignOnAccessIsWithdrawn(t *testing.T) {
 	t.Parallel()
 	n := newSignOnNode(t)
-	n.must(admin.Tenants(n.admin).Create(t.Context(), admin.CreateTenant{Name: "acme"}))
+	n.must(userops.Tenants(n.admin).Create(t.Context(), userops.CreateTenant{Name: "acme"}))
 	ann, tim, again := n.browser(t, ""), n.browser(t, ""), n.browser(t, "")
 	ann.want(200, "POST", finishSignOn, n.provider.visit(ann, nil), nil, asConsole...)
 	tim.want(200, "POST", finishSignOn, n.provider.visit(tim, claims{"email": "Tim", "groups": "acme"}), nil, asConsole...)
@@ -214,7 +215,7 @@ func TestSignOnAccessFollowsTheSubject(t *testing.T) {
 	for _, c := range []claims{{"sub": "namesake", "groups": "other"}, {"sub": "bob", "email": "renamed", "groups": "other"}} {
 		other.wantNoSignOn(403, finishSignOn, n.provider.visit(other, c), "none of your groups")
 	}
-	if users, err := admin.Users(n.admin).List(t.Context()); err != nil || len(users) != 1 || users[0].Name != "sso:ann" {
+	if users, err := userops.Users(n.admin).List(t.Context()); err != nil || len(users) != 1 || users[0].Name != "sso:ann" {
 		t.Errorf("the sessions are %+v, %v", users, err)
 	}
 }

@@ -3,7 +3,7 @@ package api_test
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 )
 
 // checkTenantBackups is a part of TestTenantIsolation. bob is a user of the tenant acme, which has the
@@ -17,7 +17,7 @@ func checkTenantBackups(t *testing.T, boss, bob *browser) {
 
 	bob.want(200, "POST", "/repositories/own/backups", object{"volumes": []string{"acme.v"}}, nil)
 	bob.want(200, "POST", "/repositories/own/restore", object{"backup": "acme.v", "name": "acme.back"}, nil)
-	var backups []admin.Backup
+	var backups []backupops.Backup
 	if bob.want(200, "GET", "/repositories/own/backups", nil, &backups); len(backups) != 1 {
 		t.Errorf("the tenant sees the backups %+v", backups)
 	}

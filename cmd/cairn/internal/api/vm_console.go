@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -66,7 +66,7 @@ func (s *Server) terminal(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	conn, err := admin.VMs(session(who, func(string, ...any) {}, nil)).Connect(ctx, r.PathValue("name"), part)
+	conn, err := vmops.VMs(session(who, func(string, ...any) {}, nil)).Connect(ctx, r.PathValue("name"), part)
 	if err != nil {
 		writeError(w, err)
 		return

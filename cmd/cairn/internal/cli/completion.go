@@ -10,6 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -19,11 +22,11 @@ import (
 // nothing is completed.
 type nameLister func(ctx context.Context, s *admin.Session) ([]string, error)
 
-var volumeNames, deletedNames = namesOf(admin.AllVolumes()), namesOf(admin.DeletedVolumes())
+var volumeNames, deletedNames = namesOf(volumeops.AllVolumes()), namesOf(volumeops.DeletedVolumes())
 
 func namesOf(volumes *pb.QueryRequest) nameLister {
 	return func(ctx context.Context, s *admin.Session) (out []string, err error) {
-		err = admin.Volumes(s).Each(ctx, volumes, func(v *pb.Volume) error {
+		err = volumeops.Volumes(s).Each(ctx, volumes, func(v *pb.Volume) error {
 			out = append(out, v.Name)
 			return nil
 		})
@@ -32,8 +35,8 @@ func namesOf(volumes *pb.QueryRequest) nameLister {
 }
 
 func snapshotNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	err = admin.Volumes(s).Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
-		for _, w := range admin.SnapshotsOf(v, nil) {
+	err = volumeops.Volumes(s).Each(ctx, volumeops.AllVolumes(), func(v *pb.Volume) error {
+		for _, w := range volumeops.SnapshotsOf(v, nil) {
 			out = append(out, ids.SnapshotName(w.Volume, w.Name))
 		}
 		return nil
@@ -68,7 +71,7 @@ func nodeNames(ctx context.Context, s *admin.Session) (out []string, err error) 
 }
 
 func vmNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	all, err := admin.VMs(s).List(ctx)
+	all, err := vmops.VMs(s).List(ctx)
 	for _, v := range all {
 		out = append(out, v.Name)
 	}
@@ -76,7 +79,7 @@ func vmNames(ctx context.Context, s *admin.Session) (out []string, err error) {
 }
 
 func vmSnapshotNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	all, err := admin.VMs(s).ListSnapshots(ctx, "")
+	all, err := vmops.VMs(s).ListSnapshots(ctx, "")
 	for _, w := range all {
 		out = append(out, ids.SnapshotName(w.VM, w.Name))
 	}
@@ -84,12 +87,12 @@ func vmSnapshotNames(ctx context.Context, s *admin.Session) (out []string, err e
 }
 
 func imageNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	err = admin.Images(s).Each(ctx, func(g admin.Golden) { out = append(out, g.Name) })
+	err = volumeops.Images(s).Each(ctx, func(g volumeops.Golden) { out = append(out, g.Name) })
 	return out, err
 }
 
 func tenantNames(ctx context.Context, s *admin.Session) (out []string, err error) {
-	ts, err := admin.Tenants(s).List(ctx)
+	ts, err := userops.Tenants(s).List(ctx)
 	for _, t := range ts {
 		if t.Name != "" {
 			out = append(out, t.Name)

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -42,13 +43,13 @@ const (
 )
 
 // clone creates a clone without tags. finish completes it.
-func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *contentSource) error {
-	r := admin.CloneSnapshot{Volume: byID(from.volume), Snapshot: from.snapshot, Name: op.Name, WrappedBy: op.WrappedBy}
+func (d *driver) clone(ctx context.Context, op *volumeops.CreateVolume, from *contentSource) error {
+	r := volumeops.CloneSnapshot{Volume: byID(from.volume), Snapshot: from.snapshot, Name: op.Name, WrappedBy: op.WrappedBy}
 	if op.Tenant != "" {
 		r.Tenant = &op.Tenant
 	}
 	if from.snapshot != "" {
-		_, err := admin.Snapshots(d.s).Clone(ctx, r)
+		_, err := volumeops.Snapshots(d.s).Clone(ctx, r)
 		return err
 	}
 	leave, err := d.lock(ctx, "clone "+r.Volume) // concurrent snapshots of a volume would abort each other
@@ -59,11 +60,11 @@ func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *conten
 	if r.Snapshot, err = d.takeBase(ctx, from.volume); err != nil {
 		return err
 	}
-	if _, err = admin.Snapshots(d.s).Clone(ctx, r); err == nil {
+	if _, err = volumeops.Snapshots(d.s).Clone(ctx, r); err == nil {
 		return nil
 	}
-	_ = admin.Snapshots(d.s).MarkDeleted(ctx, r.Volume, r.Snapshot) // refused if it has clones; sweep makes up for a failure
-	if status.Of(err) == status.NotFound {                          // a shared snapshot may just have gone with its last clone
+	_ = volumeops.Snapshots(d.s).MarkDeleted(ctx, r.Volume, r.Snapshot) // refused if it has clones; sweep makes up for a failure
+	if status.Of(err) == status.NotFound {                              // a shared snapshot may just have gone with its last clone
 		return status.Errorf(status.Conflict, "cannot clone volume %s at the moment: %w", from.volume.Name, err)
 	}
 	return err
@@ -73,7 +74,7 @@ func (d *driver) clone(ctx context.Context, op *admin.CreateVolume, from *conten
 // Its name is random, so that no later request mistakes it for its own.
 func (d *driver) takeBase(ctx context.Context, v *pb.Volume) (string, error) {
 	name := basePrefix + hashed(rand.Text())
-	if _, err := admin.Snapshots(d.s).CreateOwned(ctx, name, []string{v.Name}, state.OwnerClone); err != nil {
+	if _, err := volumeops.Snapshots(d.s).CreateOwned(ctx, name, []string{v.Name}, state.OwnerClone); err != nil {
 		return "", err
 	}
 	v, err := d.s.Meta.Volume(ctx, byID(v))
@@ -85,7 +86,7 @@ func (d *driver) takeBase(ctx context.Context, v *pb.Volume) (string, error) {
 	if previous == nil || d.differ(ctx, v, previous, l) {
 		return name, nil
 	}
-	return previous.Name, admin.Snapshots(d.s).MarkDeleted(ctx, byID(v), name)
+	return previous.Name, volumeops.Snapshots(d.s).MarkDeleted(ctx, byID(v), name)
 }
 
 // previousBase returns the nearest snapshot for clones below l, or nil.
@@ -114,7 +115,7 @@ func (d *driver) differ(ctx context.Context, v *pb.Volume, a, b *pb.Layer) bool 
 	}
 	ctx, cancel := context.WithTimeout(ctx, compareWait)
 	defer cancel()
-	return admin.Volumes(d.s).Diff(ctx, &pb.DiffRequest{Volume: v.Name, From: a.Name, To: b.Name}, func(*pb.Range) error { return errors.New("changed") }) != nil
+	return volumeops.Volumes(d.s).Diff(ctx, &pb.DiffRequest{Volume: v.Name, From: a.Name, To: b.Name}, func(*pb.Range) error { return errors.New("changed") }) != nil
 }
 
 // mustFlatten reports whether a new clone has to be flattened to keep within cairn's limits.
@@ -147,7 +148,7 @@ func canFlatten(v *pb.Volume) bool {
 func flattenLock(v *pb.Volume) string { return fmt.Sprintf("csi-flatten-%d", v.Id) }
 
 func flattenTask(v *pb.Volume) admin.TaskSpec {
-	spec := admin.FlattenTask(v)
+	spec := volumeops.FlattenTask(v)
 	spec.Summary += " for Kubernetes"
 	spec.Scope.Locks = append(spec.Scope.Locks, flattenLock(v))
 	return spec
@@ -161,7 +162,7 @@ func flattens(t *pb.Task, v *pb.Volume) bool {
 
 // startFlatten starts a task that flattens v, unless there is one. The task outlives the driver.
 func (d *driver) startFlatten(ctx context.Context, v *pb.Volume) error {
-	if err := admin.Snapshots(d.s).ClearUnfinished(ctx, v); err != nil {
+	if err := volumeops.Snapshots(d.s).ClearUnfinished(ctx, v); err != nil {
 		return err
 	}
 	_, err := admin.Tasks(d.s).Start(ctx, flattenTask(v))

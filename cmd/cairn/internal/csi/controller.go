@@ -10,7 +10,8 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
 
@@ -84,7 +85,7 @@ func (d *driver) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*c
 	if at := r.AccessibleTopology.GetSegments()[topologyKey]; at != "" && at != id {
 		return &csi.GetCapacityResponse{}, nil
 	}
-	hosts, err := admin.Hosts(d.s).List(ctx)
+	hosts, err := clusterops.Hosts(d.s).List(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +110,7 @@ func (d *driver) ControllerExpandVolume(ctx context.Context, r *csi.ControllerEx
 		return nil, err
 	}
 	if n > v.SizeBytes {
-		if err := admin.Volumes(d.s).Grow(ctx, byID(v.Volume), n); err != nil {
+		if err := volumeops.Volumes(d.s).Grow(ctx, byID(v.Volume), n); err != nil {
 			return nil, err
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -66,7 +66,7 @@ func (d *driver) abandon(ctx context.Context, v found) error {
 	}
 	needed := state.UsersSnapshot(v.Volume) != nil || v.Parting // cairn copies such a clone by itself, and has borrowed it for that
 	if !needed && len(v.Layers) > 0 {
-		clones, err := admin.Snapshots(d.s).Clones(ctx)
+		clones, err := volumeops.Snapshots(d.s).Clones(ctx)
 		if err != nil {
 			return err
 		}
@@ -79,7 +79,7 @@ func (d *driver) abandon(ctx context.Context, v found) error {
 	}
 	tags := deletedNow()
 	tags[keepTag] = units.Span(d.keepOf(v.Volume)) // the driver of another Kubernetes cluster may sweep it
-	return admin.Volumes(d.s).Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: v.Tags[nodeTag]},
+	return volumeops.Volumes(d.s).Update(ctx, volumeops.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: v.Tags[nodeTag]},
 		SetTags: tags, RemoveTags: publishTags})
 }
 
@@ -102,5 +102,5 @@ func (d *driver) removeVolume(ctx context.Context, v found) error {
 	if unfinished {
 		keep = 0
 	}
-	return admin.Volumes(d.s).RemoveUnneeded(ctx, v.Volume, keep, unfinished)
+	return volumeops.Volumes(d.s).RemoveUnneeded(ctx, v.Volume, keep, unfinished)
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -26,7 +28,7 @@ import (
 type fixture struct {
 	*testing.T
 	c     *cluster.Cluster
-	login *admin.Login
+	login *userops.Login
 	d     *driver
 	names *int
 }
@@ -41,7 +43,7 @@ func newFixture(t *testing.T) fixture {
 		}
 		f.must(c.Close())
 	})
-	f.login, err = admin.NewLogin(t.Context(), f.cairn("user", "add", "kubernetes", "--role", "operator"), t.TempDir()+"/login")
+	f.login, err = userops.NewLogin(t.Context(), f.cairn("user", "add", "kubernetes", "--role", "operator"), t.TempDir()+"/login")
 	f.must(err)
 	f.d = f.driver()
 	return f
@@ -58,7 +60,7 @@ func (f fixture) run(name string, test func(fixture)) {
 func (f fixture) driver(options ...grpc.DialOption) *driver {
 	meta := metaclient.New(metaclient.Config{Addrs: f.login.Meta, Keys: f.login.Keys, Who: "test", DialOptions: options})
 	f.Cleanup(func() { f.must(meta.Close()) })
-	return newDriver(Config{Cluster: &admin.Session{Meta: meta, Who: "test", Say: func(string, ...any) {}}, Keep: admin.DefaultKeep, Log: slog.New(slog.DiscardHandler)})
+	return newDriver(Config{Cluster: &admin.Session{Meta: meta, Who: "test", Say: func(string, ...any) {}}, Keep: volumeops.DefaultKeep, Log: slog.New(slog.DiscardHandler)})
 }
 
 func (f fixture) must(err error) {
@@ -159,7 +161,7 @@ func (f fixture) withDevice(id string, use func(*client.Client) error) {
 	f.Helper()
 	dev, err := client.Dial(f.Context(), f.attach(id, ""), nil)
 	f.must(err)
-	f.must(errors.Join(use(dev), dev.Close(), admin.Volumes(f.d.s).Detach(f.Context(), admin.DetachVolume{Name: f.get(id).Name, Force: true})))
+	f.must(errors.Join(use(dev), dev.Close(), volumeops.Volumes(f.d.s).Detach(f.Context(), volumeops.DetachVolume{Name: f.get(id).Name, Force: true})))
 }
 
 // write fills a volume's first block with b.
@@ -196,7 +198,9 @@ func (f fixture) settle(problem func(*inventory) string) {
 // leftover describes an object that no call has completed, or that nothing needs.
 func leftover(x *inventory) string {
 	for _, v := range x.volumes {
-		orphan := slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool { return isBase(l) && !x.cloned[admin.SnapshotKey{Volume: v.Id, Layer: l.Id}] })
+		orphan := slices.ContainsFunc(v.Layers, func(l *pb.Layer) bool {
+			return isBase(l) && !x.cloned[volumeops.SnapshotKey{Volume: v.Id, Layer: l.Id}]
+		})
 		if orphan || len(v.Tags) == 0 || v.Borrowed {
 			return fmt.Sprint("left over: ", v)
 		}

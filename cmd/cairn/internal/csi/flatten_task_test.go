@@ -3,13 +3,13 @@ package csi
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
 func TestDriverRecognizesItsFlattenTasks(t *testing.T) {
 	v := &pb.Volume{Id: 7, Name: "v"}
-	drivers, users := flattenTask(v), admin.FlattenTask(v)
+	drivers, users := flattenTask(v), volumeops.FlattenTask(v)
 	for task, want := range map[*pb.Task]bool{
 		{Kind: drivers.Kind, Scope: drivers.Scope, Summary: "reworded"}:  true,
 		{Kind: users.Kind, Scope: users.Scope, Summary: drivers.Summary}: true, // an older driver's

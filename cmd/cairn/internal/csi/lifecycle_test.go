@@ -15,7 +15,8 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -71,7 +72,7 @@ func foreignHandles(f fixture) {
 // bareHandles uses a volume as the releases have made it.
 func bareHandles(f fixture) {
 	r := f.request("")
-	v, err := admin.Volumes(f.d.s).Create(f.Context(), admin.CreateVolume{Name: prefix + hashed(r.Name), SizeBytes: 1 << 20, Tags: map[string]string{nameTag: r.Name}})
+	v, err := volumeops.Volumes(f.d.s).Create(f.Context(), volumeops.CreateVolume{Name: prefix + hashed(r.Name), SizeBytes: 1 << 20, Tags: map[string]string{nameTag: r.Name}})
 	f.must(err)
 	id := fmt.Sprint(v.Id)
 	f.must(f.publish(f.Context(), f.d, id, "a"))
@@ -260,7 +261,7 @@ func undeleteDuringSweep(f fixture) {
 }
 
 func staticVolume(f fixture) {
-	v, err := admin.Volumes(f.d.s).Create(f.Context(), admin.CreateVolume{Name: "existing", SizeBytes: 1 << 20})
+	v, err := volumeops.Volumes(f.d.s).Create(f.Context(), volumeops.CreateVolume{Name: "existing", SizeBytes: 1 << 20})
 	f.must(err)
 	id := f.handleIn(f.cairn("csi", "pv", "existing", "--claim", "shop/old", "--read-only"), "shop/old")
 	f.refused(codes.FailedPrecondition, remove(f.Context(), f.d, id))
@@ -294,7 +295,7 @@ func readOnlyPublish(f fixture) {
 func tenantsLogin(f fixture) {
 	f.cairn("tenant", "set", "acme", "--logical", "1G")
 	var err error
-	f.login, err = admin.NewLogin(f.Context(), f.cairn("user", "add", "driver", "--tenant", "acme"), f.TempDir()+"/login")
+	f.login, err = userops.NewLogin(f.Context(), f.cairn("user", "add", "driver", "--tenant", "acme"), f.TempDir()+"/login")
 	f.must(err)
 	ctx, cancel := context.WithTimeout(f.Context(), callWait)
 	defer cancel()
@@ -384,7 +385,7 @@ func leftovers(f fixture) {
 	ctx, id := f.Context(), f.written(1)
 	_, err := f.d.takeBase(ctx, f.get(id))
 	f.must(err)
-	f.must(f.d.clone(ctx, &admin.CreateVolume{Name: prefix + hashed("unfinished")}, &contentSource{volume: f.get(id)}))
+	f.must(f.d.clone(ctx, &volumeops.CreateVolume{Name: prefix + hashed("unfinished")}, &contentSource{volume: f.get(id)}))
 	f.must(f.d.sweep(ctx, time.Now().Add(-leftoverAge)))
 	if _, err := f.d.read(ctx, prefix+hashed("unfinished")); err != nil || state.CountSnapshots(f.get(id)).Clones != 2 {
 		f.Errorf("new objects were removed: %v", err)

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -24,7 +24,7 @@ func (d *driver) volumes(ctx context.Context, want func(*pb.Volume) bool) (out [
 	if err != nil {
 		return nil, err
 	}
-	err = admin.Volumes(d.s).Each(ctx, admin.AllVolumes(), func(v *pb.Volume) error {
+	err = volumeops.Volumes(d.s).Each(ctx, volumeops.AllVolumes(), func(v *pb.Volume) error {
 		if want(v) {
 			out = append(out, found{v, cluster})
 		}

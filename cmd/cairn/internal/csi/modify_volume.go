@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
@@ -60,14 +60,14 @@ func parseMutable(only map[string]string, rest map[string]string) (c mutablePara
 }
 
 // qos returns the QoS parameters that were given.
-func (c mutableParams) qos() admin.QoSChange {
+func (c mutableParams) qos() volumeops.QoSChange {
 	given := func(key string) *uint64 {
 		if n, ok := c.values[key]; ok {
 			return &n
 		}
 		return nil
 	}
-	return admin.QoSChange{MaxIOPS: given("iops"), MaxBandwidth: given("bandwidth"), MinIOPS: given("min-iops"), MinBandwidth: given("min-bandwidth")}
+	return volumeops.QoSChange{MaxIOPS: given("iops"), MaxBandwidth: given("bandwidth"), MinIOPS: given("min-iops"), MinBandwidth: given("min-bandwidth")}
 }
 
 // ControllerModifyVolume implements csi.ControllerServer.
@@ -83,14 +83,14 @@ func (d *driver) ControllerModifyVolume(ctx context.Context, r *csi.ControllerMo
 	if err != nil {
 		return nil, err
 	}
-	op := admin.UpdateVolume{Name: byID(v.Volume), QoSChange: c.qos()}
+	op := volumeops.UpdateVolume{Name: byID(v.Volume), QoSChange: c.qos()}
 	if c.replicas != v.Replicas || v.ReplicasWanted > 0 {
 		op.Replicas = c.replicas
 	}
 	if err := op.QoSChange.Check(v.Volume); err != nil { // before the replica count changes
 		return nil, err
 	}
-	if err := admin.Volumes(d.s).Update(ctx, op); err != nil {
+	if err := volumeops.Volumes(d.s).Update(ctx, op); err != nil {
 		return nil, err
 	}
 	return &csi.ControllerModifyVolumeResponse{}, nil

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 )
 
 // A node whose device service has the role attach can register. Staging needs the kernel's NBD
@@ -39,7 +39,7 @@ func TestNodeRegistersWithAttachRole(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", dir)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	l, err := admin.NewLogin(ctx, strings.TrimSpace(token), "")
+	l, err := userops.NewLogin(ctx, strings.TrimSpace(token), "")
 	if err != nil {
 		t.Fatal(err)
 	}

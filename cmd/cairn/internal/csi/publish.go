@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -78,7 +78,7 @@ func (d *driver) ControllerPublishVolume(ctx context.Context, r *csi.ControllerP
 	if h, _ := parseHandle(r.VolumeId); h.cluster != "" {
 		tags[handleTag] = r.VolumeId
 	}
-	return rep, admin.Volumes(d.s).Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: "", deletedTag: ""}, SetTags: tags})
+	return rep, volumeops.Volumes(d.s).Update(ctx, volumeops.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: "", deletedTag: ""}, SetTags: tags})
 }
 
 // ControllerUnpublishVolume implements csi.ControllerServer. If the node is lost and still has the
@@ -99,10 +99,10 @@ func (d *driver) ControllerUnpublishVolume(ctx context.Context, r *csi.Controlle
 			return &csi.ControllerUnpublishVolumeResponse{}, nil
 		}
 		if err == nil {
-			err = admin.Volumes(d.s).Evict(ctx, v.Volume)
+			err = volumeops.Volumes(d.s).Evict(ctx, v.Volume)
 		}
 		if err == nil {
-			err = admin.Volumes(d.s).Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: at}, RemoveTags: publishTags})
+			err = volumeops.Volumes(d.s).Update(ctx, volumeops.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{nodeTag: at}, RemoveTags: publishTags})
 		}
 		// The client has moved to another gateway, or another controller was faster.
 		if k := status.Of(err); k != status.Fenced && k != status.Conflict || linux.Sleep(ctx, pollEvery) != nil {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -78,7 +78,7 @@ func (d *driver) sendDiff(ctx context.Context, base, target string, from int64, 
 	if x.most == 0 {
 		x.most = defaultRanges
 	}
-	return errors.Join(admin.Volumes(d.s).Diff(ctx, q, x.add), x.flush())
+	return errors.Join(volumeops.Volumes(d.s).Diff(ctx, q, x.add), x.flush())
 }
 
 // GetMetadataAllocated implements csi.SnapshotMetadataServer.

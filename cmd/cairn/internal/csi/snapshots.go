@@ -13,7 +13,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -140,7 +140,7 @@ func (d *driver) take(ctx context.Context, name, description string, sources []s
 		}
 		names = append(names, v.Name)
 	}
-	return admin.Snapshots(d.s).CreateDescribed(ctx, name, description, names)
+	return volumeops.Snapshots(d.s).CreateDescribed(ctx, name, description, names)
 }
 
 // CreateSnapshot implements csi.ControllerServer.
@@ -184,5 +184,5 @@ func (d *driver) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReques
 // removeSnapshot deletes a snapshot. Its data stays for as long as clones read from it.
 func (d *driver) removeSnapshot(ctx context.Context, s snapshot) error {
 	defer d.sweepSoon() // its volume may be needed no longer
-	return unlessGone(admin.Snapshots(d.s).RemoveAfterClones(ctx, s.of.Id, s.Name))
+	return unlessGone(volumeops.Snapshots(d.s).RemoveAfterClones(ctx, s.of.Id, s.Name))
 }

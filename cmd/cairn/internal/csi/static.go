@@ -12,6 +12,7 @@ import (
 	"text/template"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -72,7 +73,7 @@ func Manifest(ctx context.Context, s *admin.Session, r Static) (string, error) {
 		if claim != "" {
 			tags[namespaceTag], tags[claimTag] = shortened(namespace, maxTagBytes-len(namespaceTag)), shortened(claim, maxTagBytes-len(claimTag))
 		}
-		if err := admin.Volumes(s).Update(ctx, admin.UpdateVolume{Name: byID(v.Volume), SetTags: tags}); err != nil {
+		if err := volumeops.Volumes(s).Update(ctx, volumeops.UpdateVolume{Name: byID(v.Volume), SetTags: tags}); err != nil {
 			return "", err
 		}
 	}
@@ -113,7 +114,7 @@ func Undelete(ctx context.Context, s *admin.Session, which string) (string, erro
 	var parents []*pb.Volume // that have been undeleted
 	for _, c := range slices.Backward(chain) {
 		if err == nil && c.DeletedUnixNs > 0 {
-			if err = admin.Volumes(s).Undelete(ctx, admin.UndeleteVolume{Name: byID(c)}); err == nil && c != v {
+			if err = volumeops.Volumes(s).Undelete(ctx, volumeops.UndeleteVolume{Name: byID(c)}); err == nil && c != v {
 				parents = append(parents, c)
 			}
 		}
@@ -122,13 +123,13 @@ func Undelete(ctx context.Context, s *admin.Session, which string) (string, erro
 		if cmp.Or(parent.Tags[nameTag], parent.Tags[adoptedTag]) == "" {
 			s.Say("volume %s is undeleted too, because the claim is a clone of it", parent.Name)
 		} else {
-			err = cmp.Or(err, admin.Volumes(s).Update(ctx, admin.UpdateVolume{Name: byID(parent), SetTags: deletedNow()}))
+			err = cmp.Or(err, volumeops.Volumes(s).Update(ctx, volumeops.UpdateVolume{Name: byID(parent), SetTags: deletedNow()}))
 		}
 	}
 	if err != nil {
 		return "", err
 	}
-	return byID(v), admin.Volumes(s).Update(ctx, admin.UpdateVolume{Name: byID(v), RemoveTags: append([]string{deletedTag}, publishTags...)})
+	return byID(v), volumeops.Volumes(s).Update(ctx, volumeops.UpdateVolume{Name: byID(v), RemoveTags: append([]string{deletedTag}, publishTags...)})
 }
 
 func findDeleted(ctx context.Context, s *admin.Session, which string) (*pb.Volume, error) {
@@ -142,8 +143,8 @@ func findDeleted(ctx context.Context, s *admin.Session, which string) (*pb.Volum
 	}
 	var matches []*pb.Volume
 	var names []string
-	for _, q := range []*pb.QueryRequest{admin.AllVolumes(), admin.DeletedVolumes()} {
-		err := admin.Volumes(s).Each(ctx, q, func(v *pb.Volume) error {
+	for _, q := range []*pb.QueryRequest{volumeops.AllVolumes(), volumeops.DeletedVolumes()} {
+		err := volumeops.Volumes(s).Each(ctx, q, func(v *pb.Volume) error {
 			if (v.DeletedUnixNs > 0 || abandoned(v)) && (v.Id == id || which != "" && slices.Contains([]string{claimOf(v), v.Tags[nameTag], v.Name}, which)) {
 				matches = append(matches, v)
 				names = append(names, fmt.Sprintf("id:%d (deleted %s)", v.Id, cmp.Or(v.Tags[deletedTag], units.Time(v.DeletedUnixNs))))

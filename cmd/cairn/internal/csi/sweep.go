@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -58,9 +59,9 @@ func (d *driver) keepSweeping(ctx context.Context) {
 // inventory is what a sweep knows about the cluster.
 type inventory struct {
 	cluster string
-	volumes []*pb.Volume               // those that may concern the driver, in order of id
-	clones  map[uint64]int             // by parent, not counting deleted ones
-	cloned  map[admin.SnapshotKey]bool // the snapshots that have clones, deleted or not
+	volumes []*pb.Volume                   // those that may concern the driver, in order of id
+	clones  map[uint64]int                 // by parent, not counting deleted ones
+	cloned  map[volumeops.SnapshotKey]bool // the snapshots that have clones, deleted or not
 }
 
 var madeByDriver = regexp.MustCompile(`^` + prefix + `[0-9a-f]{40}$`)
@@ -70,10 +71,10 @@ func (d *driver) takeInventory(ctx context.Context) (*inventory, error) {
 	if err != nil {
 		return nil, err
 	}
-	x := &inventory{cluster: cluster, clones: map[uint64]int{}, cloned: map[admin.SnapshotKey]bool{}}
+	x := &inventory{cluster: cluster, clones: map[uint64]int{}, cloned: map[volumeops.SnapshotKey]bool{}}
 	take := func(v *pb.Volume) error {
 		if o := v.Origin; o != nil {
-			x.cloned[admin.SnapshotKey{Volume: o.VolumeId, Layer: o.Layer}] = true
+			x.cloned[volumeops.SnapshotKey{Volume: o.VolumeId, Layer: o.Layer}] = true
 		}
 		if v.DeletedUnixNs > 0 {
 			return nil
@@ -84,10 +85,10 @@ func (d *driver) takeInventory(ctx context.Context) (*inventory, error) {
 		}
 		return nil
 	}
-	if err := admin.Volumes(d.s).Each(ctx, admin.AllVolumes(), take); err != nil {
+	if err := volumeops.Volumes(d.s).Each(ctx, volumeops.AllVolumes(), take); err != nil {
 		return nil, err
 	}
-	return x, admin.Volumes(d.s).Each(ctx, admin.DeletedVolumes(), take)
+	return x, volumeops.Volumes(d.s).Each(ctx, volumeops.DeletedVolumes(), take)
 }
 
 // sweep makes one pass. It takes an incomplete object for a leftover if it was created before old.
@@ -109,7 +110,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 	unfinished := madeByDriver.MatchString(v.Name) && v.Origin != nil && len(v.Tags) == 0 && len(v.Layers) == 0 &&
 		v.WriterHost == "" && (v.ChunkCount == 0 || v.WrappedBy != "" && v.ChunkCount == 1 || v.Parting) && v.CreatedUnixNs < oldUnixNs
 	if unfinished { // either this succeeds, or a late CreateVolume does
-		if err := admin.Volumes(d.s).Update(ctx, admin.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {
+		if err := volumeops.Volumes(d.s).Update(ctx, volumeops.UpdateVolume{Name: byID(v), IfTags: map[string]string{nameTag: ""}, SetTags: deletedNow()}); err != nil {
 			return err
 		}
 	}
@@ -127,8 +128,8 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 	}
 	var errs []error
 	for _, l := range v.Layers {
-		if isBase(l) && len(l.Holds) == 0 && l.CreatedUnixNs < oldUnixNs && !x.cloned[admin.SnapshotKey{Volume: v.Id, Layer: l.Id}] {
-			errs = append(errs, admin.Snapshots(d.s).MarkDeleted(ctx, byID(v), l.Name))
+		if isBase(l) && len(l.Holds) == 0 && l.CreatedUnixNs < oldUnixNs && !x.cloned[volumeops.SnapshotKey{Volume: v.Id, Layer: l.Id}] {
+			errs = append(errs, volumeops.Snapshots(d.s).MarkDeleted(ctx, byID(v), l.Name))
 		}
 	}
 	return errors.Join(errs...)
@@ -138,7 +139,7 @@ func (d *driver) sweepVolume(ctx context.Context, x *inventory, v *pb.Volume, ol
 // clone of another tenant's volume.
 func (d *driver) releaseAndRemove(ctx context.Context, v found) error {
 	if v.Parting && v.Borrowed {
-		if err := admin.Volumes(d.s).Detach(ctx, admin.DetachVolume{Name: v.Name}); err != nil {
+		if err := volumeops.Volumes(d.s).Detach(ctx, volumeops.DetachVolume{Name: v.Name}); err != nil {
 			return err
 		}
 	}

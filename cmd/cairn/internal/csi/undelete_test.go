@@ -4,13 +4,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // undeleteAdopted checks that a claim of an existing volume comes back under its name, and in its format.
 func undeleteAdopted(f fixture) {
-	f.must(errOf(admin.Volumes(f.d.s).Create(f.Context(), admin.CreateVolume{Name: "restored", SizeBytes: 1 << 20})))
+	f.must(errOf(volumeops.Volumes(f.d.s).Create(f.Context(), volumeops.CreateVolume{Name: "restored", SizeBytes: 1 << 20})))
 	id := f.handleIn(f.cairn("csi", "pv", "restored", "--claim", "shop/raw", "--format", "block", "--delete"), "shop/raw")
 	f.remove(id)
 	if manifest := f.cairn("csi", "undelete", "shop/raw"); f.handleIn(manifest, "shop/raw") != id || !strings.Contains(manifest, "volumeMode: Block") {

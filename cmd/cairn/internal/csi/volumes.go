@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -95,7 +95,7 @@ func (d *driver) existing(ctx context.Context, name string) (found, error) {
 	if err != nil || !abandoned(v.Volume) {
 		return v, err
 	}
-	if err := admin.Volumes(d.s).Rename(ctx, byID(v.Volume), name+"-"+strconv.FormatUint(v.Id, 10)); err != nil {
+	if err := volumeops.Volumes(d.s).Rename(ctx, byID(v.Volume), name+"-"+strconv.FormatUint(v.Id, 10)); err != nil {
 		return found{}, err
 	}
 	return found{}, status.NotFound
@@ -186,7 +186,7 @@ func (d *driver) source(ctx context.Context, from *csi.VolumeContentSource) (*co
 }
 
 // create creates an empty volume, or a clone that finish completes.
-func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *admin.CreateVolume) error {
+func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *volumeops.CreateVolume) error {
 	if r.VolumeContentSource != nil {
 		from, err := d.source(ctx, r.VolumeContentSource)
 		if err != nil {
@@ -208,13 +208,13 @@ func (d *driver) create(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 		return err
 	}
 	op.Tags = tagsFor(r, cluster)
-	_, err = admin.Volumes(d.s).Create(ctx, *op)
+	_, err = volumeops.Volumes(d.s).Create(ctx, *op)
 	return err
 }
 
 // finish sets a clone's size, replica count and QoS. It sets the tags last, because they mark the
 // clone as complete; without them, sweep deletes it. finish leaves any other volume as it is.
-func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *admin.CreateVolume, v found) (found, error) {
+func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *volumeops.CreateVolume, v found) (found, error) {
 	parent, _ := ids.ParseName(sourceOf(r))
 	flattened := v.Origin == nil && v.WrappedBy != "" && v.WriterHost == "" // cairn flattens a clone of another tenant's volume by itself
 	if parent == "" || !flattened && parent != (handle{volume: v.Origin.GetVolumeId()}).String() {
@@ -222,12 +222,12 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 	}
 	size, err := sizeFor(r, v.SizeBytes)
 	if err == nil && size > v.SizeBytes {
-		err = admin.Volumes(d.s).Grow(ctx, byID(v.Volume), size)
+		err = volumeops.Volumes(d.s).Grow(ctx, byID(v.Volume), size)
 	}
 	if err != nil {
 		return v, err
 	}
-	update := admin.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{deletedTag: ""}, SetTags: tagsFor(r, v.cluster), QoSChange: op.QoSChange}
+	update := volumeops.UpdateVolume{Name: byID(v.Volume), IfTags: map[string]string{deletedTag: ""}, SetTags: tagsFor(r, v.cluster), QoSChange: op.QoSChange}
 	if op.Replicas != v.Replicas || v.ReplicasWanted > 0 {
 		update.Replicas = op.Replicas
 	}
@@ -239,7 +239,7 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 		update.SetTags[flattenTag] = "true"
 		defer d.sweepSoon()
 	}
-	if err := admin.Volumes(d.s).Update(ctx, update); err != nil {
+	if err := volumeops.Volumes(d.s).Update(ctx, update); err != nil {
 		return v, err
 	}
 	return d.read(ctx, byID(v.Volume))
@@ -249,8 +249,8 @@ func (d *driver) finish(ctx context.Context, r *csi.CreateVolumeRequest, op *adm
 const MaxKeep = 366 * 24 * time.Hour
 
 // parameters parses the parameters of a StorageClass and a VolumeAttributesClass.
-func parameters(fixed, mutable map[string]string) (*admin.CreateVolume, error) {
-	op := &admin.CreateVolume{}
+func parameters(fixed, mutable map[string]string) (*volumeops.CreateVolume, error) {
+	op := &volumeops.CreateVolume{}
 	rest := maps.Clone(fixed)
 	take := func(key string) string {
 		s := rest[key]

@@ -22,6 +22,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -76,22 +78,22 @@ type part struct {
 
 func parts(s *admin.Session) []part {
 	return []part{
-		{"status", func(ctx context.Context) (any, error) { return admin.Cluster(s).Status(ctx) }},
+		{"status", func(ctx context.Context) (any, error) { return clusterops.Cluster(s).Status(ctx) }},
 		{"events", func(ctx context.Context) (any, error) {
-			out := []admin.Event{}
+			out := []clusterops.Event{}
 			all, err := s.AllEvents(ctx, 0)
 			for _, e := range all {
-				out = append(out, admin.ViewEvent(e))
+				out = append(out, clusterops.ViewEvent(e))
 			}
 			return out, err
 		}},
-		{"df", func(ctx context.Context) (any, error) { return admin.Cluster(s).Pool(ctx) }},
-		{"network", func(ctx context.Context) (any, error) { return admin.Routing(s).Show(ctx) }},
+		{"df", func(ctx context.Context) (any, error) { return clusterops.Cluster(s).Pool(ctx) }},
+		{"network", func(ctx context.Context) (any, error) { return clusterops.Routing(s).Show(ctx) }},
 		{"vms", func(ctx context.Context) (any, error) {
-			out := []admin.VM{}
+			out := []vmops.VM{}
 			rep, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Vms{Vms: true}})
 			for _, vm := range rep.GetVms() {
-				w := admin.VMs(s).View(ctx, vm)
+				w := vmops.VMs(s).View(ctx, vm)
 				w.Last = nil // a guest's output may contain secrets
 				out = append(out, w)
 			}

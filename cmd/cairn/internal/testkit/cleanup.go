@@ -6,6 +6,10 @@ import (
 	"fmt"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/internal/machines"
@@ -35,30 +39,30 @@ func found(errs error, kind, name string, removal ...error) error {
 }
 
 func removeProtection(ctx context.Context, s *admin.Session) (errs error) {
-	protection, err := admin.Policies(s).List(ctx)
+	protection, err := backupops.Policies(s).List(ctx)
 	if err != nil {
 		return err
 	}
 	for _, p := range protection.Policies {
-		_, err := admin.Policies(s).Remove(ctx, admin.RemovePolicy{Name: p.Name})
+		_, err := backupops.Policies(s).Remove(ctx, backupops.RemovePolicy{Name: p.Name})
 		errs = found(errs, "policy", p.Name, err)
 	}
-	repos, err := admin.Repositories(s).List(ctx)
+	repos, err := backupops.Repositories(s).List(ctx)
 	for _, r := range repos {
-		errs = found(errs, "repository", r.Name, admin.Repositories(s).Remove(ctx, admin.RemoveRepository{Name: r.Name, ForgetKey: true}))
+		errs = found(errs, "repository", r.Name, backupops.Repositories(s).Remove(ctx, backupops.RemoveRepository{Name: r.Name, ForgetKey: true}))
 	}
 	return errors.Join(errs, err)
 }
 
 func removeVMs(ctx context.Context, s *admin.Session) error {
-	vms, errs := admin.VMs(s).List(ctx)
+	vms, errs := vmops.VMs(s).List(ctx)
 	for _, vm := range vms {
-		errs = found(errs, "VM", vm.Name, admin.VMs(s).Stop(ctx, admin.StopVM{VM: vm.Name, Force: true}),
-			admin.VMs(s).Remove(ctx, admin.RemoveVM{VM: vm.Name, Now: true, DeleteTPM: true}))
+		errs = found(errs, "VM", vm.Name, vmops.VMs(s).Stop(ctx, vmops.StopVM{VM: vm.Name, Force: true}),
+			vmops.VMs(s).Remove(ctx, vmops.RemoveVM{VM: vm.Name, Now: true, DeleteTPM: true}))
 	}
-	networks, err := admin.Networks(s).List(ctx)
+	networks, err := vmops.Networks(s).List(ctx)
 	for _, n := range networks {
-		errs = found(errs, "network", n.Name, admin.Networks(s).Remove(ctx, admin.RemoveVMNetwork{Name: n.Name}))
+		errs = found(errs, "network", n.Name, vmops.Networks(s).Remove(ctx, vmops.RemoveVMNetwork{Name: n.Name}))
 	}
 	return errors.Join(errs, err)
 }
@@ -66,19 +70,19 @@ func removeVMs(ctx context.Context, s *admin.Session) error {
 func removeVolumes(ctx context.Context, s *admin.Session) error {
 	live, errs := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}})
 	for _, v := range live.GetVolumes() {
-		errs = found(errs, "volume", v.Name, admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true}), admin.Volumes(s).Remove(ctx, admin.RemoveVolume{Name: v.Name, Force: true}))
+		errs = found(errs, "volume", v.Name, volumeops.Volumes(s).Detach(ctx, volumeops.DetachVolume{Name: v.Name, Force: true}), volumeops.Volumes(s).Remove(ctx, volumeops.RemoveVolume{Name: v.Name, Force: true}))
 	}
 	deleted, err := s.Meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_DeletedVolumes{DeletedVolumes: true}})
 	for _, v := range deleted.GetVolumes() {
-		errs = found(errs, "deleted volume", v.Name, admin.Volumes(s).Purge(ctx, admin.PurgeVolume{Name: fmt.Sprint("id:", v.Id)}))
+		errs = found(errs, "deleted volume", v.Name, volumeops.Volumes(s).Purge(ctx, volumeops.PurgeVolume{Name: fmt.Sprint("id:", v.Id)}))
 	}
 	return errors.Join(errs, err)
 }
 
 func removeTenants(ctx context.Context, s *admin.Session) error {
-	tenants, errs := admin.Tenants(s).List(ctx)
+	tenants, errs := userops.Tenants(s).List(ctx)
 	for _, t := range tenants {
-		errs = found(errs, "tenant", t.Name, admin.Tenants(s).Remove(ctx, admin.RemoveTenant{Name: t.Name}))
+		errs = found(errs, "tenant", t.Name, userops.Tenants(s).Remove(ctx, userops.RemoveTenant{Name: t.Name}))
 	}
 	return errs
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -111,7 +112,7 @@ func (c *Cluster) AwaitExpiry(after time.Duration) {
 	s := c.Session()
 	until(c.T, findingTimeout, fmt.Sprint("the expiry of ", *c.unresolved()), func() bool {
 		c.Cairn("status") // for the message of a timeout
-		w, err := admin.Cluster(s).Status(c.T.Context())
+		w, err := clusterops.Cluster(s).Status(c.T.Context())
 		return err == nil && len(alarms(health.Findings(w, time.Now().Add(after)))) == 0
 	})
 	*c.unresolved() = nil

@@ -5,16 +5,16 @@ import (
 	"os"
 	"strings"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 )
 
 // FirmwareVM is the VM m, whose guest is only its firmware.
 type FirmwareVM struct{ *Cluster }
 
 // Show returns the named VM.
-func (v FirmwareVM) Show(name string) admin.VM {
+func (v FirmwareVM) Show(name string) vmops.VM {
 	v.T.Helper()
-	return Decode[admin.VM](v.T, v.OK("vm", "show", name, "-o", "json"))
+	return Decode[vmops.VM](v.T, v.OK("vm", "show", name, "-o", "json"))
 }
 
 // Start returns when the firmware has numbered the PCI buses.
@@ -40,7 +40,7 @@ func (v FirmwareVM) AddDisks(names ...string) {
 // Buses returns the PCI bus of each disk and NIC, after which a guest names it, and QEMU's options.
 func (v FirmwareVM) Buses() (map[string]int, string) {
 	v.T.Helper()
-	w := Decode[admin.VM](v.T, v.OK("vm", "show", "m", "--qemu", "-o", "json"))
+	w := Decode[vmops.VM](v.T, v.OK("vm", "show", "m", "--qemu", "-o", "json"))
 	type device struct {
 		ID     string `json:"qdev_id"`
 		Bus    int

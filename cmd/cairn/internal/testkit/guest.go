@@ -11,7 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -60,9 +60,9 @@ func BootOn(t *testing.T, n *Cluster, more ...string) *Guest {
 }
 
 // Show returns the current state of the VM.
-func (g *Guest) Show() admin.VM {
+func (g *Guest) Show() vmops.VM {
 	g.T.Helper()
-	return Decode[admin.VM](g.T, g.OK("vm", "show", g.Name, "-o", "json"))
+	return Decode[vmops.VM](g.T, g.OK("vm", "show", g.Name, "-o", "json"))
 }
 
 // Move live-migrates the VM and waits for the source QEMU to exit, so that it does not outlive the

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/guest"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 )
 
 // NewerQEMU returns a QEMU of a later release than the system's.
@@ -54,7 +54,7 @@ func (c *Cluster) Evacuate(host string) {
 	if c.T.Log(r.Err); r.Status != ExitOK || strings.Contains(r.Err, " stays") {
 		c.T.Fatalf("maintenance of %s: status %d", host, r.Status)
 	}
-	for _, name := range Decode[admin.HostDetail](c.T, c.OK("host", "show", host, "-o", "json")).VMs {
+	for _, name := range Decode[clusterops.HostDetail](c.T, c.OK("host", "show", host, "-o", "json")).VMs {
 		c.T.Logf("%s: %s", name, c.VMOn(name, host).Reason)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/proto/linux"
 )
 
@@ -20,14 +20,14 @@ func NeedQEMU(t *testing.T) {
 }
 
 // VMOn waits until a VM runs on a host other than those named, and returns it.
-func (c *Cluster) VMOn(name string, not ...string) (v admin.VM) {
+func (c *Cluster) VMOn(name string, not ...string) (v vmops.VM) {
 	c.T.Helper()
 	Until(c.T, fmt.Sprintf("VM %s running, not on %v", name, not), func() bool {
 		r := c.Cairn("vm", "show", name, "-o", "json")
 		if r.Status != 0 {
 			return false
 		}
-		v = Decode[admin.VM](c.T, r.Out)
+		v = Decode[vmops.VM](c.T, r.Out)
 		ok := v.State == "running" && v.Step == ""
 		for _, h := range not {
 			ok = ok && v.Host != h
@@ -44,10 +44,10 @@ func IsAlive(pid int64) bool {
 }
 
 // AwaitVM waits until ok accepts a VM, and returns it.
-func (c *Cluster) AwaitVM(name string, ok func(admin.VM) bool) (vm admin.VM) {
+func (c *Cluster) AwaitVM(name string, ok func(vmops.VM) bool) (vm vmops.VM) {
 	c.T.Helper()
 	Until(c.T, "the expected state of VM "+name, func() bool {
-		vm = Decode[admin.VM](c.T, c.OK("vm", "show", name, "-o", "json"))
+		vm = Decode[vmops.VM](c.T, c.OK("vm", "show", name, "-o", "json"))
 		return ok(vm)
 	})
 	return vm

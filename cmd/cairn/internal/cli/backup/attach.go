@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -24,8 +24,8 @@ directory or s3://, this command needs no cluster.
 A read of damaged data fails with an I/O error, and the rest of the backup stays readable. If any read
 has failed, the command ends with an error.` + command.RepoHelp,
 		Example: "  cairn backup attach offsite db\n  cairn backup attach /mnt/backup db@20260102-030405-678 --socket db.sock",
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
-			return repo.Attach(ctx, args[0], admin.AtHome(socket), salvage, func(b admin.AttachedBackup) error {
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, args []string) error {
+			return repo.Attach(ctx, args[0], backupops.AtHome(socket), salvage, func(b backupops.AttachedBackup) error {
 				command.Say("serving %s read-only until Ctrl-C", b.Backup)
 				return out.Result(b, b.URI)
 			})

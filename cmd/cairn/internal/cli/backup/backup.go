@@ -13,6 +13,8 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -47,7 +49,7 @@ func subcommands(c *command.Cluster, pass *command.Passphrase) []*cobra.Command 
 }
 
 func backupCreate(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
-	var r admin.CreateBackup
+	var r backupops.CreateBackup
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VOLUME… REPO", Short: "Back up volumes incrementally to a repository", Args: cobra.MinimumNArgs(2),
@@ -73,13 +75,13 @@ An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.R
 				return command.Usagef("name a volume and a backup repository: see `%s --help`", cmd.CommandPath())
 			}
 			r.Volumes, r.Location = args[:len(args)-1], args[len(args)-1]
-			made := []admin.Backup{}
-			done := func(b admin.Backup) {
+			made := []backupops.Backup{}
+			done := func(b backupops.Backup) {
 				if made = append(made, b); !out.JSON() {
 					fmt.Println(b.Name())
 				}
 			}
-			err := c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error { return create(ctx, s, pass, r, done) })
+			err := c.With(cmd.Context(), volumeops.ImageWait, func(ctx context.Context, s *admin.Session) error { return create(ctx, s, pass, r, done) })
 			if err != nil && len(made) == 0 {
 				return err
 			}
@@ -94,8 +96,8 @@ An encrypted volume needs an encrypted repository, or --no-encrypt.` + command.R
 }
 
 // create backs up to r.Location, which may be the name of a registered repository.
-func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r admin.CreateBackup, done func(admin.Backup)) error {
-	name, err := admin.Repositories(s).Resolve(ctx, r.Location)
+func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r backupops.CreateBackup, done func(backupops.Backup)) error {
+	name, err := backupops.Repositories(s).Resolve(ctx, r.Location)
 	switch {
 	case err != nil:
 		return err
@@ -103,24 +105,24 @@ func create(ctx context.Context, s *admin.Session, pass *command.Passphrase, r a
 		return command.Usagef("--begin needs a directory or s3://, as does --finish: a backup to a registered repository freezes a VM's file systems through its guest agent")
 	case name != "":
 		r.Location = name
-		made, err := admin.Backups(s).CreateIn(ctx, r)
+		made, err := backupops.Backups(s).CreateIn(ctx, r)
 		for _, b := range made {
 			done(b)
 		}
 		return err
 	}
 	r.Open = pass.ForBackup(ctx, s, r.Location)
-	r.Done = func(x *backup.Index) { done(admin.ViewBackup(x, true)) }
-	return admin.Backups(s).Create(ctx, r)
+	r.Done = func(x *backup.Index) { done(backupops.ViewBackup(x, true)) }
+	return backupops.Backups(s).Create(ctx, r)
 }
 
 // Restore returns `cairn backup restore`.
 func Restore(c *command.Cluster) *cobra.Command {
 	var pass command.Passphrase
 	arg := command.RepoArg{Cluster: c, Passphrase: &pass}
-	var r admin.RestoreNewVolume
+	var r backupops.RestoreNewVolume
 	var into string
-	var overwrite admin.OverwriteOption
+	var overwrite backupops.OverwriteOption
 	cmd := &cobra.Command{
 		Use: "restore REPO VOLUME[@BACKUP] [NEW]", Short: "Restore a backup to a new volume, or into an existing one", Args: cobra.ExactArgs(3),
 		Long: `Restore a backup to a new volume. Without @BACKUP, the latest backup is restored, unless several
@@ -138,14 +140,14 @@ restores it as a task (see "cairn task"), which continues if the terminal or a h
 cancels it. Otherwise, run the same command again to resume an interrupted restore, even after kill -9.
 Corrupt data is never restored: the command fails, names the damaged object, and leaves no volume.` + command.RepoHelp,
 		Example: "  cairn backup restore offsite db db-restored\n  cairn backup restore s3://disks/cluster-1 db@20260102-030405-678 db-then",
-		RunE: c.Run(admin.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(volumeops.ImageWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			repo, err := arg.In(ctx, s, args[0])
 			if err != nil {
 				return err
 			}
 			if into != "" {
-				_, err := repo.RestoreInto(ctx, admin.RestoreIntoVolume{Backup: args[1], Into: into, OverwriteOption: overwrite,
-					DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
+				_, err := repo.RestoreInto(ctx, backupops.RestoreIntoVolume{Backup: args[1], Into: into, OverwriteOption: overwrite,
+					DecryptOption: volumeops.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
 				return err
 			}
 			r.Backup, r.Name = args[1], args[2]
@@ -165,9 +167,9 @@ func noCompletion(*cobra.Command, []string, string) ([]string, cobra.ShellCompDi
 }
 
 // onRepo returns a RunE that calls f with the repository in the first argument, and the others.
-func onRepo(arg *command.RepoArg, f func(ctx context.Context, repo admin.RepoRef, args []string) error) func(*cobra.Command, []string) error {
+func onRepo(arg *command.RepoArg, f func(ctx context.Context, repo backupops.RepoRef, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return f(ctx, repo, args[1:]) })
+		return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo backupops.RepoRef) error { return f(ctx, repo, args[1:]) })
 	}
 }
 
@@ -176,7 +178,7 @@ func backupList(arg *command.RepoArg) *cobra.Command {
 	return arg.AsOfFlag(out.On(&cobra.Command{
 		Use: "ls REPO [VOLUME]", Aliases: []string{"list"}, Short: "List backups, oldest first", Args: cobra.RangeArgs(1, 2),
 		Example: "  cairn backup ls offsite\n  cairn backup ls /mnt/backup db -o json",
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, args []string) error {
 			all, err := repo.Backups(ctx, strings.Join(args, ""))
 			if err != nil {
 				return err
@@ -194,7 +196,7 @@ func backupList(arg *command.RepoArg) *cobra.Command {
 	}))
 }
 
-func ofSeveralClusters(all []admin.Backup) bool {
+func ofSeveralClusters(all []backupops.Backup) bool {
 	clusters := map[string]bool{}
 	for _, w := range all {
 		if w.ClusterID != "" {
@@ -204,7 +206,7 @@ func ofSeveralClusters(all []admin.Backup) bool {
 	return len(clusters) > 1
 }
 
-func backupRow(w admin.Backup) []string {
+func backupRow(w backupops.Backup) []string {
 	if w.Created == "" { // its index is unreadable
 		return []string{w.Name(), "-", "-", "-", "-", "-", "damaged", "-"}
 	}
@@ -222,7 +224,7 @@ func backupShow(arg *command.RepoArg) *cobra.Command {
 	return arg.AsOfFlag(out.On(&cobra.Command{
 		Use: "show REPO VOLUME[@BACKUP]", Short: "Show a backup (default: the latest)", Args: cobra.ExactArgs(2),
 		Example: "  cairn backup show offsite db",
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, args []string) error {
 			w, err := repo.Show(ctx, args[0])
 			if err != nil {
 				return err
@@ -257,7 +259,7 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 		Use: "verify REPO [VOLUME[@BACKUP]]", Short: "Verify the checksums of backups", Args: cobra.RangeArgs(1, 2),
 		Long:    "Read all backups, the backups of one volume, or a single backup, and verify every checksum. Each\nobject is read only once." + command.RepoHelp,
 		Example: "  cairn backup verify offsite\n  cairn backup verify /mnt/backup db",
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, args []string) error {
 			v, damage := repo.Verify(ctx, strings.Join(args, ""))
 			if v == nil {
 				return damage
@@ -281,15 +283,15 @@ func backupVerify(arg *command.RepoArg) *cobra.Command {
 }
 
 func backupExport(arg *command.RepoArg) *cobra.Command {
-	var o admin.SalvageOption
-	var to admin.ExportImage
+	var o backupops.SalvageOption
+	var to volumeops.ExportImage
 	cmd := command.Bind(command.WithFile(arg.AsOfFlag(&cobra.Command{
 		Use: "export REPO VOLUME[@BACKUP] FILE", Short: "Export a backup to a raw image file", Args: cobra.ExactArgs(3),
 		Long: `Export a backup to a new, sparse raw image file. Without @BACKUP, the latest backup is exported. With a
 directory or s3://, this command needs no cluster. To restore a backup to a volume, use "cairn backup
 restore".` + command.RepoHelp,
 		Example: "  cairn backup export /mnt/backup db db.raw",
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, args []string) error {
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, args []string) error {
 			to.Path = args[1]
 			return repo.Export(ctx, args[0], to, o.Salvage)
 		}),
@@ -298,7 +300,7 @@ restore".` + command.RepoHelp,
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {
-	var o admin.RemoveBackups
+	var o backupops.RemoveBackups
 	cmd := &cobra.Command{
 		Use: "rm REPO [VOLUME@BACKUP…]", Short: "Delete backups and unreferenced data", Args: cobra.MinimumNArgs(1),
 		Long: `Delete backups, in any order. In a registered repository this works while other backups are running,
@@ -308,8 +310,8 @@ With a directory or s3://, the command also deletes all objects that no remainin
 refused while a backup is running. If you name no backup, it only deletes unreferenced objects, such
 as those left by interrupted backups.` + command.RepoHelp,
 		Example: "  cairn backup rm offsite db@20260102-030405-678",
-		PreRunE: func(_ *cobra.Command, args []string) error { return admin.CheckBackupNames(args[1:]) },
-		RunE: onRepo(arg, func(ctx context.Context, repo admin.RepoRef, names []string) error {
+		PreRunE: func(_ *cobra.Command, args []string) error { return backupops.CheckBackupNames(args[1:]) },
+		RunE: onRepo(arg, func(ctx context.Context, repo backupops.RepoRef, names []string) error {
 			return repo.Remove(ctx, names, o)
 		}),
 	}

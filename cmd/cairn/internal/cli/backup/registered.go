@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
@@ -25,7 +26,7 @@ import (
 const setupWait = time.Hour
 
 // accessTo returns the passphrase and, for S3, the credentials of this process.
-func accessTo(url string, pass *command.Passphrase) (l admin.RepoConnection, err error) {
+func accessTo(url string, pass *command.Passphrase) (l backupops.RepoConnection, err error) {
 	given, err := pass.Get()
 	if err != nil {
 		return l, err
@@ -49,12 +50,12 @@ func configToStore() (backup.S3Config, error) {
 	return cfg, err
 }
 
-func credentialsOf(cfg backup.S3Config) admin.S3Credentials {
-	return admin.S3Credentials{AccessKey: cfg.AccessKey, SecretKey: cfg.SecretKey, SessionToken: cfg.SessionToken}
+func credentialsOf(cfg backup.S3Config) backupops.S3Credentials {
+	return backupops.S3Credentials{AccessKey: cfg.AccessKey, SecretKey: cfg.SecretKey, SessionToken: cfg.SessionToken}
 }
 
 func repoAdd(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
-	var r admin.AddRepository
+	var r backupops.AddRepository
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "add NAME LOCATION --hosts HOST,…", Aliases: []string{"create"}, Short: "Register a new or existing repository, so that the cluster can back up to it", Args: cobra.ExactArgs(2),
@@ -81,7 +82,7 @@ For an existing repository, the command asks for its recovery phrase or passphra
 			if r.Ask != nil { // there is a terminal
 				r.Confirm = func(ctx context.Context, phrase string) error { return confirmPhrase(ctx, phrase, prompt.Ask) }
 			}
-			added, err := admin.Repositories(s).Add(ctx, r)
+			added, err := backupops.Repositories(s).Add(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -130,7 +131,7 @@ func confirmPhrase(ctx context.Context, phrase string, ask func(ctx context.Cont
 }
 
 // protection describes a repository's encryption, lock and bandwidth limit.
-func protection(r admin.Repository) string {
+func protection(r backupops.Repository) string {
 	text := "not encrypted"
 	if r.Encrypted {
 		text = "encrypted"
@@ -147,21 +148,21 @@ func protection(r admin.Repository) string {
 	return text
 }
 
-func bandwidth(r admin.Repository) string {
+func bandwidth(r backupops.Repository) string {
 	if r.Rate == 0 {
 		return "-"
 	}
 	return ids.FormatSize(r.Rate) + "/s"
 }
 
-func lockPeriod(r admin.Repository) string {
+func lockPeriod(r backupops.Repository) string {
 	if r.LockSeconds == 0 {
 		return "-"
 	}
 	return units.Span(time.Duration(r.LockSeconds) * time.Second)
 }
 
-func accessMode(r admin.Repository) string {
+func accessMode(r backupops.Repository) string {
 	if r.Problem != "" {
 		return "unreachable"
 	}
@@ -183,7 +184,7 @@ func repoList(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "ls", Short: "List the registered repositories", Args: cobra.NoArgs, Example: "  cairn repo ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, err := admin.Repositories(s).List(ctx)
+			all, err := backupops.Repositories(s).List(ctx)
 			l := out.List("NAME", "LOCATION", "HOSTS", "TENANT", "ENCRYPTED", "LOCK", "ACCESS")
 			for _, r := range all {
 				l.Add(r, r.Name, r.URL, units.Dash(strings.Join(r.Hosts, ",")), units.Dash(r.Tenant), yesNo(r.Encrypted), lockPeriod(r), accessMode(r))
@@ -198,7 +199,7 @@ func repoShow(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "show NAME", Short: "Show a registered repository", Args: cobra.ExactArgs(1), Example: "  cairn repo show offsite",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			r, err := admin.Repositories(s).Show(ctx, args[0])
+			r, err := backupops.Repositories(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -217,7 +218,7 @@ func repoShow(c *command.Cluster) *cobra.Command {
 }
 
 func repoSet(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
-	var r admin.SetRepository
+	var r backupops.SetRepository
 	var out output.Flag
 	var cmd *cobra.Command
 	cmd = out.On(&cobra.Command{
@@ -243,7 +244,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 			case len(r.Hosts) == 0 && r.Tenant == nil && r.LockSeconds == nil && r.Rate == nil && r.Key == "":
 				return command.Usagef("nothing to change: see `%s --help`", cmd.CommandPath())
 			}
-			saved, err := admin.Repositories(s).Set(ctx, r)
+			saved, err := backupops.Repositories(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -255,7 +256,7 @@ needs the credentials and the recovery phrase or passphrase again.`,
 }
 
 func repoRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveRepository
+	var r backupops.RemoveRepository
 	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a repository's registration; its backups stay", Args: cobra.ExactArgs(1),
 		Long: `Remove a repository from the cluster, together with the cluster's copy of its key and credentials. The
@@ -264,7 +265,7 @@ phrase or passphrase, so an encrypted repository takes --forget-key.`,
 		Example: "  cairn repo rm nas",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Repositories(s).Remove(ctx, r)
+			return backupops.Repositories(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

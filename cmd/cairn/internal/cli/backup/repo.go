@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
@@ -53,7 +53,7 @@ func onlyByLocation(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 func repoSweep(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	arg := command.RepoArg{Cluster: c, Passphrase: pass}
 	var out output.Flag
-	var o admin.SweepRepository
+	var o backupops.SweepRepository
 	cmd := out.On(&cobra.Command{
 		Use: "sweep REPO", Short: "Free the space of deleted backups", Args: cobra.ExactArgs(1),
 		Long: `Delete the objects that no backup needs. The cluster sweeps each registered repository once a week, as
@@ -64,7 +64,7 @@ from before the upgrade to 1.3. A lost cluster keeps the data of the backups tha
 --abandon ends all three. Use it only if the repository is complete, and no earlier release writes to it.` + command.RepoHelp,
 		Example: "  cairn repo sweep offsite",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo backupops.RepoRef) error {
 				swept, err := repo.Sweep(ctx, o)
 				if err != nil {
 					return err
@@ -88,7 +88,7 @@ The next backup of each volume writes all its data, so the repository needs room
 before 1.2.0 refuse the repository afterwards, and the upgrade cannot be undone.` + command.RepoHelp,
 		Example: "  cairn repo upgrade /mnt/backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo backupops.RepoRef) error { return repo.Upgrade(ctx, breakLock) })
 		},
 	}
 	command.BreakLockFlag(cmd, &breakLock)
@@ -98,7 +98,7 @@ before 1.2.0 refuse the repository afterwards, and the upgrade cannot be undone.
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var out output.Flag
 	var breakLock bool
-	var o admin.PassphraseOption
+	var o backupops.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "encrypt REPO", Short: "Create an encrypted repository, or encrypt an existing one", Args: cobra.ExactArgs(1),
 		Annotations: command.Acts(),
@@ -122,11 +122,11 @@ kill -9, run the same command again.` + locationHelp,
 					return err
 				}
 			}
-			repo, err := admin.Backups(c.Offline()).EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
+			repo, err := backupops.Backups(c.Offline()).EncryptRepo(cmd.Context(), args[0], text, breakLock, o)
 			if err != nil {
 				return err
 			}
-			admin.WarnOfPlainHTTP(command.Say, repo.Endpoint(), true)
+			backupops.WarnOfPlainHTTP(command.Say, repo.Endpoint(), true)
 			command.Say("%s is encrypted; this recovery phrase opens it if the passphrase is lost:", args[0])
 			return printRecovery(&out, repo)
 		},
@@ -137,7 +137,7 @@ kill -9, run the same command again.` + locationHelp,
 
 func repoPassphrase(pass *command.Passphrase) *cobra.Command {
 	var file string
-	var o admin.PassphraseOption
+	var o backupops.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "passphrase REPO", Short: "Change the passphrase of an encrypted repository", Args: cobra.ExactArgs(1),
 		Annotations: command.Acts(),
@@ -152,7 +152,7 @@ passphrase can still read it.` + locationHelp,
 			if err != nil {
 				return err
 			}
-			read := func() (string, error) { return prompt.ReadFile(admin.AtHome(file)) }
+			read := func() (string, error) { return prompt.ReadFile(backupops.AtHome(file)) }
 			if file == "" {
 				read = func() (string, error) { return prompt.AskNew(cmd.Context(), "new passphrase for "+args[0]) }
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -20,7 +21,7 @@ import (
 // Audit returns `cairn audit`.
 func Audit(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.SearchAudit
+	var r userops.SearchAudit
 	return command.Bind(out.On(&cobra.Command{
 		Use: "audit", Short: "Search the audit logs of all metadata nodes", Args: cobra.NoArgs,
 		Long: `Search the audit logs of all metadata nodes, and show the latest matching lines in order of time.
@@ -29,7 +30,7 @@ showing its lines if a node did not answer.`,
 		Example: "  cairn audit --search db\n  cairn audit --search user/ann --since 7d --reads -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				found, err := admin.Security(s).SearchAudit(ctx, r)
+				found, err := userops.Security(s).SearchAudit(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -46,7 +47,7 @@ showing its lines if a node did not answer.`,
 	}), &r)
 }
 
-func printAudit(out *output.Flag, found *admin.AuditResult) error {
+func printAudit(out *output.Flag, found *userops.AuditResult) error {
 	if out.JSON() {
 		return out.Result(found, "")
 	}

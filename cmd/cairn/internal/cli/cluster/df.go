@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -29,7 +30,7 @@ EFFECTIVE is what the empty cluster would hold, and WRITABLE the new data that s
 replica needs a host of its own, so a small or full host can limit both. The rows share one pool.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if quick {
-				r, err := admin.Cluster(s).Capacity(ctx)
+				r, err := clusterops.Cluster(s).Capacity(ctx)
 				if err != nil {
 					return err
 				}
@@ -41,7 +42,7 @@ replica needs a host of its own, so a small or full host can limit both. The row
 				return out.Show(r, nil, [][]string{{"raw", ids.FormatSize(r.Raw)}, {"usable", ids.FormatSize(r.Usable)},
 					{"capacity", ids.FormatSize(r.Capacity)}, {"free", ids.FormatSize(r.Free)}, {"logical", ids.FormatSize(r.Logical)}, {"raw allocated", ids.FormatSize(r.Placed)}})
 			}
-			p, err := admin.Cluster(s).Pool(ctx)
+			p, err := clusterops.Cluster(s).Pool(ctx)
 			if err != nil {
 				return err
 			}
@@ -67,7 +68,7 @@ func printWritable(space health.Space) error {
 	return output.Table([]string{"REPLICAS", "EFFECTIVE", "WRITABLE", "LIMITED BY"}, rows)
 }
 
-func printPool(p *admin.Pool) error {
+func printPool(p *clusterops.Pool) error {
 	if err := printWritable(p.Space); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -16,7 +17,7 @@ import (
 // Events returns `cairn events`.
 func Events(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.ListEvents
+	var r clusterops.ListEvents
 	var follow bool
 	cmd := out.On(&cobra.Command{
 		Use: "events", Short: "Show the cluster's event log", Args: cobra.NoArgs,
@@ -24,11 +25,11 @@ func Events(c *command.Cluster) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if follow {
 				return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-					return admin.Cluster(s).FollowEvents(ctx, r.After, func(e admin.Event) error { return printEvent(&out, e) })
+					return clusterops.Cluster(s).FollowEvents(ctx, r.After, func(e clusterops.Event) error { return printEvent(&out, e) })
 				})
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				list, err := admin.Cluster(s).ListEvents(ctx, r)
+				list, err := clusterops.Cluster(s).ListEvents(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -44,7 +45,7 @@ func Events(c *command.Cluster) *cobra.Command {
 	return command.Local(command.Bind(cmd, &r), "GET /changes streams new events", "follow")
 }
 
-func printEvent(out *output.Flag, v admin.Event) error {
+func printEvent(out *output.Flag, v clusterops.Event) error {
 	if out.JSON() {
 		return output.JSONLine(v)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -43,7 +44,7 @@ follows the convention of monitoring plugins: 0 healthy or information only, 1 w
 			}
 			var w *health.Cluster
 			err := c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				if w, err = admin.Cluster(s).Status(ctx); w == nil {
+				if w, err = clusterops.Cluster(s).Status(ctx); w == nil {
 					return err
 				}
 				if out.JSON() {

@@ -13,6 +13,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
@@ -81,7 +83,7 @@ bytes read and written, with a half-life of ten minutes.`,
 }
 
 func showHeat(ctx context.Context, s *admin.Session, volume string, out *output.Flag) error {
-	heat, err := admin.Volumes(s).Heat(ctx, volume)
+	heat, err := volumeops.Volumes(s).Heat(ctx, volume)
 	if err != nil {
 		return err
 	}
@@ -112,7 +114,7 @@ type topSample struct {
 type topSampler struct {
 	s      *admin.Session
 	every  time.Duration
-	before *admin.Activity
+	before *clusterops.Activity
 	at     time.Time
 }
 
@@ -120,7 +122,7 @@ type topSampler struct {
 // and no requests.
 func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 	if t.before == nil {
-		if t.before, err = admin.Cluster(t.s).Activity(ctx); err != nil {
+		if t.before, err = clusterops.Cluster(t.s).Activity(ctx); err != nil {
 			return sample, err
 		}
 		t.at = time.Now()
@@ -128,13 +130,13 @@ func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 	if err := linux.Sleep(ctx, t.every); err != nil {
 		return sample, err
 	}
-	now, err := admin.Cluster(t.s).Activity(ctx)
+	now, err := clusterops.Cluster(t.s).Activity(ctx)
 	if err != nil {
 		return sample, err
 	}
 	before, seconds := t.before, time.Since(t.at).Seconds()
 	t.before, t.at = now, time.Now()
-	volumes, err := admin.Volumes(t.s).Attached(ctx)
+	volumes, err := volumeops.Volumes(t.s).Attached(ctx)
 	if err != nil {
 		return sample, err
 	}
@@ -151,7 +153,7 @@ func (t *topSampler) next(ctx context.Context) (sample topSample, err error) {
 		total.Add(io)
 		sample.volumes = append(sample.volumes, topLine{v.Name, v.HolderHost, v.Health.State, io.Rate(t.at.Unix(), seconds)})
 	}
-	hosts, err := admin.Hosts(t.s).List(ctx)
+	hosts, err := clusterops.Hosts(t.s).List(ctx)
 	for _, h := range hosts {
 		state := "down"
 		if h.Up {

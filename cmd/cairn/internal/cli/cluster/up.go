@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
@@ -55,7 +55,7 @@ func stopVMs(metaAddrs []string) (err error) {
 	defer func() { err = errors.Join(err, s.Meta.Close()) }()
 	ctx, cancel := context.WithTimeout(context.Background(), command.Wait)
 	defer cancel()
-	vms, err := admin.VMs(s).List(ctx)
+	vms, err := vmops.VMs(s).List(ctx)
 	if err != nil {
 		return nil // without metadata the VMs are unknown; the hosts are stopped anyway
 	}
@@ -66,7 +66,7 @@ func stopVMs(metaAddrs []string) (err error) {
 			continue
 		}
 		all.Go(func() {
-			if err := admin.VMs(s).Stop(ctx, admin.StopVM{VM: vm.Name, Timeout: new(request.Span(downGrace))}); err != nil {
+			if err := vmops.VMs(s).Stop(ctx, vmops.StopVM{VM: vm.Name, Timeout: new(request.Span(downGrace))}); err != nil {
 				command.Say("VM %s: %v", vm.Name, err)
 			}
 		})

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
@@ -52,9 +54,9 @@ sh, with {machine} replaced by the machine's address.`,
 
 // eachMachine completes the command for an upgrade or a rollback.
 func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.Command {
-	r := admin.Upgrade{Rollback: rollback}
+	r := clusterops.Upgrade{Rollback: rollback}
 	var line, undo string
-	var done *admin.Upgraded
+	var done *clusterops.Upgraded
 	cmd.Args, cmd.Annotations = cobra.NoArgs, command.Acts()
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
@@ -63,12 +65,12 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 		case r.Timeout < time.Second || r.Timeout > maxUpgradeWait:
 			return command.Usagef("--timeout must be between 1s and 24h")
 		}
-		r.Exec, r.Undo, r.BackupDir = shellCommand(line), shellCommand(undo), admin.AtHome(r.BackupDir)
+		r.Exec, r.Undo, r.BackupDir = shellCommand(line), shellCommand(undo), backupops.AtHome(r.BackupDir)
 		for _, text := range []string{line, undo} {
 			r.Single = r.Single || text != "" && !strings.Contains(text, machineWord)
 		}
 		return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) (err error) {
-			done, err = admin.Cluster(s).Upgrade(ctx, r)
+			done, err = clusterops.Cluster(s).Upgrade(ctx, r)
 			return err
 		})
 	}
@@ -84,7 +86,7 @@ func eachMachine(c *command.Cluster, rollback bool, cmd *cobra.Command) *cobra.C
 }
 
 func finishUpgrade(c *command.Cluster) *cobra.Command {
-	var r admin.FinishUpgrade
+	var r clusterops.FinishUpgrade
 	var version uint32
 	cmd := &cobra.Command{
 		Use: "finish", Short: "Enable the new release's features, and give up the rollback", Args: cobra.NoArgs,
@@ -95,7 +97,7 @@ The command is refused while the cluster lacks a safe default that new clusters 
 with the command that sets it. --decline finishes the upgrade without them.`,
 		Example: "  cairn upgrade finish",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) (err error) {
-			version, err = admin.Cluster(s).FinishUpgrade(ctx, r)
+			version, err = clusterops.Cluster(s).FinishUpgrade(ctx, r)
 			return err
 		}),
 	}

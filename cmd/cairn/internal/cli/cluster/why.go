@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -22,7 +24,7 @@ const barWidth = 30
 
 // drawStages draws a request's stages as a bar of their initial letters, scaled to its total
 // latency.
-func drawStages(w *admin.SlowRequest) string {
+func drawStages(w *clusterops.SlowRequest) string {
 	names, us := w.Stages()
 	sum := uint64(0)
 	for _, n := range us {
@@ -70,7 +72,7 @@ has not, and what it waits for.`,
 			}
 			volume = strings.Join(args, "") + volume // one of the two is empty
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				rep, err := admin.HeldBy(ctx, s, volume, pb.HostControlClient.SlowRequests)
+				rep, err := volumeops.HeldBy(ctx, s, volume, pb.HostControlClient.SlowRequests)
 				if err != nil {
 					return err
 				}
@@ -84,9 +86,9 @@ has not, and what it waits for.`,
 }
 
 func showSlow(out *output.Flag, rep *pb.SlowRequestsReply, top int) error {
-	ws, rows := []admin.SlowRequest{}, [][]string{}
+	ws, rows := []clusterops.SlowRequest{}, [][]string{}
 	for _, q := range rep.Requests[:min(max(top, 0), len(rep.Requests))] {
-		w := admin.ViewSlow(q)
+		w := clusterops.ViewSlow(q)
 		ws = append(ws, w)
 		_, us := w.Stages()
 		op := w.Op
@@ -103,7 +105,7 @@ func showSlow(out *output.Flag, rep *pb.SlowRequestsReply, top int) error {
 		return err
 	}
 	if !out.JSON() {
-		command.Say("%s", admin.Verdict(ws))
+		command.Say("%s", clusterops.Verdict(ws))
 	}
 	switch age := command.FormatMicroseconds(rep.OldestUs); {
 	case rep.OldestUs > 0 && rep.WaitsFor != "":
@@ -117,7 +119,7 @@ func showSlow(out *output.Flag, rep *pb.SlowRequestsReply, top int) error {
 }
 
 // missing lists the replicas that had not replied when a request completed.
-func missing(ls []admin.Leg) string {
+func missing(ls []clusterops.Leg) string {
 	var out []string
 	for _, l := range ls {
 		if !l.Answered {

@@ -17,6 +17,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/internal/restores"
@@ -36,8 +38,8 @@ const GiveUp = 4500 * time.Millisecond
 type Cluster struct {
 	Dir, Meta string
 
-	login  *admin.Login // used by the last session; nil if none
-	detach bool         // the flag that AsTask adds
+	login  *userops.Login // used by the last session; nil if none
+	detach bool           // the flag that AsTask adds
 }
 
 // LocalDir returns the directory of the local cluster.
@@ -45,7 +47,7 @@ func (c *Cluster) LocalDir() string {
 	if c.Dir == "" {
 		return local.DefaultDir()
 	}
-	return admin.AtHome(c.Dir)
+	return backupops.AtHome(c.Dir)
 }
 
 // PreferDir drops Meta if Dir holds a cluster with other addresses.
@@ -81,7 +83,7 @@ func (c *Cluster) Addrs() ([]string, error) {
 }
 
 // Login returns the user's credential for the cluster, or nil if there is none.
-func (c *Cluster) Login() (*admin.Login, error) {
+func (c *Cluster) Login() (*userops.Login, error) {
 	l, err := c.SavedLogin()
 	if err != nil || l == nil && (c.Meta == "" || os.Getuid() == 0) {
 		return nil, err
@@ -95,16 +97,16 @@ func (c *Cluster) Login() (*admin.Login, error) {
 	if err != nil {
 		return nil, err
 	}
-	return admin.LoginHere(ctx, addrs)
+	return userops.LoginHere(ctx, addrs)
 }
 
 // SavedLogin is like Login, but does not ask a metadata node on this machine for a credential.
-func (c *Cluster) SavedLogin() (*admin.Login, error) {
+func (c *Cluster) SavedLogin() (*userops.Login, error) {
 	if c.Meta == "" {
 		if _, err := local.Open(c.LocalDir()); c.Dir != "" || status.Of(err) != status.NotFound {
 			return nil, nil
 		}
-		if l, err := admin.FindLogin(nil); l != nil || err != nil {
+		if l, err := userops.FindLogin(nil); l != nil || err != nil {
 			return l, err
 		}
 		if c.Meta = strings.Join(config.MetaHere(config.SystemDir), ","); c.Meta == "" {
@@ -115,19 +117,19 @@ func (c *Cluster) SavedLogin() (*admin.Login, error) {
 	if err != nil {
 		return nil, err
 	}
-	return admin.FindLogin(addrs)
+	return userops.FindLogin(addrs)
 }
 
 // UsedLogin returns the credential of the last session, or nil if it had none.
-func (c *Cluster) UsedLogin() *admin.Login { return c.login }
+func (c *Cluster) UsedLogin() *userops.Login { return c.login }
 
 // NewSession returns a session with the metadata nodes at addrs that reports to standard error. The
 // caller closes its Meta client. login may be nil.
-func NewSession(addrs []string, login *admin.Login, GiveUp time.Duration) *admin.Session {
+func NewSession(addrs []string, login *userops.Login, GiveUp time.Duration) *admin.Session {
 	return newSession(addrs, login, GiveUp, login.Restores(Log("text")))
 }
 
-func newSession(addrs []string, login *admin.Login, giveUp time.Duration, filter *restores.Filter) *admin.Session {
+func newSession(addrs []string, login *userops.Login, giveUp time.Duration, filter *restores.Filter) *admin.Session {
 	cfg := metaclient.Config{Addrs: addrs, Who: Who(), GiveUp: giveUp, DialOptions: filter.DialOptions()}
 	if login != nil {
 		cfg.Keys = login.Keys

@@ -5,12 +5,12 @@ package command
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
 // Keep is the default retention period, during which a deletion or a shrink can be undone.
-const Keep = admin.DefaultKeep
+const Keep = volumeops.DefaultKeep
 
 // Usagef returns an error for an invalid command line, which gives exit status 2.
 func Usagef(format string, args ...any) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
@@ -48,7 +49,7 @@ func (c *Cluster) WithVolume(cmd *cobra.Command, name func(args []string) string
 		if err != nil {
 			return nil, err
 		}
-		return admin.ViewVolume(v), nil
+		return volumeops.ViewVolume(v), nil
 	})
 }
 

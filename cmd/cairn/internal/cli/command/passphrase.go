@@ -10,6 +10,8 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
 )
 
@@ -17,7 +19,7 @@ import (
 // from CAIRN_PASSPHRASE, else from the terminal.
 type Passphrase struct {
 	file   string
-	create admin.HTTPOption
+	create backupops.HTTPOption
 }
 
 // Register adds --passphrase-file to f.
@@ -31,7 +33,7 @@ func (p *Passphrase) Get() (*backup.Passphrase, error) {
 	text := prompt.Trim(os.Getenv("CAIRN_PASSPHRASE"))
 	if p.file != "" {
 		var err error
-		if text, err = prompt.ReadFile(admin.AtHome(p.file)); err != nil {
+		if text, err = prompt.ReadFile(backupops.AtHome(p.file)); err != nil {
 			return nil, err
 		}
 	}
@@ -46,7 +48,7 @@ func (p *Passphrase) Get() (*backup.Passphrase, error) {
 // Open opens a repository, as of a time unless that is zero.
 func (p *Passphrase) Open(ctx context.Context, repo string, asOf time.Time) (*backup.Repo, error) {
 	return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
-		return admin.OpenRepoAsOf(ctx, repo, given, asOf)
+		return backupops.OpenRepoAsOf(ctx, repo, given, asOf)
 	})
 }
 
@@ -57,13 +59,13 @@ func (p *Passphrase) CreateFlag(cmd *cobra.Command) {
 }
 
 // ForBackup returns the function that opens the repository for a backup.
-func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo string) admin.OpenFunc {
+func (p *Passphrase) ForBackup(ctx context.Context, s *admin.Session, repo string) volumeops.OpenFunc {
 	return func(create bool) (*backup.Repo, error) {
 		if !create {
 			return p.Open(ctx, repo, time.Time{})
 		}
 		return p.open(func(given *backup.Passphrase) (*backup.Repo, error) {
-			return admin.Backups(s).OpenOrCreate(ctx, repo, given, p.create)
+			return backupops.Backups(s).OpenOrCreate(ctx, repo, given, p.create)
 		})
 	}
 }
@@ -75,7 +77,7 @@ func (p *Passphrase) open(with func(*backup.Passphrase) (*backup.Repo, error)) (
 	}
 	r, err := with(given)
 	if err == nil {
-		admin.WarnOfPlainHTTP(Say, r.Endpoint(), r.Encrypted())
+		backupops.WarnOfPlainHTTP(Say, r.Endpoint(), r.Encrypted())
 	}
 	return r, err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -28,7 +29,7 @@ type RepoArg struct {
 	Cluster    *Cluster
 	Passphrase *Passphrase
 
-	options admin.InRepository
+	options backupops.InRepository
 }
 
 // AsOfFlag adds --as-of to a command that only reads the repository.
@@ -37,12 +38,12 @@ func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
 }
 
 // In returns the repository for a command that has a session.
-func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref admin.RepoRef, err error) {
+func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref backupops.RepoRef, err error) {
 	if ref, err = a.options.Ref(s); err != nil {
 		return ref, err
 	}
 	if s.Meta != nil {
-		if ref.Name, err = admin.Repositories(s).Resolve(ctx, arg); err != nil || ref.Name != "" {
+		if ref.Name, err = backupops.Repositories(s).Resolve(ctx, arg); err != nil || ref.Name != "" {
 			return ref, err
 		}
 	}
@@ -52,7 +53,7 @@ func (a *RepoArg) In(ctx context.Context, s *admin.Session, arg string) (ref adm
 
 // With runs f with the repository. It contacts the cluster only if arg may be a registered name, and
 // f gets a connected session only if it is.
-func (a *RepoArg) With(ctx context.Context, arg string, f func(context.Context, admin.RepoRef) error) error {
+func (a *RepoArg) With(ctx context.Context, arg string, f func(context.Context, backupops.RepoRef) error) error {
 	run := func(ctx context.Context, s *admin.Session) error {
 		ref, err := a.In(ctx, s, arg)
 		if err != nil {
@@ -83,9 +84,9 @@ const lookupWait = 10 * time.Second
 // means that arg is or may be ambiguous, NotFound that there is no cluster, and any other that the
 // cluster cannot tell.
 func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err error) {
-	if admin.MayBeRegistered(arg) {
+	if backupops.MayBeRegistered(arg) {
 		err = a.Cluster.With(ctx, lookupWait, func(ctx context.Context, s *admin.Session) (err error) {
-			name, err = admin.Repositories(s).Resolve(ctx, arg)
+			name, err = backupops.Repositories(s).Resolve(ctx, arg)
 			return err
 		})
 	}

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -27,7 +27,7 @@ func TestUnmeasuredStoreIsNotShownAsEmpty(t *testing.T) {
 		{&pb.StoreUsage{RoomBytes: new(uint64)}, "0 B", ": 0 B of replicas of"},
 		{&pb.StoreUsage{UsedBytes: 8192, LiveBytes: 4096}, "4 KiB", ": 4 KiB of replicas of"}, // an older host
 	} {
-		d := admin.HostDetail{Host: health.ViewHost(&pb.HostState{Host: &pb.Host{}, Stores: []*pb.StoreState{{Store: &pb.Store{}, Usage: c.usage}}})}
+		d := clusterops.HostDetail{Host: health.ViewHost(&pb.HostState{Host: &pb.Host{}, Stores: []*pb.StoreState{{Store: &pb.Store{}, Usage: c.usage}}})}
 		if s := d.Stores[0]; s.UsageText(s.Live) != c.stored || !strings.Contains(d.DrainPlan(), c.plan) {
 			t.Errorf("usage %v is shown as %q and %q", c.usage, s.UsageText(s.Live), d.DrainPlan())
 		}

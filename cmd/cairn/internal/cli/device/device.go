@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
@@ -61,7 +61,7 @@ If the argument is the URI of an NBD export, that export becomes a block device 
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
-			path, err := admin.AttachDevice(ctx, kc)
+			path, err := volumeops.AttachDevice(ctx, kc)
 			if err != nil {
 				return err
 			}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
@@ -206,7 +206,7 @@ func serveNode(ctx context.Context, cfg device.NodeConfig) error {
 		return fmt.Errorf("%w; a pod needs hostNetwork, privileges and the node's /lib/modules", err)
 	}
 	cfg.Who = device.NodeUser(cfg.Node)
-	cfg.Connect = func(l *admin.Login) *metaclient.Client {
+	cfg.Connect = func(l *userops.Login) *metaclient.Client {
 		return metaclient.New(metaclient.Config{Addrs: l.Meta, Keys: l.Keys, Who: cfg.Who, GiveUp: command.GiveUp, DialOptions: l.Restores(cfg.Log).DialOptions()})
 	}
 	return device.RunNode(ctx, cfg, command.Starting(cfg.Log).Ready)

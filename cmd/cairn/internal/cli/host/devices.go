@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -23,7 +24,7 @@ func hostDevicesCommand(c *command.Cluster) *cobra.Command {
 signature needs --erase. The others cannot be used.`,
 		Example: "  cairn host devices host-2\n  cairn host devices host-2 -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			found, err := admin.Hosts(s).Devices(ctx, admin.ListHostDevices{Name: args[0]})
+			found, err := clusterops.Hosts(s).Devices(ctx, clusterops.ListHostDevices{Name: args[0]})
 			if err != nil {
 				return err
 			}

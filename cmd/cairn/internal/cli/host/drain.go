@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func hostDrainCommand(c *command.Cluster) *cobra.Command {
-	var r admin.Evacuation
+	var r clusterops.Evacuation
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
 		Short: "Move all VMs and replicas off a host",
@@ -29,12 +30,12 @@ instead, which moves no replicas.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Hosts(s).Drain(ctx, r)
+			return clusterops.Hosts(s).Drain(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
-		return admin.Hosts(s).Show(ctx, args[0])
+		return clusterops.Hosts(s).Show(ctx, args[0])
 	})
 }
 
@@ -44,7 +45,7 @@ func hostResumeCommand(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("host"),
 		Example:     "  cairn host resume host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Hosts(s).Resume(ctx, args[0])
+			return clusterops.Hosts(s).Resume(ctx, args[0])
 		}),
 	}
 }
@@ -58,25 +59,25 @@ func hostBanCommand(c *command.Cluster) *cobra.Command {
 		Annotations: command.Acts(),
 		Example:     "  cairn host ban host-2",
 		RunE: c.Run(banWait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Hosts(s).Ban(ctx, args[0])
+			return clusterops.Hosts(s).Ban(ctx, args[0])
 		}),
 	}
 }
 
 func hostRemoveCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveHost
+	var r clusterops.RemoveHost
 	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove an empty host from the cluster", Args: cobra.ExactArgs(1),
 		Example: "  cairn host rm host-2",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Hosts(s).Remove(ctx, r)
+			return clusterops.Hosts(s).Remove(ctx, r)
 		}),
 	}, &r)
 }
 
 func hostMaintenanceCommand(c *command.Cluster) *cobra.Command {
-	var r admin.Maintenance
+	var r clusterops.Maintenance
 	cmd := &cobra.Command{
 		Use:   "maintenance NAME --for DURATION",
 		Short: "Put a host into maintenance mode for a limited time",
@@ -103,7 +104,7 @@ host permanently or to empty its disks, use "cairn host drain".`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.Name = args[0]
 			return c.With(cmd.Context(), command.Wait+r.Wait.Duration(), func(ctx context.Context, s *admin.Session) error {
-				return admin.Hosts(s).Maintain(ctx, r)
+				return clusterops.Hosts(s).Maintain(ctx, r)
 			})
 		},
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -18,7 +19,7 @@ import (
 )
 
 func hostTokenCommand(c *command.Cluster) *cobra.Command {
-	var r admin.CreateHostToken
+	var r clusterops.CreateHostToken
 	var out output.Flag
 	var revoke string
 	cmd := &cobra.Command{
@@ -39,9 +40,9 @@ is then revoked.`,
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if revoke != "" {
-				return admin.Hosts(s).RevokeToken(ctx, revoke)
+				return clusterops.Hosts(s).RevokeToken(ctx, revoke)
 			}
-			token, err := admin.Hosts(s).CreateToken(ctx, r)
+			token, err := clusterops.Hosts(s).CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}

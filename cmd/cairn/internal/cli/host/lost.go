@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -22,7 +23,7 @@ import (
 const lostWait = 24 * time.Hour
 
 func hostLostCommand(c *command.Cluster) *cobra.Command {
-	var r admin.LoseHost
+	var r clusterops.LoseHost
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "lost NAME", Short: "Give up a host that will not return", Args: cobra.ExactArgs(1),
@@ -39,7 +40,7 @@ returns after all, run "cairn host resume".`,
 		Example: "  cairn host lost host-2 --dry-run\n  cairn host lost host-2\n  cairn host lost host-2 --accept 1f0c9a53d2e47b86",
 		RunE: c.Run(lostWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := admin.Hosts(s).DeclareLost(ctx, r)
+			w, err := clusterops.Hosts(s).DeclareLost(ctx, r)
 			if w != nil {
 				err = cmp.Or(out.Show(w, []string{"VOLUME", "ACTION", "LOSS", "ALSO AFFECTS"}, lossRows(w)), err)
 			}
@@ -52,7 +53,7 @@ returns after all, run "cairn host resume".`,
 	return command.Bind(cmd, &r)
 }
 
-func lossRows(w *admin.HostLoss) (rows [][]string) {
+func lossRows(w *clusterops.HostLoss) (rows [][]string) {
 	for _, v := range w.Volumes {
 		if v.Detach {
 			v.Action = "detach, " + v.Action
@@ -63,7 +64,7 @@ func lossRows(w *admin.HostLoss) (rows [][]string) {
 }
 
 // reportLoss says what to do next, and returns an error if a volume has failed.
-func reportLoss(w *admin.HostLoss) error {
+func reportLoss(w *clusterops.HostLoss) error {
 	if !w.Declared {
 		accept := ""
 		if w.Token != "" {

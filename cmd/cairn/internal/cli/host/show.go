@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -24,7 +25,7 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn host ls\n  cairn host ls -o json",
 		Use:     "ls", Short: "List hosts", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			hs, err := admin.Hosts(s).List(ctx)
+			hs, err := clusterops.Hosts(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -42,7 +43,7 @@ func hostListCommand(c *command.Cluster) *cobra.Command {
 }
 
 // machineRows describes the machine of a host.
-func machineRows(d *admin.HostDetail) [][]string {
+func machineRows(d *clusterops.HostDetail) [][]string {
 	rows := [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}, {"labels", units.Dash(health.FormatTags(d.Labels))},
 		{"addresses", fmt.Sprintf("data %s, control %s", d.Data, d.Control)}, {"VM capacity", fmt.Sprintf("%d CPUs, %s", d.CPUs, ids.FormatSize(d.Memory))}}
 	rows = append(rows, d.Platform.Rows()...)
@@ -52,7 +53,7 @@ func machineRows(d *admin.HostDetail) [][]string {
 	return rows
 }
 
-func hostRows(d *admin.HostDetail, forTenant bool) [][]string {
+func hostRows(d *clusterops.HostDetail, forTenant bool) [][]string {
 	rows := machineRows(d)
 	if forTenant { // the rest is hidden from them
 		rows = [][]string{{"host", d.Name}, {"state", health.Seen(d.Host)}}
@@ -82,7 +83,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 			if lost {
 				return showWithout(ctx, s, &out, args[0])
 			}
-			d, err := admin.Hosts(s).Show(ctx, args[0])
+			d, err := clusterops.Hosts(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -94,7 +95,7 @@ func hostShowCommand(c *command.Cluster) *cobra.Command {
 }
 
 func showWithout(ctx context.Context, s *admin.Session, out *output.Flag, host string) error {
-	vs, err := admin.Hosts(s).IfLost(ctx, host)
+	vs, err := clusterops.Hosts(s).IfLost(ctx, host)
 	if err != nil {
 		return err
 	}

@@ -8,12 +8,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
 func hostWitnessesCommand(c *command.Cluster) *cobra.Command {
-	var r admin.LoseWitnesses
+	var r clusterops.LoseWitnesses
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "witnesses", Short: "List the witness hosts that vote on VM failover", Args: cobra.NoArgs,
@@ -29,11 +30,11 @@ renew a lease, and a VM could then run twice.`,
 		Example: "  cairn host witnesses\n  cairn host witnesses --lost host-2,host-3",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
 			if len(r.Hosts) > 0 {
-				if err := admin.Hosts(s).LoseWitnesses(ctx, r); err != nil || !out.JSON() {
+				if err := clusterops.Hosts(s).LoseWitnesses(ctx, r); err != nil || !out.JSON() {
 					return err
 				}
 			}
-			all, err := admin.Hosts(s).Witnesses(ctx)
+			all, err := clusterops.Hosts(s).Witnesses(ctx)
 			if err != nil {
 				return err
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/image"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -22,7 +23,7 @@ func Command(c *command.Cluster) *cobra.Command {
 }
 
 func imageImport(c *command.Cluster) *cobra.Command {
-	var r admin.ImportImage
+	var r volumeops.ImportImage
 	cmd := &cobra.Command{
 		Use: "import NAME FILE|URL", Short: "Import a base image from a file or URL", Args: cobra.ExactArgs(2),
 		Long: `Import a base image from a file or URL. Create VMs from it with "cairn vm create web --image NAME".
@@ -38,16 +39,16 @@ An image is stored as a volume with a snapshot. VMs get clones of that snapshot,
 			if _, err := image.ParseSHA256(r.SHA256); err != nil && cmd.Flags().Changed("sha256") { // even if it is empty
 				return err
 			}
-			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error {
+			return c.With(cmd.Context(), volumeops.ImageWait, func(ctx context.Context, s *admin.Session) error {
 				r.Name, r.Path = args[0], args[1]
-				return admin.Images(s).Import(ctx, r)
+				return volumeops.Images(s).Import(ctx, r)
 			})
 		},
 	}
 	command.Bind(cmd, &r)
 	return c.AsTask(c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
 		var found any
-		err := admin.Images(s).Each(ctx, func(g admin.Golden) {
+		err := volumeops.Images(s).Each(ctx, func(g volumeops.Golden) {
 			if g.Name == args[0] {
 				found = g
 			}
@@ -63,7 +64,7 @@ func imageList(c *command.Cluster) *cobra.Command {
 		Example: "  cairn image ls",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error {
 			l := out.List("IMAGE", "SIZE", "CREATED", "SOURCE", "CLONES", "SHARED WITH")
-			return l.End(admin.Images(s).Each(ctx, func(g admin.Golden) {
+			return l.End(volumeops.Images(s).Each(ctx, func(g volumeops.Golden) {
 				l.Add(g, g.Name, ids.FormatSize(g.SizeBytes), g.Created, units.Dash(output.Cell(g.From)), units.Dash(strings.Join(g.Clones, ",")), sharedWith(g))
 			}))
 		}),
@@ -71,13 +72,13 @@ func imageList(c *command.Cluster) *cobra.Command {
 }
 
 func imageRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveImage
+	var r volumeops.RemoveImage
 	return command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Delete an image that has no clones; it can be undeleted for a day", Args: cobra.ExactArgs(1),
 		Example: "  cairn image rm debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Images(s).Remove(ctx, r)
+			return volumeops.Images(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

@@ -8,13 +8,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 )
 
 func imageShare(c *command.Cluster) *cobra.Command {
-	var r admin.ShareImage
+	var r volumeops.ShareImage
 	cmd := &cobra.Command{
 		Use: "share NAME", Short: "Let tenants create VMs and clones from an image", Args: cobra.ExactArgs(1),
 		Long: `Let tenants create VMs and clones from an image that belongs to no tenant. They can read all its data
@@ -23,7 +24,7 @@ that way, but cannot change or delete it. The command replaces the image's earli
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Name = args[0]
-		return admin.Images(s).Share(ctx, r)
+		return volumeops.Images(s).Share(ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }
@@ -34,13 +35,13 @@ func imageUnshare(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("image"),
 		Example:     "  cairn image unshare debian-11",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Images(s).Unshare(ctx, args[0])
+			return volumeops.Images(s).Unshare(ctx, args[0])
 		}),
 	}
 }
 
 // sharedWith returns the table cell for the tenants that may use an image.
-func sharedWith(g admin.Golden) string {
+func sharedWith(g volumeops.Golden) string {
 	if slices.Contains(g.SharedWith, state.AllTenants) {
 		return "all tenants"
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -26,7 +27,7 @@ func keyListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List the encryption keys, and the hosts that have each one", Args: cobra.NoArgs,
 		Example: "  cairn key ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			keys, err := admin.Security(s).EncryptionKeys(ctx)
+			keys, err := userops.Security(s).EncryptionKeys(ctx)
 			if err != nil {
 				return err
 			}
@@ -40,7 +41,7 @@ func keyListCommand(c *command.Cluster) *cobra.Command {
 }
 
 func keyAdoptCommand(c *command.Cluster) *cobra.Command {
-	var r admin.AdoptKey
+	var r userops.AdoptKey
 	cmd := &cobra.Command{
 		Use:   "adopt NAME --host HOST",
 		Short: "Make one host's encryption key the cluster's key of that name",
@@ -53,7 +54,7 @@ No volume changes: existing volumes still need the key that wrapped them, so kee
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			err := admin.Security(s).AdoptKey(ctx, r)
+			err := userops.Security(s).AdoptKey(ctx, r)
 			if err == nil {
 				command.Say("the cluster's key %s is that of host %s; keep all other key files, because existing volumes may need them", r.Name, r.Host)
 			}

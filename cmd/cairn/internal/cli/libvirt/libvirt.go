@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/vmhook/libvirt"
@@ -16,13 +17,13 @@ import (
 
 // VolumeXML returns `cairn volume xml`.
 func VolumeXML(c *command.Cluster) *cobra.Command {
-	var r admin.DiskXML
+	var r vmops.DiskXML
 	cmd := &cobra.Command{
 		Use: "xml NAME", Short: "Print the libvirt disk XML for a volume", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := admin.VMs(s).LibvirtDiskXML(ctx, r)
+			text, err := vmops.VMs(s).LibvirtDiskXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}
@@ -34,13 +35,13 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 
 // DomainXML returns `cairn vm xml`.
 func DomainXML(c *command.Cluster) *cobra.Command {
-	var r admin.MachineXML
+	var r vmops.MachineXML
 	cmd := &cobra.Command{
 		Use: "xml NAME", Short: "Print a VM as libvirt domain XML that uses the same volumes", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := admin.VMs(s).LibvirtXML(ctx, r)
+			text, err := vmops.VMs(s).LibvirtXML(ctx, r)
 			fmt.Print(text)
 			return err
 		}),
@@ -67,7 +68,7 @@ func Command() *cobra.Command {
 			defer s.Meta.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
-			text, err := admin.VMs(s).LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
+			text, err := vmops.VMs(s).LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
 			fmt.Print(text)
 			return err
 		},
@@ -84,7 +85,7 @@ func Command() *cobra.Command {
 			defer s.Meta.Close()
 			log := command.Log(cfg.LogFormat)
 			command.Starting(log).Done("watching")
-			return admin.VMs(s).WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, log)
+			return vmops.VMs(s).WatchLibvirt(cmd.Context(), cfg.Name, cfg.NBD, socket, log)
 		},
 	}
 	watch.Flags().StringVar(&socket, "socket", libvirt.DefaultSocket, "path of libvirtd's socket")

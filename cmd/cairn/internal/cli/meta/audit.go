@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -28,7 +29,7 @@ that was rewritten entirely is detected too, because the cluster's event log rec
 each audit log's last line every hour.`,
 		Example: "  cairn meta audit /var/lib/cairn/meta/audit.log",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			files, n, before, err := admin.CheckAudit(args[0])
+			files, n, before, err := userops.CheckAudit(args[0])
 			if err != nil {
 				return err
 			}
@@ -44,13 +45,13 @@ each audit log's last line every hour.`,
 			}
 			var noted []audit.Note
 			if err := c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				noted, err = admin.Security(s).AuditNotes(ctx)
+				noted, err = userops.Security(s).AuditNotes(ctx)
 				return err
 			}); err != nil {
 				command.Say("cannot compare the log with the hashes that the cluster recorded: %v", err)
 				return out.Result(v, "")
 			}
-			if v.Comparison, err = admin.CompareAudit(args[0], noted); err != nil {
+			if v.Comparison, err = userops.CompareAudit(args[0], noted); err != nil {
 				return err
 			}
 			command.Say("%s", v.Comparison)

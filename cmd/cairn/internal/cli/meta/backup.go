@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -51,9 +52,9 @@ Use either with "cairn meta restore" when the other nodes' directories are perma
 				}
 				return command.ToPipe(args[0], os.Stdout, func(file string) error {
 					if node != "" {
-						return admin.MetaBackups(s).BackupDirectory(ctx, node, file, args[0], repo)
+						return backupops.MetaBackups(s).BackupDirectory(ctx, node, file, args[0], repo)
 					}
-					return admin.MetaBackups(s).BackupOrRescue(ctx, file, args[0], repo, rescue)
+					return backupops.MetaBackups(s).BackupOrRescue(ctx, file, args[0], repo, rescue)
 				})
 			}
 			if node != "" {
@@ -108,7 +109,7 @@ With --from, the backup is one that a policy has made, and FILE is its id or "la
 				if err != nil {
 					return err
 				}
-				return admin.WithMetaBackup(cmd.Context(), ref.Repo, args[0], use)
+				return backupops.WithMetaBackup(cmd.Context(), ref.Repo, args[0], use)
 			}
 			if strings.HasPrefix(args[0], "s3://") {
 				return command.Usagef("%s is not a local file: to restore from a repository, use `cairn meta restore latest --from REPO`", args[0])

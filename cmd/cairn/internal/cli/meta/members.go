@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -17,7 +18,7 @@ import (
 const backupWait = 30 * time.Minute
 
 func metaAddCommand(c *command.Cluster) *cobra.Command {
-	var r admin.AddNode
+	var r clusterops.AddNode
 	cmd := &cobra.Command{
 		Use:   "add --api HOST:PORT",
 		Short: "Add a metadata node to the cluster",
@@ -32,16 +33,18 @@ interrupted, run it again to resume.
 For a node that is already a member, the command records its new address.`,
 		Example: "  cairn meta add --api 10.0.0.4:7100\n  cairn meta add --api 10.0.0.4:7100 --replace meta-2   # meta-2 is dead",
 		Args:    cobra.NoArgs,
-		RunE:    c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error { return admin.MetaNodes(s).Add(ctx, r) }),
+		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, _ []string) error {
+			return clusterops.MetaNodes(s).Add(ctx, r)
+		}),
 	}
 	command.Bind(cmd, &r)
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, _ []string) (any, error) {
-		return admin.MetaNodes(s).List(ctx), nil
+		return clusterops.MetaNodes(s).List(ctx), nil
 	})
 }
 
 func metaRemoveCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveNode
+	var r clusterops.RemoveNode
 	return command.Bind(&cobra.Command{
 		Use:   "remove NAME",
 		Short: "Permanently remove a metadata node from the cluster",
@@ -49,15 +52,15 @@ func metaRemoveCommand(c *command.Cluster) *cobra.Command {
 of the other nodes are reachable. The node's directory cannot be used again.`,
 		Example: "  cairn meta remove meta-2",
 		Args:    cobra.ExactArgs(1),
-		RunE: c.Run(admin.MembershipWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(clusterops.MembershipWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.MetaNodes(s).Remove(ctx, r)
+			return clusterops.MetaNodes(s).Remove(ctx, r)
 		}),
 	}, &r)
 }
 
 func metaTokenCommand(c *command.Cluster) *cobra.Command {
-	var r admin.CreateNodeToken
+	var r clusterops.CreateNodeToken
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use:   "token",
@@ -68,7 +71,7 @@ Use --for if the new node reuses the name of a dead one.`,
 		Example: "  cairn meta token\n  cairn meta token --for meta-2",
 		Args:    cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			token, err := admin.MetaNodes(s).CreateToken(ctx, r)
+			token, err := clusterops.MetaNodes(s).CreateToken(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
@@ -75,7 +76,7 @@ func metaListCommand(c *command.Cluster) *cobra.Command {
 		Example: "  cairn meta ls",
 		Use:     "ls", Short: "List the metadata nodes and show the leader", Args: cobra.NoArgs,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			ms := admin.MetaNodes(s).List(ctx)
+			ms := clusterops.MetaNodes(s).List(ctx)
 			header, rows := command.MetaTable(ms)
 			return out.Show(ms, header, rows)
 		}),

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -29,7 +30,7 @@ func Route(c *command.Cluster) *cobra.Command {
 }
 
 func routeAddCommand(c *command.Cluster) *cobra.Command {
-	var r admin.AddRoute
+	var r clusterops.AddRoute
 	cmd := &cobra.Command{
 		Use:   "add --host HOST DESTINATION [via ADDRESS] dev LINK [nexthop …]",
 		Short: "Add or replace a persistent static route on a host",
@@ -42,7 +43,7 @@ func routeAddCommand(c *command.Cluster) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Route = strings.Join(args, " ")
-				return admin.Routing(s).AddRoute(ctx, r)
+				return clusterops.Routing(s).AddRoute(ctx, r)
 			})
 		},
 	}
@@ -58,7 +59,7 @@ func hostFlag(cmd *cobra.Command, host *string) {
 }
 
 func routeRemoveCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveRoute
+	var r clusterops.RemoveRoute
 	cmd := &cobra.Command{
 		Use: "rm --host HOST DESTINATION", Short: "Remove a static route",
 		Example: "  cairn route rm --host host-1 10.255.0.9",
@@ -69,7 +70,7 @@ func routeRemoveCommand(c *command.Cluster) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.To = args[0]
-				return admin.Routing(s).RemoveRoute(ctx, r)
+				return clusterops.Routing(s).RemoveRoute(ctx, r)
 			})
 		},
 	}
@@ -89,7 +90,7 @@ func routeListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls [HOST…]", Short: "List the storage network routes in the hosts' kernels",
 		Example: "  cairn route ls host-1",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			reports, err := admin.Routing(s).Reports(ctx, args)
+			reports, err := clusterops.Routing(s).Reports(ctx, args)
 			if err != nil {
 				return err
 			}
@@ -149,7 +150,7 @@ func watchRoutes(ctx context.Context, s *admin.Session, only []string, asJSON, o
 				continue
 			}
 			var evs []agent.Event
-			err := admin.Routing(s).Query(ctx, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
+			err := clusterops.Routing(s).Query(ctx, h.Host, &evs, pb.HostControlClient.NetEvents, &pb.NetRequest{After: last[h.Host.Name]})
 			if err != nil && once {
 				return err
 			}

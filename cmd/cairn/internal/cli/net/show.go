@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
@@ -31,7 +32,7 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 			if err := command.CheckOutputFile(svg, `<svg [^>]* font-family="sans-serif" font-size="14" text-anchor="middle">`); err != nil {
 				return err
 			}
-			w, err := admin.Routing(s).Show(ctx)
+			w, err := clusterops.Routing(s).Show(ctx)
 			if err != nil {
 				return err
 			}
@@ -51,7 +52,7 @@ func netShowCommand(c *command.Cluster) *cobra.Command {
 }
 
 // headline returns the first line of the output, or "" if there are problems to list instead.
-func headline(w *admin.Network) string {
+func headline(w *clusterops.Network) string {
 	remote := func(addr string) bool { return !config.IsLoopback(addr) }
 	switch unmeasured := w.Unmeasured(); {
 	case len(w.Problems) > 0 || len(w.Silent) > 0:
@@ -65,7 +66,7 @@ func headline(w *admin.Network) string {
 	return "the storage network is healthy"
 }
 
-func printNet(w *admin.Network) error {
+func printNet(w *clusterops.Network) error {
 	if line := headline(w); line != "" {
 		fmt.Println(line)
 	}
@@ -116,13 +117,13 @@ func printNet(w *admin.Network) error {
 }
 
 // reachTable has a row for each pair of hosts and a column for each path.
-func reachTable(w *admin.Network) (header []string, rows [][]string) {
+func reachTable(w *clusterops.Network) (header []string, rows [][]string) {
 	paths := map[string]bool{}
 	for _, r := range w.Reach {
 		paths[r.Path] = true
 	}
 	names := slices.SortedFunc(maps.Keys(paths), func(a, b string) int {
-		return cmp.Or(cmp.Compare(admin.Bit(b == "stable"), admin.Bit(a == "stable")), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(clusterops.Bit(b == "stable"), clusterops.Bit(a == "stable")), cmp.Compare(a, b))
 	})
 	header = []string{"FROM", "TO"}
 	for _, n := range names {
@@ -159,7 +160,7 @@ const (
 
 // netSVG draws the spines at the top, the hosts at the bottom, and the links between them. A link
 // is green if it works, red if it does not, and grey if its state is unknown.
-func netSVG(w *admin.Network) string {
+func netSVG(w *clusterops.Network) string {
 	spines := map[string]bool{}
 	state := map[[2]string]string{}
 	for _, r := range w.Hosts {
@@ -188,7 +189,7 @@ func netSVG(w *admin.Network) string {
 		for _, r := range w.Reach {
 			if r.Path == k[1] && (r.From == k[0] || r.To == k[0]) {
 				seen++
-				alive += admin.Bit(r.Alive)
+				alive += clusterops.Bit(r.Alive)
 			}
 		}
 		if seen > 0 && alive == 0 {

@@ -4,14 +4,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/netplane/agent"
 	"github.com/cairnstore/cairn/netplane/link"
 )
 
 // The diagram has every node and link, and marks those that do not work.
 func TestNetworkDiagram(t *testing.T) {
-	w := &admin.Network{Problems: []string{}, Names: map[string]string{"b:1": "host-2", "a:1": "host-1"}, Silent: []string{"host-3"},
+	w := &clusterops.Network{Problems: []string{}, Names: map[string]string{"b:1": "host-2", "a:1": "host-1"}, Silent: []string{"host-3"},
 		Hosts: []agent.HostReport{
 			{Host: "host-1", Network: &agent.Report{Links: []agent.Link{{Name: "s1", To: "spine-1", Up: true, Carrier: true}, {Name: "s2", To: "spine-2", Up: true}}},
 				Paths: []link.PathState{{Peer: "b:1", Name: "stable", Alive: true, RTT: 1000}, {Peer: "b:1", Name: "spine-1", Alive: true}, {Peer: "b:1", Name: "spine-2"}}},
@@ -37,7 +37,7 @@ func TestNetworkDiagram(t *testing.T) {
 
 func TestOnlyAMeasuredNetworkIsHealthy(t *testing.T) {
 	measured := []agent.HostReport{{Host: "a", Paths: []link.PathState{{Peer: "b:1", Name: "stable", Alive: true}}}, {Host: "b"}}
-	for want, w := range map[string]*admin.Network{
+	for want, w := range map[string]*clusterops.Network{
 		"the storage network is healthy": {Hosts: measured},
 		"":                               {Hosts: measured, Silent: []string{"c"}},
 		"there are no paths between hosts to measure":                          {Hosts: measured[1:]},

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -18,21 +20,21 @@ import (
 
 // Command returns `cairn notify`.
 func Command(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveNotifyTarget
+	var r clusterops.RemoveNotifyTarget
 	cmd := &cobra.Command{Use: "notify", Short: "Send problems by mail or to a webhook"}
 	cmd.AddCommand(add(c), list(c), set(c), test(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a notification target", Args: cobra.ExactArgs(1),
 		Example: "  cairn notify rm ops",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Notifications(s).Remove(ctx, r)
+			return clusterops.Notifications(s).Remove(ctx, r)
 		}),
 	}, &r))
 	return cmd
 }
 
 func add(c *command.Cluster) *cobra.Command {
-	var r admin.AddNotifyTarget
+	var r clusterops.AddNotifyTarget
 	var out output.Flag
 	return out.On(withSettings(&r, &r.NotifySettings, &cobra.Command{
 		Use: "add NAME", Short: "Add mail recipients or a webhook as a notification target", Args: cobra.ExactArgs(1),
@@ -42,7 +44,7 @@ func add(c *command.Cluster) *cobra.Command {
 			"  cairn notify add pager --url-file url.txt --severity critical",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			t, err := admin.Notifications(s).Add(ctx, r)
+			t, err := clusterops.Notifications(s).Add(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -52,7 +54,7 @@ func add(c *command.Cluster) *cobra.Command {
 }
 
 func set(c *command.Cluster) *cobra.Command {
-	var r admin.SetNotifyTarget
+	var r clusterops.SetNotifyTarget
 	var out output.Flag
 	return out.On(withSettings(&r, &r.NotifySettings, &cobra.Command{
 		Use: "set NAME", Short: "Change or pause a notification target", Args: cobra.ExactArgs(1),
@@ -60,7 +62,7 @@ func set(c *command.Cluster) *cobra.Command {
 		Example: "  cairn notify set ops --to ann@example.com,bob@example.com\n  cairn notify set ops --paused\n  cairn notify set ops --paused=false",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			t, err := admin.Notifications(s).Set(ctx, r)
+			t, err := clusterops.Notifications(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -70,7 +72,7 @@ func set(c *command.Cluster) *cobra.Command {
 }
 
 // withSettings adds the flags of the request r, which embeds settings. Secrets come from files, because other users can see a command's arguments.
-func withSettings(r any, settings *admin.NotifySettings, cmd *cobra.Command) *cobra.Command {
+func withSettings(r any, settings *clusterops.NotifySettings, cmd *cobra.Command) *cobra.Command {
 	file := func(flag string, into **string, usage string) {
 		path, run := cmd.Flags().String(flag, "", usage), cmd.RunE
 		command.Local(cmd, "the request holds the file's contents", flag)
@@ -101,7 +103,7 @@ func readFile(path string) ([]byte, error) {
 	case strings.Contains(path, "://"):
 		return nil, command.Usagef("give a file that holds the URL, or - to read it from standard input")
 	}
-	return text.ReadFile(admin.AtHome(path))
+	return text.ReadFile(backupops.AtHome(path))
 }
 
 func list(c *command.Cluster) *cobra.Command {
@@ -110,7 +112,7 @@ func list(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List notification targets and their last deliveries", Args: cobra.NoArgs,
 		Example: "  cairn notify ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			targets, err := admin.Notifications(s).List(ctx)
+			targets, err := clusterops.Notifications(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -124,14 +126,14 @@ func list(c *command.Cluster) *cobra.Command {
 }
 
 func test(c *command.Cluster) *cobra.Command {
-	var r admin.TestNotifyTarget
+	var r clusterops.TestNotifyTarget
 	var out output.Flag
 	return out.On(command.Bind(&cobra.Command{
 		Use: "test NAME", Short: "Send a test message to a notification target", Args: cobra.ExactArgs(1),
 		Example: "  cairn notify test ops --all-nodes",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			res, err := admin.Notifications(s).Test(ctx, r)
+			res, err := clusterops.Notifications(s).Test(ctx, r)
 			if err != nil {
 				return err
 			}

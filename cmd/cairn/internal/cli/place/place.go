@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -31,7 +32,7 @@ func placeExplain(c *command.Cluster) *cobra.Command {
 					return err
 				}
 				if out.JSON() {
-					return out.Show(admin.ViewExplain(args[0], ans), nil, nil)
+					return out.Show(clusterops.ViewExplain(args[0], ans), nil, nil)
 				}
 				output.Printf("%s", ans.Text)
 				return nil
@@ -41,14 +42,14 @@ func placeExplain(c *command.Cluster) *cobra.Command {
 }
 
 func placePolicy(c *command.Cluster) *cobra.Command {
-	var r admin.SetPlacement
+	var r clusterops.SetPlacement
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "policy", Short: "Show or set the scheduling policy", Args: cobra.NoArgs,
 		Example: "  cairn place policy\n  cairn place policy --policy fewest-hosts --order shortest-first --age 30m\n  cairn place policy --order fair --weight red=2 --weight blue=1\n  cairn place policy --restart-after 1m --rebalance all --moves-at-once 2\n  cairn place policy --rebuild-min 50M --rebuild-max 400M",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				v, err := admin.Placement(s).SetPolicy(ctx, r)
+				v, err := clusterops.Placement(s).SetPolicy(ctx, r)
 				switch {
 				case err != nil:
 					return err
@@ -63,7 +64,7 @@ func placePolicy(c *command.Cluster) *cobra.Command {
 }
 
 func placeRebalance(c *command.Cluster) *cobra.Command {
-	var r admin.Rebalance
+	var r clusterops.Rebalance
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "rebalance", Short: "Rebalance VMs and data within a budget", Args: cobra.NoArgs,
@@ -77,7 +78,7 @@ The metadata leader does the same automatically, as far as "cairn place policy -
 		Example: "  cairn place rebalance --dry-run\n  cairn place rebalance --moves 4 --bytes 512M\n  cairn place rebalance --data",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				ans, err := admin.Placement(s).Rebalance(ctx, r)
+				ans, err := clusterops.Placement(s).Rebalance(ctx, r)
 				if err != nil {
 					return err
 				}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -26,7 +27,7 @@ func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
 	var out output.Flag
 	cmd.Args, cmd.Annotations = cobra.ExactArgs(1), command.Sets("policy")
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-		w, err := admin.Policies(s).Pause(ctx, args[0], paused)
+		w, err := backupops.Policies(s).Pause(ctx, args[0], paused)
 		if err != nil {
 			return err
 		}
@@ -37,7 +38,7 @@ func pause(c *command.Cluster, paused bool, cmd *cobra.Command) *cobra.Command {
 
 func remove(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.RemovePolicy
+	var r backupops.RemovePolicy
 	cmd := &cobra.Command{
 		Use: "rm POLICY", Short: "Remove a policy", Args: cobra.ExactArgs(1),
 		Long: `Remove a policy, and cancel its tasks. Its backups stay, and so do its snapshots unless you add
@@ -45,7 +46,7 @@ func remove(c *command.Cluster) *cobra.Command {
 		Example: "  cairn protect rm prod\n  cairn protect rm prod --drop-snapshots",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := admin.Policies(s).Remove(ctx, r)
+			w, err := backupops.Policies(s).Remove(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -81,11 +82,11 @@ A policy's drills run one at a time. Only --boot needs free space. Ctrl-C does n
 
 func request(c *command.Cluster, drill bool, cmd *cobra.Command) *cobra.Command {
 	var out output.Flag
-	r := admin.RequestRuns{Drill: drill}
+	r := backupops.RequestRuns{Drill: drill}
 	cmd.Args = cobra.MinimumNArgs(1)
 	cmd.RunE = c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Policy, r.Names = args[0], args[1:]
-		subjects, err := admin.Policies(s).Request(ctx, r)
+		subjects, err := backupops.Policies(s).Request(ctx, r)
 		if subjects == nil || r.Detach && !out.JSON() {
 			return err
 		}

@@ -8,13 +8,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
 func set(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.SetPolicy
+	var r backupops.SetPolicy
 	cmd := &cobra.Command{
 		Use: "set POLICY", Short: "Create or change a policy", Args: cobra.ExactArgs(1),
 		Long: `Create a policy, or change the settings that you specify. An empty value, as in --tag=, clears one.
@@ -35,7 +36,7 @@ standby of each volume and VM, and each run updates it to the newest backup.`,
   cairn protect set dr --from site-a --all --every 1m --keep hourly=24`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := admin.Policies(s).Set(ctx, r)
+			w, err := backupops.Policies(s).Set(ctx, r)
 			if err != nil {
 				return err
 			}

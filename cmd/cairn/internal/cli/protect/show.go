@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -31,7 +32,7 @@ newest good snapshot and backup.`,
 			if volumes {
 				return listVolumes(ctx, s, &out)
 			}
-			w, err := admin.Policies(s).List(ctx)
+			w, err := backupops.Policies(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -47,7 +48,7 @@ newest good snapshot and backup.`,
 }
 
 func listVolumes(ctx context.Context, s *admin.Session, out *output.Flag) error {
-	volumes, err := admin.Policies(s).ListVolumes(ctx)
+	volumes, err := backupops.Policies(s).ListVolumes(ctx)
 	if err != nil {
 		return err
 	}
@@ -104,7 +105,7 @@ func show(c *command.Cluster) *cobra.Command {
 one of them, or "metadata", also list its snapshots and backups.`,
 		Example: "  cairn protect show prod\n  cairn protect show prod db",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := admin.Policies(s).Get(ctx, args[0], len(args) > 1 || out.JSON())
+			w, err := backupops.Policies(s).Get(ctx, args[0], len(args) > 1 || out.JSON())
 			if err != nil {
 				return err
 			}

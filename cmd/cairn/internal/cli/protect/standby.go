@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -54,7 +55,7 @@ func listStandbys(c *command.Cluster) *cobra.Command {
 snapshot. A policy with --from creates and updates standbys.`,
 		Example: "  cairn standby ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, cluster, err := admin.Standbys(s).List(ctx)
+			all, cluster, err := backupops.Standbys(s).List(ctx)
 			if cluster != "" && !out.JSON() {
 				command.Say("cluster id: %s", cluster)
 			}
@@ -65,7 +66,7 @@ snapshot. A policy with --from creates and updates standbys.`,
 
 func promote(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.Promote
+	var r backupops.Promote
 	cmd := &cobra.Command{
 		Use: "promote [NAME...]", Short: "Make standbys writable in this cluster", Args: cobra.ArbitraryArgs,
 		Long: `Update standbys once more, and make them writable. The other cluster must have demoted them to this
@@ -77,7 +78,7 @@ cluster the winner of a split brain.`,
 		Example: "  cairn standby promote web\n  cairn standby promote --all --force",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Names = args
-			all, err := admin.Standbys(s).Promote(ctx, r)
+			all, err := backupops.Standbys(s).Promote(ctx, r)
 			return showStandbys(&out, all, err)
 		}),
 	}
@@ -86,7 +87,7 @@ cluster the winner of a split brain.`,
 
 func demote(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.Demote
+	var r backupops.Demote
 	cmd := &cobra.Command{
 		Use: "demote [NAME...]", Short: "Turn stopped VMs or detached volumes into standbys", Args: cobra.ArbitraryArgs,
 		Long: `Turn stopped VMs or detached volumes into standbys, and then write a final backup of each. Only the
@@ -97,7 +98,7 @@ cluster's data in a held snapshot.`,
 		Example: "  cairn standby demote web --to 6f1c2a9e-41d7-4b0a-9c53-0e8d7b2f6a14\n  cairn standby demote --all --force",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Names = args
-			all, err := admin.Standbys(s).Demote(ctx, r)
+			all, err := backupops.Standbys(s).Demote(ctx, r)
 			return showStandbys(&out, all, err)
 		}),
 	}
@@ -105,7 +106,7 @@ cluster's data in a held snapshot.`,
 }
 
 func removeStandby(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveStandby
+	var r backupops.RemoveStandby
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a standby with its volumes", Args: cobra.ExactArgs(1),
 		Long: `Delete a standby with its volumes and snapshots. For 24 hours you can undelete them as an unrelated
@@ -113,7 +114,7 @@ copy. A policy that still selects the source creates the standby again.`,
 		Example: "  cairn standby rm web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Standbys(s).Remove(ctx, r)
+			return backupops.Standbys(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

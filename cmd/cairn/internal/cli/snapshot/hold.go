@@ -8,11 +8,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func snapshotHold(c *command.Cluster) *cobra.Command {
-	return holdCommand(c, admin.SnapshotService.Hold, &cobra.Command{
+	return holdCommand(c, volumeops.SnapshotService.Hold, &cobra.Command{
 		Use: "hold VOLUME@SNAPSHOT", Short: "Protect a snapshot from deletion",
 		Long: `Add a hold to a snapshot. Until all its holds are released, nobody can delete the snapshot or remove
 its volume, and no policy expires it. "cairn snapshot ls" shows the holds.`,
@@ -21,7 +22,7 @@ its volume, and no policy expires it. "cairn snapshot ls" shows the holds.`,
 }
 
 func snapshotRelease(c *command.Cluster) *cobra.Command {
-	return holdCommand(c, admin.SnapshotService.Release, &cobra.Command{
+	return holdCommand(c, volumeops.SnapshotService.Release, &cobra.Command{
 		Use: "release VOLUME@SNAPSHOT", Short: "Release a hold on a snapshot",
 		Long:    "Release a hold on a snapshot. The snapshot can be deleted once it has no holds left.",
 		Example: "  cairn snapshot release db@monday\n  cairn snapshot release db@monday --name audit-2026",
@@ -29,14 +30,14 @@ func snapshotRelease(c *command.Cluster) *cobra.Command {
 }
 
 // holdCommand completes a command that changes one hold of one snapshot.
-func holdCommand(c *command.Cluster, change func(admin.SnapshotService, context.Context, admin.SnapshotHold) error, cmd *cobra.Command) *cobra.Command {
-	var r admin.SnapshotHold
+func holdCommand(c *command.Cluster, change func(volumeops.SnapshotService, context.Context, volumeops.SnapshotHold) error, cmd *cobra.Command) *cobra.Command {
+	var r volumeops.SnapshotHold
 	cmd.Args = cobra.ExactArgs(1)
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) (err error) {
-		if r.Volume, r.Snapshot, err = admin.WantSnapshot(args[0]); err != nil {
+		if r.Volume, r.Snapshot, err = volumeops.WantSnapshot(args[0]); err != nil {
 			return err
 		}
-		return change(admin.Snapshots(s), ctx, r)
+		return change(volumeops.Snapshots(s), ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }

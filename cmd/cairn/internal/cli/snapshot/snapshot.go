@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -34,7 +35,7 @@ func VolumeSnapshot(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotCreate(c *command.Cluster) *cobra.Command {
-	var r admin.CreateSnapshot
+	var r volumeops.CreateSnapshot
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VOLUME[@NAME]…", Short: "Create a snapshot of one or more volumes", Args: cobra.MinimumNArgs(1),
@@ -80,8 +81,8 @@ func splitNames(args []string, flag string) (volumes []string, name string, err 
 	return volumes, name, nil
 }
 
-func showSnapshot(ctx context.Context, s *admin.Session, r admin.CreateSnapshot, out *output.Flag) error {
-	v, err := admin.Snapshots(s).Create(ctx, r)
+func showSnapshot(ctx context.Context, s *admin.Session, r volumeops.CreateSnapshot, out *output.Flag) error {
+	v, err := volumeops.Snapshots(s).Create(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -96,7 +97,7 @@ func showSnapshot(ctx context.Context, s *admin.Session, r admin.CreateSnapshot,
 }
 
 func snapshotList(c *command.Cluster) *cobra.Command {
-	var r admin.ListSnapshots
+	var r volumeops.ListSnapshots
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "ls [VOLUME]", Aliases: []string{"list"}, Short: "List snapshots", Args: cobra.MaximumNArgs(1),
@@ -107,7 +108,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 				volume = &args[0]
 			}
 			l := out.List("SNAPSHOT", "SIZE", "TAKEN", "PARENT", "CLONES", "OWNER", "HOLDS")
-			return l.End(admin.Snapshots(s).Each(ctx, volume, r, func(w admin.Snapshot) {
+			return l.End(volumeops.Snapshots(s).Each(ctx, volume, r, func(w volumeops.Snapshot) {
 				taken := w.Created
 				if w.DataLoss != "" {
 					taken += " (possible data loss)"
@@ -121,7 +122,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveSnapshots
+	var r volumeops.RemoveSnapshots
 	cmd := &cobra.Command{
 		Use: "rm VOLUME@SNAPSHOT…", Short: "Delete snapshots and reclaim their space", Args: cobra.MinimumNArgs(1),
 		Long: `Delete snapshots, in any order. Data that only these snapshots reference is freed. Data that a newer
@@ -129,9 +130,9 @@ snapshot or the volume still needs is merged with it, in the background while th
 
 A snapshot that has clones, holds or connected clients is not deleted, and the error names them.`,
 		Example: "  cairn snapshot rm db@monday db@tuesday\n  cairn snapshot rm db@monday --wait",
-		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(volumeops.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Snapshots = args
-			return admin.Snapshots(s).Remove(ctx, r)
+			return volumeops.Snapshots(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -10,13 +10,14 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
 func storeAddCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var d admin.AddStore
+	var d clusterops.AddStore
 	return out.On(command.Bind(&cobra.Command{
 		Use: "add PATH", Short: "Add a disk to a running host", Args: cobra.ExactArgs(1),
 		Long: `Create a store on a block device, or in a new file of --size, and print the store's ID. The host adds
@@ -27,7 +28,7 @@ are never erased.`,
 		Example: "  cairn store add /dev/disk/by-id/nvme-eui.0025385b\n  cairn store add /srv/cairn/store-2 --size 2T --host host-2",
 		RunE: c.Run(formatWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			d.Path = args[0]
-			added, err := admin.Stores(s).Add(ctx, d)
+			added, err := clusterops.Stores(s).Add(ctx, d)
 			if err != nil {
 				return err
 			}
@@ -38,7 +39,7 @@ are never erased.`,
 
 func storeReplaceCommand(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var d admin.ReplaceStore
+	var d clusterops.ReplaceStore
 	return c.AsTask(out.On(command.Bind(&cobra.Command{
 		Use: "replace [OLD] PATH", Short: "Replace a working or failed disk of a running host",
 		Long: `Create a store at PATH on the host of store OLD, move OLD's replicas to it, verify it, and remove OLD.
@@ -60,13 +61,13 @@ With only PATH and --host, the command is the same as "cairn store format".`,
 			}
 			return c.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
 				if len(args) == 1 {
-					return format(ctx, s, &out, admin.FormatStore{Host: d.Host, Path: d.Path, Erase: d.Erase})
+					return format(ctx, s, &out, clusterops.FormatStore{Host: d.Host, Path: d.Path, Erase: d.Erase})
 				}
 				d.Old = args[0]
 				if id := storeAt(d.Old); id != "" && d.Host == "" && d.Old != d.Path { // the path may be an alias
 					d.Old = id
 				}
-				done, err := admin.Stores(s).Replace(ctx, d)
+				done, err := clusterops.Stores(s).Replace(ctx, d)
 				if err != nil {
 					return err
 				}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -17,7 +18,7 @@ import (
 const formatWait = 10 * time.Minute
 
 func storeFormatCommand(c *command.Cluster) *cobra.Command {
-	var r admin.FormatStore
+	var r clusterops.FormatStore
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "format PATH --host HOST", Short: "Create an empty store on a replaced or foreign disk", Args: cobra.ExactArgs(1),
@@ -40,8 +41,8 @@ in use, or that the host can use, is never formatted.`,
 	return out.On(cmd)
 }
 
-func format(ctx context.Context, s *admin.Session, out *output.Flag, r admin.FormatStore) error {
-	id, err := admin.Stores(s).Format(ctx, r)
+func format(ctx context.Context, s *admin.Session, out *output.Flag, r clusterops.FormatStore) error {
+	id, err := clusterops.Stores(s).Format(ctx, r)
 	if err != nil {
 		return err
 	}

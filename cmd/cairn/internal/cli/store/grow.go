@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -23,7 +24,7 @@ import (
 )
 
 func storeGrowCommand(c *command.Cluster) *cobra.Command {
-	var r admin.GrowStore
+	var r clusterops.GrowStore
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "grow STORE|PATH", Short: "Grow a store", Args: cobra.ExactArgs(1),
@@ -48,11 +49,11 @@ No data is moved. After a crash, the store has either its old or its new size.`,
 }
 
 // grow grows a closed store of this machine itself, and has any other grown by its host.
-func grow(ctx context.Context, c *command.Cluster, r admin.GrowStore) (g *admin.GrownStore, err error) {
+func grow(ctx context.Context, c *command.Cluster, r clusterops.GrowStore) (g *clusterops.GrownStore, err error) {
 	if _, err := os.Stat(r.Name); err == nil || strings.Trim(strings.ToLower(r.Name), "0123456789abcdef") != "" {
 		before, after, err := growStore(r.Name, int64(r.SizeBytes))
 		if status.Of(err) != status.Held {
-			return &admin.GrownStore{Path: r.Name, From: uint64(before), To: uint64(after)}, err
+			return &clusterops.GrownStore{Path: r.Name, From: uint64(before), To: uint64(after)}, err
 		}
 		found, probeErr := mount.Probe(r.Name)
 		if probeErr != nil || found.Content != mount.OneStore {
@@ -61,7 +62,7 @@ func grow(ctx context.Context, c *command.Cluster, r admin.GrowStore) (g *admin.
 		r.Name = found.Label.ID.String()
 	}
 	err = c.With(ctx, command.Long, func(ctx context.Context, s *admin.Session) (err error) {
-		g, err = admin.Stores(s).Grow(ctx, r)
+		g, err = clusterops.Stores(s).Grow(ctx, r)
 		return err
 	})
 	return g, err

@@ -14,6 +14,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
@@ -27,7 +30,7 @@ const shownRanges = 20
 
 func storeRescueCommand() *cobra.Command {
 	var out output.Flag
-	var to admin.ExportImage
+	var to volumeops.ExportImage
 	var stores, keys, services []string
 	cmd := out.On(&cobra.Command{
 		Use: "rescue [VOLUME[@SNAPSHOT] FILE]", Short: "List or export the volumes of stopped stores, without a cluster",
@@ -47,9 +50,9 @@ knows only the stores that you give it, and not a rollback or resize in the last
 			if len(stores) == 0 {
 				return command.Usagef("specify the file or device of each store with --store")
 			}
-			r := admin.Rescue{Paths: expand(stores), DecryptOption: to.DecryptOption, Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
+			r := clusterops.Rescue{Paths: expand(stores), DecryptOption: to.DecryptOption, Say: command.Say, Progress: func(what string, total int64) admin.Progress { return command.NewBar(what, total) }}
 			for _, file := range keys {
-				r.Keys = append(r.Keys, vault.Key{Name: "file", File: admin.AtHome(file)})
+				r.Keys = append(r.Keys, vault.Key{Name: "file", File: backupops.AtHome(file)})
 			}
 			for _, line := range services {
 				r.Keys = append(r.Keys, vault.Key{Unwrap: []string{"sh", "-c", line}})
@@ -70,7 +73,7 @@ knows only the stores that you give it, and not a rollback or resize in the last
 // expand replaces patterns with the paths that they match, if there are any.
 func expand(patterns []string) (paths []string) {
 	for _, p := range patterns {
-		p = admin.AtHome(p)
+		p = backupops.AtHome(p)
 		found, _ := filepath.Glob(p) // a malformed pattern is an ordinary path
 		if _, err := os.Lstat(p); err == nil || len(found) == 0 {
 			found = []string{p}
@@ -80,7 +83,7 @@ func expand(patterns []string) (paths []string) {
 	return paths
 }
 
-func listRescuable(out *output.Flag, r admin.Rescue) error {
+func listRescuable(out *output.Flag, r clusterops.Rescue) error {
 	all, err := r.List()
 	if err != nil {
 		return err
@@ -106,7 +109,7 @@ func listRescuable(out *output.Flag, r admin.Rescue) error {
 	return out.Show(all, []string{"NAME", "ID", "SIZE", "TENANT", "KEY", "PARENT", "RECORDED", "NOTES"}, rows)
 }
 
-func rescueVolume(ctx context.Context, out *output.Flag, r admin.Rescue, name string, to admin.ImageFile) (err error) {
+func rescueVolume(ctx context.Context, out *output.Flag, r clusterops.Rescue, name string, to volumeops.ImageFile) (err error) {
 	var rep *rescue.Report
 	switch {
 	case to.Path != "-":

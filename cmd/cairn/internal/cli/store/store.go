@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -33,7 +34,7 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 		Use: "ls", Short: "List stores", Args: cobra.NoArgs,
 		Example: "  cairn store ls\n  cairn store ls -o json",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			hs, err := admin.Hosts(s).List(ctx)
+			hs, err := clusterops.Hosts(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -49,7 +50,7 @@ func storeListCommand(c *command.Cluster) *cobra.Command {
 	})
 }
 
-func storeRows(d *admin.StoreDetail) [][]string {
+func storeRows(d *clusterops.StoreDetail) [][]string {
 	rows := [][]string{{"store", d.ID}, {"host", d.Host}}
 	rows = append(rows, []string{"disk", strings.TrimSpace(d.Kind + " " + cmp.Or(d.Path, "unknown"))},
 		[]string{"model", cmp.Or(d.Model, "unknown")}, []string{"serial", cmp.Or(d.Serial, "unknown")})
@@ -95,7 +96,7 @@ func storeShowCommand(c *command.Cluster) *cobra.Command {
 		Long:    "Show a store's disk, contents and scrub status. STORE is the store's ID or a unique prefix of it.",
 		Example: "  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			d, err := admin.Stores(s).Show(ctx, args[0])
+			d, err := clusterops.Stores(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -105,7 +106,7 @@ func storeShowCommand(c *command.Cluster) *cobra.Command {
 }
 
 func storeScrubCommand(c *command.Cluster) *cobra.Command {
-	var r admin.ScrubStore
+	var r clusterops.ScrubStore
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "scrub STORE", Short: "Scrub a store in the background", Args: cobra.ExactArgs(1),
@@ -123,7 +124,7 @@ command again.`,
 				limit = 7 * 24 * time.Hour
 			}
 			return c.With(cmd.Context(), limit, func(ctx context.Context, s *admin.Session) error {
-				d, err := admin.Stores(s).Scrub(ctx, r)
+				d, err := clusterops.Stores(s).Scrub(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -133,7 +134,7 @@ command again.`,
 				if !out.JSON() {
 					return nil
 				}
-				if d, err = admin.Stores(s).Show(ctx, args[0]); err != nil {
+				if d, err = clusterops.Stores(s).Show(ctx, args[0]); err != nil {
 					return err
 				}
 				return out.Show(d, nil, nil)
@@ -166,7 +167,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 				return cmp.Or(out.Show(rep, nil, [][]string{{text}}), damageError(args[0], rep))
 			}
 			return c.With(cmd.Context(), 24*time.Hour, func(ctx context.Context, s *admin.Session) error {
-				d, err := admin.Stores(s).Scrub(ctx, admin.ScrubStore{Name: args[0], Pace: 1 << 40, Wait: true})
+				d, err := clusterops.Stores(s).Scrub(ctx, clusterops.ScrubStore{Name: args[0], Pace: 1 << 40, Wait: true})
 				if err != nil {
 					return err
 				}
@@ -177,7 +178,7 @@ With -o json, the output is that of "cairn store show" for an ID, and of "cairn 
 }
 
 func storeRetireCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RetireStore
+	var r clusterops.RetireStore
 	cmd := &cobra.Command{
 		Use: "retire STORE", Short: "Drain a store: move its replicas to other stores", Args: cobra.ExactArgs(1),
 		Long: `Take a store out of service. It gets no new chunks, and the gateways move its replicas to other
@@ -194,7 +195,7 @@ To return the store to service, run "cairn store resume".`,
 		Example: "  cairn store retire 63978029\n  cairn store show 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Stores(s).Retire(ctx, r)
+			return clusterops.Stores(s).Retire(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -208,13 +209,13 @@ func storeResumeCommand(c *command.Cluster) *cobra.Command {
 		Annotations: command.Sets("store"),
 		Example:     "  cairn store resume 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Stores(s).Retire(ctx, admin.RetireStore{Name: args[0], Undo: true})
+			return clusterops.Stores(s).Retire(ctx, clusterops.RetireStore{Name: args[0], Undo: true})
 		}),
 	}
 }
 
 func storeRemoveCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveStore
+	var r clusterops.RemoveStore
 	return command.Bind(&cobra.Command{
 		Use: "rm STORE", Short: "Remove a drained store from the cluster", Args: cobra.ExactArgs(1),
 		Long: `Remove a store that is drained and holds no replicas. Its host closes it and deletes it from its
@@ -224,7 +225,7 @@ If the host is down, its configuration stays, and the store rejoins empty if the
 		Example: "  cairn store drain 63978029\n  cairn store rm 63978029",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Stores(s).Remove(ctx, r)
+			return clusterops.Stores(s).Remove(ctx, r)
 		}),
 	}, &r)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -19,7 +20,7 @@ import (
 
 // Command returns `cairn tenant`.
 func Command(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveTenant
+	var r userops.RemoveTenant
 	cmd := &cobra.Command{Use: "tenant", Short: "Manage tenants and their quotas"}
 	var out output.Flag
 	ls := &cobra.Command{
@@ -30,7 +31,7 @@ but not yet purged. PHYSICAL counts allocated chunks, once for each replica. STO
 stores, which includes what only snapshots hold; it is measured every 10 seconds while any tenant has a
 physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for each volume.`,
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			views, err := admin.Tenants(s).List(ctx)
+			views, err := userops.Tenants(s).List(ctx)
 			if err != nil {
 				return err
 			}
@@ -47,7 +48,7 @@ physical quota. That quota limits both. IOPS and BANDWIDTH are the limits for ea
 		Example: "  cairn tenant rm acme",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Tenants(s).Remove(ctx, r)
+			return userops.Tenants(s).Remove(ctx, r)
 		}),
 	}, &r)
 	cmd.AddCommand(ls, tenantSet(c, false), tenantCreate(c), rm)
@@ -86,7 +87,7 @@ func tenantCreate(c *command.Cluster) *cobra.Command {
 // tenantSet returns `cairn tenant set`. With mustBeNew, it needs no flag and refuses an existing
 // tenant.
 func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
-	var r admin.SetTenant
+	var r userops.SetTenant
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Set a tenant's quotas, limits and encryption key", Args: cobra.ExactArgs(1),
 		Long: "Set a tenant's quotas, limits and encryption key. The tenant is created if it does not exist.\n" +
@@ -104,9 +105,9 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				if mustBeNew {
-					return admin.Tenants(s).Create(ctx, admin.CreateTenant(r))
+					return userops.Tenants(s).Create(ctx, userops.CreateTenant(r))
 				}
-				return admin.Tenants(s).Set(ctx, r)
+				return userops.Tenants(s).Set(ctx, r)
 			})
 		},
 	}
@@ -118,7 +119,7 @@ func tenantSet(c *command.Cluster, mustBeNew bool) *cobra.Command {
 
 // findTenant returns the tenant with a name, or nil if there is none.
 func findTenant(ctx context.Context, s *admin.Session, name string) (*health.Tenant, error) {
-	all, err := admin.Tenants(s).List(ctx)
+	all, err := userops.Tenants(s).List(ctx)
 	if i := slices.IndexFunc(all, func(t health.Tenant) bool { return t.Name == name }); i >= 0 {
 		return &all[i], nil
 	}

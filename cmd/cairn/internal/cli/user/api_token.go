@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -19,7 +20,7 @@ func API(c *command.Cluster) *cobra.Command {
 }
 
 func apiToken(c *command.Cluster) *cobra.Command {
-	var r admin.NewCredential
+	var r userops.NewCredential
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "token [NAME]", Short: "Create an API token", Args: cobra.MaximumNArgs(1),
@@ -42,7 +43,7 @@ your permissions and is valid for as long as your credential, or for --key-valid
 			}
 			r.Name = args[0]
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				token, err := admin.Users(s).APIToken(ctx, r)
+				token, err := userops.Users(s).APIToken(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -70,7 +71,7 @@ func ownToken(c *command.Cluster, cmd *cobra.Command, out *output.Flag, valid ti
 		return err
 	}
 	return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-		token, err := admin.Users(s).OwnToken(ctx, l, valid)
+		token, err := userops.Users(s).OwnToken(ctx, l, valid)
 		if err != nil {
 			return err
 		}

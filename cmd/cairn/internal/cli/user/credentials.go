@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -29,9 +30,9 @@ only their own. The kinds are:
 The time of last use may be up to an hour behind.`,
 		Example: "  cairn user ls\n  cairn user ls --pending",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			list := admin.Users(s).List
+			list := userops.Users(s).List
 			if pending {
-				list = admin.Users(s).Pending
+				list = userops.Users(s).Pending
 			}
 			users, err := list(ctx)
 			if err != nil {
@@ -49,7 +50,7 @@ The time of last use may be up to an hour behind.`,
 }
 
 func userSetCommand(c *command.Cluster) *cobra.Command {
-	var r admin.SetRole
+	var r userops.SetRole
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a user's role", Args: cobra.ExactArgs(1),
 		Long: `Change the role of all of a user's credentials, API tokens and unused login tokens. The user's open
@@ -60,14 +61,14 @@ if neither role includes the other.`,
 		Example: "  cairn user set ann --role viewer",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Users(s).SetRole(ctx, r)
+			return userops.Users(s).SetRole(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)
 }
 
 func userRevokeCommand(c *command.Cluster) *cobra.Command {
-	var r admin.RevokeCredential
+	var r userops.RevokeCredential
 	return command.Bind(&cobra.Command{
 		Use: "revoke ID", Short: "Revoke one credential or token", Args: cobra.ExactArgs(1),
 		Long: `Permanently revoke one credential, API token or unused login token, and close its connections. The
@@ -77,7 +78,7 @@ Administrators can revoke anyone's credentials, and other users their own.`,
 		Example: "  cairn user revoke 5f0c2a91be47",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.ID = args[0]
-			return admin.Users(s).Revoke(ctx, r)
+			return userops.Users(s).Revoke(ctx, r)
 		}),
 	}, &r)
 }

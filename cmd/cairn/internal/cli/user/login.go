@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/prompt"
@@ -38,7 +39,7 @@ key.pem in that directory holds both the private key and the certificate.`,
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
-			l, err := admin.NewLogin(ctx, token, to)
+			l, err := userops.NewLogin(ctx, token, to)
 			if err != nil {
 				return err
 			}
@@ -74,7 +75,7 @@ tokens stay valid.`,
 				return command.Usagef("you are not logged in on this machine; if you have logins for several clusters, select one with --meta")
 			}
 			err = c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return admin.Users(s).Logout(ctx, cmp.Or(c.UsedLogin(), l), force)
+				return userops.Users(s).Logout(ctx, cmp.Or(c.UsedLogin(), l), force)
 			})
 			if errors.Is(err, status.Held) {
 				return err

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -20,7 +21,7 @@ const secureWait = time.Hour
 
 // Secure returns `cairn secure`.
 func Secure(c *command.Cluster) *cobra.Command {
-	var r admin.SetAuthentication
+	var r userops.SetAuthentication
 	var out output.Flag
 	var require, accept bool
 	cmd := &cobra.Command{
@@ -47,7 +48,7 @@ error names them.`,
 				r.Mode = keyring.Require
 			}
 			return c.With(cmd.Context(), secureWait, func(ctx context.Context, s *admin.Session) error {
-				t, err := admin.Security(s).SetMode(ctx, r)
+				t, err := userops.Security(s).SetMode(ctx, r)
 				if err != nil {
 					return err
 				}

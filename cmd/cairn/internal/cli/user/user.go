@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -15,20 +16,20 @@ import (
 // Command returns `cairn user`.
 func Command(c *command.Cluster) *cobra.Command {
 	cmd := &cobra.Command{Use: "user", Short: "Manage users and their credentials"}
-	var r admin.RemoveUser
+	var r userops.RemoveUser
 	cmd.AddCommand(userAddCommand(c), command.Alias("create", "cairn user add", userAddCommand(c)), userListCommand(c), userSetCommand(c), userRevokeCommand(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a user and revoke their credentials", Args: cobra.ExactArgs(1),
 		Example: "  cairn user rm ann\n  cairn user rm acme/bob",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Users(s).Remove(ctx, r)
+			return userops.Users(s).Remove(ctx, r)
 		}),
 	}, &r))
 	return cmd
 }
 
 func userAddCommand(c *command.Cluster) *cobra.Command {
-	var r admin.InviteUser
+	var r userops.InviteUser
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use:   "add NAME",
@@ -53,7 +54,7 @@ creates begin with the tenant's name and a dot.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			token, err := admin.Users(s).Invite(ctx, r)
+			token, err := userops.Users(s).Invite(ctx, r)
 			if err != nil {
 				return err
 			}

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -29,7 +31,7 @@ func backUp(c *command.Cluster) *cobra.Command {
 }
 
 func backupCreate(arg *command.RepoArg) *cobra.Command {
-	var r admin.BackUpVM
+	var r backupops.BackUpVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VM REPO", Short: "Back up a VM's definition and all its volumes", Args: cobra.ExactArgs(2),
@@ -46,13 +48,13 @@ or s3://, the command does the work itself.` + command.RepoHelp,
 			}
 			r.VM = args[0]
 			return arg.Cluster.With(cmd.Context(), command.Long, func(ctx context.Context, s *admin.Session) error {
-				registered, err := admin.Repositories(s).Resolve(ctx, args[1])
+				registered, err := backupops.Repositories(s).Resolve(ctx, args[1])
 				if err != nil {
 					return err
 				}
 				r.Repository = registered
-				made, err := admin.VMBackups(s).BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
-					return admin.Backups(s).OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
+				made, err := backupops.VMBackups(s).BackUp(ctx, r, func(volumes []*pb.Volume) (*backup.Repo, error) {
+					return backupops.Backups(s).OpenForBackup(ctx, args[1], arg.Passphrase.ForBackup(ctx, s, args[1]), r.DecryptOption, r.NewRepositoryOption, volumes)
 				})
 				if err != nil {
 					return err
@@ -73,7 +75,7 @@ func backupList(arg *command.RepoArg) *cobra.Command {
 		Use: "ls REPO [VM]", Aliases: []string{"list"}, Short: "List backups of VMs, oldest first", Args: cobra.RangeArgs(1, 2),
 		Example: "  cairn vm backup ls offsite\n  cairn vm backup ls /mnt/backup web -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo backupops.RepoRef) error {
 				all, err := repo.VMBackups(ctx, strings.Join(args[1:], ""))
 				if err != nil {
 					return err
@@ -88,7 +90,7 @@ func backupList(arg *command.RepoArg) *cobra.Command {
 	}))
 }
 
-func backupState(b admin.VMBackup) string {
+func backupState(b backupops.VMBackup) string {
 	switch {
 	case b.Complete:
 		return "complete"
@@ -101,12 +103,12 @@ func backupState(b admin.VMBackup) string {
 }
 
 func backupRemove(arg *command.RepoArg) *cobra.Command {
-	var o admin.RemoveBackups
+	var o backupops.RemoveBackups
 	cmd := &cobra.Command{
 		Use: "rm REPO VM@BACKUP…", Short: "Delete backups of VMs, with those of their volumes", Args: cobra.MinimumNArgs(2),
 		Example: "  cairn vm backup rm offsite web@20260102-030405-678",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo admin.RepoRef) error {
+			return arg.With(cmd.Context(), args[0], func(ctx context.Context, repo backupops.RepoRef) error {
 				return repo.RemoveVMBackups(ctx, args[1:], o)
 			})
 		},
@@ -119,7 +121,7 @@ func backupRemove(arg *command.RepoArg) *cobra.Command {
 
 func restore(c *command.Cluster) *cobra.Command {
 	arg := &command.RepoArg{Cluster: c, Passphrase: &command.Passphrase{}}
-	var r admin.RestoreNewVM
+	var r backupops.RestoreNewVM
 	var into string
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
@@ -145,8 +147,8 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 					return err
 				}
 				if into != "" {
-					if _, err := repo.RestoreVMInto(ctx, admin.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, OverwriteOption: admin.OverwriteOption(r.Crossing),
-						DecryptOption: admin.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
+					if _, err := repo.RestoreVMInto(ctx, backupops.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, OverwriteOption: backupops.OverwriteOption(r.Crossing),
+						DecryptOption: volumeops.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
 					return showResult(ctx, s, &out, into)

@@ -8,12 +8,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func cdrom(c *command.Cluster) *cobra.Command {
-	var in admin.InsertDisc
-	var out admin.EjectDisc
+	var in vmops.InsertDisc
+	var out vmops.EjectDisc
 	insert := &cobra.Command{
 		Use: "insert NAME IMAGE", Short: "Insert an ISO image into a CD-ROM drive, even while the VM runs", Args: cobra.ExactArgs(2),
 		Long: `Insert an ISO image into a CD-ROM drive, even while the VM runs. It replaces any disc in the drive.
@@ -21,7 +22,7 @@ A stopped VM gets a new drive if it has none, or if --drive names the next one.`
 		Example: "  cairn vm cdrom insert win drivers\n  cairn vm cdrom insert win drivers --drive cdrom1",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			in.VM, in.Image = args[0], args[1]
-			return admin.VMs(s).InsertDisc(ctx, in)
+			return vmops.VMs(s).InsertDisc(ctx, in)
 		}),
 	}
 	eject := &cobra.Command{
@@ -29,7 +30,7 @@ A stopped VM gets a new drive if it has none, or if --drive names the next one.`
 		Example: "  cairn vm cdrom eject win\n  cairn vm cdrom eject win --drive cdrom1",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			out.VM = args[0]
-			return admin.VMs(s).EjectDisc(ctx, out)
+			return vmops.VMs(s).EjectDisc(ctx, out)
 		}),
 	}
 	return command.Group(&cobra.Command{Use: "cdrom", Short: "Insert and eject discs; \"cairn vm show\" lists a VM's drives"},

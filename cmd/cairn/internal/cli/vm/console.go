@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
@@ -25,7 +26,7 @@ func console(c *command.Cluster) *cobra.Command {
 		Use:     "console NAME", Short: "Connect to a VM's serial console (Ctrl-] to exit)", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				conn, err := admin.VMs(s).Connect(ctx, args[0], "console")
+				conn, err := vmops.VMs(s).Connect(ctx, args[0], "console")
 				if err != nil {
 					return err
 				}
@@ -86,13 +87,13 @@ func copyUntilEscape(w io.Writer, r io.Reader) error {
 }
 
 func display(c *command.Cluster) *cobra.Command {
-	var r admin.ShowDisplay
+	var r vmops.ShowDisplay
 	cmd := &cobra.Command{
 		Use: "display NAME", Short: "Forward a VM's display to a local VNC port, until Ctrl-C", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm display web\n  cairn vm display web --listen 127.0.0.1:5901",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).ShowDisplay(ctx, r) })
+			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error { return vmops.VMs(s).ShowDisplay(ctx, r) })
 		},
 	}
 	cmd.Flags().StringVar(&r.Listen, "listen", "127.0.0.1:0", "loopback address for the VNC viewer, which must run as your user")
@@ -101,14 +102,14 @@ func display(c *command.Cluster) *cobra.Command {
 }
 
 func logs(c *command.Cluster) *cobra.Command {
-	var r admin.ReadVMLog
+	var r vmops.ReadVMLog
 	cmd := &cobra.Command{
 		Use: "logs NAME", Short: "Print a VM's serial console log", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm logs web\n  cairn vm logs web --follow\n  cairn vm logs web --qemu --previous",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
 			return c.Forever(cmd.Context(), func(ctx context.Context, s *admin.Session) error {
-				return admin.VMs(s).Log(ctx, r, &machine.Text{To: os.Stdout})
+				return vmops.VMs(s).Log(ctx, r, &machine.Text{To: os.Stdout})
 			})
 		},
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -18,7 +19,7 @@ import (
 // This file implements `cairn vm exec`.
 
 func exec(c *command.Cluster) *cobra.Command {
-	var r admin.ExecInVM
+	var r vmops.ExecInVM
 	var input bool
 	cmd := &cobra.Command{
 		Use: "exec NAME -- PROGRAM [ARGUMENT...]", Short: "Run a program in a VM through the guest agent", Args: cobra.MinimumNArgs(2),
@@ -38,7 +39,7 @@ is started directly, without a shell.`,
 			}
 			var rep *pb.ExecVMReply
 			err := c.With(cmd.Context(), time.Duration(r.TimeoutMs)*time.Millisecond+command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				rep, err = admin.VMs(s).Exec(ctx, r)
+				rep, err = vmops.VMs(s).Exec(ctx, r)
 				return err
 			})
 			_, oerr := fromGuest(os.Stdout).Write(rep.GetOut())

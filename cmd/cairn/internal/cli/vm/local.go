@@ -13,7 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/text"
@@ -36,7 +37,7 @@ func bindSettings(cmd *cobra.Command, r any, files *seedFlags, keysUsage, userDa
 }
 
 // completeSettings makes the paths in r absolute, and reads the files that were named.
-func completeSettings(cmd *cobra.Command, r *admin.VMSettings, files seedFlags) (content admin.SeedChange, err error) {
+func completeSettings(cmd *cobra.Command, r *vmops.VMSettings, files seedFlags) (content vmops.SeedChange, err error) {
 	if r.Queues != nil && (*r.Queues < 1 || *r.Queues > state.MaxQueues) { // in the API, 0 is the default
 		return content, command.Usagef("--queues %d must be between 1 and %d", *r.Queues, state.MaxQueues)
 	}
@@ -68,7 +69,7 @@ func (i *seedFlags) read() (all []string, userData []byte, err error) {
 		if file == "" {
 			continue
 		}
-		b, err := text.ReadFile(admin.AtHome(file))
+		b, err := text.ReadFile(backupops.AtHome(file))
 		if err != nil {
 			return nil, nil, fmt.Errorf("cannot read the SSH keys: %w", err)
 		}
@@ -79,7 +80,7 @@ func (i *seedFlags) read() (all []string, userData []byte, err error) {
 		all = append(all, keys...)
 	}
 	if i.userData != "" {
-		if userData, err = text.ReadFile(admin.AtHome(i.userData)); err != nil {
+		if userData, err = text.ReadFile(backupops.AtHome(i.userData)); err != nil {
 			return nil, nil, fmt.Errorf("cannot read the user data: %w", err)
 		}
 	}

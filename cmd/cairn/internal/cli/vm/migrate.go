@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/proto/ids"
@@ -19,7 +20,7 @@ import (
 const migrateWait = 35 * time.Minute
 
 func migrate(c *command.Cluster) *cobra.Command {
-	var how admin.MigrateVM
+	var how vmops.MigrateVM
 	var cancel bool
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
@@ -44,14 +45,14 @@ Interrupting the command does not stop the migration; --cancel does.`,
 		},
 		RunE: c.Run(migrateWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			if cancel {
-				w, err := admin.VMs(s).CancelMigration(ctx, args[0])
+				w, err := vmops.VMs(s).CancelMigration(ctx, args[0])
 				if err != nil {
 					return err
 				}
 				return out.Result(w, "")
 			}
 			how.VM = args[0]
-			w, err := admin.VMs(s).Migrate(ctx, how)
+			w, err := vmops.VMs(s).Migrate(ctx, how)
 			if err != nil {
 				return err
 			}

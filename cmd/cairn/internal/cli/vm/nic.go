@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -19,15 +20,15 @@ import (
 )
 
 func nic(c *command.Cluster) *cobra.Command {
-	var removal admin.RemoveNIC
+	var removal vmops.RemoveNIC
 	var out output.Flag
-	var r admin.AddNIC
+	var r vmops.AddNIC
 	add := out.On(&cobra.Command{
 		Use: "add VM NIC", Short: "Add a NIC to a VM; a running VM gets it immediately", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm nic add web bridge=br0,vlan=5\n  cairn vm nic add web network=lan,ip=10.0.5.20",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.NIC = args[0], args[1]
-			w, err := admin.VMs(s).AddNIC(ctx, r)
+			w, err := vmops.VMs(s).AddNIC(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -38,14 +39,14 @@ func nic(c *command.Cluster) *cobra.Command {
 		Use: "rm VM NIC", Short: "Remove a NIC from a VM", Args: cobra.ExactArgs(2), Example: "  cairn vm nic rm web nic1",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			removal.VM, removal.NIC = args[0], args[1]
-			return admin.VMs(s).RemoveNIC(ctx, removal)
+			return vmops.VMs(s).RemoveNIC(ctx, removal)
 		}),
 	}, &removal)
 	return command.Group(&cobra.Command{Use: "nic", Short: "Manage a VM's NICs, which \"cairn vm show\" lists"}, command.Bind(add, &r), nicSet(c), rm)
 }
 
 func nicSet(c *command.Cluster) *cobra.Command {
-	var r admin.NICChange
+	var r vmops.NICChange
 	cmd := &cobra.Command{
 		Use: "set VM NIC", Short: "Change a NIC's firewall rules, addresses or other settings", Args: cobra.ExactArgs(2),
 		Long: `Change a NIC. A flag that may be repeated replaces the whole list, and '' empties it. Only --allow all
@@ -60,31 +61,31 @@ or --boot-file at its next start.`,
 	}
 	cmd.RunE = c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.VM, r.NIC = args[0], args[1]
-		return admin.VMs(s).SetNIC(ctx, r)
+		return vmops.VMs(s).SetNIC(ctx, r)
 	})
 	return command.Bind(cmd, &r)
 }
 
 func network(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveVMNetwork
+	var r vmops.RemoveVMNetwork
 	return command.Group(&cobra.Command{Use: "network", Short: "Manage the networks that assign addresses to NICs"}, networkSet(c), networkCreate(c), networkList(c), command.Bind(&cobra.Command{
 		Use: "rm NAME", Short: "Remove a network that no VM uses", Args: cobra.ExactArgs(1), Example: "  cairn vm network rm lan",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Networks(s).Remove(ctx, r)
+			return vmops.Networks(s).Remove(ctx, r)
 		}),
 	}, &r))
 }
 
 func networkSet(c *command.Cluster) *cobra.Command {
-	var r admin.SetVMNetwork
+	var r vmops.SetVMNetwork
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or change a network; changes apply only to new NICs", Args: cobra.ExactArgs(1),
 		Example: "  cairn vm network set lan --bridge br0 --vlan 5 --subnet 10.0.5.0/24 --range 10.0.5.100-10.0.5.199 --gateway 10.0.5.1 --dns 10.0.5.1",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 		r.Name = args[0]
-		_, err := admin.Networks(s).Set(ctx, r)
+		_, err := vmops.Networks(s).Set(ctx, r)
 		return err
 	})
 	return c.WithObject(command.Bind(cmd, &r), func(ctx context.Context, s *admin.Session, args []string) (any, error) {
@@ -92,7 +93,7 @@ func networkSet(c *command.Cluster) *cobra.Command {
 		if n == nil {
 			return nil, err
 		}
-		return admin.NetworkView(n), nil
+		return vmops.NetworkView(n), nil
 	})
 }
 
@@ -110,7 +111,7 @@ func networkCreate(c *command.Cluster) *cobra.Command {
 
 // findNetwork returns the network with a name, or nil if there is none.
 func findNetwork(ctx context.Context, s *admin.Session, name string) (*pb.Network, error) {
-	all, err := admin.Networks(s).List(ctx)
+	all, err := vmops.Networks(s).List(ctx)
 	if i := slices.IndexFunc(all, func(n *pb.Network) bool { return n.Name == name }); i >= 0 {
 		return all[i], nil
 	}
@@ -122,14 +123,14 @@ func networkList(c *command.Cluster) *cobra.Command {
 	return out.On(&cobra.Command{
 		Use: "ls", Short: "List VM networks", Args: cobra.NoArgs, Example: "  cairn vm network ls",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-			all, err := admin.Networks(s).List(ctx)
+			all, err := vmops.Networks(s).List(ctx)
 			if err != nil {
 				return err
 			}
 			l := out.List("NETWORK", "BRIDGE", "VLAN", "SUBNETS", "RANGES", "GATEWAYS", "TENANTS")
 			for _, n := range all {
 				cell := func(texts []string) string { return units.Dash(strings.Join(texts, " ")) }
-				l.Add(admin.NetworkView(n), n.Name, n.Bridge, fmt.Sprint(n.Vlan), cell(n.Subnets), cell(n.Ranges), cell(n.Gateways), cell(n.Tenants))
+				l.Add(vmops.NetworkView(n), n.Name, n.Bridge, fmt.Sprint(n.Vlan), cell(n.Subnets), cell(n.Ranges), cell(n.Gateways), cell(n.Tenants))
 			}
 			return l.End(nil)
 		}),

@@ -9,12 +9,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
 
 func remove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveVM
+	var r vmops.RemoveVM
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Delete a VM and keep its disks; it can be undeleted for a day", Args: cobra.ExactArgs(1),
 		Long: `Delete a stopped VM, with its UEFI variables, TPM state, cloud-init seed and disc. Its disks are kept.
@@ -23,25 +24,25 @@ The VM's name and addresses are free at once. "cairn vm undelete" brings it back
 		Example: "  cairn vm rm web\n  cairn vm undelete web\n  cairn vm rm scratch --now",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			return admin.VMs(s).Remove(ctx, r)
+			return vmops.VMs(s).Remove(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)
 }
 
 func diskRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveVMDisk
+	var r vmops.RemoveVMDisk
 	return command.Bind(&cobra.Command{
 		Use: "rm NAME VOLUME", Short: "Remove a disk from a VM, even while the VM runs; the volume is kept", Args: cobra.ExactArgs(2), Example: "  cairn vm disk rm web data",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return admin.VMs(s).RemoveDisk(ctx, r)
+			return vmops.VMs(s).RemoveDisk(ctx, r)
 		}),
 	}, &r)
 }
 
 func undelete(c *command.Cluster) *cobra.Command {
-	var r admin.UndeleteVM
+	var r vmops.UndeleteVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "undelete NAME|id:N", Short: "Undelete a VM", Args: cobra.ExactArgs(1),
@@ -49,7 +50,7 @@ func undelete(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm ls --deleted\n  cairn vm undelete web\n  cairn vm undelete id:7 --name web-old --new-addresses",
 		RunE: c.Run(wholeWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			vm, err := admin.VMs(s).Undelete(ctx, r)
+			vm, err := vmops.VMs(s).Undelete(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -60,7 +61,7 @@ func undelete(c *command.Cluster) *cobra.Command {
 }
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {
-	all, err := admin.VMs(s).Deleted(ctx)
+	all, err := vmops.VMs(s).Deleted(ctx)
 	if err != nil {
 		return err
 	}

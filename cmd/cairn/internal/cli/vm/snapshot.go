@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -29,7 +31,7 @@ func snapshot(c *command.Cluster) *cobra.Command {
 }
 
 func snapshotCreate(c *command.Cluster) *cobra.Command {
-	var r admin.SnapshotVM
+	var r vmops.SnapshotVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "create VM[@NAME]", Short: "Create a snapshot of a VM's definition and all its volumes", Args: cobra.ExactArgs(1),
@@ -48,11 +50,11 @@ If the guest runs qemu-guest-agent, its file systems are frozen for the snapshot
 			}
 			return c.With(cmd.Context(), wholeWait, func(ctx context.Context, s *admin.Session) error {
 				r.VM, r.Name = vm, cmp.Or(name, r.Name)
-				snap, err := admin.VMs(s).Snapshot(ctx, r)
+				snap, err := vmops.VMs(s).Snapshot(ctx, r)
 				if err != nil {
 					return err
 				}
-				return out.Result(admin.ViewVMSnapshot(snap), ids.SnapshotName(vm, snap.Name))
+				return out.Result(vmops.ViewVMSnapshot(snap), ids.SnapshotName(vm, snap.Name))
 			})
 		},
 	})
@@ -65,7 +67,7 @@ func snapshotList(c *command.Cluster) *cobra.Command {
 		Use: "ls [VM]", Aliases: []string{"list"}, Short: "List snapshots of VMs", Args: cobra.MaximumNArgs(1),
 		Example: "  cairn vm snapshot ls web\n  cairn vm snapshot ls -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-			all, err := admin.VMs(s).ListSnapshots(ctx, strings.Join(args, ""))
+			all, err := vmops.VMs(s).ListSnapshots(ctx, strings.Join(args, ""))
 			if err != nil {
 				return err
 			}
@@ -86,17 +88,17 @@ func yesNo(b bool) string {
 }
 
 func snapshotRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveVMSnapshot
+	var r vmops.RemoveVMSnapshot
 	cmd := command.Bind(&cobra.Command{
 		Use: "rm VM@SNAPSHOT…", Short: "Delete snapshots of VMs and reclaim their space", Args: cobra.MinimumNArgs(1),
 		Long:    "Delete snapshots of VMs, each with the snapshots of all its volumes. A snapshot that has clones is not deleted.",
 		Example: "  cairn vm snapshot rm web@before-upgrade",
-		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(volumeops.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			for _, arg := range args {
-				vm, name, err := admin.WantVMSnapshot(arg)
+				vm, name, err := vmops.WantVMSnapshot(arg)
 				if err == nil {
 					r.VM, r.Snapshot = vm, name
-					err = admin.VMs(s).RemoveSnapshot(ctx, r)
+					err = vmops.VMs(s).RemoveSnapshot(ctx, r)
 				}
 				if err != nil {
 					return err
@@ -109,7 +111,7 @@ func snapshotRemove(c *command.Cluster) *cobra.Command {
 }
 
 func rollback(c *command.Cluster) *cobra.Command {
-	var r admin.RollbackVM
+	var r vmops.RollbackVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "rollback VM@SNAPSHOT", Short: "Roll a VM back to a snapshot", Args: cobra.ExactArgs(1),
@@ -119,11 +121,11 @@ are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lists.
 A disk that was added after the snapshot leaves the VM, and is kept unchanged. A disk that was removed
 returns. The VM keeps its tenant and its placement settings.`,
 		Example: "  cairn vm rollback web@before-upgrade --restart\n  cairn vm rollback web@monday --without web-data",
-		RunE: c.Run(wholeWait+admin.DefaultShutdownTimeout, func(ctx context.Context, s *admin.Session, args []string) (err error) {
-			if r.VM, r.Snapshot, err = admin.WantVMSnapshot(args[0]); err != nil {
+		RunE: c.Run(wholeWait+vmops.DefaultShutdownTimeout, func(ctx context.Context, s *admin.Session, args []string) (err error) {
+			if r.VM, r.Snapshot, err = vmops.WantVMSnapshot(args[0]); err != nil {
 				return err
 			}
-			if err := admin.VMs(s).Rollback(ctx, r); err != nil {
+			if err := vmops.VMs(s).Rollback(ctx, r); err != nil {
 				return err
 			}
 			return showResult(ctx, s, &out, r.VM)
@@ -137,15 +139,15 @@ func showResult(ctx context.Context, s *admin.Session, out *output.Flag, name st
 	if !out.JSON() {
 		return nil
 	}
-	vm, err := admin.VMs(s).Get(ctx, name)
+	vm, err := vmops.VMs(s).Get(ctx, name)
 	if err != nil {
 		return fmt.Errorf("the command succeeded, but its result cannot be read: %w", err)
 	}
-	return out.Show(admin.VMs(s).View(ctx, vm), nil, nil)
+	return out.Show(vmops.VMs(s).View(ctx, vm), nil, nil)
 }
 
 func clone(c *command.Cluster) *cobra.Command {
-	var r admin.CloneVM
+	var r vmops.CloneVM
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "clone VM[@SNAPSHOT] NEW", Short: "Create a VM as a copy-on-write clone of another", Args: cobra.ExactArgs(2),
@@ -158,12 +160,12 @@ same TPM keys as the original. Use --new-tpm if nothing is sealed.`,
 		Example: "  cairn vm clone web@before-upgrade web-test --no-nics\n  cairn vm clone web web2 --new-tpm",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if r.VM, r.Name = args[0], args[1]; ids.IsSnapshot(r.VM) {
-				if r.VM, r.Snapshot, err = admin.WantVMSnapshot(args[0]); err != nil {
+				if r.VM, r.Snapshot, err = vmops.WantVMSnapshot(args[0]); err != nil {
 					return err
 				}
 			}
 			return c.With(cmd.Context(), 2*wholeWait, func(ctx context.Context, s *admin.Session) error {
-				if _, err := admin.VMs(s).Clone(ctx, r); err != nil {
+				if _, err := vmops.VMs(s).Clone(ctx, r); err != nil {
 					return err
 				}
 				return showResult(ctx, s, &out, r.Name)

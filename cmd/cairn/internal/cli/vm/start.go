@@ -8,11 +8,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func start(c *command.Cluster) *cobra.Command {
-	var r admin.StartVM
+	var r vmops.StartVM
 	var queue bool
 	cmd := &cobra.Command{
 		Use: "start NAME", Short: "Start a VM", Args: cobra.ExactArgs(1),
@@ -21,7 +22,7 @@ order set by "cairn place policy", and starts when its turn comes.`,
 		Example: "  cairn vm start web\n  cairn vm start web --host host-2\n  cairn vm start night-job --no-wait",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.NoWait = args[0], r.NoWait || !queue
-			return admin.VMs(s).Start(ctx, r)
+			return vmops.VMs(s).Start(ctx, r)
 		}),
 	}
 	aliasFlag(command.Bind(cmd, &r), "no-queue", "no-wait")

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -21,12 +22,12 @@ func Command(c *command.Cluster) *cobra.Command {
 	return command.Group(&cobra.Command{Use: "vm", Short: "Manage virtual machines"},
 		create(c), list(c), show(c), start(c), stop(c), reboot(c), reset(c), remove(c), set(c), disk(c), cdrom(c), console(c), exec(c), display(c), logs(c), migrate(c), nic(c), network(c),
 		snapshot(c), rollback(c), clone(c), undelete(c), backUp(c), restore(c),
-		simple(c, "pause", "Pause a VM, keeping its memory", admin.VMService.Pause),
-		simple(c, "resume", "Resume a paused VM", admin.VMService.Resume))
+		simple(c, "pause", "Pause a VM, keeping its memory", vmops.VMService.Pause),
+		simple(c, "resume", "Resume a paused VM", vmops.VMService.Resume))
 }
 
 func create(c *command.Cluster) *cobra.Command {
-	var r admin.CreateVM
+	var r vmops.CreateVM
 	var files seedFlags
 	cmd := &cobra.Command{
 		Use: "create NAME --volume VOLUME|--image IMAGE", Short: "Create a VM without starting it", Args: cobra.ExactArgs(1),
@@ -40,7 +41,7 @@ func create(c *command.Cluster) *cobra.Command {
 				return err
 			}
 			return c.With(cmd.Context(), 4*command.Wait, func(ctx context.Context, s *admin.Session) error {
-				_, err := admin.VMs(s).Create(ctx, r)
+				_, err := vmops.VMs(s).Create(ctx, r)
 				return err
 			})
 		},
@@ -49,7 +50,7 @@ func create(c *command.Cluster) *cobra.Command {
 }
 
 func set(c *command.Cluster) *cobra.Command {
-	var r admin.SetVM
+	var r vmops.SetVM
 	var files seedFlags
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a VM, immediately where possible and otherwise at its next start", Args: cobra.ExactArgs(1),
@@ -62,7 +63,7 @@ func set(c *command.Cluster) *cobra.Command {
 			if err := r.Check(); err != nil {
 				return err
 			}
-			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Update(ctx, r) })
+			return c.With(cmd.Context(), 2*command.Wait, func(ctx context.Context, s *admin.Session) error { return vmops.VMs(s).Update(ctx, r) })
 		},
 	}
 	return bindSettings(cmd, &r, &files, "file with SSH public keys that replace those in the cloud-init seed, from the next boot; may be repeated; '' removes all",
@@ -70,26 +71,26 @@ func set(c *command.Cluster) *cobra.Command {
 }
 
 func diskAdd(c *command.Cluster) *cobra.Command {
-	var r admin.AddVMDisk
+	var r vmops.AddVMDisk
 	cmd := &cobra.Command{
 		Use: "add NAME VOLUME", Short: "Add a volume to a VM as a disk, even while the VM runs", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm disk add web data\n  cairn vm disk add web db --transport vhost-user\n  cairn vm disk add web old-tpm --as tpm",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return admin.VMs(s).AddDisk(ctx, r)
+			return vmops.VMs(s).AddDisk(ctx, r)
 		}),
 	}
 	return withVM(c, command.Bind(cmd, &r))
 }
 
 func diskSet(c *command.Cluster) *cobra.Command {
-	var r admin.SetVMDisk
+	var r vmops.SetVMDisk
 	cmd := &cobra.Command{
 		Use: "set NAME VOLUME", Short: "Change the transport or the bus of a VM's disk, from the VM's next start", Args: cobra.ExactArgs(2),
 		Example: "  cairn vm disk set web data --transport vhost-user\n  cairn vm disk set win c --bus virtio",
 		RunE: c.Run(2*command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM, r.Volume = args[0], args[1]
-			return admin.VMs(s).SetDisk(ctx, r)
+			return vmops.VMs(s).SetDisk(ctx, r)
 		}),
 	}
 	return withVM(c, command.Bind(cmd, &r))
@@ -101,26 +102,26 @@ func disk(c *command.Cluster) *cobra.Command {
 }
 
 func stop(c *command.Cluster) *cobra.Command {
-	var r admin.StopVM
+	var r vmops.StopVM
 	cmd := &cobra.Command{
 		Use: "stop NAME", Short: "Shut down a VM and detach its volumes", Args: cobra.ExactArgs(1), Example: "  cairn vm stop web\n  cairn vm stop web --timeout 10s\n  cairn vm stop web --force",
 		Long: `Ask a VM's guest to shut down, and detach its volumes. If the guest is still running after a minute, the
 command fails and leaves it running. Only --force and --timeout cut its power.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Stop(ctx, r) })
+			return c.With(cmd.Context(), vmops.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return vmops.VMs(s).Stop(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)
 }
 
 func reboot(c *command.Cluster) *cobra.Command {
-	var r admin.RebootVM
+	var r vmops.RebootVM
 	cmd := &cobra.Command{
 		Use: "reboot NAME", Short: "Reboot a VM gracefully", Args: cobra.ExactArgs(1), Example: "  cairn vm reboot web\n  cairn vm reboot web --timeout 10s",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.VM = args[0]
-			return c.With(cmd.Context(), admin.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return admin.VMs(s).Reboot(ctx, r) })
+			return c.With(cmd.Context(), vmops.ShutdownWait(r.Timeout)+command.Wait, func(ctx context.Context, s *admin.Session) error { return vmops.VMs(s).Reboot(ctx, r) })
 		},
 	}
 	return command.Bind(cmd, &r)
@@ -131,17 +132,17 @@ func reset(c *command.Cluster) *cobra.Command {
 		Use: "reset NAME", Short: "Hard-reset a VM", Args: cobra.ExactArgs(1), Example: "  cairn vm reset web",
 		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.VMs(s).Reset(ctx, args[0])
+			return vmops.VMs(s).Reset(ctx, args[0])
 		}),
 	}
 }
 
-func simple(c *command.Cluster, use, short string, run func(admin.VMService, context.Context, string) error) *cobra.Command {
+func simple(c *command.Cluster, use, short string, run func(vmops.VMService, context.Context, string) error) *cobra.Command {
 	return &cobra.Command{
 		Use: use + " NAME", Short: short, Args: cobra.ExactArgs(1), Example: "  cairn vm " + use + " web",
 		Annotations: command.Sets("guest"),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return run(admin.VMs(s), ctx, args[0])
+			return run(vmops.VMs(s), ctx, args[0])
 		}),
 	}
 }
@@ -156,13 +157,13 @@ func list(c *command.Cluster) *cobra.Command {
 			if deleted {
 				return listDeleted(ctx, s, &out)
 			}
-			all, err := admin.VMs(s).List(ctx)
+			all, err := vmops.VMs(s).List(ctx)
 			if err != nil {
 				return err
 			}
 			l := out.List("VM", "STATE", "HOST", "CPUS", "MEMORY", "DISKS")
 			for _, vm := range all {
-				w := admin.VMs(s).View(ctx, vm)
+				w := vmops.VMs(s).View(ctx, vm)
 				l.Add(w, w.Name, w.State, units.Dash(w.Host), fmt.Sprint(w.CPUs), ids.FormatSize(w.Memory), fmt.Sprint(w.Disks))
 			}
 			return l.End(nil)
@@ -174,13 +175,13 @@ func list(c *command.Cluster) *cobra.Command {
 
 func show(c *command.Cluster) *cobra.Command {
 	var out output.Flag
-	var r admin.ShowVM
+	var r vmops.ShowVM
 	cmd := out.On(&cobra.Command{
 		Example: "  cairn vm show web\n  cairn vm show web --qemu",
 		Use:     "show NAME", Short: "Show a VM", Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.VM = args[0]
-			w, err := admin.VMs(s).Show(ctx, r)
+			w, err := vmops.VMs(s).Show(ctx, r)
 			if err != nil {
 				return err
 			}
@@ -193,7 +194,7 @@ func show(c *command.Cluster) *cobra.Command {
 // withVM adds -o json to a command whose first argument is a VM. It prints what `cairn vm show` does.
 func withVM(c *command.Cluster, cmd *cobra.Command) *cobra.Command {
 	return c.WithObject(cmd, func(ctx context.Context, s *admin.Session, args []string) (any, error) {
-		return admin.VMs(s).Show(ctx, admin.ShowVM{VM: args[0]})
+		return vmops.VMs(s).Show(ctx, vmops.ShowVM{VM: args[0]})
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/nbd/kernel"
@@ -36,7 +37,7 @@ With --host-device, it becomes the block device /dev/cairn/NAME on the machine o
 the device and the attachment, run "cairn volume detach NAME --host HOST".`
 
 func volumeAttach(c *command.Cluster) *cobra.Command {
-	var r admin.AttachVolume
+	var r volumeops.AttachVolume
 	var device bool
 	var kc kernel.Config
 	var out output.Flag
@@ -48,12 +49,12 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			w, err := admin.Volumes(s).Attach(ctx, r)
+			w, err := volumeops.Volumes(s).Attach(ctx, r)
 			if err != nil {
 				return err
 			}
 			if r.Host == "" || device {
-				away, err := admin.Volumes(s).Elsewhere(ctx, args[0], w.Host)
+				away, err := volumeops.Volumes(s).Elsewhere(ctx, args[0], w.Host)
 				switch {
 				case err != nil:
 					return err
@@ -65,7 +66,7 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 			}
 			if device {
 				kc.URI, kc.Index = w.URI, -1
-				path, err := admin.AttachDevice(ctx, kc)
+				path, err := volumeops.AttachDevice(ctx, kc)
 				if err != nil {
 					return err
 				}
@@ -85,7 +86,7 @@ func volumeAttach(c *command.Cluster) *cobra.Command {
 }
 
 func volumeDetach(c *command.Cluster) *cobra.Command {
-	var r admin.DetachVolume
+	var r volumeops.DetachVolume
 	cmd := &cobra.Command{
 		Use: "detach NAME", Short: "Flush and detach a volume",
 		Long: `Flush and detach a volume.
@@ -107,7 +108,7 @@ has it open, even an idle one. If the volume has moved to another host, it stays
 		Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Volumes(s).Detach(ctx, r)
+			return volumeops.Volumes(s).Detach(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 )
@@ -22,12 +23,12 @@ contents are kept for 24 hours, as a snapshot that "cairn snapshot ls --all" lis
 snapshot to undo the rollback, or delete it to free its space.`,
 		Example: "  cairn volume rollback db@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			v, snap, err := admin.WantSnapshot(args[0])
+			v, snap, err := volumeops.WantSnapshot(args[0])
 			if err != nil {
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
-				return admin.Snapshots(s).Rollback(ctx, v, snap)
+				return volumeops.Snapshots(s).Rollback(ctx, v, snap)
 			})
 		},
 	}
@@ -35,7 +36,7 @@ snapshot to undo the rollback, or delete it to free its space.`,
 
 // Clone returns `cairn volume clone`.
 func Clone(c *command.Cluster) *cobra.Command {
-	var r admin.CloneSnapshot
+	var r volumeops.CloneSnapshot
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "clone VOLUME@SNAPSHOT NEW", Short: "Create a volume as a copy-on-write clone of a snapshot", Args: cobra.ExactArgs(2),
@@ -47,17 +48,17 @@ it must not keep using the parent's key, so its data is copied in the background
 clone meanwhile.`,
 		Example: "  cairn volume import debian debian.qcow2\n  cairn snapshot create debian@gold\n  cairn volume clone debian@gold vm1\n  cairn volume clone debian@gold acme-vm1 --tenant acme",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			v, snap, err := admin.WantSnapshot(args[0])
+			v, snap, err := volumeops.WantSnapshot(args[0])
 			if err != nil {
 				return err
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Volume, r.Snapshot, r.Name = v, snap, args[1]
-				clone, err := admin.Snapshots(s).Clone(ctx, r)
+				clone, err := volumeops.Snapshots(s).Clone(ctx, r)
 				if err != nil || !out.JSON() {
 					return err
 				}
-				return out.Show(admin.ViewVolume(clone), nil, nil)
+				return out.Show(volumeops.ViewVolume(clone), nil, nil)
 			})
 		},
 	})
@@ -65,7 +66,7 @@ clone meanwhile.`,
 }
 
 func volumeFlatten(c *command.Cluster) *cobra.Command {
-	var r admin.FlattenVolume
+	var r volumeops.FlattenVolume
 	cmd := &cobra.Command{
 		Use: "flatten NAME", Short: "Make a clone independent of its parent snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy all data that a clone still reads from its parent snapshot, and remove the dependency. The clone
@@ -73,9 +74,9 @@ may be in use. Delete the clone's own snapshots first, because they also read fr
 
 ` + command.TaskHelp + ` A flatten that was cancelled keeps what it has copied.`,
 		Example: "  cairn volume flatten vm1\n  cairn volume flatten vm1 --detach",
-		RunE: c.Run(admin.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
+		RunE: c.Run(volumeops.ReclaimWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Volumes(s).Flatten(ctx, r)
+			return volumeops.Volumes(s).Flatten(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -28,10 +29,10 @@ The command reads no data, only the layers' indexes. A block that was overwritte
 data therefore counts as changed.`,
 		Example: "  cairn volume diff db@monday db@tuesday\n  cairn volume diff db@monday db -o json\n  cairn volume diff db@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v admin.CompareVolume
+			var v volumeops.CompareVolume
 			v.Volume, v.To = ids.ParseName(args[len(args)-1])
 			if len(args) == 2 {
-				of, from, err := admin.WantSnapshot(args[0])
+				of, from, err := volumeops.WantSnapshot(args[0])
 				if err != nil {
 					return err
 				}
@@ -39,13 +40,13 @@ data therefore counts as changed.`,
 					return command.Usagef("%s and %s belong to different volumes; only snapshots of one volume can be compared", args[0], args[1])
 				}
 			}
-			return c.With(cmd.Context(), admin.ImageWait, func(ctx context.Context, s *admin.Session) error { return showDiff(ctx, s, v, &out) })
+			return c.With(cmd.Context(), volumeops.ImageWait, func(ctx context.Context, s *admin.Session) error { return showDiff(ctx, s, v, &out) })
 		},
 	})
 }
 
-func showDiff(ctx context.Context, s *admin.Session, ask admin.CompareVolume, out *output.Flag) error {
-	v, err := admin.Volumes(s).Changes(ctx, ask)
+func showDiff(ctx context.Context, s *admin.Session, ask volumeops.CompareVolume, out *output.Flag) error {
+	v, err := volumeops.Volumes(s).Changes(ctx, ask)
 	if err != nil {
 		return err
 	}
@@ -73,7 +74,7 @@ listed has no chunk. It reads as zeros or, in a clone, from the parent snapshot.
 		Example: "  cairn volume map db\n  cairn volume map db -o json",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
 			l := out.List("OFFSET", "LENGTH", "CHUNK", "STATE", "REPLICAS")
-			return l.End(admin.Volumes(s).EachChunk(ctx, args[0], func(w admin.Chunk) error {
+			return l.End(volumeops.Volumes(s).EachChunk(ctx, args[0], func(w volumeops.Chunk) error {
 				l.Add(w, fmt.Sprint(w.Offset), ids.FormatSize(w.Length), fmt.Sprint(w.Chunk), w.State, replicasText(w.Copies))
 				return nil
 			}))
@@ -81,7 +82,7 @@ listed has no chunk. It reads as zeros or, in a clone, from the parent snapshot.
 	})
 }
 
-func replicasText(copies []admin.ChunkCopy) string {
+func replicasText(copies []volumeops.ChunkCopy) string {
 	var at []string
 	for _, c := range copies {
 		text := c.Host + "/" + c.Store

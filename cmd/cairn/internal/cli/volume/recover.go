@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -22,7 +23,7 @@ import (
 const recoverWait = 24 * time.Hour
 
 // formatRanges formats byte ranges for the report.
-func formatRanges(l []admin.Range) string {
+func formatRanges(l []volumeops.Range) string {
 	at := make([]string, 0, len(l)+1)
 	for _, x := range l {
 		at = append(at, fmt.Sprintf("%d-%d", x.Offset, x.Offset+x.Length))
@@ -34,7 +35,7 @@ func formatRanges(l []admin.Range) string {
 }
 
 // recoveryRows returns the report as table rows.
-func recoveryRows(w *admin.Recovery) (rows [][]string) {
+func recoveryRows(w *volumeops.Recovery) (rows [][]string) {
 	for _, c := range w.Copies {
 		state := "in sync"
 		switch {
@@ -76,7 +77,7 @@ func recoveryRows(w *admin.Recovery) (rows [][]string) {
 }
 
 func volumeRecover(c *command.Cluster) *cobra.Command {
-	var r admin.RecoverVolume
+	var r volumeops.RecoverVolume
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use: "recover NAME", Short: "Recover a volume that has no in-sync replica, or a diverged one", Args: cobra.ExactArgs(1),
@@ -104,7 +105,7 @@ and their next backups read all data.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), recoverWait, func(ctx context.Context, s *admin.Session) error {
 				r.Name = args[0]
-				w, err := admin.Volumes(s).RecoverWithout(ctx, r)
+				w, err := volumeops.Volumes(s).RecoverWithout(ctx, r)
 				if err != nil {
 					return err
 				}

@@ -10,11 +10,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func volumeRemove(c *command.Cluster) *cobra.Command {
-	var r admin.RemoveVolume
+	var r volumeops.RemoveVolume
 	cmd := &cobra.Command{
 		Use: "rm NAME…", Short: "Delete volumes; they can be undeleted for a day", Args: cobra.MinimumNArgs(1),
 		Example: "  cairn volume rm old\n  cairn volume undelete old\n  cairn volume rm scratch --now",
@@ -22,7 +23,7 @@ func volumeRemove(c *command.Cluster) *cobra.Command {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				var errs []error
 				for _, r.Name = range args {
-					errs = append(errs, admin.Volumes(s).Remove(ctx, r))
+					errs = append(errs, volumeops.Volumes(s).Remove(ctx, r))
 				}
 				return errors.Join(errs...)
 			})
@@ -32,13 +33,13 @@ func volumeRemove(c *command.Cluster) *cobra.Command {
 }
 
 func volumeUndelete(c *command.Cluster) *cobra.Command {
-	var r admin.UndeleteVolume
+	var r volumeops.UndeleteVolume
 	cmd := &cobra.Command{
 		Use: "undelete NAME|id:N", Short: "Undelete a volume", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume ls --deleted\n  cairn volume undelete id:7 --name db-old",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Volumes(s).Undelete(ctx, r)
+			return volumeops.Volumes(s).Undelete(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -46,13 +47,13 @@ func volumeUndelete(c *command.Cluster) *cobra.Command {
 }
 
 func volumePurge(c *command.Cluster) *cobra.Command {
-	var r admin.PurgeVolume
+	var r volumeops.PurgeVolume
 	return command.Bind(&cobra.Command{
 		Use: "purge NAME|id:N", Short: "Permanently remove a deleted volume now", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume purge id:7",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Volumes(s).Purge(ctx, r)
+			return volumeops.Volumes(s).Purge(ctx, r)
 		}),
 	}, &r)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
@@ -28,7 +29,7 @@ func (s *relativeSize) Set(text string) error {
 }
 
 func volumeResize(c *command.Cluster) *cobra.Command {
-	var r admin.ResizeVolume
+	var r volumeops.ResizeVolume
 	var size relativeSize
 	cmd := &cobra.Command{
 		Use: "resize NAME --size SIZE", Short: "Grow or shrink a volume", Args: cobra.ExactArgs(1),
@@ -51,7 +52,7 @@ During the --keep period, "cairn volume undo-shrink" restores the old size and a
 			"  cairn volume resize db --size 50G --keep 72h\n  cairn volume resize db --size 50G --discard-tail",
 		RunE: c.Run(shrinkWait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name, r.Relative = args[0], size.relative
-			return admin.Volumes(s).Resize(ctx, r)
+			return volumeops.Volumes(s).Resize(ctx, r)
 		}),
 	}
 	command.Bind(cmd, &r)
@@ -61,13 +62,13 @@ During the --keep period, "cairn volume undo-shrink" restores the old size and a
 }
 
 func volumeUndoShrink(c *command.Cluster) *cobra.Command {
-	var r admin.UndoShrink
+	var r volumeops.UndoShrink
 	cmd := &cobra.Command{
 		Use: "undo-shrink NAME", Short: "Undo a shrink, restoring the volume's size and data", Args: cobra.ExactArgs(1),
 		Example: "  cairn volume undo-shrink db",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			return admin.Volumes(s).UndoShrink(ctx, r)
+			return volumeops.Volumes(s).UndoShrink(ctx, r)
 		}),
 	}
 	return command.Bind(cmd, &r)

@@ -9,13 +9,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 )
 
 func volumeRetention(c *command.Cluster) *cobra.Command {
-	var set admin.SetRetention
+	var set volumeops.SetRetention
 	var out output.Flag
 	cmd := &cobra.Command{
 		Use: "retention", Short: "Show or set the minimum undelete period", Args: cobra.NoArgs,
@@ -25,10 +26,10 @@ they can change it. A change applies to later deletions.`,
 		Example: "  cairn volume retention\n  cairn volume retention --minimum 3d\n  cairn volume retention --minimum 0   # none",
 	}
 	cmd.RunE = c.Run(command.Wait, func(ctx context.Context, s *admin.Session, _ []string) error {
-		if err := admin.Volumes(s).SetRetention(ctx, set); err != nil {
+		if err := volumeops.Volumes(s).SetRetention(ctx, set); err != nil {
 			return err
 		}
-		r, err := admin.Volumes(s).Retention(ctx)
+		r, err := volumeops.Volumes(s).Retention(ctx)
 		if err != nil {
 			return err
 		}

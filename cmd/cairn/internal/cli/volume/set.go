@@ -8,11 +8,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func volumeSet(c *command.Cluster) *cobra.Command {
-	var r admin.UpdateVolume
+	var r volumeops.UpdateVolume
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a volume's replica count, QoS limits, tags or tenant", Args: cobra.ExactArgs(1),
 		Long: `Change a volume's replica count, QoS limits, tags or tenant.
@@ -39,7 +40,7 @@ on the volume's host first.`,
 			}
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) error {
 				r.Name, r.WarnMissingTags = args[0], true
-				return admin.Volumes(s).Update(ctx, r)
+				return volumeops.Volumes(s).Update(ctx, r)
 			})
 		},
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -23,7 +24,7 @@ func volumeStats(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume stats db\n  cairn volume stats db -o json | jq '.ops[] | select(.op==\"write\").p99Us'",
 		Args:    cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := admin.Volumes(s).Stats(ctx, args[0])
+			w, err := volumeops.Volumes(s).Stats(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -32,7 +33,7 @@ func volumeStats(c *command.Cluster) *cobra.Command {
 	})
 }
 
-func showStats(out *output.Flag, w *admin.VolumeStats) error {
+func showStats(out *output.Flag, w *volumeops.VolumeStats) error {
 	var rows [][]string
 	for _, v := range w.Ops {
 		rows = append(rows, []string{v.Op, fmt.Sprint(v.Done), fmt.Sprint(v.Failed), ids.FormatSize(v.Bytes), command.FormatMicroseconds(v.MeanUs), command.FormatMicroseconds(v.P50Us), command.FormatMicroseconds(v.P99Us), command.FormatMicroseconds(v.P999Us), command.FormatMicroseconds(v.MaxUs)})

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
 )
@@ -15,7 +15,7 @@ import (
 func TestTagValuesAreLiteral(t *testing.T) {
 	values := []string{"anna,note=b", "a, b", `say "hi"`, "one\ntwo", `"x"`, "a=b", "", " größe "}
 	for _, v := range values {
-		var r admin.CreateVolume
+		var r volumeops.CreateVolume
 		err := command.Bind(&cobra.Command{}, &r).ParseFlags([]string{"--tag", "k=" + v, "--tag=also=" + v})
 		if want := map[string]string{"k": v, "also": v}; err != nil || !maps.Equal(r.Tags, want) {
 			t.Errorf("%q makes %q, %v", v, r.Tags, err)

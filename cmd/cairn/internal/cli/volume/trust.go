@@ -8,11 +8,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 )
 
 func volumeTrust(c *command.Cluster) *cobra.Command {
-	var r admin.TrustVolumes
+	var r volumeops.TrustVolumes
 	var all bool
 	cmd := &cobra.Command{
 		Use: "trust NAME... | --all", Short: "Open volumes after a metadata restore, or clear a recovery warning",
@@ -36,7 +37,7 @@ have now, and the unencrypted blocks that it allows. Use it only if you know tha
 tampered with. It takes effect at the next attach.`,
 		Example: "  cairn volume trust db web\n  cairn volume trust --all",
 		RunE: c.Run(command.Long, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Volumes(s).TrustNamed(ctx, args, r)
+			return volumeops.Volumes(s).TrustNamed(ctx, args, r)
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "open every volume that is closed after a metadata restore")

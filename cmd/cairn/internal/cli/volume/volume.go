@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
@@ -27,7 +28,7 @@ func Command(c *command.Cluster) *cobra.Command {
 }
 
 func volumeCreate(c *command.Cluster) *cobra.Command {
-	var r admin.CreateVolume
+	var r volumeops.CreateVolume
 	var out output.Flag
 	cmd := out.On(&cobra.Command{
 		Use:     "create NAME... --size SIZE",
@@ -37,14 +38,14 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.With(cmd.Context(), command.Wait, func(ctx context.Context, s *admin.Session) (err error) {
-				made, err := admin.Volumes(s).CreateMany(ctx, args, r)
+				made, err := volumeops.Volumes(s).CreateMany(ctx, args, r)
 				if err != nil {
 					return err
 				}
 				if out.JSON() {
 					views := []health.Volume{}
 					for _, v := range made {
-						views = append(views, admin.ViewVolume(v))
+						views = append(views, volumeops.ViewVolume(v))
 					}
 					return out.Show(views, nil, nil)
 				}
@@ -59,7 +60,7 @@ func volumeCreate(c *command.Cluster) *cobra.Command {
 }
 
 func volumeList(c *command.Cluster) *cobra.Command {
-	var r admin.ListVolumes
+	var r volumeops.ListVolumes
 	var out output.Flag
 	var all bool
 	cmd := out.On(&cobra.Command{
@@ -77,12 +78,12 @@ func volumeList(c *command.Cluster) *cobra.Command {
 			}
 			l := out.List("NAME", "SIZE", "ALLOCATED", "REPLICAS", "STATE", "ATTACHED ON", "HEALTH")
 			aside := 0
-			err := l.End(admin.Volumes(s).EachNamed(ctx, names, func(v *pb.Volume) error {
-				if !all && len(names) == 0 && !out.JSON() && admin.OfImages(v) {
+			err := l.End(volumeops.Volumes(s).EachNamed(ctx, names, func(v *pb.Volume) error {
+				if !all && len(names) == 0 && !out.JSON() && volumeops.OfImages(v) {
 					aside++
 					return nil
 				}
-				w := admin.ViewVolume(v)
+				w := volumeops.ViewVolume(v)
 				l.Add(w, w.Name, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Allocated), fmt.Sprint(w.Replicas), w.State, w.HolderText(), w.Health)
 				return nil
 			}))
@@ -99,8 +100,8 @@ func volumeList(c *command.Cluster) *cobra.Command {
 
 func listDeleted(ctx context.Context, s *admin.Session, out *output.Flag) error {
 	l := out.List("ID", "NAME", "SIZE", "ALLOCATED", "DELETED", "PURGED AT")
-	return l.End(admin.Volumes(s).Each(ctx, admin.DeletedVolumes(), func(v *pb.Volume) error {
-		w := admin.ViewVolume(v)
+	return l.End(volumeops.Volumes(s).Each(ctx, volumeops.DeletedVolumes(), func(v *pb.Volume) error {
+		w := volumeops.ViewVolume(v)
 		l.Add(w, fmt.Sprintf("id:%d", w.ID), w.Name, ids.FormatSize(w.SizeBytes), ids.FormatSize(w.Allocated), w.Deleted, w.PurgeAt)
 		return nil
 	}))
@@ -112,7 +113,7 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume show db",
 		Use:     "show NAME", Short: "Show a volume and the state of its replicas", Args: cobra.ExactArgs(1),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			w, err := admin.Volumes(s).Show(ctx, args[0])
+			w, err := volumeops.Volumes(s).Show(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -124,7 +125,7 @@ func volumeShow(c *command.Cluster) *cobra.Command {
 				rows = append(rows, []string{"snapshots", strings.Join(w.Snapshots, " ")})
 			}
 			if w.Origin != nil {
-				from, err := admin.Volumes(s).OriginName(ctx, w.Origin)
+				from, err := volumeops.Volumes(s).OriginName(ctx, w.Origin)
 				if err != nil {
 					return err
 				}
@@ -151,7 +152,7 @@ func volumeRename(c *command.Cluster) *cobra.Command {
 		Use:     "rename NAME NEW", Short: "Rename a detached volume", Args: cobra.ExactArgs(2),
 		Annotations: command.Acts(),
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
-			return admin.Volumes(s).Rename(ctx, args[0], args[1])
+			return volumeops.Volumes(s).Rename(ctx, args[0], args[1])
 		}),
 	}
 }

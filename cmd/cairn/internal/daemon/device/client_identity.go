@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -89,7 +89,7 @@ func (g *gateways) awaitGone(ctx context.Context, v *pb.Volume) error {
 			if k := status.Of(err); k != status.Unavailable && k != status.Timeout {
 				return err
 			}
-			if lost, err := admin.Volumes(g.admin).HostLost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
+			if lost, err := volumeops.Volumes(g.admin).HostLost(ctx, v.HolderHost, v.Name, false); lost || err != nil {
 				return err // if the client has moved meanwhile, the detach fails on its epoch
 			}
 			seen = time.Now()

@@ -11,7 +11,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -45,11 +45,11 @@ func readCredential(dir string) (*credential, error) {
 		c.files[name] = b
 		sum.Write(b)
 	}
-	var l admin.Login
+	var l userops.Login
 	if err := json.Unmarshal(c.files["login.json"], &l); err != nil || l.Name == "" || len(l.Meta) == 0 {
 		return nil, status.Errorf(status.Invalid, "login.json in %s names no user or no metadata nodes: provide the files that `cairn login TOKEN --to DIR` writes", dir)
 	}
-	c.user, c.cluster, c.digest = admin.PersonName(l.Name), l.Cluster, fmt.Sprintf("%x", sum.Sum(nil))
+	c.user, c.cluster, c.digest = userops.PersonName(l.Name), l.Cluster, fmt.Sprintf("%x", sum.Sum(nil))
 	return c, nil
 }
 
@@ -68,9 +68,9 @@ func (c *credential) stage(parent string) (dir string, err error) {
 	for name, b := range c.files {
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), b, 0o600))
 	}
-	var l *admin.Login
+	var l *userops.Login
 	if err == nil {
-		l, err = admin.OpenLogin(dir)
+		l, err = userops.OpenLogin(dir)
 	}
 	if err == nil && l.Keys.Name() != c.user {
 		err = status.Errorf(status.Invalid, "key.pem is not the key of user %s in trust.json: take all files of the credential from one login", l.Name)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -18,7 +20,7 @@ import (
 // old gateway then either stays silent, or reports that it has detached the volume.
 func TestDetachFollowsFailover(t *testing.T) {
 	r := newRig(t, 3)
-	login, err := admin.OpenLogin(r.loginAs("operator", "operator"))
+	login, err := userops.OpenLogin(r.loginAs("operator", "operator"))
 	must(t, err)
 	meta := connect(login)
 	defer meta.Close()
@@ -28,14 +30,14 @@ func TestDetachFollowsFailover(t *testing.T) {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: v.Client}).leave(ctx, true)
 	}
 	byAdmin := func(ctx context.Context, v *pb.Volume) error {
-		return admin.Volumes(session).Detach(ctx, admin.DetachVolume{Name: v.Name, Force: true})
+		return volumeops.Volumes(session).Detach(ctx, volumeops.DetachVolume{Name: v.Name, Force: true})
 	}
 	byOtherClient := func(ctx context.Context, v *pb.Volume) error {
 		return (&gateways{meta: meta, admin: session, volume: v.Name, client: "other"}).free(ctx, v, true)
 	}
 	byEviction := func(ctx context.Context, v *pb.Volume) (err error) { // as the CSI controller does
 		for {
-			if err = admin.Volumes(session).Evict(ctx, v); status.Of(err) != status.Fenced {
+			if err = volumeops.Volumes(session).Evict(ctx, v); status.Of(err) != status.Fenced {
 				return err
 			}
 			if v, err = meta.Volume(ctx, v.Name); err != nil {
@@ -75,7 +77,7 @@ func TestDetachFollowsFailover(t *testing.T) {
 // A failover must name an epoch of the client, or the new gateway cannot tell which losses concern it.
 func TestContinuedAttachmentKnowsItsEpoch(t *testing.T) {
 	r := newRig(t, 1)
-	login, err := admin.OpenLogin(r.login("laptop"))
+	login, err := userops.OpenLogin(r.login("laptop"))
 	must(t, err)
 	meta := connect(login)
 	defer meta.Close()
@@ -96,7 +98,7 @@ func TestContinuedAttachmentKnowsItsEpoch(t *testing.T) {
 // The kernel would mix the blocks that it has cached with those from after a recovery, or of another volume.
 func TestSnapshotDoesNotReconnectToOtherData(t *testing.T) {
 	r := newRig(t, 1)
-	login, err := admin.OpenLogin(r.login("laptop"))
+	login, err := userops.OpenLogin(r.login("laptop"))
 	must(t, err)
 	meta := connect(login)
 	defer meta.Close()

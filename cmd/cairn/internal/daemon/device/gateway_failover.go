@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -158,7 +159,7 @@ func (g *gateways) free(ctx context.Context, v *pb.Volume, force bool) error {
 	if v.Client != "" && force {
 		return g.detachClient(ctx, v.Client, true)
 	}
-	err := admin.Volumes(g.admin).EndEpoch(ctx, v, force)
+	err := volumeops.Volumes(g.admin).EndEpoch(ctx, v, force)
 	if status.Of(err) == status.NotFound {
 		return nil
 	}
@@ -398,7 +399,7 @@ func (g *gateways) detachClient(ctx context.Context, client string, force bool) 
 			return err
 		}
 		unserved := v.Epoch == tried // the host's attach is incomplete or was interrupted
-		err = admin.Volumes(g.admin).EndEpoch(ctx, v, force || unserved)
+		err = volumeops.Volumes(g.admin).EndEpoch(ctx, v, force || unserved)
 		again := status.Of(err) == status.Fenced || status.Of(err) == status.NotFound && !unserved
 		if !again || linux.Sleep(ctx, redialEvery) != nil {
 			return err

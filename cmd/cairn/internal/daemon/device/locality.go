@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -78,7 +78,7 @@ type locator struct {
 func (l *locator) detect(ctx context.Context, hosts []*pb.HostState) {
 	local := []string{l.host}
 	if l.host == "" {
-		local = admin.LocalHosts(ctx, hosts)
+		local = volumeops.LocalHosts(ctx, hosts)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

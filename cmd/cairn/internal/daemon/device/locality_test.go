@@ -9,7 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -139,7 +139,7 @@ func TestVolumeLeavesHostThatCannotUnlockIt(t *testing.T) {
 	must(t, os.Rename(key.File, key.OldFiles[0]), vault.NewFile(key.File), config.Write(file, cfg), r.Restart(able))
 	fingerprint, err := key.Fingerprint()
 	must(t, err)
-	l, err := admin.OpenLogin(r.loginAs("root", "admin"))
+	l, err := userops.OpenLogin(r.loginAs("root", "admin"))
 	must(t, err)
 	meta := connect(l)
 	defer func() { must(t, meta.Close()) }()

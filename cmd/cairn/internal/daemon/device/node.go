@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
@@ -26,7 +26,7 @@ import (
 type NodeConfig struct {
 	Config           // with Node, and without Meta
 	Login     string // read-only directory with the credential
-	Connect   func(*admin.Login) *metaclient.Client
+	Connect   func(*userops.Login) *metaclient.Client
 	Health    string        // address of the health endpoint; "" for none
 	StopDelay time.Duration // how long attached volumes are served after the request to stop
 
@@ -172,7 +172,7 @@ func (n *node) serve(ctx context.Context, ready func()) error {
 			return err
 		}
 	}
-	login, err := admin.OpenLogin(n.loginCopy())
+	login, err := userops.OpenLogin(n.loginCopy())
 	if err != nil {
 		return errors.Join(unusable, err)
 	}
@@ -191,7 +191,7 @@ func (n *node) serve(ctx context.Context, ready func()) error {
 }
 
 // awaitCredential returns true when there is a credential to switch to, and false when ctx ends.
-func (n *node) awaitCredential(ctx context.Context, s *Service, login *admin.Login) bool {
+func (n *node) awaitCredential(ctx context.Context, s *Service, login *userops.Login) bool {
 	for said := ""; linux.Sleep(ctx, credentialEvery) == nil; {
 		c, err := n.newCredential()
 		if c != nil {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/internal/machines"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd/client"
@@ -68,7 +68,7 @@ func (r *rig) login(user string) string { return r.loginAs(user, "attach") }
 
 func (r *rig) loginAs(user, role string) string {
 	dir := filepath.Join(r.t.TempDir(), "login")
-	_, err := admin.NewLogin(r.t.Context(), r.cairn("user", "add", user, "--role", role), dir)
+	_, err := userops.NewLogin(r.t.Context(), r.cairn("user", "add", user, "--role", role), dir)
 	must(r.t, err)
 	return dir
 }
@@ -84,7 +84,7 @@ func (r *rig) await(what string, ok func() bool) {
 	must(r.t, machines.Wait{Every: 20 * time.Millisecond, Logs: r.Tail}.UntilTrue(r.t.Context(), what, ok))
 }
 
-func connect(l *admin.Login) *metaclient.Client {
+func connect(l *userops.Login) *metaclient.Client {
 	return metaclient.New(metaclient.Config{Addrs: l.Meta, Keys: l.Keys, Who: "test", GiveUp: 4 * time.Second})
 }
 
@@ -127,7 +127,7 @@ func (r *rig) start(cfg NodeConfig) *pod {
 		cfg.Login = r.secret
 		go func() { ended <- RunNode(ctx, cfg, func() { close(ready) }) }()
 	} else {
-		l, err := admin.OpenLogin(cfg.Login)
+		l, err := userops.OpenLogin(cfg.Login)
 		must(r.t, err)
 		cfg.Meta = connect(l)
 		go func() { ended <- errors.Join(Run(ctx, cfg.Config, func() { close(ready) }), cfg.Meta.Close()) }()

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
@@ -26,15 +28,15 @@ type borrower struct {
 // newBorrower adds a user to a tenant, and gives the tenant a volume TENANT.USER.
 func newBorrower(t *testing.T, root *admin.Session, hosts []*Host, tenant, user string) borrower {
 	t.Helper()
-	if _, err := admin.Volumes(root).Create(t.Context(), admin.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
+	if _, err := volumeops.Volumes(root).Create(t.Context(), volumeops.CreateVolume{Name: tenant + "." + user, SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant}); err != nil {
 		t.Fatal(err)
 	}
-	token, err := admin.Users(root).APIToken(t.Context(), admin.NewCredential{Name: user, Tenant: tenant, KeySeconds: 3600})
+	token, err := userops.Users(root).APIToken(t.Context(), userops.NewCredential{Name: user, Tenant: tenant, KeySeconds: 3600})
 	if err != nil {
 		t.Fatal(err)
 	}
 	keys, err := keyring.OfPortable(token)
-	trust, _, terr := admin.Security(root).Trust(t.Context())
+	trust, _, terr := userops.Security(root).Trust(t.Context())
 	if err = errors.Join(err, terr); err == nil {
 		err = keys.Update(access.ListFor(tenant, trust))
 	}
@@ -126,7 +128,7 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 	if _, err := dev.ReadAt(got, 0); err != nil || !bytes.Equal(got, data) {
 		t.Errorf("the data differs: %v", err)
 	}
-	if err := admin.Users(root).Remove(t.Context(), admin.RemoveUser{Name: "acme/ann"}); err != nil {
+	if err := userops.Users(root).Remove(t.Context(), userops.RemoveUser{Name: "acme/ann"}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "a removed user cannot read", func() bool {
@@ -136,7 +138,7 @@ func TestTicketOpensOneVolumeForOneCallerWhileItIsBorrowed(t *testing.T) {
 }
 
 func checkTicketIsNoSecondWriter(t *testing.T, root *admin.Session, bob borrower) {
-	if _, _, err := admin.Volumes(root).AttachOn(t.Context(), "acme.ann", "", false, false); err != nil {
+	if _, _, err := volumeops.Volumes(root).AttachOn(t.Context(), "acme.ann", "", false, false); err != nil {
 		t.Fatal(err)
 	}
 	for write, want := range map[bool]status.Kind{true: status.Held, false: status.OK} {
@@ -156,9 +158,9 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 		}
 	}
 	create := func(tenant string) {
-		_, err := admin.Volumes(root).Create(ctx, admin.CreateVolume{Name: "db", SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant})
+		_, err := volumeops.Volumes(root).Create(ctx, volumeops.CreateVolume{Name: "db", SizeBytes: 1 << 20, Replicas: 2, Tenant: tenant})
 		must(err)
-		_, err = admin.Snapshots(root).CreateOwned(ctx, "s", []string{"db"}, "")
+		_, err = volumeops.Snapshots(root).CreateOwned(ctx, "s", []string{"db"}, "")
 		must(err)
 	}
 	attach := func(host string) error {
@@ -180,7 +182,7 @@ func checkViewOfRenamedVolume(t *testing.T, root *admin.Session, bob borrower) {
 	if err := attach(h.Name); status.Of(err) != status.Conflict {
 		t.Errorf("attaching the new volume's snapshot: %v", err)
 	}
-	must(admin.Volumes(root).Detach(ctx, admin.DetachVolume{Name: "db@s"}))
+	must(volumeops.Volumes(root).Detach(ctx, volumeops.DetachVolume{Name: "db@s"}))
 	must(attach(h.Name))
 	bob.open(alias, "db@s", "", status.OK)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
 	"github.com/cairnstore/cairn/meta/server"
@@ -90,7 +91,7 @@ func TestLiveness(t *testing.T) {
 
 func (s *site) backup() string {
 	file := s.path("backup")
-	s.must(admin.MetaBackups((&admin.Session{Meta: s.admin, Say: s.t.Logf})).Backup(s.t.Context(), file, file, nil))
+	s.must(backupops.MetaBackups((&admin.Session{Meta: s.admin, Say: s.t.Logf})).Backup(s.t.Context(), file, file, nil))
 	return file
 }
 

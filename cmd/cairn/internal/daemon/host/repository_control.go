@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -50,7 +51,7 @@ func init() {
 	_ = os.WriteFile("/proc/self/comm", []byte(repositoryJobName), 0) // both only help, as for the worker
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0)
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGPIPE)
-	err := admin.ServeRepositoryJob(ctx, os.Stdin, os.Stdout)
+	err := backupops.ServeRepositoryJob(ctx, os.Stdin, os.Stdout)
 	if stop(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -62,18 +63,18 @@ type repositoryStream = grpc.ServerStreamingServer[pb.RepositoryReply]
 
 // ListRepository implements pb.HostControlServer.
 func (c *control) ListRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoList, r, nil, out)
+	return c.h.callRepository(backupops.RepoList, r, nil, out)
 }
 
 // UseRepository implements pb.HostControlServer.
 func (c *control) UseRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	what := admin.RepositoryEvent(r)
+	what := backupops.RepositoryEvent(r)
 	if what == "" {
-		return c.h.callRepository(admin.RepoUse, r, nil, out)
+		return c.h.callRepository(backupops.RepoUse, r, nil, out)
 	}
 	recorded := &recordedOutput{repositoryStream: out}
-	err := c.h.callRepository(admin.RepoUse, r, nil, recorded)
-	if admin.RepositoryJobSucceeded(&recorded.sent) {
+	err := c.h.callRepository(backupops.RepoUse, r, nil, recorded)
+	if backupops.RepositoryJobSucceeded(&recorded.sent) {
 		c.h.noteEvent(out.Context(), what)
 	}
 	return err
@@ -81,7 +82,7 @@ func (c *control) UseRepository(r *pb.RepositoryCall, out repositoryStream) erro
 
 // SetUpRepository implements pb.HostControlServer.
 func (c *control) SetUpRepository(r *pb.RepositoryCall, out repositoryStream) error {
-	return c.h.callRepository(admin.RepoSetUp, r, nil, out)
+	return c.h.callRepository(backupops.RepoSetUp, r, nil, out)
 }
 
 // AttachBackup implements pb.HostControlServer.
@@ -90,7 +91,7 @@ func (c *control) AttachBackup(st grpc.BidiStreamingServer[pb.RepositoryCall, pb
 	if err != nil {
 		return err
 	}
-	return c.h.callRepository(admin.RepoUse, r, st.Recv, st)
+	return c.h.callRepository(backupops.RepoUse, r, st.Recv, st)
 }
 
 // laterInput receives the next message of a call. It is nil if the call has only one.
@@ -108,7 +109,7 @@ func (next laterInput) feed(to io.WriteCloser, job []byte) {
 	_ = to.Close() // the process recognizes incomplete input
 }
 
-func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, later laterInput, out repositoryStream) error {
+func (h *Host) callRepository(allowed backupops.RepoAccess, r *pb.RepositoryCall, later laterInput, out repositoryStream) error {
 	input, err := h.repositoryJob(out.Context(), allowed, r)
 	if err == nil {
 		err = h.runRepositoryJob(input, later, out)
@@ -121,10 +122,10 @@ func (h *Host) callRepository(allowed admin.RepoAccess, r *pb.RepositoryCall, la
 
 // repositoryJob returns the input of a call's process. Only a repository that is being set up need
 // not be registered.
-func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *pb.RepositoryCall) ([]byte, error) {
-	job := admin.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps, HostDir: h.cfg.Dir}
+func (h *Host) repositoryJob(ctx context.Context, allowed backupops.RepoAccess, r *pb.RepositoryCall) ([]byte, error) {
+	job := backupops.RepositoryJob{Allowed: allowed, Operation: r.Operation, Request: r.Arguments, Keys: h.cfg.Wraps, HostDir: h.cfg.Dir}
 	job.Admin = access.RoleOf(keyring.Caller(ctx))&access.Admin != 0
-	if r.Repository != "" || allowed != admin.RepoSetUp {
+	if r.Repository != "" || allowed != backupops.RepoSetUp {
 		q := &pb.RepositoryQuery{Name: r.Repository, WithSecrets: true, ForHost: h.cfg.Name}
 		rep, err := h.meta.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Repositories{Repositories: q}})
 		if err != nil {
@@ -133,7 +134,7 @@ func (h *Host) repositoryJob(ctx context.Context, allowed admin.RepoAccess, r *p
 		if job.Repository, err = proto.Marshal(rep.Repositories[0]); err != nil {
 			return nil, err
 		}
-		if job.Former, err = admin.Backups((&admin.Session{Meta: h.meta})).FormerTenants(ctx, rep.Repositories[0].Tenant); err != nil {
+		if job.Former, err = backupops.Backups((&admin.Session{Meta: h.meta})).FormerTenants(ctx, rep.Repositories[0].Tenant); err != nil {
 			return nil, err
 		}
 		if job.Rate, err = h.callersBandwidth(ctx); err != nil {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/drive"
 	"github.com/cairnstore/cairn/meta/client"
@@ -87,11 +89,11 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	a, b := s.path("a"), s.path("b")
-	h, stores := s.fromFile(a), admin.Stores((&admin.Session{Meta: s.admin, Say: t.Logf}))
+	h, stores := s.fromFile(a), clusterops.Stores((&admin.Session{Meta: s.admin, Say: t.Logf}))
 	old := s.probe(a).Label.ID.String()
-	s.refused(stores.Remove(t.Context(), admin.RemoveStore{Name: old}), status.Conflict, "in service")
-	s.must(stores.Retire(t.Context(), admin.RetireStore{Name: old}))
-	s.refused(stores.Remove(t.Context(), admin.RemoveStore{Name: old}), status.Held, "the only one")
+	s.refused(stores.Remove(t.Context(), clusterops.RemoveStore{Name: old}), status.Conflict, "in service")
+	s.must(stores.Retire(t.Context(), clusterops.RetireStore{Name: old}))
+	s.refused(stores.Remove(t.Context(), clusterops.RemoveStore{Name: old}), status.Held, "the only one")
 
 	// The host died after it had created the store, and before it changed its configuration.
 	s.must(h.disks.with(t.Context(), func() error {
@@ -101,7 +103,7 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	for range 2 {
 		s.must(s.add(&pb.AddStoreRequest{Path: b, SizeBytes: 256 << 20, Thin: true}))
 	}
-	s.must(stores.Remove(t.Context(), admin.RemoveStore{Name: old}))
+	s.must(stores.Remove(t.Context(), clusterops.RemoveStore{Name: old}))
 	s.write("host-1")
 	s.must(h.Close())
 	if !bytes.Contains(s.content(filepath.Join(h.cfg.Dir, "seen-1")), id[:]) {
@@ -192,9 +194,9 @@ func TestNothingIsCreatedInMemoryUnasked(t *testing.T) {
 
 	session := &admin.Session{Meta: s.admin, Say: t.Logf}
 	for _, volatile := range []bool{false, true} {
-		_, listed := admin.Stores(session).Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
-		_, added := admin.Stores(session).Add(t.Context(), admin.AddStore{Host: "host-1", NewDisk: admin.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
-		_, repo := admin.Repositories(session).Add(t.Context(), admin.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
+		_, listed := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", NewDisk: clusterops.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
+		_, added := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", NewDisk: clusterops.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
+		_, repo := backupops.Repositories(session).Add(t.Context(), backupops.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
 		for _, err := range []error{listed, added, repo} {
 			if volatile {
 				s.must(err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -24,7 +25,7 @@ func (c *control) ReleaseStore(ctx context.Context, r *pb.StoreRef) (*pb.HostRep
 // release removes a store's table from the configuration, and closes the store.
 func (h *Host) release(ctx context.Context, id ids.StoreID) error {
 	d, only := h.disks.of(id[:]), len(h.disks.all()) == 1
-	stores := admin.Stores((&admin.Session{Meta: h.meta}))
+	stores := clusterops.Stores((&admin.Session{Meta: h.meta}))
 	if d == nil || only && !d.inUse { // a configuration needs one table
 		if stores.CheckEmpty(ctx, id[:]) == nil { // otherwise the metadata service refuses to remove it
 			h.disks.inventory.SetRemoved(id, true)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -46,7 +46,7 @@ func (m *Machine) hasKey(name, fingerprint string) bool {
 func (m *Machine) fetchKeys(ctx context.Context, c *client.Client, t *pb.Ticket, host string, hosts *pb.QueryReply) (map[string]fetchedKey, error) {
 	keys := map[string]fetchedKey{}
 	for _, p := range t.Permits {
-		err := admin.WithKeyHolder(ctx, hosts, p.Key, fetchWait, func(ctx context.Context, h *pb.Host) error {
+		err := clusterops.WithKeyHolder(ctx, hosts, p.Key, fetchWait, func(ctx context.Context, h *pb.Host) error {
 			rep, err := client.CallHost(ctx, c, h, pb.HostControlClient.FetchKey, p)
 			if err != nil {
 				return err

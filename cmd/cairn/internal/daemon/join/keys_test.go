@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
@@ -26,13 +26,13 @@ func TestJoinFetchesPermittedKeys(t *testing.T) {
 	must(t, os.WriteFile(one.configFile("host.toml"), text, 0o600), vault.NewFile(one.configFile("old")), vault.NewFile(one.configFile("acme")))
 	one.ctl("enable", "cairn-meta", "cairn-host")
 	for key, want := range map[string]status.Kind{"kms": status.Unsupported, "typo": status.NotFound} {
-		if _, err := admin.Hosts(one.root()).CreateToken(ctx, admin.CreateHostToken{Uses: 1, ValidSeconds: 3600, Keys: []string{key}}); status.Of(err) != want {
+		if _, err := clusterops.Hosts(one.root()).CreateToken(ctx, clusterops.CreateHostToken{Uses: 1, ValidSeconds: 3600, Keys: []string{key}}); status.Of(err) != want {
 			t.Errorf("a token with key %s: %v", key, err)
 		}
 	}
 
 	stray := two.read("volume.key")
-	h := config.NewHost{Token: one.hostToken(admin.CreateHostToken{}), Name: "host-2", Address: "127.79.2.2", Size: "256M"}
+	h := config.NewHost{Token: one.hostToken(clusterops.CreateHostToken{}), Name: "host-2", Address: "127.79.2.2", Size: "256M"}
 	busy, err := net.Listen("tcp", "127.79.2.12:7111")
 	must(t, err)
 	two.refuses("free that port", func() error {
@@ -50,11 +50,11 @@ func TestJoinFetchesPermittedKeys(t *testing.T) {
 		t.Errorf("the host has the keys %v after:\n%s", keys, &two.said)
 	}
 
-	must(t, three.Join(ctx, config.NewHost{Token: one.hostToken(admin.CreateHostToken{NoKeys: true}), Name: "host-3", Address: "127.79.2.3", Size: "256M"}))
+	must(t, three.Join(ctx, config.NewHost{Token: one.hostToken(clusterops.CreateHostToken{NoKeys: true}), Name: "host-3", Address: "127.79.2.3", Size: "256M"}))
 	if exists(three.configFile("volume.key")) {
 		t.Error("a token without keys gave one")
 	}
-	if usual, err := keyring.ReadTicket(one.hostToken(admin.CreateHostToken{})); err != nil || len(usual.Permits) != 1 || usual.Permits[0].Key != vault.Default {
+	if usual, err := keyring.ReadTicket(one.hostToken(clusterops.CreateHostToken{})); err != nil || len(usual.Permits) != 1 || usual.Permits[0].Key != vault.Default {
 		t.Errorf("a key that one host lacks must be requested by name: %v, %v", usual, err)
 	}
 
@@ -84,7 +84,7 @@ func TestJoinContinuesAfterItsPermitHasExpired(t *testing.T) {
 	ctx := t.Context()
 	one, two, three := boot(t, "127.79.6.1"), boot(t, "127.79.6.2"), boot(t, "127.79.6.3")
 	one.ctl("enable", "cairn-meta", "cairn-host")
-	ticket, err := keyring.ReadTicket(one.hostToken(admin.CreateHostToken{}))
+	ticket, err := keyring.ReadTicket(one.hostToken(clusterops.CreateHostToken{}))
 	must(t, err)
 	rep, err := client.OnHost(ctx, one.root().Meta, "host-1", pb.HostControlClient.PermitKey, &pb.PermitKeyRequest{Key: vault.Default, ValidSeconds: -60})
 	must(t, err)
@@ -96,7 +96,7 @@ func TestJoinContinuesAfterItsPermitHasExpired(t *testing.T) {
 	three.refuses("used up", func() error {
 		return three.Join(ctx, config.NewHost{Token: h.Token, Name: "host-3", Address: "127.79.6.3", Size: h.Size})
 	})
-	h.Token = one.hostToken(admin.CreateHostToken{Host: "host-2"})
+	h.Token = one.hostToken(clusterops.CreateHostToken{Host: "host-2"})
 	if must(t, two.Join(ctx, h)); !bytes.Equal(two.read("volume.key"), one.read("volume.key")) {
 		t.Errorf("the key differs after:\n%s", &two.said)
 	}

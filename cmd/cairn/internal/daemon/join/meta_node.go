@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
@@ -207,13 +208,13 @@ func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.T
 		return err
 	}
 	m.Say("waiting until %s has caught up and votes", cfg.ID)
-	nodes := admin.MetaNodes((&admin.Session{Meta: c, Who: cfg.ID, Say: m.Say}))
+	nodes := clusterops.MetaNodes((&admin.Session{Meta: c, Who: cfg.ID, Say: m.Say}))
 	replaces := slices.ContainsFunc(members, func(n *pb.NodeReply) bool { return n.Name == replace && n.Addr != cfg.API })
 	await(ctx, func(context.Context) bool { // the node may still be starting, or the leader waiting to reconnect
 		if replaces {
 			err = nodes.Replace(ctx, cfg.API, replace)
 		} else {
-			err = nodes.Add(ctx, admin.AddNode{API: cfg.API})
+			err = nodes.Add(ctx, clusterops.AddNode{API: cfg.API})
 		}
 		return status.Of(err) != status.NotFound && status.Of(err) != status.Permission
 	})

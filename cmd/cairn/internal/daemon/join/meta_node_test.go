@@ -5,7 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/netplane/keyring"
 )
@@ -21,7 +22,7 @@ func TestJoinMeta(t *testing.T) {
 		}
 	}
 	token := one.metaToken("")
-	two.refuses("not for a metadata node", joins(two, one.hostToken(admin.CreateHostToken{}), "meta-2", ""))
+	two.refuses("not for a metadata node", joins(two, one.hostToken(clusterops.CreateHostToken{}), "meta-2", ""))
 	two.refuses("truncated", joins(two, token[:30], "meta-2", ""))
 	two.refuses("cannot configure", joins(two, token, "../meta", ""))
 	two.refuses("--name", joins(two, token, "meta-1", ""))
@@ -68,11 +69,11 @@ func TestRemovedNodesLoseTheirKeys(t *testing.T) {
 		all[n].NoStart = n == 4
 		must(t, all[n].JoinMeta(ctx, config.NewNode{Token: all[1].metaToken(""), Name: fmt.Sprint("meta-", n), Address: address}, ""))
 	}
-	must(t, admin.MetaNodes(all[3].root()).Remove(ctx, admin.RemoveNode{Name: "meta-3"}))
-	must(t, admin.MetaNodes(all[1].root()).Remove(ctx, admin.RemoveNode{Name: "meta-1"}))
-	must(t, admin.MetaNodes(all[2].root()).Remove(ctx, admin.RemoveNode{Name: "meta-4"}))
+	must(t, clusterops.MetaNodes(all[3].root()).Remove(ctx, clusterops.RemoveNode{Name: "meta-3"}))
+	must(t, clusterops.MetaNodes(all[1].root()).Remove(ctx, clusterops.RemoveNode{Name: "meta-1"}))
+	must(t, clusterops.MetaNodes(all[2].root()).Remove(ctx, clusterops.RemoveNode{Name: "meta-4"}))
 	all[2].wantVoters("meta-2@127.79.7.2")
-	trust, _, err := admin.Security(all[2].root()).Trust(ctx)
+	trust, _, err := userops.Security(all[2].root()).Trust(ctx)
 	must(t, err)
 	for _, id := range trust.Keys {
 		if stays := id.Name == keyring.AnyMeta+"meta-2" || id.Name == keyring.HostName("host-1"); stays != (id.RemovedUnixNs == 0) {

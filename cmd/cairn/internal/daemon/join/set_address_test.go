@@ -14,7 +14,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/chunk/vault"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -43,7 +44,7 @@ func TestSetAddressOfOnlyNode(t *testing.T) {
 	t.Parallel()
 	one, two := boot(t, "127.79.4.1"), boot(t, "127.79.4.2")
 	one.ctl("enable", "cairn-meta", "cairn-host")
-	must(t, two.Join(t.Context(), config.NewHost{Token: one.hostToken(admin.CreateHostToken{}), Name: "host-2", Address: "127.79.4.2", Size: "256M"}))
+	must(t, two.Join(t.Context(), config.NewHost{Token: one.hostToken(clusterops.CreateHostToken{}), Name: "host-2", Address: "127.79.4.2", Size: "256M"}))
 	earlier := one.root().Meta
 	one.interrupted(func() error { return one.SetAddress(t.Context(), "127.79.4.11", nil) }, "try-restart cairn-meta")
 	for range 2 { // the second call asks both addresses
@@ -165,14 +166,14 @@ func TestLongGrowAndMove(t *testing.T) {
 		}
 	}
 	one.ctl("enable", "cairn-meta", "cairn-host")
-	_, err := admin.Volumes(one.root()).Create(ctx, admin.CreateVolume{Name: "v", SizeBytes: 64 << 20, WrappedBy: vault.Default})
+	_, err := volumeops.Volumes(one.root()).Create(ctx, volumeops.CreateVolume{Name: "v", SizeBytes: 64 << 20, WrappedBy: vault.Default})
 	must(t, err)
-	uri, _, err := admin.Volumes(one.root()).AttachOn(ctx, "v", "host-1", false, false)
+	uri, _, err := volumeops.Volumes(one.root()).AttachOn(ctx, "v", "host-1", false, false)
 	must(t, err)
 	stop := writeAndVerify(t, uri)
 	healthy := func() {
 		t.Helper()
-		volumes := admin.Volumes(one.root())
+		volumes := volumeops.Volumes(one.root())
 		if !await(ctx, func(ctx context.Context) bool {
 			v, err := volumes.Show(ctx, "v")
 			return err == nil && v.Health == "healthy" && v.Replicas == 3
@@ -183,7 +184,7 @@ func TestLongGrowAndMove(t *testing.T) {
 
 	must(t, one.SetAddress(ctx, address(1), nil))
 	joinHost := func(n int) error {
-		return all[n-1].Join(ctx, config.NewHost{Token: one.hostToken(admin.CreateHostToken{}), Name: fmt.Sprint("host-", n), Address: address(n), Size: "1G"})
+		return all[n-1].Join(ctx, config.NewHost{Token: one.hostToken(clusterops.CreateHostToken{}), Name: fmt.Sprint("host-", n), Address: address(n), Size: "1G"})
 	}
 	joinMeta := func(n int) error {
 		return all[n-1].JoinMeta(ctx, config.NewNode{Token: one.metaToken(""), Name: fmt.Sprint("meta-", n), Address: address(n)}, "")
@@ -212,7 +213,7 @@ func TestLongGrowAndMove(t *testing.T) {
 	}
 
 	one.powerOff()
-	uri, _, err = admin.Volumes(all[2].root()).AttachOn(ctx, "v", "host-3", true, true)
+	uri, _, err = volumeops.Volumes(all[2].root()).AttachOn(ctx, "v", "host-3", true, true)
 	must(t, err)
 	disk, err := nbdclient.Dial(ctx, uri, nil)
 	must(t, err)

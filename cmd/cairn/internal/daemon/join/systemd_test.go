@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
@@ -110,17 +111,17 @@ func (m *testMachine) root() *admin.Session {
 	return &admin.Session{Meta: c, Say: m.Say}
 }
 
-func (m *testMachine) hostToken(r admin.CreateHostToken) string {
+func (m *testMachine) hostToken(r clusterops.CreateHostToken) string {
 	m.t.Helper()
 	r.Uses, r.ValidSeconds = 1, 3600
-	token, err := admin.Hosts(m.root()).CreateToken(m.t.Context(), r)
+	token, err := clusterops.Hosts(m.root()).CreateToken(m.t.Context(), r)
 	must(m.t, err)
 	return token
 }
 
 func (m *testMachine) metaToken(name string) string {
 	m.t.Helper()
-	token, err := admin.MetaNodes(m.root()).CreateToken(m.t.Context(), admin.CreateNodeToken{Replaces: name, ValidSeconds: 3600})
+	token, err := clusterops.MetaNodes(m.root()).CreateToken(m.t.Context(), clusterops.CreateNodeToken{Replaces: name, ValidSeconds: 3600})
 	must(m.t, err)
 	return token
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/meta/client"
 )
@@ -38,7 +39,7 @@ func TestJoinWithAUsedDisk(t *testing.T) {
 		m.Erase, h.Name = true, "host-3"
 		m.refuses("`cairn host token --for host-2`", join)
 		m.Erase, h.Name = false, ""
-		h.Token, err = admin.Hosts((&admin.Session{Meta: c, Say: t.Logf})).CreateToken(t.Context(), admin.CreateHostToken{Uses: 1, ValidSeconds: 3600, Host: "host-2", NoKeys: true})
+		h.Token, err = clusterops.Hosts((&admin.Session{Meta: c, Say: t.Logf})).CreateToken(t.Context(), clusterops.CreateHostToken{Uses: 1, ValidSeconds: 3600, Host: "host-2", NoKeys: true})
 		must(t, err, join())
 		m.wantHost(c, "host-2", 0)
 		if after, err := mount.Probe(h.Store); err != nil || after.Label.ID != before.Label.ID {

@@ -8,6 +8,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -31,7 +34,7 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 		create(ctx, t, s, "a", "")
 		create(ctx, t, s, "b", "")
 		create(ctx, t, s, "disk", "")
-		if _, err := admin.VMs(s).Create(ctx, admin.CreateVM{Name: "web", Volume: "disk"}); err != nil {
+		if _, err := vmops.VMs(s).Create(ctx, vmops.CreateVM{Name: "web", Volume: "disk"}); err != nil {
 			t.Fatal(err)
 		}
 		snapshots := func(name string) int {
@@ -39,14 +42,14 @@ func TestFailedBackupLeavesNoSnapshot(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			return len(admin.SnapshotsOf(v, nil))
+			return len(volumeops.SnapshotsOf(v, nil))
 		}
 		for last, backUp := range map[string]func(*backup.Repo) error{
 			"b": func(repo *backup.Repo) error {
-				return admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
+				return backupops.Backups(s).Create(ctx, backupops.CreateBackup{Volumes: []string{"a", "b"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(*backup.Index) {}})
 			},
 			"disk": func(repo *backup.Repo) error {
-				_, err := admin.VMBackups(s).BackUp(ctx, admin.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
+				_, err := backupops.VMBackups(s).BackUp(ctx, backupops.BackUpVM{VM: "web"}, func([]*pb.Volume) (*backup.Repo, error) { return repo, nil })
 				return err
 			},
 		} {

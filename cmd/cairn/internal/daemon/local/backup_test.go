@@ -9,6 +9,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -28,7 +31,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
 		id := ""
 		for ; id == ""; linux.Sleep(ctx, 50*time.Millisecond) {
-			w, err := admin.Cluster(s).Status(ctx)
+			w, err := clusterops.Cluster(s).Status(ctx)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -36,7 +39,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 		}
 		create(ctx, t, s, "v", "")
 		var own *backup.Index
-		if err := admin.Backups(s).Create(ctx, admin.CreateBackup{Volumes: []string{"v"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
+		if err := backupops.Backups(s).Create(ctx, backupops.CreateBackup{Volumes: []string{"v"}, Open: func(bool) (*backup.Repo, error) { return repo, nil }, Done: func(x *backup.Index) { own = x }}); err != nil {
 			t.Fatal(err)
 		}
 		addForeign := func(name string, cutUnixNs int64) {
@@ -50,14 +53,14 @@ func TestABackupNamesItsCluster(t *testing.T) {
 			}
 		}
 		addForeign("older", own.CutUnixNs-1)
-		if x, err := admin.Backups(s).Find(ctx, repo, "v"); err != nil || x.ClusterUUID != id {
+		if x, err := backupops.Backups(s).Find(ctx, repo, "v"); err != nil || x.ClusterUUID != id {
 			t.Errorf("the newest backup is %+v, and the cluster is %s: %v", x, id, err)
 		}
 		addForeign("newer", own.CutUnixNs+1)
-		if _, err := admin.Backups(s).Find(ctx, repo, "v"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), own.Name()+" of this cluster") {
+		if _, err := backupops.Backups(s).Find(ctx, repo, "v"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), own.Name()+" of this cluster") {
 			t.Errorf("the newest backup is another cluster's: %v", err)
 		}
-		if _, err := admin.Backups(s).Find(ctx, repo, "v@newer"); err != nil {
+		if _, err := backupops.Backups(s).Find(ctx, repo, "v@newer"); err != nil {
 			t.Errorf("by its full name: %v", err)
 		}
 	})
@@ -65,7 +68,7 @@ func TestABackupNamesItsCluster(t *testing.T) {
 
 // A volume that is restored for another tenant is not encrypted under the original tenant's key.
 func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
-	repo, err := admin.OpenRepo(t.Context(), t.TempDir(), true, nil)
+	repo, err := backupops.OpenRepo(t.Context(), t.TempDir(), true, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,12 +78,12 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 	}
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
-		err := admin.Backups(s).Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "same"})
+		err := backupops.Backups(s).Restore(ctx, repo, backupops.RestoreBackup{Backup: "v", Name: "same"})
 		if status.Of(err) != status.NotFound || !strings.Contains(err.Error(), "--no-encrypt") {
 			t.Errorf("the cluster lacks the original's key: %v", err)
 		}
 		other := "zeta"
-		if err := admin.Backups(s).Restore(ctx, repo, admin.RestoreBackup{Backup: "v", Name: "other", Tenant: &other}); err != nil {
+		if err := backupops.Backups(s).Restore(ctx, repo, backupops.RestoreBackup{Backup: "v", Name: "other", Tenant: &other}); err != nil {
 			t.Fatal(err)
 		}
 		if v, err := s.Meta.Volume(ctx, "other"); err != nil || v.Tenant != other || v.WrappedBy != "default" {
@@ -91,16 +94,16 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 		if err := errors.Join(repo.Begin(ctx, early), repo.Create(ctx, early, nil, nil, nil, func(int64) {})); err != nil {
 			t.Fatal(err)
 		}
-		r := admin.RestoreBackup{Backup: "early", Name: "early"}
-		if err := admin.Backups(s).Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
+		r := backupops.RestoreBackup{Backup: "early", Name: "early"}
+		if err := backupops.Backups(s).Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
 			t.Errorf("a backup without settings: %v", err)
 		}
-		to := admin.ExportImage{ImageFile: admin.ImageFile{Path: t.TempDir() + "/early.raw"}}
-		if err := (admin.RepoRef{Session: s, Repo: repo}).Export(ctx, "early", to, false); status.Of(err) != status.Conflict {
+		to := volumeops.ExportImage{ImageFile: volumeops.ImageFile{Path: t.TempDir() + "/early.raw"}}
+		if err := (backupops.RepoRef{Session: s, Repo: repo}).Export(ctx, "early", to, false); status.Of(err) != status.Conflict {
 			t.Errorf("its export: %v", err)
 		}
 		r.Unencrypted = true
-		if err := admin.Backups(s).Restore(ctx, repo, r); err != nil {
+		if err := backupops.Backups(s).Restore(ctx, repo, r); err != nil {
 			t.Error(err)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -32,7 +33,7 @@ func (l *Cluster) console(ctx context.Context) string {
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}
-	token, err := admin.Users(s).OneTimeLogin(ctx, name, "admin", loginValid, loginKey)
+	token, err := userops.Users(s).OneTimeLogin(ctx, name, "admin", loginValid, loginKey)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
 		if status.Of(err) != status.Unsupported { // Unsupported: authentication is off
 			l.say("cannot create a login for the console: %v", err)

@@ -18,6 +18,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
@@ -68,11 +71,11 @@ func contains(t *testing.T, dir string, what []byte) (where string) {
 func use(ctx context.Context, t *testing.T, s *admin.Session, name, host string, f func(*nbdclient.Client) error) {
 	t.Helper()
 	if !ids.IsSnapshot(name) {
-		if err := admin.Volumes(s).HandOver(ctx, name, host, true); err != nil {
+		if err := volumeops.Volumes(s).HandOver(ctx, name, host, true); err != nil {
 			t.Fatal(err)
 		}
 	}
-	uri, _, err := admin.Volumes(s).AttachOn(ctx, name, host, false, false)
+	uri, _, err := volumeops.Volumes(s).AttachOn(ctx, name, host, false, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +142,7 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 		use(ctx, t, s, "sealed", "host-1", reads(secret))
 		for name, text := range map[string][]byte{"sealed": secret, "plain": open} {
 			use(ctx, t, s, name, "host-1", func(dev *nbdclient.Client) error {
-				return cmp.Or(admin.Volumes(s).Rekey(ctx, admin.RekeyVolume{Name: name}), reads(text)(dev))
+				return cmp.Or(volumeops.Volumes(s).Rekey(ctx, volumeops.RekeyVolume{Name: name}), reads(text)(dev))
 			})
 		}
 		use(ctx, t, s, "plain", "host-2", reads(open))
@@ -169,11 +172,11 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
 		create(ctx, t, s, "v", vault.Default)
 		use(ctx, t, s, "v", "host-1", writes(first))
-		if _, err := admin.Snapshots(s).Create(ctx, admin.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
+		if _, err := volumeops.Snapshots(s).Create(ctx, volumeops.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
 			t.Fatal(err)
 		}
 		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error {
-			return cmp.Or(admin.Volumes(s).Rekey(ctx, admin.RekeyVolume{Name: "v"}), writes(second)(dev))
+			return cmp.Or(volumeops.Volumes(s).Rekey(ctx, volumeops.RekeyVolume{Name: "v"}), writes(second)(dev))
 		})
 		use(ctx, t, s, "v@gold", "host-2", reads(first))
 		do(ctx, s, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "gold", Name: "k"}}})
@@ -185,7 +188,7 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 		}
 		use(ctx, t, s, "k", "host-2", reads(append(slices.Clone(own[:5000]), first[5000:]...)))
 		use(ctx, t, s, "v", "host-2", reads(second))
-		if err := admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: "v", Force: true}); err != nil {
+		if err := volumeops.Volumes(s).Detach(ctx, volumeops.DetachVolume{Name: "v", Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		do(ctx, s, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: "v", Snapshot: "gold"}}})
@@ -195,7 +198,7 @@ func TestSnapshotsOfAnEncryptedVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
-		if _, _, err := admin.Volumes(s).AttachOn(ctx, "v", "host-1", false, false); err == nil || !strings.Contains(err.Error(), `does not have key "default"`) {
+		if _, _, err := volumeops.Volumes(s).AttachOn(ctx, "v", "host-1", false, false); err == nil || !strings.Contains(err.Error(), `does not have key "default"`) {
 			t.Errorf("without its key: %v", err)
 		}
 	})
@@ -216,7 +219,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 		text, tenant := say("what both have. "), "zeta"
 		create(ctx, t, s, "v", vault.Default)
 		use(ctx, t, s, "v", "host-1", writes(text))
-		if _, err := admin.Snapshots(s).Create(ctx, admin.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
+		if _, err := volumeops.Snapshots(s).Create(ctx, volumeops.CreateSnapshot{Name: "gold", Volumes: []string{"v"}}); err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range []string{"idle", "used"} {
@@ -225,7 +228,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 		use(ctx, t, s, "used", "host-2", reads(text))
 		for range 5 { // a clone can be removed immediately, even while it is being flattened
 			do(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "gold", Name: "x", Tenant: &tenant}}})
-			if err := admin.Volumes(s).Remove(ctx, admin.RemoveVolume{Name: "x"}); err != nil {
+			if err := volumeops.Volumes(s).Remove(ctx, volumeops.RemoveVolume{Name: "x"}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -237,7 +240,7 @@ func TestCrossTenantCloneOutlivesParent(t *testing.T) {
 				}
 			}
 		}
-		if err := admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: "v", Force: true}); err != nil {
+		if err := volumeops.Volumes(s).Detach(ctx, volumeops.DetachVolume{Name: "v", Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		do(&pb.Command{Op: &pb.Command_DeleteVolume{DeleteVolume: &pb.DeleteVolume{Volume: "v"}}})
@@ -257,11 +260,11 @@ func TestEncryptedAfterTheBackup(t *testing.T) {
 			create(ctx, t, s, name, "")
 			use(ctx, t, s, name, "host-1", writes(plain))
 		}
-		if err := admin.MetaBackups(s).Backup(ctx, file, file, nil); err != nil {
+		if err := backupops.MetaBackups(s).Backup(ctx, file, file, nil); err != nil {
 			t.Fatal(err)
 		}
 		use(ctx, t, s, "v", "host-1", func(dev *nbdclient.Client) error {
-			return cmp.Or(admin.Volumes(s).Rekey(ctx, admin.RekeyVolume{Name: "v"}), writes(later[:5000])(dev))
+			return cmp.Or(volumeops.Volumes(s).Rekey(ctx, volumeops.RekeyVolume{Name: "v"}), writes(later[:5000])(dev))
 		})
 		use(ctx, t, s, "v", "host-2", reads(later[:5000])) // this host's key is in the header too
 	})
@@ -281,7 +284,7 @@ func TestEncryptedAfterTheBackup(t *testing.T) {
 		for name, by := range map[string]string{"v": vault.Default, "never": ""} {
 			v, err := s.Meta.Volume(ctx, name)
 			if err == nil {
-				err = admin.Volumes(s).Trust(ctx, v, false)
+				err = volumeops.Volumes(s).Trust(ctx, v, false)
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -312,11 +315,11 @@ func TestVMDiskBelongsToVMTenant(t *testing.T) {
 	}
 	upFor(t, t.TempDir(), func(ctx context.Context, s *admin.Session) {
 		s.Progress = func(string, int64) admin.Progress { return silent{} }
-		if err := admin.Images(s).Import(ctx, admin.ImportImage{Name: "debian", Path: file, Replicas: 2}); err != nil {
+		if err := volumeops.Images(s).Import(ctx, volumeops.ImportImage{Name: "debian", Path: file, Replicas: 2}); err != nil {
 			t.Fatal(err)
 		}
-		vm := admin.CreateVM{Name: "web", Image: "debian", VMSettings: admin.VMSettings{Tenant: new("acme")}}
-		if _, err := admin.VMs(s).Create(ctx, vm); err != nil {
+		vm := vmops.CreateVM{Name: "web", Image: "debian", VMSettings: vmops.VMSettings{Tenant: new("acme")}}
+		if _, err := vmops.VMs(s).Create(ctx, vm); err != nil {
 			t.Fatal(err)
 		}
 		if v, err := s.Meta.Volume(ctx, "web"); err != nil || v.Tenant != "acme" {

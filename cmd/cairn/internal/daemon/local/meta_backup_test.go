@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 )
 
 func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
@@ -41,18 +42,18 @@ func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
 	}
 	must(os.WriteFile(file, nil, 0o600))
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
-		replace("an empty file", false, func() error { return admin.MetaBackups(s).Backup(ctx, file, file, nil) })
+		replace("an empty file", false, func() error { return backupops.MetaBackups(s).Backup(ctx, file, file, nil) })
 	})
 	must(os.CopyFS(reverted, os.DirFS(filepath.Join(dir, "meta-1"))))
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
 		create(ctx, t, s, "u", "")
-		replace("a backup from before a restart", true, func() error { return admin.MetaBackups(s).Backup(ctx, file, file, nil) })
+		replace("a backup from before a restart", true, func() error { return backupops.MetaBackups(s).Backup(ctx, file, file, nil) })
 		create(ctx, t, s, "v", "")
-		replace("an earlier backup", false, func() error { return admin.MetaBackups(s).Backup(ctx, file, file, nil) })
+		replace("an earlier backup", false, func() error { return backupops.MetaBackups(s).Backup(ctx, file, file, nil) })
 	})
 	offline := func(from string, keyOf *backup.Repo) func() error {
 		return func() error {
-			return admin.MetaBackups((&admin.Session{Say: t.Logf})).BackupDirectory(t.Context(), from, file, file, keyOf)
+			return backupops.MetaBackups((&admin.Session{Say: t.Logf})).BackupDirectory(t.Context(), from, file, file, keyOf)
 		}
 	}
 	replace("a later backup", true, offline(reverted, nil))
@@ -68,6 +69,6 @@ func TestMetaBackupKeepsABackupThatItDoesNotInclude(t *testing.T) {
 		for _, name := range []string{"a", "b", "c", "d", "e", "f"} { // so that its backup has the later command
 			create(ctx, t, s, name, "")
 		}
-		replace("another cluster's backup", true, func() error { return admin.MetaBackups(s).Backup(ctx, file, file, nil) })
+		replace("another cluster's backup", true, func() error { return backupops.MetaBackups(s).Backup(ctx, file, file, nil) })
 	})
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
@@ -32,7 +34,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 	}
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
 		snapshot := func(name string, volumes ...string) {
-			_, err := admin.Snapshots(s).Create(ctx, admin.CreateSnapshot{Name: name, Volumes: volumes})
+			_, err := volumeops.Snapshots(s).Create(ctx, volumeops.CreateSnapshot{Name: name, Volumes: volumes})
 			must(err)
 		}
 		for name, key := range map[string]string{"merged": vault.Default, "rolled": "", "db": ""} {
@@ -41,19 +43,19 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 		}
 		snapshot("old", "merged", "rolled")
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "merged", Snapshot: "old", Name: "flat"}}}))
-		must(admin.MetaBackups(s).Backup(ctx, file, file, nil))
+		must(backupops.MetaBackups(s).Backup(ctx, file, file, nil))
 
 		use(ctx, t, s, "flat", "host-2", reads(first))
 		must(client.TellHost(ctx, s.Meta, "host-2", pb.HostControlClient.FlattenVolume, &pb.VolumeRef{Volume: "flat"}))
 		use(ctx, t, s, "merged", "host-1", writes(second))
 		use(ctx, t, s, "rolled", "host-1", writes(second))
 		snapshot("new", "merged", "rolled")
-		must(admin.Snapshots(s).Remove(ctx, admin.RemoveSnapshots{Snapshots: []string{"merged@old"}, Wait: true}))
+		must(volumeops.Snapshots(s).Remove(ctx, volumeops.RemoveSnapshots{Snapshots: []string{"merged@old"}, Wait: true}))
 		use(ctx, t, s, "merged", "host-1", writes(third))
-		must(admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: "rolled", Force: true}))
+		must(volumeops.Volumes(s).Detach(ctx, volumeops.DetachVolume{Name: "rolled", Force: true}))
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_RollbackVolume{RollbackVolume: &pb.RollbackVolume{Volume: "rolled", Snapshot: "old"}}}))
 		use(ctx, t, s, "rolled", "host-2", reads(first))
-		must(admin.Volumes(s).Detach(ctx, admin.DetachVolume{Name: "db", Force: true}))
+		must(volumeops.Volumes(s).Detach(ctx, volumeops.DetachVolume{Name: "db", Force: true}))
 		must(s.Do(ctx, &pb.Command{Op: &pb.Command_RenameVolume{RenameVolume: &pb.RenameVolume{Volume: "db", Name: "db.old"}}}))
 		create(ctx, t, s, "db", vault.Default)
 		use(ctx, t, s, "db", "host-2", writes(third))
@@ -67,15 +69,15 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 	_, err = server.Restore(node, file)
 	must(err)
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
-		if _, _, err := admin.Volumes(s).AttachOn(ctx, "merged@old", "host-1", false, false); !errors.Is(err, status.Held) {
+		if _, _, err := volumeops.Volumes(s).AttachOn(ctx, "merged@old", "host-1", false, false); !errors.Is(err, status.Held) {
 			t.Errorf("a snapshot of a closed volume is attached: %v", err)
 		}
 		for _, name := range []string{"flat", "rolled"} { // merged is the origin of flat
 			v, err := s.Meta.Volume(ctx, name)
 			must(err)
-			must(admin.Volumes(s).Trust(ctx, v, false))
+			must(volumeops.Volumes(s).Trust(ctx, v, false))
 		}
-		must(admin.Volumes(s).TrustNamed(ctx, nil, admin.TrustVolumes{}))
+		must(volumeops.Volumes(s).TrustNamed(ctx, nil, volumeops.TrustVolumes{}))
 		if v, err := s.Meta.Volume(ctx, "db"); err != nil || v.SizeBytes != grown {
 			t.Errorf("the volume that was created and grown after the backup is %v: %v", v, err)
 		}
@@ -83,7 +85,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 			"merged@new": second, "rolled@new": second} {
 			use(ctx, t, s, name, "host-2", reads(text))
 		}
-		if _, _, err := admin.Volumes(s).AttachOn(ctx, "merged@old", "host-1", false, false); err == nil || !strings.Contains(err.Error(), "no snapshot") {
+		if _, _, err := volumeops.Volumes(s).AttachOn(ctx, "merged@old", "host-1", false, false); err == nil || !strings.Contains(err.Error(), "no snapshot") {
 			t.Errorf("a snapshot that was merged away is attached: %v", err)
 		}
 	})

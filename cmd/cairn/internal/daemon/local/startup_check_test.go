@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -22,7 +23,7 @@ func TestUpReplacesNoMissingPart(t *testing.T) {
 		t.Fatal(err)
 	}
 	upFor(t, dir, func(ctx context.Context, s *admin.Session) {
-		w, err := admin.Cluster(s).Status(ctx)
+		w, err := clusterops.Cluster(s).Status(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -32,7 +33,7 @@ func TestUpReplacesNoMissingPart(t *testing.T) {
 		if _, err := os.Stat(store); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("the missing store was created again: %v", err)
 		}
-		if _, err := admin.Stores(s).Format(ctx, admin.FormatStore{Host: "host-2", Path: store}); err != nil {
+		if _, err := clusterops.Stores(s).Format(ctx, clusterops.FormatStore{Host: "host-2", Path: store}); err != nil {
 			t.Error(err)
 		}
 	})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/client"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -47,7 +48,7 @@ func TestUpKeepsDataAcrossRestart(t *testing.T) {
 	const text = "what the last one wrote"
 	dir := t.TempDir()
 	open := func(ctx context.Context, s *admin.Session) *nbdclient.Client {
-		uri, _, err := admin.Volumes(s).AttachOn(ctx, "v", "", false, false)
+		uri, _, err := volumeops.Volumes(s).AttachOn(ctx, "v", "", false, false)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/notifier"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/linux"
@@ -25,7 +26,7 @@ const (
 func (m *Node) newNotifier() (run func(context.Context)) {
 	meta := client.New(client.Config{Addrs: m.Cfg.APIs(), Who: m.Cfg.ID, Keys: m.keys, GiveUp: leaderWait})
 	s := &admin.Session{Meta: meta, Conns: &admin.ConnPool{Meta: meta}, Who: m.Cfg.ID, Say: func(string, ...any) {}}
-	m.notifier = notifier.New(notifier.Config{Node: m.Cfg.ID, Dir: m.keys.Dir(), Meta: meta, Status: admin.Cluster(s).Status, Log: m.log})
+	m.notifier = notifier.New(notifier.Config{Node: m.Cfg.ID, Dir: m.keys.Dir(), Meta: meta, Status: clusterops.Cluster(s).Status, Log: m.log})
 	return func(ctx context.Context) {
 		m.notifier.Run(ctx)
 		s.Conns.Close()
