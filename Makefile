@@ -16,10 +16,10 @@ CAIRN := bin/cairn
 PREFIX ?= /usr/local
 PROGRAM ?= $(CAIRN)
 BUILD := $(LESS_GC) cmd/packaging/build
-AGAINST ?= $$(go run ./chaos/internal/lastrelease)
+AGAINST ?= $$(go run ./chaos/rig/lastrelease)
 WEB := cmd/cairn/internal/console/web
 # SUITE=GLOB and RUN=PATTERN select suites and tests of .ci/suites.toml.
-RUNNER = @$(LESS_GC) go build -buildvcs=false -o .bin/ ./internal/runner && \
+RUNNER = @$(LESS_GC) go build -buildvcs=false -o .bin/ ./cmd/runner && \
   $(LESS_GC) exec .bin/runner -suite '$(SUITE)' -run '$(or $(value RUN),$(value LONG))'
 
 build $(CAIRN):
@@ -30,7 +30,7 @@ demo: deps build # a real guest on a replicated volume, while processes are kill
 	$(CAIRN) demo
 bench: deps build # as root: the figures of docs/explanation/performance.md; AGAINST names other builds in place of the latest release
 	@.ci/provide postgresql
-	go build -o bin/cairn-floor ./chaos/floor
+	go build -o bin/cairn-floor ./chaos/bench/floor
 	against="$(AGAINST)" && $(CAIRN) bench production $$against --each 1s --size 128M $(BENCH)
 	$(CAIRN) bench --only write --each 700ms --size 256M
 	$(CAIRN) bench cases --only neighbour,stream,unaligned,light,kill --size 64M

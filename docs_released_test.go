@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/chaos/rig/release"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // TestReleasedPages checks the links in the latest release's alert rules and plugins, which remain installed

@@ -5,7 +5,7 @@ package nbd
 import (
 	"time"
 
-	"github.com/cairnstore/cairn/proto/latency"
+	"github.com/cairnstore/cairn/internal/latency"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -3,7 +3,7 @@
 //
 // Config describes the desired state and is validated by Config.Normal. Plan returns the ordered
 // changes that lead from the kernel's current state to the desired one. The package does no I/O:
-// netplane/kernel applies the changes, netplane/bird runs the routing protocol, and netplane/link
+// netplane/internal/kernel applies the changes, netplane/bird runs the routing protocol, and netplane/link
 // opens connections.
 package netplane
 

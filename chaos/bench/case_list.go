@@ -9,11 +9,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 var benchCases = []benchCase{

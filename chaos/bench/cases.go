@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -63,7 +63,7 @@ type caseFigures struct {
 }
 
 // RunCases measures the named cases, or all, on this build and on other programs. It needs root, and
-// must run in a cell (chaos/cell).
+// must run in a cell (chaos/rig/cell).
 func RunCases(ctx context.Context, cfg Config, names, programs []string) error {
 	selected, err := selectCases(names)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/netplane/link"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 // ceph is a monitor and three OSDs on loopback, with BlueStore in files and a pool of three

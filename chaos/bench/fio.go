@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -1,4 +1,4 @@
-// This file starts the floor (chaos/floor), the minimal server with three replicas.
+// This file starts the floor (chaos/bench/floor), the minimal server with three replicas.
 
 package bench
 

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/machines"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // Servers are idle once they stay below idleCPU and idleBytes for idleWindow, which is longer than

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/nbd"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
@@ -83,7 +83,7 @@ func TestSparseSideUsesOneBlockPerStride(t *testing.T) {
 
 func buildFloor(t *testing.T, dir string) string {
 	program := floorProgram(dir + "/cairn")
-	if out, err := exec.Command("go", "build", "-o", program, "../floor").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", program, "./floor").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return program

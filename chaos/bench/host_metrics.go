@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -76,7 +76,7 @@ var (
 )
 
 // RunIndex measures what an index costs that does not fit in memory, with cfg.SizeBytes of data and with
-// a tenth of that. It needs root, and must run in a cell (chaos/cell).
+// a tenth of that. It needs root, and must run in a cell (chaos/rig/cell).
 func RunIndex(ctx context.Context, cfg Config) error {
 	if err := cfg.defaults(); err != nil {
 		return err

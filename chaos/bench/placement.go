@@ -15,7 +15,7 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/place"
+	"github.com/cairnstore/cairn/chaos/sim/place"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/pb"

@@ -4,7 +4,7 @@ import (
 	"io"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // The scheduler places a VM with its data, so its reads are local. On a host without a replica none

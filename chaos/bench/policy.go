@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // Targets of a policy.

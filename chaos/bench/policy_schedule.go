@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/policy"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

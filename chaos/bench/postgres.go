@@ -17,8 +17,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

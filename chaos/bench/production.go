@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -101,7 +101,7 @@ type production struct {
 }
 
 // RunProduction compares this build with others and with the floor, on block devices, across a network
-// with a delay and beside a busy neighbour. It needs root, and must run in a cell (chaos/cell).
+// with a delay and beside a busy neighbour. It needs root, and must run in a cell (chaos/rig/cell).
 func RunProduction(ctx context.Context, cfg ProductionConfig) error {
 	p := &production{ProductionConfig: cfg}
 	if err := p.check(); err != nil {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/internal/testbed"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testbed"
 	"github.com/cairnstore/cairn/nbd"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"

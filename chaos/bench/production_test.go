@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 func TestIndexCachesFollowThePlacement(t *testing.T) {

@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // restartStages lists the stages of a restart. Each ends with a line in the host's log, except the

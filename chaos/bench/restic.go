@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/internal/s3lab"
 )
 
 const (

@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 // side is one of the servers compared.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/internal/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
 

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 

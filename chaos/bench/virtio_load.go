@@ -11,8 +11,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
 )
 
 // virtioDataBytes fits the requests in flight of any job.

@@ -13,9 +13,9 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
 )
 
 func crashReports(ctx context.Context, l *vmLab) error {

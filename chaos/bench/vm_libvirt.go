@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/libvirt"
+	"github.com/cairnstore/cairn/chaos/rig/libvirt"
 )
 
 // libvirtKills measures how a libvirt guest recovers from gateway kills. It runs KillGateways in

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 )
 

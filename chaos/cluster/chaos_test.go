@@ -8,17 +8,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/report"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chaos/storm"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 )
 
 // TestChaos does what `cairn chaos run` does: verified random I/O while hosts, the gateway and
 // metadata leaders are killed, held down and paused at random.
 //
 // CAIRN_CHAOS_SECONDS sets its length and CAIRN_CHAOS_SEED its seed. CAIRN_CHAOS_SCRIPT names
-// another scenario file (see chaos/scenario), such as the lines that a run has printed.
+// another scenario file (see chaos/storm/scenario), such as the lines that a run has printed.
 // CAIRN_CHAOS_KEEP is a directory for the history of a failed run.
 func TestChaos(t *testing.T) {
 	seconds, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_CHAOS_SECONDS"), "35"))

@@ -21,7 +21,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // Config describes the cluster to run. Zero fields get the defaults in parentheses.

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // commandMaxWait is the default timeout of a command.

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 var _ fault.Cluster = (*Cluster)(nil)

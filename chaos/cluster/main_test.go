@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file has the helpers of this package's tests, which run real clusters. A test fails if it

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // The same metadata backup is restored three times, with writes after each restore. The stores have

@@ -5,7 +5,7 @@ package cluster
 import (
 	"os/exec"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // Process is a child process, which is reaped in the background. Its methods are Pid, WaitReady,

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // copyStore makes a sparse copy of a store file whose host is stopped.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file tests vhost-user-blk disks with real processes and a real guest.

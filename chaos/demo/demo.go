@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
 )
 
 // Config configures Run.

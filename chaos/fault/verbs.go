@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/sizes"
+	"github.com/cairnstore/cairn/internal/sizes"
 )
 
 // These verbs need a Breaker.

@@ -10,8 +10,8 @@ import (
 	"syscall"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file runs the cairn cluster: three machines beside the control plane, and a host on a node.

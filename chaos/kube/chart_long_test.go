@@ -9,8 +9,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/chaos/rig/release"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file tests the chart without nodes: what it renders, and what an API server accepts.

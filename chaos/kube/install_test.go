@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file installs the driver as docs/how-to/kubernetes.md describes.

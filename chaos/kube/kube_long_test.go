@@ -3,7 +3,7 @@ package kube
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // A scenario starts without claims, and must leave nothing behind.

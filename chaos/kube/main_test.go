@@ -11,7 +11,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/cell"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
 )
 
 // TestMain runs the long tests in a cell, which takes every process with it when it ends.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file has the scenarios in which a node crashes.

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/kube/workload"
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file sets up the rig, and has what all its parts use: files, commands and waiting.

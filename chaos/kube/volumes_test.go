@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chaos/kube/workload"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // This file has the scenarios in which nothing fails.

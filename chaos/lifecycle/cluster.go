@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/sick"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/meta/client"
 )
 

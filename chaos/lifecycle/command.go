@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // A command is one run of the command line, with what the model expects of it.

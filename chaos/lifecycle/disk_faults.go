@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/lun"
+	"github.com/cairnstore/cairn/chaos/rig/lun"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -10,7 +10,7 @@ import (
 	"maps"
 	"syscall"
 
-	"github.com/cairnstore/cairn/chaos/internal/sick"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
 )
 
 func indexEvents() []*operation {

@@ -22,8 +22,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/cell"
-	"github.com/cairnstore/cairn/chaos/internal/sick"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/platform"
 )
@@ -41,7 +41,7 @@ const (
 )
 
 // Config describes a run. The run uses fixed loopback addresses, so it must take place in a cell
-// (chaos/cell).
+// (chaos/rig/cell).
 type Config struct {
 	Program   string        // the binary under test
 	Seed      uint64        // together with a round's number, determines that round

@@ -13,10 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/retry"
 )
 
 // A rule is one of the things that the test checks.

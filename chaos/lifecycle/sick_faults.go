@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/internal/sick"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // A diskFault is one way in which the disks of a machine are sick.

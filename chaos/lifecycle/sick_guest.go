@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

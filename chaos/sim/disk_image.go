@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/retry"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 

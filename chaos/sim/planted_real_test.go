@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	verdicts "github.com/cairnstore/cairn/chaos/report"
-	script "github.com/cairnstore/cairn/chaos/scenario"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	verdicts "github.com/cairnstore/cairn/chaos/storm/report"
+	script "github.com/cairnstore/cairn/chaos/storm/scenario"
 )
 
 // triggers has a scenario for a sample of the bugs, chosen to cover different faults, loads and

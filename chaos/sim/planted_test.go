@@ -17,7 +17,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 var searchSeeds = flag.Int("search", 0, "number of seeds that TestLongPlanted tries for a bug that is not found")
@@ -85,7 +85,7 @@ func TestLongPlanted(t *testing.T) {
 		control := controls[f]
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
-			if f.pkg == "chaos/lun" { // its tests would be skipped, and so find nothing
+			if f.pkg == "chaos/rig/lun" { // its tests would be skipped, and so find nothing
 				testenv.Root(t)
 			}
 			if out, err := control(); err != nil {

@@ -3,7 +3,7 @@ package sim
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // TestLongSeeds is TestSeeds with enough seeds for rare combinations of faults.

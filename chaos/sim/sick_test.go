@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // companions are what a sick disk meets. A store that is killed resyncs, or is rebuilt elsewhere.

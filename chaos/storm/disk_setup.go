@@ -14,8 +14,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/internal/sick"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/hub"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/hub"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 // Break injects the faults that fault.Run cannot apply through fault.Cluster.

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chaos/check"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 const (

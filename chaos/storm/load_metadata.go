@@ -16,8 +16,8 @@ import (
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 const (

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/fault"
+	"github.com/cairnstore/cairn/internal/linux"
 	metastate "github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 )
 
 // This file checks the daemons' logs. A cluster hides many failures from its clients, by restarting

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 )
 
 // Only the lines added during a round count, and repairs count only without an injected disk fault.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/remote"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/storm/remote"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

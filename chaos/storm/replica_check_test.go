@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/check"
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 )
 
 // The check detects cold blocks that are unencrypted, or encrypted with a repeating keystream.

@@ -11,14 +11,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/hub"
-	"github.com/cairnstore/cairn/chaos/internal/sick"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/hub"
+	"github.com/cairnstore/cairn/chaos/rig/sick"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

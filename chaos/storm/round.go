@@ -11,9 +11,9 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/report"
-	"github.com/cairnstore/cairn/chaos/scenario"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // This file runs one round, which has these stages:

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 )
 
 // rest waits until every replica has resynced, and lets the load continue for a while.

@@ -3,8 +3,8 @@
 //
 // A run consists of rounds, each with load and faults, recovery, and checks. This package provides
 // the cluster with its failing networks, disks and power, and the client loads. Packages
-// chaos/scenario and chaos/fault define the schedule, chaos/check verifies histories, and
-// chaos/report presents the result.
+// chaos/storm/scenario and chaos/fault define the schedule, chaos/check verifies histories, and
+// chaos/storm/report presents the result.
 package storm
 
 import (
@@ -18,14 +18,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/chaos/remote"
-	"github.com/cairnstore/cairn/chaos/report"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
+	"github.com/cairnstore/cairn/chaos/storm/remote"
+	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"github.com/cairnstore/cairn/chaos/check"
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/remote"
-	"github.com/cairnstore/cairn/chaos/report"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/storm/remote"
+	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

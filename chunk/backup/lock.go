@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

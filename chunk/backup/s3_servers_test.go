@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // startMinIO returns a server and its configuration, which lacks the region.

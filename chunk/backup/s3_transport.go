@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 const (

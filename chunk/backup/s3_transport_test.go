@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/wire"
 )

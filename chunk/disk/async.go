@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/proto/fifo"
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/fifo"
+	"github.com/cairnstore/cairn/internal/loop"
 )
 
 // After a submission that took slowSubmit, the workers perform all operations for asyncPause.

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/loop"
 )
 
 // workerCalls counts the operations that workers perform.

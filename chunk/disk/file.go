@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/proto/fifo"
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/fifo"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -3,7 +3,7 @@ package disk
 import (
 	"time"
 
-	"github.com/cairnstore/cairn/proto/latency"
+	"github.com/cairnstore/cairn/internal/latency"
 )
 
 // Latency counts the operations of a File that wait for the device, by the time from their submission

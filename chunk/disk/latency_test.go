@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/loop"
 )
 
 func TestLatencyCountsWhatWaitsForTheDevice(t *testing.T) {

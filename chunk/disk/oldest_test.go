@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/loop"
 )
 
 // stuckSync is a kernel whose syncs wait for the test.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -9,9 +9,9 @@ import (
 	"github.com/cairnstore/cairn/chunk/cipher"
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/internal/behalf"
+	"github.com/cairnstore/cairn/proto/behalf"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -2,7 +2,7 @@ package gateway
 
 import (
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // sharing enforces the QoS reservations of this host's volumes: it feeds their usage to a

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/internal/signature"
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/internal/behalf"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/proto/behalf"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

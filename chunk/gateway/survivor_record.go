@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // Bindings is the NBD server's record of its clients. It shares the file of the survivors, because a

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 const tickEvery = 50 * time.Millisecond

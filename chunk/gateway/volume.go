@@ -13,11 +13,11 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/client"
 	"github.com/cairnstore/cairn/chunk/volume"
-	"github.com/cairnstore/cairn/internal/behalf"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
+	"github.com/cairnstore/cairn/proto/behalf"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"

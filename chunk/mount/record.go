@@ -17,8 +17,8 @@ import (
 	"sync"
 
 	"github.com/cairnstore/cairn/chunk/store"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/store"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // A store's side files are seen-N, scrub-N.json and, until it is migrated, pages-N in the host's directory. They belong to

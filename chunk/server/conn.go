@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/stream"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/chunk/stream"
-	"github.com/cairnstore/cairn/internal/buffers"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )

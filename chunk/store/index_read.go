@@ -10,7 +10,7 @@ import (
 	"errors"
 
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/internal/buffers"
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/internal/buffers"
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"

@@ -3,7 +3,7 @@
 package store
 
 import (
-	"github.com/cairnstore/cairn/internal/blockcache"
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )

@@ -19,8 +19,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/chunk/disk"
-	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -36,7 +36,7 @@ var slabs = sync.Pool{New: func() any { return new([slabBytes]byte) }}
 //
 // Copying costs 0.2 µs per 4 KiB. Writing from the caller's memory would require that memory to
 // stay untouched until the kernel has it, even after the operation was completed by excluding this
-// replica. nbd/socket does write from the caller's memory, which is faster for large data and
+// replica. nbd/internal/socket does write from the caller's memory, which is faster for large data and
 // slower for small frames (see BenchmarkOutboxes there), so both exist.
 type Outbox struct {
 	conn net.Conn

@@ -28,9 +28,9 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // Default is the name of the wrapping key that is used unless another is specified.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/buffers"
+	"github.com/cairnstore/cairn/chunk/internal/buffers"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 const interfaceCheck = "cinder.tests.compliance.test_volume_drivers"

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
-	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/release"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // limit is the timeout for a command, a shutdown, or a condition to become true.

@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
-	"github.com/cairnstore/cairn/internal/smtptest"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 const officeAddress = "10.0.0.254"

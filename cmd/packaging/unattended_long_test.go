@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/smtptest"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
 )
 
 // A cluster is set up by the manual. A failed disk then causes one mail, a user of the identity

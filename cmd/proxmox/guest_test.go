@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/guest"
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 

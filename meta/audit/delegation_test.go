@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
-	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/behalf"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -3,7 +3,7 @@ package client
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/internal/behalf"
+	"github.com/cairnstore/cairn/proto/behalf"
 )
 
 func TestClientWithoutAUsersKeyNamesItsUser(t *testing.T) {

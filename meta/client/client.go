@@ -26,11 +26,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 	gstatus "google.golang.org/grpc/status"
 
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/retry"
 )
 
 const defaultMigrationsMax = 4 // concurrent VM moves

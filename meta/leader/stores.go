@@ -7,10 +7,10 @@ import (
 	"math"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -11,12 +11,12 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/leader"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
 
+	"github.com/cairnstore/cairn/meta/internal/badgercheck"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/badgercheck"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

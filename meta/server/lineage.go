@@ -15,11 +15,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/access"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -35,7 +35,7 @@ import (
 //     ever restored. Nodes may record different majorities, but majorities always overlap.
 //   - A node with an empty log adopts the lineage of the cluster that it joins.
 //   - A node that meets the working cluster of a later restore stops permanently.
-//   - Until then, the hosts and clients that know of that restore ignore it (internal/restores).
+//   - Until then, the hosts and clients that know of that restore ignore it (meta/restores).
 //
 // A digest of the backup would not be enough, because one backup may be restored twice.
 

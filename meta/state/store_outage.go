@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/risk"
+	"github.com/cairnstore/cairn/meta/risk"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -9,9 +9,9 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cairnstore/cairn/internal/cpuspec"
-	"github.com/cairnstore/cairn/internal/reason"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

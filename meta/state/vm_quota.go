@@ -4,9 +4,9 @@ import (
 	"math"
 	"slices"
 
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

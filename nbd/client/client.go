@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/nbd/socket"
+	"github.com/cairnstore/cairn/nbd/internal/socket"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/pojntfx/go-nbd/pkg/backend"
 	gonbd "github.com/pojntfx/go-nbd/pkg/server"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/status"

@@ -10,8 +10,8 @@ import (
 	"net"
 	"sync"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // maxBindings limits Bindings. Beyond it, the client that has been away for longest is forgotten.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/nbd/socket"
+	"github.com/cairnstore/cairn/nbd/internal/socket"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )

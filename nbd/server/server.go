@@ -20,9 +20,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/volume"
+	"github.com/cairnstore/cairn/internal/loop"
 	"github.com/cairnstore/cairn/nbd"
-	"github.com/cairnstore/cairn/nbd/socket"
+	"github.com/cairnstore/cairn/nbd/internal/socket"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/loop"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
 )
 
 // A bad virtqueue stops its device until the guest resets it, and no other device.

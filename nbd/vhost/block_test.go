@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/nbd"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/proto/status"
 )

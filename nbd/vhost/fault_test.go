@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/virtio"
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/chaos/rig/virtio"
+	"github.com/cairnstore/cairn/internal/loop"
 )
 
 // faultyMemory returns two pages of memory, of which the second raises SIGBUS.

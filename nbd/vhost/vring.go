@@ -3,7 +3,7 @@
 package vhost
 
 import (
-	"github.com/cairnstore/cairn/proto/loop"
+	"github.com/cairnstore/cairn/internal/loop"
 
 	"golang.org/x/sys/unix"
 )

@@ -1,7 +1,7 @@
 // Package agent manages the storage network of one node: its addresses, static routes and routing
 // daemon, and a log of network events.
 //
-// An Agent takes the desired state from netplane/topology, maintains it with netplane/kernel and
+// An Agent takes the desired state from netplane/topology, maintains it with netplane/internal/kernel and
 // runs netplane/bird. It also persists the routes that users add, and records events in order with
 // their causes. It does not compute routes, open data connections (see netplane/link) or serve
 // requests (see cmd/cairn).
@@ -21,11 +21,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/netplane"
 	"github.com/cairnstore/cairn/netplane/bird"
-	"github.com/cairnstore/cairn/netplane/kernel"
+	"github.com/cairnstore/cairn/netplane/internal/kernel"
 	"github.com/cairnstore/cairn/netplane/topology"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

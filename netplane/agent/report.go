@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairnstore/cairn/netplane"
 	"github.com/cairnstore/cairn/netplane/bird"
-	"github.com/cairnstore/cairn/netplane/kernel"
+	"github.com/cairnstore/cairn/netplane/internal/kernel"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/netplane/topology"
 )

@@ -2,7 +2,7 @@
 //
 // It renders a topology as a BIRD configuration and has BIRD validate it. A Daemon supervises one
 // BIRD process in one network namespace, reconfigures it without a restart, and reads its state
-// over the control socket. Addresses and static routes are left to netplane/kernel, and path
+// over the control socket. Addresses and static routes are left to netplane/internal/kernel, and path
 // selection for connections to netplane/link.
 package bird
 

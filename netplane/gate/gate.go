@@ -4,7 +4,7 @@
 // The programs drop all traffic once the host's lease has expired, packets with a spoofed source
 // address, and packets of other VLANs. They also add and remove the VLAN tag and apply inbound
 // rules and a bandwidth limit. They run in the kernel and need no live process. The package does not create taps (see
-// vmhook/nic) and does not know who grants the lease.
+// vmhook/internal/nic) and does not know who grants the lease.
 package gate
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

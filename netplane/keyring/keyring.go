@@ -29,9 +29,9 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"github.com/cairnstore/cairn/internal/signon"
+	"github.com/cairnstore/cairn/internal/share"
+	"github.com/cairnstore/cairn/netplane/signon"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

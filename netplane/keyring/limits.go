@@ -7,7 +7,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/grpc/peer"
 
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 // Shares is what the callers of one daemon use of it. Package access sets the limits.

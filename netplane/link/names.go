@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/resolve"
+	"github.com/cairnstore/cairn/netplane/resolve"
 )
 
 // otherNamesWait is how long a dial waits for a peer's other names once it has an address.

@@ -3,7 +3,7 @@
 //
 // A Topology lists hosts, spines and the cables between them, and Normal validates it. Wanted
 // returns a node's addresses, links and static routes, and Planes the paths that lead to it. The
-// package does no I/O; netplane/kernel and netplane/bird apply the result.
+// package does no I/O; netplane/internal/kernel and netplane/bird apply the result.
 package topology
 
 import (

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/placement"
 	"github.com/cairnstore/cairn/proto/pb"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/vmhook/kvm"
 )

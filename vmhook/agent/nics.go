@@ -10,12 +10,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/netplane/gate"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/vmhook/internal/nic"
 	"github.com/cairnstore/cairn/vmhook/machine"
-	"github.com/cairnstore/cairn/vmhook/nic"
 	"github.com/cairnstore/cairn/vmhook/platform"
 )
 

@@ -23,14 +23,14 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/fence"
 	"github.com/cairnstore/cairn/meta/grantor"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

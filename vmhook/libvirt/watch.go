@@ -12,7 +12,7 @@ import (
 
 	api "github.com/digitalocean/go-libvirt"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/cairnstore/cairn/internal/systemd"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/systemd"
 	"github.com/cairnstore/cairn/vmhook/cage"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/vmhook/qga"
+	"github.com/cairnstore/cairn/vmhook/internal/qga"
 )
 
 // A guest may run qemu-guest-agent, which reports its addresses, freezes its file systems for

@@ -6,8 +6,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/retry"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/meta/state"
 )
 

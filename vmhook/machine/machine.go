@@ -29,7 +29,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/vmhook/cage"
 	"github.com/cairnstore/cairn/vmhook/kvm"

@@ -3,7 +3,7 @@ package machine
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // Emulated guests that lose dirty pages (see memoryArg) most often crash only after several

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

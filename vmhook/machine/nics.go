@@ -16,7 +16,7 @@ import (
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// The host side of a NIC is created by vmhook/nic. QEMU receives it as an open file and has no
+// The host side of a NIC is created by vmhook/internal/nic. QEMU receives it as an open file and has no
 // access to the host's network.
 
 // nicSlot is the PCI slot of nic0's port before layout version 4, in which only the NICs that a

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

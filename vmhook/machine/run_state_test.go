@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
 	"github.com/cairnstore/cairn/vmhook/qmp"
 )
 

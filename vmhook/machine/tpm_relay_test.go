@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // The test takes QEMU's place. The first owner fails, as when the volume is unavailable or the host process ends.

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

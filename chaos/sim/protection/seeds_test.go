@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // forSeeds runs a test for the seed in CAIRN_BACKUP_SEED, or for n seeds, beginning with CAIRN_SIM_SEED or 1.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chaos/sim/metarig"
-	"github.com/cairnstore/cairn/chaos/testenv"
 	"github.com/cairnstore/cairn/meta/policy"
 	"github.com/cairnstore/cairn/meta/state"
 )

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/release"
+	"github.com/cairnstore/cairn/chaos/rig/release"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 type replayer struct {

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
 )
 
 func requireAuthentication(c *testkit.Cluster) {

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
-	"github.com/cairnstore/cairn/internal/smtptest"
 )
 
 // The deleted file holds the volume's only replica.

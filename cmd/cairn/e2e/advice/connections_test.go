@@ -4,7 +4,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 

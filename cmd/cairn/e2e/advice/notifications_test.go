@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
-	"github.com/cairnstore/cairn/internal/smtptest"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/s3lab"
 )
 
 // startMinIO points the environment at a new server with the bucket "disks".

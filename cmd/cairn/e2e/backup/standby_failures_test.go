@@ -13,9 +13,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/chaos/rig/s3lab"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/s3lab"
 )
 
 // awaitProblem starts a run, and waits until `cairn status` gives a reason that contains says.

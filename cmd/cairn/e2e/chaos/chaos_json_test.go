@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

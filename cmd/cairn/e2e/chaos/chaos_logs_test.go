@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/report"
+	"github.com/cairnstore/cairn/chaos/storm/report"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

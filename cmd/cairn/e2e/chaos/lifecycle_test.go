@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/lifecycle"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
@@ -41,7 +41,7 @@ var notInLifecycle = map[string][]string{
 	"they make a cluster of their own":                   {"up", "down", "demo", "bench", "chaos", "net lab"},
 	"they need a guest agent, libvirt or more hosts; their own tests and the simulator have them": {"vm exec", "host witnesses", "libvirt"},
 	"they change a VM's transports or networks, which the test's guest does not use":              {"vm disk set", "vm nic set", "vm network create", "vm network rm"},
-	"they need the kernel's NBD client; chaos/guest tests them in a guest":                        {"device", "csi"},
+	"they need the kernel's NBD client; chaos/rig/guest tests them in a guest":                    {"device", "csi"},
 	"they change routes, not storage; `chaos run fabric` breaks the network":                      {"net run", "route add", "route rm"},
 	"they change who has access, not what is stored":                                              {"user", "login", "logout", "api token", "secure"},
 	"an image is an import and a snapshot, which are drawn":                                       {"image import", "image rm"},

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // A metadata backup has volumes on a store that is then replaced, and so is its replacement. After a restore

@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // triangle is the machines 10.0.0.1 to 10.0.0.3, with a cable between each two. Each has its own

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 const threeMachinesPage = repositoryRoot + "docs/tutorials/three-machines.md"

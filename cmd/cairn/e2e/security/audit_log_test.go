@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	"github.com/cairnstore/cairn/meta/audit"

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"

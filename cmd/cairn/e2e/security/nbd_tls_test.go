@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/nbd/client"
 )
 

@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/release"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 	"github.com/cairnstore/cairn/meta/state"
 )
 

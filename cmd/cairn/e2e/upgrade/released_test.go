@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"

@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/release"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/release"
 )
 
 // No volume is attached after the upgrade. The stores of the second release do not know the offsets of their chunks.

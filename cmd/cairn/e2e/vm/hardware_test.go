@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
-	"github.com/cairnstore/cairn/internal/machines"
 	"github.com/cairnstore/cairn/meta/state"
 )
 

@@ -7,9 +7,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/guest"
+	"github.com/cairnstore/cairn/chaos/rig/guest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

@@ -15,11 +15,11 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // A VM's metrics agree with those of its volume and with the kernel's accounting, within 1 %.

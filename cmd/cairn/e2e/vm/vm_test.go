@@ -16,11 +16,11 @@ import (
 	"time"
 	"unicode/utf16"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/vm"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

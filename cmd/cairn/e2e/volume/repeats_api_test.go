@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 	metaclient "github.com/cairnstore/cairn/meta/client"

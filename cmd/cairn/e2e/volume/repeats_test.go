@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"

@@ -7,11 +7,11 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

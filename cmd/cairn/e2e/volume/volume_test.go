@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/testkit"
 )
 

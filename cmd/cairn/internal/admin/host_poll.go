@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

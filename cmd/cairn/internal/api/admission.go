@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 // The limits of one node. The reference manual lists them. Open requests include those whose body

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 )
 
 // loneServer returns a server without a cluster, and a viewer's token.

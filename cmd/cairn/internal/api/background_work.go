@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 )
 
 func TestBackgroundWorkInStatus(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 )

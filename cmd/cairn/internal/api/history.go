@@ -16,8 +16,8 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

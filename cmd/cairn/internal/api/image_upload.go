@@ -13,8 +13,8 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

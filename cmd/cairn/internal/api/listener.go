@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 // A connection is anonymous until one of its requests has authenticated, and from then on uses that

@@ -4,7 +4,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 type pipeListener struct{ net.Listener }

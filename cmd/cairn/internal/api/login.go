@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

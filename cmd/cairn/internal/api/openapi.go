@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 )
 
 func loggedInWithVolume(t *testing.T) (*browser, health.Volume) {

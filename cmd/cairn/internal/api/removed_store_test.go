@@ -3,8 +3,8 @@ package api
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 )
 
 func TestWorkOfARemovedStoreIsNotShownAsRunning(t *testing.T) {

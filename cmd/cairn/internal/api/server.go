@@ -22,10 +22,10 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/console"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 	"github.com/cairnstore/cairn/meta/audit"
 	metaclient "github.com/cairnstore/cairn/meta/client"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 )

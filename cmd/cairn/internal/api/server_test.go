@@ -22,7 +22,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/api/apitest"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/netplane/keyring"

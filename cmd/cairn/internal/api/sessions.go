@@ -21,8 +21,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 const (

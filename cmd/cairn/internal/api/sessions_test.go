@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 )
 
 const testToken = "cairn-api-1-example"

@@ -21,7 +21,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/idp"
-	"github.com/cairnstore/cairn/proto/share"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -14,13 +14,13 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // ownCert is the file in the node's directory that holds its self-signed certificate and key.

@@ -21,10 +21,10 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
-	"github.com/cairnstore/cairn/internal/reason"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

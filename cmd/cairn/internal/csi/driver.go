@@ -22,8 +22,8 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

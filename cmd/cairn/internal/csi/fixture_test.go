@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"

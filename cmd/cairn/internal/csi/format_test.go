@@ -11,7 +11,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // blocks are the blocks of a disk that are not zeros, by offset.

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	metaclient "github.com/cairnstore/cairn/meta/client"

@@ -1,5 +1,5 @@
 // This file tests the node service with real mounts on loop devices, which a stand-in for the device
-// service provides. chaos/guest tests it with the real service and the kernel's NBD client.
+// service provides. chaos/rig/guest tests it with the real service and the kernel's NBD client.
 
 package csi
 
@@ -24,7 +24,7 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/device"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"

@@ -14,12 +14,12 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
 )
 
 // A node whose device service has the role attach can register. Staging needs the kernel's NBD
-// client, and chaos/guest tests it with the same role.
+// client, and chaos/rig/guest tests it with the same role.
 func TestNodeRegistersWithAttachRole(t *testing.T) {
 	c, err := cluster.Start(t.Context(), cluster.Config{Bin: testenv.Binary(t), Hosts: 1})
 	if err != nil {

@@ -14,13 +14,13 @@ import (
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/csisuite"
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/chaos/kube/csisuite"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // The official CSI sanity suite runs against the controller of a real cluster. The node service
-// needs the kernel's NBD client, so it is tested in a VM by chaos/guest.
+// needs the kernel's NBD client, so it is tested in a VM by chaos/rig/guest.
 func TestSanityOfController(t *testing.T) {
 	testenv.Root(t) // the suite's cleanup calls NodeUnstageVolume, which unmounts
 	c, err := cluster.Start(t.Context(), cluster.Config{Bin: testenv.Binary(t)})

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/oauth2"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/internal/signon"
+	"github.com/cairnstore/cairn/netplane/signon"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

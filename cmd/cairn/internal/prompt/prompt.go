@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // Trim removes the byte-order mark and line ending that editors add.

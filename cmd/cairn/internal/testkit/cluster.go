@@ -18,8 +18,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // A Cluster is a set of running daemons, as one test sees it.

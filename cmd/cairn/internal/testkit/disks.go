@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 )
 
 // ConfigureHost is Configure for a host with its own hardware. The host keeps its state on the

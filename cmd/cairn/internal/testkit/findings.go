@@ -13,7 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/clusterops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 )
 
 // findingTimeout allows for findings that come or go with a check that runs every minute or two.

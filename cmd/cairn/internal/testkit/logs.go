@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 func (c *Cluster) logFile(name string) string { return filepath.Join(c.Dir, "log", name+".log") }

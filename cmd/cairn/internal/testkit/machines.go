@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/internal/machines"
 )
 
 // NewMachines returns a cluster without daemons, to be set up with Configure and Start. The address

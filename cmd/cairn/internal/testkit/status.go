@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 )
 
 // AwaitStatus waits until `cairn status --exit-code` exits with code and prints every string in what.

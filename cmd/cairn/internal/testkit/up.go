@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cairnstore/cairn/internal/machines"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
 )
 
 // Up runs `cairn up` with flags in dir, and waits until the cluster is ready.

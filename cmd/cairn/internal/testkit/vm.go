@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // OVMFDir holds the UEFI firmware of the ovmf package.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 )
 
 // WriteTo attaches a volume on host-1 and fills its first 64 KiB with val.

@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/cairnstore/cairn/internal/sizes"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/sizes"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/readonly"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -15,9 +15,9 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

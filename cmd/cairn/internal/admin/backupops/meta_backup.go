@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/chunk/backup"
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/meta/server"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

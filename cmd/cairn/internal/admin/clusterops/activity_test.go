@@ -3,7 +3,7 @@ package clusterops
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/history"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/history"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -6,11 +6,11 @@ import (
 	"context"
 	"slices"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/internal/reason"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 )
 
 // Pool is a breakdown of the cluster's space. For the stores:

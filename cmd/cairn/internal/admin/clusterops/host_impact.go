@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/risk"
+	"github.com/cairnstore/cairn/meta/risk"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

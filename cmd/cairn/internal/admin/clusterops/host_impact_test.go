@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"

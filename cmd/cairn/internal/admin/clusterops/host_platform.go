@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/vmhook/platform"

@@ -19,10 +19,10 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/internal/risk"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/meta/risk"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

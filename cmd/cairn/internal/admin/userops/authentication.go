@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/request"
-	"github.com/cairnstore/cairn/internal/resolve"
+	"github.com/cairnstore/cairn/internal/linux"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/netplane/resolve"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/internal/cpuspec"
+	"github.com/cairnstore/cairn/meta/cpuspec"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -6,9 +6,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/resolve"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/netplane/resolve"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

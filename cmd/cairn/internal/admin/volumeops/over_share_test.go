@@ -11,9 +11,9 @@ import (
 	gstatus "google.golang.org/grpc/status"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/share"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/share"
 )
 
 // soleHost is a metadata node that is also the cluster's only host.

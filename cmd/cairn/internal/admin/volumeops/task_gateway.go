@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
+	"github.com/cairnstore/cairn/internal/linux"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

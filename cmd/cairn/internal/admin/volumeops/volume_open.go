@@ -7,8 +7,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // openLoan opens a borrowed volume. It prefers the host's NBD socket, which is faster. If that is on

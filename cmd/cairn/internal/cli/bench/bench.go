@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/bench"
-	"github.com/cairnstore/cairn/chaos/cell"
-	"github.com/cairnstore/cairn/chaos/outage"
+	"github.com/cairnstore/cairn/chaos/bench/outage"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/chaos/netlab"
+	"github.com/cairnstore/cairn/chaos/rig/netlab"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/netplane/topology"
 	"github.com/cairnstore/cairn/proto/ids"

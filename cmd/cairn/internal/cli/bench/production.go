@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/bench"
-	"github.com/cairnstore/cairn/chaos/cell"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/proto/status"

@@ -13,13 +13,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/lifecycle"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // Flags of `cairn chaos run` that apply only to the lifecycle test, and only to scenarios.

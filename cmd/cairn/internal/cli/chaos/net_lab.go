@@ -16,10 +16,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/chaos/netlab"
+	"github.com/cairnstore/cairn/chaos/rig/netlab"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/netplane/topology"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 const labWait = 60 * time.Second

@@ -16,8 +16,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairnstore/cairn/chaos/fault"
-	"github.com/cairnstore/cairn/chaos/netlab"
-	"github.com/cairnstore/cairn/chaos/remote"
+	"github.com/cairnstore/cairn/chaos/rig/netlab"
+	"github.com/cairnstore/cairn/chaos/storm/remote"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/netplane/link"

@@ -13,20 +13,20 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairnstore/cairn/chaos/cell"
 	"github.com/cairnstore/cairn/chaos/fault"
 	"github.com/cairnstore/cairn/chaos/lifecycle"
-	"github.com/cairnstore/cairn/chaos/remote"
-	"github.com/cairnstore/cairn/chaos/report"
-	"github.com/cairnstore/cairn/chaos/scenario"
+	"github.com/cairnstore/cairn/chaos/rig/cell"
 	"github.com/cairnstore/cairn/chaos/storm"
+	"github.com/cairnstore/cairn/chaos/storm/remote"
+	"github.com/cairnstore/cairn/chaos/storm/report"
+	"github.com/cairnstore/cairn/chaos/storm/scenario"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/build"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // defaultScenario runs if the user names none.

@@ -14,9 +14,9 @@ import (
 	"github.com/cairnstore/cairn/chaos/sim"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // simView is the JSON form of a simulation's result.

@@ -19,7 +19,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/local"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/support"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/support"
 )
 
 const supportWait = 2 * time.Minute

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/systemd"
+	"github.com/cairnstore/cairn/internal/systemd"
 )
 
 // closeWait is the time that a daemon needs to stop after BeforeShutdown.

@@ -15,7 +15,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
-	"github.com/cairnstore/cairn/proto/text"
+	"github.com/cairnstore/cairn/internal/text"
 )
 
 // Command returns `cairn notify`.

@@ -16,8 +16,8 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/text"
 	"github.com/cairnstore/cairn/vmhook/machine"
 	"github.com/cairnstore/cairn/vmhook/seed"
 )

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 )
 
 // A tag's value is taken literally, including commas, quotes and line breaks.

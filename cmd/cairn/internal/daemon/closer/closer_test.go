@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -51,7 +51,7 @@ func TestStopClosesNothing(t *testing.T) {
 const daemonVariable = "CAIRN_TEST_CLOSER_DAEMON"
 
 // The daemon is a child process that tells its closer's ID, and then waits. A second closer that is paused
-// keeps the table of descriptors alive, as a thread in the kernel would. A real hang is tested in chaos/lun.
+// keeps the table of descriptors alive, as a thread in the kernel would. A real hang is tested in chaos/rig/lun.
 func TestClosesDescriptorsOfKilledDaemon(t *testing.T) {
 	if os.Getenv(daemonVariable) != "" {
 		start(t)

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/resolve"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/netplane/resolve"
 )
 
 // Debian maps a machine's own name to 127.0.1.1 in /etc/hosts. A daemon that is configured

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/internal/signon"
+	"github.com/cairnstore/cairn/netplane/signon"
 )
 
 // OIDC describes the OpenID Connect provider through which users log in to a node's console.

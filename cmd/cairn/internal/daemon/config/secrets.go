@@ -7,8 +7,8 @@ import (
 	"os"
 	"strings"
 
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/text"
 )
 
 // othersRead is the mode bit that makes a file world-readable.

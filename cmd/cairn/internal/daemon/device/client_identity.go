@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/internal/linux"
 	metaclient "github.com/cairnstore/cairn/meta/client"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

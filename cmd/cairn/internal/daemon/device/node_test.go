@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/cluster"
-	"github.com/cairnstore/cairn/chaos/testenv"
+	"github.com/cairnstore/cairn/chaos/rig/machines"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/userops"
-	"github.com/cairnstore/cairn/internal/machines"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/pb"

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
+	"github.com/cairnstore/cairn/internal/linux"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

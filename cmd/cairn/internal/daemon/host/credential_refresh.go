@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/netplane/keyring"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // A newly enrolled client may connect before this host has received the updated list of

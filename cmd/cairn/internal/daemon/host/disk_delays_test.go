@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/chunk/mount"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 const startPoll = 2 * time.Millisecond

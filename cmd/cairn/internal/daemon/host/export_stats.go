@@ -3,8 +3,8 @@
 package host
 
 import (
+	"github.com/cairnstore/cairn/internal/linux"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
-	"github.com/cairnstore/cairn/proto/linux"
 )
 
 // exportStats returns the activity and counters of all clients of a volume.

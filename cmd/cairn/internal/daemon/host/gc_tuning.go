@@ -6,7 +6,7 @@ import (
 	gometrics "runtime/metrics"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // GCPercent lets a host's heap grow to five times its live size, which is a few tens of MiB.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/allowance"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

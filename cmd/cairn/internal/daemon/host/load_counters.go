@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/chunk/gateway"
-	"github.com/cairnstore/cairn/internal/behalf"
 	"github.com/cairnstore/cairn/meta/access"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/behalf"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -14,11 +14,11 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/peers"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/systemd"
 	"github.com/cairnstore/cairn/meta/state"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/systemd"
 	"github.com/cairnstore/cairn/vmhook/machine"
 )
 

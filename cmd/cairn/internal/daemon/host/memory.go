@@ -3,9 +3,9 @@
 package host
 
 import (
+	"github.com/cairnstore/cairn/chunk/blockcache"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/internal/blockcache"
 	"github.com/cairnstore/cairn/meta/state"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/mount"
 	"github.com/cairnstore/cairn/internal/allowance"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
 )
 

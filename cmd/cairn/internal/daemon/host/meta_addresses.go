@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/internal/linux"
 )
 
 // metaAddrsPoll is how often the host compares the metadata nodes' addresses with the saved ones.

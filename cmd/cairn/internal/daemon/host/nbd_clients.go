@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/proto/pb"
 )

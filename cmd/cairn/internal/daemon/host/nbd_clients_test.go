@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 )
 

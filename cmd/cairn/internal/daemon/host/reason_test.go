@@ -3,9 +3,9 @@ package host
 import (
 	"testing"
 
-	"github.com/cairnstore/cairn/internal/reason"
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/reason"
 )
 
 // A host sends codes, and beside them the words that older releases match.

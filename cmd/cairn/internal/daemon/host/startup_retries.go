@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/internal/allowance"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/pb"
-	"github.com/cairnstore/cairn/proto/retry"
 )
 
 // A failure at start-up either ends the process, which its supervisor restarts, or is retried

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

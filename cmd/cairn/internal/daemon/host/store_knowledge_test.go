@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/cairnstore/cairn/internal/restores"
+	"github.com/cairnstore/cairn/meta/restores"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

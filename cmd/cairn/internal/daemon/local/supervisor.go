@@ -19,11 +19,11 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
+	"github.com/cairnstore/cairn/internal/together"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
-	"github.com/cairnstore/cairn/proto/linux"
-	"github.com/cairnstore/cairn/proto/retry"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 const (

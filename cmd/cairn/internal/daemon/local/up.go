@@ -22,10 +22,10 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/host"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/metanode"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/together"
 	"github.com/cairnstore/cairn/proto/ids"
-	"github.com/cairnstore/cairn/proto/linux"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/together"
 )
 
 // Options configure a local cluster. Most apply only when the cluster is created.

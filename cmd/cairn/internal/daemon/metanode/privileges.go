@@ -20,12 +20,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/systemd"
 	"github.com/cairnstore/cairn/meta/audit"
 	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
-	"github.com/cairnstore/cairn/proto/systemd"
 )
 
 // account is the user and the group of a node. Only the node has the group: the user's other

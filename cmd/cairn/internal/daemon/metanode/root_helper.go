@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
-	"github.com/cairnstore/cairn/proto/systemd"
+	"github.com/cairnstore/cairn/internal/systemd"
 )
 
 // helperName is the argv[0] that tells the re-executed binary to be the helper. Its arguments are

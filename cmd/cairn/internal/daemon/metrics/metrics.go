@@ -14,10 +14,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/cairnstore/cairn/internal/share"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
-	"github.com/cairnstore/cairn/proto/share"
 )
 
 // A daemon serves /metrics and /healthz at the address in its configuration. Values are read from

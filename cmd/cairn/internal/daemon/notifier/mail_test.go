@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/health"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/internal/smtptest"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

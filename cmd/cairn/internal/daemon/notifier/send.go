@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

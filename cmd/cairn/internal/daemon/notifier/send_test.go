@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/internal/smtptest"
+	"github.com/cairnstore/cairn/chaos/rig/smtptest"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )

@@ -15,8 +15,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cairnstore/cairn/cmd/cairn/internal/notify"
-	"github.com/cairnstore/cairn/proto/linux"
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 

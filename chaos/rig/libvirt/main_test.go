@@ -1,0 +1,61 @@
+package libvirt
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairnstore/cairn/chaos/rig/guest"
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
+)
+
+// most limits the whole run. Anything that hangs is killed with the namespaces.
+const most = 8 * time.Minute
+
+// programs lists what the rig runs.
+var programs = []string{"unshare", "ip", "busybox", "libvirtd", "virsh", "qemu-system-x86_64"}
+
+// enterErr is why the tests could not be started in private namespaces.
+var enterErr error
+
+// TestMain re-executes the tests in private namespaces if the machine has everything they need.
+// Otherwise it runs them directly, and requireRig skips them.
+func TestMain(m *testing.M) {
+	missing := func(name string) bool { _, err := exec.LookPath(name); return err != nil }
+	if os.Getenv(insideEnv) == "" && os.Geteuid() == 0 && !slices.ContainsFunc(programs, missing) {
+		var code int
+		if code, enterErr = enter(); enterErr == nil {
+			os.Exit(code)
+		}
+	}
+	os.Exit(m.Run())
+}
+
+// requireRig skips the test unless it is running in the rig's namespaces.
+func requireRig(t *testing.T) {
+	t.Helper()
+	testenv.Root(t)
+	testenv.Programs(t, programs...)
+	if os.Getenv(insideEnv) == "" {
+		testenv.Missing(t, "a guest image and private namespaces (%v)", enterErr)
+	}
+}
+
+// enter runs this program again in namespaces of its own.
+func enter() (int, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), most)
+	defer cancel()
+	img, err := guest.Ensure(ctx, guest.Config{}) // may need the network
+	if err != nil {
+		return 1, err
+	}
+	cmd := Enter(ctx, img, os.Args...)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
+		return 1, err
+	}
+	return cmd.ProcessState.ExitCode(), nil
+}
