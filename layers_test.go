@@ -24,160 +24,36 @@ import (
 
 const modulePath = "github.com/cairnstore/cairn"
 
-const testKit = "cmd/cairn/internal/testkit"
-
 // Size limits for hand-written Go files and functions. Generated files are exempt.
 const (
 	fileMaxLines = 700
 	funcMaxLines = 80
 )
 
-// layers maps each package's path inside the module to its layer. A package
-// may import lower layers only. "chaos/*" stands for one level below chaos.
-var layers = map[string]int{
-	"cmd/cairn":                          11,
-	"cmd/cairn/e2e/*":                    11,
-	"cmd/cairn/internal/testkit":         9,
-	"cmd/cairn/internal/cli":             10,
-	"cmd/cairn/internal/cli/*":           9,
-	"cmd/cairn/internal/cli/command":     8,
-	"cmd/cairn/internal/daemon/local":    7,
-	"cmd/cairn/internal/daemon/join":     7,
-	"cmd/cairn/internal/daemon/host":     6,
-	"cmd/cairn/internal/daemon/device":   6,
-	"cmd/cairn/internal/csi":             7,
-	"cmd/cairn/internal/daemon/metanode": 6,
-	"cmd/cairn/internal/api":             6,
-	"cmd/cairn/internal/monitor/support": 6,
-	"cmd/cairn/internal/idp":             5,
-	"cmd/cairn/internal/daemon/config":   4,
-	"cmd/cairn/internal/admin":           5,
-	"chaos/sim/*":                        5,
-	"chaos/internal/*":                   5,
-	"chaos/kube/*":                       5,
-	"chaos/*":                            5,
-	"cmd/packaging":                      5,
-	"cmd/packaging/pack":                 5,
-	"cmd/proxmox":                        5,
-	"cmd/cinder":                         5,
+const app = "cmd/cairn/internal/"
 
-	"cmd/cairn/internal/daemon/peers":   4,
-	"cmd/cairn/internal/readonly":       4,
-	"cmd/cairn/internal/monitor/notify": 4,
-	"cmd/cairn/internal/rescue":         4,
+// orders are the lists of folders in which each may import only those before it. docs/dev/architecture.md draws them.
+var orders = map[string][]string{
+	"":             {"proto", "internal", "docs", "netplane", "meta", "placement", "chunk", "nbd", "vmhook", "chaos", "cmd"},
+	app + "admin/": {"admintest", "userops", "volumeops", "vmops", "backupops", "clusterops"},
+}
 
-	"cmd/cairn/internal/daemon/notifier": 5,
+// cores decide, and have no sockets, clocks or goroutines. They import only proto, internal, each other and coreParts.
+var cores = []string{"meta/state", "meta/fence", "meta/policy", "chunk/store", "chunk/survey", "chunk/volume", "nbd", "placement",
+	"netplane", "netplane/topology", "vmhook/internal/dhcp", "vmhook/internal/qga", "vmhook/seed"}
 
-	"chunk/internal/signature":  0,
-	"chunk/internal/imagecache": 3,
-	"vmhook/internal/kvmprobe":  2,
+// coreParts are computations and interfaces that cores use. They have the same rule for imports.
+var coreParts = []string{"meta/cpuspec", "meta/risk", "netplane/signon", "chunk/blockcache", "chunk/cipher", "chunk/disk",
+	"chunk/internal/buffers", "chunk/qos"}
 
-	"chunk/gateway":    4,
-	"meta/server":      4,
-	"placement/driver": 4,
-	"vmhook/agent":     4,
-	"vmhook/guard":     4,
-	"vmhook/keeper":    4,
-	"vmhook/libvirt":   4,
-	"netplane/agent":   4,
-	"nbd/kernel":       4,
-
-	"cmd/cairn/internal/monitor/health": 3,
-	"cmd/cairn/internal/daemon/metrics": 3,
-	"cmd/cairn/internal/daemon/drive":   3,
-	"cmd/cairn/internal/daemon/closer":  3,
-	"cmd/cairn/internal/build":          3,
-	"meta/leader":                       3,
-	"meta/client":                       3,
-	"meta/internal/differential":        3,
-	"meta/grantor":                      3,
-	"chunk/server":                      3,
-	"chunk/mount":                       3,
-	"chunk/client":                      3,
-	"chunk/backup":                      3,
-	"chunk/image":                       3,
-	"chunk/gc":                          3,
-	"chunk/survey":                      3,
-	"nbd/server":                        3,
-	"nbd/vhost":                         3,
-	"netplane/bird":                     3,
-	"nbd/client":                        3,
-	"netplane/internal/kernel":          3,
-	"vmhook/machine":                    3,
-	"vmhook/internal/nic":               3,
-
-	"meta/state":           2,
-	"meta/fence":           2,
-	"chunk/store":          2,
-	"chunk/volume":         2,
-	"nbd":                  2,
-	"placement":            2,
-	"vmhook/internal/qga":  2,
-	"vmhook/qmp":           2,
-	"vmhook/internal/dhcp": 2,
-	"vmhook/seed":          2,
-	"netplane":             2,
-	"netplane/topology":    2,
-
-	"cmd/cairn/internal/cli/output":      1,
-	"cmd/cairn/internal/monitor/history": 1,
-	"cmd/cairn/internal/console":         1,
-	"cmd/cairn/internal/api/apitest":     0,
-	"cmd/cairn/internal/etag":            1,
-	"cmd/cairn/internal/units":           1,
-	"cmd/cairn/internal/request":         2,
-	"cmd/cairn/internal/prompt":          1,
-	"cmd/cairn/internal/cli/manual":      2,
-	"chunk/disk":                         1,
-	"meta/access":                        1,
-	"meta/audit":                         1,
-	"meta/policy":                        1,
-	"chunk/copier":                       1,
-	"chunk/qos":                          1,
-	"chunk/cipher":                       1,
-	"chunk/vault":                        1,
-	"chunk/stream":                       1,
-	"nbd/internal/socket":                1,
-	"netplane/gate":                      1,
-	"netplane/link":                      1,
-	"vmhook/cage":                        1,
-	"vmhook/kvm":                         1,
-	"vmhook/platform":                    1,
-
-	"internal/fifo":             0,
-	"proto/ids":                 0,
-	"internal/latency":          0,
-	"internal/linux":            0,
-	"internal/loop":             0,
-	"meta/internal/badgercheck": 0,
-	"proto/wire":                0,
-	"internal/retry":            0,
-	"proto/runset":              0,
-	"internal/share":            0,
-	"internal/sizes":            0,
-	"proto/status":              0,
-	"internal/systemd":          0,
-	"internal/text":             0,
-	"internal/together":         0,
-	"netplane/keyring":          0,
-	"proto/pb":                  0,
-	"internal/allowance":        0,
-	"docs/samples":              0,
-	"chunk/blockcache":          0,
-	"chunk/internal/buffers":    0,
-	"meta/cpuspec":              0,
-	"meta/risk":                 0,
-	"meta/restores":             0,
-	"proto/reason":              0,
-	"proto/behalf":              0,
-	"internal/backlog":          0,
-	"netplane/signon":           0,
-	"netplane/resolve":          0,
-	"chaos/rig/s3lab":           0,
-	"chaos/rig/smtptest":        0,
-	"cmd/runner":                0,
-	"chaos/rig/release":         0,
-	"chaos/rig/machines":        0,
+// importers limits who may import a folder from outside it. Tests are exempt.
+var importers = map[string][]string{
+	"chaos":                 {app + "cli/bench", app + "cli/chaos", app + "testkit"},
+	app + "cli":             {"cmd/cairn", app + "testkit"},
+	app + "api":             {app + "cli", app + "daemon/local", app + "testkit"},
+	app + "csi":             {app + "cli"},
+	app + "testkit":         nil,
+	app + "admin/admintest": nil,
 }
 
 // reasons documents why each direct third-party module and each tool is needed. Keys are module
@@ -251,46 +127,36 @@ func (p listed) rel() string {
 	return strings.TrimPrefix(p.ImportPath, modulePath+"/")
 }
 
-// layerOf returns a package's layer, or false if the table does not list the package.
-func layerOf(rel string) (int, bool) {
-	if f, ok := layers[rel]; ok {
-		return f, true
-	}
-	f, ok := layers[path.Dir(rel)+"/*"]
-	return f, ok
-}
+func within(pkg, folder string) bool { return pkg == folder || strings.HasPrefix(pkg, folder+"/") }
 
-func top(rel string) string { return strings.SplitN(rel, "/", 2)[0] }
+// place returns the position of a package's folder in the order below prefix, or -1.
+func place(prefix, pkg string) int {
+	return slices.IndexFunc(orders[prefix], func(folder string) bool { return within(pkg, prefix+folder) })
+}
 
 // importProblem returns the reason why from may not import to, or "" if it may.
 func importProblem(from, to string) string {
-	if top(to) == "chaos" && top(from) != "chaos" && from != "cmd/cairn/internal/cli/chaos" && from != "cmd/cairn/internal/cli/bench" && from != testKit {
-		return "only the chaos and bench commands, the test kit and chaos itself may import chaos"
+	for prefix, order := range orders {
+		if at := place(prefix, from); at >= 0 && place(prefix, to) > at {
+			return "each of these folders may import only those before it: " + strings.Join(order, ", ")
+		}
 	}
-	if to == testKit {
-		return "only tests may import the test kit"
+	for folder, allowed := range importers {
+		isAllowed := slices.ContainsFunc(allowed, func(a string) bool { return from == a || a != "cmd/cairn" && within(from, a) })
+		if within(to, folder) && !within(from, folder) && !isAllowed {
+			return fmt.Sprintf("only tests and %v may import %s", allowed, folder)
+		}
 	}
-	if from == "cmd/cairn" && to != "cmd/cairn/internal/cli" {
+	pure := slices.Concat(cores, coreParts)
+	switch {
+	case slices.Contains(pure, from) && !slices.Contains(pure, to) && !within(to, "proto") && !within(to, "internal"):
+		return "a core imports no shell"
+	case from == "cmd/cairn" && to != app+"cli":
 		return "main handles only signals and the exit status, and may import only the cli package"
+	case path.Dir(from) == app+"cli" && path.Dir(to) == app+"cli" && path.Base(to) != "command" && path.Base(to) != "output":
+		return "the commands of different nouns share only the packages command and output"
 	}
-	if top(from) == "chaos" && top(to) == "chaos" {
-		return ""
-	}
-	ff, ok1 := layerOf(from)
-	ft, ok2 := layerOf(to)
-	if !ok1 || !ok2 {
-		return "" // TestLayers reports unlisted packages separately
-	}
-	if ft < ff {
-		return ""
-	}
-	if ff == 0 && ft == 0 {
-		return "" // layer 0 packages may import each other: wire frames use ids and error kinds
-	}
-	if ft == ff && strings.HasPrefix(from, to+"/") {
-		return ""
-	}
-	return fmt.Sprintf("layer %d imports layer %d; a package may import only lower layers", ff, ft)
+	return ""
 }
 
 func TestImportRule(t *testing.T) {
@@ -299,16 +165,22 @@ func TestImportRule(t *testing.T) {
 		ok       bool
 	}{
 		{"chunk/store", "proto/wire", true},
-		{"proto/wire", "proto/ids", true},
-		{"chunk/store", "chunk/volume", false},
+		{"proto/wire", "internal/linux", false},
+		{"internal/linux", "meta/state", false},
+		{"nbd/server", "chunk/volume", true},
+		{"chunk/gateway", "nbd/server", false},
 		{"netplane/topology", "netplane", true},
-		{"netplane", "netplane/topology", false},
 		{"meta/state", "meta/server", false},
+		{"chunk/disk", "chunk/mount", false},
 		{"chaos/cluster", "chaos/check", true},
-		{"chunk/gateway", "chaos/check", false},
-		{"cmd/cairn/internal/cli/chaos", "chaos/fault", true},
-		{"cmd/cairn/internal/cli/volume", "chaos/fault", false},
-		{"cmd/cairn/internal/cli/volume", "cmd/cairn/internal/cli/snapshot", false},
+		{app + "cli/chaos", "chaos/fault", true},
+		{app + "cli/volume", "chaos/fault", false},
+		{app + "cli/volume", app + "cli/snapshot", false},
+		{app + "cli/volume", app + "cli/command", true},
+		{app + "daemon/host", app + "cli/output", false},
+		{app + "admin/vmops", app + "admin/volumeops", true},
+		{app + "admin/vmops", app + "admin/backupops", false},
+		{app + "admin/vmops", app + "admin/admintest", false},
 		{"cmd/cairn", "meta/client", false},
 	} {
 		if got := importProblem(c.from, c.to); (got == "") != c.ok {
@@ -318,17 +190,20 @@ func TestImportRule(t *testing.T) {
 }
 
 func TestLayers(t *testing.T) {
+	missing := slices.Concat(cores, coreParts, keys(importers))
 	for _, p := range packages(t) {
 		rel := p.rel()
 		if rel == "." {
 			continue // the root holds tests only; nothing can import it
 		}
+		missing = slices.DeleteFunc(missing, func(name string) bool { return name == rel || name == "chaos" && within(rel, name) })
 		if forbiddenNames[p.Name] || forbiddenNames[path.Base(rel)] {
 			t.Errorf("%s: the name %s does not describe a purpose; name the package after its subject", rel, p.Name)
 		}
-		if _, ok := layerOf(rel); !ok {
-			t.Errorf("%s: this package has no layer; add it to the layers table", rel)
-			continue
+		for prefix := range orders {
+			if strings.HasPrefix(rel, prefix) && place(prefix, rel) < 0 {
+				t.Errorf("%s: add its folder to orders", rel)
+			}
 		}
 		for _, imp := range p.Imports {
 			if to, in := strings.CutPrefix(imp, modulePath+"/"); in {
@@ -339,56 +214,8 @@ func TestLayers(t *testing.T) {
 		}
 		checkComment(t, p)
 	}
-}
-
-// importCycle returns the imports that form a cycle of any length between top-level directories, or
-// none if there is no cycle. Each import is {from, to}.
-func importCycle(imports [][2]string) [][2]string {
-	for {
-		imported, importing := map[string]bool{}, map[string]bool{}
-		for _, i := range imports {
-			importing[top(i[0])], imported[top(i[1])] = true, true
-		}
-		n := len(imports)
-		imports = slices.DeleteFunc(imports, func(i [2]string) bool {
-			from, to := top(i[0]), top(i[1])
-			return from == to || !imported[from] || !importing[to] // no way back to from
-		})
-		if len(imports) == n {
-			return imports
-		}
-	}
-}
-
-func TestImportCycle(t *testing.T) {
-	down, up, aside := [2]string{"nbd/server", "chunk/volume"}, [2]string{"chunk/gateway", "nbd/server"}, [2]string{"nbd", "proto/ids"}
-	for _, c := range []struct{ imports, want [][2]string }{
-		{[][2]string{down, aside, {"nbd/server", "nbd"}}, nil},
-		{[][2]string{down, aside, up, {"cmd/cairn", "nbd"}}, [][2]string{down, up}},
-		{[][2]string{{"a/x", "b/x"}, {"b/y", "c/x"}, {"c/y", "a/y"}}, [][2]string{{"a/x", "b/x"}, {"b/y", "c/x"}, {"c/y", "a/y"}}},
-	} {
-		if got := importCycle(slices.Clone(c.imports)); !slices.Equal(got, c.want) {
-			t.Errorf("%v: the cycle is %v, want %v", c.imports, got, c.want)
-		}
-	}
-}
-
-// Top-level directories must not import each other in a cycle. Tests are exempt.
-func TestTopLevelDirectoriesHaveNoImportCycle(t *testing.T) {
-	var imports [][2]string
-	for _, p := range packages(t) {
-		for _, imp := range p.Imports {
-			if to, in := strings.CutPrefix(imp, modulePath+"/"); in {
-				imports = append(imports, [2]string{p.rel(), to})
-			}
-		}
-	}
-	var edges []string
-	for _, i := range importCycle(imports) {
-		edges = append(edges, fmt.Sprintf("%s → %s: %s imports %s", top(i[0]), top(i[1]), i[0], i[1]))
-	}
-	if slices.Sort(edges); len(edges) > 0 {
-		t.Errorf("import cycle between top-level directories:\n\t%s", strings.Join(edges, "\n\t"))
+	if len(missing) > 0 {
+		t.Errorf("the rules name packages that do not exist: %v", missing)
 	}
 }
 
