@@ -70,10 +70,7 @@ type cluster struct {
 	names     map[string]int // how many have been given, by kind
 	meta      *client.Client
 
-	hasCaches bool // the program has read_cache and index_cache
-
-	forcesMaintenance bool // its `host maintenance` has --force
-	hasSafeCopies     bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
+	hasSafeCopies bool // its exports are of one instant, and its copies of encrypted data need --no-encrypt
 
 	rebuildsSoon bool     // the hosts have a short replace_after
 	rebooted     []string // not nil: the command prefix that gives daemons another boot ID
@@ -226,9 +223,7 @@ func (c *cluster) configure(d *daemon) error {
 		}
 		d.config["name"], d.config["meta"], d.config["store"] = d.name, c.metaAddresses(), stores
 		d.config["data"], d.config["control"] = c.address(d.machine, 7110), c.address(d.machine, 7111)
-		if c.hasCaches {
-			d.varyCaches(stores)
-		}
+		d.varyCaches(stores)
 		if c.guarded {
 			d.config["guard"], d.config["bridges"] = c.address(d.machine, 7113), []string{guestBridge}
 		}

@@ -74,7 +74,7 @@ func planHost(has func(*pb.Host) bool, verb string, flags ...string) func(*round
 			return nil
 		}
 		args := append([]string{"host", verb, a[0]}, flags...)
-		if verb == "maintenance" && r.forcesMaintenance {
+		if verb == "maintenance" {
 			args = append(args, "--force")
 		}
 		return &command{args: args, promised: true, then: func(context.Context, string) error {

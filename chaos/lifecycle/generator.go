@@ -71,13 +71,11 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	if shape.Hosts >= 3 && (slices.Contains(chosen, "replace-meta") || g.chance(0.1)) { // three nodes cost much CPU time when idle
 		shape.Metas, chosen = 3, append(chosen, g.oneOf("meta-backup", "readdress"))
 	}
-	if r.hasProtection {
-		chosen = append(chosen, protectionOfRound(seed, number)...)
-	}
+	chosen = append(chosen, protectionOfRound(seed, number)...)
 	if r.alwaysGuests && shape.Hosts < 3 {
 		shape.Hosts = 3
 	}
-	if r.hasProtection && r.hasQEMU && shape.Hosts >= 3 {
+	if r.hasQEMU && shape.Hosts >= 3 {
 		var more []string
 		more, g.queue = guestsOfRound(seed, number, r.alwaysGuests)
 		chosen = append(chosen, more...)
@@ -86,8 +84,8 @@ func newGenerator(r *round, seed, number uint64) (*generator, Shape) {
 	return g, shape
 }
 
-// protectionOfRound chooses among the operations that the releases lack. It has its own random numbers,
-// so that a seed gives a release the same rounds whatever is added here.
+// protectionOfRound chooses among the operations that are marked as protection. It has its own random numbers,
+// so that the other choices of a seed stay the same whatever is added here.
 func protectionOfRound(seed, number uint64) (chosen []string) {
 	rng := rand.New(rand.NewPCG(^seed, number))
 	share := pick(rng, []float64{0, 0, 0.3, 0.7})

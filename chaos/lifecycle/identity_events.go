@@ -84,7 +84,7 @@ func readdress(ctx context.Context, r *round, a []string) error {
 		restarted = r.daemons()
 	}
 	machine := r.nextMachine()
-	if r.hasProtection && machine%2 == 0 { // otherwise by editing the files, as in the releases
+	if machine%2 == 0 { // otherwise by editing the files
 		restarted = moved
 		if err := r.setAddress(ctx, moved, machine); err != nil {
 			return err

@@ -15,25 +15,18 @@ import (
 
 func indexEvents() []*operation {
 	return []*operation{
-		{name: "damage-index", args: []argument{argHost}, weight: 1, slow: true, event: withOwnIndex(damageIndex),
+		{name: "damage-index", args: []argument{argHost}, weight: 1, slow: true, event: onSubject(damageIndex),
 			draw: func(g *generator) []string { return when(g.storeSize != smallStore && !g.restored, quietHost(g)) }},
-		{name: "read-only-directory", args: []argument{argHost}, sick: true, event: withOwnIndex(readOnlyDirectory)},
+		{name: "read-only-directory", args: []argument{argHost}, sick: true, event: onSubject(readOnlyDirectory)},
 	}
 }
 
-// withOwnIndex skips an event if the program keeps indexes in the host's directory.
-func withOwnIndex(event func(context.Context, *round, *daemon) error) func(context.Context, *round, []string) error {
+// onSubject runs an event on the host that its step names.
+func onSubject(event func(context.Context, *round, *daemon) error) func(context.Context, *round, []string) error {
 	return func(ctx context.Context, r *round, a []string) error {
 		d, err := r.subject(ctx, a[0])
 		if err != nil {
 			return err
-		}
-		var pool struct{ IndexBytes *uint64 }
-		if err := r.decode(ctx, &pool, "df"); err != nil {
-			return err
-		}
-		if pool.IndexBytes == nil {
-			return errSkipped
 		}
 		return event(ctx, r, d)
 	}

@@ -24,7 +24,7 @@ import (
 // An interposer is a proxy between one command and the daemons. It counts the command's RPCs and
 // interrupts the command at one of them. Commands run by root reach local daemons through
 // unencrypted unix sockets, so the interposer replaces these sockets and parses the HTTP/2 frames.
-// The binary under test needs no hook, and can be any release.
+// The binary under test needs no hook, and can be the latest release.
 type interposer struct {
 	plan    Interrupt
 	link    *serviceLink

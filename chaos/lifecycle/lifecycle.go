@@ -84,17 +84,8 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	run := &run{Config: cfg, dir: dir, total: newCoverage()}
-	help, _ := exec.CommandContext(ctx, cfg.Program, "--help").Output() // the first round reports a program that does not run
-	run.hasProtection = strings.Contains(string(help), "\n  protect ")
-	sample, _ := exec.CommandContext(ctx, cfg.Program, "config", "sample", "host.toml").Output() // likewise
-	run.hasCaches = strings.Contains(string(sample), "read_cache")
-	help, _ = exec.CommandContext(ctx, cfg.Program, "host", "maintenance", "--help").Output() // likewise
-	run.forcesMaintenance = strings.Contains(string(help), "--force")
-	help, _ = exec.CommandContext(ctx, cfg.Program, "volume", "export", "--help").Output() // likewise
+	help, _ := exec.CommandContext(ctx, cfg.Program, "volume", "export", "--help").Output() // the first round reports a program that does not run
 	run.hasSafeCopies = strings.Contains(string(help), "--no-encrypt")
-	if cfg.SickDisks && !run.hasProtection {
-		return nil, status.Errorf(status.Invalid, "--sick-disks needs a program that has `cairn protect`")
-	}
 	_, missing := platform.System{}.FindQEMU()
 	if run.hasQEMU = missing == nil; cfg.Guests && missing != nil {
 		return nil, missing
@@ -122,14 +113,11 @@ func Run(ctx context.Context, cfg Config) (_ *Report, err error) {
 
 type run struct {
 	Config
-	dir               string
-	hasProtection     bool
-	hasCaches         bool
-	forcesMaintenance bool
-	hasSafeCopies     bool
-	hasQEMU           bool
-	nextRelease       func() (program string, err error)
-	looksFor          rule // of the failure that is being shrunk
+	dir           string
+	hasSafeCopies bool
+	hasQEMU       bool
+	nextRelease   func() (program string, err error)
+	looksFor      rule // of the failure that is being shrunk
 
 	mu      sync.Mutex // guards the rest
 	rounds  int        // begun
@@ -172,15 +160,14 @@ func (run *run) play(ctx context.Context, job, number, steps int, script *Script
 		trace = io.MultiWriter(&log, run.Progress)
 	}
 	r := &round{cluster: &cluster{program: run.Program, dir: filepath.Join(run.dir, fmt.Sprint(job)), subnet: job + 1}, patience: run.Patience, looksFor: run.looksFor, coverage: newCoverage(),
-		hasProtection: run.hasProtection, hasQEMU: run.hasQEMU && goal == nil, alwaysGuests: run.Guests, nextRelease: run.nextRelease}
+		hasQEMU: run.hasQEMU && goal == nil, alwaysGuests: run.Guests, nextRelease: run.nextRelease}
 	var tracing sync.Mutex // guests and the end of a fault trace too
 	r.trace = func(format string, args ...any) {
 		tracing.Lock()
 		defer tracing.Unlock()
 		fmt.Fprintf(trace, "%s %6.2fs  %s\n", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Seconds(), fmt.Sprintf(format, args...))
 	}
-	r.meanwhile, r.hasCaches, r.forcesMaintenance = r.tendMeanwhile, run.hasCaches, run.forcesMaintenance
-	r.hasSafeCopies = run.hasSafeCopies
+	r.meanwhile, r.hasSafeCopies = r.tendMeanwhile, run.hasSafeCopies
 	r.rebuildsSoon = run.PermanentFailures || script != nil && slices.ContainsFunc(script.Steps, losesForGood)
 	if run.SickDisks || r.rebuildsSoon || script != nil && slices.ContainsFunc(script.Steps, func(s Step) bool { return operationNamed(s.Op).sick }) {
 		r.rules = &sick.Rules{File: filepath.Join(r.dir, "disk-rules")}
@@ -228,9 +215,7 @@ func (run *run) course(r *round, number int, goal []pair) (shape Shape, next fun
 	}
 	g, shape := newGenerator(r, run.Seed, uint64(number))
 	if goal == nil {
-		if r.hasProtection {
-			g.episode = episodeOfRound(run.Seed, uint64(number))
-		}
+		g.episode = episodeOfRound(run.Seed, uint64(number))
 		return shape, g.next, func() bool { return true }
 	}
 	next, more = g.pursue(goal)

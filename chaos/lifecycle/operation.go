@@ -18,7 +18,7 @@ type operation struct {
 	calls    int    // about how many calls to daemons its command makes
 	after    string // an operation without which it is pointless
 
-	protection bool // the released programs lack its command
+	protection bool // a round chooses it apart from the basic operations
 	guests     bool // it needs QEMU, and only some rounds have it
 	sick       bool // only scripts, episodes and rounds with sick disks or permanent failures have it, and it is in no pair of operations
 	slow       bool // it is drawn at most once in a round, and then mostly interrupted

@@ -94,9 +94,6 @@ func (r *round) canRunTasks(ids ...string) bool {
 // awaitTasks waits until no task is left. While the cluster has a fault, tasks may wait for its end, and
 // are cancelled instead.
 func (r *round) awaitTasks(ctx context.Context) error {
-	if !r.hasProtection {
-		return nil
-	}
 	return r.eventually(ctx, func() error {
 		reply, err := r.query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Tasks{Tasks: &pb.TaskQuery{}}})
 		for _, t := range reply.GetTasks() {
@@ -312,9 +309,6 @@ func droppingSnapshots(plan func(*round, []string) *command) func(*round, []stri
 // afterMetadataRestore ends the pause of tasks, and removes the VMs, whose snapshots the model cannot
 // predict.
 func (r *round) afterMetadataRestore(ctx context.Context) error {
-	if !r.hasProtection {
-		return nil
-	}
 	r.repositoryHosts = nil
 	if _, err := r.insist(ctx, "task", "resume"); err != nil {
 		return err

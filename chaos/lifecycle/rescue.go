@@ -15,7 +15,7 @@ import (
 // checkRescue stops all hosts, compares what `cairn store rescue` finds with the model, and starts them again.
 func (r *round) checkRescue(ctx context.Context) error {
 	help, err := r.cairn(ctx, nil, "store", "rescue", "--store", "none", "--help")
-	if err != nil || help.status != 0 { // an earlier release
+	if err != nil {
 		return err
 	}
 	if err := inOrder(ctx, r.observe, r.flushGuests); err != nil {
@@ -23,7 +23,7 @@ func (r *round) checkRescue(ctx context.Context) error {
 	}
 	stop(syscall.SIGTERM, r.hosts...)
 	command := []string{"store", "rescue", "--key", defaultKey, "--key", secondKey, "--key", rareKey}
-	if strings.Contains(help.out, "--no-encrypt") {
+	if strings.Contains(help.out, "--no-encrypt") { // release 1.2.0 lacks it
 		command = append(command, "--no-encrypt")
 	}
 	for _, d := range r.hosts {

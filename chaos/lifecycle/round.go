@@ -56,14 +56,13 @@ var errSkipped = errors.New("skipped")
 // round is one cluster, the model of what it holds, and what was done to its machines.
 type round struct {
 	*cluster
-	patience      time.Duration // timeout for anything the cluster does automatically
-	looksFor      rule          // while a failure is shrunk: the rule that it breaks
-	coverage      *coverage
-	hasProtection bool // the program has tasks, policies and snapshots of VMs
-	hasQEMU       bool
-	alwaysGuests  bool
-	nextRelease   func() (program string, err error)
-	trace         func(format string, args ...any)
+	patience     time.Duration // timeout for anything the cluster does automatically
+	looksFor     rule          // while a failure is shrunk: the rule that it breaks
+	coverage     *coverage
+	hasQEMU      bool
+	alwaysGuests bool
+	nextRelease  func() (program string, err error)
+	trace        func(format string, args ...any)
 
 	step   Step // the one under way, without its interruption
 	model  *model

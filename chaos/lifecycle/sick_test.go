@@ -10,7 +10,7 @@ import (
 
 func TestOrdinaryRoundsHaveNoSickDisks(t *testing.T) {
 	for number := range uint64(500) {
-		g, _ := newGenerator(&round{hasProtection: true, hasQEMU: true}, 1, number)
+		g, _ := newGenerator(&round{hasQEMU: true}, 1, number)
 		if i := slices.IndexFunc(g.enabled, func(op *operation) bool { return op.sick }); i >= 0 {
 			t.Fatalf("round %d has %s", number, g.enabled[i].name)
 		}

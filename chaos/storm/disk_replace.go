@@ -71,7 +71,7 @@ func (r *rig) format(ctx context.Context, host string, files []string) error {
 	defer cancel()
 	for _, f := range files {
 		err := r.Await(ctx, f+" is a new store", func(ctx context.Context) (bool, string, error) {
-			if _, err := os.Stat(f); err == nil { // a reply was lost, or an older build created it automatically
+			if _, err := os.Stat(f); err == nil { // a reply was lost
 				return true, "", nil
 			}
 			_, err := r.Cairn(ctx, "store", "format", f, "--host", host)

@@ -15,23 +15,17 @@ import (
 // This file checks the daemons' logs. A cluster hides many failures from its clients, by restarting
 // crashed processes and repairing bad replicas, so only the logs reveal them.
 
-// signs lists the messages that no log may contain. Each has its current wording first, followed
-// by the wordings of older builds, which upgrade scenarios run.
+// signs lists the messages that no log may contain.
 var signs = []struct {
-	texts            []string
-	guarantee, means string
-	afterDiskFault   bool // allowed after an injected disk fault
+	text, guarantee, means string
+	afterDiskFault         bool // allowed after an injected disk fault
 }{
-	{[]string{"\npanic: "}, "P7", "a process crashed", false},
-	{[]string{"\nfatal error: "}, "P7", "a process crashed", false},
-	{[]string{"a replica silently lost blocks", "a copy had lost blocks"},
-		"P5", "in-sync replicas differed without an injected disk fault", true},
-	{[]string{"checksum errors in a store", "blocks of a store fail their checksums"},
-		"P6", "a store had corrupt blocks without an injected disk fault", true},
-	{[]string{"a store is damaged", "a store was found damaged"},
-		"P3", "a crash damaged a store without an injected disk fault", true},
-	{[]string{"blocks of an encrypted volume failed authentication", "blocks of an encrypted volume are not what was written"},
-		"P6", "a store had corrupt blocks without an injected disk fault", true},
+	{"\npanic: ", "P7", "a process crashed", false},
+	{"\nfatal error: ", "P7", "a process crashed", false},
+	{"a replica silently lost blocks", "P5", "in-sync replicas differed without an injected disk fault", true},
+	{"checksum errors in a store", "P6", "a store had corrupt blocks without an injected disk fault", true},
+	{"a store is damaged", "P3", "a crash damaged a store without an injected disk fault", true},
+	{"blocks of an encrypted volume failed authentication", "P6", "a store had corrupt blocks without an injected disk fault", true},
 }
 
 // dataLossFaults are the faults after which a disk may lack data that it acknowledged.
@@ -77,11 +71,9 @@ func (at logs) judge(events []report.Event) error {
 		}
 		text := "\n" + string(all[min(from, int64(len(all))):])
 		for _, s := range signs {
-			for _, sign := range s.texts {
-				if i := strings.Index(text, sign); i >= 0 && !(diskFault && s.afterDiskFault) {
-					line, _, _ := strings.Cut(strings.TrimPrefix(text[i:], "\n"), "\n")
-					return broken{s.guarantee, fmt.Errorf("%s: %s contains: %s", s.means, filepath.Base(name), line)}
-				}
+			if i := strings.Index(text, s.text); i >= 0 && !(diskFault && s.afterDiskFault) {
+				line, _, _ := strings.Cut(strings.TrimPrefix(text[i:], "\n"), "\n")
+				return broken{s.guarantee, fmt.Errorf("%s: %s contains: %s", s.means, filepath.Base(name), line)}
 			}
 		}
 	}

@@ -11,13 +11,12 @@ import (
 
 // Only the lines added during a round count, and repairs count only without an injected disk fault.
 func TestLogCheckFindsCrashesAndRepairs(t *testing.T) {
-	const before, stale = "panic: of an earlier round\n", `level=WARN msg="a copy had lost blocks without an error"` + "\n"
+	const before, stale = "panic: of an earlier round\n", `level=WARN msg="a replica silently lost blocks and is being repaired"` + "\n"
 	for _, c := range []struct{ added, fault, broken string }{
 		{"level=INFO msg=starting\n", "kill", ""},
 		{"panic: volume engine\n", "flip", "P7"},
 		{stale, "unplug", "P5"},
 		{stale, "forget", ""},
-		{`level=WARN msg="a replica silently lost blocks and is being repaired"`, "unplug", "P5"},
 	} {
 		name := filepath.Join(t.TempDir(), "host-1.log")
 		if err := os.WriteFile(name, []byte(before+c.added), 0o600); err != nil {
@@ -50,8 +49,8 @@ func TestLogCheckMatchesDaemonSources(t *testing.T) {
 		}
 	}
 	for _, s := range signs {
-		if s.afterDiskFault && !strings.Contains(sources.String(), `"`+s.texts[0]) { // the others come from the Go runtime
-			t.Errorf("no daemon logs %q: put the new wording first in signs", s.texts[0])
+		if s.afterDiskFault && !strings.Contains(sources.String(), `"`+s.text) { // the others come from the Go runtime
+			t.Errorf("no daemon logs %q: put the new wording into signs", s.text)
 		}
 	}
 }
