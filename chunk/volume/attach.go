@@ -219,7 +219,7 @@ func (e *Engine) askAll(q wire.Request, phase attachPhase, then func()) {
 
 // serve ends the attach and admits the operations that were waiting.
 func (e *Engine) serve(durable ids.Version) {
-	e.durable = max(e.durable, durable)
+	e.durable = durable
 	e.state, e.why, e.attach = Serving, "", nil
 	e.flush.lastAt = e.now
 	for _, r := range e.replicas {

@@ -169,3 +169,17 @@ func TestReadThatEveryStoreFailsEnds(t *testing.T) {
 		w.fail("the read was answered %v", got)
 	}
 }
+
+// Its new connection is not sealed, so writes would wait for it without end.
+func TestJoinerThatReconnectsDuringItsAdditionIsSealedAgain(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.fall(2)
+	w.until("excluded", func() bool { return !w.e.replicas[2].inSync })
+	add := w.withhold(func(m *MetaCall) bool { return m.Change != nil }, func() { w.fall(2) })
+	w.restart(2)
+	w.meta(add)
+	w.write(0, 50)
+	w.until("written", w.idle)
+	w.until("in sync", w.allInSync)
+	w.same()
+}

@@ -260,7 +260,7 @@ func (e *Engine) added(r *replica) {
 	e.stats.Joined++
 	r.foundDiverged, r.givenUpFrom = false, 0
 	e.retryRepairs()
-	if dead || !r.up || !r.sealed {
+	if dead { // also if it has lost its connection
 		e.exclude(r, r.why)
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // Heartbeats, queries and commands travel separately, so metadata's updates arrive in any order.
@@ -185,4 +186,63 @@ func TestMergeWaitsForUpdateAfterUnknownOutcome(t *testing.T) {
 	}
 	w.vol.Revision++
 	w.until("merged", func() bool { return w.layer(0) == nil })
+}
+
+// The update was current when it arrived, but an exclusion has been committed since.
+func TestUpdateFromBeforeAnExclusionDoesNotEndJoin(t *testing.T) {
+	w := newWorld(t, 1)
+	w.addStores(5)
+	w.serving()
+	w.fall(4)
+	w.until("excluded", func() bool { return !w.e.replicas[4].inSync })
+	change := func(m *MetaCall) bool { return m.Change != nil }
+	add := w.withhold(change, func() { w.fall(4) })
+	w.e.cfg.Stall = time.Hour // the others' replies stay recent
+	w.fall(3)
+	w.e.out = &w.out
+	w.e.pingAll()
+	w.drain()
+	w.settleFor(time.Second)
+	exclusion := w.withhold(change, func() { w.step(&MetaDone{Call: add, Err: status.Errorf(status.Conflict, "refused")}) })
+	w.step(&Refresh{Volume: w.known()})
+	if w.meta(exclusion); w.e.replicas[3].inSync || w.e.replicas[4].join.dead {
+		w.fail("the exclusion is not committed, or the join was given up")
+	}
+}
+
+// The attach has neither sealed nor reconciled that member.
+func TestMemberMarkedInSyncDuringAttachIsExcluded(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.detached()
+	w.vol.Members[2].InSync = false
+	w.keep = func(_ int, q *wire.Request) bool { return q.Kind == wire.Settle }
+	w.attach()
+	w.until("settling", func() bool { return len(w.kept) == 2 && w.e.replicas[2].up })
+	w.vol.Members[2].InSync, w.vol.Revision = true, w.vol.Revision+1
+	w.step(&Refresh{Volume: w.known()})
+	w.release()
+	w.until("excluded", func() bool { return !w.vol.Members[2].InSync })
+}
+
+// The first request may take effect as long as its revision is current.
+func TestMergeWithUnknownOutcomeEndsOnlyAtALaterRevision(t *testing.T) {
+	w := filled(t, 1, 4)
+	cutOf(w, "gone").State = pb.LayerState_LAYER_STATE_DELETED
+	answer := func(k status.Kind) {
+		call := w.withhold(func(m *MetaCall) bool { return m.Prune != nil }, func() { w.step(&Refresh{Volume: w.known()}) })
+		w.step(&MetaDone{Call: call, Err: status.Errorf(k, "failed")})
+	}
+	for _, k := range []status.Kind{status.Unknown, status.Conflict} {
+		if answer(k); w.e.reclaim == nil {
+			w.fail("after %v, another merge may begin", k)
+		}
+	}
+	w.vol.Revision++
+	if answer(status.Unknown); w.e.reclaim == nil {
+		w.fail("another merge may begin")
+	}
+	w.vol.Revision++
+	if answer(status.Conflict); w.e.reclaim != nil || w.e.reclaimKnown != w.vol.Revision {
+		w.fail("the merge goes on, or the next one may use the layers of revision %d", w.e.reclaimKnown)
+	}
 }

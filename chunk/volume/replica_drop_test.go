@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -310,5 +311,44 @@ func TestRepairOfIdleVolumeBecomesDurable(t *testing.T) {
 	}
 	if w.settleFor(3 * damageEvery); s.durable[k].en.Kind != wire.EntryData {
 		w.fail("a power cut would undo the repair, after which the block is of kind %d", s.blocks[k].en.Kind)
+	}
+}
+
+// The check reads the leaving replica only for a block that the heir has lost. Any other read could fail the
+// check, or put a block back into a layer that a merge has emptied.
+func TestDropCheckReadsOnlyWhatTheHeirHasLost(t *testing.T) {
+	for name, x := range map[string]struct {
+		heir, leaving, from ids.Version
+		kind                wire.EntryKind // of the heir
+		merging, read       bool
+	}{
+		"lost write":            {heir: 5, leaving: 6, from: 9, kind: wire.EntryData, read: true},
+		"moved by a merge":      {heir: 5, leaving: 6, from: 9, kind: wire.EntryZero, merging: true},
+		"write since the check": {heir: 5, leaving: 9, from: 9, kind: wire.EntryData},
+		"poison":                {heir: 6, leaving: 6, from: 9, kind: wire.EntryPoison, read: true},
+		"newer poison":          {heir: 7, leaving: 6, from: 9, kind: wire.EntryPoison},
+	} {
+		w := drainable(t, 1, 2)
+		w.e.compareAt = never
+		k, heir, leaving := w.key(2), w.stores[0], w.stores[1]
+		b := leaving.blocks[k]
+		b.en.Version = x.leaving
+		leaving.blocks[k], leaving.failing = b, true
+		b.en.Version, b.en.Kind = x.heir, x.kind
+		heir.blocks[k] = b
+		if x.merging {
+			w.e.layers.merges, w.e.reclaimAfter = []merge{{child: 1}}, never
+		}
+		var passed, failed bool
+		rs := w.e.replicas
+		check := &dropCheck{c: w.e.chunks.at(0), leaving: rs[1], justSent: true, catchUp: catchUp{r: rs[0], from: x.from,
+			live: func() bool { return true }, waits: func(*replica) bool { return true },
+			done: func() { passed = true }, fail: func(string) { failed = true }}}
+		w.e.out = &w.out
+		w.e.checkRanges(check, rs[:2], []int{0})
+		w.drain()
+		if w.until("checked", func() bool { return passed || failed }); failed != x.read {
+			t.Errorf("%s: the failing disk was read: %v", name, failed)
+		}
 	}
 }

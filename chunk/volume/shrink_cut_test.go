@@ -88,3 +88,22 @@ func TestCutChunkDoesNotCountAfterGrowth(t *testing.T) {
 		w.fail("the chunk counts as kept")
 	}
 }
+
+// Metadata would also release the members of the cut chunks, to which writes may still be in flight.
+func TestReleaseWaitsForTheMapOfACut(t *testing.T) {
+	w := newWorld(t, 1)
+	w.addStores(4)
+	w.copies = 3
+	w.serving()
+	w.write(0, 1)
+	w.write(lastBlock, 9)
+	w.until("written", w.idle)
+	w.cutLastChunk()
+	w.hold = func(m *MetaCall) bool { return m.Look }
+	w.drainStore(3)
+	if w.settleFor(2 * releaseEvery); w.left[3] {
+		w.fail("the members were released")
+	}
+	w.step(&Refresh{Volume: w.known(), Map: MapOf(w.chunks)})
+	w.until("released", func() bool { return w.left[3] })
+}

@@ -2,7 +2,9 @@ package volume
 
 import (
 	"maps"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -147,4 +149,97 @@ func TestAttachCopiesFromTheLowestDurableVersion(t *testing.T) {
 		w.serving()
 		w.same()
 	}
+}
+
+// A write is in flight when the target of a copy becomes required. It waits for the target, unless the copy has
+// brought it.
+func TestWriteInFlightWaitsForNewlyRequiredReplica(t *testing.T) {
+	type scenario struct {
+		w        *world
+		target   int
+		begin    func()
+		required func() bool
+	}
+	for name, prepare := range map[string]func() scenario{
+		"join": func() scenario {
+			w := filled(t, 1, 4)
+			r := w.e.replicas[2]
+			w.fall(2)
+			w.until("excluded", func() bool { return !r.inSync })
+			w.settleFor(2 * joinBackoff)
+			return scenario{w, 2, func() { w.fall(2) }, r.required}
+		},
+		"backfill": func() scenario {
+			w := drainable(t, 1, 3)
+			return scenario{w, 3, func() { w.drainStore(2) }, func() bool {
+				return slices.ContainsFunc(w.e.relocations.backfills, func(f *backfill) bool { return f.required })
+			}}
+		},
+	} {
+		for _, before := range []bool{false, true} {
+			x := prepare()
+			w := x.w
+			// The member that the write waits for is not given up as late.
+			w.e.cfg.Stall = time.Hour
+			var compared bool
+			w.keep = func(i int, q *wire.Request) bool {
+				compared = compared || i == x.target && q.Kind == wire.Digest
+				return q.Kind == wire.Write && (i == 1 || i == x.target)
+			}
+			if before {
+				w.plainWrite(0, 50)
+			}
+			x.begin()
+			if w.until("comparing", func() bool { return compared }); !before {
+				w.plainWrite(0, 50)
+			}
+			if w.until("required", x.required); w.idle() {
+				w.fail("%s: the write is not in flight", name)
+			}
+			w.release()
+			w.keep = func(i int, q *wire.Request) bool { return q.Kind == wire.Write && i == x.target }
+			if w.settleFor(100 * time.Millisecond); w.idle() != before {
+				w.fail("%s: issued before the copy: %v, acknowledged without the target: %v", name, before, w.idle())
+			}
+			w.release()
+			if w.until("written", w.idle); w.value(w.stores[x.target].blocks[w.key(0)]) != 50 {
+				w.fail("%s: the target lacks the write", name)
+			}
+		}
+	}
+}
+
+// The others have poison for a flushed write. The member whose disk fails the read would get it too if it had to join.
+func TestAttachKeepsSickMemberWithLastCopyOfFlushedWrite(t *testing.T) {
+	w := filled(t, 1, 4)
+	w.detached()
+	for i, s := range w.stores[1:] {
+		w.poison(i+1, 3)
+		s.durableVersion = s.blocks[w.key(3)].en.Version - 1
+	}
+	w.stores[0].failing = true
+	if w.serving(); !w.vol.Members[0].InSync {
+		w.fail("the member was excluded")
+	}
+	w.stores[0].failing = false
+	w.must(3, 1)
+}
+
+// The end of a copy from before the attach restarted must not count for one that is still running.
+func TestAttachIgnoresCopyOfEarlierAttempt(t *testing.T) {
+	w := leftBehind(t, 1, 0, 50)
+	w.keep = func(_ int, q *wire.Request) bool { return q.Kind == wire.Read }
+	w.attach()
+	w.until("copying", func() bool { return len(w.kept) == 1 })
+	w.restart(2)
+	w.until("copying again", func() bool { return len(w.kept) == 2 })
+	second := w.kept[1]
+	w.kept = w.kept[:1]
+	w.release()
+	if w.settleFor(200 * time.Millisecond); w.e.State() != Attaching {
+		w.fail("the attach has ended before its copy")
+	}
+	second()
+	w.until("serving", func() bool { return w.e.State() == Serving })
+	w.same()
 }
