@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/proto/status"
+	"github.com/cairnstore/cairn/proto/wire"
 )
 
 // A batch with a valid checksum may be left over from an earlier use of its segment, or be a guest's data.
@@ -16,6 +17,7 @@ const (
 	genField     = 16
 	lsnField     = 24
 	durableField = 32
+	writtenField = 40
 	atField      = 48
 )
 
@@ -170,5 +172,31 @@ func TestSearchFindsNewestUseOfASegment(t *testing.T) {
 	defer w.release()
 	if got := s.search(&w, s.open, s.super.segBlocks); len(got) != 1 || got[0].gen != h.gen {
 		t.Errorf("found %+v, want the use that starts at %d", got, h.gen)
+	}
+}
+
+// A power loss has left a batch beyond the end of the log, which the next opening could not read. It now reads
+// again, and claims that everything before it was written.
+func TestLeftoverOfEarlierOpeningIsNoPartOfTheLog(t *testing.T) {
+	const ahead = 100
+	s, h, b := oneBatch(t)
+	s = open(t, s.disk, "boot-2")
+	mustOK(t, ask(s, put(1, 0, 1, 6, 2)))
+	g, opening := s.segs[20], s.opening
+	at := s.locate(g, 1)
+	for field, by := range map[int]int32{lsnField: ahead, writtenField: ahead, atField: int32(at - h.at)} {
+		b = withField(b, field, by)
+	}
+	writeAt(t, s.disk, withField(b, genField, ahead), offset(at))
+	s = open(t, s.disk, "boot-2")
+	verify(t, s, model{{1, 0}: {wire.EntryData, 6, 2}}, 0, "with the leftover")
+	if note := s.Usage().Note; note != "" {
+		t.Error(note)
+	}
+	if s.opening <= opening || s.open.gen <= h.lsn+ahead {
+		t.Errorf("opening %d begins at batch %d: one of these numbers is not new", s.opening, s.open.gen)
+	}
+	if s.segs[g.n].gen == h.gen+ahead {
+		t.Error("the log has taken the leftover's segment")
 	}
 }

@@ -1,6 +1,9 @@
 package store
 
 import (
+	"bytes"
+	"hash/crc32"
+	"math"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -80,11 +83,28 @@ func TestDroppedChunkIsNotHeld(t *testing.T) {
 	}
 }
 
+// withSum changes the last four bytes of a write of one block, so that it has a given checksum.
+func withSum(q wire.Request, sum uint32) wire.Request {
+	diff := q.Sums[0] ^ sum
+	for range 8 * (4 + 32) { // run the CRC backwards over those bytes and the block's identity
+		diff = diff<<1 ^ diff>>31*(crc32.Castagnoli<<1&math.MaxUint32|1)
+	}
+	end := q.Data[blockBytes-4:]
+	le.PutUint32(end, le.Uint32(end)^diff)
+	q.Sums[0] = sum
+	return q
+}
+
 func TestMergeCopiesBlockThatReplacedTheOneItWasReading(t *testing.T) {
-	for _, version := range []ids.Version{5, 6} {
+	old := put(1, 0, 1, 5, 1)
+	for name, replacement := range map[string]wire.Request{
+		"other data":        put(1, 0, 1, 5, 2),
+		"newer":             put(1, 0, 1, 6, 2),
+		"the same checksum": withSum(put(1, 0, 1, 6, 2), old.Sums[0]),
+	} {
 		d := &lateReads{Mem: formatMem(t)}
 		s := open(t, struct{ disk.Disk }{d}, testBoot)
-		mustOK(t, ask(s, put(1, 0, 1, 5, 1)))
+		mustOK(t, ask(s, old))
 		mustOK(t, ask(s, layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1})))
 		d.late = true
 		in := newInbox()
@@ -92,14 +112,14 @@ func TestMergeCopiesBlockThatReplacedTheOneItWasReading(t *testing.T) {
 		if len(d.held) == 0 {
 			t.Fatal("the merge reads nothing")
 		}
-		mustOK(t, ask(s, installOf(put(1, 0, 1, version, 2))))
+		mustOK(t, ask(s, installOf(replacement)))
 		d.late = false
 		d.release()
 		steps(s, 5)
 		mustOK(t, in.got[1])
 		r := mustOK(t, ask(s, chainRead(1)))
-		if why := compare(state{wire.EntryData, version, 2}, r.Entries[0], r.Data[:blockBytes]); why != "" {
-			t.Errorf("replaced at version %v: %s", version, why)
+		if r.Entries[0].Version != replacement.Version || !bytes.Equal(r.Data[:blockBytes], replacement.Data) {
+			t.Errorf("%s: the old block was merged", name)
 		}
 	}
 }
@@ -113,5 +133,17 @@ func TestRewriteEndsWhenItsSegmentIsReused(t *testing.T) {
 	open := s.open
 	if err := s.scrub.rewrite.step(s); err != nil || s.scrub.rewrite != nil || s.open != open {
 		t.Errorf("the rewrite has gone on to record its gap in a new head: %v", err)
+	}
+}
+
+// The region's last page and its last change have lower versions than its first page.
+func TestLateChangeDoesNotHideNewerBlocks(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
+	mustOK(t, ask(p.s, put(1, 0, 1, 9, 1)))
+	mustOK(t, ask(p.s, put(1, 2*pageBlocks, 1, 5, 1)))
+	p.evictAll()
+	mustOK(t, ask(p.s, wire.Request{Kind: wire.Zero, Volume: 1, Chunk: 1, Block: pageBlocks, Count: pageBlocks, Version: 5}))
+	if r := mustOK(t, ask(p.s, wire.Request{Kind: wire.Newer, Volume: 1, Version: 7})); len(r.Entries) != 1 {
+		t.Errorf("listed: %+v", r.Entries)
 	}
 }

@@ -28,7 +28,7 @@ type region struct {
 
 	blob    blob        // the stored pages
 	asOf    uint64      // the LSN at which they were merged
-	baseTop ids.Version // ≥ every version in the bases
+	baseTop ids.Version // ≥ every version in the bases that are not uniform
 
 	unsettled uint16 // deltas
 	queued    bool   // in index.changed
@@ -178,7 +178,6 @@ func (x *index) put(r *region, i int, w *pageChange, unsettled blockSet) {
 	if w.marksPage() {
 		x.splice(r, lo, hi, 0, false)
 		x.setBase(c, i, uniformBase(w.entry))
-		r.baseTop = max(r.baseTop, w.version)
 		if i, j := r.positions(); r.blob.size > 0 && !slices.ContainsFunc(c.pages[i:j], func(s summary) bool { return s.form != baseUniform }) {
 			x.s.setBlob(r, blob{})
 		}

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"math"
 	"testing"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -15,6 +16,17 @@ func dropOf(c ids.ChunkID) wire.Request { return wire.Request{Kind: wire.Drop, V
 // announcement returns the request with which a writer brings a dropped chunk back.
 func announcement(c ids.ChunkID) wire.Request {
 	return wire.Request{Kind: wire.List, Flags: wire.FlagBackfill, Volume: 1, Chunk: c, Count: 1}
+}
+
+// freeDead frees the segments without live data, which must include segment n.
+func freeDead(t *testing.T, s *Store, n uint32) {
+	t.Helper()
+	s.mu.Lock()
+	err := s.releaseDead()
+	s.mu.Unlock()
+	if mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 2})); err != nil || s.segs[n].state == segClosed {
+		t.Fatalf("segment %d was not freed: %v", n, err)
+	}
 }
 
 // The segment with the last drop record is freed, and an older one with the chunk's data stays.
@@ -37,12 +49,7 @@ func TestDropOutlivesItsRecord(t *testing.T) {
 		mustOK(t, ask(s, dropOf(1)))
 		withDrop := s.open.n
 		s = open(t, d, testBoot)
-		s.mu.Lock()
-		err := s.releaseDead()
-		s.mu.Unlock()
-		if mustOK(t, ask(s, wire.Request{Kind: wire.Flush, Volume: 1})); err != nil || s.segs[withDrop].state == segClosed {
-			t.Fatalf("%s: its segment was not freed: %v", name, err)
-		}
+		freeDead(t, s, withDrop)
 		if got := open(t, d, testBoot).Usage().LiveBytes; got != want {
 			t.Errorf("%s: %d bytes are live, want %d", name, got, want)
 		}
@@ -108,5 +115,128 @@ func TestKnownGapExcusesOnlyItsOwnSegment(t *testing.T) {
 		if s.missing(c, 6, 7, use{seg: &segment{}, gen: gen}); (c.damage != "") != damaged {
 			t.Errorf("in the segment that starts at %d: damage %q", gen, c.damage)
 		}
+	}
+}
+
+// The head lists the volume and the checkpoint covers its drop, so the replay leaves the volume in the table.
+func TestChunkOfDroppedVolumeCannotReturn(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
+	p.write(1, 0, 1, 1)
+	p.kill()
+	mustOK(t, ask(p.s, dropOf(0)))
+	mustOK(t, ask(p.s, wire.Request{Kind: wire.Seal, Volume: 2, Epoch: 1}))
+	p.checkpoint()
+	p.kill()
+	if r := ask(p.s, announcement(1)); r.Status != status.NotFound {
+		t.Errorf("the announcement is answered %v", r.Status)
+	}
+}
+
+// The replay meets the first drop, which the checkpoint covers. Only the head knows the second.
+func TestDropBeforeACheckpointDoesNotHideALaterOne(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
+	p.write(2, 0, 1, 1)
+	mustOK(t, ask(p.s, dropOf(1)))
+	mustOK(t, ask(p.s, announcement(1)))
+	p.checkpoint()
+	p.write(1, 0, 4, 1)
+	p.kill()
+	mustOK(t, ask(p.s, dropOf(1)))
+	withDrop := p.s.open.n
+	p.kill()
+	freeDead(t, p.s, withDrop)
+	if p.kill(); p.s.Usage().LiveBytes != blockBytes {
+		t.Errorf("%d bytes are live", p.s.Usage().LiveBytes)
+	}
+	if r := ask(p.s, readOf(1, 0, 1, 0)); r.Status != status.NotFound {
+		t.Errorf("a read of the chunk is answered %v", r.Status)
+	}
+}
+
+func TestDropBeforeACheckpointSparesTheChunkThatReturned(t *testing.T) {
+	p := newPaged(t, 1<<60, 0)
+	p.write(2, 0, 1, 1)
+	mustOK(t, ask(p.s, dropOf(1)))
+	mustOK(t, ask(p.s, announcement(1)))
+	p.write(1, 0, 4, 7)
+	p.checkpoint()
+	p.kill()
+	p.holds(1, 0, 4, 7)
+}
+
+// The segment with the drop record is freed, and an older one with the volume's layers stays.
+func TestLoggedLayersDoNotReviveDroppedVolume(t *testing.T) {
+	for _, layers := range []int{2, wire.FewLayers + 1} {
+		d := formatMem(t)
+		s := open(t, d, testBoot)
+		other := put(1, 0, 1, 5, 1)
+		other.Volume, other.Sums[0] = 2, wire.BlockSum(2, 1, 0, 0, 5, other.Data)
+		mustOK(t, ask(s, other))
+		mustOK(t, ask(s, put(1, 0, 1, 5, 1)))
+		list, _ := straightList(layers)
+		mustOK(t, ask(s, list))
+		s = open(t, d, testBoot)
+		mustOK(t, ask(s, dropOf(0)))
+		freeDead(t, open(t, d, testBoot), s.open.n)
+		if open(t, d, testBoot).vols[1] != nil {
+			t.Errorf("the volume with %d layers is back", layers)
+		}
+	}
+}
+
+// twoSegments returns a store whose log goes on in a second segment, and the last batch of the first.
+func twoSegments(t *testing.T) (*Store, batchHead) {
+	s := open(t, formatMem(t), testBoot)
+	for b := range ids.Block(4) {
+		mustOK(t, ask(s, put(1, b, 1, 5, 1)))
+	}
+	last, _ := parseBatch(readBlocks(t, s.disk, s.find(1, 3)-1, 1))
+	var out outbox
+	s.mu.Lock()
+	err := s.newSegment()
+	s.proceed(&out)
+	if s.unlock(&out); err != nil {
+		t.Fatal(err)
+	}
+	return s, last
+}
+
+// surveying returns a recovery that has chosen its head below cut.
+func surveying(t *testing.T, s *Store, cut uint64) *recovery {
+	c := &recovery{w: newWindow(s.disk), cut: cut}
+	t.Cleanup(c.w.release)
+	c.uses = s.findUses(&c.w)
+	if err := s.chooseHead(c); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// The log must be complete up to its highest mark, although an older segment is scanned later.
+func TestBoundIsTheHighestMark(t *testing.T) {
+	for field, sameBoot := range map[int]bool{writtenField: true, durableField: false} {
+		s, last := twoSegments(t)
+		for at, mark := range map[uint64]uint64{last.at: last.lsn - 2, s.base(s.open): last.lsn - 1} {
+			b := readBlocks(t, s.disk, at, 1)
+			le.PutUint64(b[durableField:], 0)
+			le.PutUint64(b[writtenField:], mark)
+			le.PutUint64(b[field:], mark)
+			writeAt(t, s.disk, withField(b, field, 0), offset(at))
+		}
+		c := surveying(t, s, math.MaxUint64)
+		// The second round of a survey may choose a head of an earlier boot.
+		for _, c.sameBoot = range []bool{sameBoot, false} {
+			if _, err := s.measure(c); err != nil || c.bound != last.lsn-1 {
+				t.Errorf("same boot: %v, then %v: bound %d, want %d: %v", sameBoot, c.sameBoot, c.bound, last.lsn-1, err)
+			}
+		}
+	}
+}
+
+func TestNothingBeyondTheCutDescribesTheLog(t *testing.T) {
+	s, last := twoSegments(t)
+	c := surveying(t, s, last.lsn)
+	if newest := c.chain[len(c.chain)-1]; c.head.gen != last.gen || newest.gen != last.gen || s.locate(newest.seg, c.tail) != last.at {
+		t.Errorf("the head starts at %d, the last segment at %d, and that has %d blocks", c.head.gen, newest.gen, c.tail)
 	}
 }

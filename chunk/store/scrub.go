@@ -269,7 +269,7 @@ func (s *Store) scrubbed(w scrubWindow, readErr error) {
 		} else if len(w.unreadable) == 0 {
 			c.retry = backoff{}
 		}
-		if readErr != nil || s.stopped() || g.gen != c.gen || g.state != segClosed {
+		if readErr != nil || s.stopped() || g.state != segClosed { // the pin has kept it from being reused
 			return nil
 		}
 		if err := c.verifyWindow(s, w); err != nil || c.rewrite != nil {

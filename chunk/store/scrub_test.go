@@ -298,3 +298,45 @@ func TestCompactedCorruptBlockDoesNotCutLog(t *testing.T) {
 		t.Fatal("what was flushed behind the bad block is gone")
 	}
 }
+
+// The list still has an earlier version of the block, which this pass has counted.
+func TestScrubCountsEachBadVersionOfABlock(t *testing.T) {
+	for _, readFirst := range []bool{false, true} {
+		d := formatMem(t)
+		s := open(t, d, testBoot)
+		mustOK(t, ask(s, put(1, 0, 1, 6, 1)))
+		d.Flip(offset(s.find(1, 0)), 1)
+		s.bad.set(badKey{v: 1, c: 1}, badEntry{entry{version: 5, kind: kindData}, s.scrub.Passes})
+		if readFirst && ask(s, readOf(1, 0, 1, 0)).Status != status.Corrupt {
+			t.Fatal("the block can be read")
+		}
+		if st := scrub(t, s, 0); st.BadBlocks != 1 {
+			t.Errorf("read first: %v: %+v", readFirst, st)
+		}
+	}
+}
+
+// Otherwise the window would be compared with the segment's next use, and count as damaged.
+func TestSegmentIsNotReusedWhileAScrubReadsIt(t *testing.T) {
+	d := &lateReads{Mem: formatMem(t)}
+	s := open(t, struct{ disk.Disk }{d}, testBoot)
+	mustOK(t, ask(s, put(1, 0, 20, 5, 1)))
+	g := s.open
+	gen := g.gen
+	if err := s.StartScrub(g.n, 1<<30); err != nil {
+		t.Fatal(err)
+	}
+	d.late = true
+	if steps(s, 3); len(d.held) == 0 {
+		t.Fatal("the scrub reads nothing")
+	}
+	d.late = false
+	mustOK(t, ask(s, put(1, 0, 20, 6, 2)))
+	if steps(s, 5); s.scrub.seg != g || g.state != segLeaving || g.gen != gen {
+		t.Fatalf("under the read, the segment is in state %d and starts at %d", g.state, g.gen)
+	}
+	d.release()
+	if steps(s, 5); g.gen == gen || s.ScrubStatus().BadHeads != 0 {
+		t.Errorf("after the read, the segment starts at %d: %+v", g.gen, s.ScrubStatus())
+	}
+}
