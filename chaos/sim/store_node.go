@@ -122,9 +122,6 @@ func (n *node) open() (*store.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.index%2 == 0 { // the others have no fair queuing
-		s.UpgradeFinished()
-	}
 	n.openedIndex(wholeLog)
 	return s, nil
 }

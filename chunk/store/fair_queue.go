@@ -21,7 +21,7 @@ import (
 // their stores have to release the held writes at the same time.
 //
 // A writer excludes a replica that is much slower than its peers, unless the replies carry
-// wire.FlagYielding. Older releases ignore that flag, so nothing is charged before UpgradeFinished.
+// wire.FlagYielding.
 
 const (
 	roundLength = 80 * time.Millisecond
@@ -51,6 +51,8 @@ const (
 
 // fairQueue is the store's state of fair queuing. The held writes are in Store.waiting.
 type fairQueue struct {
+	off bool // nothing is charged; tests compare with that
+
 	accounts []*account    // those with a charge or with unsynced data
 	round    time.Duration // number of the current round
 	granted  bool          // the request being handled has waited, and is admitted
@@ -219,7 +221,7 @@ func (s *Store) timeCommits() {
 func (s *Store) chargeSync(began time.Duration, covered int) {
 	f, now := &s.fair, s.time.now
 	s.timeCommits()
-	if delay := f.delay - f.plainSync; delay > 0 && s.upgraded.Load() {
+	if delay := f.delay - f.plainSync; delay > 0 && !f.off {
 		f.distribute(delay, covered, now)
 	}
 	f.delay = 0

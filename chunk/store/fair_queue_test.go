@@ -62,23 +62,19 @@ func TestLateFlushDoesNotLimitTheStream(t *testing.T) {
 }
 
 func TestNoYieldingWithoutABusyDatabase(t *testing.T) {
-	light, old := newTimed(t), newTimed(t)
-	old.s.upgraded.Store(false)
-	light.database(150 * time.Millisecond) // it waits for less than roundBudget of a round
-	old.database(0)
-	for _, w := range []*timedStore{light, old} {
-		writes := w.stream()
-		if w.run(time.Second); len(*writes) == 0 || slices.Contains(*writes, wire.FlagYielding) {
-			t.Errorf("upgrade finished %v: the stream's replies are flagged %v", w == light, *writes)
-		}
+	w := newTimed(t)
+	w.database(150 * time.Millisecond) // it waits for less than roundBudget of a round
+	writes := w.stream()
+	if w.run(time.Second); len(*writes) == 0 || slices.Contains(*writes, wire.FlagYielding) {
+		t.Errorf("the stream's replies are flagged %v", *writes)
 	}
 }
 
 func TestLoneVolumeDoesNotYieldToItself(t *testing.T) {
 	rounds := map[bool]int{}
-	for _, upgraded := range []bool{false, true} {
+	for _, fair := range []bool{false, true} {
 		w := newTimed(t)
-		w.s.upgraded.Store(upgraded)
+		w.s.fair.off = !fair
 		var step func(n int)
 		step = func(n int) { // 8 commits of 4 KiB, then 16 writes of 1 MiB and a flush
 			next := func(*wire.Reply) { step((n + 1) % 24) }
@@ -89,7 +85,7 @@ func TestLoneVolumeDoesNotYieldToItself(t *testing.T) {
 			case n < 23:
 				w.write(1, 256, 256, next)
 			default:
-				rounds[upgraded]++
+				rounds[fair]++
 				w.write(1, 256, 256, flush)
 			}
 		}

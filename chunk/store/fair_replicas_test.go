@@ -58,7 +58,6 @@ func newReplicaSet(t *testing.T, model diskModel) *replicaSet {
 		if m.s, err = Open(Config{Disk: m, BootID: testBoot, Clock: m}); err != nil {
 			t.Fatal(err)
 		}
-		m.s.UpgradeFinished()
 		m.s.ckpt.began = r.now // as if it had just taken a checkpoint
 		postponeCheckpoint(m.s)
 		m.tick()
@@ -198,7 +197,7 @@ func TestVolumeBelowItsShareNeverWaits(t *testing.T) {
 		} {
 			plain := newReplicaSet(t, model)
 			for _, m := range plain.stores {
-				m.s.upgraded.Store(false)
+				m.s.fair.off = true
 			}
 			got, want := newReplicaSet(t, model).measure(0, g, databaseGuest)[0], plain.measure(0, g, databaseGuest)[0]
 			if got.yielded > 0 || !slices.Equal(got.took, want.took) {

@@ -103,7 +103,7 @@ func (s *Store) stepMerges(out *outbox) error {
 		if m.reading || m.fetching || s.written < m.staged || !s.roomFor(mergeWindow, reserveWrites) || s.stagedBytes() > maxStaged/4 {
 			return nil
 		}
-		paced := s.guestsCommit() && s.upgraded.Load() // an older writer takes a slow merge for a stall
+		paced := s.guestsCommit()
 		if paced && !s.merging.ready(s) {
 			return nil
 		}

@@ -52,30 +52,6 @@ func TestHousekeepingSparesCommits(t *testing.T) {
 	}
 }
 
-// The writer of an older release does not probe, and takes a second without a reply for a stall.
-func TestMergeIsNotPacedDuringAnUpgrade(t *testing.T) {
-	took := map[bool]time.Duration{}
-	for _, commits := range []bool{false, true} {
-		w := newTimed(t)
-		w.s.upgraded.Store(false)
-		for i := range ids.Block(32) {
-			w.write(1, i*256, 256, func(*wire.Reply) {})
-			w.run(6 * time.Millisecond)
-		}
-		if commits {
-			w.database(500 * time.Millisecond)
-		}
-		w.run(50 * time.Millisecond)
-		began := w.now
-		w.send(layersOf(1, [2]ids.LayerID{0, 1}, [2]ids.LayerID{1}), func(*wire.Reply) {})
-		w.send(wire.Request{Kind: wire.Merge, Volume: 1, Chunk: 1}, func(*wire.Reply) { took[commits] = w.now - began })
-		w.run(3 * time.Second)
-	}
-	if took[true] == 0 || took[true] >= time.Second {
-		t.Errorf("a merge of 32 MiB takes %v beside two commits a second, and %v alone", took[true], took[false])
-	}
-}
-
 func TestDefragmentationGetsAShareOfABusyDisk(t *testing.T) {
 	const blocks, period = 4096, 200 * time.Millisecond
 	nothing := func(*wire.Reply) {}

@@ -139,7 +139,6 @@ type Store struct {
 
 	segTable   atomic.Pointer[[]*segment] // segs, for use without the lock
 	lastCaller atomic.Pointer[caller]
-	upgraded   atomic.Bool // see UpgradeFinished
 	hasEras    atomic.Bool // see ExcludeOldReleases
 
 	volumesAdded atomic.Uint64
@@ -354,9 +353,6 @@ func Open(cfg Config) (*Store, error) {
 	s.serving = true
 	return s, nil
 }
-
-// UpgradeFinished reports that no host of the cluster runs an older release, or will do so again.
-func (s *Store) UpgradeFinished() { s.upgraded.Store(true) }
 
 // ID returns the store's identity.
 func (s *Store) ID() ids.StoreID { return s.super.ID }

@@ -51,7 +51,6 @@ func newTimed(t *testing.T) *timedStore {
 	if w.s, err = Open(Config{Disk: w, BootID: testBoot, Clock: w}); err != nil {
 		t.Fatal(err)
 	}
-	w.s.UpgradeFinished()
 	w.started = true
 	var tick func()
 	tick = func() { w.s.Step(w.now); w.After(100*time.Millisecond, tick) }

@@ -24,6 +24,9 @@ func (h *Host) beginOpen(d *hostDisk) {
 		if err != nil {
 			return nil, err
 		}
+		if h.cfg.FillPercent != 0 {
+			s.SetFill(store.Fill{Percent: h.cfg.FillPercent})
+		}
 		h.warnAbout(s)
 		return &hostStore{Store: s, class: class, earlierSums: sums, file: o.file.Load(), growing: make(turn, 1), drives: drive.Under(cfg.Path), device: drive.DeviceOf(cfg.Path)}, nil
 	})

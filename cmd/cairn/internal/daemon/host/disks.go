@@ -284,7 +284,6 @@ func (h *Host) enroll(ctx context.Context, s *hostStore, uuid string) error {
 	if err := s.WriteSignature(); err != nil {
 		h.log.Warn("other programs may take a store's disk for blank", "path", s.Path(), "err", err)
 	}
-	h.enableFeatures(s)
 	return registerStores(ctx, h.meta, h.restores, h.cfg.Name, []*hostStore{s}, h.log)
 }
 
@@ -416,7 +415,6 @@ func (h *Host) labelStores(ctx context.Context) {
 			}
 			for _, s := range h.stores {
 				if stopped(s) == "" {
-					h.enableFeatures(s)
 					err = errors.Join(err, h.onStore(ctx, s, func(context.Context) error { return s.SetClusterUUID(c.uuid) }))
 				}
 			}

@@ -40,24 +40,23 @@ func TestSizingSettings(t *testing.T) {
 	}
 }
 
-func TestCapacityWaitsForTheEndOfAnUpgrade(t *testing.T) {
+func TestConfiguredFillAppliesToAnExistingStore(t *testing.T) {
 	s := newSite(t)
 	cfg := s.config("host-1", 1, s.path("disk"))
-	cfg.FillPercent, cfg.Stores[0].Size = 85, "128G"
+	cfg.Stores[0].Size = "128G"
 	s.must(errors.Join(cfg.Check(), os.MkdirAll(cfg.Dir, 0o755)))
 	h := &Host{cfg: cfg, timing: usualTiming, start: newDiskStart(), log: slog.New(slog.DiscardHandler)}
 	s.must(h.loadDisks())
 	d := h.disks.all()[0]
 	s.must(h.create(d, d.cfg.Path))
 	s.must(h.open(t.Context(), d))
+	usual := d.store.Usage().CapacityBytes
+	s.must(d.store.Close())
+	d.store, h.cfg.FillPercent = nil, 85
+	s.must(h.open(t.Context(), d))
 	defer func() { s.must(d.store.Close()) }()
-	usual, uuid := d.store.Usage().CapacityBytes, "id"
-	if h.enableFeatures(d.store); d.store.Usage().CapacityBytes != usual {
-		t.Error("the capacity rose while a downgrade was possible")
-	}
-	h.uuid.Store(&uuid)
-	if h.enableFeatures(d.store); d.store.Usage().CapacityBytes <= usual {
-		t.Error("the capacity did not rise afterwards")
+	if d.store.Usage().CapacityBytes <= usual {
+		t.Error("the capacity did not rise")
 	}
 }
 
