@@ -28,7 +28,7 @@ func literalText(n ast.Node) (text string, is bool) {
 // Every command that a finding suggests has all its arguments and flags. What the user has to
 // choose is in capitals, and the console offers no copy of such a command.
 func TestFindingsSuggestCompleteCommands(t *testing.T) {
-	files, err := filepath.Glob("../health/*.go")
+	files, err := filepath.Glob("../monitor/health/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
