@@ -19,8 +19,7 @@ import (
 
 // A store's side files are seen-N, scrub-N.json and, until it is migrated, pages-N in the host's directory. They belong to
 // the store whose ID is in seen-N, regardless of N. Open finds them by that ID and renames them to
-// the store's position in the configuration, where older releases look for them. (Naming them by ID
-// would make a downgrade resync every store.) Files that are in the way get an unused number.
+// the store's position in the configuration. Files that are in the way get an unused number.
 //
 // Crash consistency: seen-N is renamed last and atomically, so a store never loses its record. It
 // may lose its pages and its scrub position, which only costs time.
@@ -123,14 +122,6 @@ func takeSideFiles(dir string, id ids.StoreID, n int) error {
 func hasRecordFile(dir string, n int) bool {
 	_, err := os.Lstat(sideFiles(dir, n)[2])
 	return err == nil
-}
-
-// Renumber gives a store's side files the number of its position, which changes when another store is
-// removed. All stores of the directory must be closed.
-func Renumber(dir string, id ids.StoreID, position int) error {
-	numbering.Lock()
-	defer numbering.Unlock()
-	return takeSideFiles(dir, id, position)
 }
 
 func renameSideFiles(dir string, from, to int) error {

@@ -65,7 +65,7 @@ func TestSideFilesSpareAStoreThatIsOpening(t *testing.T) {
 	must(t, errors.Join(old.save(sighting{store: ids.StoreID{'a'}}, false), old.close()))
 	opening, err := claimSideFiles(&Config{Dir: dir, Number: 2}, ids.StoreID{'b'})
 	must(t, err)
-	must(t, Renumber(dir, ids.StoreID{'c'}, 1))
+	must(t, takeSideFiles(dir, ids.StoreID{'c'}, 1))
 	must(t, errors.Join(opening.save(sighting{store: ids.StoreID{'b'}}, false), opening.close()))
 	if all, err := sightings(dir); err != nil || all[2].store[0] != 'b' || all[3].store[0] != 'a' {
 		t.Errorf("the records are %v: %v", all, err)

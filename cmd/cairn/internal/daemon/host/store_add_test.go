@@ -106,10 +106,11 @@ func TestAddedAndRemovedDisksSurviveARestart(t *testing.T) {
 	s.must(stores.Remove(t.Context(), clusterops.RemoveStore{Name: old}))
 	s.write("host-1")
 	s.must(h.Close())
+	h = s.fromFile()
 	if !bytes.Contains(s.content(filepath.Join(h.cfg.Dir, "seen-1")), id[:]) {
 		t.Error("the record of the first store is not seen-1")
 	}
-	if h = s.fromFile(); !slices.Equal(h.cfg.StorePaths(), []string{b}) {
+	if !slices.Equal(h.cfg.StorePaths(), []string{b}) {
 		t.Errorf("the configuration has %v", h.cfg.StorePaths())
 	}
 	s.read("host-1")

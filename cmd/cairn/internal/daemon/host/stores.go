@@ -119,7 +119,7 @@ func (h *Host) closeStores() (err error) {
 	case <-time.After(h.timing.close):
 		return status.Errorf(status.Unavailable, "the stores were not closed, because a command is still waiting for a disk: check the kernel log; the next start recovers them")
 	}
-	all, closed := h.disks.all(), true
+	all := h.disks.all()
 	stores := make([]*hostStore, len(all))
 	for i, d := range all {
 		stores[i] = d.store
@@ -128,16 +128,7 @@ func (h *Host) closeStores() (err error) {
 	for i, d := range all {
 		err = errors.Join(err, h.awaitDrop(d))
 		if d.closing != nil {
-			closed = false
 			h.inUse.remove(stores[i]) // it has no final position
-		}
-	}
-	// An older release takes a store for an older copy unless its side files match its position.
-	if closed && h.disks.numbered > len(all) {
-		for i, s := range stores {
-			if s != nil {
-				err = errors.Join(err, mount.Renumber(h.cfg.Dir, s.ID(), i+1))
-			}
 		}
 	}
 	return err
