@@ -75,15 +75,6 @@ func TestBackgroundRequestsDoNotKeepASession(t *testing.T) {
 	})
 }
 
-// A cookie jar that an earlier release has filled works for a script, but not for the console.
-func TestTokenCookieOfEarlierRelease(t *testing.T) {
-	s, token := loneServer(t)
-	cookie := "cairn-2e7d2c03=" + token
-	if script, console := s.statusOfMe(cookie), s.statusOfMe(cookie, secretHeader); script != http.StatusOK || console != http.StatusUnauthorized {
-		t.Errorf("a script gets %d, and the console %d", script, console)
-	}
-}
-
 func TestTasksAreSharedAmongOwners(t *testing.T) {
 	ts, acme := newTasks(), share.Owner{Name: "tenant acme"}
 	noWait, cancel := context.WithCancel(t.Context())

@@ -65,10 +65,6 @@ func cookieName(of string) string {
 // not separate cookies by port.
 func (s *Server) cookie() string { return cookieName(s.cfg.Cluster + "/" + s.cfg.ID) }
 
-// tokenCookie returns the name of the cookie in which earlier releases kept the token itself.
-// Scripts may still have it.
-func (s *Server) tokenCookie() string { return cookieName(s.cfg.Cluster) }
-
 // credentialOf returns the credential of a request, or "", and the session that holds it.
 func (s *Server) credentialOf(r *http.Request) (string, *loginSession) {
 	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
@@ -77,9 +73,6 @@ func (s *Server) credentialOf(r *http.Request) (string, *loginSession) {
 	secret := r.Header.Get(secretHeader)
 	if c, err := r.Cookie(s.cookie()); err == nil {
 		return s.sessions.find(c.Value, secret)
-	}
-	if c, err := r.Cookie(s.tokenCookie()); err == nil && secret == "" {
-		return c.Value, nil
 	}
 	return "", nil
 }
@@ -151,12 +144,7 @@ func (s *Server) logout(w http.ResponseWriter, r *http.Request, secure bool) {
 }
 
 func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, value string, age int, secure bool) {
-	c := s.newCookie(r, s.cookie(), value, age, secure)
-	http.SetCookie(w, c)
-	if _, err := r.Cookie(s.tokenCookie()); err == nil {
-		c.Name, c.Value, c.Path, c.MaxAge = s.tokenCookie(), "", "/", -1
-		http.SetCookie(w, c)
-	}
+	http.SetCookie(w, s.newCookie(r, s.cookie(), value, age, secure))
 }
 
 // join exchanges a one-time token for a credential. It presents the token only to this cluster's
