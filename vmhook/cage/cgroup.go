@@ -35,8 +35,8 @@ const (
 )
 
 // groupsOf returns a user's cgroups below dir: one with cgroup v2, or one per controller with v1.
-func groupsOf(root, dir string, uid int) (groups []string, v2 bool) {
-	name := filepath.Join(dir, fmt.Sprintf("cairn-vm-%d", uid))
+func groupsOf(root string, uid int) (groups []string, v2 bool) {
+	name := filepath.Join(parent, fmt.Sprintf("cairn-vm-%d", uid))
 	if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err == nil {
 		return []string{filepath.Join(root, name)}, true
 	}
@@ -70,7 +70,7 @@ func set(group, name string, value any) error {
 }
 
 func limit(root string, uid int, l Limits) (groups []string, err error) {
-	groups, v2 := groupsOf(root, parent, uid)
+	groups, v2 := groupsOf(root, uid)
 	if v2 {
 		return groups, limitV2(root, groups[0], l)
 	}
@@ -129,19 +129,12 @@ const (
 
 // Unlimit removes the cgroups of a user whose program has exited.
 func Unlimit(uid int) error {
-	groups, _ := groupsOf(cgroups, parent, uid)
-	err := errors.Join(remove(groups), RemoveOldGroups(uid))
+	groups, _ := groupsOf(cgroups, uid)
+	err := remove(groups)
 	for _, g := range groups {
 		_ = os.Remove(filepath.Dir(g)) // fails while it has other cgroups
 	}
 	return err
-}
-
-// RemoveOldGroups removes the cgroups that earlier releases created for a user at the top of the
-// hierarchy. Its processes must have left them.
-func RemoveOldGroups(uid int) error {
-	groups, _ := groupsOf(cgroups, "", uid)
-	return remove(groups)
 }
 
 func remove(groups []string) error {

@@ -12,8 +12,8 @@ import (
 	"github.com/cairnstore/cairn/vmhook/cage"
 )
 
-// confine moves the QEMU with the given pid, and the machine's TPM, out of the cgroup that they are
-// in: that of the host process, or one that an earlier release created. It is idempotent.
+// confine moves the QEMU with the given pid, and the machine's TPM, out of the cgroup of the host
+// process. It is idempotent.
 func (r *record) confine(qemu int) error {
 	tpm, err := r.tpmPIDs()
 	pids := append([]int{qemu}, tpm...)
@@ -23,17 +23,13 @@ func (r *record) confine(qemu int) error {
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("0"), 0)
 	}
 	s := &r.Spec
-	ownUser := s.Cage != nil && s.Cage.UID != 0
 	switch {
 	case systemd.Available():
 		err = errors.Join(err, s.scope(pids).Start())
-	case ownUser:
+	case s.Cage != nil && s.Cage.UID != 0:
 		err = errors.Join(err, cage.Limit(s.Cage.UID, pids, s.limits()))
 	}
-	if err != nil || !ownUser {
-		return err
-	}
-	return cage.RemoveOldGroups(s.Cage.UID)
+	return err
 }
 
 // scope returns a machine's scope. At a shutdown it outlasts the host process, which stops the guest,
@@ -49,7 +45,7 @@ func (s *Spec) scope(pids []int) systemd.Scope {
 }
 
 // Confine gives a machine the cgroup and the limits that Start would give it now. It may lack them because
-// it has got more vCPUs, an earlier release started it, or the host process died while it did.
+// it has got more vCPUs, or the host process died while it started the machine.
 func (m *Machine) Confine() error {
 	m.mu.Lock()
 	rec := m.rec
