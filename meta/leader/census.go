@@ -143,11 +143,7 @@ func (c *Census) countHost(h *pb.HostState) {
 			continue // no usage has been reported to this leader; do not count the store as empty
 		}
 		c.CapacityBytes += st.Store.CapacityBytes
-		if st.Usage.RoomBytes != nil {
-			c.UsedBytes += st.Usage.LiveBytes // the capacity is that for live data; compaction reclaims the rest
-		} else {
-			c.UsedBytes += st.Usage.UsedBytes
-		}
+		c.UsedBytes += st.Usage.LiveBytes // the capacity is that for live data; compaction reclaims the rest
 		if st.WatchedMs >= time.Minute.Milliseconds() {
 			c.FillBytesPerSecond += st.FillBytesPerSecond
 		}

@@ -17,7 +17,7 @@ func usedHost(name string, up bool, used uint64, rate float64) *pb.HostState {
 		seen = silentNews.Milliseconds()
 	}
 	return &pb.HostState{Host: &pb.Host{Name: name}, Up: up, LastSeenMs: seen, Stores: []*pb.StoreState{{Store: &pb.Store{CapacityBytes: 100}, Up: up,
-		Usage: &pb.StoreUsage{UsedBytes: used}, FillBytesPerSecond: rate, WatchedMs: 600_000}}}
+		Usage: &pb.StoreUsage{LiveBytes: used}, FillBytesPerSecond: rate, WatchedMs: 600_000}}}
 }
 
 // Each change is logged once, even by a new leader that has only read its predecessor's events.

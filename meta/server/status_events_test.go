@@ -32,7 +32,7 @@ func TestPoolThresholdsAreLoggedOnce(t *testing.T) {
 	}
 	beat := func(percent uint64) {
 		_, err := c.Renew(ctx, &pb.RenewRequest{Host: "host-1", Session: "gw-1",
-			Usage: []*pb.StoreUsage{{Store: storeID(1), CapacityBytes: 1 << 40, UsedBytes: percent*(1<<40)/100 + 1<<20, Condition: pb.StoreUsage_OK}}})
+			Usage: []*pb.StoreUsage{{Store: storeID(1), CapacityBytes: 1 << 40, LiveBytes: percent*(1<<40)/100 + 1<<20, Condition: pb.StoreUsage_OK}}})
 		if err != nil {
 			t.Fatal(err)
 		}

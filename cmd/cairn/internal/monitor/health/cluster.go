@@ -180,11 +180,10 @@ func (s Store) noRoom() bool { return s.condition == pb.StoreUsage_NO_SPACE }
 func (s Store) works() bool { return s.condition == pb.StoreUsage_OK || s.noRoom() }
 
 // left returns the space available for new blocks, and the usage in percent, which is 100 when the
-// store accepts no new data. For an older host, which does not report free space, it uses the
-// segments in use.
+// store accepts no new data. A store counts as empty until it has reported to this leader.
 func (s Store) left() (bytes, percent uint64) {
 	if s.Room == nil {
-		return s.Capacity - min(s.Used, s.Capacity), s.Used * 100 / max(s.Capacity, 1)
+		return s.Capacity, 0
 	}
 	if *s.Room == 0 {
 		return 0, 100

@@ -29,7 +29,7 @@ func healthyCluster() *Cluster {
 	w := &Cluster{}
 	for _, n := range []string{"1", "2", "3"} {
 		w.Meta = append(w.Meta, MetaNode{Name: "meta-" + n, Role: "voter", State: "follower", Applied: 9, StateHash: "aa", FreeBytes: 9 << 30, Program: "aaa"})
-		w.Hosts = append(w.Hosts, Host{Name: "host-" + n, Up: true, Answers: true, Program: "aaa", Labels: map[string]string{"rack": "r" + n}, Stores: []Store{{ID: strings.Repeat(n, 32), State: "ok", condition: pb.StoreUsage_OK, Capacity: 100 << 30, Used: 50 << 30, WatchedMs: 600_000}}})
+		w.Hosts = append(w.Hosts, Host{Name: "host-" + n, Up: true, Answers: true, Program: "aaa", Labels: map[string]string{"rack": "r" + n}, Stores: []Store{{ID: strings.Repeat(n, 32), State: "ok", condition: pb.StoreUsage_OK, Capacity: 100 << 30, Used: 50 << 30, Live: 50 << 30, Room: proto.Uint64(50 << 30), WatchedMs: 600_000}}})
 	}
 	v := Volume{Name: "v", Replicas: 3, Holder: "host-1", Domain: "host", attachment: &pb.AttachmentStatus{Phase: pb.AttachmentStatus_SERVING}}
 	for _, n := range []string{"1", "2", "3"} {
@@ -204,11 +204,12 @@ var storeCases = []findingCase{
 	{"an empty retired store", func(w *Cluster) {
 		w.Hosts[1].Stores = append(w.Hosts[1].Stores, Store{ID: strings.Repeat("7", 32), State: "ok", condition: pb.StoreUsage_OK, Retired: true})
 	}, Notice, []string{"store 77777777", "`cairn store rm 77777777` before you pull its disk"}},
-	{"a store at 76 %", func(w *Cluster) { w.Hosts[1].Stores[0].Used = 76 << 30 }, Notice, []string{"76 % full", "usage is not growing"}},
+	{"a store at 76 %", func(w *Cluster) { w.Hosts[1].Stores[0].fillTo(76) }, Notice, []string{"76 % full", "usage is not growing"}},
 	{"a store at 86 % that fills", func(w *Cluster) {
 		s := &w.Hosts[1].Stores[0]
-		s.Used, s.Live, s.FillRate, s.WatchedMs = 86<<30, 80<<30, 1<<20, 600_000
-	}, Warning, []string{"86 % full", "full in 3h59m0s", "6 GiB of that was overwritten or removed"}},
+		s.fillTo(86)
+		s.FillRate = 1 << 20
+	}, Warning, []string{"86 % full", "full in 3h59m0s"}},
 	{"a store short of room for new data", func(w *Cluster) {
 		s := &w.Hosts[1].Stores[0]
 		s.Used, s.Live, s.Room = 99<<30, 80<<30, proto.Uint64(10<<30) // the difference is reclaimable by compaction
@@ -223,12 +224,13 @@ var storeCases = []findingCase{
 	}, Critical, []string{"0 B left for new data: the file system under the store is full", "free space in that file system"}},
 	{"a pool that a leader just hears of", func(w *Cluster) {
 		for i := range w.Hosts {
-			w.Hosts[i].Stores[0].Used, w.Hosts[i].Stores[0].WatchedMs = 76<<30, 0
+			w.Hosts[i].Stores[0].fillTo(76)
+			w.Hosts[i].Stores[0].WatchedMs = 0
 		}
 	}, Notice, []string{"the pool is 76 %", "not known yet"}},
 	{"a full pool with a store away", func(w *Cluster) {
 		for i := range w.Hosts {
-			w.Hosts[i].Stores[0].Used = 86 << 30
+			w.Hosts[i].Stores[0].fillTo(86)
 		}
 		w.Hosts[0].Stores[0].Used, w.Hosts[0].Stores[0].State, w.Hosts[0].Stores[0].condition = 0, "down", pb.StoreUsage_UNSPECIFIED
 	}, Warning, []string{"the pool is 86 % full: 172 GiB of 200 GiB"}},
@@ -240,7 +242,7 @@ var storeCases = []findingCase{
 	}, Notice, []string{"the pool is 76 % full: 228 GiB of 300 GiB"}},
 	{"a pool at 95 %", func(w *Cluster) {
 		for i := range w.Hosts {
-			w.Hosts[i].Stores[0].Used = 95 << 30
+			w.Hosts[i].Stores[0].fillTo(95)
 		}
 		w.Mark = &pb.PoolMark{Percent: 95, UnixNs: now.UnixNano()}
 	}, Critical, []string{"the pool is 95 % full", "since " + units.Time(now.UnixNano())}},
@@ -333,4 +335,9 @@ func TestWhenFullNeverSaysZeroSeconds(t *testing.T) {
 			t.Errorf("%d bytes free: %s", room, got)
 		}
 	}
+}
+
+// fillTo fills a store of 100 GiB.
+func (s *Store) fillTo(percent uint64) {
+	s.Used, s.Live, s.Room = percent<<30, percent<<30, proto.Uint64((100-percent)<<30)
 }

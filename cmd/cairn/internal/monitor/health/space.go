@@ -24,9 +24,6 @@ func storeSpaceHealth(h Host, s Store, watched time.Duration) []Finding {
 		Means: "when it is full, writes to unallocated space wait while their chunk moves; if no store can take it, they fail (ENOSPC) " +
 			"or continue without this replica; existing data can still be read, overwritten and removed",
 		Next: whenFull(left, s.FillRate, watched)}
-	if s.Room == nil {
-		f.Next += reclaimableText(s.Used, s.Live, s.Capacity)
-	}
 	switch {
 	case s.noRoom():
 		f.What += strings.TrimPrefix(s.State, store.NoRoom)
@@ -61,15 +58,6 @@ func (w *Cluster) rebalancingAdvice() string {
 	return "; its data moves automatically to emptier stores, as far as the replicas stay in separate failure domains"
 }
 
-// reclaimableText describes the space that compaction will reclaim, if it is at least 5 % of the
-// capacity.
-func reclaimableText(used, live, capacity uint64) string {
-	if used < live || used-live < capacity/20 {
-		return ""
-	}
-	return fmt.Sprintf("; %s of that was overwritten or removed and will be reclaimed by compaction", ids.FormatSize(used-live))
-}
-
 // purgeLate is how overdue the purge of a deleted volume must be to raise a finding.
 const purgeLate = time.Hour
 
@@ -80,7 +68,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 			Means: "its space is not released; either the metadata leader's disk is full, or the metadata nodes' clocks differ",
 			Next:  "`cairn meta ls` shows their disks, clocks and versions; free space there or synchronize the clocks, and the purge follows automatically"})
 	}
-	var used, live, capacity uint64
+	var used, capacity uint64
 	var rate int64
 	var watched time.Duration
 	for _, h := range w.Hosts {
@@ -91,7 +79,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 			if s.Room != nil { // compaction reclaims what is not live, and new data cannot use the reserves
 				s.Used, s.Capacity = s.Live, s.Live+*s.Room
 			}
-			used, live, capacity, rate = used+s.Used, live+s.Live, capacity+s.Capacity, rate+s.FillRate
+			used, capacity, rate = used+s.Used, capacity+s.Capacity, rate+s.FillRate
 			over := time.Duration(s.WatchedMs) * time.Millisecond
 			watched = max(watched, over)
 			for _, f := range about("stores/"+s.ID, storeSpaceHealth(h, s, over)...) {
@@ -109,7 +97,7 @@ func spaceHealth(w *Cluster) (out []Finding) {
 			since = units.Time(m.UnixNs)
 		}
 		out = append(out, Finding{Code: "pool-filling", Severity: sev, What: fmt.Sprintf("the pool is %d %% full: %s of %s", used*100/capacity, ids.FormatSize(used), ids.FormatSize(capacity)), Since: since,
-			Means: "the replicas of a lost host may not fit on the remaining stores", Next: whenFull(capacity-min(used, capacity), rate, watched) + reclaimableText(used, live, capacity) + "; add hosts or stores, or purge deleted volumes"})
+			Means: "the replicas of a lost host may not fit on the remaining stores", Next: whenFull(capacity-min(used, capacity), rate, watched) + "; add hosts or stores, or purge deleted volumes"})
 	}
 	return out
 }

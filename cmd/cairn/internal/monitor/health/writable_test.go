@@ -27,9 +27,6 @@ func TestSpaceOf(t *testing.T) {
 		"retired":         {func(h []Host) { h[2].Stores[0].Retired = true }, "{2800 1800 [{1 1800 1600 [] false} {2 900 800 [] false}]}"},
 		"drained":         {func(h []Host) { h[0].Drained = true }, "{4200 2700 [{1 1800 850 [] false} {2 900 50 [c] false} {3 900 50 [c] false}]}"},
 		"two stores":      {func(h []Host) { h[2].Stores = append(h[2].Stores, h[0].Stores...) }, "{5600 3600 [{1 3600 2450 [] false} {2 1800 1225 [] false} {3 900 800 [a b] false}]}"},
-		"older host": {func(h []Host) {
-			h[2].Stores[0] = Store{State: "ok", condition: pb.StoreUsage_OK, Capacity: 930, Used: 830}
-		}, "{4080 2684 [{1 2684 1700 [] false} {2 1342 850 [] false} {3 884 100 [c] false}]}"},
 	} {
 		hosts := hostsWithRoom(800, 800, 50)
 		c.change(hosts)
