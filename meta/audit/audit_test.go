@@ -36,7 +36,7 @@ func TestCheckDetectsModifiedLines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n, before, err := Check(bytes.NewReader(b)); n != 6 || before != "" || err != nil {
+	if n, before, _, err := check(bytes.NewReader(b)); n != 6 || before != "" || err != nil {
 		t.Fatalf("%d lines after %q: %v", n, before, err)
 	}
 	lines := bytes.SplitAfter(b, []byte("\n"))
@@ -48,7 +48,7 @@ func TestCheckDetectsModifiedLines(t *testing.T) {
 		"foreign":  append(bytes.Clone(b), "hello\n"...),
 		"repeated": append(bytes.Clone(b), lines[0]...),
 	} {
-		if _, _, err := Check(bytes.NewReader(forged)); !errors.Is(err, status.Corrupt) {
+		if _, _, _, err := check(bytes.NewReader(forged)); !errors.Is(err, status.Corrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -141,7 +141,7 @@ func TestLineSizeIsBounded(t *testing.T) {
 		l.Add(Entry{Who: long, Key: long, From: long, Process: long, For: long, Client: long, Ask: long, Of: long, With: long, Event: long, Outcome: long})
 	}
 	b, err := os.ReadFile(l.cfg.Path)
-	if n, _, cerr := Check(bytes.NewReader(b)); err != nil || cerr != nil || n != 8 {
+	if n, _, _, cerr := check(bytes.NewReader(b)); err != nil || cerr != nil || n != 8 {
 		t.Fatalf("%d lines: %v, %v", n, err, cerr)
 	}
 	for line := range bytes.Lines(b) {

@@ -41,7 +41,7 @@ func TestCompareDetectsRewrittenAndTruncatedLogs(t *testing.T) {
 		"cut off":            {[]io.Reader{bytes.NewReader(bytes.Join(lines[:4], nil))}, 2, 1},
 		"written anew":       {[]io.Reader{bytes.NewReader(anew)}, 1, 2},
 	} {
-		if _, _, err := Check(bytes.NewReader(anew)); err != nil {
+		if _, _, _, err := check(bytes.NewReader(anew)); err != nil {
 			t.Fatalf("the forgery does not fit itself: %v", err)
 		}
 		c, err := Compare(notes, x.files...)

@@ -137,13 +137,8 @@ func (fs Files) Check() (lines int, before string, err error) {
 	return lines, before, nil
 }
 
-// Check verifies one file's hash chain. It returns the number of lines and the predecessor hash of
-// the first line. If a line was changed, added or removed, the error gives its number.
-func Check(r io.Reader) (lines int, before string, err error) {
-	lines, before, _, err = check(r)
-	return lines, before, err
-}
-
+// check verifies one file's hash chain. It returns the number of lines, the predecessor hash of
+// the first line and the hash of the last. If a line was changed, added or removed, the error gives its number.
 func check(r io.Reader) (lines int, before, last string, err error) {
 	in := bufio.NewReaderSize(r, tailBytes)
 	for {

@@ -120,7 +120,7 @@ func (p *Progress) call(ctx context.Context, method string, req, reply any, conn
 	}
 	at := p.position() // before the call, so that the reply must have it
 	if at.WentBack {   // such nodes get no heartbeats or commands
-		n := &pb.NodeReply{} // a node of an earlier release sends no header
+		n := &pb.NodeReply{} // a follower may send no header
 		if _, err := send(pb.Meta_Node_FullMethodName, &pb.NodeRequest{TermOnly: true}, n); err != nil {
 			return err
 		} else if at.covers(n) {

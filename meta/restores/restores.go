@@ -183,8 +183,8 @@ func (f *Filter) admit(n *pb.NodeReply, name string) error {
 	return grpcstatus.Error(codes.Unavailable, "the metadata node is from before the last restore")
 }
 
-// checkReply decides about a reply with the given header. A node of release 42b81ef5 states its
-// lineage only when it is asked. A tenant may not ask, and accepts such a node.
+// checkReply decides about a reply with the given header. A follower that was never restored states
+// its lineage only when it is asked. A client that may not ask accepts such a node.
 func (f *Filter) checkReply(ctx context.Context, conn *grpc.ClientConn, header metadata.MD) (err error) {
 	n := sender(header)
 	if n == nil {

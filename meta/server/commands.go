@@ -176,8 +176,7 @@ func (s *Server) stampAndCommit(cmd *pb.Command) (*pb.Result, error) {
 	return res, err
 }
 
-// prepare waits until a command may be committed, and makes sure that its reply will fit into a
-// message.
+// prepare waits until a command may be committed, and completes or refuses it.
 func (s *Server) prepare(ctx context.Context, cmd *pb.Command, p leader.Prepared) error {
 	switch op := cmd.Op.(type) {
 	case *pb.Command_ChangeTrust:
@@ -185,27 +184,12 @@ func (s *Server) prepare(ctx context.Context, cmd *pb.Command, p leader.Prepared
 	case *pb.Command_RegisterHost: // keep the secret from readers of the log
 		op.RegisterHost.JoinToken = state.HashedToken(op.RegisterHost.JoinToken)
 		return state.CheckHostRelease(op.RegisterHost.GetHost())
-	case *pb.Command_Attach:
-		if n := mapBytes(p.Volume); !op.Attach.MapApart && n > uint64(s.cfg.reply) {
-			return status.Errorf(status.TooBig, "volume %s has %d chunks, and its chunk map of about %d MiB exceeds the %d MiB that the cairn "+
-				"version on host %s can receive: upgrade that host", p.Volume.Name, p.Volume.ChunkCount, n>>20, s.cfg.reply>>20, op.Attach.Host)
-		}
-	case *pb.Command_HandOver: // the host that hands a volume over does not need a map that is too large
-		return s.fsm.read(func(kv state.KV) {
-			op.HandOver.MapApart = op.HandOver.MapApart || mapBytes(state.VolumeByID(kv, op.HandOver.VolumeId)) > uint64(s.cfg.reply)
-		})
 	case *pb.Command_Detach:
 		if err := s.waitUntil(ctx, p.After); err != nil {
 			return status.Errorf(status.Unavailable, "volume %s is not detached: an older lease has not expired (%w): retry", p.Volume.Name, err)
 		}
 	}
 	return nil
-}
-
-// mapBytes estimates the encoded size of a volume's chunk map.
-func mapBytes(v *pb.Volume) uint64 {
-	const chunk, copyOf = 13, 18 // bytes
-	return v.GetChunkCount() * (chunk + copyOf*uint64(v.GetReplicas()))
 }
 
 // finish delays the reply to a committed attach until no read of an older epoch can still be

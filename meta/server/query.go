@@ -115,7 +115,7 @@ func (s *Server) query(ctx context.Context, req *pb.QueryRequest) (*pb.QueryRepl
 	case !fits && req.Parts:
 		return &pb.QueryReply{Parts: true}, nil
 	case !fits:
-		return nil, status.Errorf(status.TooBig, "the reply exceeds the %d MiB that this client version can receive: upgrade the client", most>>20)
+		return nil, status.Errorf(status.TooBig, "the reply exceeds the %d MiB of one message: ask for it in parts", most>>20)
 	}
 	return rep, s.grantReads(ctx, t, req, rep)
 }

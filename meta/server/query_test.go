@@ -72,16 +72,15 @@ func TestLargeRepliesAreStreamed(t *testing.T) {
 	l.create("v")
 	l.v = l.do(&pb.Command{Op: &pb.Command_Attach{Attach: attach("v", "host-1", "one")}}).Volume
 	l.allocate(0)
-	l.olderProgramIsTold()
+	l.wholeRepliesAreLimited()
 	l.chunksAreOfOneMoment()
 	l.handOverHasAllChunks()
 	l.originsAreWhole()
 	l.listsAreWhole()
 }
 
-// olderProgramIsTold checks that a client without support for Parts gets an error, and that nothing
-// is attached for it.
-func (l *longAnswers) olderProgramIsTold() {
+// wholeRepliesAreLimited checks that a call that does not accept Parts gets an error for a long reply.
+func (l *longAnswers) wholeRepliesAreLimited() {
 	t, ctx := l.t, l.ctx
 	conn, err := grpc.NewClient("passthrough:///"+l.s.cfg.Peers[0].APIAddr, grpc.WithNoProxy(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -92,15 +91,12 @@ func (l *longAnswers) olderProgramIsTold() {
 			t.Error(err)
 		}
 	}()
-	old := pb.NewMetaClient(conn)
-	if rep, err := old.Query(ctx, ofV()); err != nil || status.Kind(rep.Status) != status.TooBig || !strings.Contains(rep.Detail, "exceeds") {
-		t.Errorf("a map for an older program: %v %v", rep, err)
+	api := pb.NewMetaClient(conn)
+	if rep, err := api.Query(ctx, ofV()); err != nil || status.Kind(rep.Status) != status.TooBig || !strings.Contains(rep.Detail, "exceeds") {
+		t.Errorf("a map in one message: %v %v", rep, err)
 	}
-	if rep, err := old.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}); err != nil || rep.Status != 0 || len(rep.Volumes) != 1 {
-		t.Errorf("a short answer for an older program: %v %v", rep, err)
-	}
-	if res, err := old.Do(ctx, &pb.Command{Session: "x", Seq: 1, Op: &pb.Command_Attach{Attach: attach("v", "host-1", "two")}}); err != nil || status.Kind(res.Status) != status.TooBig || !res.Refused {
-		t.Errorf("an attach of an older program: %v %v", res, err)
+	if rep, err := api.Query(ctx, &pb.QueryRequest{Q: &pb.QueryRequest_Volumes{Volumes: true}}); err != nil || rep.Status != 0 || len(rep.Volumes) != 1 {
+		t.Errorf("a short answer in one message: %v %v", rep, err)
 	}
 }
 

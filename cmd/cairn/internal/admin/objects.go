@@ -27,9 +27,6 @@ func (s *Session) Fingerprint(ctx context.Context, o Object) (string, error) {
 	return etag.Hash(settings)
 }
 
-// IsObjectKind reports whether Fingerprint supports a kind.
-func IsObjectKind(kind string) bool { return ObjectKinds[kind].Read != nil }
-
 // ObjectKinds has the kinds of Object by name. The file of each subject adds its own in init.
 var ObjectKinds = map[string]ObjectKind{}
 

@@ -37,7 +37,7 @@ func TestEveryCommandDeclaresHowItRepeats(t *testing.T) {
 		if !declared && !slices.ContainsFunc(exempt, func(s string) bool { return strings.HasPrefix(name, s+" ") || strings.HasSuffix(" "+name, " "+s) }) {
 			t.Errorf("`%s` does not say how it repeats: embed a marker such as request.Acts in its request, or add it to changeNothing", name)
 		}
-		if how.Kind != "" && !admin.IsObjectKind(how.Kind) {
+		if how.Kind != "" && admin.ObjectKinds[how.Kind].Read == nil {
 			t.Errorf("`%s` has the unknown kind %q", name, how.Kind)
 		}
 		for _, flag := range append(strings.Fields(how.Only), how.Unless...) {

@@ -151,12 +151,6 @@ func (s VMService) followNICs(ctx context.Context, old, vm *pb.VM) error {
 		return nil
 	}
 	changed := !reflect.DeepEqual(agent.SeedCards(old), agent.SeedCards(vm))
-	if changed && vm.StaleSeed == nil { // before state version 7 nothing records that the seed is stale
-		if _, err := s.writeSeed(ctx, vm, &pb.RenewSeedRequest{Nics: true}); err != nil {
-			s.Say("warning: the cloud-init seed of VM %s keeps its old NICs, so configure them in the guest: %s", vm.Name, status.Plain(err))
-			return nil
-		}
-	}
 	err := s.RenewSeed(ctx, vm)
 	if err == nil && changed && vm.StaleSeed == nil && vm.Host != "" {
 		s.Say("cloud-init configures the guest's network at its next boot: `cairn vm reboot %s`", vm.Name)

@@ -25,7 +25,7 @@ func (s VolumeService) RemoveUnneeded(ctx context.Context, v *pb.Volume, keep ti
 }
 
 // RemoveAfterClones is like MarkDeleted, but a snapshot that has clones only loses its name, and is
-// deleted with the last of them. Before state version 7 such a snapshot is refused.
+// deleted with the last of them.
 func (s SnapshotService) RemoveAfterClones(ctx context.Context, volume uint64, snapshot string) error {
 	op := &pb.DeleteSnapshot{Volume: ByID(volume), Name: snapshot, AfterClones: true}
 	return s.Do(ctx, &pb.Command{Op: &pb.Command_DeleteSnapshot{DeleteSnapshot: op}})

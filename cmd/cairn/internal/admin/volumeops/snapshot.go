@@ -84,8 +84,7 @@ func (s SnapshotService) Create(ctx context.Context, r CreateSnapshot) (*Taken, 
 }
 
 // CreateOwned takes a crash-consistent snapshot of one or more volumes: it cuts each volume's layer
-// and then names all cuts in one metadata command. Before state version 7 the owner is not recorded,
-// and holds are refused.
+// and then names all cuts in one metadata command.
 func (s SnapshotService) CreateOwned(ctx context.Context, name string, volumes []string, owner string, holds ...string) (*Taken, error) {
 	return s.create(ctx, volumes, &pb.NameSnapshots{Name: cmp.Or(name, DefaultSnapshotName()), Owner: owner, Holds: holds})
 }

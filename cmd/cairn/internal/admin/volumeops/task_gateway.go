@@ -19,7 +19,7 @@ const gatewayPoll = time.Second
 // whileCopying calls wait, which returns when host has flattened or rekeyed v. Meanwhile it reports
 // how far the host has come.
 func whileCopying(ctx context.Context, r *admin.TaskRun, doing string, v *pb.Volume, host string, wait func() error) error {
-	if r.ID() == 0 { // the host may be too old to tell
+	if r.ID() == 0 { // no task records the progress
 		return wait()
 	}
 	bar, shown := r.Progress(doing+" "+v.Name, int64(v.SizeBytes)), uint64(0)

@@ -44,11 +44,6 @@ type Truster struct {
 	keysSeen bool     // no host that responds has a later list of keys than the metadata
 }
 
-// Trust is Truster.Trust for one volume.
-func (s VolumeService) Trust(ctx context.Context, v *pb.Volume, force bool) error {
-	return (&Truster{Session: s.Session, Force: force}).Trust(ctx, v)
-}
-
 // Trust opens a volume in the state that its stores have. For a clone, it opens the parents first.
 func (t *Truster) Trust(ctx context.Context, v *pb.Volume) error {
 	if v.RestoredUnixNs == 0 {

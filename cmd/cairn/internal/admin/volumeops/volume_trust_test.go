@@ -78,7 +78,7 @@ func (c *restoredCluster) trust(t *testing.T) (said string) {
 	m := metaclient.New(metaclient.Config{Addrs: []string{c.addr}})
 	defer func() { _ = m.Close() }()
 	s := &admin.Session{Meta: m, Say: func(format string, args ...any) { said += fmt.Sprintf(format+"\n", args...) }}
-	if err := Volumes(s).Trust(t.Context(), c.volume, c.force); err != nil || !c.opened.Load() {
+	if err := (&Truster{Session: s, Force: c.force}).Trust(t.Context(), c.volume); err != nil || !c.opened.Load() {
 		t.Fatalf("the volume is not opened: %v\n%s", err, said)
 	}
 	return said

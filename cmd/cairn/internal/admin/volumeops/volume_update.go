@@ -59,7 +59,7 @@ type UpdateVolume struct {
 	QoSChange
 	AcrossTenants bool `json:"acrossTenants,omitempty" flag:"across-tenants" doc:"allow --tenant for a disk of another tenant's VM"`
 	// IfTags are the values that tags must have, "" if absent; otherwise the tags, tenant and QoS stay as
-	// they are, and the error is status.Conflict. It is ignored before state version 7.
+	// they are, and the error is status.Conflict.
 	IfTags map[string]string `json:"-"`
 
 	WarnMissingTags bool `json:"-"` // report each of RemoveTags that the volume does not have

@@ -136,7 +136,7 @@ func makeDir(dir string) error {
 // lockDir reserves a directory for this process. It returns status.Held if another one has it.
 func lockDir(dir string) (*os.File, error) { return linux.LockFile(filepath.Join(dir, "service.lock")) }
 
-// running reports whether a service listens in a directory. Older versions do not lock it.
+// running reports whether a service listens in a directory.
 func running(ctx context.Context, dir string) bool {
 	c, err := (&net.Dialer{}).DialContext(ctx, "unix", ControlSocket(dir))
 	if err == nil {

@@ -103,9 +103,6 @@ func (s *hostStore) checkDrives(ctx context.Context, program string) {
 
 // describe records a store's disk and capacity in the metadata. If that fails, watchDrives repeats it.
 func (h *Host) describe(ctx context.Context, s *hostStore) {
-	if h.clusterUUID() == "" { // it comes with the same state version
-		return
-	}
 	ctx, cancel := context.WithTimeout(ctx, describeWait)
 	defer cancel()
 	id, capacity := s.ID(), s.Usage().CapacityBytes

@@ -71,8 +71,7 @@ func (h *Host) othersStop() bool {
 	}, func() { time.Sleep(stopEvery) })
 }
 
-// stopTogether polls for the list of stopping hosts. An older metadata service returns an empty
-// list, without even the caller.
+// stopTogether polls for the list of stopping hosts, which includes the caller.
 func stopTogether(ask func() ([]string, error), tick func()) bool {
 	for n := range stopAsks {
 		if n > 0 {

@@ -130,7 +130,7 @@ func markStores(ctx context.Context, meta registry, stores []*hostStore) error {
 }
 
 // markStoresAtExit records the final positions of the closed stores. An unreachable metadata
-// service, or one too old for marks, is not an error.
+// service is not an error.
 func (h *Host) markStoresAtExit() error {
 	ctx, cancel := context.WithTimeout(context.Background(), markWait)
 	defer cancel()

@@ -174,8 +174,6 @@ func (m *Machine) makeRoom(ctx context.Context, c *client.Client, cfg *config.Me
 		return nil
 	case replace != cfg.ID:
 		_, err = c.RemoveNode(ctx, inTheWay.Id)
-	case slices.ContainsFunc(rep.Nodes, func(n *pb.NodeReply) bool { return n.Leader && n.Format < keepsKeyFormat }):
-		return status.Errorf(status.Unsupported, "the leader's release cannot replace a node under the same name and address: run `cairn meta rm %s`, and use a new token", replace)
 	default:
 		_, err = c.RemovePredecessor(ctx, inTheWay.Id)
 	}
@@ -185,10 +183,7 @@ func (m *Machine) makeRoom(ctx context.Context, c *client.Client, cfg *config.Me
 	return err
 }
 
-const (
-	unreachable    = "unreachable" // the state of a node that does not respond to the leader
-	keepsKeyFormat = 7             // the state version of the first release that serves RemovePredecessor
-)
+const unreachable = "unreachable" // the state of a node that does not respond to the leader
 
 func (m *Machine) becomeVoter(ctx context.Context, cfg *config.MetaNode, t *pb.Ticket, replace string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, voterWait)

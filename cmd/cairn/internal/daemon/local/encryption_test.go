@@ -284,7 +284,7 @@ func TestEncryptedAfterTheBackup(t *testing.T) {
 		for name, by := range map[string]string{"v": vault.Default, "never": ""} {
 			v, err := s.Meta.Volume(ctx, name)
 			if err == nil {
-				err = volumeops.Volumes(s).Trust(ctx, v, false)
+				err = (&volumeops.Truster{Session: s}).Trust(ctx, v)
 			}
 			if err != nil {
 				t.Fatal(err)

@@ -75,7 +75,7 @@ func TestLayersChangedAfterTheBackup(t *testing.T) {
 		for _, name := range []string{"flat", "rolled"} { // merged is the origin of flat
 			v, err := s.Meta.Volume(ctx, name)
 			must(err)
-			must(volumeops.Volumes(s).Trust(ctx, v, false))
+			must((&volumeops.Truster{Session: s}).Trust(ctx, v))
 		}
 		must(volumeops.Volumes(s).TrustNamed(ctx, nil, volumeops.TrustVolumes{}))
 		if v, err := s.Meta.Volume(ctx, "db"); err != nil || v.SizeBytes != grown {

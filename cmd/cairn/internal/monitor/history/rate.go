@@ -12,7 +12,7 @@ import (
 type Counts struct {
 	ReadOps, ReadBytes, ReadUs    uint64
 	WriteOps, WriteBytes, WriteUs uint64
-	ReadLatency, WriteLatency     Histogram // nil on a host of an earlier release
+	ReadLatency, WriteLatency     Histogram
 
 	Host  string // that reported them
 	Space Space
