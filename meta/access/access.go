@@ -104,9 +104,6 @@ func nameOf(method string, req any) string {
 func Check(p keyring.Peer, method string, req any) error {
 	name := nameOf(method, req)
 	role := RoleOf(p)
-	if role != 0 && ClosesOwn(p, req) {
-		return nil
-	}
 	if rights()[name]&role == 0 && name != "Meta/Join" {
 		switch {
 		case role == 0 && p.Name == "":
@@ -130,14 +127,6 @@ func Check(p keyring.Peer, method string, req any) error {
 	}
 	cmd, _ := req.(*pb.Command)
 	return checkNewTask(p, cmd.GetCreateTask().GetTask())
-}
-
-// ClosesOwn reports whether a request only revokes the caller's own credential, which every user
-// may do.
-func ClosesOwn(p keyring.Peer, req any) bool {
-	cmd, _ := req.(*pb.Command)
-	op := cmd.GetChangeTrust()
-	return op != nil && (p.Is("user") || p.Is("tenant")) && proto.Equal(op, &pb.ChangeTrust{Remove: []string{p.Name}})
 }
 
 // claims returns the host that a request claims to come from, or "".

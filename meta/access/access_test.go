@@ -118,6 +118,7 @@ func TestCheckEnforcesRoles(t *testing.T) {
 		{peer("meta/meta-1", ""), host + "DetachVolume", &pb.DetachVolumeRequest{}, true},
 		{peer("user/ann", "viewer"), query, volumes, true},
 		{peer("user/ann", "viewer"), do, create, false},
+		{peer("user/ann", "viewer"), do, &pb.Command{Op: &pb.Command_ChangeTrust{ChangeTrust: &pb.ChangeTrust{Remove: []string{"user/ann"}}}}, false},
 		{peer("user/ann", "viewer"), query, plan(false), true},
 		{peer("user/ann", "viewer"), query, plan(true), false}, // it moves VMs and data
 		{peer("user/ann", "operator"), "/cairn.v1.Meta/Parts", plan(true), true},

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -19,7 +20,7 @@ import (
 // authorizeCredential restricts the revocations of all but administrators to their own keys, and
 // the role Attach to its own attachments.
 func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error {
-	if cmd.GetChangeTrust() == nil && cmd.GetRevokeKey() == nil && cmd.GetForceDetach() == nil {
+	if cmd.GetRevokeKey() == nil && cmd.GetForceDetach() == nil {
 		return nil
 	}
 	p := keyring.Caller(ctx)
@@ -29,8 +30,6 @@ func (s *Server) authorizeCredential(ctx context.Context, cmd *pb.Command) error
 	var bad error
 	err := s.fsm.read(func(kv state.KV) {
 		switch op := cmd.Op.(type) {
-		case *pb.Command_ChangeTrust: // the logout of a release before 1.2.0 would revoke all keys of the user
-			cmd.Op = &pb.Command_RevokeKey{RevokeKey: &pb.RevokeKey{Key: s.cfg.Keys.ListedKey(p), KeepTokens: true}}
 		case *pb.Command_RevokeKey: // a narrowed key cannot revoke its name's stronger ones
 			if id := state.ValidKey(s.cfg.Keys.Trust(), op.RevokeKey.GetKey()); id == nil || id.Name != p.Name || !state.Includes(p.Role, id.Role) {
 				bad = state.NoKey(state.KeyID(op.RevokeKey.GetKey()))
@@ -69,7 +68,7 @@ func (s *Server) endsCaller(p keyring.Peer, cmd *pb.Command) bool {
 			}
 		}
 	}
-	return access.ClosesOwn(p, cmd) || p.Name != "" && cmd.GetSetRole().GetName() == p.Name
+	return slices.Contains(cmd.GetChangeTrust().GetRemove(), p.Name) || p.Name != "" && cmd.GetSetRole().GetName() == p.Name
 }
 
 // credentials lists the keys that the caller may see. It adds the uses that this node has seen and
