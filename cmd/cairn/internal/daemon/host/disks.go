@@ -39,10 +39,7 @@ import (
 
 const probeEvery = time.Second // for a disk that is not in use; a change triggers an immediate attempt
 
-var (
-	diskBackoff  = retry.Backoff{First: probeEvery, Max: time.Minute} // between attempts on a disk that has not changed
-	labelBackoff = retry.Backoff{First: probeEvery / 4, Max: 10 * time.Second}
-)
+var diskBackoff = retry.Backoff{First: probeEvery, Max: time.Minute} // between attempts on a disk that has not changed
 
 // hostDisk is one [[store]] of the configuration.
 type hostDisk struct {
@@ -401,31 +398,4 @@ func (h *Host) retryDisk(ctx context.Context, d *hostDisk) error {
 		h.report(d, err)
 	}
 	return ctx.Err()
-}
-
-// labelStores waits until the cluster has an id, and writes it to the stores that are in use by
-// then.
-func (h *Host) labelStores(ctx context.Context) {
-	for wait := labelBackoff.First; linux.Sleep(ctx, wait) == nil; wait = labelBackoff.Next(wait) {
-		done := false
-		err := h.disks.with(ctx, func() error {
-			c, err := h.viewCluster(ctx)
-			if err != nil || c.uuid == "" {
-				return err
-			}
-			for _, s := range h.stores {
-				if stopped(s) == "" {
-					err = errors.Join(err, h.onStore(ctx, s, func(context.Context) error { return s.SetClusterUUID(c.uuid) }))
-				}
-			}
-			done = err == nil
-			return err
-		})
-		if done {
-			return
-		}
-		if err != nil && ctx.Err() == nil {
-			h.log.Warn("cannot write the cluster's id to the stores; trying again", "err", err)
-		}
-	}
 }

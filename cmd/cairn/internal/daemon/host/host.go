@@ -460,7 +460,6 @@ func (h *Host) startMonitoring(ctx context.Context) error {
 	h.background(h.reportDelays)
 	h.background(h.reportGuestNews)
 	h.background(h.retryDisks)
-	h.background(h.labelStores)
 	h.background(h.watchDrives)
 	h.background(h.watchServices)
 	h.background(h.watchKeyFiles)
