@@ -56,14 +56,12 @@ type Me struct {
 	SignOn  string          `json:"signOn,omitempty" doc:"the address at which the answering node offers single sign-on, if it does"`
 }
 
-func cookieName(of string) string {
-	sum := sha256.Sum256([]byte(of))
-	return "cairn-" + hex.EncodeToString(sum[:4])
-}
-
 // cookie returns the name of the session cookie. It is specific to the node, because browsers do
 // not separate cookies by port.
-func (s *Server) cookie() string { return cookieName(s.cfg.Cluster + "/" + s.cfg.ID) }
+func (s *Server) cookie() string {
+	sum := sha256.Sum256([]byte(s.cfg.Cluster + "/" + s.cfg.ID))
+	return "cairn-" + hex.EncodeToString(sum[:4])
+}
 
 // credentialOf returns the credential of a request, or "", and the session that holds it.
 func (s *Server) credentialOf(r *http.Request) (string, *loginSession) {
