@@ -45,8 +45,8 @@ func TestHaltedMachineIsReportedAsRebooted(t *testing.T) {
 	}
 }
 
-// An adopted machine leaves the cgroup that the second release made for it at the top of the hierarchy.
-func TestAdoptedMachineLeavesOldCgroup(t *testing.T) {
+// An adopted machine gets its cgroup, which it lacks if the host process died while it started the machine.
+func TestAdoptedMachineGetsItsCgroup(t *testing.T) {
 	testenv.Root(t)
 	ctx := testContext(t)
 	x := newExports(t, "a")
@@ -66,16 +66,16 @@ func TestAdoptedMachineLeavesOldCgroup(t *testing.T) {
 		t.Fatal("the machine's cgroup has no parent that all machines share")
 	}
 	first.Close()
-	old := filepath.Join("/sys/fs/cgroup/pids", name)
+	other := filepath.Join("/sys/fs/cgroup/pids", name)
 	if _, err := os.Stat("/sys/fs/cgroup/cgroup.controllers"); err == nil {
-		old = filepath.Join("/sys/fs/cgroup", name)
+		other = filepath.Join("/sys/fs/cgroup", name)
 	}
-	must(t, os.Mkdir(old, 0o755))
-	must(t, os.WriteFile(filepath.Join(old, "cgroup.procs"), fmt.Append(nil, pid), 0))
+	must(t, os.Mkdir(other, 0o755))
+	must(t, os.WriteFile(filepath.Join(other, "cgroup.procs"), fmt.Append(nil, pid), 0))
 
 	_, err = newFixture(t, x).Adopt(ctx)
 	must(t, err)
-	await(t, "the old cgroup is removed", func() bool { _, err := os.Stat(old); return err != nil })
+	await(t, "the other cgroup is empty", func() bool { return os.Remove(other) == nil })
 	if !shared() {
 		t.Error("the machine has not returned to the shared parent")
 	}
