@@ -1,6 +1,6 @@
 module example.org/break-my-service
 
-go 1.26.0
+go 1.27.0
 
 require github.com/cairnstore/cairn v0.0.0
 

@@ -54,7 +54,7 @@ const commit = "git add -A; git -c user.name=test -c user.email=test@example.org
 func project(t *testing.T, suites string, tests ...string) {
 	testenv.Programs(t, "git", "go", "bash")
 	t.Chdir(t.TempDir())
-	write(t, "go.mod", "module "+modulePath+"\ngo 1.26\n")
+	write(t, "go.mod", "module "+modulePath+"\ngo 1.27\n")
 	write(t, ".gitignore", ".cache\n")
 	write(t, listFile, tiers+"suite = ["+suites+"]")
 	write(t, provideFile, "#!/bin/sh\ncase $1 in tool) echo TOOL=here;; rare) echo needs root >&2; exit 77;; *) exit 1;; esac\n")

@@ -136,7 +136,7 @@ func (c *Client) ready(ctx context.Context, s *session) error {
 		return nil
 	}
 	var id [16]byte
-	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails (Go 1.24)
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails
 	name := hex.EncodeToString(id[:])
 	open := &pb.Command{Session: name, Who: c.cfg.Who, Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}}
 	err := c.ask(ctx, tryTimeout, func(ctx context.Context, m pb.MetaClient) (status.Kind, string, string, error) {

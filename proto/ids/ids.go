@@ -53,7 +53,7 @@ type StoreID [16]byte
 // NewStoreID returns a random identity.
 func NewStoreID() StoreID {
 	var id StoreID
-	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails (Go 1.24)
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails
 	return id
 }
 

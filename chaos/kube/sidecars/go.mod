@@ -2,9 +2,9 @@
 // become dependencies of cairn. Their versions are those of the chart's images.
 module github.com/cairnstore/cairn/chaos/kube/sidecars
 
-go 1.26.0
+go 1.27.0
 
-toolchain go1.26.8
+toolchain go1.27.5
 
 tool (
 	github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner

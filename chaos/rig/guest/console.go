@@ -122,7 +122,7 @@ func (c *Console) Login(ctx context.Context) error {
 	wait := loginBackoff.First
 	for {
 		var nonce [8]byte
-		_, _ = rand.Read(nonce[:]) // crypto/rand.Read never fails (Go 1.24)
+		_, _ = rand.Read(nonce[:]) // crypto/rand.Read never fails
 		mark := fmt.Sprintf("#%x#", nonce)
 		// The quotes keep the echo of this line from matching the mark. The interrupt comes first,
 		// on its own line, to flush earlier input.
