@@ -48,3 +48,13 @@ func TestEventsAreNotEvictedByRefusals(t *testing.T) {
 		t.Errorf("then %d done and %d refused are kept", done, refused)
 	}
 }
+
+// Nodes that were built with different versions of Go must store the same text.
+func TestQuotedTextDoesNotDependOnGosUnicodeVersion(t *testing.T) {
+	c := newCluster(t)
+	c.do(create("é🫨\U0001FAE9")) // of Unicode 1, 15 and 16
+	events := Events(c.kv, 0, 1000)
+	if got, want := events[len(events)-1].Outcome, `"é🫨\U0001fae9"`; !strings.Contains(got, want) {
+		t.Errorf("the refusal is stored as %s, which lacks %s", got, want)
+	}
+}

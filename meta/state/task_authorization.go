@@ -6,11 +6,11 @@ package state
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/quote"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -40,7 +40,7 @@ func TaskOf(kv KV, at *pb.TaskAttempt, host string) (*pb.Task, error) {
 }
 
 func (r taskRights) refuse(format string, args ...any) error {
-	return status.Errorf(status.Permission, "task %d may not %s", r.t.Id, fmt.Sprintf(format, args...))
+	return status.Errorf(status.Permission, "task %d may not %s", r.t.Id, quote.Sprintf(format, args...))
 }
 
 // volume checks the task's right to a volume, or to VOLUME@SNAPSHOT.

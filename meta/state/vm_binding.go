@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/quote"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -183,7 +184,7 @@ func desiredText(vm *pb.VM) string {
 	if vm.Host == "" {
 		return vm.Desired
 	}
-	return fmt.Sprintf("%s on host %q", vm.Desired, vm.Host)
+	return quote.Sprintf("%s on host %q", vm.Desired, vm.Host)
 }
 
 // describe returns the event text for a VM's state.

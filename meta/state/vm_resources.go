@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
+	"github.com/cairnstore/cairn/proto/quote"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -175,7 +176,7 @@ func (a *apply) unfit(vm *pb.VM, h *pb.Host) string {
 	}
 	for _, l := range slices.Sorted(maps.Keys(n.GetLabels())) {
 		if got := hostLabel(h, l); got != n.Labels[l] {
-			return fmt.Sprintf("has %s=%q and not %q", l, got, n.Labels[l])
+			return quote.Sprintf("has %s=%q and not %q", l, got, n.Labels[l])
 		}
 	}
 	for _, net := range n.GetNetworks() {

@@ -14,6 +14,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	gstatus "google.golang.org/grpc/status"
+
+	"github.com/cairnstore/cairn/proto/quote"
 )
 
 // Kind classifies a failure. Its numeric value is sent over the network and never changes meaning.
@@ -86,7 +88,7 @@ func (e *Error) Is(target error) bool {
 
 // Errorf returns an error of kind k. A %w in format is kept as the cause.
 func Errorf(k Kind, format string, args ...any) error {
-	err := fmt.Errorf(format, args...)
+	err := quote.Errorf(format, args...)
 	return &Error{Kind: k, Text: err.Error(), Err: errors.Unwrap(err)}
 }
 
