@@ -30,6 +30,19 @@ async function main(browser, link) {
     await title("Your data is safe");
     assert(!page.url().includes("login"), "the login stays in the address");
 
+    log("a page does not show the previous page's data and then take it away");
+    await place("Map");
+    await page.locator(".tiles").getByText("host-2").waitFor();
+    const hasRows = await page.evaluateHandle(() => {
+      const main = document.querySelector("main");
+      const states = [];
+      new MutationObserver(() => states.push(!!main.querySelector('table[aria-label="Hosts"] a'))).observe(main, { childList: true, subtree: true });
+      return states;
+    });
+    await Promise.all([page.waitForResponse(/\/v1\/vms$/), place(/^Hosts/)]);
+    await admin.row("Hosts", /host-2/).waitFor();
+    assert.match((await hasRows.jsonValue()).map(Number).join(""), /^0*1+$/);
+
     log("a name with markup is refused, and stays text");
     const markup = "<img src=x onerror=alert(1)>";
     refusals.push(/ 400 .*\/volumes$/);

@@ -2,7 +2,7 @@
 // same.
 import type { LucideIcon } from "lucide-preact";
 import { Fragment, type ComponentChildren } from "preact";
-import { useContext, useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { act, commandFor, outcomeOf, refresh } from "./api";
 import { notify } from "./notices";
 import { Seen } from "./seen";
@@ -108,7 +108,7 @@ function Input({ f, value, set }: { f: Field; value: string; set: (v: string, fi
           </select>
         </div>
       ) : (
-        <input id={id} type={f.kind === "number" ? "number" : f.kind === "password" ? "password" : "text"} min={f.kind === "number" ? 0 : undefined} autocomplete="off" spellcheck={false} required={!f.optional} value={value} ref={(e) => e?.setCustomValidity(f.invalid?.(value) ?? "")} onInput={(e) => set(e.currentTarget.value)} {...hint} />
+        <input id={id} {...(f.kind === "number" ? { type: "number", min: 0 } : f.kind === "password" ? { type: "password" } : { type: "text" })} autocomplete="off" spellcheck={false} required={!f.optional} value={value} ref={(e) => e?.setCustomValidity(f.invalid?.(value) ?? "")} onInput={(e) => set(e.currentTarget.value)} {...hint} />
       )}
       {f.hint && <small id={`${id}-hint`}>{f.hint}</small>}
     </div>
@@ -173,16 +173,14 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
   const [errors, setErrors] = useState<string[]>([]);
   const [result, setResult] = useState<ComponentChildren>(null);
   const box = useRef<HTMLDialogElement>(null);
-  const file = useRef<File>();
+  const file = useRef<File>(undefined);
   const succeeded = useRef(new Set<string>()); // a second try does not repeat these
   const [seen] = useState(() => new Seen());
   const [closed] = useState(() => new AbortController());
   const requests = requestsOf(a, v);
   const lines = useCommands(requests, a.each ? 1 : 2);
-  useEffect(() => {
-    box.current?.showModal();
-    return () => closed.abort();
-  }, []);
+  useEffect(() => box.current?.showModal(), []);
+  useLayoutEffect(() => () => closed.abort(), []); // useEffect would let requests start for a frame after Cancel
   const send = async (r: Request) => {
     if (r.method === "PUT") return { out: await upload(r.path, file.current!, setShare, closed.signal) };
     const done = await act(r.method ?? "POST", r.path, r.body ?? {}, requests.length > 1, seen.tagFor(r.path));

@@ -1,6 +1,6 @@
 // The way to the node that serves this page: requests, what is known and how old it is, and
 // live changes.
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { base } from "./base";
 import { sessionHeaders } from "./credentials";
 import { readEvents } from "./sse";
@@ -129,7 +129,8 @@ async function load(path: string, e: Entry): Promise<void> {
 /** Keeps what a path answers, and asks again every 10 seconds and when something happens. */
 export function useKnown<T>(path: string | null): Known<T> {
   const [known, setKnown] = useState<Known<T>>(() => ((path && entries.get(path)?.known) as Known<T>) ?? { at: 0 });
-  useEffect(() => {
+  // useEffect would clean up a frame late, and the next page would begin with data that it then loses.
+  useLayoutEffect(() => {
     if (!path) return;
     let e = entries.get(path);
     if (!e) entries.set(path, (e = { known: { at: 0 }, users: new Set(), asking: false, again: false }));

@@ -83,7 +83,7 @@ function options<P>(p: PlotProps<P>, width: number, zoom: PlotProps<P>["zoom"]):
 
 export function Plot<P extends Point>(p: PlotProps<P>): JSX.Element {
   const box = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(undefined);
   const latest = useRef(p);
   latest.current = p;
   const draw = (): void => {

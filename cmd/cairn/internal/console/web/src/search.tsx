@@ -47,7 +47,8 @@ export function Search() {
     <div class="search" role="search">
       <input
         ref={field}
-        type="search"
+        type="text"
+        inputMode="search"
         placeholder="Search  ( / )"
         aria-label="Search volumes, VMs and hosts"
         role="combobox"

@@ -1,5 +1,5 @@
 // Parts that every page is made of.
-import type { ComponentChildren, JSX } from "preact";
+import type { ComponentChildren, TargetedMouseEvent } from "preact";
 import { useContext, useEffect, useState } from "preact/hooks";
 import type { Known } from "./api";
 import { base } from "./base";
@@ -8,7 +8,7 @@ import { go, to } from "./route";
 import { Who } from "./who";
 
 export function Link(p: { to: string; class?: string; current?: boolean; children: ComponentChildren }) {
-  const click = (e: JSX.TargetedMouseEvent<HTMLAnchorElement>) => {
+  const click = (e: TargetedMouseEvent<HTMLAnchorElement>) => {
     if (e.ctrlKey || e.metaKey || e.shiftKey || e.button !== 0) return;
     e.preventDefault();
     go(p.to);
