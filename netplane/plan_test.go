@@ -223,7 +223,7 @@ func TestPlanProperties(t *testing.T) {
 		var strangers []Installed
 		for range rapid.IntRange(0, 4).Draw(t, "installed") {
 			to := dst.Draw(t, "installed to")
-			r := Installed{Route: Route{To: pre(to), Hops: []Hop{hop(to)}}, Protocol: rapid.SampledFrom([]int{4, 12, Protocol}).Draw(t, "protocol"),
+			r := Installed{To: pre(to), Hops: []Hop{hop(to)}, Protocol: rapid.SampledFrom([]int{4, 12, Protocol}).Draw(t, "protocol"),
 				Metric: rapid.SampledFrom([]int{0, 32, Metric, 1024}).Draw(t, "metric")}
 			if slices.ContainsFunc(k.Routes, func(o Installed) bool { return o.To == r.To && o.Metric == r.Metric }) {
 				continue

@@ -32,9 +32,7 @@ func TestConcurrentSchedulersNeverOvercommit(t *testing.T) {
 	var mu sync.Mutex
 	placed := 0
 	for w := range 4 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			s := NewScheduler(f, NearData, 10, uint64(w))
 			for i := range 250 {
 				if _, _, err := s.Place(job(fmt.Sprintf("vm-%d-%d", w, i), 1)); err == nil {
@@ -43,7 +41,7 @@ func TestConcurrentSchedulersNeverOvercommit(t *testing.T) {
 					mu.Unlock()
 				}
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	if err := f.Check(); err != nil {
@@ -154,7 +152,7 @@ func TestSlicesShareEqually(t *testing.T) {
 
 func TestPriceMatchesHandCalculation(t *testing.T) {
 	c := Case{VM: "v", Host: 0, Target: 1, Memory: gib, HeatMs: 1000, CanMove: true, FreeBytes: 10 * gib,
-		Chunks: []ChunkHeat{{Heat: Heat{Read: 100 * mib}, Hosts: []int{1}, Bytes: 64 * mib}}}
+		Chunks: []ChunkHeat{{Read: 100 * mib, Hosts: []int{1}, Bytes: 64 * mib}}}
 	p := Prices{HorizonMs: 100_000, Hysteresis: 0.2, MinBytes: 64 * mib}
 	s := c.Price(p)
 	if s[0].Step != MoveData || s[0].Total() != 64*mib || c.Choose(p).Step != MoveData {
@@ -189,7 +187,7 @@ func TestPriceChoosesCheapestStep(t *testing.T) {
 		{1024, 0.1, Stay, map[Step]float64{Stay: 120, MoveVM: 1024 + 10, MoveData: 64 + 10, AddReplica: 64 + 10 + 10}},
 	} {
 		v := Case{VM: "v", Host: 0, Target: 1, Memory: c.memory * mib, HeatMs: 1000, CanMove: true, FreeBytes: gib,
-			Chunks: []ChunkHeat{{Heat: Heat{Read: 10 * mib * c.heat, Write: mib * c.heat}, Hosts: []int{1, 2}, Bytes: 64 * mib}}}
+			Chunks: []ChunkHeat{{Read: 10 * mib * c.heat, Write: mib * c.heat, Hosts: []int{1, 2}, Bytes: 64 * mib}}}
 		for _, s := range v.Price(p) {
 			if got := s.Total() / mib; s.Why != "" || got < c.prices[s.Step]-0.001 || got > c.prices[s.Step]+0.001 {
 				t.Errorf("%s costs %.3f MiB, want %.0f (%s)", s.Step, got, c.prices[s.Step], s.Why)
@@ -247,7 +245,7 @@ func TestSchedulerAffinityStaysInDomain(t *testing.T) {
 }
 
 func TestGainAndDecay(t *testing.T) {
-	g := Gain([]ChunkHeat{{Heat: Heat{Read: 60}, Hosts: []int{1, 2}}, {Heat: Heat{Write: 80}, Hosts: []int{2, 3}}})
+	g := Gain([]ChunkHeat{{Read: 60, Hosts: []int{1, 2}}, {Write: 80, Hosts: []int{2, 3}}})
 	if want := map[int]float64{1: 0.6, 2: 1, 3: 0.4}; fmt.Sprint(g) != fmt.Sprint(want) {
 		t.Errorf("gains %v, want %v", g, want)
 	}

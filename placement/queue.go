@@ -190,9 +190,9 @@ func (h *node) victims(j *Job, jobs []*Job) ([]*Job, bool) {
 	if !fits(used) {
 		return nil, false
 	}
-	for i := len(out) - 1; i >= 0; i-- { // the highest class is spared first
+	for i, o := range slices.Backward(out) { // the highest class is spared first
 		again := used
-		again.add(out[i].Need)
+		again.add(o.Need)
 		if fits(again) {
 			used, out = again, slices.Delete(out, i, i+1)
 		}

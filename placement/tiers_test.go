@@ -31,7 +31,7 @@ func slow(host int) ids.StoreID { return ids.StoreID{2, byte(host)} }
 
 // kept returns a chunk whose first replica is on its reader's host.
 func kept(idleMs int64, read float64, stores ...ids.StoreID) Kept {
-	return Kept{Placed: Placed{Bytes: 64 * mib, Stores: stores, Keep: stores[0]}, Heat: Heat{Read: read}, IdleMs: idleMs}
+	return Kept{Bytes: 64 * mib, Stores: stores, Keep: stores[0], Read: read, IdleMs: idleMs}
 }
 
 func TestPlanTiersPromotesAndDemotes(t *testing.T) {
@@ -66,10 +66,10 @@ func TestPlanTiersPromotesAndDemotes(t *testing.T) {
 		"lukewarm":                         {stores(roomy), kept(0, 30*mib, slow(0)), ""},
 		"warm once, idle now":              {stores(roomy), kept(60*minute, 40*mib, slow(0)), ""},
 		"read elsewhere":                   {stores(roomy), kept(0, 40*mib, fast(1), slow(0)), ""},
-		"written":                          {stores(roomy), Kept{Placed: Placed{Bytes: 64 * mib, Stores: []ids.StoreID{fast(1), slow(0)}, Keep: fast(1)}, Heat: Heat{Write: 40 * mib}}, "2 0 → 1 0"},
+		"written":                          {stores(roomy), Kept{Bytes: 64 * mib, Stores: []ids.StoreID{fast(1), slow(0)}, Keep: fast(1), Write: 40 * mib}, "2 0 → 1 0"},
 		"read here, the fast one is down":  {stores(roomy, func(s []Store) { s[0].Up = false }), kept(0, 40*mib, slow(0)), ""},
-		"written, the fast one is down":    {stores(roomy, func(s []Store) { s[0].Up = false }), Kept{Placed: Placed{Bytes: 64 * mib, Stores: []ids.StoreID{fast(1), slow(0)}, Keep: fast(1)}, Heat: Heat{Write: 40 * mib}}, "2 0 → 1 2"},
-		"warm, another copy's store is no": {stores(roomy, func(s []Store) { s[0].Up = false }), Kept{Placed: Placed{Bytes: 64 * mib, Stores: []ids.StoreID{{9}, slow(0)}}, Heat: Heat{Write: 40 * mib}}, ""},
+		"written, the fast one is down":    {stores(roomy, func(s []Store) { s[0].Up = false }), Kept{Bytes: 64 * mib, Stores: []ids.StoreID{fast(1), slow(0)}, Keep: fast(1), Write: 40 * mib}, "2 0 → 1 2"},
+		"warm, another copy's store is no": {stores(roomy, func(s []Store) { s[0].Up = false }), Kept{Bytes: 64 * mib, Stores: []ids.StoreID{{9}, slow(0)}, Write: 40 * mib}, ""},
 	} {
 		got := ""
 		for _, m := range PlanTiers(c.stores, []Kept{c.chunk}, terms, 1<<40) {

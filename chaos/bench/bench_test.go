@@ -86,7 +86,7 @@ func TestFioAgainstQemuNBD(t *testing.T) {
 }
 
 func TestResult(t *testing.T) {
-	b := &volumes{bench: bench{cfg: Config{Rounds: 3, Each: time.Second, SizeBytes: 1 << 30}, samples: map[string][][]sample{}}, jobs: jobs, others: []string{"ceph"}}
+	b := &volumes{cfg: Config{Rounds: 3, Each: time.Second, SizeBytes: 1 << 30}, samples: map[string][][]sample{}, jobs: jobs, others: []string{"ceph"}}
 	for _, j := range jobs {
 		b.samples[j.name] = [][]sample{
 			{{IOPerS: 90}, {IOPerS: 10}, {IOPerS: 110}},

@@ -139,7 +139,7 @@ func (d *deployment) install(bed *testbed.Bed, address string, hw hardware) (*ma
 		return nil, err
 	}
 	for i := range hw.disks {
-		disk := &machines.Disk{DiskSpec: machines.DiskSpec{SizeBytes: int64(hw.diskBytes)}, Path: filepath.Join(hw.filesIn, fmt.Sprint(address, "-store-", i))}
+		disk := &machines.Disk{SizeBytes: int64(hw.diskBytes), Path: filepath.Join(hw.filesIn, fmt.Sprint(address, "-store-", i))}
 		if hw.filesIn == "" {
 			device, err := bed.NewDevice(hw.diskBytes)
 			if err != nil {

@@ -156,7 +156,7 @@ func (s *indexSide) observe(ctx context.Context) (map[string]float64, error) {
 func (s *indexSide) counters(ctx context.Context) (indexSample, error) {
 	m, err := s.observe(ctx)
 	system, systemErr := writtenToDiskOf(testbed.Dir)
-	return indexSample{sample: sample{IndexMisses: m[missesMetric]},
+	return indexSample{IndexMisses: m[missesMetric],
 		log: m["store_log_bytes_total"], index: m["store_index_written_bytes_total"], system: system}, errors.Join(err, systemErr)
 }
 

@@ -12,7 +12,7 @@ func TestIndexTableStatesTheCachedShare(t *testing.T) {
 	table := func(sizeBytes uint64) string {
 		side := func(k int, rate float64) *indexSide {
 			return &indexSide{sizeBytes: sizeBytes, cacheBytes: comparedCaches(sizeBytes)[k],
-				samples: map[string][]indexSample{"overwrites": {{sample: sample{IOPerS: rate, ServerCPUUs: 1, IOs: 8}, log: 1.5, index: 0.25}}}}
+				samples: map[string][]indexSample{"overwrites": {{IOPerS: rate, ServerCPUUs: 1, IOs: 8, log: 1.5, index: 0.25}}}}
 		}
 		return (&indexResult{Sizes: []indexSize{compareIndexes(side(0, 300), side(1, 400))}}).table()
 	}

@@ -75,7 +75,7 @@ func RunPath(ctx context.Context, cfg Config) error {
 		return err
 	}
 	return cfg.within(ctx, func(dir string) (result, error) {
-		p := &paths{bench: bench{cfg: cfg}, PathResult: PathResult{Stages: stages}}
+		p := &paths{cfg: cfg, Stages: stages}
 		if err := p.ofCairn(ctx, filepath.Join(dir, "c")); err != nil {
 			return nil, err
 		}

@@ -14,7 +14,7 @@ func TestLongPlacementMakesReadsLocal(t *testing.T) {
 	testenv.Programs(t, "qemu-system-x86_64")
 	bin := testenv.Binary(t)
 	r := &PlaceResult{}
-	if err := r.EndToEnd(t.Context(), PlaceConfig{Config: Config{Bin: bin, Talk: io.Discard}, Reads: 500}); err != nil {
+	if err := r.EndToEnd(t.Context(), PlaceConfig{Bin: bin, Talk: io.Discard, Reads: 500}); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("local %+v, remote %+v, far %+v", r.Local, r.Remote, r.Far)

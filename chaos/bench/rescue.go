@@ -59,7 +59,7 @@ func RunRescue(ctx context.Context, cfg Config) error {
 
 // fillStores leaves a stopped cluster with one full volume.
 func fillStores(ctx context.Context, cfg Config, dir string) (err error) {
-	b := &mergeBench{cfg: cfg, rng: rand.New(rand.NewPCG(1, 2)), MergeResult: MergeResult{SizeBytes: cfg.SizeBytes}}
+	b := &mergeBench{cfg: cfg, rng: rand.New(rand.NewPCG(1, 2)), SizeBytes: cfg.SizeBytes}
 	if b.Cluster, err = cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Dir: dir, Args: []string{"--store-size", fmt.Sprint(2*cfg.SizeBytes + 2<<30)}}); err != nil {
 		return err
 	}

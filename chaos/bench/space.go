@@ -85,7 +85,7 @@ func fillCluster(ctx context.Context, cfg Config, dir, order string) (_ spaceRun
 	if order == "grown" {
 		stores = 1
 	}
-	f := &filler{spaceRun: spaceRun{Order: order}}
+	f := &filler{Order: order}
 	f.Cluster, err = cluster.Start(ctx, cluster.Config{Bin: cfg.Bin, Dir: dir, Hosts: spaceHosts, Args: []string{"--stores", fmt.Sprint(stores), "--store-size", size}})
 	if err != nil {
 		return spaceRun{}, err

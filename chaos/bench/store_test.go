@@ -22,7 +22,7 @@ func TestLongStoreFigures(t *testing.T) {
 	var out, talk bytes.Buffer
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
-	cfg := StoreConfig{Config: Config{Bin: bin, Dir: dir, Out: &out, Talk: &talk, JSON: true, Rounds: 1, Each: 200 * time.Millisecond},
+	cfg := StoreConfig{Bin: bin, Dir: dir, Out: &out, Talk: &talk, JSON: true, Rounds: 1, Each: 200 * time.Millisecond,
 		StoreBytes: 1 << 30, Overwrites: 1, KillBytes: 64 << 20}
 	if err := RunStore(ctx, cfg); err != nil {
 		t.Fatalf("%v\n%s", err, talk.String())

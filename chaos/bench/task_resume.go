@@ -73,7 +73,7 @@ func RunTask(ctx context.Context, cfg Config) error {
 		return err
 	}
 	return cfg.within(ctx, func(dir string) (_ result, err error) {
-		b := &taskBench{TaskResult: TaskResult{SizeBytes: cfg.SizeBytes}, cfg: cfg}
+		b := &taskBench{SizeBytes: cfg.SizeBytes, cfg: cfg}
 		if b.web, err = startTaskServer(dir, filepath.Join(dir, "image.raw")); err != nil {
 			return nil, err
 		}

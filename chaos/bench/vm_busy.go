@@ -26,7 +26,7 @@ func busyPauses(ctx context.Context, l *vmLab) error {
 		return err
 	}
 	const burst = 1 << 20
-	link := &netlink.Tbf{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: lo.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT},
+	link := &netlink.Tbf{LinkIndex: lo.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT,
 		Rate: gigabit, Buffer: netlink.Xmittime(gigabit, burst), Limit: burst + gigabit/20} // a queue of 50 ms
 	if err := netlink.QdiscAdd(link); err != nil {
 		return fmt.Errorf("cannot limit the network to 1 Gbit/s: %w", err)

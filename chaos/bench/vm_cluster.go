@@ -34,7 +34,7 @@ func makeLAN() error {
 	if err != nil {
 		return err
 	}
-	br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: lanBridge}}
+	br := &netlink.Bridge{Name: lanBridge}
 	if err := errors.Join(netlink.LinkSetUp(lo), netlink.LinkAdd(br)); err != nil {
 		return fmt.Errorf("cannot create the guests' bridge: %w", err)
 	}

@@ -105,7 +105,7 @@ func Run(ctx context.Context, cfg VolumesConfig) error {
 	if err != nil {
 		return err
 	}
-	v := &volumes{bench: bench{cfg: cfg.Config, fullCost: true}, jobs: selected}
+	v := &volumes{cfg: cfg.Config, fullCost: true, jobs: selected}
 	for _, name := range cfg.Beside {
 		if !slices.Contains(Others, name) {
 			return status.Errorf(status.Invalid, "cannot compare cairn with %q; choose from %s", name, strings.Join(Others, ", "))

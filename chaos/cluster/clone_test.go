@@ -18,8 +18,7 @@ func flatten(t *testing.T, c *Cluster) <-chan error {
 	go func() {
 		for {
 			_, err := c.Cairn(t.Context(), "volume", "flatten", volumeName)
-			var said *CommandError
-			if !errors.As(err, &said) {
+			if _, ok := errors.AsType[*CommandError](err); !ok {
 				flat <- err
 				return
 			}

@@ -66,7 +66,7 @@ func startGuards(ctx context.Context, r *round, _ []string) error {
 	if r.guarded || len(r.guests) > 0 {
 		return errSkipped
 	}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: guestBridge}}
+	bridge := &netlink.Bridge{Name: guestBridge}
 	if err := ignore(netlink.LinkAdd(bridge), os.ErrExist); err != nil { // all rounds of a run share it
 		return fmt.Errorf("creating a bridge: %w", err)
 	}

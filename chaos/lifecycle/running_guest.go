@@ -96,7 +96,7 @@ func (q qemu) ask() (answer, error) {
 func parseAnswer(line string) (answer, error) {
 	const head = 9
 	var n []uint32
-	for _, word := range strings.Fields(line) {
+	for word := range strings.FieldsSeq(line) {
 		v, err := strconv.ParseUint(word, 16, 32)
 		if err != nil {
 			return answer{}, err

@@ -130,12 +130,12 @@ func (r *round) fitsQuota(name string, cpus uint32, memory uint64) bool {
 
 func planGuestStart(r *round, g *guest, vm *pb.VM, _ []string) *guestCommand {
 	stopped := vm.GetDesired() == "stopped"
-	return &guestCommand{state: "running", restarts: stopped, command: command{args: []string{"vm", "start", g.name}, promised: stopped && len(r.inService()) > 0,
-		refused: stopped && vm.GetNeeds().GetTenant() == guestTenant && !r.fitsQuota(g.name, vm.Cpus, vm.MemoryBytes)}}
+	return &guestCommand{state: "running", restarts: stopped, args: []string{"vm", "start", g.name}, promised: stopped && len(r.inService()) > 0,
+		refused: stopped && vm.GetNeeds().GetTenant() == guestTenant && !r.fitsQuota(g.name, vm.Cpus, vm.MemoryBytes)}
 }
 
 func planGuestStop(_ *round, g *guest, vm *pb.VM, a []string) *guestCommand {
-	c := &guestCommand{state: "stopped", restarts: true, command: command{args: []string{"vm", "stop", g.name}, promised: settled(vm)}}
+	c := &guestCommand{state: "stopped", restarts: true, args: []string{"vm", "stop", g.name}, promised: settled(vm)}
 	if a[0] == "force" {
 		c.args = append(c.args, "--force")
 	} else if g.deaf {
@@ -148,7 +148,7 @@ func planGuestStop(_ *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 
 func planGuestSwitch(verb, to string) guestPlan {
 	return func(_ *round, g *guest, vm *pb.VM, _ []string) *guestCommand {
-		return &guestCommand{state: to, command: command{args: []string{"vm", verb, g.name}, promised: settled(vm) && vm.Host != "", refused: vm.GetHost() == ""}}
+		return &guestCommand{state: to, args: []string{"vm", verb, g.name}, promised: settled(vm) && vm.Host != "", refused: vm.GetHost() == ""}
 	}
 }
 
@@ -169,7 +169,7 @@ func planGuestSet(r *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 	if c, m := state.Counted(vm); !fits {
 		fits = r.fitsQuota(g.name, max(c, cpus), max(m, memory))
 	}
-	return &guestCommand{command: command{args: []string{"vm", "set", g.name, "--cpus", a[0], "--memory", a[1], "--tenant", tenant, "--across-tenants"}, promised: settled(vm) && fits},
+	return &guestCommand{args: []string{"vm", "set", g.name, "--cpus", a[0], "--memory", a[1], "--tenant", tenant, "--across-tenants"}, promised: settled(vm) && fits,
 		verify: func(vm *pb.VM) bool {
 			return vm.GetCpus() == cpus && vm.MemoryBytes == memory && vm.GetNeeds().GetTenant() == tenant
 		}}
@@ -180,7 +180,7 @@ func (r *round) canMigrate(vm *pb.VM, to string) bool {
 }
 
 func planGuestMigrate(r *round, g *guest, vm *pb.VM, a []string) *guestCommand {
-	c := &guestCommand{restarts: a[1] == "cold", command: command{args: []string{"vm", "migrate", g.name, "--to", a[0]}, promised: r.canMigrate(vm, a[0])},
+	c := &guestCommand{restarts: a[1] == "cold", args: []string{"vm", "migrate", g.name, "--to", a[0]}, promised: r.canMigrate(vm, a[0]),
 		verify: func(vm *pb.VM) bool { return vm.GetHost() == a[0] }}
 	if c.restarts {
 		c.args = append(c.args, "--cold")
@@ -203,8 +203,8 @@ func planGuestCrawl(r *round, g *guest, vm *pb.VM, a []string) *guestCommand {
 	if !r.canMigrate(vm, a[0]) || r.impaired() {
 		return nil
 	}
-	return &guestCommand{command: command{args: []string{"vm", "migrate", g.name, "--to", a[0], "--bandwidth", fmt.Sprint(crawlRate)},
-		until: func(ctx context.Context) bool { return r.observeVMs(ctx) != nil || r.crawls(r.guestVMs[g.name]) }}}
+	return &guestCommand{args: []string{"vm", "migrate", g.name, "--to", a[0], "--bandwidth", fmt.Sprint(crawlRate)},
+		until: func(ctx context.Context) bool { return r.observeVMs(ctx) != nil || r.crawls(r.guestVMs[g.name]) }}
 }
 
 // planGuestCancel promises nothing, because the migration may finish first.
@@ -212,12 +212,12 @@ func planGuestCancel(r *round, g *guest, vm *pb.VM, _ []string) *guestCommand {
 	if !r.crawls(vm) {
 		return nil
 	}
-	return &guestCommand{command: command{args: []string{"vm", "migrate", g.name, "--cancel"}}, verify: func(now *pb.VM) bool { return now.GetHost() == vm.Host && !r.crawls(now) }}
+	return &guestCommand{args: []string{"vm", "migrate", g.name, "--cancel"}, verify: func(now *pb.VM) bool { return now.GetHost() == vm.Host && !r.crawls(now) }}
 }
 
 // changesDevice is a command that a guest must take part in, so it succeeds only while that runs.
 func changesDevice(vm *pb.VM, verify func(*pb.VM) bool, args ...string) *guestCommand {
-	return &guestCommand{devices: true, verify: verify, command: command{args: args, promised: settled(vm) && vm.Desired != "paused"}}
+	return &guestCommand{devices: true, verify: verify, args: args, promised: settled(vm) && vm.Desired != "paused"}
 }
 
 func planGuestDisk(verb string) guestPlan {
@@ -258,16 +258,16 @@ func planGuestDisc(verb string, image ...string) guestPlan {
 		if done(vm) && verb == "eject" {
 			return nil
 		}
-		return &guestCommand{verify: done, command: command{args: append([]string{"vm", "cdrom", verb, g.name}, image...), promised: settled(vm)}}
+		return &guestCommand{verify: done, args: append([]string{"vm", "cdrom", verb, g.name}, image...), promised: settled(vm)}
 	}
 }
 
 func planGuestRemoval(_ *round, g *guest, vm *pb.VM, _ []string) *guestCommand {
-	return &guestCommand{state: removed, command: command{args: []string{"vm", "rm", g.name}, promised: true, refused: vm.GetDesired() != "stopped"}}
+	return &guestCommand{state: removed, args: []string{"vm", "rm", g.name}, promised: true, refused: vm.GetDesired() != "stopped"}
 }
 
 func planGuestUndelete(_ *round, g *guest, vm *pb.VM, _ []string) *guestCommand {
-	return &guestCommand{state: "stopped", command: command{args: []string{"vm", "undelete", g.name}, promised: true, refused: vm != nil}}
+	return &guestCommand{state: "stopped", args: []string{"vm", "undelete", g.name}, promised: true, refused: vm != nil}
 }
 
 // abandonWhen runs a command until a condition holds, and then kills it.

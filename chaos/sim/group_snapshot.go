@@ -134,7 +134,7 @@ func (g *group) commit() {
 		}
 		b.show(s)
 		if len(b.w.livingClones()) <= maxClones {
-			b.cloneOf(g.clone.name, g.name, &clone{w: b.w, name: "of-" + g.name, of: g.clone.of, flat: g.clone.flat, cells: cells{may: g.cells, durable: copySets(g.cells)}})
+			b.cloneOf(g.clone.name, g.name, &clone{w: b.w, name: "of-" + g.name, of: g.clone.of, flat: g.clone.flat, may: g.cells, durable: copySets(g.cells)})
 		}
 	})
 }

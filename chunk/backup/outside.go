@@ -24,8 +24,7 @@ const (
 
 // Outside returns the outside cause of an error, or "" if it has none.
 func Outside(err error) Cause {
-	var e *outsideError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*outsideError](err); ok {
 		return e.cause
 	}
 	return ""

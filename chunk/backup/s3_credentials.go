@@ -127,7 +127,7 @@ func (f keyFinder) fromEnvironment() (*keySource, error) {
 	case id == "":
 		return nil, errors.New("AWS_SECRET_ACCESS_KEY is set, and AWS_ACCESS_KEY_ID is not: both are needed (export them)")
 	}
-	keys := &credentials.Static{Value: credentials.Value{AccessKeyID: id, SecretAccessKey: secret, SessionToken: env("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4}}
+	keys := &credentials.Static{AccessKeyID: id, SecretAccessKey: secret, SessionToken: env("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4}
 	return f.source("the environment", keys.RetrieveWithCredContext), nil
 }
 

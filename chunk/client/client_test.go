@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -42,8 +43,8 @@ func (m *memStore) ID() ids.StoreID { return m.id }
 func (m *memStore) Submit(reqs []*wire.Request, sink wire.Sink) {
 	var rs []*wire.Reply
 	m.mu.Lock()
-	for i := len(reqs) - 1; i >= 0; i-- {
-		q := reqs[i]
+	for _, q := range slices.Backward(reqs) {
+
 		r := &wire.Reply{Kind: q.Kind, ID: q.ID}
 		switch q.Kind {
 		case wire.Write:
@@ -73,11 +74,9 @@ func (m *memStore) Submit(reqs []*wire.Request, sink wire.Sink) {
 		sink.Replies(rs)
 		return
 	}
-	m.wg.Add(1)
-	go func() {
-		defer m.wg.Done()
+	m.wg.Go(func() {
 		sink.Replies(rs)
-	}()
+	})
 }
 
 // release replies to every held flush and returns their number.
@@ -210,7 +209,7 @@ func noLeak(t *testing.T) {
 		for {
 			all := stacks()
 			left := 0
-			for _, g := range strings.Split(all, "\n\n") {
+			for g := range strings.SplitSeq(all, "\n\n") {
 				for _, pkg := range []string{"chunk/client.", "chunk/server.", "chunk/stream."} {
 					if strings.Contains(g, pkg) {
 						left++
@@ -286,9 +285,7 @@ func TestManyRequestsAnsweredInAnyOrder(t *testing.T) {
 			p.want(t, "up 1")
 			var wg sync.WaitGroup
 			for w := range uint64(8) {
-				wg.Add(1)
-				go func() {
-					defer wg.Done()
+				wg.Go(func() {
 					var checks []func()
 					for round := range uint64(20) {
 						first := w*100_000 + round*100
@@ -298,7 +295,7 @@ func TestManyRequestsAnsweredInAnyOrder(t *testing.T) {
 					for _, check := range checks { // checked late, because the handler owns the data
 						check()
 					}
-				}()
+				})
 			}
 			wg.Wait()
 			l.Close()

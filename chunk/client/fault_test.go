@@ -469,11 +469,9 @@ func TestCloseAtAnyMoment(t *testing.T) {
 		}
 		var wg sync.WaitGroup
 		for range 3 {
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
+			wg.Go(func() {
 				l.Close()
-			}()
+			})
 		}
 		wg.Wait()
 		for len(p.events) > 0 {

@@ -92,7 +92,7 @@ type Volume struct {
 func newVolume(g *Gateway, vol *pb.Volume, cfg volume.Config, snapshot string, grants *granted) (*Volume, error) {
 	v := &Volume{g: g, name: vol.Name, id: ids.VolumeID(vol.Id), epoch: ids.Epoch(vol.Epoch), chunkBytes: vol.ChunkBytes, ended: make(chan struct{}),
 		clone: vol.Origin != nil, outside: outside{client: vol.Client, began: linux.SinceBoot(), told: vol.Unleased},
-		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, holding: holding{noted: vol.Borrowed}}
+		freezes: map[*volume.Freeze]chan volume.FreezeNews{}, snapshot: snapshot, grants: grants, noted: vol.Borrowed}
 	v.atAttach = state.BindingOf(vol, "")
 	v.recoveredAt, v.trusted = recoveredAt(vol), vol.Recovered == nil
 	v.recoveries.add(cfg.Origins)

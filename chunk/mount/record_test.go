@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )
@@ -26,7 +25,7 @@ func reopen(t *testing.T, path string) *record {
 }
 
 func seen(opening uint32, recovered, durable, written uint64) sighting {
-	return sighting{store: ids.StoreID{1}, incarnation: 2, boot: "a", Position: store.Position{Opening: opening, Recovered: recovered, Durable: durable, Written: written}}
+	return sighting{store: ids.StoreID{1}, incarnation: 2, boot: "a", Opening: opening, Recovered: recovered, Durable: durable, Written: written}
 }
 
 // Each case is compared with a record of opening 5, durable 90, written 100.

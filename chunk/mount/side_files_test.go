@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -36,7 +35,7 @@ func TestSideFilesFollowTheirStore(t *testing.T) {
 			files := sideFiles(dir, i+1)
 			r, err := openRecord(files[2])
 			must(t, err)
-			must(t, errors.Join(r.save(sighting{store: ids.StoreID{word[0]}, Position: store.Position{Opening: uint32(word[1] - '0')}}, false), r.close(),
+			must(t, errors.Join(r.save(sighting{store: ids.StoreID{word[0]}, Opening: uint32(word[1] - '0')}, false), r.close(),
 				os.Mkdir(files[0], 0o700), os.WriteFile(filepath.Join(files[0], word), nil, 0o600), os.WriteFile(files[1], []byte(word), 0o600)))
 		}
 		must(t, takeSideFiles(dir, ids.StoreID{c.store}, c.position))

@@ -492,7 +492,7 @@ func TestUnreadRepliesApplyBackPressure(t *testing.T) {
 // waitsIn reports whether a goroutine waits for a condition inside function f.
 func waitsIn(f string) bool {
 	b := make([]byte, 1<<20)
-	for _, g := range strings.Split(string(b[:runtime.Stack(b, true)]), "\n\n") {
+	for g := range strings.SplitSeq(string(b[:runtime.Stack(b, true)]), "\n\n") {
 		if strings.Contains(g, "[sync.Cond.Wait") && strings.Contains(g, f) {
 			return true
 		}

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"maps"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -180,9 +181,7 @@ func (w *swarm) send() {
 
 func clone(m map[blockID]ids.Version) map[blockID]ids.Version {
 	c := map[blockID]ids.Version{}
-	for k, v := range m {
-		c[k] = v
-	}
+	maps.Copy(c, m)
 	return c
 }
 

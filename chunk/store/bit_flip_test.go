@@ -210,7 +210,7 @@ func TestBitFlipInEveryIndexPage(t *testing.T) {
 func corruptReads(t *testing.T, p *player, s *Store, what string) (bad int) {
 	t.Helper()
 	for c := ids.ChunkID(1); c <= testChunks; c++ {
-		for b := ids.Block(0); b < testBlocks; b++ {
+		for b := range ids.Block(testBlocks) {
 			r := ask(s, readOf(c, b, 1, p.epoch))
 			if r.Status == status.Corrupt {
 				bad++

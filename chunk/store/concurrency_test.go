@@ -29,11 +29,9 @@ func TestConcurrentCallersOnFile(t *testing.T) {
 	var wg sync.WaitGroup
 	errs := make(chan error, callers)
 	for c := range ids.ChunkID(callers) {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			errs <- overwrite(s, c+1, blocks, rounds)
-		}()
+		})
 	}
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {

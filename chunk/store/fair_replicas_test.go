@@ -45,7 +45,7 @@ type modelStore struct {
 }
 
 func newReplicaSet(t *testing.T, model diskModel) *replicaSet {
-	r := &replicaSet{timeline: timeline{now: time.Hour}, t: t, model: model, answered: map[uint64]func(*wire.Reply){}}
+	r := &replicaSet{now: time.Hour, t: t, model: model, answered: map[uint64]func(*wire.Reply){}}
 	for i := range time.Duration(3) {
 		m := &modelStore{Disk: disk.NewMem(1 << 30), replicaSet: r, idleAt: new(time.Duration), skew: i * time.Millisecond}
 		if r.stores = append(r.stores, m); model.shared {

@@ -140,7 +140,7 @@ func (d *decoder) change(w *pageChange, next, end uint32) (page uint32, unsettle
 	if flags&changeSkips != 0 {
 		next += uint32(d.upTo(maxChunkBlocks))
 	}
-	*w = pageChange{entry: entry{kind: kind(flags & 3)}, first: next % pageBlocks, n: 1}
+	*w = pageChange{kind: kind(flags & 3), first: next % pageBlocks, n: 1}
 	if flags&changeLong != 0 {
 		w.n += uint32(d.byte())
 	}

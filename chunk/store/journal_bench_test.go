@@ -13,7 +13,7 @@ import (
 func longestJournal(dataBytes int64) (super, [][]byte) {
 	s := newStore(Config{IndexBytes: 1 << 40}, super{format: formatIndex, segBlocks: smallSegmentBytes / blockBytes, segments: uint32(dataBytes * 5 / 4 / smallSegmentBytes)})
 	x, j, rng := &s.idx, &s.journal, rand.New(rand.NewPCG(1, 2))
-	w := pageChange{entry: entry{version: ids.MakeVersion(3, 1), loc: s.super.blocks() / 2, kind: kindData}, n: 1, sums: make([]byte, sumBytes)}
+	w := pageChange{version: ids.MakeVersion(3, 1), loc: s.super.blocks() / 2, kind: kindData, n: 1, sums: make([]byte, sumBytes)}
 	write := func(c *chunk) {
 		i := rng.IntN(chunkPages)
 		w.version, w.loc, w.first = w.version+1, w.loc+1, rng.Uint32N(pageBlocks)

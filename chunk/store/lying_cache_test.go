@@ -2,6 +2,7 @@ package store
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/cairnstore/cairn/chunk/disk"
@@ -67,7 +68,7 @@ func TestCrashWithLyingCache(t *testing.T) {
 func anyOf(t *testing.T, s *Store, models []model, what string) (bad int) {
 	t.Helper()
 	for c := ids.ChunkID(1); c <= testChunks; c++ {
-		for b := ids.Block(0); b < testBlocks; b++ {
+		for b := range ids.Block(testBlocks) {
 			r := ask(s, readOf(c, b, 1, 1000))
 			if r.Status == status.Corrupt {
 				bad++
@@ -75,8 +76,8 @@ func anyOf(t *testing.T, s *Store, models []model, what string) (bad int) {
 			}
 			mustOK(t, r)
 			why := ""
-			for i := len(models) - 1; i >= 0; i-- {
-				if why = compare(models[i][blockID{c, b}], r.Entries[0], r.Data); why == "" {
+			for _, model := range slices.Backward(models) {
+				if why = compare(model[blockID{c, b}], r.Entries[0], r.Data); why == "" {
 					break
 				}
 			}

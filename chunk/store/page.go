@@ -239,7 +239,7 @@ func (w *pageChange) tagAt(j uint32) wire.Tag {
 // changeAt returns the part of r from its block i to the end of that block's page. loc is as in
 // Store.index.
 func (r *record) changeAt(i uint32, loc uint64) pageChange {
-	w := pageChange{entry: entry{version: ids.Version(r.version), loc: loc, kind: r.kind}, first: (r.block + i) % pageBlocks}
+	w := pageChange{version: ids.Version(r.version), loc: loc, kind: r.kind, first: (r.block + i) % pageBlocks}
 	w.n = min(pageBlocks-w.first, r.count-i)
 	if r.kind == kindData {
 		w.loc += uint64(i)

@@ -257,9 +257,7 @@ func (s *Store) measure(c *recovery) (gap uint64, err error) {
 
 // replay applies the log after the checkpoint to the index.
 func (s *Store) replay(c *recovery) error {
-	for k, lsn := range c.head.drops {
-		s.drops[k] = lsn
-	}
+	maps.Copy(s.drops, c.head.drops)
 	for _, l := range c.head.layers {
 		if l.packed != nil {
 			l.last, l.marks = unpackLayers(l.packed)

@@ -97,7 +97,7 @@ func TestScrubFindsBadData(t *testing.T) {
 	d := formatMem(t)
 	f := disk.NewFaulty(d, nil, 1)
 	s := open(t, f, testBoot)
-	for b := ids.Block(0); b < 100; b++ {
+	for b := range ids.Block(100) {
 		mustOK(t, ask(s, put(1, b, 1, ids.MakeVersion(1, 1), uint64(b))))
 	}
 	dead := s.find(1, 5)
@@ -256,7 +256,7 @@ func TestCompactedCorruptBlockDoesNotCutLog(t *testing.T) {
 	bad := ids.Block(100)
 	first := s.segOf(s.find(1, bad))
 	d.Flip(offset(s.find(1, bad)), 1)
-	for b := ids.Block(0); b < 150; b++ { // little else is left in its segment
+	for b := range ids.Block(150) { // little else is left in its segment
 		if b < bad-2 || b > bad+2 {
 			mustOK(t, ask(s, put(1, b, 1, ids.MakeVersion(1, 2), uint64(b))))
 		}

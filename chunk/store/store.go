@@ -297,7 +297,7 @@ func newStore(cfg Config, p super) *Store {
 	s.now, _ = cfg.Disk.(disk.Immediate)
 	s.nameBoot()
 	s.parked = map[ids.VolumeID][]*parked{}
-	s.idx = index{s: s, limit: cfg.IndexBytes, fetcher: fetcher{fetching: map[*page][]*pageWait{}}}
+	s.idx = index{s: s, limit: cfg.IndexBytes, fetching: map[*page][]*pageWait{}}
 	s.batch.used = batchRoom
 	for n := range p.segments {
 		g := &segment{n: n}

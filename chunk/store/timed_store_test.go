@@ -43,7 +43,7 @@ type timedEvent struct {
 }
 
 func newTimed(t *testing.T) *timedStore {
-	w := &timedStore{Mem: disk.NewMem(logStart*blockBytes + 64*4<<20), t: t, timeline: timeline{now: time.Hour}, answered: map[uint64]func(*wire.Reply){}}
+	w := &timedStore{Mem: disk.NewMem(logStart*blockBytes + 64*4<<20), t: t, now: time.Hour, answered: map[uint64]func(*wire.Reply){}}
 	if err := Make(w.Mem, Format{ID: testID, Incarnation: 1, SegmentBytes: 4 << 20}); err != nil {
 		t.Fatal(err)
 	}

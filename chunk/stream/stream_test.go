@@ -85,9 +85,7 @@ func TestCombiningFlushKeepsFramesWholeAndInOrder(t *testing.T) {
 			const writers, each = 8, 150
 			var wg sync.WaitGroup
 			for w := range uint64(writers) {
-				wg.Add(1)
-				go func() {
-					defer wg.Done()
+				wg.Go(func() {
 					for i := range uint64(each) {
 						q := request(w*each + i)
 						switch i % 3 {
@@ -99,7 +97,7 @@ func TestCombiningFlushKeepsFramesWholeAndInOrder(t *testing.T) {
 						}
 						o.Flush()
 					}
-				}()
+				})
 			}
 			next := [writers]uint64{}
 			r := NewReader(iotest.HalfReader(b))
@@ -184,7 +182,7 @@ func TestOutboxDoesNotBlockOnFullSocket(t *testing.T) {
 // waitsIn reports whether a goroutine waits for a condition inside function f.
 func waitsIn(f string) bool {
 	b := make([]byte, 1<<20)
-	for _, g := range strings.Split(string(b[:runtime.Stack(b, true)]), "\n\n") {
+	for g := range strings.SplitSeq(string(b[:runtime.Stack(b, true)]), "\n\n") {
 		if strings.Contains(g, "[sync.Cond.Wait") && strings.Contains(g, f) {
 			return true
 		}

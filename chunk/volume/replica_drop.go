@@ -219,7 +219,7 @@ func (e *Engine) checkSurplus(s *surplus) bool {
 	}
 	s.heir, s.loses = sources[i], false
 	try := s.tries
-	k := &dropCheck{c: s.c, leaving: s.r, loses: &s.loses, catchUp: catchUp{r: s.heir, from: from}}
+	k := &dropCheck{c: s.c, leaving: s.r, loses: &s.loses, r: s.heir, from: from}
 	k.live = func() bool { return s.tries == try && slices.Contains(e.relocations.surplus, s) }
 	k.waits = func(r *replica) bool { return s.tries < rereads || !r.lossAccepted }
 	k.fail = func(why string) {
@@ -257,7 +257,7 @@ func (e *Engine) readBack(ev *List, c *chunk) {
 		end(status.Unavailable, "no in-sync replica is reachable")
 		return
 	}
-	k := &dropCheck{c: c, leaving: &replica{}, catchUp: catchUp{r: sources[0], from: from}}
+	k := &dropCheck{c: c, leaving: &replica{}, r: sources[0], from: from}
 	k.live = func() bool { return e.state != Ended }
 	k.fail = func(why string) { end(status.Unavailable, why) }
 	k.needed = func() { k.fail("no replica can read one of its blocks") }

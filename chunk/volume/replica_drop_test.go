@@ -341,9 +341,9 @@ func TestDropCheckReadsOnlyWhatTheHeirHasLost(t *testing.T) {
 		}
 		var passed, failed bool
 		rs := w.e.replicas
-		check := &dropCheck{c: w.e.chunks.at(0), leaving: rs[1], justSent: true, catchUp: catchUp{r: rs[0], from: x.from,
+		check := &dropCheck{c: w.e.chunks.at(0), leaving: rs[1], justSent: true, r: rs[0], from: x.from,
 			live: func() bool { return true }, waits: func(*replica) bool { return true },
-			done: func() { passed = true }, fail: func(string) { failed = true }}}
+			done: func() { passed = true }, fail: func(string) { failed = true }}
 		w.e.out = &w.out
 		w.e.checkRanges(check, rs[:2], []int{0})
 		w.drain()

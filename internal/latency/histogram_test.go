@@ -7,7 +7,7 @@ import (
 
 func TestHistogramBuckets(t *testing.T) {
 	last := -1
-	for us := uint64(0); us < 1<<12; us++ {
+	for us := range uint64(1 << 12) {
 		var h Histogram
 		h.Add(time.Duration(us) * time.Microsecond)
 		at := -1

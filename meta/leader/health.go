@@ -212,7 +212,7 @@ func (r *replication) miss(why string, planned bool) {
 // replication returns a volume's risk, with the reasons for it. unreachable lists the stores that
 // its gateway cannot reach, whatever their own hosts report.
 func (a *Assessor) replication(kv state.KV, v *pb.Volume, unreachable [][]byte) replication {
-	r := replication{Risk: risk.Risk{Left: int(v.Replicas), Repair: pb.VolumeHealth_NOT_NEEDED}, wanted: int(v.Replicas)}
+	r := replication{Left: int(v.Replicas), Repair: pb.VolumeHealth_NOT_NEEDED, wanted: int(v.Replicas)}
 	if len(v.Members) == 0 { // nothing was written yet
 		if !a.storeUp {
 			r.Left = 0

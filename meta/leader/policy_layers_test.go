@@ -22,8 +22,8 @@ func TestBackupIntervalDoublesWithTheLastLayers(t *testing.T) {
 		{wire.MaxLayers, 1, true, 0},
 		{wire.FewLayers, 3, false, 0},
 	} {
-		s := protected{policy: &pb.ProtectionPolicy{BackupEverySeconds: 3600}, record: policy.NewRecord("p", nil, 0)}
-		s.Volumes = []*pb.Volume{{Layers: make([]*pb.Layer, c.limit-c.free)}}
+		s := protected{policy: &pb.ProtectionPolicy{BackupEverySeconds: 3600}, record: policy.NewRecord("p", nil, 0),
+			Volumes: []*pb.Volume{{Layers: make([]*pb.Layer, c.limit-c.free)}}}
 		s.record.Backups.Points, s.record.Run.Requested = []*pb.RecoveryPoint{{Complete: true}}, c.requested
 		w := &policyView{layerLimit: c.limit}
 		for w.sparesLayers(s) != nil {

@@ -93,7 +93,7 @@ func TestNodeDoesNotAnswerForTheFormerOwnerOfItsAddress(t *testing.T) {
 		}
 	}
 	s := st.nodes[0]
-	own := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.id), Addr: []byte(addr)}, Term: 1000}
+	own := &raft.AppendEntriesRequest{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.id), Addr: []byte(addr), Term: 1000}
 	if err := s.trans.AppendEntries(dead, addr, own, &raft.AppendEntriesResponse{}); err == nil || s.raft.Load().CurrentTerm() >= own.Term {
 		t.Fatalf("%s follows its own heartbeat: %v", s.id, err)
 	}

@@ -51,7 +51,7 @@ func (s *Server) electAmong(ctx context.Context, name string, ask func(context.C
 			return status.Errorf(status.Conflict, "metadata node %s cannot lead: it is %s", name, nodes[i].State)
 		}
 		if n := nextCandidate(nodes, nodes[i]); n != nil {
-			req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.id)}}
+			req := &raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(s.id)}
 			if err := s.trans.TimeoutNow(raft.ServerID(n.Id), raft.ServerAddress(n.RaftAddr), req, &raft.TimeoutNowResponse{}); err != nil {
 				s.log.Info("cannot ask for an election", "node", n.Id, "err", err) // a pooled connection may be stale
 			}

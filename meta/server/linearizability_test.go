@@ -134,7 +134,7 @@ func ask(ctx context.Context, c *client.Client, in asked) answer {
 	if k == status.Unknown || k == status.Unavailable || k == status.Timeout || k == status.Expired {
 		return answer{unknown: true}
 	}
-	return answer{kind: k, register: register{epoch: res.GetVolume().GetEpoch()}}
+	return answer{kind: k, epoch: res.GetVolume().GetEpoch()}
 }
 
 // askers are clients that run random operations and record the history.

@@ -38,7 +38,7 @@ func (t *transport) heartbeat(rpc raft.RPC) {
 		case <-time.After(heartbeatWait):
 		}
 		if d := t.disk.Load(); d != nil && d.blockedIn(req.Term) {
-			rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.id)}, Term: req.Term, Success: true}, nil)
+			rpc.Respond(&raft.AppendEntriesResponse{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.id), Term: req.Term, Success: true}, nil)
 			return
 		}
 	}

@@ -52,7 +52,7 @@ func TestNodeThatCannotStoreItsTermStepsAside(t *testing.T) {
 			if n.Leader {
 				other := tr.nodes[(sick+1)%3]
 				_ = tr.nodes[sick].trans.TimeoutNow(raft.ServerID(other.id), raft.ServerAddress(other.node().RaftAddr), // it is repeated
-					&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}, &raft.TimeoutNowResponse{})
+					&raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax}, &raft.TimeoutNowResponse{})
 			}
 			return "the node is a " + n.State
 		})

@@ -35,7 +35,7 @@ func TestTransportSendsHeartbeatsThroughMainLoop(t *testing.T) {
 		rpc := <-b.Consumer()
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 7}, nil)
 	}()
-	beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte(a.LocalAddr())}, Term: 7}
+	beat := &raft.AppendEntriesRequest{Addr: []byte(a.LocalAddr()), Term: 7}
 	resp := &raft.AppendEntriesResponse{}
 	if err := a.AppendEntries("b", b.LocalAddr(), beat, resp); err != nil {
 		t.Fatal(err)

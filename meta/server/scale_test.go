@@ -130,7 +130,7 @@ func memory(t *testing.T, what string) (mib int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, l := range strings.Split(string(b), "\n") {
+	for l := range strings.SplitSeq(string(b), "\n") {
 		if rest, ok := strings.CutPrefix(l, what+":"); ok {
 			if _, err := fmt.Sscan(rest, &mib); err != nil {
 				t.Fatal(err)

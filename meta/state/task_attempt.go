@@ -347,8 +347,8 @@ func addToLog(t *pb.Task, lines []string) {
 	}
 	t.LogLines += uint64(len(lines))
 	size := 0
-	for i := len(t.Log) - 1; i >= 0; i-- {
-		if size += len(t.Log[i]); size > maxTaskLogBytes || len(t.Log)-i > maxTaskLogLines {
+	for i, v := range slices.Backward(t.Log) {
+		if size += len(v); size > maxTaskLogBytes || len(t.Log)-i > maxTaskLogLines {
 			t.Log = t.Log[i+1:]
 			return
 		}

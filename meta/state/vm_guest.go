@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"uuid"
 
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -116,7 +117,7 @@ func checkGuestNIC(n *pb.NIC, boots bool) error {
 // changes even if the clock stands still.
 func (a *apply) newGeneration(vm *pb.VM) string {
 	b := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%d\x00%s", ClusterID(a.kv), vm.Name, a.now, vm.GenerationId))
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
+	return uuid.UUID(b[:16]).String()
 }
 
 // renewGenerations tells the guests of VMs, at their next start, that a disk has gone back in time.

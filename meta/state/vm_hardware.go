@@ -10,6 +10,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"uuid"
 
 	"google.golang.org/protobuf/proto"
 
@@ -181,7 +182,7 @@ func (a *apply) checkHardwareHost(vm *pb.VM, h *pb.Host) error {
 func (a *apply) newUUID(vm string) string {
 	b := sha256.Sum256(fmt.Appendf(nil, "uuid\x00%s\x00%s\x00%d", ClusterID(a.kv), vm, a.now))
 	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
+	return uuid.UUID(b[:16]).String()
 }
 
 // inheritSlots gives a volume the slot of the one that it replaces as the first disk or in a role.

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -74,7 +72,7 @@ func TestVMRollbackSparesOtherTenants(t *testing.T) {
 	c := newVMCluster(t)
 	c.snapshotWeb("a", "")
 	c.edit(func(vm *pb.VM) { vm.Disks, vm.Boot = vm.Disks[1:], nil })
-	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: proto.String("beta")}}})
+	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: new("beta")}}})
 	c.refused(rollbackVM("a"), status.Held, "tenant beta", "--without acme.data")
 	c.ok(rollbackVM("a", "acme.data"))
 }

@@ -373,7 +373,7 @@ func TestTenantsAndWholeVMs(t *testing.T) {
 	}
 
 	c.edit(func(vm *pb.VM) { vm.Disks, vm.Boot = vm.Disks[1:], nil })
-	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: proto.String("")}}})
+	c.ok(&pb.Command{Op: &pb.Command_UpdateVolume{UpdateVolume: &pb.UpdateVolume{Volume: "acme.data", Tenant: new("")}}})
 	want("acme", rollbackVM("a"), status.Permission)
 	want("acme", dropVMSnapshot("a"), status.Permission)
 	want("acme", rollbackVM("a", "acme.data"), status.OK)

@@ -62,10 +62,8 @@ func (a *apply) checkNotInUse(v *pb.Volume) error {
 		return inUse(v, "")
 	}
 	for _, vm := range VMs(a.kv) {
-		for _, disk := range append([]string{vm.Volume}, vm.Disks...) {
-			if disk == v.Name {
-				return status.Errorf(status.Held, "volume %s is a disk of VM %s: remove the VM first", v.Name, vm.Name)
-			}
+		if slices.Contains(append([]string{vm.Volume}, vm.Disks...), v.Name) {
+			return status.Errorf(status.Held, "volume %s is a disk of VM %s: remove the VM first", v.Name, vm.Name)
 		}
 	}
 	return nil

@@ -58,15 +58,11 @@ func (a *apply) updateVolume(op *pb.UpdateVolume) (*pb.Result, error) {
 		return nil, err
 	}
 	tags := map[string]string{}
-	for k, x := range v.Tags {
-		tags[k] = x
-	}
+	maps.Copy(tags, v.Tags)
 	for _, k := range op.RemoveTags {
 		delete(tags, k)
 	}
-	for k, x := range op.SetTags {
-		tags[k] = x
-	}
+	maps.Copy(tags, op.SetTags)
 	if err := checkTags(tags); err != nil {
 		return nil, err
 	}

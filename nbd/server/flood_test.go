@@ -109,7 +109,7 @@ func residentBytes(t *testing.T) uint64 {
 	heap() // collect garbage first
 	text, err := os.ReadFile("/proc/self/status")
 	must(t, err)
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		if f := strings.Fields(line); len(f) == 3 && f[0] == "VmRSS:" {
 			kb, err := strconv.ParseUint(f[1], 10, 64)
 			must(t, err)

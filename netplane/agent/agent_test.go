@@ -84,10 +84,10 @@ func TestJournalAttributesCausesAndDropsOldEvents(t *testing.T) {
 
 func TestRoutesMergesNextHopsPerDestination(t *testing.T) {
 	in := []netplane.Installed{
-		{Route: netplane.Route{To: netip.MustParsePrefix("fd00::2/128"), Hops: []netplane.Hop{{Via: netip.MustParseAddr("fe80::2"), Link: "b"}}}, Protocol: bird.KernelProtocol, Metric: 32},
-		{Route: netplane.Route{To: netip.MustParsePrefix("10.0.0.0/8"), Hops: []netplane.Hop{{Link: "eth0"}}}, Protocol: 4},
-		{Route: netplane.Route{To: netip.MustParsePrefix("fd00::2/128"), Hops: []netplane.Hop{{Via: netip.MustParseAddr("fe80::1"), Link: "a"}}}, Protocol: bird.KernelProtocol, Metric: 32},
-		{Route: netplane.Route{To: netip.MustParsePrefix("10.7.0.0/16"), Hops: []netplane.Hop{{Link: "a"}}}, Protocol: netplane.Protocol, Metric: 176},
+		{To: netip.MustParsePrefix("fd00::2/128"), Hops: []netplane.Hop{{Via: netip.MustParseAddr("fe80::2"), Link: "b"}}, Protocol: bird.KernelProtocol, Metric: 32},
+		{To: netip.MustParsePrefix("10.0.0.0/8"), Hops: []netplane.Hop{{Link: "eth0"}}, Protocol: 4},
+		{To: netip.MustParsePrefix("fd00::2/128"), Hops: []netplane.Hop{{Via: netip.MustParseAddr("fe80::1"), Link: "a"}}, Protocol: bird.KernelProtocol, Metric: 32},
+		{To: netip.MustParsePrefix("10.7.0.0/16"), Hops: []netplane.Hop{{Link: "a"}}, Protocol: netplane.Protocol, Metric: 176},
 	}
 	got := routes(in, []netplane.Route{{To: netip.MustParsePrefix("10.7.0.0/16")}})
 	want := []Route{{To: "10.7.0.0/16", Owner: "added", Metric: 176, Hops: []string{"dev a"}}, {To: "fd00::2/128", Owner: "bird", Metric: 32, Hops: []string{"via fe80::2 dev b", "via fe80::1 dev a"}}}

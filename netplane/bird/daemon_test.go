@@ -42,7 +42,7 @@ func newTestNamespace(t *testing.T) *testNamespace {
 	check(t, err)
 	in.Close()
 	t.Cleanup(func() { p.nl.Close(); check(t, p.fd.Close()) })
-	check(t, p.nl.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "s1"}, PeerName: "far"}))
+	check(t, p.nl.LinkAdd(&netlink.Veth{Name: "s1", PeerName: "far"}))
 	for _, name := range []string{"lo", "s1", "far"} {
 		l, err := p.nl.LinkByName(name)
 		check(t, err)

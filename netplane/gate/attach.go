@@ -199,13 +199,13 @@ func attachTCX(ifindex int, d direction, p *ebpf.Program) error {
 }
 
 func attachClsact(ifindex int, d direction, p *ebpf.Program) error {
-	err := netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}})
+	err := netlink.QdiscAdd(&netlink.Clsact{LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT})
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return err
 	}
 	return netlink.FilterReplace(&netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{LinkIndex: ifindex, Parent: d.clsact, Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL},
-		Fd:          p.FD(), Name: d.name, DirectAction: true,
+		LinkIndex: ifindex, Parent: d.clsact, Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL,
+		Fd: p.FD(), Name: d.name, DirectAction: true,
 	})
 }
 
@@ -221,7 +221,7 @@ func attached(ifindex int, d direction) (*ebpf.Program, error) {
 	case !errors.Is(err, ebpf.ErrNotSupported) && !errors.Is(err, unix.EINVAL):
 		return nil, err
 	}
-	filters, err := netlink.FilterList(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, d.clsact)
+	filters, err := netlink.FilterList(&netlink.Device{Index: ifindex}, d.clsact)
 	if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // no qdisc, no filters
 		return nil, err
 	}

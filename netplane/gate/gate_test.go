@@ -63,11 +63,11 @@ func newLab(t *testing.T, to func(int, direction, *ebpf.Program) error) *lab {
 	})
 	check(t, l.net.Do(func() error {
 		no := false // snooping would filter multicast, and frames with a wrong checksum
-		br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br"}, MulticastSnooping: &no}
+		br := &netlink.Bridge{Name: "br", MulticastSnooping: &no}
 		quiet := os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0) // keep the bridge itself silent
 		err := errors.Join(quiet, netlink.LinkAdd(br), netlink.LinkSetUp(br))
 		for i := range l.taps {
-			l.taps[i] = &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: []string{"a", "b"}[i]}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
+			l.taps[i] = &netlink.Tuntap{Name: []string{"a", "b"}[i], Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
 			if err == nil {
 				err = netlink.LinkAdd(l.taps[i])
 			}
@@ -280,7 +280,7 @@ func TestFirewallSeparatesVLANs(t *testing.T) {
 			// The frame is tagged on the bridge, as a port without a firewall shows.
 			l.rules(Rules{VLAN: 5}, Rules{})
 			check(t, l.net.Do(func() error {
-				port := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "c"}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
+				port := &netlink.Tuntap{Name: "c", Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
 				br, err := netlink.LinkByName("br")
 				check(t, errors.Join(err, netlink.LinkAdd(port)))
 				check(t, errors.Join(netlink.LinkSetMaster(port, br), netlink.LinkSetUp(port)))

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -206,10 +207,8 @@ func (r *Ring) plainTo(name string) bool {
 		return true
 	}
 	known := func(id *pb.Identity) bool { return id.RemovedUnixNs == 0 && named(id.Name, name) }
-	for _, id := range t.Keys {
-		if known(id) {
-			return false
-		}
+	if slices.ContainsFunc(t.Keys, known) {
+		return false
 	}
 	return t.Mode != Require
 }

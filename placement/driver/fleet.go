@@ -115,7 +115,7 @@ func (s *scene) chunks(vm *pb.VM) []placement.ChunkHeat {
 	views := s.pic.Chunks(vm)
 	out := make([]placement.ChunkHeat, 0, len(views))
 	for _, v := range views {
-		c := placement.ChunkHeat{Heat: placement.Heat{Read: v.Read, Write: v.Write}, Bytes: v.Bytes, Shared: v.Shared}
+		c := placement.ChunkHeat{Read: v.Read, Write: v.Write, Bytes: v.Bytes, Shared: v.Shared}
 		for _, name := range v.Hosts {
 			if i, ok := s.fleet.Number(name); ok {
 				c.Hosts = append(c.Hosts, i)

@@ -270,7 +270,7 @@ func TestPriceAddReplicaIsNeverCheaper(t *testing.T) {
 	for range 20_000 {
 		c := placement.Case{Host: 0, Target: -1, HeatMs: heatMs, FreeBytes: 1 << 50}
 		for range 1 + rng.IntN(6) {
-			ch := placement.ChunkHeat{Bytes: chunk, Heat: placement.Heat{Read: rng.Float64() * gib, Write: rng.Float64() * gib * float64(rng.IntN(2))}}
+			ch := placement.ChunkHeat{Bytes: chunk, Read: rng.Float64() * gib, Write: rng.Float64() * gib * float64(rng.IntN(2))}
 			for h := range 4 {
 				if rng.IntN(2) == 0 {
 					ch.Hosts = append(ch.Hosts, h)

@@ -52,7 +52,7 @@ func (p *plan) settled(label string) (views []leader.ChunkView, chunks []placeme
 			if v.Domain != label || !c.Settled || p.chunks[key(c)] {
 				continue
 			}
-			k := placement.Kept{Placed: placement.Placed{Bytes: c.Bytes, Stores: c.Stores}, Heat: placement.Heat{Read: c.Read, Write: c.Write}, IdleMs: c.IdleMs}
+			k := placement.Kept{Bytes: c.Bytes, Stores: c.Stores, Read: c.Read, Write: c.Write, IdleMs: c.IdleMs}
 			if i := slices.Index(c.Hosts, v.Home); i >= 0 {
 				k.Keep = c.Stores[i]
 			}

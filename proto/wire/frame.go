@@ -196,7 +196,7 @@ func (c *Chains) DecodeRequest(h Header, body []byte) (*Request, error) {
 	both := &struct { // most requests are small writes: one allocation
 		Request
 		sums [2]uint32
-	}{Request: Request{Kind: h.Kind, Flags: h.Flags, ID: h.ID}}
+	}{Kind: h.Kind, Flags: h.Flags, ID: h.ID}
 	q := &both.Request
 	copy(q.Store[:], body)
 	q.Volume = ids.VolumeID(le.Uint64(body[16:]))

@@ -59,7 +59,7 @@ func newBridgeLab(t *testing.T) *bridgeLab {
 	y := &bridgeLab{t: t, ctx: ctx, boot: boot}
 	lo, err := netlink.LinkByName("lo")
 	must(t, err)
-	br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}
+	br := &netlink.Bridge{Name: "br0"}
 	must(t, errors.Join(netlink.LinkSetUp(lo), netlink.LinkAdd(br), netlink.LinkSetUp(br)))
 	for i := range y.hosts {
 		dir, err := os.MkdirTemp("", "nics") // a short path, because it holds sockets

@@ -286,7 +286,7 @@ func run(t *testing.T, faultAt int, fault string, cold bool) (calls int) {
 	j.do(&pb.Command{Op: &pb.Command_Attach{Attach: &pb.Attach{Volume: "v", Host: "me", Session: "s"}}})
 	vm := j.put("a", 1, "me", false, nil)
 	j.do(&pb.Command{Op: &pb.Command_BindVm{BindVm: &pb.BindVM{Vm: "a", Revision: vm.Revision, Host: "me", Desired: "running", Queue: &pb.VMQueue{Step: state.StepMigrating, NextHost: "other", Cold: cold}}}})
-	for round := 0; round < 12; round++ {
+	for range 12 {
 		j.beat("me")
 		j.beat("other")
 	}

@@ -66,8 +66,7 @@ func gone(err error) bool {
 }
 
 func errCode(err error) api.ErrorNumber {
-	var e api.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[api.Error](err); ok {
 		return api.ErrorNumber(e.Code)
 	}
 	return 0

@@ -7,7 +7,7 @@ import (
 
 func TestDecideWhetherToResume(t *testing.T) {
 	here, there := series{"h1", 7}, series{"h2", 9}
-	good := diskState{Disk: Disk{Export: "v"}, failed: true, serves: true, holder: "h1", now: here, known: here}
+	good := diskState{Export: "v", failed: true, serves: true, holder: "h1", now: here, known: here}
 	with := func(change func(*diskState)) diskState { d := good; change(&d); return d }
 	for name, c := range map[string]struct {
 		s      stopped

@@ -91,7 +91,7 @@ func TestEncode(t *testing.T) {
 	if got := string(encode("x")); got != "eA==\n.\n" {
 		t.Errorf("%q", got)
 	}
-	for _, line := range strings.Split(string(encode(strings.Repeat("a\n'", CommandMaxBytes/3))), "\n") {
+	for line := range strings.SplitSeq(string(encode(strings.Repeat("a\n'", CommandMaxBytes/3))), "\n") {
 		if len(line) > lineBytes {
 			t.Fatalf("a line of %d bytes", len(line))
 		}

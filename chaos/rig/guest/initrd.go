@@ -121,7 +121,7 @@ func addModules(a *archive, kernel, list string) error {
 		return status.Errorf(status.IO, "guest modules: %w", err)
 	}
 	a.file("lib/modules/order", 0o644, order)
-	for _, name := range strings.Fields(string(order)) {
+	for name := range strings.FieldsSeq(string(order)) {
 		data, err := os.ReadFile(filepath.Join(kernel, name+".ko"))
 		if err != nil {
 			return status.Errorf(status.IO, "guest module: %w; remove %s to fetch it again", err, kernel)
@@ -223,8 +223,8 @@ func libraries(ctx context.Context, file string) ([]string, error) {
 // lddPaths reads the lines "name => /path (0x…)" and "/path (0x…)".
 func lddPaths(out string) []string {
 	var paths []string
-	for _, line := range strings.Split(out, "\n") {
-		for _, f := range strings.Fields(line) {
+	for line := range strings.SplitSeq(out, "\n") {
+		for f := range strings.FieldsSeq(line) {
 			if strings.HasPrefix(f, "/") {
 				paths = append(paths, f)
 				break

@@ -122,7 +122,7 @@ func kernelPackage(ctx context.Context, metaPackage string, progress func(string
 
 // dependsOn reads the output of apt-cache depends.
 func dependsOn(out []byte, prefix string) string {
-	for _, line := range strings.Split(string(out), "\n") {
+	for line := range strings.SplitSeq(string(out), "\n") {
 		if dep, ok := strings.CutPrefix(strings.TrimSpace(line), "Depends: "); ok && strings.HasPrefix(dep, prefix) {
 			return dep
 		}

@@ -45,13 +45,13 @@ func moduleDepends(file string) (deps []string, err error) {
 // dependsField reads the depends= entry of a .modinfo section, NUL-separated
 // key=value strings.
 func dependsField(info []byte) []string {
-	for _, kv := range bytes.Split(info, []byte{0}) {
+	for kv := range bytes.SplitSeq(info, []byte{0}) {
 		v, ok := bytes.CutPrefix(kv, []byte("depends="))
 		if !ok || len(v) == 0 {
 			continue
 		}
 		var out []string
-		for _, name := range strings.Split(string(v), ",") {
+		for name := range strings.SplitSeq(string(v), ",") {
 			out = append(out, moduleName(name))
 		}
 		return out

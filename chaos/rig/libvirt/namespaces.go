@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/cairnstore/cairn/chaos/rig/guest"
@@ -66,8 +67,8 @@ func (a *standaloneT) run(f func()) error {
 	go func() { // Fatalf ends it
 		defer close(done)
 		defer func() {
-			for i := len(a.undo) - 1; i >= 0; i-- {
-				a.undo[i]()
+			for _, v := range slices.Backward(a.undo) {
+				v()
 			}
 		}()
 		f()

@@ -42,7 +42,7 @@ func AttachLoop(file string) (*Disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{DiskSpec: DiskSpec{SizeBytes: info.Size(), Loop: true}, Backing: file}
+	d := &Disk{SizeBytes: info.Size(), Loop: true, Backing: file}
 	if d.Path, err = run("losetup", "--find", "--show", file); err != nil {
 		return nil, err
 	}

@@ -126,7 +126,7 @@ func (l *Lab) build() error {
 	}
 	for _, c := range l.Topology.Cables {
 		a, b := l.nodes[c.Host], l.nodes[c.Spine]
-		if err := a.nl.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: c.HostLink, MTU: l.cfg.MTU}, PeerName: c.SpineLink, PeerMTU: uint32(l.cfg.MTU), PeerNamespace: netlink.NsFd(b.fd)}); err != nil {
+		if err := a.nl.LinkAdd(&netlink.Veth{Name: c.HostLink, MTU: l.cfg.MTU, PeerName: c.SpineLink, PeerMTU: uint32(l.cfg.MTU), PeerNamespace: netlink.NsFd(b.fd)}); err != nil {
 			return fmt.Errorf("cannot create the link from %s to %s: %w", c.Host, c.Spine, err)
 		}
 	}

@@ -32,7 +32,7 @@ func (l *Lab) layLAN() error {
 		return err
 	}
 	l.nodes[lanNode] = hub
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br"}}
+	bridge := &netlink.Bridge{Name: "br"}
 	if err := hub.nl.LinkAdd(bridge); err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (l *Lab) layLAN() error {
 
 func (l *Lab) joinLAN(hub *node, bridge netlink.Link, h int) error {
 	n, port := l.nodes[fmt.Sprintf("host-%d", h)], fmt.Sprintf("h%d", h)
-	if err := n.nl.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: lanLink}, PeerName: port, PeerNamespace: netlink.NsFd(hub.fd)}); err != nil {
+	if err := n.nl.LinkAdd(&netlink.Veth{Name: lanLink, PeerName: port, PeerNamespace: netlink.NsFd(hub.fd)}); err != nil {
 		return err
 	}
 	far, err := hub.nl.LinkByName(port)

@@ -70,7 +70,7 @@ func openTUN() (int, error) {
 }
 
 func linkNamed(name string) netlink.Link {
-	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: name}}
+	return &netlink.Device{Name: name}
 }
 
 // Near runs f at the near end.

@@ -228,7 +228,7 @@ func optimum(t *testing.T, r *replay) float64 {
 	if err != nil {
 		t.Fatalf("cbc: %v\n%s", err, out)
 	}
-	for _, line := range strings.Split(string(out), "\n") {
+	for line := range strings.SplitSeq(string(out), "\n") {
 		if f := strings.Fields(line); len(f) > 2 && f[0] == "Objective" && f[1] == "value:" {
 			best, err := strconv.ParseFloat(f[2], 64)
 			if err != nil {

@@ -214,7 +214,7 @@ func (e *Event) Job() *placement.Job { return newVM(e).job }
 func (v *vm) gains() {
 	chunks := make([]placement.ChunkHeat, 0, len(v.data))
 	for _, d := range v.data {
-		chunks = append(chunks, placement.ChunkHeat{Heat: placement.Heat{Read: d.Heat}, Hosts: d.Hosts, Bytes: d.Bytes})
+		chunks = append(chunks, placement.ChunkHeat{Read: d.Heat, Hosts: d.Hosts, Bytes: d.Bytes})
 	}
 	v.job.Gains = placement.Gain(chunks)
 }

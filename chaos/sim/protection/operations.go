@@ -49,7 +49,7 @@ type backupTask struct {
 
 // newTask takes a snapshot. Pieces have few different contents, so that they often return.
 func (w *world) newTask() *backupTask {
-	t := &backupTask{Index: backup.Index{Volume: "a", VolumeID: 1, SizeBytes: 512, Task: uint64(len(w.tasks) + 1), ClusterUUID: manual}, data: snapshot{}}
+	t := &backupTask{Volume: "a", VolumeID: 1, SizeBytes: 512, Task: uint64(len(w.tasks) + 1), ClusterUUID: manual, data: snapshot{}}
 	t.ID, t.CutUnixNs, t.Rewrite = fmt.Sprint(t.Task), int64(t.Task), w.rng.IntN(20) == 0
 	if w.cfg.Vanish || t.Task%3 != 0 { // the others are made before the cluster's upgrade is finished
 		t.Order = t.CutUnixNs

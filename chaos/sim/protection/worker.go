@@ -113,8 +113,8 @@ func (k *worker) BackUp(point *pb.RecoveryPoint) error {
 	return k.inRepository("backup", func(w *world) error {
 		t := w.byName[name]
 		if t == nil { // there are enough contents for some to fall out of use, and to return
-			t = w.add(&backupTask{data: snapshot{0: byte(1 + w.rng.IntN(24))}, Index: backup.Index{Volume: s.volume, VolumeID: k.args.VolumeID, ID: point.Name,
-				CutUnixNs: point.ClockNs, Order: point.ClockNs, SizeBytes: 512, ClusterUUID: s.name, Task: k.task.Id, Policy: k.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers, Rewrite: point.Full}})
+			t = w.add(&backupTask{data: snapshot{0: byte(1 + w.rng.IntN(24))}, Volume: s.volume, VolumeID: k.args.VolumeID, ID: point.Name,
+				CutUnixNs: point.ClockNs, Order: point.ClockNs, SizeBytes: 512, ClusterUUID: s.name, Task: k.task.Id, Policy: k.args.Policy, Sequence: point.Sequence, Tiers: point.Tiers, Rewrite: point.Full})
 		}
 		if t.Task != k.task.Id {
 			return status.Errorf(status.Exists, "the repository already has a backup %s of other data", name)

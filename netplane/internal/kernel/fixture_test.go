@@ -83,7 +83,7 @@ func (h *host) until(what string, ok func() bool) {
 // cable joins two hosts by a veth pair whose ends have the given names.
 func cable(a *host, aName string, b *host, bName string) {
 	a.t.Helper()
-	check(a.t, a.nl.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: aName}, PeerName: bName, PeerNamespace: netlink.NsFd(b.ns.fd)}))
+	check(a.t, a.nl.LinkAdd(&netlink.Veth{Name: aName, PeerName: bName, PeerNamespace: netlink.NsFd(b.ns.fd)}))
 }
 
 func (h *host) link(name string) netlink.Link {

@@ -150,7 +150,7 @@ func (h *handle) routes(st *netplane.State, names map[int]string) error {
 			if !ok {
 				continue // a default route: never ours
 			}
-			in := netplane.Installed{Protocol: int(r.Protocol), Metric: r.Priority, Route: netplane.Route{To: to, Src: addr(r.Src)}}
+			in := netplane.Installed{Protocol: int(r.Protocol), Metric: r.Priority, To: to, Src: addr(r.Src)}
 			if r.Type == unix.RTN_UNREACHABLE {
 				in.Refuse, in.Src = true, netip.Addr{}
 			} else if len(r.MultiPath) == 0 {
@@ -231,7 +231,7 @@ func (h *handle) apply(c netplane.Change, index map[string]int) error {
 }
 
 func linkOf(name string, index map[string]int) netlink.Link {
-	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: name, Index: index[name]}}
+	return &netlink.Device{Name: name, Index: index[name]}
 }
 
 func routeOf(c netplane.Change, index map[string]int) *netlink.Route {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -82,11 +83,8 @@ func (w *watch) read() {
 			w.failed = fmt.Errorf("watch the kernel's network: %w", err)
 			return
 		}
-		for _, m := range msgs {
-			if w.matters(m) {
-				w.poke()
-				break
-			}
+		if slices.ContainsFunc(msgs, w.matters) {
+			w.poke()
 		}
 	}
 }

@@ -39,7 +39,7 @@ func Tap(g *gate.Gate, name, vm string, card *pb.NIC, multiQueue bool) (*os.File
 	if err != nil {
 		return nil, err
 	}
-	tap := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP, NonPersist: true, Queues: 1,
+	tap := &netlink.Tuntap{Name: name, Mode: netlink.TUNTAP_MODE_TAP, NonPersist: true, Queues: 1,
 		Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR | netlink.TUNTAP_TUN_EXCL}
 	if multiQueue {
 		tap.Flags |= netlink.TUNTAP_MULTI_QUEUE

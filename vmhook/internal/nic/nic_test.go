@@ -11,7 +11,6 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/internal/linux"
@@ -37,7 +36,7 @@ func inNetwork(t *testing.T, f func(*gate.Gate)) {
 	check(t, err)
 	defer th.Close()
 	check(t, th.Do(func() error {
-		br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br", MTU: 9000}}
+		br := &netlink.Bridge{Name: "br", MTU: 9000}
 		if err := errors.Join(netlink.LinkAdd(br), netlink.LinkSetUp(br)); err != nil {
 			return err
 		}
@@ -109,7 +108,7 @@ func TestTapJoinsBridgeAndServesDHCP(t *testing.T) {
 
 func TestJoinRejectsInvalidBridges(t *testing.T) {
 	inNetwork(t, func(*gate.Gate) {
-		check(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a"}, PeerName: "b"}))
+		check(t, netlink.LinkAdd(&netlink.Veth{Name: "a", PeerName: "b"}))
 		for name, want := range map[string]status.Kind{"none": status.NotFound, "a": status.Invalid} {
 			if err := Join("b", &pb.NIC{Bridge: name}); !errors.Is(err, want) {
 				t.Errorf("bridge %s: %v", name, err)
@@ -134,15 +133,15 @@ func TestMTUMustFitTheBridge(t *testing.T) {
 
 // The settings of a definition reach the firewall, and the bridge if that filters VLANs.
 func TestTrunkReachesAnotherVLAN(t *testing.T) {
-	for name, filtering := range map[string]*bool{"plain": nil, "filtering": proto.Bool(true)} {
+	for name, filtering := range map[string]*bool{"plain": nil, "filtering": new(true)} {
 		t.Run(name, func(t *testing.T) {
 			unsupported := false
 			inNetwork(t, func(g *gate.Gate) {
-				err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br1"}, VlanFiltering: filtering})
+				err := netlink.LinkAdd(&netlink.Bridge{Name: "br1", VlanFiltering: filtering})
 				if unsupported = errors.Is(err, unix.EOPNOTSUPP); unsupported {
 					return
 				}
-				check(t, errors.Join(err, netlink.LinkSetUp(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br1"}})))
+				check(t, errors.Join(err, netlink.LinkSetUp(&netlink.Bridge{Name: "br1"})))
 				var taps []int
 				for _, card := range []*pb.NIC{
 					{Name: "nic0", Bridge: "br1", Mac: "02:00:00:00:00:01", Trunks: []string{"1-20"}, ExtraMacs: []string{"02:00:00:00:00:09"}, BandwidthBytes: 1 << 20},

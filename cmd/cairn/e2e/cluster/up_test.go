@@ -82,7 +82,7 @@ func TestNBDClientsKeepDataAcrossRestart(t *testing.T) {
 	testkit.Tool(t, "fio", "--name=v", "--verify_state_save=0", "--ioengine=nbd", "--uri="+uri, "--rw=randwrite", "--bs=4k", "--iodepth=32", "--offset=64m",
 		"--size=16m", "--verify=crc32c", "--verify_fatal=1", "--end_fsync=1")
 	var stored [][]string // offset, length, state: to the block
-	for _, line := range strings.Split(testkit.Tool(t, "nbdinfo", "--map", uri), "\n") {
+	for line := range strings.SplitSeq(testkit.Tool(t, "nbdinfo", "--map", uri), "\n") {
 		stored = append(stored, strings.Fields(line)[:3])
 	}
 	if want := [][]string{{"0", "33554432", "0"}, {"33554432", "33554432", "3"}, {"67108864", "16777216", "0"}, {"83886080", "989855744", "3"}}; !reflect.DeepEqual(stored, want) {

@@ -69,7 +69,7 @@ func rowsFor(t *testing.T, section string, keys map[string]bool) string {
 	t.Helper()
 	var out []string
 	end, missing := 0, maps.Clone(keys)
-	for _, line := range strings.Split(section, "\n") {
+	for line := range strings.SplitSeq(section, "\n") {
 		cells := strings.Split(line, " | ")
 		if !strings.HasPrefix(line, "| `") {
 			out = append(out, line)

@@ -25,7 +25,7 @@ func TestSystemdUnitsAreOrderedBeforeTheirUsers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, setting := range strings.Fields("Type=notify " + settings) {
+		for setting := range strings.FieldsSeq("Type=notify " + settings) {
 			key, value, _ := strings.Cut(setting, "=")
 			if !regexp.MustCompile("(?m)^" + key + "=(.* )?" + value + "( |$)").Match(text) {
 				t.Errorf("cairn-%s.service lacks %s", unit, setting)

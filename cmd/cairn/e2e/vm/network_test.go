@@ -24,7 +24,7 @@ func inOwnNetwork(t *testing.T) bool {
 		return false
 	}
 	lo, err := netlink.LinkByName("lo")
-	br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}
+	br := &netlink.Bridge{Name: "br0"}
 	if err = errors.Join(err, netlink.LinkSetUp(lo), netlink.LinkAdd(br), netlink.LinkSetUp(br)); err != nil {
 		t.Fatal(err)
 	}

@@ -43,7 +43,7 @@ type ObjectKind struct {
 // WithoutFields clears the fields of m, which may be nil, that names lists with blanks between them.
 func WithoutFields(m proto.Message, names string) proto.Message {
 	if r := m.ProtoReflect(); r.IsValid() {
-		for _, name := range strings.Fields(names) {
+		for name := range strings.FieldsSeq(names) {
 			r.Clear(r.Descriptor().Fields().ByName(protoreflect.Name(name)))
 		}
 	}

@@ -119,7 +119,7 @@ func backups(ctx context.Context, s *admin.Session, in backupsOf) ([]backupops.B
 
 func backUp(ctx context.Context, s *admin.Session, in newBackup) (made backupops.Backup, err error) {
 	err = backupops.Backups(s).Create(ctx, backupops.CreateBackup{Volumes: []string{in.Name}, Location: in.Where, BackupOptions: in.BackupOptions,
-		NewRepositoryOption: backupops.NewRepositoryOption{NewRepository: in.NewRepository},
+		NewRepository: in.NewRepository,
 		Open: func(create bool) (*backup.Repo, error) {
 			if create && in.Passphrase == "" {
 				return backupops.Backups(s).OpenOrCreate(ctx, in.Where, &backup.Passphrase{}, backupops.HTTPOption{})

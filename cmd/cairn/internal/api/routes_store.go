@@ -65,7 +65,7 @@ var storeOps = []op{
 		withFlags[clusterops.FormatStore]("store format {Path}"),
 		func(ctx context.Context, s *admin.Session, in clusterops.FormatStore) (*clusterops.StoreDisk, error) {
 			id, err := clusterops.Stores(s).Format(ctx, in)
-			return &clusterops.StoreDisk{ID: id, Host: in.Host, Disk: health.Disk{Path: in.Path}}, err
+			return &clusterops.StoreDisk{ID: id, Host: in.Host, Path: in.Path}, err
 		}),
 	mutate(http.MethodPost, "/stores/{name}/grow", "growStore", "Grow a store while it serves", []rpc{hostRPC("GrowStore")},
 		withFlags[clusterops.GrowStore]("store grow {Name}"), call(clusterops.Stores, clusterops.StoreService.Grow)),

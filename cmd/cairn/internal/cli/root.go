@@ -97,15 +97,14 @@ Get started:
 
 // flagErrorText rewords a flag parsing error so that it does not mention Go's strconv functions.
 func flagErrorText(err error) string {
-	var num *strconv.NumError
 	text, says := err.Error(), "not a valid number for this flag: write digits only, as in 5000"
 	if strings.Contains(text, "strconv.ParseBool") {
 		says = "write true or false"
 	}
-	if errors.As(err, &num) {
+	if num, ok := errors.AsType[*strconv.NumError](err); ok {
 		return strings.Replace(text, num.Error(), says, 1)
-	} else if i := strings.Index(text, "strconv."); i >= 0 {
-		return text[:i] + says
+	} else if before, _, ok := strings.Cut(text, "strconv."); ok {
+		return before + says
 	}
 	return text
 }

@@ -154,7 +154,7 @@ func TestFormatMakesCleanFileSystems(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		op, volume := &operation{record: record{Staging: dir}}, sparseDisk(f, size)
+		op, volume := &operation{Staging: dir}, sparseDisk(f, size)
 		if err := errors.Join(f.Truncate(size), op.format(volume, kind)); err != nil {
 			t.Fatal(err)
 		}

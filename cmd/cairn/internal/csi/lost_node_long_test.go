@@ -58,7 +58,7 @@ func TestLongNodeIsLostWithItsHost(t *testing.T) {
 	}
 	// With three hosts, volumes whose ids differ by three get the same gateway.
 	var ids []string
-	for _, name := range strings.Fields("moves b c stays") {
+	for name := range strings.FieldsSeq("moves b c stays") {
 		ids = append(ids, k.claim(t, name, nil, nil))
 	}
 	moves, stays, data := ids[0], ids[3], bytes.Repeat([]byte{7}, 4096)

@@ -197,7 +197,7 @@ func (n *loopNode) call(ctx context.Context, name string) (err error) {
 // do makes each call twice.
 func (n *loopNode) do(calls string) {
 	n.t.Helper()
-	for _, name := range strings.Fields(calls) {
+	for name := range strings.FieldsSeq(calls) {
 		for range 2 {
 			if err := n.call(n.t.Context(), name); err != nil {
 				n.t.Fatalf("%s: %v", name, err)

@@ -21,7 +21,7 @@ var placeholder = regexp.MustCompile(`@?\{\w+\}`)
 // stands for the field of that name, and gives several words for a slice. An empty field is left out, with the @ before it.
 func Words(template string, r any) (line []string) {
 	v := reflect.ValueOf(r).Elem()
-	for _, word := range strings.Fields(template) {
+	for word := range strings.FieldsSeq(template) {
 		if f := v.FieldByName(strings.Trim(word, "{}")); word[0] == '{' && f.Kind() == reflect.Slice {
 			line = append(line, texts(f)...)
 			continue

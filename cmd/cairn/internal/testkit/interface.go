@@ -38,8 +38,8 @@ func ConfigKeys() map[string]bool {
 		case x.Kind() == reflect.Slice:
 			walk(path+"[]", x.Elem())
 		case x.Kind() == reflect.Struct && x.PkgPath() != "net/netip":
-			for i := range x.NumField() {
-				f := x.Field(i)
+			for f := range x.Fields() {
+				f := f
 				name, _, _ := strings.Cut(f.Tag.Get("toml"), ",")
 				if f.Anonymous && name == "" {
 					walk(path, f.Type)

@@ -54,7 +54,7 @@ func (c *Cluster) Scrape(addr string, into map[string]bool) {
 	if err := errors.Join(err, rep.Body.Close()); err != nil || rep.StatusCode != http.StatusOK {
 		c.T.Fatalf("metrics of %s: %s %v", addr, rep.Status, err)
 	}
-	for _, l := range strings.Split(string(b), "\n") {
+	for l := range strings.SplitSeq(string(b), "\n") {
 		if name := regexp.MustCompile(`^cairn_[a-z_]+`).FindString(l); name != "" {
 			into[name] = true
 		}

@@ -60,7 +60,7 @@ func (s BackupService) Create(ctx context.Context, r CreateBackup) error {
 	if err := repo.CheckTakesBackups(); err != nil { // before an interrupted backup is discarded
 		return err
 	}
-	g := &groupBackup{BackupService: s, backupArguments: backupArguments{Full: r.Full, Rate: r.Rate}, steps: steps, repo: repo}
+	g := &groupBackup{BackupService: s, Full: r.Full, Rate: r.Rate, steps: steps, repo: repo}
 	if slices.Sort(names); len(slices.Compact(slices.Clone(names))) != len(names) { // locking in sorted order prevents deadlocks
 		return status.Errorf(status.Invalid, "a volume is specified twice")
 	}

@@ -121,7 +121,7 @@ func verifyBackups(ctx context.Context, c *repoCall) (any, error) {
 		return nil, err
 	}
 	xs := slices.Concat(l.Complete, l.Documents)
-	v := verified{Verification: Verification{Backups: len(xs) + len(l.Damaged), Bad: []BadBackup{}}, Intact: map[string]bool{}}
+	v := verified{Backups: len(xs) + len(l.Damaged), Bad: []BadBackup{}, Intact: map[string]bool{}}
 	if err := v.checkParts(ctx, c.repo, xs); err != nil {
 		return nil, err
 	}

@@ -262,9 +262,9 @@ func TestBasesOfBackups(t *testing.T) {
 		admintest.SnapshotLayer(4, "elsewhere", there), admintest.SnapshotLayer(5, "running", here), admintest.SnapshotLayer(6, "users", ""),
 		admintest.SnapshotLayer(7, "new", "task:1"), admintest.SnapshotLayer(8, "later", here),
 	}
-	o := backupSource{v: &pb.Volume{Id: 7, Name: "db", Layers: layers}}
-	o.Complete = []*backup.Index{backupOf(layers[1]), backupOf(layers[2]), backupOf(admintest.SnapshotLayer(6, "deleted", here)), backupOf(layers[7])}
-	o.others = []*backup.Index{backupOf(layers[4])}
+	o := backupSource{v: &pb.Volume{Id: 7, Name: "db", Layers: layers},
+		Complete: []*backup.Index{backupOf(layers[1]), backupOf(layers[2]), backupOf(admintest.SnapshotLayer(6, "deleted", here)), backupOf(layers[7])},
+		others:   []*backup.Index{backupOf(layers[4])}}
 	x := o.newIndex("new", layers[6], false)
 	if x.Base != "prod-1" || o.newIndex("new", layers[6], true).Base != "" {
 		t.Errorf("the base is %q", x.Base)

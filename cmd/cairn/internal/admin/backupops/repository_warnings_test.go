@@ -30,7 +30,7 @@ func TestShortPassphraseIsRefused(t *testing.T) {
 	utf16 := "\xff\xfe" + strings.Repeat("a\x00", 8)
 	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, utf16: true, "twelve chars": false} {
 		for _, allowed := range []bool{false, true} {
-			r := AddRepository{PassphraseOption: PassphraseOption{allowed}, RepoConnection: RepoConnection{Passphrase: passphrase}}
+			r := AddRepository{PassphraseOption: PassphraseOption{allowed}, Passphrase: passphrase}
 			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{}, new(repoSetup)); (err != nil) != (short && !allowed) {
 				t.Errorf("%q, allowed %v: %v", passphrase, allowed, err)
 			}

@@ -18,7 +18,7 @@ import (
 
 func (u *standbyUpdate) planVM(ctx context.Context, name string) (p inPlacePlan, err error) {
 	s := vmops.VMs(u.TaskRun.Session)
-	from, err := VMBackups(s.Session).readRestore(ctx, u.repo, RestoreVM{RestoreBackup: RestoreBackup{Backup: name, Name: u.standby.Name}})
+	from, err := VMBackups(s.Session).readRestore(ctx, u.repo, RestoreVM{Backup: name, Name: u.standby.Name})
 	if err != nil {
 		return p, err
 	}

@@ -25,7 +25,7 @@ func (r RepoRef) RestoreVMInto(ctx context.Context, req RestoreInPlace) (done Re
 	if err := cmp.Or(req.checkRate(), r.checkRegistered(), state.CheckName("VM", req.Into)); err != nil {
 		return done, err
 	}
-	s, chosen := vmops.VMs(r.Session), RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: req.Into}, Without: req.Without}
+	s, chosen := vmops.VMs(r.Session), RestoreVM{Backup: req.Backup, Name: req.Into, Without: req.Without}
 	vm, volumes, err := VMBackups(s.Session).withVolumes(ctx, req.Into)
 	if err != nil {
 		return done, err
@@ -141,7 +141,7 @@ func planInto(from *vmRestore, vm *pb.VM, volumes map[string]*pb.Volume) (inPlac
 		part := inPlacePart{backup: d.Backup, into: volumes[names[d.Name]]}
 		if delete(left, d.Name); part.into == nil {
 			names[d.Name] = from.names[d.Name]
-			part.create = RestoreBackup{Backup: d.Backup, Name: names[d.Name], Tenant: proto.String(first.GetTenant()), Key: first.GetWrappedBy()}
+			part.create = RestoreBackup{Backup: d.Backup, Name: names[d.Name], Tenant: new(first.GetTenant()), Key: first.GetWrappedBy()}
 			if p.vm.Roles[d.Name] != "" {
 				part.create.Tags = map[string]string{state.AuxiliaryTag: vm.Name}
 			}
@@ -176,7 +176,7 @@ func planVMInPlace(ctx context.Context, r *admin.TaskRun, repo *backup.Repo, req
 	if err != nil {
 		return p, err
 	}
-	chosen := RestoreVM{RestoreBackup: RestoreBackup{Backup: req.Backup, Name: vm.Name}, Without: req.Without}
+	chosen := RestoreVM{Backup: req.Backup, Name: vm.Name, Without: req.Without}
 	if err := VMBackups(s.Session).distrustTenant(ctx, repo, &chosen); err != nil {
 		return p, err
 	}

@@ -22,7 +22,7 @@ type Activity struct {
 }
 
 func newActivity() *Activity {
-	return &Activity{Attached: map[string]bool{}, Sample: history.Sample{Volumes: map[string]history.Counts{}, Disks: map[string]history.Counts{}, Hosts: map[string]history.Space{}}}
+	return &Activity{Attached: map[string]bool{}, Volumes: map[string]history.Counts{}, Disks: map[string]history.Counts{}, Hosts: map[string]history.Space{}}
 }
 
 // Activity polls all hosts for their current activity.

@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyAnUnusedDriveIsCalledSafeToRemove(t *testing.T) {
-	h := health.Host{Name: "h", Stores: []health.Store{{ID: "0123456789", Disk: health.Disk{Path: "/dev/md0", Serial: "A, B"}}}}
+	h := health.Host{Name: "h", Stores: []health.Store{{ID: "0123456789", Path: "/dev/md0", Serial: "A, B"}}}
 	for gone, want := range map[health.Disk]string{
 		{Path: "/dev/sdc", Serial: "C"}:       "is safe to remove: /dev/sdc, serial C",
 		{Path: "/dev/disk/by-id/ata-C"}:       "its disk on host h is safe to remove",

@@ -11,7 +11,7 @@ import (
 func TestUpgradeLocksOutNoNBDClient(t *testing.T) {
 	with := func(kind string) *upgrader {
 		host := health.Host{Name: "host-1", Answers: true, Retries: []*pb.Retry{{Kind: kind}}}
-		return &upgrader{cluster: &health.Cluster{Hosts: []health.Host{host}}, Upgrade: Upgrade{Rollback: true}}
+		return &upgrader{cluster: &health.Cluster{Hosts: []health.Host{host}}, Rollback: true}
 	}
 	if err := with(health.NBDUnlisted).checkMayFinish("", false); err == nil || !strings.Contains(err.Error(), `name = "*"`) {
 		t.Errorf("finishing with unlisted clients: %v", err)

@@ -9,7 +9,7 @@ import (
 )
 
 func TestUpgradeSkipsOnlyReplicasThatStayOutOfSync(t *testing.T) {
-	u := &upgrader{Upgrade: Upgrade{SkipResync: []string{"db"}}}
+	u := &upgrader{SkipResync: []string{"db"}}
 	for i, step := range []struct {
 		a, b bool // in sync
 		want int  // members of db that the upgrade looks at

@@ -34,7 +34,7 @@ func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
 	snap := &pb.VMSnapshot{Vm: &pb.VM{Name: "web", Volume: "c", Nics: []*pb.NIC{{Name: "nic0", Bridge: "br0", Allow: []string{"tcp:22"}}}},
 		Volumes: []*pb.VMVolume{{Name: "c"}}}
 	for card, want := range map[string]string{"bridge=br1": "tcp:22", "bridge=br1,allow=icmp": "icmp", "bridge=br1,allow=all": "", "user": ""} {
-		r := CloneVM{VM: "web", Name: "copy", VMCopy: VMCopy{NICs: []string{card}}}
+		r := CloneVM{VM: "web", Name: "copy", NICs: []string{card}}
 		r.nics, _ = ParseNICs(r.NICs)
 		op, err := s.planClone(t.Context(), snap, r)
 		if err != nil || strings.Join(op.Put.Vm.Nics[0].Allow, " ") != want {
@@ -46,6 +46,6 @@ func TestCloneWithAnotherNICKeepsTheRules(t *testing.T) {
 func TestLibvirtXMLDropsNoRulesUnasked(t *testing.T) {
 	s, m := twoVMService(t)
 	m.Change(func() { m.Web.Nics[0].Allow = []string{"tcp:22"} })
-	_, err := s.LibvirtXML(t.Context(), MachineXML{DomainXML: DomainXML{Name: "web", Host: "host-1"}})
+	_, err := s.LibvirtXML(t.Context(), MachineXML{Name: "web", Host: "host-1"})
 	admintest.WantRefusal(t, err, status.Invalid, "--without-firewall")
 }

@@ -130,7 +130,7 @@ const nicForm = "use bridge=BRIDGE[,vlan=N][,mac=MAC][,ip=ADDRESS][,allow=tcp:PO
 // empty until ResolveNetworks fills them in.
 func ParseNIC(text string) (*pb.NIC, error) {
 	n := &pb.NIC{}
-	for _, part := range strings.Split(text, ",") {
+	for part := range strings.SplitSeq(text, ",") {
 		k, v, _ := strings.Cut(part, "=")
 		switch {
 		case part == "user":

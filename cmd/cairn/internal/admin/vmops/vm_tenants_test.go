@@ -48,14 +48,14 @@ func TestVMGetsNothingOfAnotherTenant(t *testing.T) {
 	}
 	addNIC := func(card string) error { _, err := s.AddNIC(ctx, AddNIC{VM: "web", NIC: card}); return err }
 	_, cloned := s.planClone(ctx, &pb.VMSnapshot{Vm: &pb.VM{Name: "web", Volume: "c", Nics: []*pb.NIC{{Bridge: "br1"}}}, Volumes: []*pb.VMVolume{{Name: "c"}}},
-		CloneVM{VM: "web", Name: "copy", VMCopy: VMCopy{Tenant: new("other")}})
+		CloneVM{VM: "web", Name: "copy", Tenant: new("other")})
 	for what, err := range map[string]error{
 		"disk":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v"}),
 		"disk of no tenant": s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "v"}),
 		"seed":              s.AddDisk(ctx, AddVMDisk{VM: "web", Volume: "zeta.v", Role: "seed"}),
 		"disc":              s.InsertDisc(ctx, InsertDisc{VM: "web", Image: "zeta.iso"}),
-		"drives":            s.Update(ctx, SetVM{VM: "web", VMDevices: VMDevices{CDROMs: &[]string{"zeta.iso"}}}),
-		"new tenant":        s.Update(ctx, SetVM{VM: "web", VMSettings: VMSettings{Tenant: new("zeta")}}),
+		"drives":            s.Update(ctx, SetVM{VM: "web", CDROMs: &[]string{"zeta.iso"}}),
+		"new tenant":        s.Update(ctx, SetVM{VM: "web", Tenant: new("zeta")}),
 		"its disk moves":    volumeops.Volumes(s.Session).Update(ctx, volumeops.UpdateVolume{Name: "c", Tenant: new("zeta")}),
 		"network":           addNIC("network=theirs"),
 		"its bridge":        addNIC("bridge=br1"),

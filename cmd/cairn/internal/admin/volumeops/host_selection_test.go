@@ -63,7 +63,7 @@ func TestHostSelectionPrefersHostsWithKeys(t *testing.T) {
 	var hosts []*pb.HostState
 	for name, keys := range map[string]string{"a": "old", "b": "new", "c": "old new"} {
 		h := &pb.Host{Name: name, Wraps: map[string]string{}}
-		for _, k := range strings.Fields(keys) {
+		for k := range strings.FieldsSeq(keys) {
 			h.Wraps[k] = "1"
 		}
 		hosts = append(hosts, &pb.HostState{Host: h})

@@ -147,7 +147,7 @@ Corrupt data is never restored: the command fails, names the damaged object, and
 			}
 			if into != "" {
 				_, err := repo.RestoreInto(ctx, backupops.RestoreIntoVolume{Backup: args[1], Into: into, OverwriteOption: overwrite,
-					DecryptOption: volumeops.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit})
+					Unencrypted: r.Unencrypted, CopyLimit: r.CopyLimit})
 				return err
 			}
 			r.Backup, r.Name = args[1], args[2]

@@ -41,7 +41,7 @@ Requires root, BIRD and nft.`,
 			}
 			defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 			var all []netlab.Figures
-			for _, p := range strings.Split(protocols, ",") {
+			for p := range strings.SplitSeq(protocols, ",") {
 				name, noBFD := strings.CutSuffix(p, "-nobfd")
 				f, err := netlab.Measure(cmd.Context(), netlab.MeasureConfig{Bin: exe, Dir: filepath.Join(dir, p), Protocol: topology.Protocol(name), NoBFD: noBFD,
 					Spines: spines, Hosts: hosts, Talk: os.Stderr})

@@ -74,7 +74,7 @@ func page(w io.Writer, cmd *cobra.Command, version string) error {
 func asMarkdown(text string) string {
 	var out []string
 	within := false
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		is := strings.HasPrefix(line, "  ")
 		if is != within {
 			out = append(out, "")

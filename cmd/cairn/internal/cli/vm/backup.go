@@ -12,7 +12,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/backup"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/backupops"
-	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
@@ -148,7 +147,7 @@ the same command again to resume an interrupted restore.` + command.RepoHelp,
 				}
 				if into != "" {
 					if _, err := repo.RestoreVMInto(ctx, backupops.RestoreInPlace{Backup: r.Backup, Into: into, Without: r.Without, OverwriteOption: backupops.OverwriteOption(r.Crossing),
-						DecryptOption: volumeops.DecryptOption{Unencrypted: r.Unencrypted}, CopyLimit: r.CopyLimit}); err != nil {
+						Unencrypted: r.Unencrypted, CopyLimit: r.CopyLimit}); err != nil {
 						return err
 					}
 					return showResult(ctx, s, &out, into)

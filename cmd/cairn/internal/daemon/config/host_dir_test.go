@@ -11,7 +11,7 @@ func TestNBDGroupReachesTheSocketUnderAStrictUmask(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0o077))
 	for group, mode := range map[string]os.FileMode{"": 0o700, "kvm": 0o711} {
 		root := t.TempDir()
-		h := Host{Dir: filepath.Join(root, "cairn", "host"), NBDServer: NBDServer{NBDGroup: group}}
+		h := Host{Dir: filepath.Join(root, "cairn", "host"), NBDGroup: group}
 		if err := h.MakeDir(); err != nil {
 			t.Fatal(err)
 		}

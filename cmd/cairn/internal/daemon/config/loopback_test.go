@@ -10,7 +10,7 @@ import (
 func TestHostNameOnLoopbackIsReported(t *testing.T) {
 	hosts := map[string]string{"node1": "127.0.1.1", "node2": "10.0.0.2", "both": "::1 10.0.0.1", "localhost": "127.0.0.1"}
 	resolve := func(_ context.Context, name string) (addrs []netip.Addr) {
-		for _, a := range strings.Fields(hosts[name]) {
+		for a := range strings.FieldsSeq(hosts[name]) {
 			addrs = append(addrs, netip.MustParseAddr(a))
 		}
 		return addrs

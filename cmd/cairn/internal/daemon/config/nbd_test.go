@@ -100,7 +100,7 @@ func TestEmptyListAdmitsNoNBDClient(t *testing.T) {
 // The configured mode also applies to an NBD socket that was inherited from systemd.
 func TestGivenSocketGetsItsMode(t *testing.T) {
 	if path := os.Getenv("CAIRN_TEST_SOCKET"); path != "" { // the child
-		c := &Host{NBDServer: NBDServer{NBDMode: "0606"}}
+		c := &Host{NBDMode: "0606"}
 		if l, err := c.ListenNBD(); err != nil || l.Addr().String() != path {
 			t.Fatalf("%v, %v", l, err)
 		}

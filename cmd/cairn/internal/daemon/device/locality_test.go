@@ -43,7 +43,7 @@ func TestVolumeStaysWithLocalHost(t *testing.T) {
 	const v, local = "v", "host-2"
 	r := newRig(t, 3)
 	must(t, r.CreateVolume(t.Context(), v, 16<<20, 3), r.CreateVolume(t.Context(), "single", 16<<20, 1))
-	p := r.start(NodeConfig{Config: Config{Node: "a", Host: local, Dir: shortDir(t)}})
+	p := r.start(NodeConfig{Node: "a", Host: local, Dir: shortDir(t)})
 	p.attach("single")
 	p.advance("single", 0)
 	p.detach("single")
@@ -97,7 +97,7 @@ func TestServiceAndGatewayDieTogether(t *testing.T) {
 	const v = "v"
 	r := newRig(t, 3)
 	must(t, r.CreateVolume(t.Context(), v, 16<<20, 3))
-	a := r.start(NodeConfig{Config: Config{Node: "a", Host: "host-1", Dir: shortDir(t)}})
+	a := r.start(NodeConfig{Node: "a", Host: "host-1", Dir: shortDir(t)})
 	a.attach(v)
 	a.advance(v, 0)
 	a.stop()
@@ -126,7 +126,7 @@ func TestVolumeLeavesHostThatCannotUnlockIt(t *testing.T) {
 	const v, able, near = "v", "host-1", "host-2"
 	r := newRig(t, 2)
 	r.cairn("volume", "create", v, "--size", "16M", "--replicas", "1", "--encrypt")
-	p := r.start(NodeConfig{Config: Config{Node: "a", Host: able, Dir: shortDir(t)}})
+	p := r.start(NodeConfig{Node: "a", Host: able, Dir: shortDir(t)})
 	p.attach(v)
 	p.advance(v, 0)
 	p.stop()
@@ -149,7 +149,7 @@ func TestVolumeLeavesHostThatCannotUnlockIt(t *testing.T) {
 	})
 	r.cairn("key", "adopt", key.Name, "--host", near)
 
-	p = r.start(NodeConfig{Config: Config{Node: "a", Host: near, Dir: p.dir}})
+	p = r.start(NodeConfig{Node: "a", Host: near, Dir: p.dir})
 	p.awaitLog("cannot unlock volume")
 	r.await("the end of the move", func() bool { return p.look(v).GetState() != "waiting" })
 	if d := p.look(v); d.GetState() == Lost || d.GetHost() != able {

@@ -156,7 +156,7 @@ func (r *rig) start(cfg NodeConfig) *pod {
 
 func (r *rig) node(name, dir string) *pod {
 	r.t.Helper()
-	return r.start(NodeConfig{Config: Config{Node: name, Dir: dir}})
+	return r.start(NodeConfig{Node: name, Dir: dir})
 }
 
 func (p *pod) call(f func(ctx context.Context, c *Client) error) error {
@@ -238,7 +238,7 @@ func TestNodeService(t *testing.T) {
 
 // A pod that is told to stop serves until its successor is there, however long its delay.
 func successorTakesOver(r *rig, v string) {
-	old := r.start(NodeConfig{Config: Config{Node: "a", Dir: shortDir(r.t)}, StopDelay: time.Hour})
+	old := r.start(NodeConfig{Node: "a", Dir: shortDir(r.t), StopDelay: time.Hour})
 	old.attach(v)
 	go old.stop()
 	old.awaitLog("stopping when")
@@ -292,7 +292,7 @@ func credentialChanges(r *rig, v string) {
 
 // A pod does not take over volumes that its credential could not serve.
 func machineServiceComesFirst(r *rig, v string) {
-	cfg := NodeConfig{Config: Config{Dir: shortDir(r.t)}, Login: r.login("worker")}
+	cfg := NodeConfig{Dir: shortDir(r.t), Login: r.login("worker")}
 	own := r.start(cfg)
 	own.attach(v)
 	p := r.node("a", cfg.Dir)
@@ -345,7 +345,7 @@ func detachAfterRestart(r *rig, v string) {
 }
 
 func TestNodeRefusesIncompleteCredential(t *testing.T) {
-	err := RunNode(t.Context(), NodeConfig{Config: Config{Node: "a", Dir: t.TempDir()}, Login: t.TempDir()}, func() { t.Error("it is ready") })
+	err := RunNode(t.Context(), NodeConfig{Node: "a", Dir: t.TempDir(), Login: t.TempDir()}, func() { t.Error("it is ready") })
 	if status.Of(err) != status.Invalid {
 		t.Error(err)
 	}

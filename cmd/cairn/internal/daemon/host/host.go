@@ -12,11 +12,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -331,9 +333,7 @@ func (h *Host) introduce(ctx context.Context) error {
 	defer h.unlockRegistration()
 	h.keyFiles.setReported(nil) // until the outcome is known
 	labels := map[string]string{"host": h.cfg.Name}
-	for k, v := range h.cfg.Labels {
-		labels[k] = v
-	}
+	maps.Copy(labels, h.cfg.Labels)
 	host := &pb.Host{
 		Name: h.cfg.Name, DataAddr: h.cfg.Data, ControlAddr: h.cfg.Control, Guard: h.cfg.Guard, MetricsAddr: h.cfg.Metrics,
 		Labels: labels, Cpus: uint32(h.cfg.CPUs), MemoryBytes: h.cfg.MemoryBytes, Promise: h.offer(),
@@ -604,8 +604,8 @@ func (h *Host) Close() error {
 		h.prepareStores()
 	}
 	var errs []error
-	for i := len(h.cleanups) - 1; i >= 0; i-- {
-		errs = append(errs, link.IgnoreClosed(h.cleanups[i]()))
+	for _, v := range slices.Backward(h.cleanups) {
+		errs = append(errs, link.IgnoreClosed(v()))
 	}
 	h.cleanups = nil
 	return errors.Join(errs...)

@@ -25,7 +25,7 @@ func TestUnlistedNBDClientsEndWithTheUpgrade(t *testing.T) {
 		{"web", 8, false, ""},
 		{"", 8, false, health.NBDNobody},
 	} {
-		h := &Host{cfg: &config.Host{Dir: dir, NBDServer: config.NBDServer{NBDTCP: &config.NBDOverTCP{}}}}
+		h := &Host{cfg: &config.Host{Dir: dir, NBDTCP: &config.NBDOverTCP{}}}
 		if x.client != "" {
 			h.cfg.NBDTCP.Clients = []config.NBDClient{{Name: x.client, Volumes: []string{"*"}}}
 		}

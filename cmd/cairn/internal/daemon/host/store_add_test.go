@@ -195,8 +195,8 @@ func TestNothingIsCreatedInMemoryUnasked(t *testing.T) {
 
 	session := &admin.Session{Meta: s.admin, Say: t.Logf}
 	for _, volatile := range []bool{false, true} {
-		_, listed := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", NewDisk: clusterops.NewDisk{Path: s.path("ram", "listed"), Volatile: volatile}})
-		_, added := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", NewDisk: clusterops.NewDisk{Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile}})
+		_, listed := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", Path: s.path("ram", "listed"), Volatile: volatile})
+		_, added := clusterops.Stores(session).Add(t.Context(), clusterops.AddStore{Host: "host-1", Path: filepath.Join(memory, "b"), SizeBytes: 32 << 20, Thin: true, Volatile: volatile})
 		_, repo := backupops.Repositories(session).Add(t.Context(), backupops.AddRepository{Name: "r", URL: filepath.Join(memory, "r"), Hosts: []string{"host-1"}, Unencrypted: true, Volatile: volatile})
 		for _, err := range []error{listed, added, repo} {
 			if volatile {

@@ -239,7 +239,7 @@ func TestARefusedStoreStaysRefused(t *testing.T) {
 	if err := os.Mkdir(o.dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, step := range strings.Fields("serve write image stop serve write stop back open") {
+	for step := range strings.FieldsSeq("serve write image stop serve write stop back open") {
 		o.do(step)
 	}
 	o.meta.fickle = true // unavailable before the store can take a new incarnation

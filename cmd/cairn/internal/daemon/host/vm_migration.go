@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -414,10 +415,8 @@ func (c *control) checkMigratingTo(ctx context.Context, volume, host string) err
 		if vm.GetQueue().GetStep() != state.StepMigrating || vm.Host != c.h.cfg.Name || vm.Queue.NextHost != host {
 			continue
 		}
-		for _, d := range append([]string{vm.Volume}, vm.Disks...) {
-			if d == volume {
-				return nil
-			}
+		if slices.Contains(append([]string{vm.Volume}, vm.Disks...), volume) {
+			return nil
 		}
 	}
 	return status.Errorf(status.Permission, "no VM with volume %s is migrating from host %s to host %s", volume, c.h.cfg.Name, host)

@@ -41,7 +41,7 @@ type testMachine struct {
 
 func install(t *testing.T, address string) *testMachine {
 	root := t.TempDir()
-	m := &testMachine{t: t, Machine: Machine{ConfigDir: filepath.Join(root, "etc", address), DataDir: filepath.Join(root, "lib")}}
+	m := &testMachine{t: t, ConfigDir: filepath.Join(root, "etc", address), DataDir: filepath.Join(root, "lib")}
 	m.Say = func(format string, args ...any) { fmt.Fprintf(&m.said, format+"\n", args...) }
 	_, err := config.Layout{Name: "of-" + address, Hosts: []string{address}}.Write(filepath.Join(root, "etc"))
 	must(t, err)

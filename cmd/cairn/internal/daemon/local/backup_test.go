@@ -98,7 +98,7 @@ func TestARestoreForAnotherTenantChangesTheKey(t *testing.T) {
 		if err := backupops.Backups(s).Restore(ctx, repo, r); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "--no-encrypt") {
 			t.Errorf("a backup without settings: %v", err)
 		}
-		to := volumeops.ExportImage{ImageFile: volumeops.ImageFile{Path: t.TempDir() + "/early.raw"}}
+		to := volumeops.ExportImage{Path: t.TempDir() + "/early.raw"}
 		if err := (backupops.RepoRef{Session: s, Repo: repo}).Export(ctx, "early", to, false); status.Of(err) != status.Conflict {
 			t.Errorf("its export: %v", err)
 		}

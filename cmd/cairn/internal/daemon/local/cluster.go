@@ -346,7 +346,7 @@ func (l *Cluster) metaConfig(i int) *config.MetaNode {
 func (l *Cluster) hostConfig(i int) *config.Host {
 	h := l.Hosts[i]
 	c := &config.Host{Name: h.Name, Dir: l.path(h.Name), Cluster: l.ID, Meta: l.MetaAddrs(), Data: h.Data, Control: h.Control,
-		NBD: l.path(h.Name, "nbd.sock"), Wraps: []vault.Key{{Name: vault.Default, File: l.volumeKey()}}, VMs: config.VMs{UserNICs: true, RequireVMIsolation: new(false)}, Resources: config.Resources{CPUPercent: l.CPUs}}
+		NBD: l.path(h.Name, "nbd.sock"), Wraps: []vault.Key{{Name: vault.Default, File: l.volumeKey()}}, UserNICs: true, RequireVMIsolation: new(false), CPUPercent: l.CPUs}
 	for n := range max(1, l.Stores) {
 		s := config.Store{Path: l.path(h.Name, fmt.Sprintf("store-%d", n+1)), Size: strconv.FormatUint(l.StoreSize, 10), Thin: true}
 		if n >= max(1, l.Stores)-l.Slow {

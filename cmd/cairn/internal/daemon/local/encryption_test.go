@@ -318,7 +318,7 @@ func TestVMDiskBelongsToVMTenant(t *testing.T) {
 		if err := volumeops.Images(s).Import(ctx, volumeops.ImportImage{Name: "debian", Path: file, Replicas: 2}); err != nil {
 			t.Fatal(err)
 		}
-		vm := vmops.CreateVM{Name: "web", Image: "debian", VMSettings: vmops.VMSettings{Tenant: new("acme")}}
+		vm := vmops.CreateVM{Name: "web", Image: "debian", Tenant: new("acme")}
 		if _, err := vmops.VMs(s).Create(ctx, vm); err != nil {
 			t.Fatal(err)
 		}

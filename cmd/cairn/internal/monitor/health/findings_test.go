@@ -339,5 +339,5 @@ func TestWhenFullNeverSaysZeroSeconds(t *testing.T) {
 
 // fillTo fills a store of 100 GiB.
 func (s *Store) fillTo(percent uint64) {
-	s.Used, s.Live, s.Room = percent<<30, percent<<30, proto.Uint64((100-percent)<<30)
+	s.Used, s.Live, s.Room = percent<<30, percent<<30, new((100-percent)<<30)
 }

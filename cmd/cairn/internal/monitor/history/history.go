@@ -65,7 +65,7 @@ type series[P point[P]] struct {
 }
 
 func newSeries[P point[P]]() *series[P] {
-	return &series[P]{ring: ring[P]{fines: volumeFine, many: volumeMany}}
+	return &series[P]{fines: volumeFine, many: volumeMany}
 }
 
 // charts are the series of one kind of object.
