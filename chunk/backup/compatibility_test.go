@@ -66,10 +66,12 @@ func TestOpenRepositoriesOfEarlierReleases(t *testing.T) {
 		if ok(t, err); len(l.Running) != 1 {
 			t.Errorf("%d are running", len(l.Running))
 		}
-		mustFreeAll(t, r, namesOf(l.all())...)
+		_, err = removeLocked(t, r, namesOf(l.all())...)
+		ok(t, err)
 		if format, _, err := FormatOf(ctx, b); err != nil || format != r.Format() {
 			t.Errorf("it has become format %d: %v", format, err)
 		}
+		mustFreeAll(t, r)
 	})
 }
 

@@ -33,6 +33,14 @@ func forAllFormats(t *testing.T, test func(t *testing.T, r *Repo, dir string)) {
 	}
 }
 
+// upgradeFormat3 upgrades a repository of the format in which nothing is freed.
+func upgradeFormat3(t *testing.T, r *Repo) {
+	t.Helper()
+	if r.Format() == attemptFormat {
+		ok(t, r.Upgrade(t.Context()))
+	}
+}
+
 // backUpText makes a backup of volume db that holds text.
 func backUpText(t *testing.T, r *Repo, id, text string) *Index {
 	t.Helper()
@@ -104,7 +112,9 @@ func TestForeignFilesAreIgnored(t *testing.T) {
 		if l, err := r.List(t.Context(), ""); err != nil || len(l.Complete) != 2 || len(l.Running)+len(l.Damaged) > 0 {
 			t.Fatalf("listed %+v, %v", l, err)
 		}
-		if freed, err := removeLocked(t, r, "db@1"); err != nil || freed != r.filesFor(1) {
+		want := r.filesFor(1)
+		upgradeFormat3(t, r)
+		if freed, err := removeLocked(t, r, "db@1"); err != nil || freed != want {
 			t.Fatalf("freed %d objects, want a piece and a list: %v", freed, err)
 		}
 		if x, err := r.Find(t.Context(), "db"); err != nil || !bytes.HasPrefix(restored(t, r, x), []byte("two")) {
@@ -140,7 +150,9 @@ func TestADamagedIndexAffectsOnlyItsBackup(t *testing.T) {
 		if _, err := r.Find(ctx, "db"); status.Of(err) != status.Corrupt || !strings.HasSuffix(err.Error(), "db@3") {
 			t.Errorf("the newest backup is damaged: %v", err)
 		}
-		if freed, err := removeLocked(t, r, "db@1", "db@4"); err != nil || freed != 3*r.filesFor(1) {
+		want := 3 * r.filesFor(1)
+		upgradeFormat3(t, r)
+		if freed, err := removeLocked(t, r, "db@1", "db@4"); err != nil || freed != want {
 			t.Errorf("freed %d objects, want those of three backups: %v", freed, err)
 		}
 		if x, err := r.Find(ctx, "db"); err != nil || !bytes.HasPrefix(restored(t, r, x), []byte("backup 3")) {
@@ -275,6 +287,8 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 		for _, id := range []string{"2", "3"} {
 			backUpText(t, r, id, "backup "+id)
 		}
+		want := 3 * r.filesFor(1)
+		upgradeFormat3(t, r)
 		full := onFullDisk(r)
 		ctx, l, err := full.Lock(t.Context(), "", "test", false)
 		if err != nil {
@@ -284,7 +298,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 			t.Error("a backup starts during the removal")
 		}
 		freed, err := full.Remove(ctx, []string{"db@1", "db@2", "db@3"})
-		if err := errors.Join(err, l.Unlock()); err != nil || freed.Freed != 3*r.filesFor(1) {
+		if err := errors.Join(err, l.Unlock()); err != nil || freed.Freed != want {
 			t.Errorf("freed %d objects: %v", freed.Freed, err)
 		}
 	})
@@ -294,6 +308,7 @@ func TestRemoveOnAFullDisk(t *testing.T) {
 func TestRestoreOfARemovedBackup(t *testing.T) {
 	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		x := backUpText(t, r, "1", "one")
+		upgradeFormat3(t, r)
 		if _, err := removeLocked(t, r, x.Name()); err != nil {
 			t.Fatal(err)
 		}

@@ -57,6 +57,7 @@ func mustKeepAll(t *testing.T, r *Repo, names ...string) {
 
 func mustFreeAll(t *testing.T, r *Repo, names ...string) {
 	t.Helper()
+	upgradeFormat3(t, r)
 	s, err := r.Remove(t.Context(), names)
 	if left, _ := r.names(t.Context(), dataDir, isUnordered); err != nil || s.Doubtful != 0 || len(left) > 0 {
 		t.Errorf("%v are left: %+v, %v", left, s, err)
@@ -154,6 +155,7 @@ func TestBackupWithoutAnOrderAfterTheInventoryLeavesATrace(t *testing.T) {
 
 func TestOldBackupsAreFreedOnAFullDisk(t *testing.T) {
 	withOldBackups(t, func(t *testing.T, r *Repo, x *Index) {
+		upgradeFormat3(t, r)
 		full := onFullDisk(r)
 		mustKeepAll(t, full, "db@1", x.Name())
 		if _, err := full.Abandon(t.Context(), ""); !isFull(err) { // this disk never gets room

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"maps"
+	"regexp"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/status"
@@ -15,6 +16,8 @@ import (
 
 // condemnedDir has the lists with which earlier releases coordinate their sweeps and backups in format 3.
 const condemnedDir = "condemned/"
+
+var condemnedPath = regexp.MustCompile(`^` + condemnedDir + `[A-Z2-7]{26}(-[0-9a-f]+)?(\.(finished|abandoned)-[0-9]+)?$`)
 
 // objectSet is a set of object names, which takes about 50 MiB for each TiB of pieces.
 type objectSet map[[32]byte]struct{}
@@ -28,13 +31,14 @@ func (o objectSet) paths() (paths []string) {
 }
 
 // looseSweep is what a sweep has found of formats 1 to 3. No backup of this release begins to use a loose object,
-// so the references that mark has read are all that there are.
+// and no earlier one does in format 4. There, the references that mark has read are all that there are.
 type looseSweep struct {
 	listed objectSet
 	users  []*Index // with their chunks
 }
 
-// sweepLoose follows mark. If doubt is set, it only counts the unreferenced objects.
+// sweepLoose follows mark. It only counts the unreferenced objects if doubt is set, or if the repository has
+// format 3: a task of an earlier release takes no lock, and may begin to reuse them at any time.
 func (p *packSweep) sweepLoose(ctx context.Context, doubt bool) error {
 	if len(p.loose.listed)+len(p.loose.users) == 0 || len(p.Incomplete) > 0 {
 		return nil
@@ -43,14 +47,19 @@ func (p *packSweep) sweepLoose(ctx context.Context, doubt bool) error {
 	if err != nil {
 		return errUndetermined(err)
 	}
+	if p.r.Format() == attemptFormat {
+		p.UntilUpgrade = len(unused)
+	}
 	if doubt {
 		p.Doubtful += len(unused)
+	}
+	if doubt || p.UntilUpgrade > 0 {
 		return nil
 	}
 	if err := p.deleteFiles(ctx, unused.paths()); err != nil || p.r.Format() < packedFormat {
 		return err
 	}
-	lists, err := p.r.names(ctx, condemnedDir, func(path string) bool { return !isSystemFile(path) })
+	lists, err := p.r.names(ctx, condemnedDir, condemnedPath.MatchString)
 	for _, path := range lists {
 		if err := p.r.remove(ctx, path); err != nil && !errors.Is(err, ErrLocked) {
 			return err

@@ -3,11 +3,13 @@ package backup
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/hex"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -106,6 +108,7 @@ func TestRunningBackupOfAnEarlierReleaseKeepsLooseObjects(t *testing.T) {
 	ctx, r := t.Context(), newLooseRepoIn(t, newMemory(), "")
 	backUpText(t, r, "1", "one")
 	ok(t, r.putIndex(ctx, stateRunning, &Index{Version: Version, Volume: "db", ID: "2", Task: 7}))
+	ok(t, r.Upgrade(ctx))
 	if s, err := r.Remove(ctx, []string{"db@1"}); err != nil || s.Freed != 0 || !slices.Equal(s.Incomplete, []string{"db@2"}) {
 		t.Errorf("%+v, %v", s, err)
 	}
@@ -152,5 +155,45 @@ func TestOldRepositoryTakesNoBackup(t *testing.T) {
 		if !maps.EqualFunc(before, b.objects, bytes.Equal) {
 			t.Errorf("format %d has changed", format)
 		}
+	}
+}
+
+// beforeRead is a Bucket that calls a function when a loose object is first read.
+type beforeRead struct {
+	Bucket
+	call func()
+}
+
+func (b beforeRead) Get(ctx context.Context, name string) ([]byte, error) {
+	if isLoose(name) {
+		b.call()
+	}
+	return b.Bucket.Get(ctx, name)
+}
+
+// A task of release 1.2.0 takes no lock. It begins after the sweep has read the indexes, and reuses unreferenced objects.
+func TestSweepOfFormat3SparesWhatAnEarlierReleaseReuses(t *testing.T) {
+	for _, exclusive := range []bool{false, true} {
+		ctx, r := t.Context(), newLooseRepoIn(t, newMemory(), "")
+		backUpText(t, r, "1", "one")
+		backUpText(t, r, "2", "two")
+		x := &Index{Volume: "db", ID: "3"}
+		putLoose(t, r, x, []byte("three"))
+		ok(t, r.Expire(ctx, x.Name()))
+		sweeping := &Repo{b: beforeRead{r.b, sync.OnceFunc(func() { putLoose(t, r, x, []byte("three")) })}, rec: r.rec}
+		if s, err := sweeping.sweep(ctx, SweepOptions{exclusive: exclusive}); err != nil || s.UntilUpgrade != 2 {
+			t.Errorf("%+v, %v", s, err)
+		}
+		mustHold(t, r, x, []byte("three"))
+	}
+}
+
+func TestSweepKeepsForeignFilesAmongCondemnedLists(t *testing.T) {
+	ctx, b := t.Context(), newMemory()
+	r := newLooseRepoIn(t, b, "")
+	backUpText(t, r, "1", "one")
+	ok(t, errors.Join(r.Upgrade(ctx), b.Put(ctx, condemnedDir+"README", []byte("not cairn's"))))
+	if _, err := r.Remove(ctx, nil); err != nil || b.objects[condemnedDir+"README"] == nil {
+		t.Errorf("the file is deleted: %v", err)
 	}
 }

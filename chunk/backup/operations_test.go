@@ -202,7 +202,8 @@ func TestRemoveDuringARestore(t *testing.T) {
 	forAllFormats(t, func(t *testing.T, r *Repo, _ string) {
 		d := &disk{data: make([]byte, 2*PieceBytes), dirty: Dirty{}}
 		d.write(PieceBytes-2, []byte("both"))
-		x := backUp(t, r, d, "1", nil)
+		x, want := backUp(t, r, d, "1", nil), r.filesFor(2)
+		upgradeFormat3(t, r)
 		other := *r
 		r.sim = &simulation{now: time.Now, random: other.randomName} // one piece after the other
 		to := &meddler{make(image, len(d.data)), func() {
@@ -213,7 +214,7 @@ func TestRemoveDuringARestore(t *testing.T) {
 		if ok(t, r.Restore(t.Context(), x, nil, to, func(int64) {})); !bytes.Equal(to.image, d.data) {
 			t.Error("the restore differs")
 		}
-		if freed, err := removeLocked(t, &other); err != nil || freed != r.filesFor(2) {
+		if freed, err := removeLocked(t, &other); err != nil || freed != want {
 			t.Errorf("freed %d objects afterwards: %v", freed, err)
 		}
 	})

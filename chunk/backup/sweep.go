@@ -40,6 +40,8 @@ type Swept struct {
 	Locked   int      // unreferenced objects that are still immutable
 	Doubtful int      // unreferenced objects that stay, because a backup without an order may be missing
 	Pinned   []string // expired backups whose data stays, because they are being restored
+	// UntilUpgrade counts the unreferenced objects that stay for as long as the repository has format 3.
+	UntilUpgrade int
 	// Incomplete names the backups that an earlier release may still be making. They keep all loose objects.
 	Incomplete []string
 }

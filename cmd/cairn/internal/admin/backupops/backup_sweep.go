@@ -75,6 +75,10 @@ func (s BackupService) saySwept(swept backup.Swept, repo string) Swept {
 		s.Say("warning: kept %s, because a backup from before the upgrade to 1.3 may be missing: if the repository is complete and no earlier release writes to it, "+
 			"free them with `cairn repo sweep %s --abandon`", units.Count(swept.Doubtful, "unreferenced object"), ids.ShellWord(repo))
 	}
+	if swept.UntilUpgrade > 0 {
+		s.Say("warning: kept %s, because the repository has format 3, in which a backup of an earlier release may reuse them at any time: "+
+			"run `cairn repo upgrade %s`, and sweep again", units.Count(swept.UntilUpgrade, "unreferenced object"), ids.ShellWord(repo))
+	}
 	for _, name := range swept.Incomplete {
 		s.Say("unreferenced objects of the old formats stay while backup %s is incomplete: if no earlier release is making it, delete it with `cairn backup rm %s %[1]s`", name, ids.ShellWord(repo))
 	}
