@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/cairnstore/cairn/proto/ids"
@@ -23,6 +21,7 @@ import (
 //  5. The unencrypted objects are removed.
 //
 // An interrupted conversion restarts with the same key and skips data that is already encrypted.
+// Until step 4 it can be cancelled, and it is if the storage fills up.
 type Conversion struct {
 	Plain     *Repo // nil if only the last step remains
 	Encrypted *Repo
@@ -97,7 +96,7 @@ func (r *Repo) checkNotConverting(ctx context.Context) error {
 	}
 	has, err := r.b.Has(ctx, nextName)
 	if err == nil && has {
-		err = status.Errorf(status.Held, "%s is being encrypted: wait, or finish that with `cairn repo encrypt %s`", r.b, ids.ShellWord(r.b.String()))
+		err = status.Errorf(status.Held, "%s is being encrypted: wait, finish that with `cairn repo encrypt %s`, or end it by adding --cancel", r.b, ids.ShellWord(r.b.String()))
 	}
 	return cmp.Or(err, r.checkRecord(ctx))
 }
@@ -120,11 +119,10 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if c.Encrypted.versioned() { // it was never unencrypted since it became immutable
 		return nil
 	}
-	gone := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir, inventoryName}
-	if c.Plain == nil {
-		gone = append(gone, "locks/") // stale: the unencrypted repository no longer exists
-	} else {
-		if err := c.copy(ctx, step); err != nil {
+	if c.Plain != nil {
+		if err := c.copy(ctx, step); isFull(err) {
+			return c.undo(ctx, err)
+		} else if err != nil {
 			return err
 		}
 		if err := c.next.put(ctx, c.bucket, formatName); err != nil {
@@ -135,10 +133,8 @@ func (c *Conversion) Run(ctx context.Context, step func(int64)) error {
 	if err := c.next.put(ctx, c.bucket, copyName); err != nil {
 		return err
 	}
-	for _, prefix := range gone {
-		if err := removeAll(ctx, c.bucket, prefix); err != nil {
-			return err
-		}
+	if err := c.removePlainFiles(ctx); err != nil {
+		return err
 	}
 	if err := c.abandonPlainData(ctx); err != nil {
 		return err
@@ -172,24 +168,11 @@ func (c *Conversion) abandonPlainData(ctx context.Context) error {
 	return err
 }
 
-func removeAll(ctx context.Context, b Bucket, prefix string) error {
-	if d, ok := b.(*Dir); ok { // directory names would reveal volume names
-		return os.RemoveAll(filepath.Join(d.path, prefix))
-	}
-	var names []string
-	if err := b.List(ctx, prefix, func(n string) error { names = append(names, n); return nil }); err != nil {
-		return err
-	}
-	for _, n := range names {
-		if err := b.Remove(ctx, n); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // copy writes all backups to the encrypted repository and verifies them.
 func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
+	if err := c.next.put(ctx, c.bucket, nextName); err != nil { // CancelConversion may have run before the lock was taken
+		return err
+	}
 	plain, err := c.Plain.everyIndex(ctx, func(*Index) {})
 	if err != nil {
 		return err
@@ -220,7 +203,10 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 				y.takeProgress(&Index{})
 				step(x.Bytes())
 			} else if err := packed.convert(ctx, x, &y); err != nil {
-				return fmt.Errorf("cannot encrypt backup %s: %w; run `cairn backup verify` to list all damaged objects", x.Name(), err)
+				if status.Of(err) == status.Corrupt {
+					err = fmt.Errorf("%w; run `cairn backup verify` to list all damaged objects", err)
+				}
+				return fmt.Errorf("cannot encrypt backup %s: %w", x.Name(), err)
 			}
 			if m, err := c.Plain.getMark(ctx, x.Name()); err != nil {
 				return err

@@ -151,7 +151,9 @@ func (r *Repo) removeProbes(ctx context.Context) error {
 	}
 	return r.versions().Versions(ctx, probeDir, func(vs []ObjectVersion) error {
 		for _, v := range vs {
-			_ = r.versions().RemoveVersion(ctx, v.Name, v.ID) // if it is still locked, the next sweep tries again
+			if isProbe(v.Name) {
+				_ = r.versions().RemoveVersion(ctx, v.Name, v.ID) // if it is still locked, the next sweep tries again
+			}
 		}
 		return nil
 	})

@@ -3,6 +3,7 @@ package backup_test
 import (
 	"bytes"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -48,4 +49,31 @@ func TestOldRepositoryIsUpgradedAndEmptied(t *testing.T) {
 	if !bytes.Equal(backupImage(n, "nas", second), want) {
 		t.Errorf("%s holds other data", second)
 	}
+}
+
+func TestFormat3IsSweptOnlyAfterItsUpgrade(t *testing.T) {
+	t.Parallel()
+	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1")
+	nas := n.Beside("nas")
+	n.Must(os.CopyFS(nas, os.DirFS("../../../../chunk/backup/testdata/format3")))
+	n.OK("backup", "rm", nas, "db@20260102-030405-678", "db@20260104-030405-678")
+	if r := n.Cairn("repo", "sweep", nas, "--abandon"); r.Status != testkit.ExitOK || !strings.Contains(r.Err, "`cairn repo upgrade ") {
+		t.Errorf("before the upgrade: %+v", r)
+	}
+	n.OK("repo", "upgrade", nas)
+	if swept := testkit.Decode[backupops.Swept](t, n.OK("repo", "sweep", nas, "-o", "json")); swept.Freed != 2 {
+		t.Errorf("after the upgrade: %+v", swept)
+	}
+}
+
+func TestUnfinishedEncryptionIsCancelled(t *testing.T) {
+	t.Parallel()
+	n := testkit.Up(t, testkit.Dir(t), "--meta-nodes", "1", "--hosts", "1")
+	nas := n.Beside("nas")
+	n.OK("volume", "create", "db", "--size", "1M")
+	n.WriteTo("db", 7)
+	n.OK("repo", "add", "nas", nas, "--hosts", "all", "--no-encrypt")
+	n.Must(os.WriteFile(filepath.Join(nas, "cairn-backup-next"), nil, 0o600)) // as after a kill
+	n.OK("repo", "encrypt", nas, "--cancel")
+	backUp(n, "db", "nas")
 }

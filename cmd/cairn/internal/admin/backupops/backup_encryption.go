@@ -47,6 +47,22 @@ func (s BackupService) EncryptRepo(ctx context.Context, repo, passphrase string,
 	return c.Encrypted, run(ctx)
 }
 
+// CancelEncryption ends an unfinished conversion, and leaves the repository unencrypted. It does not contact the cluster.
+func (s BackupService) CancelEncryption(ctx context.Context, repo string, force bool) error {
+	b, err := openBucket(repo, false)
+	if err != nil {
+		return err
+	}
+	r, err := backup.OpenToCancel(ctx, b)
+	if err == nil {
+		err = WithLock(ctx, r, "", s.Who, s.Say, force, r.CancelConversion)
+	}
+	if err == nil {
+		s.Say("%s is unencrypted, and no encryption is in progress", repo)
+	}
+	return err
+}
+
 // OpenForBackup opens or creates the repository at location for a backup of the volumes. location is as
 // the user wrote it, and may be empty.
 func (s BackupService) OpenForBackup(ctx context.Context, location string, open volumeops.OpenFunc, o volumeops.DecryptOption, n NewRepositoryOption, volumes []*pb.Volume) (*backup.Repo, error) {

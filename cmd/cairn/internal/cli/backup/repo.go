@@ -97,7 +97,7 @@ before 1.2.0 refuse the repository afterwards, and the upgrade cannot be undone.
 
 func repoEncrypt(c *command.Cluster, pass *command.Passphrase) *cobra.Command {
 	var out output.Flag
-	var breakLock bool
+	var breakLock, cancel bool
 	var o backupops.PassphraseOption
 	cmd := &cobra.Command{
 		Use: "encrypt REPO", Short: "Create an encrypted repository, or encrypt an existing one", Args: cobra.ExactArgs(1),
@@ -107,11 +107,17 @@ storage can then read neither the data nor the names of volumes. If you lose bot
 the recovery phrase, the backups are lost, so print the phrase and keep it in a safe place.
 
 An existing unencrypted repository keeps all its backups, and they stay incremental. Each is
-rewritten encrypted and verified before the unencrypted data is removed, which temporarily takes
-twice the space. A repository of an old format is upgraded. To resume after an interruption, even
-kill -9, run the same command again.` + locationHelp,
+rewritten encrypted and verified before the unencrypted data is removed, so the storage needs room for
+a second copy. That copy is larger than the first if an old format has stored repeated data only once.
+If the storage fills up, the copy is removed. A repository of an old format is upgraded.
+
+Tasks cannot back up to the repository meanwhile. After an interruption, even kill -9, run the same
+command again to resume, or add --cancel to keep the repository unencrypted.` + locationHelp,
 		Example: "  cairn repo encrypt /mnt/backup\n  cairn repo encrypt s3://disks/cluster-1 --passphrase-file /etc/cairn/passphrase",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if cancel {
+				return backupops.Backups(c.Offline()).CancelEncryption(cmd.Context(), args[0], breakLock)
+			}
 			given, err := pass.Get()
 			if err != nil {
 				return err
@@ -131,6 +137,7 @@ kill -9, run the same command again.` + locationHelp,
 			return printRecovery(&out, repo)
 		},
 	}
+	cmd.Flags().BoolVar(&cancel, "cancel", false, "remove the copy that an unfinished encryption has written")
 	command.BreakLockFlag(cmd, &breakLock)
 	return out.On(command.Bind(cmd, &o))
 }
