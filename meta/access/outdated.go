@@ -20,8 +20,13 @@ const UserAgent = "cairn"
 // ErrOutdated refuses a request that an outdated program could make unsafely.
 var ErrOutdated = status.Errorf(status.Permission, "this cairn is older than the cluster, and lacks safeguards for this operation: upgrade this command line")
 
+// EarlierRelease reports whether a call comes from a program of an earlier release.
+func EarlierRelease(ctx context.Context) bool {
+	agent := metadata.ValueFromIncomingContext(ctx, "user-agent")
+	return len(agent) > 0 && strings.HasPrefix(agent[0], "grpc-go/")
+}
+
 // Outdated reports whether a call comes from an earlier release, and not from a host or its task.
 func Outdated(ctx context.Context) bool {
-	agent := metadata.ValueFromIncomingContext(ctx, "user-agent")
-	return len(agent) > 0 && strings.HasPrefix(agent[0], "grpc-go/") && !keyring.Caller(ctx).Is("host") && CallingTask(ctx) == nil
+	return EarlierRelease(ctx) && !keyring.Caller(ctx).Is("host") && CallingTask(ctx) == nil
 }

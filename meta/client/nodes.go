@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -42,7 +43,7 @@ func (c *Client) add(ctx context.Context, addr, replace, done string) ([]*pb.Nod
 	if err != nil {
 		return nil, err
 	}
-	return rep.Nodes, c.note(ctx, done)
+	return rep.Nodes, c.note(ctx, rep.Nodes, done)
 }
 
 // RemoveNode removes a node from the cluster and returns the remaining nodes. A leader that removes
@@ -89,7 +90,7 @@ func (c *Client) remove(ctx context.Context, name string, keepKey bool) ([]*pb.N
 	if err != nil {
 		return nil, err
 	}
-	err = c.note(ctx, fmt.Sprintf("metadata node %s removed", name))
+	err = c.note(ctx, rep.Nodes, fmt.Sprintf("metadata node %s removed", name))
 	if err == nil && !keepKey && !slices.ContainsFunc(rep.Nodes, func(n *pb.NodeReply) bool { return n.Name == name }) {
 		_, err = c.askRemoval(ctx, name, false) // if the node led, only its successor can revoke its key
 	}
@@ -116,7 +117,11 @@ func (c *Client) askRemoval(ctx context.Context, name string, keepKey bool) (*pb
 
 // note adds an event to the log. The texts about membership changes must not change:
 // state.MemberTraces recognizes them in old backups.
-func (c *Client) note(ctx context.Context, what string) error {
+func (c *Client) note(ctx context.Context, nodes []*pb.NodeReply, what string) error {
+	early := slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Leader && n.FormatInUse < state.MinFormat })
+	if early && slices.ContainsFunc(nodes, func(n *pb.NodeReply) bool { return n.Format == 0 }) {
+		return nil // the leader takes no command until that node has started or is removed too
+	}
 	_, err := c.Do(ctx, &pb.Command{Op: &pb.Command_Note{Note: &pb.Note{What: what}}})
 	return err
 }

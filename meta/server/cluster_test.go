@@ -150,9 +150,14 @@ func stableLeader(_ int, c *Config) { c.Timeout = time.Second }
 // newTrio starts three nodes. set may change each one's configuration.
 func newTrio(t *testing.T, set func(i int, c *Config)) *trio {
 	t.Helper()
-	tr := &trio{t: t, nodes: make([]*Server, 3), set: set}
+	return newNodes(t, 3, set)
+}
+
+func newNodes(t *testing.T, count int, set func(i int, c *Config)) *trio {
+	t.Helper()
+	tr := &trio{t: t, nodes: make([]*Server, count), set: set}
 	var ls []net.Listener
-	for i := range 3 {
+	for i := range count {
 		raftL, apiL := listen(t, ownAddr()), listen(t, ownAddr())
 		ls = append(ls, raftL, apiL)
 		tr.peers = append(tr.peers, Peer{ID: fmt.Sprintf("meta-%d", i+1), RaftAddr: raftL.Addr().String(), APIAddr: apiL.Addr().String()})

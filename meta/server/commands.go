@@ -211,7 +211,10 @@ func (s *Server) finish(ctx context.Context, t *term, cmd *pb.Command, p leader.
 }
 
 // Renew implements pb.MetaServer.
-func (s *Server) Renew(_ context.Context, req *pb.RenewRequest) (*pb.RenewReply, error) {
+func (s *Server) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewReply, error) {
+	if access.EarlierRelease(ctx) {
+		s.earlierHost.Store(&heartbeat{req.Host, linux.SinceBoot()})
+	}
 	rep, err := s.renew(req)
 	s.counters.renewals.Add(1)
 	if err != nil {

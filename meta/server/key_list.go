@@ -165,14 +165,32 @@ func (s *Server) spreadTrust(ctx context.Context) error {
 }
 
 // expel revokes the keys of a removed node, unless another node has its name or this node no longer
-// leads. In that case the client repeats its request to the new leader.
+// leads. In that case the client repeats its request to the new leader. It does not wait for the cluster
+// to serve, which another lost node may prevent.
 func (s *Server) expel(name string) error {
 	t := s.cfg.Keys.Trust()
 	_, err := s.lead()
 	if t == nil || err != nil || named(s.servers(), name, "") != nil {
 		return nil
 	}
-	return s.changeKeyList(&pb.Housekeeping{Expel: state.MetaKind + name})
+	used, err := s.formatInUse()
+	if err != nil {
+		return err
+	}
+	if used < state.TrustFormat { // the state cannot hold a key list yet
+		if _, err := s.serving(); err != nil && s.leads() {
+			return status.Errorf(status.Conflict, "metadata node %s is removed, but its key stays valid until the cluster serves (%v): then repeat `cairn meta remove %[1]s`", name, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	if err := s.newestTrust(); err != nil { // keepTrust asks the other nodes only while the cluster serves
+		return err
+	}
+	if err := s.trustFirst(); err != nil {
+		return err
+	}
+	return s.propose(&pb.Housekeeping{Expel: state.MetaKind + name})
 }
 
 // Join implements pb.MetaServer.

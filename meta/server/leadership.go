@@ -29,6 +29,7 @@ type term struct {
 
 	serves   atomic.Bool // the state has reached state.MinFormat
 	yielding sync.Mutex  // held by yieldTo
+	warned   sync.Once   // by checkNoEarlierHost
 
 	live storedUsage
 }

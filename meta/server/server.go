@@ -40,7 +40,8 @@ type Server struct {
 	logs   *checksummedLog // in bolt
 	grants *grantor.Grantor
 
-	sawTiebreaker atomic.Bool // a member has reported that it is a tiebreaker
+	sawTiebreaker atomic.Bool               // a member has reported that it is a tiebreaker
+	earlierHost   atomic.Pointer[heartbeat] // the last one from a host of an earlier release
 
 	badLog chan struct{}   // signals that raft read a corrupt entry that is already applied; capacity 1
 	vote   checksummedVote // in bolt

@@ -2,8 +2,11 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/access"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -17,6 +20,7 @@ import (
 //
 // Below state.MinFormat a leader serves only membership changes and backups, and raises the version
 // without a request. Every new cluster begins there, and so does the stored state of an early release.
+// That step cannot be undone, so it waits until no daemon of an earlier release runs.
 
 func tooNew(used, knows uint32) error {
 	return status.Errorf(status.Unsupported, "the metadata cluster uses state version %d and this binary supports only %d: start the newer "+
@@ -75,7 +79,7 @@ func (s *Server) serving() (*term, error) {
 	return t, nil
 }
 
-// raiseFormat brings the state to state.MinFormat, or says which member prevents that. Only a new
+// raiseFormat brings the state to state.MinFormat, or says which daemon prevents that. Only a new
 // cluster rises further: the last step is left to `cairn upgrade finish`, which demands the safe
 // defaults that an early release lacks.
 func (s *Server) raiseFormat(t *term) error {
@@ -86,15 +90,18 @@ func (s *Server) raiseFormat(t *term) error {
 	if err != nil || used >= floor {
 		return err
 	}
-	to := s.cfg.format
+	to, needed := s.cfg.format, floor
 	if used > 1 || inUse {
-		to = floor
+		to, needed = floor, s.cfg.format // beside 1.2.0, the step would finish the upgrade to that release unchecked
 	}
 	nodes := s.nodes(s.ctx)
-	if early := slices.DeleteFunc(slices.Clone(nodes), func(n *pb.NodeReply) bool { return n.Format == 0 || n.Format >= floor }); len(early) > 0 {
-		s.yieldTo(t, early)
-		return status.Errorf(status.Unsupported, "metadata node %s runs a release before 1.2.0, which cannot share a cluster with this one: "+
-			"install 1.2.0 on node %s and upgrade through that release, or stop all daemons and install this release on every machine", early[0].Name, nameOf(s.id))
+	if early := slices.DeleteFunc(slices.Clone(nodes), func(n *pb.NodeReply) bool { return n.Format == 0 || n.Format >= needed }); len(early) > 0 {
+		refusal := status.Errorf(status.Unsupported, "metadata node %s runs an earlier release, and %s", early[0].Name, s.waysOut(used))
+		s.yieldTo(t, early, refusal)
+		return refusal
+	}
+	if err := s.checkNoEarlierHost(t, used); err != nil {
+		return err
 	}
 	for _, n := range nodes {
 		if n.Format == 0 {
@@ -103,18 +110,43 @@ func (s *Server) raiseFormat(t *term) error {
 		}
 		to = min(to, n.Format)
 	}
+	if inUse && linux.SinceBoot() < t.Since()+s.cfg.Lease { // a running host sends several heartbeats in that time
+		return status.Errorf(status.Unavailable, "the cluster comes from a release before 1.2.0, and waits %v to see that no host of an earlier release runs: retry", s.cfg.Lease)
+	}
 	return s.useFormat(to)
+}
+
+func (s *Server) waysOut(used uint32) string {
+	return fmt.Sprintf("this release cannot serve state version %d: put the previous release back on metadata node %s and upgrade through 1.2.0, including its "+
+		"`cairn upgrade finish`; or stop all daemons and install this release on every machine, which cannot be undone", used, nameOf(s.id))
+}
+
+// heartbeat says which host was heard, and when.
+type heartbeat struct {
+	host string
+	at   time.Duration // CLOCK_BOOTTIME
+}
+
+// checkNoEarlierHost fails until a lease period after the last heartbeat of an earlier release.
+func (s *Server) checkNoEarlierHost(t *term, used uint32) error {
+	last := s.earlierHost.Load()
+	if last == nil || linux.SinceBoot() >= last.at+s.cfg.Lease {
+		return nil
+	}
+	err := status.Errorf(status.Unavailable, "host %s still runs an earlier release, and %s", last.host, s.waysOut(used))
+	t.warned.Do(func() { s.log.Error("this metadata node serves nothing", "err", err) })
+	return err
 }
 
 // yieldTo has one of the nodes elected, so that a cluster of an early release keeps serving after
 // this one was installed on one of its machines by mistake.
-func (s *Server) yieldTo(t *term, nodes []*pb.NodeReply) {
+func (s *Server) yieldTo(t *term, nodes []*pb.NodeReply, why error) {
 	i := slices.IndexFunc(nodes, func(n *pb.NodeReply) bool { return n.Role == "voter" })
 	if i < 0 || !t.yielding.TryLock() {
 		return
 	}
 	defer t.yielding.Unlock()
-	s.log.Warn("handing the leadership to a node of a release before 1.2.0: upgrade the cluster through that release, or with all daemons stopped", "node", nodes[i].Name)
+	s.log.Warn("handing the leadership to a node of an earlier release", "node", nodes[i].Name, "err", why)
 	if err := s.elect(s.ctx, nodes[i].Id); err != nil {
 		s.log.Warn("cannot hand over the leadership", "err", err)
 	}

@@ -3,12 +3,18 @@ package server
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -96,16 +102,21 @@ func TestRollingUpgradeAndDowngrade(t *testing.T) {
 	tr.agree()
 }
 
-// earlyCluster returns three stopped nodes with the state of the first release. They start with formats.
-func earlyCluster(t *testing.T, formats *[3]uint32) *trio {
-	*formats = [3]uint32{5, 5, 5}
-	tr := newTrio(t, func(i int, c *Config) { c.format = formats[i] })
-	until(t, func() string {
+func (tr *trio) awaitServing() {
+	tr.t.Helper()
+	until(tr.t, func() string {
 		if _, err := tr.nodes[tr.leader()].serving(); err != nil {
 			return err.Error()
 		}
 		return ""
 	})
+}
+
+// earlyCluster returns three stopped nodes with the state of the first release. They start with formats.
+func earlyCluster(t *testing.T, formats *[3]uint32) *trio {
+	*formats = [3]uint32{5, 5, 5}
+	tr := newTrio(t, func(i int, c *Config) { c.format = formats[i] })
+	tr.awaitServing()
 	tr.agree()
 	for i := range 3 {
 		tr.stop(i)
@@ -147,23 +158,106 @@ func TestEarlyClusterServesOnceLostNodeIsRemoved(t *testing.T) {
 	}
 }
 
+// The member has the third release, or 1.2.0 in an upgrade that is not finished.
 func TestEarlyMemberIsMadeTheLeader(t *testing.T) {
 	t.Parallel()
-	var formats [3]uint32
-	tr := earlyCluster(t, &formats)
-	tr.start(0)
-	tr.start(1)
-	s := tr.nodes[tr.leader()]
-	formats[2] = 7
-	tr.start(2)
-	until(t, func() string {
-		if _, err := s.serving(); status.Of(err) != status.Unsupported || !strings.Contains(err.Error(), "upgrade through that release") {
-			return fmt.Sprintf("got %v", err)
+	for _, format := range []uint32{state.MinFormat - 1, state.MinFormat} {
+		var formats [3]uint32
+		tr := earlyCluster(t, &formats)
+		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return ""
-	})
-	if leader, used := tr.leader(), s.node().FormatInUse; leader != 2 || used >= state.MinFormat {
-		t.Errorf("node %d leads, and state version %d is in use", leader, used)
+		t.Cleanup(func() { _ = log.Close() })
+		tr.set = func(i int, c *Config) { c.format, c.Log = formats[i], slog.New(slog.NewTextHandler(log, nil)) }
+		tr.start(0)
+		tr.start(1)
+		s := tr.nodes[tr.leader()]
+		formats[2] = format
+		tr.start(2)
+		until(t, func() string {
+			if _, err := s.serving(); err == nil {
+				t.Fatalf("the state version has risen beside a node of version %d", format)
+			}
+			if text, err := os.ReadFile(log.Name()); !strings.Contains(string(text), "upgrade through 1.2.0") || tr.leader() != 2 {
+				return fmt.Sprintf("node %d leads, and the log has %s, %v", tr.leader(), text, err)
+			}
+			return ""
+		})
+		// Here a node of version 8 has this release's code, and raises the version when it leads.
+		if used := s.node().FormatInUse; used > format {
+			t.Errorf("state version %d is in use", used)
+		}
+	}
+}
+
+// This release is installed on the only metadata node, while a host of an earlier one keeps running.
+func TestStateVersionStaysWhileAnEarlyHostRuns(t *testing.T) {
+	t.Parallel()
+	format := state.MinFormat - 1
+	tr := newNodes(t, 1, func(_ int, c *Config) { c.format = format })
+	tr.awaitServing()
+	logAsEarlyLeader(t, tr.nodes[0], &pb.Command{Op: &pb.Command_RegisterHost{RegisterHost: &pb.RegisterHost{Host: &pb.Host{Name: "host-1"}}}})
+	earlier := metadata.NewIncomingContext(t.Context(), metadata.Pairs("user-agent", "grpc-go/1.70.0"))
+	for _, pace := range []*pb.PaceReport{nil, {}} { // release 1.2.0 sends one
+		tr.stop(0)
+		format = state.Format
+		tr.start(0)
+		s := tr.nodes[0]
+		until(t, func() string {
+			rep, _ := s.Renew(earlier, &pb.RenewRequest{Host: "host-1", Pace: pace})
+			if used := s.node().FormatInUse; used >= state.MinFormat {
+				t.Fatalf("state version %d is in use", used)
+			}
+			if term := s.lastTerm(); term == nil || pace != nil && linux.SinceBoot() < term.Since()+s.cfg.Lease+s.cfg.Timeout {
+				return "the leader still waits for heartbeats"
+			}
+			if !strings.Contains(rep.Detail, "host host-1 still runs an earlier release") {
+				return rep.Detail
+			}
+			return ""
+		})
+	}
+	hostUp(t, tr.ctx(), tr.client(), 1) // it was stopped, and has this release
+}
+
+// Two of five nodes are lost.
+func TestEarlyClusterRevokesTheKeyOfEachLostNode(t *testing.T) {
+	t.Parallel()
+	for _, old := range []uint32{state.TrustFormat, state.TrustFormat - 1} {
+		keys := rings(t, keyring.Require, "meta/meta-1", "meta/meta-2", "meta/meta-3", "meta/meta-4", "meta/meta-5", "user/ann")
+		format := old
+		tr := newNodes(t, 5, func(_ int, c *Config) { c.format, c.Keys = format, keys[keyring.AnyMeta+c.ID] })
+		tr.awaitServing()
+		for i := range 5 {
+			tr.stop(i)
+		}
+		format = state.Format
+		for i := range 3 {
+			tr.start(i)
+		}
+		ctx, c := tr.ctx(), tr.as(keys["user/ann"])
+		remove := func(name string) {
+			if _, err := c.RemoveNode(ctx, name); err != nil {
+				t.Fatalf("from version %d: %v", old, err)
+			}
+			until(t, func() string {
+				if slices.ContainsFunc(tr.nodes[:3], func(s *Server) bool { return s.hasStrayKey(name) }) {
+					return "the key of " + name + " is valid"
+				}
+				return ""
+			})
+		}
+		if old < state.TrustFormat { // such a state has no key list
+			if _, err := c.RemoveNode(ctx, "meta-4"); status.Of(err) != status.Conflict || !strings.Contains(err.Error(), "repeat `cairn meta remove meta-4`") {
+				t.Fatal(err)
+			}
+			remove("meta-5")
+			remove("meta-4")
+			continue
+		}
+		remove("meta-4")
+		remove("meta-5")
 	}
 }
 
