@@ -67,8 +67,11 @@ func Essentials(v *pb.Volume) *pb.Volume {
 	return out
 }
 
-// packers saves the megabyte that a new gzip.Writer allocates.
-var packers = sync.Pool{New: func() any { return gzip.NewWriter(nil) }}
+// packers saves the megabyte that a new gzip.Writer allocates. At the default level, a fifth fewer chunks would fit.
+var packers = sync.Pool{New: func() any {
+	w, _ := gzip.NewWriterLevel(nil, 8) // the level is valid
+	return w
+}}
 
 // Encode returns the stored form of a record.
 func (r Record) Encode() ([]byte, error) {
