@@ -19,7 +19,7 @@ func TestCommandsRefuseBadInput(t *testing.T) {
 		say    string
 	}{
 		{"volume create x --size 10X", 2, "is not a valid size"},
-		{"volume create x --size 1G --replicas many", 2, "not a valid number"},
+		{"volume create x --size 1G --replicas many", 2, "must be a non-negative integer"},
 		{"volume show", 2, "takes NAME"},
 		{"vm ls v", 2, "takes no argument"},
 		{"volume ls -o yaml", 2, "table or json"},

@@ -30,17 +30,34 @@ func TestDurationFlagsAcceptDays(t *testing.T) {
 	walk(RootCommand())
 }
 
-// The error for an invalid flag value gives an example of a valid one.
+// The error for an invalid flag value says what a valid one is.
 func TestFlagErrors(t *testing.T) {
-	for arg, says := range map[string]string{"--iops=5k": "as in 5000", "--iops=-1": "as in 5000", "--replicas=two": "as in 5000", "--burst=soon": "as in 30s"} {
-		err := findCommand(t, "volume set").ParseFlags([]string{arg})
-		if err == nil || !strings.Contains(flagErrorText(err), says) || strings.Contains(flagErrorText(err), "strconv") {
+	const count = "must be a non-negative integer"
+	for arg, says := range map[string]string{"--iops=5k": count, "--iops=-1": count, "--replicas=two": count, "--burst=soon": "as in 30s"} {
+		if err := findCommand(t, "volume set").ParseFlags([]string{arg}); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", arg, err)
 		}
 	}
-	if err := findCommand(t, "volume create").ParseFlags([]string{"--thick=maybe"}); err == nil || !strings.HasSuffix(flagErrorText(err), "write true or false") {
+	if err := findCommand(t, "volume create").ParseFlags([]string{"--thick=maybe"}); err == nil || !strings.HasSuffix(err.Error(), "must be true or false") {
 		t.Errorf("%v", err)
 	}
+}
+
+func TestNoFlagErrorNamesAGoFunction(t *testing.T) {
+	var walk func(c *cobra.Command)
+	walk = func(c *cobra.Command) {
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			for _, value := range []string{"x", "x=x", strings.Repeat("9", 30)} {
+				if err := f.Value.Set(value); err != nil && strings.Contains(flagErrorText(err), "strconv") {
+					t.Errorf("%s --%s: %v", c.CommandPath(), f.Name, err)
+				}
+			}
+		})
+		for _, s := range c.Commands() {
+			walk(s)
+		}
+	}
+	walk(RootCommand())
 }
 
 // A definition that could never start is refused when the VM is created.

@@ -10,11 +10,9 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -95,18 +93,12 @@ Get started:
 	return root
 }
 
-// flagErrorText rewords a flag parsing error so that it does not mention Go's strconv functions.
+// flagErrorText rewords the errors of lists and maps of numbers, which name Go's strconv functions.
 func flagErrorText(err error) string {
-	text, says := err.Error(), "not a valid number for this flag: write digits only, as in 5000"
-	if strings.Contains(text, "strconv.ParseBool") {
-		says = "write true or false"
+	if before, _, ok := strings.Cut(err.Error(), "strconv."); ok {
+		return before + "not a valid number"
 	}
-	if num, ok := errors.AsType[*strconv.NumError](err); ok {
-		return strings.Replace(text, num.Error(), says, 1)
-	} else if before, _, ok := strings.Cut(text, "strconv."); ok {
-		return before + says
-	}
-	return text
+	return err.Error()
 }
 
 // expectedArgs returns the arguments from the usage line of cmd.
