@@ -15,7 +15,7 @@ func UnixURI(export, socket string) string {
 }
 
 // SocketOf returns the socket path in a URI, or "" if there is none. A + is literal, not a space as
-// in form encoding. An unencoded path, as older hosts produce, is returned unchanged.
+// in form encoding. An unencoded path is returned unchanged.
 func SocketOf(u *url.URL) string {
 	for part := range strings.SplitSeq(u.RawQuery, "&") {
 		if path, ok := strings.CutPrefix(part, "socket="); ok {

@@ -138,7 +138,7 @@ func normalizeRepository(in backupops.SetRepository) backupops.SetRepository {
 	return in
 }
 
-// repositoryInput is an input that embeds admin.InRepository.
+// repositoryInput is an input that embeds backupops.InRepository.
 type repositoryInput interface {
 	Ref(*admin.Session) (backupops.RepoRef, error)
 }

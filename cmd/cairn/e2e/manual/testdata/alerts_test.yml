@@ -1,5 +1,5 @@
 # What the sample rules say of a cluster that is well, and of one where something is
-# gone: `promtool test rules`, which cmd/cairn/alerts_test.go runs.
+# gone: `promtool test rules`, which ../alerts_test.go runs.
 rule_files: [../../../../../docs/samples/alerts.yml]
 evaluation_interval: 15s
 tests:

@@ -1,5 +1,5 @@
 // This file lets users reach a backup repository through this host. Each call runs in a process of
-// its own (admin.ServeRepositoryJob), so that a hung mount cannot affect guests' I/O, and the
+// its own (backupops.ServeRepositoryJob), so that a hung mount cannot affect guests' I/O, and the
 // repository's secrets are never in the host's memory as plaintext.
 
 package host

@@ -78,6 +78,9 @@ func NoMetadata(err error) Finding {
 	if errors.Is(err, status.Permission) {
 		return Finding{Code: "not-permitted", Severity: Critical, What: "you are not permitted to read the cluster's state", Next: err.Error()}
 	}
+	if errors.Is(err, status.Unsupported) { // it answers, so no advice about recovery applies
+		return Finding{Code: "meta-unreachable", Severity: Critical, What: "this program cannot use the metadata service", Object: "meta", Next: err.Error()}
+	}
 	return Finding{Code: "meta-unreachable", Severity: Critical, What: "the metadata service is unreachable: " + strings.TrimPrefix(err.Error(), "the metadata service is unavailable: "), Object: "meta",
 		Means: "guests can still read, and write to allocated space, while all their replicas respond; attaching, " +
 			"allocating, excluding a replica and all other changes are blocked",

@@ -25,6 +25,6 @@ func upgradeHealth(w *Cluster) []Finding {
 		return nil
 	}
 	return []Finding{{Severity: Notice, What: fmt.Sprintf("the upgrade is not finished: the cluster uses state version %d, and supports %d", uses, knows),
-		Means: "new features are refused, and a downgrade is still possible",
-		Next:  "run `cairn upgrade finish` to keep this release, or `cairn upgrade rollback` to return to the previous one"}}
+		Means: "new features are refused, and a downgrade to 1.2.0 is still possible",
+		Next:  "run `cairn upgrade finish` to keep this release, or `cairn upgrade rollback` to undo a `cairn upgrade`"}}
 }
