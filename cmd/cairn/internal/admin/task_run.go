@@ -309,15 +309,15 @@ func (r *TaskRun) FailEarly(err error) error {
 // ErrNoSummary ends a progress display without a summary line.
 var ErrNoSummary = errors.New("no summary")
 
-// A scratchResult is the result of a task whose volumes and VMs are removed when it is done.
-type scratchResult interface{ discardsOwned() }
+// A ScratchResult is the result of a task whose volumes and VMs are removed when it is done.
+type ScratchResult interface{ DiscardsOwned() }
 
 // outcome returns the last report of an attempt whose steps have returned result and err.
 func outcome(result any, err error) *pb.UpdateTask {
 	if err == nil {
 		var data []byte
 		if data, err = json.Marshal(result); err == nil {
-			_, discard := result.(scratchResult)
+			_, discard := result.(ScratchResult)
 			return &pb.UpdateTask{State: pb.TaskState_TASK_STATE_DONE, Result: data, Discard: discard}
 		}
 	}

@@ -40,7 +40,10 @@ type drillResult struct {
 	Booted  bool     `json:"booted"`
 }
 
-func (drillResult) discardsOwned() {}
+var _ admin.ScratchResult = drillResult{}
+
+// DiscardsOwned implements admin.ScratchResult.
+func (drillResult) DiscardsOwned() {}
 
 // drill is one attempt of a drill. Only errors that prove the backup wrong have the kind
 // status.Corrupt, because the policy then gives up that backup.

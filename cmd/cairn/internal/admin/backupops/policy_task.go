@@ -195,7 +195,6 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 		return nil, err
 	}
 	c := newCatalog(w.repo, w.Heartbeat)
-	var damaged []*pb.RecoveryPoint
 	for _, point := range points {
 		x := c.find(w.ctx, w.nameOf(point))
 		lacks := func(name string) bool {
@@ -204,8 +203,7 @@ func (w *policyRun) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryP
 		switch {
 		case lacks(w.nameOf(point)) || x != nil && (!w.isOwn(x, point) || slices.ContainsFunc(x.Parts, lacks)):
 			missing = append(missing, point)
-		case x == nil || c.damage(w.ctx, x) != "":
-			damaged = append(damaged, point)
+		case x == nil || c.damage(w.ctx, x) != "": // the survey below reports it
 		case point.Bad && !point.Damaged: // it was under way during the drill, or an earlier release has run that
 			if err := w.repo.MarkDamaged(w.ctx, x, "a restore drill has found that this backup, or one that it builds on, is wrong"); err != nil {
 				w.Say("warning: backup %s is wrong, and that cannot be recorded in the repository: %v", x.Name(), err)
