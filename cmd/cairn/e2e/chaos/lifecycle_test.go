@@ -36,9 +36,9 @@ var readOnly = []string{
 // notInLifecycle are the commands that change something and that the lifecycle test does not
 // draw, by reason. A name stands for all commands below it.
 var notInLifecycle = map[string][]string{
-	"it is `store retire --undo`":                        {"store resume"},
-	"every round sets up and runs its cluster with them": {"config new", "config key", "host run", "meta run"},
-	"they make a cluster of their own":                   {"up", "down", "demo", "bench", "chaos", "net lab"},
+	"it is `store retire --undo`":                                                                 {"store resume"},
+	"every round sets up and runs its cluster with them":                                          {"config new", "config key", "host run", "meta run"},
+	"they make a cluster of their own":                                                            {"up", "down", "demo", "bench", "chaos", "net lab"},
 	"they need a guest agent, libvirt or more hosts; their own tests and the simulator have them": {"vm exec", "host witnesses", "libvirt"},
 	"they change a VM's transports or networks, which the test's guest does not use":              {"vm disk set", "vm nic set", "vm network create", "vm network rm"},
 	"they need the kernel's NBD client; chaos/rig/guest tests them in a guest":                    {"device", "csi"},

@@ -29,6 +29,7 @@ export async function startProxy(node, path) {
     if (!`${req.url}/`.startsWith(`${path}/`)) return void res.writeHead(404).end();
     const changes = proxy.strips ? { path: req.url.slice(path.length), headers: { ...req.headers, host: new URL(node).host } } : {};
     const out = request(node, { method: req.method, path: req.url, headers: req.headers, agent: false, ...changes }, (answer) => {
+      if (res.destroyed) return void answer.destroy(); // the browser has left the page
       res.writeHead(answer.statusCode, answer.headers).flushHeaders();
       pipeline(answer, res, () => {});
     });
