@@ -28,10 +28,13 @@ func TestWrongPlaces(t *testing.T) {
 		})
 	}
 	n.OK("down")
-	for repo, want := range map[string]int{"nas": testkit.ExitUsage, "./nas": testkit.ExitOK} {
-		r := testkit.Run(t, "env", "-C", n.Beside(""), n.Program, "backup", "ls", repo, "--dir", n.Dir)
-		if r.Status != want || want != testkit.ExitOK && !strings.Contains(r.Err, "write ./nas") {
-			t.Errorf("%s, while the cluster cannot be asked: %+v", repo, r)
+	for line, want := range map[string]struct {
+		status int
+		says   string
+	}{"repo sweep nas": {testkit.ExitUsage, "write ./nas"}, "backup ls nas": {testkit.ExitOK, "reading the directory ./nas"}, "backup ls ./nas": {testkit.ExitOK, ""}} {
+		r := testkit.Run(t, "env", append([]string{"-C", n.Beside(""), n.Program, "--dir", n.Dir}, strings.Fields(line)...)...)
+		if r.Status != want.status || !strings.Contains(r.Err, want.says) {
+			t.Errorf("%s, while the cluster cannot be asked: %+v", line, r)
 		}
 	}
 }

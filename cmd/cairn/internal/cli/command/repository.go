@@ -29,11 +29,13 @@ type RepoArg struct {
 	Cluster    *Cluster
 	Passphrase *Passphrase
 
-	options backupops.InRepository
+	options   backupops.InRepository
+	onlyReads bool
 }
 
 // AsOfFlag adds --as-of to a command that only reads the repository.
 func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
+	a.onlyReads = true
 	return Bind(cmd, &a.options)
 }
 
@@ -92,6 +94,10 @@ func (a *RepoArg) Registered(ctx context.Context, arg string) (name string, err 
 	}
 	if kind := status.Of(err); kind != status.OK && kind != status.NotFound && kind != status.Invalid {
 		if st, serr := os.Stat(arg); serr == nil && st.IsDir() {
+			if a.onlyReads { // as after a disaster, when no registered repository can be used
+				Say("reading the directory ./%s: the cluster cannot be asked for a registered repository of that name", arg)
+				return "", err
+			}
 			return "", status.Errorf(status.Invalid, "%s is a directory, and the cluster could not be asked for a registered repository of that name (%s): "+
 				"write ./%[1]s for the directory", arg, status.Plain(err))
 		}
