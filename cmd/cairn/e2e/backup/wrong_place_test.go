@@ -31,7 +31,12 @@ func TestWrongPlaces(t *testing.T) {
 	for line, want := range map[string]struct {
 		status int
 		says   string
-	}{"repo sweep nas": {testkit.ExitUsage, "write ./nas"}, "backup ls nas": {testkit.ExitOK, "reading the directory ./nas"}, "backup ls ./nas": {testkit.ExitOK, ""}} {
+	}{
+		"repo sweep nas":    {testkit.ExitUsage, "write ./nas"},
+		"backup rm nas v@1": {testkit.ExitUsage, "write ./nas"},
+		"backup ls nas":     {testkit.ExitOK, "reading the directory ./nas"},
+		"backup ls ./nas":   {testkit.ExitOK, ""},
+	} {
 		r := testkit.Run(t, "env", append([]string{"-C", n.Beside(""), n.Program, "--dir", n.Dir}, strings.Fields(line)...)...)
 		if r.Status != want.status || !strings.Contains(r.Err, want.says) {
 			t.Errorf("%s, while the cluster cannot be asked: %+v", line, r)

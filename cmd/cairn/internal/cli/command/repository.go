@@ -35,7 +35,11 @@ type RepoArg struct {
 
 // AsOfFlag adds --as-of to a command that only reads the repository.
 func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
-	a.onlyReads = true
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		a.onlyReads = true // only now, because several commands share a
+		return run(cmd, args)
+	}
 	return Bind(cmd, &a.options)
 }
 
