@@ -23,7 +23,7 @@ type maintenance struct {
 	queue map[string][]waiting // by host, the volumes that wait for a session there, by rank and then by age
 	tried map[uint64]progress  // by volume, how far it was when its last session was requested
 
-	damaged map[string][]uint64 // by host, the volumes with blocks that its stores cannot read, sorted
+	damaged map[string]map[uint64][]string // by host and volume, the stores that cannot read some of its blocks
 }
 
 // repairFacts is what the leader knows beyond the state.
@@ -75,19 +75,25 @@ type repairRequest struct {
 	tries    int    // consecutive requests for the volume before this one
 }
 
-// noteDamage takes a host's damaged volumes from its heartbeat.
+// noteDamage takes a host's damaged volumes from its heartbeat. Damage on another store is new, so
+// the earlier tries do not count against it.
 func (m *maintenance) noteDamage(host string, stores []*pb.StoreUsage) {
-	var volumes []uint64
-	for _, u := range stores {
-		volumes = append(volumes, u.DamagedVolumes...)
-	}
-	slices.Sort(volumes)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.damaged == nil {
-		m.damaged = map[string][]uint64{}
+	damaged := map[uint64][]string{}
+	for _, u := range stores {
+		for _, volume := range u.DamagedVolumes {
+			damaged[volume] = append(damaged[volume], string(u.Store))
+			if last, ok := m.asked[volume]; ok && !slices.Contains(m.damaged[host][volume], string(u.Store)) {
+				last.tries = 0
+				m.asked[volume] = last
+			}
+		}
 	}
-	m.damaged[host] = volumes
+	if m.damaged == nil {
+		m.damaged = map[string]map[uint64][]string{}
+	}
+	m.damaged[host] = damaged
 }
 
 // has reports whether a host was recently asked to repair a volume.
@@ -224,7 +230,7 @@ func (m *maintenance) due(kv state.KV, v *pb.Volume, host string, now time.Durat
 // given no work. The caller holds m.mu.
 func (m *maintenance) mayHeal(kv state.KV, v *pb.Volume, host string, up func(string) bool) bool {
 	return slices.ContainsFunc(v.Members, func(on *pb.Member) bool {
-		_, damaged := slices.BinarySearch(m.damaged[on.Host], v.Id)
+		_, damaged := m.damaged[on.Host][v.Id]
 		return damaged && on.InSync && (on.Host == host || up(on.Host) && state.TakesNothing(state.HostByName(kv, on.Host)))
 	})
 }

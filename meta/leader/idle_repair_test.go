@@ -230,3 +230,24 @@ func TestMaintenanceRepairsDamageOfDetachedVolume(t *testing.T) {
 		t.Errorf("with damage on a host in maintenance: %q, want %q", got, want)
 	}
 }
+
+// A scrub of one disk after another finds damage that the earlier sessions could not have repaired.
+func TestDamageOnAnotherStoreEndsTheLongPause(t *testing.T) {
+	kv, _ := detachedOn(t, 2)
+	var m maintenance
+	damaged := []uint64{state.VolumeByName(kv, "v1").Id}
+	var asked []time.Duration
+	for now := time.Duration(0); now < 3*time.Minute; now += 2 * time.Second {
+		stores := []*pb.StoreUsage{{Store: []byte{1}, DamagedVolumes: damaged}, {Store: []byte{2}}}
+		if now > 90*time.Second {
+			stores[0].DamagedVolumes, stores[1].DamagedVolumes = nil, damaged
+		}
+		m.noteDamage("h2", stores)
+		if repair, _, _ := m.find(kv, "h2", 0, now, factsOf(nil, func(*pb.Volume) bool { return false }, func(string) bool { return true })); len(repair) > 0 {
+			asked = append(asked, now)
+		}
+	}
+	if got, want := fmt.Sprint(asked), "[0s 30s 1m30s 2m0s]"; got != want {
+		t.Errorf("repairs at %s, want %s", got, want)
+	}
+}
