@@ -64,14 +64,19 @@ func (r *round) changeDisks(d *daemon, disks []string, args ...string) *command 
 	return c
 }
 
-func (r *round) checkDisks(ctx context.Context, d *daemon, want []string) error {
+func (d *daemon) configuredDisks() (paths []string, err error) {
 	var config struct{ Store []struct{ Path string } }
-	if _, err := toml.DecodeFile(d.configFile(), &config); err != nil {
-		return violated(settings, "the configuration of %s: %v", d.name, err)
-	}
-	var paths []string
+	_, err = toml.DecodeFile(d.configFile(), &config)
 	for _, s := range config.Store {
 		paths = append(paths, s.Path)
+	}
+	return paths, err
+}
+
+func (r *round) checkDisks(ctx context.Context, d *daemon, want []string) error {
+	paths, err := d.configuredDisks()
+	if err != nil {
+		return violated(settings, "the configuration of %s: %v", d.name, err)
 	}
 	if err := r.observe(ctx); err != nil {
 		return err
@@ -105,7 +110,8 @@ func planRemoveStore(r *round, d *daemon) *command {
 		return err
 	}
 	c.cleanup = func(ctx context.Context) error {
-		if strings.Contains(c.said, "the store rejoins empty") {
+		// An earlier try may have taken the disk out of the configuration before it failed.
+		if paths, _ := d.configuredDisks(); strings.Contains(c.said, "the store rejoins empty") && slices.Contains(paths, d.disks[0]) { // checkDisks reports an error
 			if err := r.removeRejoined(ctx, d); err != nil {
 				return err
 			}
