@@ -140,7 +140,10 @@ func advice(t *testing.T, bin string, b bug) string {
 			"CAIRN_TEST_LONG=1 CAIRN_SIM_PLANTED=%s go test -timeout 1h -run 'TestLongPlanted$' ./chaos/sim -search 1000", b.name)
 	}
 	for f.seed = 1; f.seed <= *searchSeeds; f.seed++ {
-		if f.finds(t, bin, b.name) {
+		if !f.finds(t, bin, b.name) {
+			continue
+		}
+		if _, err := f.run(bin, ""); err == nil { // alone, a seed may lack a situation that its test requires
 			return fmt.Sprintf("Another seed does: write \"Seed: %d\" in %s", f.seed, b.patch)
 		}
 	}
