@@ -37,7 +37,7 @@ type RepoArg struct {
 func (a *RepoArg) AsOfFlag(cmd *cobra.Command) *cobra.Command {
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		a.onlyReads = true // only now, because several commands share a
+		a.onlyReads = true // only now, because several commands share one RepoArg
 		return run(cmd, args)
 	}
 	return Bind(cmd, &a.options)
