@@ -97,7 +97,7 @@ var reasons = map[string]string{
 	"golang.org/x/crypto":                         "Argon2id for deriving keys from passphrases, and the SSH key format; neither is in the standard library",
 	"golang.org/x/sys":                            "system calls the standard library lacks: fallocate, RWF_NOWAIT, O_DIRECT, flock",
 	"golang.org/x/term":                           "raw terminal mode for the guest console, and terminal detection",
-	"golang.org/x/text":                           "streaming decoder for UTF-16 files saved on Windows, and Unicode normalization of passphrases",
+	"golang.org/x/text":                           "decodes text files by their byte-order mark, and Unicode normalization of passphrases",
 	"google.golang.org/grpc":                      "the control plane's transport: deadlines, TLS, streams",
 	"google.golang.org/protobuf":                  "the control plane's messages, versionable on disk and wire; its plugin is a tool",
 	"pgregory.net/rapid":                          "property tests with shrinking for the core state machines",

@@ -14,6 +14,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/cairnstore/cairn/internal/text"
 )
 
 // Kind is the type of an operation.
@@ -178,7 +180,7 @@ func LoadHistory(name string) (*History, error) {
 	}
 	defer f.Close()
 	h := NewHistory()
-	for dec := json.NewDecoder(f); dec.More(); {
+	for dec := json.NewDecoder(text.Reader(f)); dec.More(); {
 		var op Op
 		if err := dec.Decode(&op); err != nil {
 			return nil, fmt.Errorf("%s is not a saved history: %w", name, err)

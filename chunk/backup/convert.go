@@ -37,7 +37,7 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 		return nil, was.hidden
 	}
 	if err == nil && now.encrypted() {
-		k, err := now.open(b.String(), passphrase)
+		k, err := now.open(b.String(), &Passphrase{Text: passphrase})
 		return &Conversion{nil, newRepo(b, now, k), b, now}, err
 	}
 	if err == nil && now.LockSeconds > 0 {
@@ -60,7 +60,7 @@ func Convert(ctx context.Context, b Bucket, passphrase string) (*Conversion, err
 		}
 	}
 	if nerr == nil {
-		k, nerr = next.open(b.String(), passphrase)
+		k, nerr = next.open(b.String(), &Passphrase{Text: passphrase})
 	}
 	if nerr == nil && next.Version != CurrentFormat {
 		nerr = status.NotFound // an earlier release has begun it

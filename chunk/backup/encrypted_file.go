@@ -128,11 +128,11 @@ func OpenFile(ctx context.Context, name string, in io.Reader, p *Passphrase) (ou
 	if err != nil {
 		return nil, true, err
 	}
-	text, err := p.of(ctx, name)
+	p, err = p.Get(ctx, name)
 	if err != nil {
 		return nil, true, err
 	}
-	k, err := rec.open(name, text)
+	k, err := rec.open(name, p)
 	if err != nil {
 		return nil, true, err
 	}

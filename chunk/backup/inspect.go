@@ -29,8 +29,3 @@ func FormatOf(ctx context.Context, b Bucket) (format int, id string, err error) 
 
 // IsRecovery reports whether the text given in advance is a recovery phrase, possibly mistyped.
 func (p *Passphrase) IsRecovery() bool { return p != nil && isRecovery(p.Text) }
-
-// Get returns the text given in advance, or asks for the passphrase of the repository at location.
-func (p *Passphrase) Get(ctx context.Context, location string) (string, error) {
-	return p.of(ctx, location)
-}

@@ -149,7 +149,7 @@ func (a *argon) key(text string) []byte {
 
 // newRecord returns a format record that protects k with a passphrase.
 func newRecord(k key, text string) (*record, error) {
-	if text = decodePassphrase(text); text == "" {
+	if text = canonical(text); text == "" {
 		return nil, status.Errorf(status.Invalid, "the passphrase is empty: choose one")
 	}
 	if isRecovery(text) {
@@ -164,34 +164,34 @@ func newRecord(k key, text string) (*record, error) {
 
 // open returns the master key, given the passphrase or the recovery phrase. where names the
 // repository or file in errors.
-func (rec *record) open(where, text string) (k key, err error) {
+func (rec *record) open(where string, p *Passphrase) (k key, err error) {
 	if rec.Argon2 == nil {
 		return k, status.Errorf(status.Corrupt, "%s is damaged: its key parameters are missing", where)
 	}
-	if isRecovery(text) {
-		if k, err = parseRecovery(text); err == nil && !hmac.Equal(k.derive("check"), rec.Check) {
+	if isRecovery(p.Text) {
+		if k, err = parseRecovery(p.Text); err == nil && !hmac.Equal(k.derive("check"), rec.Check) {
 			err = status.Errorf(status.Permission, "wrong recovery phrase for %s", where)
 		}
 		return k, err
 	}
-	if k, ok := rec.unlock(text); ok {
+	if k, ok := rec.unlock(p); ok {
 		return k, nil
 	}
 	hint := ""
-	if line := decodePassphrase(text); line != strings.TrimSpace(line) {
+	if p.Text != strings.TrimSpace(p.Text) {
 		hint = ": it begins or ends with blanks, which count as part of it, so remove them unless it was set that way"
-	} else if _, ok := rec.unlock(line + " "); ok {
+	} else if _, ok := rec.unlock(&Passphrase{Text: p.Text + " "}); ok {
 		hint = ": it was set with a space at its end, so add one"
-	} else if _, ok := rec.unlock(line + "\t"); ok {
+	} else if _, ok := rec.unlock(&Passphrase{Text: p.Text + "\t"}); ok {
 		hint = ": it was set with a tab at its end, so add one"
 	}
 	return k, status.Errorf(status.Permission, "wrong passphrase for %s%s; you can also use the recovery phrase", where, hint)
 }
 
-// unlock returns the master key if text is the passphrase.
-func (rec *record) unlock(text string) (k key, ok bool) {
+// unlock returns the master key if p is the passphrase.
+func (rec *record) unlock(p *Passphrase) (k key, ok bool) {
 	for ; rec != nil && rec.Argon2 != nil; rec = rec.first {
-		for _, form := range passphraseForms(text) {
+		for _, form := range p.forms() {
 			gcm := newGCM(rec.Argon2.key(form))
 			plain, err := gcm.Open(nil, make([]byte, gcm.NonceSize()), rec.Key, nil)
 			if err == nil && len(plain) == len(k) && hmac.Equal(key(plain).derive("check"), rec.Check) {

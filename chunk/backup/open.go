@@ -22,19 +22,22 @@ const (
 
 // Passphrase supplies the passphrase, or the recovery phrase, of an encrypted repository.
 type Passphrase struct {
-	Text string // given in advance; may be empty
+	Text  string // given in advance; may be empty
+	Saved []byte // the bytes in which PassphraseIn has found Text, or nil
 	// Ask prompts the user for a repository's passphrase. It is nil in non-interactive use.
 	Ask func(ctx context.Context, repo string) (string, error)
 }
 
-func (p *Passphrase) of(ctx context.Context, repo string) (string, error) {
+// Get returns p if it was given in advance, or else asks for the passphrase of repo.
+func (p *Passphrase) Get(ctx context.Context, repo string) (*Passphrase, error) {
 	switch {
 	case p != nil && p.Text != "":
-		return p.Text, nil
+		return p, nil
 	case p != nil && p.Ask != nil:
-		return p.Ask(ctx, repo)
+		typed, err := p.Ask(ctx, repo)
+		return &Passphrase{Text: typed}, err
 	}
-	return "", status.Errorf(status.Permission, "%s is encrypted and no passphrase was given: set CAIRN_PASSPHRASE or use --passphrase-file", repo)
+	return nil, status.Errorf(status.Permission, "%s is encrypted and no passphrase was given: set CAIRN_PASSPHRASE or use --passphrase-file", repo)
 }
 
 // Open opens a repository. If create is set, an empty bucket becomes an unencrypted repository,
@@ -79,11 +82,11 @@ func openRecord(ctx context.Context, b Bucket, rec *record, p *Passphrase) (*Rep
 	case !rec.encrypted():
 		return newRepo(b, rec, key{}), nil
 	}
-	text, err := p.of(ctx, b.String())
+	p, err := p.Get(ctx, b.String())
 	if err != nil {
 		return nil, err
 	}
-	k, err := rec.open(b.String(), text)
+	k, err := rec.open(b.String(), p)
 	if err != nil {
 		return nil, err
 	}

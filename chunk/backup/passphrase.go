@@ -1,36 +1,42 @@
-// This file makes a passphrase independent of how a keyboard or an editor has encoded it.
+// This file turns what a user has typed or saved into the bytes from which a key is derived.
 
 package backup
 
 import (
+	"bytes"
+	"cmp"
+	"io"
 	"slices"
 	"strings"
 
-	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/unicode/norm"
+
+	"github.com/cairnstore/cairn/internal/text"
 )
 
-// decodePassphrase converts a line of UTF-16 with a byte-order mark to UTF-8. It returns anything
-// else unchanged.
-func decodePassphrase(given string) string {
-	whole := given[:len(given)&^1] // the caller may have trimmed half of a line ending
-	line, err := unicode.UTF16(unicode.LittleEndian, unicode.ExpectBOM).NewDecoder().String(whole)
-	if err != nil || whole == "" {
-		return given
-	}
-	return strings.TrimRight(line, "\r\n")
+// PassphraseIn returns the passphrase in the contents of a file or an environment variable.
+func PassphraseIn(saved []byte) *Passphrase {
+	line, _ := io.ReadAll(text.Reader(bytes.NewReader(saved))) // neither fails
+	return &Passphrase{Text: strings.TrimRight(string(line), "\r\n"), Saved: saved}
 }
+
+// canonical returns the form from which new keys are derived: with composed letters, as keyboards type them.
+func canonical(passphrase string) string { return norm.NFC.String(passphrase) }
 
 // PassphraseLength returns the number of characters of a passphrase.
-func PassphraseLength(given string) int {
-	return len([]rune(norm.NFC.String(decodePassphrase(given))))
-}
+func PassphraseLength(passphrase string) int { return len([]rune(canonical(passphrase))) }
 
-// passphraseForms returns the forms in which a passphrase may have been set: with composed or
-// decomposed letters or, by an earlier release, as undecoded bytes.
-func passphraseForms(given string) (forms []string) {
-	line := decodePassphrase(given)
-	for _, form := range []string{line, norm.NFC.String(line), norm.NFD.String(line), given} {
+// forms returns the canonical form, and then those from which releases up to 1.2.0 have derived the keys
+// of existing repositories. Each has a fixture in testdata/passphrases. For ASCII in UTF-8 they are all equal.
+func (p *Passphrase) forms() (forms []string) {
+	undecoded := cmp.Or(strings.TrimRight(strings.TrimPrefix(string(p.Saved), "\ufeff"), "\r\n"), p.Text)
+	for _, form := range []string{
+		canonical(p.Text),
+		p.Text,                    // not normalized
+		norm.NFD.String(p.Text),   // the same, if it was set with decomposed letters and is now typed
+		undecoded,                 // a file in UTF-16
+		string([]rune(undecoded)), // through the JSON of `repo add`, which replaced each byte that is not UTF-8
+	} {
 		if !slices.Contains(forms, form) {
 			forms = append(forms, form)
 		}

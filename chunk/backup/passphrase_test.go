@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"cmp"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -9,24 +11,35 @@ import (
 )
 
 func TestPassphraseOpensInAnyEncoding(t *testing.T) {
-	forms := []string{"\u00f6l", "o\u0308l", "\xff\xfe\xf6\x00l\x00\r\x00\n\x00", "\xfe\xff\x00\xf6\x00l\x00\r\x00"}
-	for i, set := range forms {
+	files := []string{"\u00f6l", "\ufeffo\u0308l\r\n", "\xff\xfe\xf6\x00l\x00\r\x00\n\x00", "\xfe\xff\x00\xf6\x00l\x00\n"}
+	for _, file := range files {
 		k := newKey()
-		rec, err := newRecord(k, set)
+		rec, err := newRecord(k, PassphraseIn([]byte(file)).Text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		given := forms[(i+1)%len(forms)]
-		if got, err := rec.open("repo", given); got != k || err != nil {
-			t.Errorf("set as %q, given as %q: %v", set, given, err)
-		}
-		if !slices.Contains(passphraseForms(set), set) {
-			t.Errorf("%q no longer opens a repository of an earlier release", set)
+		for _, given := range files {
+			if got, err := rec.open("repo", PassphraseIn([]byte(given))); got != k || err != nil {
+				t.Errorf("set as %q, given as %q: %v", file, given, err)
+			}
 		}
 	}
-	for _, plain := range []string{"x", "odd", "even", "a\x00\x80\xff"} {
-		if got := passphraseForms(plain); !slices.Equal(got, []string{plain}) {
-			t.Errorf("%q is tried as %q", plain, got)
+	if got := PassphraseIn([]byte("\ufeffplain\r\n")).forms(); !slices.Equal(got, []string{"plain"}) {
+		t.Errorf("ASCII is tried as %q", got)
+	}
+}
+
+// Release 978e5665 has written the record "undecoded", and 1.2.0 the others.
+func TestPassphrasesOfEarlierReleasesOpen(t *testing.T) {
+	for _, name := range []string{"canonical", "not-normalized", "decomposed", "undecoded", "json-utf16", "json-latin1"} {
+		raw, rawErr := os.ReadFile("testdata/passphrases/" + name + ".json")
+		saved, savedErr := os.ReadFile("testdata/passphrases/" + name + ".txt")
+		rec, err := decodeRecord(name, raw)
+		if err = cmp.Or(rawErr, savedErr, err); err == nil {
+			_, err = rec.open(name, PassphraseIn(saved))
+		}
+		if err != nil {
+			t.Error(err)
 		}
 	}
 }
@@ -44,10 +57,10 @@ func TestWrongPassphraseNamesBlanks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := rec.open("repo", c.given); status.Of(err) != status.Permission || !strings.Contains(err.Error(), c.says) {
+		if _, err := rec.open("repo", PassphraseIn([]byte(c.given))); status.Of(err) != status.Permission || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("set as %q, given as %q: %v", c.set, c.given, err)
 		}
-		if got, err := rec.open("repo", c.set); got != k || err != nil {
+		if got, err := rec.open("repo", &Passphrase{Text: c.set}); got != k || err != nil {
 			t.Errorf("%q does not open its own repository: %v", c.set, err)
 		}
 	}

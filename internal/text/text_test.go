@@ -1,9 +1,7 @@
 package text
 
 import (
-	"bytes"
-	"compress/gzip"
-	"io"
+	"encoding/binary"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,50 +9,38 @@ import (
 	"unicode/utf16"
 )
 
-func utf16Of(text string, high int) string {
+func inUTF16(text string, order binary.AppendByteOrder) string {
 	var out []byte
 	for _, u := range utf16.Encode([]rune(text)) {
-		pair := []byte{byte(u), byte(u)}
-		pair[high], pair[1-high] = byte(u>>8), byte(u)
-		out = append(out, pair...)
+		out = order.AppendUint16(out, u)
 	}
 	return string(out)
 }
 
-// Every supported encoding yields the same text.
-func TestReader(t *testing.T) {
+func TestOnlyAMarkChangesTheBytes(t *testing.T) {
 	const plain = "# größe 😀\r\nhost a\r\n"
-	var packed bytes.Buffer
-	z := gzip.NewWriter(&packed)
-	if _, err := z.Write([]byte("\ufeff" + plain)); err != nil {
-		t.Fatal(err)
+	cases := map[string]string{"\ufeff" + plain: plain, inUTF16("\ufeff"+plain, binary.LittleEndian): plain, inUTF16("\ufeff"+plain, binary.BigEndian): plain}
+	for _, same := range []string{"", "a", plain, "BZh7kQ2mX9", "\x1f\x8b\x08", "a\x00b\x00", "gr\xf6\xdfe"} {
+		cases[same] = same
 	}
-	if err := z.Close(); err != nil {
-		t.Fatal(err)
-	}
-	for what, saved := range map[string]string{
-		"as it is": plain, "with a mark": "\ufeff" + plain, "gz": packed.String(),
-		"UTF-16": utf16Of("\ufeff"+plain, 1), "UTF-16, high byte first": utf16Of("\ufeff"+plain, 0),
-		"UTF-16 without a mark": utf16Of(plain, 1), "the same, high byte first": utf16Of(plain, 0),
-	} {
-		path := filepath.Join(t.TempDir(), "x")
+	path := filepath.Join(t.TempDir(), "x")
+	for saved, want := range cases {
 		if err := os.WriteFile(path, []byte(saved), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := ReadFile(path); err != nil || string(got) != plain {
-			t.Errorf("%s: %q, %v", what, got, err)
+		for _, read := range []func(string) ([]byte, error){nil, os.ReadFile} {
+			if got, err := ReadWith(read, path); err != nil || string(got) != want {
+				t.Errorf("%q is read as %q, %v", saved, got, err)
+			}
 		}
 	}
-	for _, short := range []string{"", "a"} {
-		r, err := Reader(strings.NewReader(short))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got, err := io.ReadAll(r); err != nil || string(got) != short {
-			t.Errorf("%q: %q, %v", short, got, err)
-		}
+}
+
+func TestEndlessFileIsRefused(t *testing.T) {
+	if b, err := ReadFile("/dev/zero"); err == nil || !strings.Contains(err.Error(), "the limit is 32 MiB") {
+		t.Errorf("%d bytes, %v", len(b), err)
 	}
-	if _, err := Reader(strings.NewReader(packed.String()[:12])); err == nil {
-		t.Error("a file that is cut short is read")
+	if _, err := ReadAll(strings.NewReader("\ufeff1234"), 4); err != nil {
+		t.Errorf("text of the limit's size: %v", err)
 	}
 }

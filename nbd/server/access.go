@@ -3,6 +3,7 @@
 package server
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -85,11 +87,13 @@ type loader struct {
 }
 
 func (l *loader) load() (*tls.Config, error) {
-	cert, err := tls.LoadX509KeyPair(l.files.Cert, l.files.Key)
-	if err != nil {
+	certPEM, certErr := text.ReadFile(l.files.Cert)
+	keyPEM, keyErr := text.ReadFile(l.files.Key)
+	cert, err := tls.X509KeyPair(certPEM, keyPEM)
+	if err = cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, status.Errorf(status.Invalid, "the TLS certificate %s with key %s cannot be used: %w", l.files.Cert, l.files.Key, err)
 	}
-	pem, err := os.ReadFile(l.files.CA)
+	pem, err := text.ReadFile(l.files.CA)
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "cannot read the CA certificates for TLS clients: %w", err)
 	}

@@ -30,6 +30,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/cairnstore/cairn/internal/share"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/netplane/signon"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -135,7 +136,7 @@ func open(dir string) (*Ring, error) {
 		return nil, err
 	}
 	r.own.Store(o)
-	b, err := os.ReadFile(filepath.Join(dir, listFile))
+	b, err := text.ReadFile(filepath.Join(dir, listFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return r, nil
 	}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -39,7 +40,7 @@ const (
 )
 
 func readKey(path string) (*own, error) {
-	b, err := os.ReadFile(path)
+	b, err := text.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}

@@ -138,6 +138,9 @@ type diskXML struct {
 	} `xml:"alias"`
 }
 
+// MaxDefinition is the size of the largest domain definition that the hook reads, in bytes.
+const MaxDefinition = 4 << 20
+
 // readMachine parses a domain definition as libvirt passes it to clients and hooks.
 func readMachine(text string) (m machineXML, err error) {
 	if err := xml.Unmarshal([]byte(text), &m); err != nil {

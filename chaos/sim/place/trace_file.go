@@ -11,7 +11,7 @@ import (
 	"github.com/cairnstore/cairn/internal/text"
 )
 
-// This file reads and writes trace files. A trace file is text, optionally compressed, with one
+// This file reads and writes trace files. A trace file is text, with one
 // event per line in time order:
 //
 //	# a comment
@@ -65,11 +65,7 @@ func join(ns []int, sep string) string {
 // Read reads a trace file.
 func Read(r io.Reader, name string) (*Trace, error) {
 	t := &Trace{Name: name, Seed: 1}
-	r, err := text.Reader(r)
-	if err != nil {
-		return nil, fmt.Errorf("trace %s: %w", name, err)
-	}
-	s := bufio.NewScanner(r)
+	s := bufio.NewScanner(text.Reader(r))
 	s.Buffer(nil, maxTraceLine)
 	for n := 1; s.Scan(); n++ {
 		f := strings.Fields(s.Text())

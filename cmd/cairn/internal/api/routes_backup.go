@@ -54,11 +54,11 @@ func (r repository) open(ctx context.Context, create bool) (*backup.Repo, error)
 	if r.opened.repo != nil {
 		return r.opened.repo, nil
 	}
-	text, err := prompt.ReadWith(r.read, r.Passphrase)
+	given, err := prompt.Passphrase(r.read, r.Passphrase)
 	if err != nil {
 		return nil, err
 	}
-	repo, err := backupops.OpenRepo(ctx, r.Where, create, &backup.Passphrase{Text: text})
+	repo, err := backupops.OpenRepo(ctx, r.Where, create, given)
 	if err == nil {
 		r.opened.repo = repo
 	}

@@ -54,7 +54,7 @@ func certificate(cfg *config.MetaNode, log *slog.Logger) (*tls.Config, error) {
 			return nil, err
 		}
 	}
-	first, err := loadPair(cfg, cert, key)
+	first, err := cfg.KeyPair(cert, key)
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the console's certificate: %w", err)
 	}
@@ -64,33 +64,20 @@ func certificate(cfg *config.MetaNode, log *slog.Logger) (*tls.Config, error) {
 	}
 	var renewing sync.Mutex
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		c, err := loadPair(cfg, cert, key) // it may have been renewed
+		c, err := cfg.KeyPair(cert, key) // it may have been renewed
 		if err == nil && cfg.HTTPCert == "" && !isCurrent(c.Leaf) {
 			renewing.Lock()
 			defer renewing.Unlock()
 			if err := makeCert(cert, host, cfg.HTTPNames); err != nil {
 				log.Warn("cannot renew the console's self-signed certificate", "err", err)
 			}
-			c, err = loadPair(cfg, cert, key)
+			c, err = cfg.KeyPair(cert, key)
 		}
 		if err != nil {
 			return &first, nil
 		}
 		return &c, nil
 	}}, nil
-}
-
-// loadPair reads a certificate and its key, which the node's user may not be able to open itself.
-func loadPair(cfg *config.MetaNode, cert, key string) (tls.Certificate, error) {
-	if cfg.ReadFile == nil {
-		return tls.LoadX509KeyPair(cert, key)
-	}
-	certPEM, certErr := cfg.ReadFile(cert)
-	keyPEM, keyErr := cfg.ReadFile(key)
-	if err := errors.Join(certErr, keyErr); err != nil {
-		return tls.Certificate{}, err
-	}
-	return tls.X509KeyPair(certPEM, keyPEM)
 }
 
 // isCurrent reports whether a certificate is valid now, and for 30 more days.

@@ -12,51 +12,33 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/cairnstore/cairn/chunk/backup"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/text"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// Trim removes the byte-order mark and line ending that editors add.
-func Trim(text string) string {
-	return strings.TrimRight(strings.TrimPrefix(text, "\ufeff"), "\r\n")
-}
+// maxSecret is the size of the largest secret that Arg reads, in bytes.
+const maxSecret = 64 << 10
 
-// ReadFile returns the secret from a file with a single line. It does not convert the encoding,
-// because any bytes can be a passphrase.
-func ReadFile(file string) (string, error) {
-	var b []byte
-	f, err := os.Open(file)
-	if err == nil {
-		b, err = io.ReadAll(io.LimitReader(f, text.MaxFile+1))
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		return "", fmt.Errorf("cannot read the passphrase: %w", err)
-	}
-	return parse(file, b)
-}
-
-// ReadWith is ReadFile for a file that read opens. A nil read opens it directly.
-func ReadWith(read func(string) ([]byte, error), file string) (string, error) {
+// Passphrase returns the passphrase in a file whose bytes read returns. A nil read opens the file directly.
+func Passphrase(read func(string) ([]byte, error), file string) (*backup.Passphrase, error) {
 	if read == nil {
-		return ReadFile(file)
+		read = func(path string) ([]byte, error) { return linux.ReadStart(path, text.MaxFile+1) }
 	}
 	b, err := read(file)
 	if err != nil {
-		return "", fmt.Errorf("cannot read the passphrase: %w", err)
+		return nil, fmt.Errorf("cannot read the passphrase: %w", err)
 	}
-	return parse(file, b)
-}
-
-func parse(file string, b []byte) (string, error) {
 	if len(b) > text.MaxFile {
-		return "", status.Errorf(status.Invalid, "%s is too large for a passphrase: check that it is the right file", file)
+		return nil, status.Errorf(status.Invalid, "%s is too large for a passphrase (the limit is %s): check that it is the right file", file, ids.FormatSize(text.MaxFile))
 	}
-	text := Trim(string(b))
-	if text == "" {
-		return "", status.Errorf(status.Invalid, "%s contains no passphrase", file)
+	p := backup.PassphraseIn(b)
+	if p.Text == "" {
+		return nil, status.Errorf(status.Invalid, "%s contains no passphrase", file)
 	}
-	return text, nil
+	return p, nil
 }
 
 // Ask reads a secret from the terminal without echo.
@@ -108,7 +90,7 @@ func Arg(arg string, in io.Reader) (string, error) {
 	if arg != "-" {
 		return arg, nil
 	}
-	b, err := text.ReadAll(in, 64<<10)
+	b, err := text.ReadAll(in, maxSecret)
 	if err != nil {
 		return "", status.Errorf(status.Invalid, "standard input: %w", err)
 	}

@@ -19,12 +19,12 @@ func TestArgDecodesStandardInput(t *testing.T) {
 	}
 }
 
-func TestReadFileRefusesADiskImage(t *testing.T) {
+func TestPassphraseRefusesADiskImage(t *testing.T) {
 	image := filepath.Join(t.TempDir(), "disk.raw")
 	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 2*text.MaxFile)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ReadFile(image); status.Of(err) != status.Invalid {
+	if _, err := Passphrase(nil, image); status.Of(err) != status.Invalid {
 		t.Error(err)
 	}
 }

@@ -27,10 +27,27 @@ type repoSetup struct {
 	Stored      bool           `json:"stored"` // start from the secrets of the registered row
 	Credentials *S3Credentials `json:"credentials,omitempty"`
 	Passphrase  string         `json:"passphrase,omitempty"`
+	Saved       []byte         `json:"saved,omitempty"`  // backup.Passphrase.Saved, which need not be UTF-8; a host of 1.2.0 ignores it
 	Format      int            `json:"format,omitempty"` // a host of 1.2.0 creates format 3 without it
 	Create      bool           `json:"create"`
 	NewPhrase   string         `json:"newPhrase,omitempty"` // the recovery phrase to create it with; "" for an unencrypted one
 	Volatile    bool           `json:"volatile,omitempty"`  // accept a directory that linux.CheckPersistent refuses
+}
+
+func (s *repoSetup) passphrase() *backup.Passphrase {
+	if s.Saved != nil {
+		return backup.PassphraseIn(s.Saved)
+	}
+	return &backup.Passphrase{Text: s.Passphrase}
+}
+
+// setPassphrase asks for the passphrase of the repository at url, unless it was given.
+func (s *repoSetup) setPassphrase(ctx context.Context, url string, p *backup.Passphrase) error {
+	p, err := p.Get(ctx, url)
+	if err == nil {
+		s.Passphrase, s.Saved = p.Text, p.Saved
+	}
+	return err
 }
 
 // locationState is the result of inspectLocation.
@@ -132,11 +149,11 @@ func (c *repoCall) openForSetup(ctx context.Context, setup repoSetup, row *pb.Re
 	case err != nil:
 		return nil, err
 	case setup.Create:
-		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.Passphrase, Lock: identityOf(row, secrets).Lock})
+		return backup.Init(ctx, b, backup.InitOptions{Recovery: setup.NewPhrase, Passphrase: setup.passphrase().Text, Lock: identityOf(row, secrets).Lock})
 	case setup.Stored:
 		return openKnown(ctx, b, c.row, secrets)
 	}
-	return backup.Open(ctx, b, false, &backup.Passphrase{Text: setup.Passphrase})
+	return backup.Open(ctx, b, false, setup.passphrase())
 }
 
 // bucketOf opens the storage of a registered repository. It reads nothing from the environment.

@@ -34,12 +34,13 @@ type RepoConnection struct {
 	Region   string `json:"region,omitempty" doc:"region of the S3 service"`
 	S3Credentials
 	Passphrase string `json:"passphrase,omitempty" doc:"opens an existing repository, or protects a new one; the recovery phrase also opens one"`
+	Saved      []byte `json:"-"` // the bytes of the file that holds Passphrase, or nil
 	// Ask prompts for the passphrase of an existing repository. It may be nil.
 	Ask func(ctx context.Context, repo string) (string, error) `json:"-"`
 }
 
 func (a RepoConnection) passphrase() *backup.Passphrase {
-	return &backup.Passphrase{Text: a.Passphrase, Ask: a.Ask}
+	return &backup.Passphrase{Text: a.Passphrase, Saved: a.Saved, Ask: a.Ask}
 }
 
 // AddRepository describes a repository to register.
@@ -236,11 +237,11 @@ func (r AddRepository) chooseSecrets(ctx context.Context, row *pb.Repository, fo
 		err = r.checkEndpoint(row.Endpoint)
 	case r.Unencrypted:
 	case found.Exists:
-		setup.Passphrase, err = r.passphrase().Get(ctx, row.Url)
+		err = setup.setPassphrase(ctx, row.Url, r.passphrase())
 	case r.passphrase().IsRecovery():
 		return status.Errorf(status.NotFound, "there is no repository in %s that the recovery phrase could open: check the location, and that its file system is mounted", row.Url)
 	case given != "":
-		setup.Passphrase, setup.NewPhrase, err = given, backup.NewRecoveryPhrase(), r.CheckPassphrase(given)
+		setup.Passphrase, setup.Saved, setup.NewPhrase, err = given, r.Saved, backup.NewRecoveryPhrase(), r.CheckPassphrase(given)
 	case r.Confirm == nil:
 		return status.Errorf(status.Invalid, "there is no repository in %s yet, and no terminal to confirm the recovery phrase of a new one: give it a passphrase with --passphrase-file", row.Url)
 	default:
@@ -392,8 +393,7 @@ func (s RepositoryService) checkMoved(ctx context.Context, host *pb.Host, row *p
 	if !row.Encrypted {
 		return nil
 	}
-	setup.Passphrase, err = p.Get(ctx, row.Url)
-	return err
+	return setup.setPassphrase(ctx, row.Url, p)
 }
 
 // changeLock gives row a new lock period, unless the metadata would refuse it after a host has

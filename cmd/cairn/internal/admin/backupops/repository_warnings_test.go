@@ -1,7 +1,10 @@
 package backupops
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -27,8 +30,7 @@ func TestWarnOfPlainHTTP(t *testing.T) {
 }
 
 func TestShortPassphraseIsRefused(t *testing.T) {
-	utf16 := "\xff\xfe" + strings.Repeat("a\x00", 8)
-	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, utf16: true, "twelve chars": false} {
+	for passphrase, short := range map[string]bool{"a": true, "elevenchars": true, "ääääääää": true, "twelve chars": false} {
 		for _, allowed := range []bool{false, true} {
 			r := AddRepository{PassphraseOption: PassphraseOption{allowed}, Passphrase: passphrase}
 			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{}, new(repoSetup)); (err != nil) != (short && !allowed) {
@@ -36,6 +38,20 @@ func TestShortPassphraseIsRefused(t *testing.T) {
 			}
 			if err := r.chooseSecrets(t.Context(), &pb.Repository{}, locationState{true, true}, new(repoSetup)); err != nil {
 				t.Errorf("%q of an existing repository: %v", passphrase, err)
+			}
+		}
+	}
+}
+
+func TestPassphraseReachesTheHostUnchanged(t *testing.T) {
+	for _, saved := range []string{"gr\xf6\xdfer als f\xfcnfzig\n", "\xff\xfe" + strings.Repeat("a\x00", 12)} {
+		for _, exists := range []bool{false, true} {
+			given := backup.PassphraseIn([]byte(saved))
+			var sent, received repoSetup
+			err := AddRepository{Passphrase: given.Text, Saved: given.Saved}.chooseSecrets(t.Context(), &pb.Repository{}, locationState{exists, exists}, &sent)
+			b, jsonErr := json.Marshal(sent)
+			if err := cmp.Or(err, jsonErr, json.Unmarshal(b, &received)); err != nil || !reflect.DeepEqual(received.passphrase(), given) {
+				t.Errorf("%q arrives as %q, %v", saved, received.passphrase().Text, err)
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/meta/access"
 	metaclient "github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/restores"
@@ -154,7 +155,7 @@ func FindLogin(addrs []string) (*Login, error) {
 // readLogin reads a login without its keys.
 func readLogin(dir string) (*Login, error) {
 	l := &Login{dir: dir}
-	b, err := os.ReadFile(filepath.Join(dir, "login.json"))
+	b, err := text.ReadFile(filepath.Join(dir, "login.json"))
 	if err == nil {
 		err = json.Unmarshal(b, l)
 	}

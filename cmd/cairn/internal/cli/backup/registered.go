@@ -31,7 +31,7 @@ func accessTo(url string, pass *command.Passphrase) (l backupops.RepoConnection,
 	if err != nil {
 		return l, err
 	}
-	if l.Passphrase, l.Ask = given.Text, given.Ask; !strings.HasPrefix(strings.ToLower(url), "s3://") {
+	if l.Passphrase, l.Saved, l.Ask = given.Text, given.Saved, given.Ask; !strings.HasPrefix(strings.ToLower(url), "s3://") {
 		return l, nil
 	}
 	cfg, err := configToStore()

@@ -159,18 +159,19 @@ passphrase can still read it.` + locationHelp,
 			if err != nil {
 				return err
 			}
-			read := func() (string, error) { return prompt.ReadFile(backupops.AtHome(file)) }
-			if file == "" {
-				read = func() (string, error) { return prompt.AskNew(cmd.Context(), "new passphrase for "+args[0]) }
+			next := &backup.Passphrase{}
+			if file != "" {
+				next, err = prompt.Passphrase(nil, backupops.AtHome(file))
+			} else {
+				next.Text, err = prompt.AskNew(cmd.Context(), "new passphrase for "+args[0])
 			}
-			text, err := read()
 			if err == nil {
-				err = o.CheckPassphrase(text)
+				err = o.CheckPassphrase(next.Text)
 			}
 			if err != nil {
 				return err
 			}
-			return repo.SetPassphrase(cmd.Context(), text)
+			return repo.SetPassphrase(cmd.Context(), next.Text)
 		},
 	}
 	cmd.Flags().StringVar(&file, "new-passphrase-file", "", "file with the new passphrase (default: a prompt)")

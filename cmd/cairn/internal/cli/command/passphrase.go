@@ -30,14 +30,13 @@ func (p *Passphrase) Register(f *pflag.FlagSet) {
 
 // Get returns the passphrase, or a way to prompt for it when it is needed.
 func (p *Passphrase) Get() (*backup.Passphrase, error) {
-	text := prompt.Trim(os.Getenv("CAIRN_PASSPHRASE"))
+	given := backup.PassphraseIn([]byte(os.Getenv("CAIRN_PASSPHRASE")))
 	if p.file != "" {
 		var err error
-		if text, err = prompt.ReadFile(backupops.AtHome(p.file)); err != nil {
+		if given, err = prompt.Passphrase(nil, backupops.AtHome(p.file)); err != nil {
 			return nil, err
 		}
 	}
-	given := &backup.Passphrase{Text: text}
 	if tty, err := os.OpenFile("/dev/tty", os.O_RDWR, 0); err == nil { // a terminal is available for a prompt
 		given.Ask = func(ctx context.Context, repo string) (string, error) { return prompt.Ask(ctx, "passphrase of "+repo) }
 		return given, tty.Close()

@@ -4,7 +4,6 @@ package libvirt
 import (
 	"context"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/vmhook/libvirt"
 )
 
@@ -23,7 +23,7 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := vmops.VMs(s).LibvirtDiskXML(ctx, r)
+			changed, err := vmops.VMs(s).LibvirtDiskXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}
@@ -41,8 +41,8 @@ func DomainXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			text, err := vmops.VMs(s).LibvirtXML(ctx, r)
-			fmt.Print(text)
+			changed, err := vmops.VMs(s).LibvirtXML(ctx, r)
+			fmt.Print(changed)
 			return err
 		}),
 	}
@@ -56,7 +56,7 @@ func Command() *cobra.Command {
 		Use: "hook MACHINE OPERATION [WORD...]", Short: "Attach, arm and detach volumes from libvirt's QEMU hook", Args: cobra.MinimumNArgs(2),
 		Example: "  cairn config sample libvirt-hook.sh > /etc/libvirt/hooks/qemu && chmod +x /etc/libvirt/hooks/qemu",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			definition, err := io.ReadAll(cmd.InOrStdin())
+			definition, err := text.ReadAll(cmd.InOrStdin(), libvirt.MaxDefinition)
 			if err != nil || !libvirt.Concerns(args[1], string(definition)) {
 				return err
 			}
@@ -68,8 +68,8 @@ func Command() *cobra.Command {
 			defer s.Meta.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), command.Wait)
 			defer cancel()
-			text, err := vmops.VMs(s).LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
-			fmt.Print(text)
+			changed, err := vmops.VMs(s).LibvirtHook(ctx, cfg.Name, cfg.NBD, args[1], string(definition))
+			fmt.Print(changed)
 			return err
 		},
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
 
@@ -82,7 +83,7 @@ func withSettings(r any, settings *clusterops.NotifySettings, cmd *cobra.Command
 				if err != nil {
 					return fmt.Errorf("--%s: %w", flag, err)
 				}
-				*into = new(strings.TrimRight(string(b), "\r\n"))
+				*into = new(withoutBlankLines(string(b)))
 			}
 			return run(cmd, args)
 		}
@@ -92,6 +93,15 @@ func withSettings(r any, settings *clusterops.NotifySettings, cmd *cobra.Command
 	file("token-file", &settings.Token, "file with a bearer token for the webhook, or - for standard input; empty for none")
 	file("ca-file", &settings.CA, "PEM file with the certificate authorities to trust; empty for the system's")
 	return command.Bind(cmd, r)
+}
+
+// withoutBlankLines removes the last line ending, and the blank lines after it. Blanks before it may be part of a password.
+func withoutBlankLines(s string) string {
+	end := len(strings.TrimRightFunc(s, unicode.IsSpace))
+	if i := strings.IndexAny(s[end:], "\r\n"); i >= 0 {
+		return s[:end+i]
+	}
+	return s
 }
 
 func readFile(path string) ([]byte, error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/BurntSushi/toml"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	nbdserver "github.com/cairnstore/cairn/nbd/server"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/netplane/topology"
@@ -98,10 +99,14 @@ func settingsOf(t reflect.Type) (names []string) {
 // misspelt describes the unknown keys of a file, or returns "".
 func misspelt(md toml.MetaData) string {
 	var bad []string
+	reported := map[string]bool{}
 	for _, k := range md.Undecoded() {
-		// Report an unknown table once, without its keys.
-		if !slices.ContainsFunc(bad, func(b string) bool { return b == k.String() || strings.HasPrefix(k.String(), b+".") }) {
-			bad = append(bad, k.String())
+		n := 1 // an unknown table is reported once, without its keys
+		for n < len(k) && !reported[k[:n].String()] {
+			n++
+		}
+		if name := k[:n].String(); !reported[name] {
+			reported[name], bad = true, append(bad, name)
 		}
 	}
 	switch len(bad) {
@@ -110,7 +115,7 @@ func misspelt(md toml.MetaData) string {
 	case 1:
 		return bad[0] + " is not a setting: check its spelling"
 	}
-	return strings.Join(bad, ", ") + " are not settings: check their spelling"
+	return units.Some(bad) + " are not settings: check their spelling"
 }
 
 // here lists why this machine could not run the node. A file that is valid for another machine has
@@ -120,6 +125,11 @@ func (c *MetaNode) here() []string {
 	for _, p := range c.Peers {
 		if p.ID == c.ID && (p.API != c.API || p.Raft != c.Raft) {
 			out = append(out, fmt.Sprintf("api and raft are %s and %s, but according to its [[peer]] entry the other nodes expect %s at %s and %s", c.API, c.Raft, c.ID, p.API, p.Raft))
+		}
+	}
+	if c.HTTP != "" && c.HTTPCert != "" {
+		if _, err := c.KeyPair(c.HTTPCert, c.HTTPKey); err != nil {
+			out = append(out, "http_cert and http_key cannot be used: "+err.Error())
 		}
 	}
 	return out

@@ -2,10 +2,13 @@ package config
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"net/url"
 	"regexp"
 	"strings"
+
+	"github.com/cairnstore/cairn/internal/text"
 )
 
 // checkHTTP validates the settings of the console and the HTTP API.
@@ -68,4 +71,12 @@ func (c *MetaNode) APIs() []string {
 		}
 	}
 	return addrs
+}
+
+// KeyPair reads a certificate and its key, which the node's user may not be able to open itself.
+func (c *MetaNode) KeyPair(cert, key string) (tls.Certificate, error) {
+	certPEM, certErr := text.ReadWith(c.ReadFile, cert)
+	keyPEM, keyErr := text.ReadWith(c.ReadFile, key)
+	pair, err := tls.X509KeyPair(certPEM, keyPEM)
+	return pair, cmp.Or(certErr, keyErr, err)
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -34,11 +35,11 @@ func (l Layout) Written(dir string) ([]NewMachine, error) {
 		}
 		machines[i].Files = slices.Sorted(maps.Keys(files))
 		for _, name := range machines[i].Files {
-			text, err := os.ReadFile(filepath.Join(dir, m.Address, name))
+			b, err := text.ReadFile(filepath.Join(dir, m.Address, name))
 			if err != nil {
 				return nil, conflict("is incomplete or for other machines (%v)", err)
 			}
-			has, want := varyingSettings.ReplaceAllString(string(text), ""), varyingSettings.ReplaceAllString(files[name], "")
+			has, want := varyingSettings.ReplaceAllString(string(b), ""), varyingSettings.ReplaceAllString(files[name], "")
 			if len(has) != len(want) || name != "volume.key" && has != want {
 				return nil, conflict("%s has other settings", filepath.Join(m.Address, name))
 			}

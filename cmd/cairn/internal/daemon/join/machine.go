@@ -20,6 +20,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/netplane/link"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -79,15 +80,15 @@ func editFile[T any](path string, load func(string) (T, error), edit func(string
 		return err
 	}
 	var st unix.Stat_t
-	old, err := os.ReadFile(path)
+	old, err := text.ReadFile(path)
 	if err := cmp.Or(err, unix.Stat(path, &st)); err != nil {
 		return err
 	}
-	text, temp := edit(string(old)), path+".draft"
-	if text == string(old) {
+	edited, temp := edit(string(old)), path+".draft"
+	if edited == string(old) {
 		return nil
 	}
-	if err := linux.Replace(temp, []byte(text)); err != nil {
+	if err := linux.Replace(temp, []byte(edited)); err != nil {
 		return err
 	}
 	_, err = load(temp)

@@ -3,10 +3,7 @@
 package metanode
 
 import (
-	"cmp"
 	"context"
-	"crypto/tls"
-	"os"
 	"time"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
@@ -45,15 +42,9 @@ func (m *Node) watchCertificate(ctx context.Context) {
 	if m.Cfg.HTTP == "" || m.Cfg.HTTPCert == "" {
 		return
 	}
-	read := m.Cfg.ReadFile
-	if read == nil {
-		read = os.ReadFile
-	}
 	for ok := true; ok; ok = linux.Sleep(ctx, certificateEvery) == nil {
-		cert, certErr := read(m.Cfg.HTTPCert)
-		key, keyErr := read(m.Cfg.HTTPKey)
-		pair, err := tls.X509KeyPair(cert, key)
-		if err := cmp.Or(certErr, keyErr, err); err != nil {
+		pair, err := m.Cfg.KeyPair(m.Cfg.HTTPCert, m.Cfg.HTTPKey)
+		if err != nil {
 			m.log.Warn("cannot load the console's certificate, so an earlier one stays in use", "err", err)
 		} else if pair.Leaf != nil {
 			m.certificateUntil.Store(int64(pair.Leaf.NotAfter.Sub(time.Unix(0, 0)))) // unlike UnixNano, this saturates

@@ -22,7 +22,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/internal/linux"
 	"github.com/cairnstore/cairn/internal/systemd"
+	"github.com/cairnstore/cairn/internal/text"
 )
 
 // helperName is the argv[0] that tells the re-executed binary to be the helper. Its arguments are
@@ -88,7 +90,7 @@ func (a account) readFor(path string) (_ []byte, err error) {
 		return nil, err
 	}
 	if !exposed {
-		return os.ReadFile(path)
+		return readLimited(path)
 	}
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0) // the unit does not allow openat2
 	if err != nil {
@@ -101,8 +103,11 @@ func (a account) readFor(path string) (_ []byte, err error) {
 	if name, err := os.Readlink(opened); err != nil || statErr != nil || name != path || st.Mode&unix.S_IFMT != unix.S_IFREG || st.Nlink != 1 {
 		return nil, fmt.Errorf("%s is a link or is reached through one, and the node's user can write to a directory on the way: keep the file in a directory of root's", path)
 	}
-	return os.ReadFile(opened)
+	return readLimited(opened)
 }
+
+// readLimited returns enough of a file for package text to refuse one that is too large.
+func readLimited(path string) ([]byte, error) { return linux.ReadStart(path, text.MaxFile+1) }
 
 // canChange reports whether st is a directory in which the account can create entries.
 func (a account) canChange(st fs.FileInfo) bool {
@@ -151,7 +156,7 @@ func (h *rootHelper) ask(request byte) (r helperReply, err error) {
 
 // readFile implements config.MetaNode.ReadFile.
 func (h *rootHelper) readFile(path string) ([]byte, error) {
-	b, err := os.ReadFile(path)
+	b, err := readLimited(path)
 	if i := slices.Index(h.files, path); i >= 0 && errors.Is(err, fs.ErrPermission) {
 		r, err := h.ask(byte(i))
 		return r.File, err
