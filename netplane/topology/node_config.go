@@ -3,6 +3,7 @@
 package topology
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -64,6 +65,42 @@ func (t Topology) Wanted(node string, added []netplane.Route) (netplane.Config, 
 	}
 	cfg.Routes = append(cfg.Routes, added...)
 	return cfg.Normal()
+}
+
+// CheckWanted returns an error if Wanted fails for any node of a normal topology. It considers only
+// the cables of each node's own spines, so that the work does not grow with the square of the nodes.
+func (t Topology) CheckWanted() error {
+	nodes, cables := map[string]Node{}, map[string][]Cable{}
+	for _, n := range t.Nodes {
+		nodes[n.Name] = n
+	}
+	for _, c := range t.Cables {
+		cables[c.Host], cables[c.Spine] = append(cables[c.Host], c), append(cables[c.Spine], c)
+	}
+	for _, n := range t.Nodes {
+		if count := len(cables[n.Name]); count > netplane.MaxLinks {
+			return invalid("node %s has %d cables, and the limit is %d", n.Name, count, netplane.MaxLinks)
+		}
+	}
+	for _, n := range t.Nodes {
+		near, has := t, map[string]bool{n.Name: true}
+		near.Nodes, near.Cables = []Node{n}, nil
+		spines := map[string]bool{}
+		for _, own := range cables[n.Name] {
+			if !spines[own.Spine] {
+				spines[own.Spine], near.Cables = true, append(near.Cables, cables[own.Spine]...)
+			}
+		}
+		for _, c := range near.Cables {
+			if !has[c.Host] {
+				has[c.Host], near.Nodes = true, append(near.Nodes, nodes[c.Host])
+			}
+		}
+		if _, err := near.Wanted(n.Name, nil); err != nil {
+			return fmt.Errorf("node %s: %w", n.Name, err)
+		}
+	}
+	return nil
 }
 
 // Planes wider than these prefix lengths get no unreachable route: their addresses are too far

@@ -58,6 +58,7 @@ func TestConfigCheckKnowsThisMachine(t *testing.T) {
 	for _, c := range []struct{ file, old, changed, says string }{
 		{"meta.toml", "10.0.0.1:7102", "192.0.2.7:7102", "it does not have the address 192.0.2.7 (metrics)"},
 		{"meta.toml", `"10.0.0.1:7100`, `"127.0.0.1:7109`, "api and raft are 127.0.0.1:7109 and 10.0.0.1:7101, but according to its [[peer]] entry the other nodes expect meta-1 at 10.0.0.1:7100"},
+		{"meta.toml", "cluster =", "http_cert = '/dev/null'\nhttp_key = '/dev/null'\ncluster =", "http_cert and http_key cannot be used"},
 		{"host.toml", "500G", "900000T", "needs 900000 TiB"},
 		{"host.toml", "/var/lib/cairn/host/store-1", "/dev/nowhere", "it has no device /dev/nowhere"},
 	} {

@@ -20,7 +20,6 @@ import (
 	"github.com/cairnstore/cairn/chunk/vault"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/linux"
-	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
@@ -147,10 +146,10 @@ const (
 
 // decodeFile reads a TOML file. The result lists the keys that were not decoded.
 func decodeFile(path string, into any) (toml.MetaData, error) {
-	b, err := text.ReadFile(path)
+	doc, err := readTOML(path)
 	var md toml.MetaData
 	if err == nil {
-		md, err = toml.Decode(string(b), into)
+		md, err = toml.Decode(doc, into)
 	}
 	if errors.Is(err, os.ErrNotExist) {
 		return md, status.Errorf(status.NotFound, "configuration file %s does not exist", path)

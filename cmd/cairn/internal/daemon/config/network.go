@@ -23,10 +23,8 @@ func LoadTopology(path string) (t topology.Topology, err error) {
 	if t, err = t.Normal(); err != nil {
 		return t, status.Errorf(status.Invalid, "network file %s: %w", path, err)
 	}
-	for _, n := range t.Nodes { // every node's kernel configuration must be valid too
-		if _, err := t.Wanted(n.Name, nil); err != nil {
-			return t, status.Errorf(status.Invalid, "network file %s: node %s: %w", path, n.Name, err)
-		}
+	if err := t.CheckWanted(); err != nil {
+		return t, status.Errorf(status.Invalid, "network file %s: %w", path, err)
 	}
 	return t, nil
 }

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/internal/linux"
-	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -92,12 +91,12 @@ func editStoreFile(file, path string, s *Store) error {
 		return err
 	}
 	info, statErr := os.Stat(file)
-	old, err := text.ReadFile(file)
+	old, err := readTOML(file)
 	if err = cmp.Or(statErr, err); err != nil {
 		return err
 	}
-	edited, err := editStoreText(string(old), path, s)
-	if err != nil || edited == string(old) {
+	edited, err := editStoreText(old, path, s)
+	if err != nil || edited == old {
 		return err
 	}
 	f, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file))
