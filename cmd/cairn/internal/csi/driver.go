@@ -101,7 +101,10 @@ func Run(ctx context.Context, cfg Config, ready func()) error {
 	}
 	defer context.AfterFunc(ctx, srv.Stop)()
 	ready()
-	return srv.Serve(l)
+	if err := srv.Serve(l); !errors.Is(err, grpc.ErrServerStopped) { // stopped before it began to serve
+		return err
+	}
+	return nil
 }
 
 // callWait is the maximum duration of a call.

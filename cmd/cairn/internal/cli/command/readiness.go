@@ -1,6 +1,7 @@
 package command
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -72,6 +73,18 @@ func (s *Startup) Done(state string) {
 	defer s.mu.Unlock()
 	s.ready = true
 	s.notify(state)
+}
+
+// Result returns the error with which a daemon exits. A start that fails after the daemon was told to stop
+// was interrupted, which is no failure.
+func (s *Startup) Result(ctx context.Context, err error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil || s.ready || ctx.Err() == nil {
+		return err
+	}
+	s.log.Info("stopped while starting", "at", err)
+	return nil
 }
 
 func (s *Startup) notify(state string) { s.send("READY=1\nSTATUS=" + state) }

@@ -175,7 +175,8 @@ changes of the credential, and stands by while another device service runs in it
 			}
 			defer func() { err = errors.Join(err, s.Meta.Close()) }()
 			cfg.Meta = s.Meta
-			return device.Run(cmd.Context(), *cfg, command.Starting(cfg.Log).Ready)
+			startup := command.Starting(cfg.Log)
+			return startup.Result(cmd.Context(), device.Run(cmd.Context(), *cfg, startup.Ready))
 		},
 	}
 	cmd.Flags().StringVar(&cfg.AuditForward, "audit-forward", "", "also send the audit log to journal, syslog, or the URL of a syslog server")

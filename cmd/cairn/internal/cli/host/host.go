@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -48,6 +49,8 @@ func runHost(ctx context.Context, file string) error {
 		return err
 	case exit.Exited(): // it has printed its error
 		return command.ExitError{Code: exit.ExitCode()}
+	case ctx.Err() != nil && exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGTERM: // before it could handle the signal
+		return nil
 	}
 	return fmt.Errorf("the host has died: %w", err)
 }
@@ -73,7 +76,7 @@ func serveHost(ctx context.Context, file string, parent io.Writer) (err error) {
 	cfg.Smartctl = drive.Smartctl()
 	h, err := host.Start(ctx, cfg, log)
 	if err != nil {
-		return err
+		return startup.Result(ctx, err)
 	}
 	startup.Ready()
 	<-ctx.Done()

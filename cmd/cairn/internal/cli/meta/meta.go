@@ -44,9 +44,9 @@ func Command(c *command.Cluster) *cobra.Command {
 				log.Info("cannot set the timer slack; commands will use more CPU time", "err", err)
 			}
 			startup := command.Starting(log)
-			m, err := metanode.StartAs(user, cfg, log, api.Serve)
+			m, err := metanode.StartAs(cmd.Context(), user, cfg, log, api.Serve)
 			if err != nil {
-				return err
+				return startup.Result(cmd.Context(), err)
 			}
 			startup.Ready()
 			return waitMeta(cmd.Context(), m, startup)

@@ -141,7 +141,9 @@ func (h *Host) useDisks(ctx context.Context, c *clusterView) (err error) {
 	}
 	for _, d := range h.disks.byPrecedence() {
 		if !d.inUse && d.closing == nil && (d.problem.Load() == nil || d.opening != nil || d.hung.Load() != nil) { // an earlier process may have released it
-			h.report(d, h.use(ctx, c, d))
+			if err := h.use(ctx, c, d); ctx.Err() == nil { // an interruption says nothing about the disk
+				h.report(d, err)
+			}
 			h.start.signal(make(chan struct{}))
 		}
 		if ctx.Err() != nil {

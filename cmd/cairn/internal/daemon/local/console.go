@@ -35,7 +35,7 @@ func (l *Cluster) console(ctx context.Context) string {
 	}
 	token, err := userops.Users(s).OneTimeLogin(ctx, name, "admin", loginValid, loginKey)
 	if err = errors.Join(err, s.Meta.Close()); err != nil {
-		if status.Of(err) != status.Unsupported { // Unsupported: authentication is off
+		if status.Of(err) != status.Unsupported && !errors.Is(ctx.Err(), context.Canceled) { // Unsupported: authentication is off
 			l.say("cannot create a login for the console: %v", err)
 		}
 		return addr

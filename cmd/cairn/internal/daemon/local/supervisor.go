@@ -114,7 +114,7 @@ func superviseCluster(ctx context.Context, l *Cluster) (runner, error) {
 	return s, nil
 }
 
-// await waits until every process is ready or has failed repeatedly. Failed processes are left out
+// await waits until ctx ends, or every process is ready or has failed repeatedly. Failed processes are left out
 // if the rest forms a usable cluster. Slow ones are awaited only while the cluster is unusable
 // without them.
 func (s *supervisor) await(ctx context.Context, l *Cluster) error {
@@ -130,7 +130,7 @@ func (s *supervisor) await(ctx context.Context, l *Cluster) error {
 		}
 		cancel()
 		if ctx.Err() != nil {
-			return ctx.Err()
+			return nil
 		}
 		var slow []string
 		var broken []error

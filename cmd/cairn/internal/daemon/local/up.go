@@ -136,7 +136,7 @@ func Up(ctx context.Context, dir string, f Options) (err error) {
 			return err
 		}
 	}
-	var r runner
+	var r runner // if ctx ends meanwhile, it has the nodes that have started, however few
 	if f.Processes {
 		r, err = superviseCluster(ctx, l)
 	} else {
@@ -145,10 +145,15 @@ func Up(ctx context.Context, dir string, f Options) (err error) {
 	if err != nil {
 		return err
 	}
+	if !l.enough(r.ready()) { // so no VM has started
+		f.Say("stopping")
+		return r.stop()
+	}
 	now := Started{Dir: l.dir, Took: time.Since(began)}
 	now.Metas, now.Hosts = r.ready()
-	now.Console = l.console(ctx)
-	f.Ready(now)
+	if now.Console = l.console(ctx); ctx.Err() == nil {
+		f.Ready(now)
+	}
 	select {
 	case <-ctx.Done():
 		f.Say("stopping")
@@ -202,7 +207,10 @@ func embedCluster(ctx context.Context, l *Cluster) (_ runner, err error) {
 		return h, nil
 	})
 	away = append(away, without...)
-	if ctx.Err() != nil || !l.enough(len(e.metas), len(e.hosts)) {
+	if ctx.Err() != nil {
+		return e, nil
+	}
+	if !l.enough(len(e.metas), len(e.hosts)) {
 		return nil, errors.Join(append(away, e.stop())...)
 	}
 	l.fresh = false

@@ -2,6 +2,8 @@ package local
 
 import (
 	"context"
+	"runtime"
+	"sync"
 	"testing"
 	"time"
 
@@ -79,4 +81,43 @@ func TestUpKeepsDataAcrossRestart(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// interrupter is a context that ends when it is consulted from a place that has not ended one before.
+type interrupter struct {
+	context.Context
+	cancel context.CancelFunc
+	places *sync.Map
+}
+
+func (c interrupter) consult() context.Context {
+	var place [3]uintptr // enough to see through package context
+	if runtime.Callers(3, place[:]); c.Context.Err() == nil {
+		if _, seen := c.places.LoadOrStore(place, true); !seen {
+			c.cancel()
+		}
+	}
+	return c.Context
+}
+
+func (c interrupter) Done() <-chan struct{} { return c.consult().Done() }
+func (c interrupter) Err() error            { return c.consult().Err() }
+
+// A start is stopped at each place that can notice it. The next start finds nothing to complain of.
+func TestUpEndsCleanlyAtAnyMomentOfItsStart(t *testing.T) {
+	dir, places := t.TempDir(), new(sync.Map)
+	for n, ready := 1, false; !ready; n++ {
+		ctx, cancel := context.WithCancel(t.Context())
+		err := Up(interrupter{ctx, cancel, places}, dir, Options{Hosts: 1, Metas: 1, Stores: 1, StoreSize: "128M", Who: "test",
+			Say: func(format string, args ...any) {
+				if format != "stopping" {
+					t.Errorf(format, args...)
+				}
+			},
+			Ready:  func(Started) { ready = true; cancel(); t.Log(n, "starts") },
+			Ending: func([]string) error { return nil }})
+		if err != nil {
+			t.Fatalf("start %d: %v", n, err)
+		}
+	}
 }

@@ -69,10 +69,11 @@ func (m *Node) work() []*pb.Work {
 
 // Start starts a metadata node and its sidecars.
 func Start(cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, error) {
-	return start(cfg, kept{}, log, sidecars)
+	return start(context.Background(), cfg, kept{}, log, sidecars)
 }
 
-func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (*Node, error) {
+// start gives up waiting for admission when starting ends. The node runs until it is closed.
+func start(starting context.Context, cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (*Node, error) {
 	allowance.LimitHeap(allowance.Memory()) // for the life of the process
 	m := &Node{Cfg: cfg, kept: k, log: log, Done: make(chan struct{})}
 	err := cmp.Or(checkNoLinks(cfg), server.CheckDir(ServerConfig(cfg))) // before anything is created in the directory
@@ -82,7 +83,7 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 	if m.keys, err = cfg.Keys(); err != nil {
 		return nil, err
 	}
-	if err := m.join(); err != nil {
+	if err := m.join(starting); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
@@ -133,7 +134,7 @@ func start(cfg *config.MetaNode, k kept, log *slog.Logger, sidecars []Sidecar) (
 const joinWait = 30 * time.Second
 
 // join enrolls the key of a node that is being added to a cluster.
-func (m *Node) join() error {
+func (m *Node) join(ctx context.Context) error {
 	if m.Cfg.JoinToken == "" || m.keys.Listed() {
 		return nil
 	}
@@ -141,7 +142,7 @@ func (m *Node) join() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), joinWait)
+	ctx, cancel := context.WithTimeout(ctx, joinWait)
 	defer cancel()
 	_, err = client.Join(ctx, m.keys, t, keyring.AnyMeta+m.Cfg.ID)
 	return err

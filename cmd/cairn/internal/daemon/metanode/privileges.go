@@ -54,9 +54,9 @@ type kept struct {
 // StartAs is Start, after it has switched the whole process from root to the named user. Without a
 // name, or if the process is not root, it switches nothing. If the node could not work as that
 // user, it stays root and reports why, so that an upgrade does not stop it.
-func StartAs(name string, cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, error) {
+func StartAs(ctx context.Context, name string, cfg *config.MetaNode, log *slog.Logger, sidecars ...Sidecar) (*Node, error) {
 	if name == "" || os.Geteuid() != 0 {
-		return Start(cfg, log, sidecars...)
+		return start(ctx, cfg, kept{}, log, sidecars)
 	}
 	if c, err := keyring.DialLocal(context.Background(), cfg.API); err == nil {
 		return nil, errors.Join(status.Errorf(status.Held, "a metadata node already listens on %s: stop it first", cfg.API), c.Close())
@@ -72,13 +72,13 @@ func StartAs(name string, cfg *config.MetaNode, log *slog.Logger, sidecars ...Si
 	}
 	if err != nil {
 		log.Warn("the metadata node keeps running as root", "why", err)
-		return start(cfg, kept{root: err.Error()}, log, sidecars)
+		return start(ctx, cfg, kept{root: err.Error()}, log, sidecars)
 	}
 	k, err := a.become(cfg, log)
 	if err != nil {
 		return nil, fmt.Errorf("cannot run the metadata node as user %s: %w", name, err)
 	}
-	return start(cfg, k, log, append(slices.Clip(sidecars), func(*config.MetaNode, *keyring.Ring, *audit.Log, *slog.Logger) (io.Closer, error) {
+	return start(ctx, cfg, k, log, append(slices.Clip(sidecars), func(*config.MetaNode, *keyring.Ring, *audit.Log, *slog.Logger) (io.Closer, error) {
 		return k.helper, nil
 	}))
 }
