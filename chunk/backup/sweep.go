@@ -139,7 +139,7 @@ func errUndetermined(err error) error {
 }
 
 func (r *Repo) errDamaged(d Damaged) error {
-	return status.Errorf(status.Corrupt, "%w; or give that backup up with `cairn backup rm %s %s`", d.Err, ids.ShellWord(r.b.String()), d.Name())
+	return status.Errorf(status.Corrupt, "%w; or give that backup up with `cairn backup rm %s %s`", d.Err, ids.ShellWord(r.b.String()), ids.ShellWord(d.Name()))
 }
 
 // readEarlier reads the earlier attempts at incomplete backups, whose work may yet be taken over.

@@ -350,7 +350,7 @@ func (g *Gateway) Volume(name string) (*Volume, error) {
 	defer g.mu.Unlock()
 	v := g.volumes[name]
 	if v == nil {
-		return nil, status.Errorf(status.NotFound, "volume %q is not attached on host %s; attach it with `cairn volume attach %s`", name, g.cfg.Host, name)
+		return nil, status.Errorf(status.NotFound, "volume %q is not attached on host %s; attach it with `cairn volume attach %s`", name, g.cfg.Host, ids.ShellWord(name))
 	}
 	return v, nil
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/gate"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -199,7 +200,7 @@ func fits(card *pb.NIC, bridge *netlink.Bridge) error {
 func bridgeOf(name string) (*netlink.Bridge, error) {
 	l, err := netlink.LinkByName(name)
 	if errors.As(err, &netlink.LinkNotFoundError{}) {
-		return nil, status.Errorf(status.NotFound, "this host's configuration allows VMs on bridge %s, which does not exist: create it with `ip link add %s type bridge`", name, name)
+		return nil, status.Errorf(status.NotFound, "this host's configuration allows VMs on bridge %s, which does not exist: create it with `ip link add %s type bridge`", name, ids.ShellWord(name))
 	}
 	if err != nil {
 		return nil, status.Errorf(status.IO, "bridge %s: %w", name, err)

@@ -4,6 +4,8 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
+	"io/fs"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -56,5 +58,47 @@ func TestFindingsSuggestCompleteCommands(t *testing.T) {
 	}
 	if checked < 50 {
 		t.Errorf("only %d suggestions were found", checked)
+	}
+}
+
+// A path or a URL in a suggested command goes through ids.ShellWord. The test knows them by their variables' names.
+func TestAdviceQuotesPaths(t *testing.T) {
+	verbs, isPath := regexp.MustCompile("`|%(?:\\[(\\d)\\])?[-+#.\\d]*[a-zA-Z]"), regexp.MustCompile(`(?i)^[\w.]*(path|file|dir|url|location)(\(.+\))?$`)
+	files := token.NewFileSet()
+	check := func(n ast.Node) bool {
+		call, is := n.(*ast.CallExpr)
+		for i := 0; is && i < len(call.Args); i++ {
+			format, _ := literalText(call.Args[i])
+			inCommand, arg := false, i
+			for _, verb := range verbs.FindAllStringSubmatch(format, -1) {
+				if verb[0] == "`" {
+					inCommand = !inCommand
+					continue
+				}
+				arg++
+				if index, err := strconv.Atoi(verb[1]); err == nil {
+					arg = i + index
+				}
+				if inCommand && arg < len(call.Args) && isPath.MatchString(types.ExprString(call.Args[arg])) {
+					t.Errorf("%s: %s needs ids.ShellWord", files.Position(call.Pos()), types.ExprString(call.Args[arg]))
+				}
+			}
+		}
+		return true
+	}
+	for _, dir := range []string{"..", "../../../../chunk", "../../../../meta", "../../../../vmhook"} {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			file, err := parser.ParseFile(files, path, nil, parser.SkipObjectResolution)
+			if err == nil {
+				ast.Inspect(file, check)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -80,7 +80,7 @@ func (s BackupService) saySwept(swept backup.Swept, repo string) Swept {
 			"run `cairn repo upgrade %s`, and sweep again", units.Count(swept.UntilUpgrade, "unreferenced object"), ids.ShellWord(repo))
 	}
 	for _, name := range swept.Incomplete {
-		s.Say("unreferenced objects of the old formats stay while backup %s is incomplete: if no earlier release is making it, delete it with `cairn backup rm %s %[1]s`", name, ids.ShellWord(repo))
+		s.Say("unreferenced objects of the old formats stay while backup %s is incomplete: if no earlier release is making it, delete it with `cairn backup rm %s %s`", name, ids.ShellWord(repo), ids.ShellWord(name))
 	}
 	for _, pinned := range swept.Pinned {
 		s.Say("the data of deleted backup %s stays while it is being restored; if the cluster that restores it is lost, run `cairn repo sweep %s --abandon`", pinned, ids.ShellWord(repo))

@@ -100,12 +100,12 @@ func (r RepoRef) Verify(ctx context.Context, name string) (*Verification, error)
 	} else if len(v.Damaged) > 0 && len(v.Lacking) == 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored because of a damaged index or a missing one; the others are intact. If the repository is mounted and complete, "+
 			"delete such a backup with `cairn backup rm %s %s`",
-			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), v.Damaged[0])
+			units.Count(len(v.Damaged), "backup"), ids.ShellWord(r.String()), ids.ShellWord(v.Damaged[0]))
 	} else if len(renamed) > 0 {
 		err = status.New(status.Corrupt, renamed[0].Why)
 	} else if len(v.Lacking) > 0 {
 		err = status.Errorf(status.Corrupt, "%s cannot be restored completely because a volume is missing. Back the VM up again, and delete such a backup with `cairn vm backup rm %s %s`",
-			units.Count(len(v.Lacking), "VM backup"), ids.ShellWord(r.String()), v.Lacking[0])
+			units.Count(len(v.Lacking), "VM backup"), ids.ShellWord(r.String()), ids.ShellWord(v.Lacking[0]))
 	}
 	v.Bad = append(v.Bad, lost...)
 	return &v.Verification, err

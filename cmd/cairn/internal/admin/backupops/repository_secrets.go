@@ -12,6 +12,7 @@ import (
 	"fmt"
 
 	"github.com/cairnstore/cairn/chunk/vault"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -85,7 +86,7 @@ func openSecrets(ctx context.Context, keys *vault.Vault, row *pb.Repository) (se
 	}
 	if err != nil {
 		return secrets, status.Errorf(status.Unavailable, "cannot decrypt the credentials of repository %s (%v); if key %s is lost, enter them again with `cairn repo set %[1]s --url %[4]s`",
-			row.Name, err, row.WrappedBy, row.Url)
+			row.Name, err, row.WrappedBy, ids.ShellWord(row.Url))
 	}
 	return secrets, nil
 }

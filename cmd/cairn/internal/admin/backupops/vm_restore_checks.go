@@ -13,6 +13,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/vmops"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -62,8 +63,8 @@ func (s VMBackupService) checkTenantsExist(ctx context.Context, p *vmRestore) er
 	}
 	for _, d := range p.disks {
 		if d.Tenant != "" && !slices.ContainsFunc(rep.Tenants, func(t *pb.Tenant) bool { return t.Name == d.Tenant }) {
-			return status.Errorf(status.NotFound, "volume %s belonged to tenant %s, which does not exist here: create it with `cairn tenant create %[2]s`, "+
-				"or restore the VM with --tenant OTHER or --tenant ''", d.Name, d.Tenant)
+			return status.Errorf(status.NotFound, "volume %s belonged to tenant %s, which does not exist here: create it with `cairn tenant create %s`, "+
+				"or restore the VM with --tenant OTHER or --tenant ''", d.Name, d.Tenant, ids.ShellWord(d.Tenant))
 		}
 	}
 	return nil
@@ -208,7 +209,7 @@ func checkAddressesFree(n *pb.NIC, network *pb.Network, others []*pb.VM) error {
 
 // networkCommand returns the command that creates a NIC's network, as far as the NIC tells.
 func networkCommand(n *pb.NIC) string {
-	line := fmt.Sprintf("cairn vm network create %s --bridge %s", n.Network, n.Bridge)
+	line := fmt.Sprintf("cairn vm network create %s --bridge %s", ids.ShellWord(n.Network), ids.ShellWord(n.Bridge))
 	if n.Vlan != 0 {
 		line += fmt.Sprintf(" --vlan %d", n.Vlan)
 	}
@@ -220,10 +221,10 @@ func networkCommand(n *pb.NIC) string {
 		}
 	}
 	for _, gateway := range n.Gateways {
-		line += " --gateway " + gateway
+		line += " --gateway " + ids.ShellWord(gateway)
 	}
 	for _, server := range n.Dns {
-		line += " --dns " + server
+		line += " --dns " + ids.ShellWord(server)
 	}
 	return line
 }

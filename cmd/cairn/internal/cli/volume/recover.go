@@ -16,6 +16,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/command"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/cli/output"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // recoverWait is the timeout for comparing all replicas of a volume, which reads every block that
@@ -122,7 +123,7 @@ and their next backups read all data.`,
 				}
 				without := r.Without
 				for i := range without {
-					without[i] = " --without " + without[i]
+					without[i] = " --without " + ids.ShellWord(without[i])
 				}
 				command.Say("nothing was changed; to accept this result, run `cairn volume recover %s%s --accept %s`", args[0], strings.Join(without, ""), w.Token)
 				return nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/BurntSushi/toml"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -140,7 +141,7 @@ func Harmless(path string) (text []byte, secrets []string, err error) {
 		_, err = decodeFile(path, reflect.New(reflect.TypeOf(kind.Settings)).Interface())
 	}
 	if err != nil {
-		return nil, nil, status.Errorf(status.Of(err), "it cannot be read or parsed: `cairn config check %s` says why", path)
+		return nil, nil, status.Errorf(status.Of(err), "it cannot be read or parsed: `cairn config check %s` says why", ids.ShellWord(path))
 	}
 	f, settings, err := kind.disclosure.filter(path)
 	if err != nil {

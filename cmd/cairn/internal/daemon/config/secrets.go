@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/internal/text"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -20,7 +21,7 @@ func exposed(path string, has ...string) []string {
 	if len(has) == 0 || err != nil || st.Mode()&othersRead == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("every user of this machine can read %s, which contains %s: run `chmod o-r %s`", path, strings.Join(has, " and "), path)}
+	return []string{fmt.Sprintf("every user of this machine can read %s, which contains %s: run `chmod o-r %s`", path, strings.Join(has, " and "), ids.ShellWord(path))}
 }
 
 // tokenOf returns the join token, reading it from its own file if one is set.

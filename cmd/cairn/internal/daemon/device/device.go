@@ -534,7 +534,7 @@ func (x exports) await(name string) (*attachment, error) {
 		case a != nil:
 			return a, nil
 		case !comes || time.Now().After(end):
-			return nil, status.Errorf(status.NotFound, "volume %s is not attached on this machine: attach it with `cairn device attach %s`", name, name)
+			return nil, status.Errorf(status.NotFound, "volume %s is not attached on this machine: attach it with `cairn device attach %s`", name, ids.ShellWord(name))
 		}
 		if err := linux.Sleep(x.s.ctx, redialEvery); err != nil {
 			return nil, status.Errorf(status.Shutdown, "the device service is stopping")

@@ -246,7 +246,7 @@ func (c *control) vm(ctx context.Context, name string) (*pb.VM, error) {
 		return nil, err
 	}
 	if len(rep.Vms) != 1 {
-		return nil, status.Errorf(status.NotFound, "there is no VM %s: create it with `cairn vm create %s`", name, name)
+		return nil, status.Errorf(status.NotFound, "there is no VM %s: create it with `cairn vm create %s`", name, ids.ShellWord(name))
 	}
 	return rep.Vms[0], nil
 }

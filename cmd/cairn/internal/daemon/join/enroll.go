@@ -17,6 +17,7 @@ import (
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/netplane/keyring"
 	"github.com/cairnstore/cairn/netplane/link"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -59,7 +60,7 @@ func checkRepeated(name, configured, address, listens string) (err error) {
 	if address, err = config.MachineAddress(address); err != nil || address == config.MachineOf(listens) {
 		return err
 	}
-	return status.Errorf(status.Conflict, "this machine has already used the token with the address %s: leave out --address, or run `cairn host set-address %s` first", config.MachineOf(listens), address)
+	return status.Errorf(status.Conflict, "this machine has already used the token with the address %s: leave out --address, or run `cairn host set-address %s` first", config.MachineOf(listens), ids.ShellWord(address))
 }
 
 const leaveLoopback = "run `cairn host set-address ADDRESS` on the cluster's machine, and create a new token"

@@ -27,6 +27,7 @@ import (
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -240,7 +241,7 @@ func (m *Machine) start(ctx context.Context, cfg *config.Host) error {
 		return err
 	}
 	if m.Systemctl == nil {
-		m.Say("systemd does not run here: start `cairn host run --config %[1]s` and `cairn guard run --config %[1]s`", m.configFile("host.toml"))
+		m.Say("systemd does not run here: start `cairn host run --config %[1]s` and `cairn guard run --config %[1]s`", ids.ShellWord(m.configFile("host.toml")))
 		return nil
 	}
 	if m.NoStart {

@@ -19,6 +19,7 @@ import (
 	"github.com/cairnstore/cairn/meta/client"
 	"github.com/cairnstore/cairn/meta/server"
 	"github.com/cairnstore/cairn/netplane/keyring"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -56,7 +57,7 @@ func (m *Machine) JoinMeta(ctx context.Context, n config.NewNode, replace string
 		return err
 	}
 	if m.NoStart || m.Systemctl == nil && !accepts(cfg.API) {
-		m.Say("the node is not a member yet: start `cairn meta run --config %s` or its unit, and run this command again", m.configFile("meta.toml"))
+		m.Say("the node is not a member yet: start `cairn meta run --config %s` or its unit, and run this command again", ids.ShellWord(m.configFile("meta.toml")))
 		return nil
 	}
 	if m.Systemctl != nil {

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/daemon/config"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -102,9 +103,9 @@ func (a account) checkParents(dir, shared string) error {
 		switch target, err := os.Stat(dir); {
 		case problem != nil, err == nil && os.SameFile(st, target), !st.IsDir():
 		case owner(st).uid == a.uid:
-			problem = fmt.Errorf("%s belongs to the node's user, who could replace %s (`chown root %[1]s` prevents that)", path, dir)
+			problem = fmt.Errorf("%s belongs to the node's user, who could replace %s (`chown root %s` prevents that)", path, dir, ids.ShellWord(path))
 		case st.Mode()&0o001 == 0 && path != shared:
-			problem = fmt.Errorf("the node's user cannot reach %s (`chmod o+x %s` allows that)", dir, path)
+			problem = fmt.Errorf("the node's user cannot reach %s (`chmod o+x %s` allows that)", dir, ids.ShellWord(path))
 		}
 	})
 	return errors.Join(problem, err)
@@ -242,7 +243,7 @@ func checkNoLinks(cfg *config.MetaNode) error {
 				return nil // the node reports what it cannot read
 			}
 			if st, err := e.Info(); err == nil && owner(st).uid != 0 {
-				return status.Errorf(status.Permission, "%s is a symbolic link that root did not create, and the node would follow it as root: remove it, or confirm it with `chown -h root %[1]s`", path)
+				return status.Errorf(status.Permission, "%s is a symbolic link that root did not create, and the node would follow it as root: remove it, or confirm it with `chown -h root %s`", path, ids.ShellWord(path))
 			}
 			return nil
 		})

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -71,12 +72,12 @@ func (d DamagedBackups) finding(backups string) Finding {
 		command = "cairn vm backup"
 	}
 	what := fmt.Sprintf("repository %s has %s; %s: %s", d.Repository, backups, d.Newest, d.Why)
-	remove := fmt.Sprintf("`%s rm %s %s`", command, d.Repository, d.Newest)
+	remove := fmt.Sprintf("`%s rm %s %s`", command, d.Repository, ids.ShellWord(d.Newest))
 	if d.Replaced {
 		return Finding{Severity: Notice, What: what, Means: "newer backups are good, but these can be restored only in part",
 			Next: "check the repository's storage; a policy's backups expire as usual, and you can delete any with " + remove}
 	}
-	create := fmt.Sprintf("`%s create %s %s`", command, d.Name, d.Repository)
+	create := fmt.Sprintf("`%s create %s %s`", command, ids.ShellWord(d.Name), d.Repository)
 	if d.Kind == "metadata" {
 		create = "a policy that has --metadata"
 	}

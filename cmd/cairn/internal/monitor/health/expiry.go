@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -24,14 +25,14 @@ const (
 // credentialHealth warns of the first credentials to expire. Those that are short-lived or belong to
 // tenants are only mentioned, because they need no administrator.
 func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
-	ids := slices.DeleteFunc(slices.Clone(keys.GetKeys()), func(id *pb.Identity) bool {
+	identities := slices.DeleteFunc(slices.Clone(keys.GetKeys()), func(id *pb.Identity) bool {
 		left := time.Unix(0, id.UntilUnixNs).Sub(now)
 		revoked := id.RemovedUnixNs != 0 && id.RemovedUnixNs < id.UntilUnixNs // expiry removes it too
 		return revoked || left < -expiredShown || left > expiryWarning || renewsItself(id)
 	})
-	slices.SortStableFunc(ids, func(a, b *pb.Identity) int { return cmp.Compare(a.UntilUnixNs, b.UntilUnixNs) })
+	slices.SortStableFunc(identities, func(a, b *pb.Identity) int { return cmp.Compare(a.UntilUnixNs, b.UntilUnixNs) })
 	var others []string
-	for _, id := range ids {
+	for _, id := range identities {
 		name, lifetime := state.UserName(id.Name), time.Duration(id.UntilUnixNs-id.CreatedUnixNs)
 		left, notice := time.Unix(0, id.UntilUnixNs).Sub(now), min(lifetime/4, expiryWarning)
 		switch {
@@ -44,14 +45,14 @@ func credentialHealth(keys *pb.Trust, now time.Time) (out []Finding) {
 		default:
 			f := Finding{Code: "credential-expiring", Severity: Warning, Subject: state.KeyID(id.Key), Means: "its clients then lose access",
 				What: fmt.Sprintf("credential %s of user %s expires at %s", state.KeyID(id.Key), name, units.Time(id.UntilUnixNs)),
-				Next: fmt.Sprintf("log in again with a token from `cairn user add %s --role %s`", name, id.Role)}
-			switch token := fmt.Sprintf("replace the API token with one from `cairn api token %s --role %s`", name, id.Role); id.Kind {
+				Next: fmt.Sprintf("log in again with a token from `cairn user add %s --role %s`", ids.ShellWord(name), id.Role)}
+			switch token := fmt.Sprintf("replace the API token with one from `cairn api token %s --role %s`", ids.ShellWord(name), id.Role); id.Kind {
 			case state.TokenKey:
 				f.Next = token
 			case state.NarrowedKey, "":
 				f.Next += ", or " + token
 			}
-			if slices.ContainsFunc(ids, func(child *pb.Identity) bool { return bytes.Equal(child.Parent, id.Key) }) {
+			if slices.ContainsFunc(identities, func(child *pb.Identity) bool { return bytes.Equal(child.Parent, id.Key) }) {
 				f.Means += ", also with the API tokens that were created with it"
 			}
 			if left > 0 {

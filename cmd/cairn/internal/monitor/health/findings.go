@@ -153,7 +153,7 @@ func metaHealth(w *Cluster) (out []Finding) {
 	for _, m := range ms {
 		name := cmp.Or(m.Name, m.Addr)
 		if m.Role == "learner" {
-			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("metadata node %s is a learner and does not vote yet", name), Next: "it votes once it has caught up; if its addition was interrupted, run `cairn meta add --api " + m.Addr + "`"})
+			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("metadata node %s is a learner and does not vote yet", name), Next: "it votes once it has caught up; if its addition was interrupted, run `cairn meta add --api " + ids.ShellWord(m.Addr) + "`"})
 			continue
 		}
 		voters++

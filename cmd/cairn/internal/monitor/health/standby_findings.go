@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/meta/policy"
+	"github.com/cairnstore/cairn/proto/ids"
 )
 
 // standbyTrouble is one thing that can be wrong with a standby.
@@ -92,7 +93,7 @@ func (w *Protection) standbyFindings() (out []Finding) {
 		}
 		successor := "--force"
 		if first.Successor != "" {
-			successor = "--to " + first.Successor
+			successor = "--to " + ids.ShellWord(first.Successor)
 		}
 		f := Finding{Code: t.code, Affected: labels, Severity: t.severity, What: t.what + " " + units.Some(labels), Means: t.means,
 			Next: strings.NewReplacer("NAME", first.Name, "SUCCESSOR", successor, "FOLLOWER", first.Policy).Replace(t.next)}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -22,7 +23,7 @@ func mixedRoles(t *pb.Trust) (out []Finding) {
 		if of := roles[name]; len(of) > 1 {
 			out = append(out, Finding{Severity: Notice, What: fmt.Sprintf("user %s has credentials with different roles: %s", name, strings.Join(of, ", ")),
 				Means: "each credential keeps its own role",
-				Next:  fmt.Sprintf("choose the user's role, for example that of the newest with `cairn user set %s --role %s`; the weaker credentials gain no rights", name, of[len(of)-1])})
+				Next:  fmt.Sprintf("choose the user's role, for example that of the newest with `cairn user set %s --role %s`; the weaker credentials gain no rights", ids.ShellWord(name), of[len(of)-1])})
 		}
 	}
 	return out

@@ -53,6 +53,13 @@ async function main(browser, link) {
     await dialog.getByRole("button", { name: "Create a volume" }).click();
     await dialog.getByRole("alert").getByText(markup).waitFor();
 
+    log("a name with a command in it is refused too");
+    const planted = "cairn volume rm db --now";
+    refusals.push(/ 400 .*\/volumes$/);
+    await dialog.getByLabel("Name").fill(`x\`${planted}\``);
+    await dialog.getByRole("button", { name: "Create a volume" }).click();
+    await dialog.getByRole("alert").getByText(planted).waitFor();
+
     log("create a volume");
     await dialog.getByLabel("Name").fill("db");
     await dialog.getByLabel("Size", { exact: true }).fill("1");
@@ -63,6 +70,8 @@ async function main(browser, link) {
     await page.getByRole("button", { name: /^Tasks/ }).click();
     await page.getByRole("table", { name: "Tasks" }).locator("p").getByText(markup).waitFor();
     assert.equal(await page.locator("img[src=x]").count(), 0, "a name became part of the page");
+    await page.getByRole("table", { name: "Tasks" }).locator("p").getByText(planted).waitFor();
+    assert.equal(await page.getByRole("button", { name: `Copy: ${planted}`, exact: true }).count(), 0, "a name became a suggested command");
     await page.getByRole("button", { name: /^Tasks/ }).click();
 
     log("grow it; that never shrinks it");

@@ -7,7 +7,7 @@ import { act, commandFor, outcomeOf, refresh } from "./api";
 import { notify } from "./notices";
 import { Seen } from "./seen";
 import type { Done } from "./types";
-import { Bar, Command, Sentence, Trouble } from "./ui";
+import { Bar, Command, Trouble } from "./ui";
 import { upload } from "./upload";
 import { Who } from "./who";
 
@@ -155,11 +155,7 @@ function Preview({ of }: { of: Request }) {
   useEffect(() => void act<Done>("POST", of.path, of.body, true).then(({ out }) => setLines(out?.messages ?? []), (e: Error) => setLines([e.message])), []);
   return (
     <div class="preview" role="status" tabIndex={0}>
-      {lines.map((text) => (
-        <p class={text.startsWith("warning:") ? "bad" : ""}>
-          <Sentence text={text} />
-        </p>
-      ))}
+      {lines.map((text) => <p class={text.startsWith("warning:") ? "bad" : ""}>{text}</p>)}
     </div>
   );
 }
@@ -246,11 +242,7 @@ function Form({ a: live, close }: { a: ActionOf; close: () => void }) {
         </>
       ) : (
         <form onSubmit={(e) => void submit(e)}>
-          {a.text && (
-            <div class="text">
-              <Sentence text={a.text} />
-            </div>
-          )}
+          {a.text && <div class="text">{a.text}</div>}
           {a.preview && <Preview key={JSON.stringify(a.preview(v))} of={a.preview(v)} />}
           {a.review?.(setMore)}
           {a.fields?.filter((f) => f.when?.(v) ?? true).map((f) => (

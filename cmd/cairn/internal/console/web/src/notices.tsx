@@ -2,7 +2,6 @@
 import { X } from "lucide-preact";
 import type { JSX } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { Sentence } from "./ui";
 
 const shownMs = 12_000;
 
@@ -22,11 +21,7 @@ export function Notices(): JSX.Element {
       {lines.length > 0 && (
         <div>
           <div>
-            {lines.slice(-4).map((line) => (
-              <p key={line} class="say">
-                <Sentence text={line} />
-              </p>
-            ))}
+            {lines.slice(-4).map((line) => <p key={line} class="say">{line}</p>)}
           </div>
           <button type="button" class="plain" aria-label="Dismiss" onClick={() => setLines([])}>
             <X size={16} aria-hidden="true" />

@@ -5,7 +5,7 @@ import { useRef } from "preact/hooks";
 import { count, moment } from "./format";
 import { Remedies } from "./remedies";
 import type { Names, Overview, Problem } from "./types";
-import { Link, Sentence, usePaged, VolumeLink } from "./ui";
+import { Advice, Link, usePaged, VolumeLink } from "./ui";
 
 /** Links to the first volumes of a list, and to the view of the volumes' table that has all. */
 export function SomeVolumes({ names, view }: { names: Names; view: string }): JSX.Element {
@@ -23,20 +23,18 @@ export function SomeVolumes({ names, view }: { names: Names; view: string }): JS
 function Card({ p }: { p: Problem }): JSX.Element {
   const Icon = { critical: OctagonAlert, warning: TriangleAlert }[p.severity] ?? Info;
   const affected = p.unavailable.count + p.degraded.count > 0;
-  const rows: [string, false | "" | undefined | JSX.Element][] = [
+  const rows: [string, false | string | undefined | JSX.Element][] = [
     ["Since", p.since && <>{/^\d{4}-\S+$/.test(p.since) ? moment(p.since) : p.since}</>],
     ["Unavailable", p.unavailable.count > 0 && <SomeVolumes names={p.unavailable} view="unavailable" />],
     ["Degraded", p.degraded.count > 0 && <SomeVolumes names={p.degraded} view="degraded" />],
-    ["Impact", !affected && p.means && <Sentence text={p.means} />],
-    ["Next step", p.next && <Sentence text={p.next} />],
+    ["Impact", !affected && p.means],
+    ["Next step", p.next && <Advice text={p.next} />],
   ];
   return (
     <li class={`finding ${p.severity}`}>
       <h2>
         <Icon size={18} aria-hidden="true" />
-        <span class="say">
-          <Sentence text={p.what} />
-        </span>
+        <span class="say">{p.what}</span>
         <span class={`tag ${{ critical: "bad", warning: "warning" }[p.severity] ?? ""}`}>{p.severity}</span>
       </h2>
       <dl>
@@ -56,7 +54,8 @@ function Card({ p }: { p: Problem }): JSX.Element {
           <ul class="line">
             {p.effects.map((f) => (
               <li key={f.what} class="say">
-                <Sentence text={[f.what, f.means, f.next].filter(Boolean).join("; ")} />
+                {[f.what, f.means].filter(Boolean).join("; ")}
+                {f.next && <Advice text={`; ${f.next}`} />}
               </li>
             ))}
           </ul>

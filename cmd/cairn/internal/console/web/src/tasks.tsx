@@ -4,7 +4,7 @@ import { Action } from "./action";
 import { useKnown } from "./api";
 import { bytes, hindsight, moment, outlook, span } from "./format";
 import type { Task } from "./types";
-import { Bar, Command, Sentence, State, Table } from "./ui";
+import { Bar, Command, State, Table } from "./ui";
 
 function How({ t }: { t: Task }) {
   const p = t.progress;
@@ -62,21 +62,9 @@ export function Tasks() {
                 <How t={t} /> <Control t={t} />
               </td>
               <td class="wide">
-                {t.log.map((l) => (
-                  <p>
-                    <Sentence text={l} />
-                  </p>
-                ))}
-                {t.state === "running" && t.cluster?.reason && (
-                  <p>
-                    <Sentence text={t.cluster.reason} />
-                  </p>
-                )}
-                {t.error && (
-                  <p class="bad">
-                    <Sentence text={t.error} />
-                  </p>
-                )}
+                {t.log.map((l) => <p>{l}</p>)}
+                {t.state === "running" && t.cluster?.reason && <p>{t.cluster.reason}</p>}
+                {t.error && <p class="bad">{t.error}</p>}
               </td>
             </tr>
           ))}

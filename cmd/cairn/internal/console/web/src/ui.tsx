@@ -78,8 +78,11 @@ export function Command({ text }: { text: string }) {
 /** Capitals stand for what the user has to choose, so such a command is of no use as a copy. */
 const isComplete = (text: string) => text.startsWith("cairn ") && !/ [A-Z@]{2,}\b/.test(text);
 
-/** A sentence of the server, whose commands stand between backquotes. */
-export function Sentence({ text }: { text: string }) {
+/**
+ * The next step of a finding, whose commands stand between backquotes. Cairn writes all of that text.
+ * Errors, reasons and logs can repeat what a user, a guest or a server has said, so they are shown as plain text.
+ */
+export function Advice({ text }: { text: string }) {
   return <>{text.split("`").map((part, i) => (i % 2 ? isComplete(part) ? <Command text={part} /> : <code>{part}</code> : part))}</>;
 }
 

@@ -5,7 +5,7 @@ import type { ActionOf, Values } from "../action";
 import { act } from "../api";
 import { to } from "../route";
 import type { HostLoss } from "../types";
-import { Sentence, Trouble, usePaged } from "../ui";
+import { Trouble, usePaged } from "../ui";
 
 type Affected = HostLoss["volumes"][number];
 
@@ -31,7 +31,7 @@ function Outcomes({ of }: { of: HostLoss }): JSX.Element {
       {!of.volumes.length && <p>No volume is affected.</p>}
       {[...of.volumes.filter(harmed), ...unharmed].map((v) => (
         <p key={v.volume} class={harmed(v) ? "bad" : ""}>
-          <b>{v.volume}</b> <Sentence text={describe(v)} />
+          <b>{v.volume}</b> {describe(v)}
         </p>
       ))}
       {more}

@@ -8,7 +8,7 @@ import { Heading } from "../page";
 import { Rebuilds } from "../rebuilds";
 import { to } from "../route";
 import type { Host, Network, PlaceMove } from "../types";
-import { Age, Bar, HostLink, Link, Section, Sentence, State, Table, VMLink, VolumeLink } from "../ui";
+import { Age, Bar, HostLink, Link, Section, State, Table, VMLink, VolumeLink } from "../ui";
 import { isMeasured } from "./disks";
 import { howIs, Loss } from "./hosts";
 
@@ -147,11 +147,7 @@ export function Map() {
           </p>
         )}
         {!!n?.reach.length && hosts.data && <Fabric hosts={hosts.data} n={n} spines={spines} />}
-        {n?.problems.map((p) => (
-          <p class="bad">
-            <Sentence text={p} />
-          </p>
-        ))}
+        {n?.problems.map((p) => <p class="bad">{p}</p>)}
         {spines.length > 0 && (
           <Table label="Spines" head={["Spine", "Paths up", "Highest latency"]}>
             {spines.map((s) => {

@@ -10,7 +10,7 @@ import { Empty, Heading } from "../page";
 import { to } from "../route";
 import { DataTable, type Column } from "../table";
 import type { AddedRepository, Repository, Verification } from "../types";
-import { Command, Link, Sentence, State } from "../ui";
+import { Command, Link, State } from "../ui";
 
 const hostsField = (now: string[]): Field => listField("hosts", "Hosts that can reach it", now, { optional: false });
 const onS3 = (v: Values): boolean => v.url.startsWith("s3://");
@@ -83,7 +83,7 @@ const Location = ({ r }: { r: Repository }): JSX.Element => (
     {locationOf(r)}
     {r.problem && (
       <p class="bad">
-        <State is="unreachable" /> <Sentence text={r.problem} />
+        <State is="unreachable" /> {r.problem}
       </p>
     )}
   </>

@@ -11,7 +11,7 @@ import { Screen } from "../screen";
 import { DataTable, type Column } from "../table";
 import { Terminal } from "../terminal";
 import type { Host, Text, VM } from "../types";
-import { Age, Bar, Command, Facts, HostLink, Link, Section, Sentence, State, VMLink, VolumeLink } from "../ui";
+import { Age, Bar, Command, Facts, HostLink, Link, Section, State, VMLink, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { CreateVM, useFreeVolumes } from "./vm-create";
 import { NICs } from "./vm-nics";
@@ -140,11 +140,7 @@ export function VMPage({ name }: { name: string }) {
         {v.desired === "stopped" && <Action may="removeVM" icon={Trash2} button="Remove" danger title={`Remove ${name}`} text="The VM's disks and their data are kept." fields={Object.values(v.roles ?? {}).includes("tpm") ? [{ name: "tpm", label: "Delete its TPM state", kind: "check", hint: "It may hold the only key to the disks." }] : []} confirm={name} method="DELETE" path={(f) => at() + (f.tpm ? "?deleteTpm=true" : "")} done={() => go("/vms")} />}
       </Heading>
       {v.migration && <Bar part={v.migration.percent} of={100} warn={false} label={`Migration: ${v.migration.percent} % done`} />}
-      {(v.why || v.reason) && (
-        <p class="say quiet">
-          <Sentence text={v.why || v.reason || ""} />
-        </p>
-      )}
+      {(v.why || v.reason) && <p class="say quiet">{v.why || v.reason}</p>}
       <section>
       <Facts
         of={[

@@ -6,7 +6,7 @@ import { act, get, useKnown } from "../api";
 import { bytes, count, moment } from "../format";
 import { to } from "../route";
 import type { Range, Recovery, RecoveryReplica, Task, Volume } from "../types";
-import { Sentence, Trouble } from "../ui";
+import { Trouble } from "../ui";
 
 /** Changes nothing. The comparison of a large volume goes on as a task. */
 async function compare(volume: string, without: string[], signal: AbortSignal): Promise<Recovery> {
@@ -31,7 +31,7 @@ function Report({ of }: { of: Recovery }): JSX.Element {
   return (
     <div class="preview whole" role="status">
       <p class="bad">
-        <b>Loss:</b> <Sentence text={of.loss} />
+        <b>Loss:</b> {of.loss}
       </p>
       {of.copies.map((c) => (
         <p key={c.store} class={c.reached ? "" : "bad"}>

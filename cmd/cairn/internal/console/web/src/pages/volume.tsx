@@ -12,7 +12,7 @@ import { tagsField, tagsOf } from "../lists";
 import { Heading, Labels, userPairs, userTags } from "../page";
 import { go, to } from "../route";
 import type { Backup, Host, SlowRequest, Snapshot, Store, VM, Volume, VolumeStats } from "../types";
-import { Age, Command, Facts, HostLink, Link, Section, Sentence, State, Table, usePaged, VolumeLink } from "../ui";
+import { Age, Command, Facts, HostLink, Link, Section, State, Table, usePaged, VolumeLink } from "../ui";
 import { Who } from "../who";
 import { Restore } from "./backups";
 import { useRepositories } from "./policies";
@@ -220,7 +220,7 @@ function Past({ v }: { v: Volume }) {
               icon={DatabaseBackup}
               button="Back up"
               title={`Back up ${v.name}`}
-              text={`Changes since the last backup are copied to \`${repository || where}\`. The volume stays online.`}
+              text={`Changes since the last backup are copied to ${repository || where}. The volume stays online.`}
               path={() => (repository ? to("repositories", repository, "backups") : to("volumes", v.name, "backups"))}
               fields={v.encryptedWith || v.requiredKeys?.length ? [decryptField] : []}
               body={(x) => ({ ...(repository && { volumes: [v.name] }), ...decryption(x) })}
@@ -324,7 +324,7 @@ export function VolumePage({ name }: { name: string }) {
           ["Tags", <Labels of={userTags(v.tags)} />],
           ["Created", moment(v.created)],
           ...(v.uri ? ([["NBD URI on that host", <Command text={v.uri} />]] as [string, preact.ComponentChildren][]) : []),
-          ...(v.recovered ? ([["Recovered", <Sentence text={`${v.recovered.loss}; to accept this, run \`cairn volume trust ${v.name}\``} />]] as [string, preact.ComponentChildren][]) : []),
+          ...(v.recovered ? ([["Recovered", <>{v.recovered.loss}; to accept this, run <Command text={`cairn volume trust ${v.name}`} /></>]] as [string, preact.ComponentChildren][]) : []),
         ]}
       />
       </section>
