@@ -13,6 +13,9 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/cairnstore/cairn/chunk/disk"
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -122,11 +125,15 @@ func absent(path string) Disk {
 func probeDevice(f *os.File) (Disk, error) {
 	d := Disk{Content: Blank, Device: true}
 	size, err := f.Seek(0, io.SeekEnd)
+	sector, sectorErr := unix.IoctlGetUint32(int(f.Fd()), unix.BLKSSZGET)
 	switch {
-	case err != nil:
-		return d, err
+	case err != nil || sectorErr != nil:
+		return d, errors.Join(err, sectorErr)
 	case size == 0: // a detached loop device, or a drive without a medium
 		return Disk{Content: NoDevice, Detail: "the device has no medium"}, nil
+	case sector > disk.Align:
+		return d, Refuse(status.Unsupported, fmt.Sprintf("the device has logical sectors of %s, and a store needs at most 4 KiB", ids.FormatSize(uint64(sector))),
+			"format it with smaller sectors, or use another disk")
 	case size < 2*edgeBytes:
 		return d, Refuse(status.Invalid, fmt.Sprintf("the device has %d bytes, too few for a store", size), "use a larger one")
 	case size > maxDiskBytes:

@@ -3,9 +3,12 @@ package mount
 import (
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/cairnstore/cairn/chaos/rig/testenv"
 	"github.com/cairnstore/cairn/proto/ids"
 )
 
@@ -68,5 +71,25 @@ func TestProbeReadsClusterID(t *testing.T) {
 	must(t, errors.Join(os.Remove(cfg.Path), Create(cfg, ids.NewStoreID())))
 	if got := overwrite(4, copies); got != "" {
 		t.Errorf("a new store has the id %q of the one before", got)
+	}
+}
+
+func TestProbeNamesSectorsThatAreTooLarge(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a block device: not in the short tests")
+	}
+	testenv.Root(t)
+	testenv.Programs(t, "losetup", "/dev/loop-control")
+	image := filepath.Join(t.TempDir(), "image")
+	must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 64<<20)))
+	out, err := exec.Command("losetup", "--find", "--show", "--sector-size", "16384", image).Output()
+	if err != nil {
+		t.Skip("this kernel has no loop devices with large sectors:", err)
+	}
+	device := strings.TrimSpace(string(out))
+	_, err = Probe(device)
+	must(t, exec.Command("losetup", "--detach", device).Run())
+	if err == nil || !strings.Contains(err.Error(), "logical sectors of 16 KiB") {
+		t.Error(err)
 	}
 }
