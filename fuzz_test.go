@@ -21,6 +21,9 @@ var fuzzed = map[string]string{
 	"chunk/internal/signature FuzzLargest": "partition tables, LVM labels and superblocks that guests write",
 	"cmd/cairn/internal/rescue FuzzRecord": "the volume records in stores",
 
+	"cmd/cairn/internal/cli FuzzParsers":         "arguments, tokens, SSH keys, audit logs, metadata backups, scripts, replays and traces",
+	"cmd/cairn/internal/daemon/config FuzzShape": "the nesting of configuration files",
+
 	"chaos/fault FuzzParse":           "fault scripts",
 	"chaos/storm/scenario FuzzParse":  "chaos scenarios",
 	"chunk/backup FuzzPackedChunk":    "the references and lists of packed backups",

@@ -77,6 +77,9 @@ func (s Script) String() string {
 	return b.String()
 }
 
+// MaxScript is the size of the largest script file, in bytes.
+const MaxScript = 1 << 20
+
 // ParseScript reads a script. An error (status.Invalid) names the line.
 func ParseScript(text string) (s Script, err error) {
 	for i, line := range strings.Split(text, "\n") {

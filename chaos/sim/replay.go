@@ -27,6 +27,9 @@ func WriteReplay(out io.Writer, r *Result) error {
 	return err
 }
 
+// MaxReplay is the size of the largest replay file, in bytes.
+const MaxReplay = 4 << 20
+
 // ReadReplay parses the output of WriteReplay.
 func ReadReplay(in io.Reader) (Config, error) {
 	cfg := Config{Faults: []Fault{}}

@@ -2,6 +2,7 @@ package audit
 
 import (
 	"bufio"
+	"bytes"
 	"io"
 	"slices"
 	"time"
@@ -40,11 +41,14 @@ func Compare(notes []Note, files ...io.Reader) (c Compared, err error) {
 		lines[n.Sha256] = false // until it is found
 	}
 	for _, f := range files {
-		in := bufio.NewReader(f)
+		in := bufio.NewReaderSize(f, tailBytes)
 		for {
-			b, err := in.ReadBytes('\n')
+			b, err := in.ReadSlice('\n')
 			if err == io.EOF {
 				break
+			}
+			if err == bufio.ErrBufferFull {
+				return c, errLongLine
 			}
 			if err != nil {
 				return c, err
@@ -52,7 +56,7 @@ func Compare(notes []Note, files ...io.Reader) (c Compared, err error) {
 			if last == nil {
 				_, first = begin(b)
 			}
-			last = b[:len(b)-1]
+			last = bytes.Clone(b[:len(b)-1])
 			sum := hash(last)
 			if _, noted := lines[sum]; noted {
 				lines[sum] = true

@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -137,13 +138,17 @@ func (fs Files) Check() (lines int, before string, err error) {
 	return lines, before, nil
 }
 
+var errLongLine = status.Errorf(status.Corrupt, "cairn writes no line of more than %s: check that it is the right file", ids.FormatSize(tailBytes))
+
 // check verifies one file's hash chain. It returns the number of lines, the predecessor hash of
 // the first line and the hash of the last. If a line was changed, added or removed, the error gives its number.
 func check(r io.Reader) (lines int, before, last string, err error) {
 	in := bufio.NewReaderSize(r, tailBytes)
 	for {
-		b, err := in.ReadBytes('\n')
+		b, err := in.ReadSlice('\n')
 		switch {
+		case err == bufio.ErrBufferFull:
+			return lines, before, "", fmt.Errorf("line %d: %w", lines+1, errLongLine)
 		case err == io.EOF && len(b) == 0:
 			return lines, before, last, nil
 		case err == io.EOF:

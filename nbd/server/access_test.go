@@ -108,7 +108,7 @@ func TestTLSCertificatesAreReloaded(t *testing.T) {
 		must(t, err)
 		at = at.Add(time.Minute)
 		for path, b := range map[string]*pem.Block{f.Cert: {Type: "CERTIFICATE", Bytes: der}, f.Key: {Type: "PRIVATE KEY", Bytes: raw}, f.CA: {Type: "CERTIFICATE", Bytes: a.der}} {
-			must(t, os.WriteFile(path, pem.EncodeToMemory(b), 0o600))
+			must(t, os.WriteFile(path, append([]byte("\ufeff"), pem.EncodeToMemory(b)...), 0o600)) // as Notepad saves it
 			must(t, os.Chtimes(path, at, at))
 		}
 	}

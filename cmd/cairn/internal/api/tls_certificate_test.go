@@ -3,7 +3,10 @@ package api
 import (
 	"bytes"
 	"crypto/tls"
+	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -76,6 +79,20 @@ func TestOwnCertificateReturnsWithTheClock(t *testing.T) {
 	for _, wrong := range []time.Duration{10 * year, 0} {
 		if shownAfter(wrong); !bytes.Equal(shownAfter(5*year), trusted) {
 			t.Error("browsers would have to trust another certificate after the clock was corrected")
+		}
+	}
+}
+
+func TestCertificateMayHaveAByteOrderMark(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "pair.pem")
+	made := makeCert(file, "192.0.2.1", nil)
+	pair, err := os.ReadFile(file)
+	if err := errors.Join(made, err, os.WriteFile(file, append([]byte("\ufeff"), pair...), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, read := range []func(string) ([]byte, error){nil, os.ReadFile} {
+		if _, err := certificate(&config.MetaNode{HTTP: "192.0.2.1:7103", HTTPCert: file, HTTPKey: file, ReadFile: read}, slog.New(slog.DiscardHandler)); err != nil {
+			t.Error(err)
 		}
 	}
 }

@@ -91,7 +91,7 @@ func readLifecycleScript(file string) (*lifecycle.Script, error) {
 	if file == "" {
 		return nil, nil
 	}
-	b, err := text.ReadFile(file)
+	b, err := text.ReadFileUpTo(file, lifecycle.MaxScript)
 	if err != nil {
 		return nil, err
 	}

@@ -105,7 +105,7 @@ func chaosReplayCommand() *cobra.Command {
 		Short:   "Replay a failed simulation with a trace",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			b, err := text.ReadFile(args[0])
+			b, err := text.ReadFileUpTo(args[0], sim.MaxReplay)
 			if err != nil {
 				return err
 			}

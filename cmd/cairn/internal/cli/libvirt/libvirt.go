@@ -23,7 +23,7 @@ func VolumeXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn volume xml db --target vdb > disk.xml\n  virsh attach-device web disk.xml --persistent",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			changed, err := vmops.VMs(s).LibvirtDiskXML(ctx, r)
+			text, err := vmops.VMs(s).LibvirtDiskXML(ctx, r)
 			if err == nil {
 				fmt.Println(text)
 			}
@@ -41,8 +41,8 @@ func DomainXML(c *command.Cluster) *cobra.Command {
 		Example: "  cairn vm xml web > web.xml\n  cairn vm stop web && virsh define web.xml && virsh start web",
 		RunE: c.Run(command.Wait, func(ctx context.Context, s *admin.Session, args []string) error {
 			r.Name = args[0]
-			changed, err := vmops.VMs(s).LibvirtXML(ctx, r)
-			fmt.Print(changed)
+			text, err := vmops.VMs(s).LibvirtXML(ctx, r)
+			fmt.Print(text)
 			return err
 		}),
 	}
