@@ -28,7 +28,7 @@ func WriteReplay(out io.Writer, r *Result) error {
 }
 
 // MaxReplay is the size of the largest replay file, in bytes.
-const MaxReplay = 4 << 20
+const MaxReplay = 1 << 20
 
 // ReadReplay parses the output of WriteReplay.
 func ReadReplay(in io.Reader) (Config, error) {

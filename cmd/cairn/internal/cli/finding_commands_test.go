@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"go/types"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -69,6 +71,9 @@ func TestAdviceQuotesPaths(t *testing.T) {
 		call, is := n.(*ast.CallExpr)
 		for i := 0; is && i < len(call.Args); i++ {
 			format, _ := literalText(call.Args[i])
+			if !strings.Contains(format, "`") {
+				continue
+			}
 			inCommand, arg := false, i
 			for _, verb := range verbs.FindAllStringSubmatch(format, -1) {
 				if verb[0] == "`" {
@@ -91,7 +96,11 @@ func TestAdviceQuotesPaths(t *testing.T) {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err
 			}
-			file, err := parser.ParseFile(files, path, nil, parser.SkipObjectResolution)
+			source, err := os.ReadFile(path)
+			if err != nil || !bytes.Contains(source, []byte("`")) {
+				return err
+			}
+			file, err := parser.ParseFile(files, path, source, parser.SkipObjectResolution)
 			if err == nil {
 				ast.Inspect(file, check)
 			}

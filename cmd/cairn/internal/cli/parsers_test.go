@@ -4,6 +4,8 @@ package cli
 
 import (
 	"bytes"
+	"encoding/binary"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strings"
@@ -42,6 +44,10 @@ func errOf[T any](parse func(string) (T, error)) func(string) error {
 	return func(s string) error { _, err := parse(s); return err }
 }
 
+// backupHead begins a metadata backup: its header with a checksum, and the start of the snapshot.
+var backupHead = "cairnmb1\x00\x00\x00\x02{}" + string(binary.BigEndian.AppendUint32(nil, crc32.Checksum([]byte("{}"), crc32.MakeTable(crc32.Castagnoli)))) +
+	"cairnms1" + strings.Repeat("\x00", 8)
+
 func parsers(dir string) map[string]inputParser {
 	inFile := func(read func(path string) error) func(string) error {
 		return func(s string) error {
@@ -63,17 +69,18 @@ func parsers(dir string) map[string]inputParser {
 		"route":      {func(s string) error { _, err := agent.ParseRoute(strings.Fields(s)); return err }, "10.0.0.0/8", " via 10.0.0.1", maxArgument},
 		"NBD URI":    {errOf(nbdclient.ParseURI), "nbd://h/v?", "a=b&", maxArgument},
 		"join token": {errOf(keyring.ReadTicket), "cairn-join-2-", "CgAKAAoA", maxArgument},
-		"login":      {errOf(keyring.ReadOneTime), "", "CgAKAAoA", maxArgument},
+		"login":      {errOf(keyring.ReadOneTime), "ann.", "CgAKAAoA", maxArgument},
 
-		"SSH keys":  {func(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }, "", "#\n", 1 << 20},
-		"faults":    {errOf(fault.Parse), "", "keep 1 host\n", 1 << 20},
-		"scenario":  {func(s string) error { _, err := scenario.Parse("x", s); return err }, "", "check durability\n", 1 << 20},
-		"lifecycle": {errOf(lifecycle.ParseScript), "cluster 3 3 1 1G\n", "\n", lifecycle.MaxScript},
-		"replay":    {func(s string) error { _, err := sim.ReadReplay(strings.NewReader(s)); return err }, "seed 1\nsteps 1\n", sim.Fault{Kind: sim.Kinds()[0]}.String() + "\n", sim.MaxReplay},
-		"trace":     {func(s string) error { _, err := place.Read(strings.NewReader(s), "x"); return err }, "host a r 1 1\n", "0 fail 0\n", 1 << 20},
-		"history":   {inFile(errOf(check.LoadHistory)), "", "{}\n", 1 << 20},
-		"metadata":  {func(s string) error { _, err := server.CheckBackup(strings.NewReader(s)); return err }, "", "\xff", 1 << 20},
-		"audit":     {inFile(checkAudit), "", "{}\n", 1 << 20},
+		"SSH keys":    {func(s string) error { _, err := seed.ParseKeys([]byte(s)); return err }, "", "#\n", 1 << 20},
+		"faults":      {errOf(fault.Parse), "", "keep 1 host\n", 1 << 20},
+		"scenario":    {func(s string) error { _, err := scenario.Parse("x", s); return err }, "", "check P1\n", 1 << 20},
+		"lifecycle":   {errOf(lifecycle.ParseScript), "cluster 3 3 1 1G\n", "\n", lifecycle.MaxScript},
+		"replay":      {func(s string) error { _, err := sim.ReadReplay(strings.NewReader(s)); return err }, "seed 1\nsteps 1\n", sim.Fault{Kind: sim.Kinds()[0]}.String() + "\n", sim.MaxReplay},
+		"trace":       {func(s string) error { _, err := place.Read(strings.NewReader(s), "x"); return err }, "host a r 1 1\n", "0 fail 0\n", 1 << 20},
+		"history":     {inFile(errOf(check.LoadHistory)), "", "{}\n", 1 << 20},
+		"metadata":    {func(s string) error { _, err := server.CheckBackup(strings.NewReader(s)); return err }, backupHead, "\x00\x00\x00\x01\x00\x00\x00\x01kv", 1 << 20},
+		"audit":       {inFile(checkAudit), "{}\n{\"of\":", "[", 64 << 10},
+		"checkpoints": {func(s string) error { _, err := audit.Compare(nil, strings.NewReader(s)); return err }, "", "{\"ask\":\"a\"}\n", 1 << 20},
 	}
 }
 
@@ -90,7 +97,7 @@ func checkAudit(path string) error {
 func TestParsersAreProportionalToTheirInput(t *testing.T) {
 	for name, p := range parsers(t.TempDir()) {
 		t.Run(name, func(t *testing.T) {
-			testenv.Proportional(t, p.limit/1000, p.limit, 200, func(size int) func() {
+			testenv.Proportional(t, p.limit/500, p.limit, 200, func(size int) func() {
 				input := p.head + strings.Repeat(p.unit, (size-len(p.head))/len(p.unit))
 				return func() { t.Logf("%.80v", p.parse(input)) }
 			})

@@ -34,7 +34,7 @@ func checkNoDevice(volume string) error {
 	}
 	for _, d := range devices {
 		if u, err := nbdclient.ParseURI(d.URI); err == nil && u.Export == volume {
-			return status.Errorf(status.Held, "volume %s is the device %s on this machine: detach it with `cairn device detach %s`", volume, d.Path, d.Path)
+			return status.Errorf(status.Held, "volume %s is the device %s on this machine: detach it with `cairn device detach %s`", volume, d.Path, ids.ShellWord(d.Path))
 		}
 	}
 	return nil
