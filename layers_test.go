@@ -69,7 +69,7 @@ var reasons = map[string]string{
 	"github.com/onsi/ginkgo/v2":                   "runs the CSI conformance suite, which is written with it",
 	"github.com/onsi/gomega":                      "the assertions of the CSI conformance suite",
 	"github.com/digitalocean/go-libvirt":          "a pure Go libvirt RPC client, generated from libvirt's own definitions and maintained upstream",
-	"go.yaml.in/yaml/v3":                          "finds the mistakes for which cloud-init would ignore user data, and reads a seed's meta-data",
+	"go.yaml.in/yaml/v3":                          "finds the mistakes for which cloud-init would ignore user data, and writes and reads a seed's meta-data",
 	"github.com/cilium/ebpf":                      "assembles, loads and looks up the NIC firewall's eBPF programs without a C compiler",
 	"github.com/coreos/go-systemd/v22":            "asks systemd for the VMs' scopes; the client that container runtimes use",
 	"github.com/godbus/dbus/v5":                   "the D-Bus connection and value types of go-systemd",

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-
-	"go.yaml.in/yaml/v3"
 )
 
 // Differences names what the seed in img has other than s: the host name, the keys or the user data.
@@ -16,8 +14,8 @@ func (s Seed) Differences(img []byte) (found []string) {
 	for _, e := range extents {
 		files[e.name] = e.in(img)
 	}
-	var m metaData
-	if err != nil || len(files["meta-data"]) > metaDataMax || yaml.Unmarshal(files["meta-data"], &m) != nil {
+	m, metaErr := readMetaData(files["meta-data"])
+	if err != nil || metaErr != nil {
 		return []string{"cairn has not made its cloud-init seed"}
 	}
 	if s.Hostname != "" && s.Hostname != m.Hostname {

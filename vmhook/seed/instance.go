@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
 	"golang.org/x/crypto/ssh"
 )
 
@@ -54,35 +53,11 @@ func nextWord(lastID string, content []byte) string {
 	return fmt.Sprintf("%.4x", sha256.Sum256(append([]byte(lastID+"\x00"), content...)))
 }
 
-// metaData is the content of the file meta-data.
-type metaData struct {
-	Instance string   `yaml:"instance-id"`
-	Hostname string   `yaml:"local-hostname"`
-	Keys     []string `yaml:"public-keys"`
-	Removed  []string `yaml:"cairn-removed-keys"` // in base64; the guest may not have booted since their removal
-}
-
-// encode returns YAML, in which JSON strings are valid.
-func (m metaData) encode() []byte {
-	b := fmt.Appendf(nil, "instance-id: %s\nlocal-hostname: %s\n", quoted(m.Instance), quoted(m.Hostname))
-	list := func(name string, items []string) {
-		if len(items) > 0 {
-			b = fmt.Appendf(b, "%s:\n", name)
-		}
-		for _, item := range items {
-			b = fmt.Appendf(b, "  - %s\n", quoted(item))
-		}
-	}
-	list("public-keys", m.Keys)
-	list("cairn-removed-keys", m.Removed)
-	return b
-}
-
 // apply returns the files of a seed after the change.
 func (c Change) apply(had map[string][]byte) (map[string][]byte, error) {
-	var m metaData
-	if len(had["meta-data"]) > metaDataMax || yaml.Unmarshal(had["meta-data"], &m) != nil {
-		return nil, ErrForeign
+	m, err := readMetaData(had["meta-data"])
+	if err != nil {
+		return nil, err
 	}
 	id, ok := parseInstance(m.Instance)
 	if !ok {
@@ -100,7 +75,7 @@ func (c Change) apply(had map[string][]byte) (map[string][]byte, error) {
 	if c.Cards != nil {
 		set("network-config", networkData(*c.Cards), &id.network)
 	}
-	if c.Keys != nil && !slices.Equal(*c.Keys, m.Keys) {
+	if c.Keys != nil && (m.repaired || !slices.Equal(*c.Keys, m.Keys)) {
 		m.setKeys(*c.Keys)
 		id.keys = nextWord(m.Instance, m.encode())
 	}

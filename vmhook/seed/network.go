@@ -46,7 +46,8 @@ type (
 	}
 )
 
-// networkData returns network-config as JSON, which is valid YAML. Without NICs there is none.
+// networkData returns network-config as JSON, which is valid YAML because all its strings are ASCII. Without NICs
+// there is none. Equal NICs must give equal bytes in every release, since a difference gives the guest a new instance ID.
 func networkData(cards []Card) []byte {
 	if len(cards) == 0 {
 		return nil

@@ -142,3 +142,15 @@ func TestRenewKeepsWhatAStoredSeedRecords(t *testing.T) {
 		t.Errorf("%q", files)
 	}
 }
+
+// Release 1.2.0 wrote characters that YAML forbids, for which cloud-init ignores the whole meta-data.
+func TestRenewRepairsForbiddenCharacters(t *testing.T) {
+	keys := []string{otherKey + "\u009f"}
+	meta := "instance-id: \"a-1\"\nlocal-hostname: \"a\"\npublic-keys:\n  - \"" + keys[0] + "\"\n"
+	img := padded(iso("cidata", []file{{"meta-data", []byte(meta)}}), blockBytes)
+	for _, c := range []Change{{Keys: &keys}, {Identity: "b-1"}} {
+		if got := contents(t, renewed(t, img, c))["meta-data"]; !strings.Contains(got, otherKey+`\x9F"`) {
+			t.Errorf("%+v: %q", c, got)
+		}
+	}
+}

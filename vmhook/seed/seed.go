@@ -7,9 +7,10 @@ package seed
 
 import (
 	"bytes"
-	"encoding/json"
 	"regexp"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/crypto/ssh"
 
@@ -43,20 +44,14 @@ func (s Seed) Image() []byte {
 	return iso("cidata", files)
 }
 
-func quoted(text string) string {
-	b, err := json.Marshal(text)
-	if err != nil {
-		panic(err) // cannot happen: a string is always encodable
-	}
-	return string(b)
-}
-
 var hostname = regexp.MustCompile(`^[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?)*$`)
+
+func validHostname(name string) bool { return len(name) <= 253 && hostname.MatchString(name) }
 
 // Possible validates the seed.
 func (s Seed) Possible() error {
 	switch {
-	case len(s.Hostname) > 253 || !hostname.MatchString(s.Hostname):
+	case !validHostname(s.Hostname):
 		return status.Errorf(status.Invalid, "%q is not a valid host name: use letters, digits and '-', with dots between labels", s.Hostname)
 	case len(s.UserData) > userDataMax:
 		return status.Errorf(status.TooBig, "the user data has %d bytes, the limit is %d: make it download the rest", len(s.UserData), userDataMax)
@@ -68,6 +63,10 @@ func (s Seed) Possible() error {
 			return status.Errorf(status.TooBig, "the SSH key %.40q has %d bytes, the limit is %d", key, len(key), keyBytesMax)
 		}
 	}
+	// The other half is for removed keys.
+	if meta := (metaData{Keys: s.Keys}).encode(); len(meta) > metaDataMax/2 || countIndicators(meta) > indicatorsMax/2 {
+		return status.Errorf(status.TooBig, "the SSH keys exceed %d MiB as YAML, or have more than %d of the characters %s: shorten their options and comments", metaDataMax/2>>20, indicatorsMax/2, indicators)
+	}
 	return nil
 }
 
@@ -78,7 +77,8 @@ func HostnameOf(vm string) string {
 
 var keyInComment = regexp.MustCompile(`(ssh|ecdsa)-\S+\s+AAAA[A-Za-z0-9+/]{40}`)
 
-// ParseKeys parses public keys in the format of id_ed25519.pub or authorized_keys.
+// ParseKeys parses public keys in the format of id_ed25519.pub or authorized_keys. In their comments, it
+// replaces everything but text.
 func ParseKeys(b []byte) (keys []string, err error) {
 	if bytes.Contains(b, []byte("PRIVATE KEY-----")) {
 		return nil, status.Errorf(status.Invalid, "this is a private key, which must not be shared: use the public key from the .pub file")
@@ -97,10 +97,22 @@ func ParseKeys(b []byte) (keys []string, err error) {
 		if keyInComment.MatchString(comment) {
 			return nil, status.Errorf(status.Invalid, "the line %.40q has several SSH keys, of which only the first would work: put each on its own line", line)
 		}
-		keys = append(keys, line)
+		proper := strings.TrimSuffix(line, comment)
+		if !utf8.ValidString(proper) {
+			return nil, status.Errorf(status.Invalid, "the options of the SSH key %.40q are not UTF-8: save the file in that encoding", line)
+		}
+		keys = append(keys, proper+strings.Map(textOnly, comment))
 	}
 	if len(keys) == 0 {
 		return nil, status.Errorf(status.Invalid, "it contains no public SSH key")
 	}
 	return keys, nil
+}
+
+// textOnly replaces the characters that YAML forbids, or at which cloud-init would split a line of authorized_keys.
+func textOnly(r rune) rune {
+	if r != '\t' && unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp) || forbidden(r) {
+		return utf8.RuneError
+	}
+	return r
 }

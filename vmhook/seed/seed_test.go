@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -75,4 +76,35 @@ func TestParseKeys(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
+}
+
+func TestCommentDoesNotDecideWhetherAKeyWorks(t *testing.T) {
+	for comment, want := range map[string]string{"jürgen 🔑\t#a: b": "jürgen 🔑\t#a: b", "j\xfcrgen": "j\ufffdrgen", "groÃ\u009fe": "groÃ\ufffde", "a\x00\x7f\u2028\uffffb": "a\ufffd\ufffd\ufffd\ufffdb"} {
+		if keys, err := ParseKeys([]byte(key + comment)); err != nil || keys[0] != key+want {
+			t.Errorf("%q: %q, %v", comment, keys, err)
+		}
+	}
+	if _, err := ParseKeys([]byte("command=\"/home/j\xfcrgen/run\" " + key)); status.Of(err) != status.Invalid {
+		t.Errorf("an option that is not UTF-8: %v", err)
+	}
+}
+
+// Whatever Possible accepts can be read and changed again.
+func FuzzKeysSurviveTheSeed(f *testing.F) {
+	for _, comment := range []string{"\u009f\u0085\x7f\ufffe", "\n%TAG ! a\n", " '\"\\ 🔑"} {
+		f.Add(comment, uint8(0))
+	}
+	f.Add(strings.Repeat(",", 8000), uint8(255))
+	f.Add(strings.Repeat("\x01", 8000), uint8(255))
+	f.Fuzz(func(t *testing.T, comment string, more uint8) {
+		s := Seed{Instance: "a-1", Hostname: "no", Keys: slices.Repeat([]string{key + comment}, 1+int(more))}
+		if s.Possible() != nil {
+			return
+		}
+		img := padded(s.Image(), blockBytes)
+		if found := s.Differences(img); found != nil || strings.ContainsFunc(contents(t, img)["meta-data"], forbidden) {
+			t.Fatalf("%q: %.300q", found, contents(t, img))
+		}
+		renewed(t, renewed(t, img, Change{Keys: &[]string{otherKey}}), Change{Keys: &s.Keys})
+	})
 }

@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
-
-	"go.yaml.in/yaml/v3"
 )
 
 // userData returns the content of the file user-data, which must not be empty.
@@ -40,18 +37,15 @@ func UserDataProblem(data []byte) string {
 		first, _, _ := bytes.Cut(bytes.TrimSpace(head), []byte("\n"))
 		return fmt.Sprintf("it does not begin with #cloud-config or #!, but with %.40q", first)
 	}
-	for i, line := range bytes.Split(data, []byte("\n")) {
-		if oddSpace.Match(line) {
-			return fmt.Sprintf("line %d has a no-break space or another special space: replace it with an ordinary one", i+1)
+	number := 0
+	for line := range bytes.Lines(data) {
+		if number++; oddSpace.Match(line) {
+			return fmt.Sprintf("line %d has a no-break space or another special space: replace it with an ordinary one", number)
 		}
 	}
 	var top any
-	if err := yaml.Unmarshal(data, &top); err != nil {
-		text := "it is not valid YAML: " + strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " ")
-		if bytes.Contains(data, []byte("\t")) {
-			text += "; indent with spaces, not tabs"
-		}
-		return text
+	if err := decodeYAML(data, &top); err != nil {
+		return err.Error()
 	}
 	switch top.(type) {
 	case nil, map[string]any, map[any]any:
