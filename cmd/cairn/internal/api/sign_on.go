@@ -45,6 +45,17 @@ type SignOnReturn struct {
 	State string `json:"state" doc:"parameter state of the provider's redirect"`
 	Code  string `json:"code,omitempty" doc:"parameter code of the provider's redirect"`
 	Error string `json:"error,omitempty" doc:"parameter error of the provider's redirect"`
+
+	ErrorDescription string `json:"errorDescription,omitempty" doc:"parameter error_description of the provider's redirect"`
+}
+
+// refusal words the provider's answer. Its code alone can mislead: Entra ID says invalid_client for an unknown scope.
+func (in SignOnReturn) refusal() error {
+	why := fmt.Sprintf("%.64q", in.Error)
+	if in.ErrorDescription != "" {
+		why += fmt.Sprintf(": %.300q", in.ErrorDescription)
+	}
+	return status.Errorf(status.Permission, "the identity provider did not log you in (%s): retry, or ask an administrator", strings.ReplaceAll(why, "`", "'"))
 }
 
 // signOn is a node's part in single sign-on.
@@ -152,7 +163,7 @@ func (s *Server) finishSignOn(ctx context.Context, w http.ResponseWriter, r *htt
 	}
 	http.SetCookie(w, s.newCookie(r, c.Name, "", -1, secure))
 	if in.Error != "" || in.Code == "" {
-		return status.Errorf(status.Permission, "the identity provider did not log you in (%.64q): retry, or ask its administrator", in.Error)
+		return in.refusal()
 	}
 	user, err := s.signOn.provider.Authenticate(ctx, attempt, in.Code)
 	if err != nil && user != nil {

@@ -140,7 +140,8 @@ func TestSignOnIsBoundToItsBrowser(t *testing.T) {
 	own := n.provider.visit(other, nil)
 	other.wantNoSignOn(403, finishSignOn, back, "not started in this browser")
 	other.wantNoSignOn(403, finishSignOn, api.SignOnReturn{State: own.State, Code: back.Code}, "refused the login's code")
-	other.wantNoSignOn(403, finishSignOn, api.SignOnReturn{State: n.provider.visit(other, nil).State, Error: "access_denied"}, "access_denied")
+	other.wantNoSignOn(403, finishSignOn, api.SignOnReturn{State: n.provider.visit(other, nil).State, Error: "invalid_client", ErrorDescription: "no `scope`\n" + strings.Repeat("x", 1000)},
+		`("invalid_client": "no 'scope'\n`+strings.Repeat("x", 289)+`")`)
 	b.want(403, "POST", finishSignOn, back, nil, "Cairn-Session", "of another port")
 	b.want(400, "POST", finishSignOn, back, nil)
 	b.want(200, "POST", finishSignOn, back, nil, asConsole...)

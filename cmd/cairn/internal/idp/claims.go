@@ -57,8 +57,8 @@ func (p *Provider) userOf(subject string, c claims) (*User, error) {
 	switch {
 	case name == "":
 		return nil, status.Errorf(status.Permission, "the identity provider sent no claim %q with your name: an administrator should check oidc.user_claim and oidc.scopes", p.userClaim())
-	case p.userClaim() == "email" && fmt.Sprint(c["email_verified"]) == "false": // some providers send a string
-		return nil, status.Errorf(status.Permission, "the address %.200q is not verified: verify it with the identity provider, or ask an administrator to correct its claim email_verified or to choose another oidc.user_claim", name)
+	case (p.userClaim() == "email" || p.groupsClaim() == "email") && fmt.Sprint(c["email_verified"]) == "false": // some providers send a string
+		return nil, status.Errorf(status.Permission, "the address %.200q is not verified: verify it with the identity provider, or ask an administrator to correct its claim email_verified or to choose another oidc.user_claim", c["email"])
 	case c[p.groupsClaim()] == nil && c["_claim_names"] != nil:
 		return nil, status.Errorf(status.Permission, "%.200q has too many groups for the identity provider to send: an administrator should make it send only those assigned to this application", name)
 	case c[p.groupsClaim()] == nil:

@@ -106,7 +106,13 @@ func (p *Provider) redeem(ctx context.Context, remote *oidc.Provider, a Attempt,
 func (p *Provider) client(remote *oidc.Provider, secret string) *oauth2.Config {
 	scopes := p.Scopes
 	if scopes == nil {
-		scopes = []string{"profile", "email", "groups"}
+		scopes = []string{"profile", "email"}
+		var offered struct {
+			Scopes []string `json:"scopes_supported"`
+		}
+		if remote.Claims(&offered) == nil && slices.Contains(offered.Scopes, "groups") { // no standard defines it, and many providers refuse it
+			scopes = append(scopes, "groups")
+		}
 	}
 	if !slices.Contains(scopes, oidc.ScopeOpenID) {
 		scopes = append([]string{oidc.ScopeOpenID}, scopes...)

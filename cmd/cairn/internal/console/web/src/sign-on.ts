@@ -20,6 +20,7 @@ export async function finishSignOn(): Promise<Me | null> {
   const query = new URLSearchParams(location.search);
   replace((sessionStorage.getItem(returnKey) ?? "").replace(/^\/*/, "/"));
   sessionStorage.removeItem(returnKey);
-  const body = Object.fromEntries(["state", "code", "error"].map((name) => [name, query.get(name) ?? ""]));
+  const [state, code, error, errorDescription] = ["state", "code", "error", "error_description"].map((name) => query.get(name) ?? "");
+  const body = { state, code, error, errorDescription };
   return (await act<Me>("POST", "/login/sso/finish", body)).out ?? null;
 }
