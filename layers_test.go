@@ -95,6 +95,7 @@ var reasons = map[string]string{
 	"github.com/spf13/pflag":                      "the flag set of cobra, named where commands share flags",
 	"go.etcd.io/bbolt":                            "error values that distinguish a damaged Raft log file from a locked one",
 	"golang.org/x/crypto":                         "Argon2id for deriving keys from passphrases, and the SSH key format; neither is in the standard library",
+	"golang.org/x/net":                            "IDNA, for mail domains beyond ASCII; gRPC links it anyway",
 	"golang.org/x/sys":                            "system calls the standard library lacks: fallocate, RWF_NOWAIT, O_DIRECT, flock",
 	"golang.org/x/term":                           "raw terminal mode for the guest console, and terminal detection",
 	"golang.org/x/text":                           "streaming decoder for UTF-16 files saved on Windows, and Unicode normalization of passphrases",

@@ -31,6 +31,9 @@ const Password = "correct horse"
 // Unknown is a recipient that every server rejects.
 const Unknown = "gone@example.com"
 
+// Greylisted is a recipient that a server defers the first time.
+const Greylisted = "new@example.com"
+
 // Mail is a received and decoded message.
 type Mail struct {
 	To            []string // of the envelope
@@ -45,8 +48,11 @@ type Server struct {
 	Busy atomic.Bool  // it refuses all mail
 	Hold sync.RWMutex // while it is locked, mail is received but not confirmed
 
-	mu    sync.Mutex // guards mails
-	mails []Mail
+	OAuth atomic.Bool // it offers no authentication by password
+
+	deferred atomic.Bool
+	mu       sync.Mutex // guards mails
+	mails    []Mail
 }
 
 // Certificate returns a self-signed certificate for 127.0.0.1 and further addresses, and its key, in PEM.
@@ -110,9 +116,15 @@ type session struct {
 	to       []string
 }
 
-func (*session) AuthMechanisms() []string { return []string{sasl.Plain} }
-func (*session) Logout() error            { return nil }
-func (c *session) Reset()                 { c.to = nil }
+func (c *session) AuthMechanisms() []string {
+	if c.s.OAuth.Load() {
+		return []string{"XOAUTH2"}
+	}
+	return []string{sasl.Plain}
+}
+
+func (*session) Logout() error { return nil }
+func (c *session) Reset()      { c.to = nil }
 
 func (c *session) Auth(string) (sasl.Server, error) {
 	return sasl.NewPlainServer(func(_, _, password string) error {
@@ -136,6 +148,9 @@ func (c *session) Mail(string, *smtp.MailOptions) error {
 func (c *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 	if to == Unknown {
 		return &smtp.SMTPError{Code: 550, Message: "no such user"}
+	}
+	if to == Greylisted && !c.s.deferred.Swap(true) {
+		return &smtp.SMTPError{Code: 451, Message: "try again later"}
 	}
 	c.to = append(c.to, to)
 	return nil

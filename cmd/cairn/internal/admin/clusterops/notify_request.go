@@ -25,7 +25,7 @@ type NotifySettings struct {
 	To          []string `json:"to,omitempty" flag:"to,list" sample:"ops@example.com" typical:"yes" doc:"mail addresses of the recipients"`
 	From        string   `json:"from,omitempty" flag:"from" sample:"cairn@example.com" doc:"mail address of the sender"`
 	SMTP        string   `json:"smtp,omitempty" flag:"smtp" sample:"mail.example.com:587" doc:"mail server, as HOST:PORT"`
-	TLS         string   `json:"tls,omitempty" flag:"tls" enum:"starttls,tls,none" doc:"encryption of mail: starttls, tls or none; a new target gets tls for port 465, and otherwise starttls"`
+	TLS         string   `json:"tls,omitempty" flag:"tls" enum:"starttls,tls,none" doc:"encryption of mail: starttls, tls or none; by default tls for port 465, and otherwise starttls"`
 	User        *string  `json:"user,omitempty" flag:"user" doc:"user name at the mail server; empty for no authentication"`
 	MinSeverity string   `json:"severity,omitempty" flag:"severity" enum:"warning,notice,critical" doc:"lowest severity to send: notice, warning or critical; a new target gets warning"`
 	Paused      *bool    `json:"paused,omitempty" flag:"paused" doc:"send nothing but test messages"`
@@ -110,6 +110,7 @@ func certificatesIn(text string) (out string) {
 
 func (r NotifySettings) applyMail(req *pb.SealSecretsRequest) error {
 	t := req.Target
+	had465 := strings.HasSuffix(t.Server, ":465")
 	t.Kind, t.Server, t.From, t.User = "mail", cmp.Or(r.SMTP, t.Server), cmp.Or(r.From, t.From), *cmp.Or(r.User, &t.User)
 	if len(r.To) > 0 {
 		t.To = r.To
@@ -118,8 +119,10 @@ func (r NotifySettings) applyMail(req *pb.SealSecretsRequest) error {
 		t.Credential = nil
 	}
 	host, port, err := net.SplitHostPort(t.Server)
-	if port == "465" {
-		t.Tls = cmp.Or(t.Tls, "tls")
+	if port == "465" && !had465 {
+		t.Tls = "tls"
+	} else if port != "465" && had465 && t.Tls == "tls" {
+		t.Tls = "starttls"
 	}
 	t.Tls = cmp.Or(r.TLS, t.Tls, "starttls")
 	switch number, portErr := strconv.ParseUint(port, 10, 16); {

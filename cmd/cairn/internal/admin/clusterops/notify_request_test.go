@@ -40,3 +40,20 @@ func TestNotifySettings(t *testing.T) {
 		}
 	}
 }
+
+func TestTLSFollowsThePort(t *testing.T) {
+	for _, c := range []struct{ server, tls, newServer, given, want string }{
+		{"m:465", "tls", "m:587", "", "starttls"},
+		{"m:587", "starttls", "m:465", "", "tls"},
+		{"m:25", "none", "m:465", "", "tls"},
+		{"m:465", "none", "m:25", "", "none"},
+		{"m:465", "tls", "m:2465", "tls", "tls"},
+		{"m:2465", "tls", "n:2466", "", "tls"},
+		{"m:465", "starttls", "n:465", "", "starttls"},
+	} {
+		target := &pb.NotifyTarget{Kind: "mail", Server: c.server, Tls: c.tls, From: "a@b", To: []string{"c@d"}}
+		if _, err := (NotifySettings{SMTP: c.newServer, TLS: c.given}).applyTo(target); err != nil || target.Tls != c.want {
+			t.Errorf("%+v: %s, %v", c, target.Tls, err)
+		}
+	}
+}

@@ -9,15 +9,19 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	netmail "net/mail"
 	"net/netip"
 	"net/textproto"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/wneessen/go-mail"
 	"github.com/wneessen/go-mail/smtp"
+	"golang.org/x/net/idna"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -36,20 +40,32 @@ func sendMail(ctx context.Context, t *pb.NotifyTarget, s secrets, conf *tls.Conf
 	msg.Subject(m.Subject())
 	msg.SetGenHeader("Auto-Submitted", "auto-generated")
 	msg.SetBodyString(mail.TypeTextPlain, m.Body())
-	if err := errors.Join(msg.From(t.From), msg.To(t.To...)); err != nil {
+	from, err := addressOf(t.From)
+	if err != nil {
 		return err
 	}
-	if from := msg.GetFrom()[0].Address; m.ID != "" {
-		msg.SetMessageIDWithValue(fmt.Sprintf("%.16x@%s", sha256.Sum256(fmt.Appendln(nil, m.Cluster, t.Id, m.ID)), from[strings.LastIndex(from, "@")+1:]))
+	msg.FromMailAddress(from)
+	if m.ID != "" {
+		msg.SetMessageIDWithValue(fmt.Sprintf("%.16x@%s", sha256.Sum256(fmt.Appendln(nil, m.Cluster, t.Id, m.ID)), from.Address[strings.LastIndex(from.Address, "@")+1:]))
+	}
+	to := slices.DeleteFunc(slices.Clone(t.To), func(to string) bool { return m.Only != nil && !slices.Contains(m.Only, to) })
+	if len(to) == 0 {
+		return nil // the deferred recipients have been removed
 	}
 	c, err := openSMTP(ctx, t, s, conf)
 	if err != nil {
 		return err
 	}
-	rejected, err := sendEnvelope(c, msg)
-	if err != nil {
+	accepted, missed, err := sendEnvelope(c, from, to)
+	switch {
+	case err != nil:
 		return err
+	case len(accepted) == 0 && m.Only != nil:
+		return missed
+	case len(accepted) == 0:
+		return fmt.Errorf("the server rejected all recipients: %s", strings.TrimPrefix(missed.Text, exceptFor))
 	}
+	msg.ToMailAddress(accepted...)
 	data, err := c.Data()
 	if err == nil {
 		_, err = msg.WriteTo(data)
@@ -63,41 +79,83 @@ func sendMail(ctx context.Context, t *pb.NotifyTarget, s secrets, conf *tls.Conf
 	}
 	allow(quitWait)
 	_ = c.Quit() // a failure must not repeat the message
-	if len(rejected) > 0 {
-		return notify.PartialError{Text: "the server accepted the message, except for " + strings.Join(rejected, ", ")}
+	if missed.Text != "" {
+		return missed
 	}
 	return nil
 }
 
-// sendEnvelope returns the rejected recipients with the reasons. It fails if that is all of them.
-func sendEnvelope(c *smtp.Client, msg *mail.Msg) (rejected []string, _ error) {
-	from, fromErr := msg.GetSender(false)
-	to, err := msg.GetRecipients()
-	if err := errors.Join(fromErr, err); err != nil {
+// addressOf parses an address, and gives its domain the ASCII form that every server accepts.
+func addressOf(text string) (*netmail.Address, error) {
+	a, err := netmail.ParseAddress(text)
+	if err != nil {
 		return nil, err
 	}
-	if err := c.Mail(from); err != nil {
-		return nil, fmt.Errorf("the server did not accept mail from %s: %w", from, err)
+	at := strings.LastIndex(a.Address, "@") + 1
+	a.Address = a.Address[:at] + asciiDomain(a.Address[at:])
+	return a, nil
+}
+
+// asciiDomain leaves alone what IDNA cannot convert, such as an IP address.
+func asciiDomain(name string) string {
+	if ascii, err := idna.Lookup.ToASCII(name); err == nil && !isASCII(name) {
+		return ascii
 	}
-	for _, addr := range to {
-		if err := c.Rcpt(addr); errors.As(err, new(*textproto.Error)) {
-			rejected = append(rejected, fmt.Sprintf("%s (%v)", addr, err))
-		} else if err != nil {
-			return nil, err
+	return name
+}
+
+func isASCII(text string) bool { return utf8.RuneCountInString(text) == len(text) }
+
+const exceptFor = "the server accepted the message, except for "
+
+var errNeedsUTF8 = &textproto.Error{Code: 553, Msg: "the address is not ASCII, and the server does not offer SMTPUTF8"}
+
+// sendEnvelope returns the recipients that the server has accepted, and describes the others.
+func sendEnvelope(c *smtp.Client, from *netmail.Address, to []string) (accepted []*netmail.Address, missed notify.PartialError, _ error) {
+	offersUTF8, _ := c.Extension("SMTPUTF8")
+	offer := func(command func(string) error, a *netmail.Address) error {
+		if !offersUTF8 && !isASCII(a.Address) {
+			return errNeedsUTF8
 		}
+		return command((&netmail.Address{Address: a.Address}).String())
 	}
-	if len(rejected) == len(to) {
-		return nil, fmt.Errorf("the server rejected all recipients: %s", strings.Join(rejected, ", "))
+	if err := offer(c.Mail, from); err != nil {
+		return nil, missed, fmt.Errorf("the server did not accept mail from <%s>: %w", from.Address, err)
 	}
-	return rejected, nil
+	var reasons []string
+	for _, text := range to {
+		a, err := addressOf(text)
+		if err == nil {
+			err = offer(c.Rcpt, a)
+		}
+		reply, refused := errors.AsType[*textproto.Error](err)
+		switch {
+		case err == nil:
+			accepted = append(accepted, a)
+			continue
+		case !refused:
+			return nil, missed, err
+		case reply.Code/100 == 4:
+			missed.Deferred = append(missed.Deferred, text)
+		default:
+			missed.Rejected = true
+		}
+		reasons = append(reasons, fmt.Sprintf("<%s> (%v)", a.Address, err))
+	}
+	if len(reasons) > 0 {
+		missed.Text = exceptFor + strings.Join(reasons, ", ")
+	}
+	return accepted, missed, nil
 }
 
 // openSMTP connects, greets and authenticates.
 func openSMTP(ctx context.Context, t *pb.NotifyTarget, s secrets, conf *tls.Config) (_ *smtp.Client, err error) {
-	if conf.ServerName, _, err = net.SplitHostPort(t.Server); err != nil {
+	server, port, err := net.SplitHostPort(t.Server)
+	if err != nil {
 		return nil, err
 	}
-	conn, err := dialSMTP(ctx, t, conf)
+	conf.ServerName = asciiDomain(server)
+	conn, err := dialSMTP(ctx, t, net.JoinHostPort(conf.ServerName, port), conf)
 	if err != nil {
 		return nil, err
 	}
@@ -139,8 +197,8 @@ func helloName(host string, local netip.Addr) string {
 }
 
 // dialSMTP returns a connection that ends with ctx. The library leaves it open after some errors.
-func dialSMTP(ctx context.Context, t *pb.NotifyTarget, conf *tls.Config) (net.Conn, error) {
-	raw, err := new(net.Dialer).DialContext(ctx, "tcp", t.Server)
+func dialSMTP(ctx context.Context, t *pb.NotifyTarget, addr string, conf *tls.Config) (net.Conn, error) {
+	raw, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}

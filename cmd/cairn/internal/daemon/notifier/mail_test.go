@@ -3,6 +3,7 @@ package notifier
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -108,4 +109,40 @@ func TestHelloName(t *testing.T) {
 			t.Errorf("%v: got %s", c, got)
 		}
 	}
+}
+
+func TestDeferredRecipientGetsTheMailLater(t *testing.T) {
+	s, n := smtptest.Start(t, "none"), New(Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)})
+	target := mailTarget(s, "none")
+	target.To = []string{"Ann <a@example.com>", "New <" + smtptest.Greylisted + ">"}
+	addDue(n, target)
+	w, now := &notify.Watcher{Level: health.Warning}, time.Now()
+	o, r := notify.Observe(&health.Cluster{Evidence: []health.Finding{{Severity: health.Warning, What: "pool is full", Next: "add a disk"}}}, nil), notify.Record{}
+	for range 20 {
+		now = now.Add(time.Minute)
+		r = w.Step(o, r, now, func(m notify.Message) error { return n.deliver(t.Context(), target, m) })
+	}
+	if m := s.Mails(); len(m) != 2 || !slices.Equal(m[1].To, []string{smtptest.Greylisted}) || !strings.Contains(m[1].Body, "add a disk") || r.Attempt.Error != "" {
+		t.Fatal(m, r)
+	}
+}
+
+func TestAddressesBeyondASCII(t *testing.T) {
+	s := smtptest.Start(t, "none") // without SMTPUTF8
+	target := mailTarget(s, "none")
+	target.From, target.To = "Jürgen <cairn@müller.example>", []string{"ops@Müller.example", "jürgen@example.com"}
+	wantError(t, send(t.Context(), target, secrets{}, notify.Message{ID: "1"}), "SMTPUTF8")
+	m := s.Mails()[0]
+	if !slices.Equal(m.To, []string{"ops@xn--mller-kva.example"}) || strings.Contains(fmt.Sprint(m.Header), "ü") {
+		t.Error(m)
+	}
+	target.From = "jürgen@example.com"
+	wantError(t, send(t.Context(), target, secrets{}, message), "SMTPUTF8")
+}
+
+func TestMailErrorsNameTheRemedy(t *testing.T) {
+	s, right := smtptest.Start(t, "starttls"), secrets{credential: smtptest.Password}
+	wantError(t, send(t.Context(), mailTarget(s, "tls"), right, message), "--tls starttls")
+	s.OAuth.Store(true)
+	wantError(t, send(t.Context(), mailTarget(s, "starttls"), right, message), "needs OAuth")
 }

@@ -3,18 +3,16 @@
 package notifier
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"net/http"
 	"net/url"
 	"strings"
 	"time"
+
+	"github.com/wneessen/go-mail"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -26,6 +24,7 @@ const (
 	confirmWait   = 3 * time.Minute // for a mail server that has the message, and may be scanning it
 	maxReplyBytes = 1 << 20         // all that a server may send
 	maxErrorBytes = 300
+	minTokenBytes = 10 // a shorter part of a URL is taken for a word
 )
 
 // send makes one attempt. Its error holds no secrets.
@@ -45,69 +44,50 @@ func send(ctx context.Context, t *pb.NotifyTarget, s secrets, m notify.Message) 
 	} else {
 		err = sendMail(ctx, t, s, conf, m, limit.Reset)
 	}
+	var partial notify.PartialError
+	var refused refusal
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, new(notify.PartialError)):
-		return status.Errorf(status.IO, "%w", notify.PartialError{Text: notify.Line(s.hideIn(err.Error(), t.User), maxErrorBytes)})
+	case errors.As(err, &partial):
+		partial.Text = s.shown(partial.Text, t.User)
+		return status.Errorf(status.IO, "%w", partial)
+	case errors.As(err, &refused):
+		return status.New(status.IO, strings.TrimSuffix(refused.Error()+": "+s.shown(refused.reason, ""), ": "))
 	case ctx.Err() != nil && errors.Is(err, errUnconfirmed):
 		return status.Errorf(status.Timeout, "%s has received the message, but did not confirm it in time, so it may arrive twice: check the server's load and its mail filters", t.Server)
 	case ctx.Err() != nil:
 		return status.Errorf(status.Timeout, "%s did not respond in time: check its address and its TLS setting", t.Server)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return status.Errorf(status.IO, "the certificate of %s is signed by an unknown authority: if that is your own, give it with --ca-file", t.Server)
+	case t.Tls == "tls" && errors.As(err, new(tls.RecordHeaderError)):
+		return status.Errorf(status.IO, "%s does not begin with TLS: give --tls starttls, or its port for TLS, usually 465", t.Server)
+	case errors.Is(err, mail.ErrNoSupportedAuthDiscovered):
+		return status.Errorf(status.Unsupported, "%s accepts no password, and needs OAuth or another method that cairn lacks: allow app passwords there, or send through a relay", t.Server)
 	}
-	return status.New(status.IO, notify.Line(s.hideIn(err.Error(), t.User), maxErrorBytes))
+	return status.New(status.IO, s.shown(err.Error(), t.User))
 }
 
-// hideIn removes the secrets from an error, in which a server may have echoed them.
-func (s secrets) hideIn(text, user string) string {
+// shown returns a server's words as a short line, without the secrets that it may have echoed, and without
+// the backquotes that mark cairn's own advice.
+func (s secrets) shown(text, user string) string {
 	encode := func(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 	forms := []string{s.url, encode("\x00" + user + "\x00" + s.credential), encode(s.credential), strings.TrimSpace(s.credential)}
 	if u, err := url.Parse(s.url); err == nil {
 		forms = append(forms, strings.TrimPrefix(u.EscapedPath(), "/"), u.RawQuery)
+		if password, has := u.User.Password(); has {
+			forms = append(forms, encode(u.User.Username()+":"+password), password)
+		}
+		for part := range strings.FieldsFuncSeq(u.RequestURI(), func(r rune) bool { return strings.ContainsRune("/?&=", r) }) {
+			if plain, _ := url.PathUnescape(part); len(part) >= minTokenBytes { // "" if it is malformed
+				forms = append(forms, part, plain)
+			}
+		}
 	}
 	for _, form := range forms {
 		if form != "" {
 			text = strings.ReplaceAll(text, form, "(hidden)")
 		}
 	}
-	return text
-}
-
-func post(ctx context.Context, s secrets, conf *tls.Config, m notify.Message) error {
-	body, err := json.Marshal(struct {
-		notify.Message
-		Title string `json:"title"`
-		Text  string `json:"text"`
-	}{m, m.Subject(), m.Chat()})
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.url, bytes.NewReader(body))
-	if err != nil {
-		return errors.New("the webhook's URL is not valid") // err quotes it
-	}
-	req.Header.Set("Content-Type", "application/json")
-	req.Header.Set("User-Agent", "cairn")
-	if password, has := req.URL.User.Password(); s.credential != "" {
-		req.Header.Set("Authorization", "Bearer "+s.credential)
-	} else if has {
-		req.SetBasicAuth(req.URL.User.Username(), password)
-	}
-	// Unlike a client, a transport follows no redirects.
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: conf, TLSHandshakeTimeout: sendWait, DisableKeepAlives: true, MaxResponseHeaderBytes: maxReplyBytes}
-	defer transport.CloseIdleConnections()
-	rep, err := transport.RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	_ = rep.Body.Close() // only the status counts
-	switch rep.StatusCode / 100 {
-	case 2:
-		return nil
-	case 3:
-		return fmt.Errorf("the webhook replied with a redirect (%d), which is not followed: give its final URL", rep.StatusCode)
-	}
-	return fmt.Errorf("the webhook replied %d %s", rep.StatusCode, http.StatusText(rep.StatusCode))
+	return notify.Line(strings.ReplaceAll(text, "`", "'"), maxErrorBytes)
 }

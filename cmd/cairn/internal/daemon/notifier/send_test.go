@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -106,5 +107,44 @@ func TestWebhook(t *testing.T) {
 	wantError(t, to("/moved", "token"), "not followed")
 	if err := to("/s3cret", "token"); err != nil || len(got) != 1 || (<-got).Changes[0].What != message.Changes[0].What {
 		t.Errorf("not delivered once and unchanged: %v", err)
+	}
+}
+
+// The requests are those that each service's documentation asks for.
+func TestWebhookFormats(t *testing.T) {
+	got := make(chan string, 1)
+	s := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body) // a short one fails the test
+		got <- r.URL.RawQuery + " " + string(body)
+	}))
+	defer s.Close()
+	const card = `"attachments":[{"content":{"$schema":"http://adaptivecards.io/schemas/adaptive-card.json","body":[{"inlines":[{"fontType":"Monospace","text":"warning: `
+	for rest, c := range map[string]struct{ has, lacks string }{
+		"/services/T1/B2/x":                                                          {`"changes":[{`, "attachments"},
+		"/api/webhooks/123456789012345678/x/slack":                                   {`"text":"`, "content"},
+		"/api/webhooks/123456789012345678/x?thread_id=2":                             {`thread_id=2&wait=true {"allowed_mentions":{"parse":[]},"content":"`, "changes"},
+		"/v1/spaces/A/messages?key=k":                                                {`key=k {"text":"`, "cluster\":"},
+		"/workflows/1/triggers/manual/paths/invoke?sp=%2Fa":                          {card, `"TextBlock"`},
+		"/powerautomate/automations/direct/workflows/1/triggers/manual/paths/invoke": {`"type":"message"`, `"changes":null`},
+	} {
+		if err := send(t.Context(), &pb.NotifyTarget{Kind: "webhook"}, secrets{url: s.URL + rest}, message); err != nil {
+			t.Fatal(err)
+		}
+		if request := <-got; !strings.Contains(request, c.has) || strings.Contains(request, c.lacks) {
+			t.Errorf("%s: %s", rest, request)
+		}
+	}
+}
+
+func TestWebhookRefusalHasItsReason(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "no `channel` for "+path.Base(r.URL.Path)+r.FormValue("sig")+strings.Repeat("\n.", 1<<20), http.StatusNotFound)
+	}))
+	defer s.Close()
+	for _, rest := range []string{"/hook", "/hooks/1/s3cret-s3cret", "/hook?v=1&sig=s3cret%2Fs3cret"} {
+		err := send(t.Context(), &pb.NotifyTarget{Kind: "webhook"}, secrets{url: s.URL + rest}, message)
+		if wantError(t, err, "the webhook replied 404 Not Found: no 'channel' for (hidden)"); len(err.Error()) > 400 {
+			t.Errorf("an error of %d bytes", len(err.Error()))
+		}
 	}
 }

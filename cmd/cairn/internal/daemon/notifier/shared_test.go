@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"reflect"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/notify"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -49,6 +51,18 @@ func TestFormat1(t *testing.T) {
 	}
 	if st, err := os.Stat(filepath.Join(dir, fileName)); err != nil || st.Mode() != 0o600 {
 		t.Error(st, err)
+	}
+}
+
+func TestFormat1WithDeferral(t *testing.T) {
+	dir := t.TempDir()
+	text, err := os.ReadFile("testdata/deferral.json")
+	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, fileName), text, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	want := &notify.Deferral{To: []string{"b@example.com"}, Changes: []notify.Change{{Event: "new", Key: "stores/a", Level: "warning", What: "store a has failed"}}, Since: 6, Rejected: true}
+	if got := loadShared(dir, slog.Default()).record(7).Attempt.Deferral; !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v", got)
 	}
 }
 

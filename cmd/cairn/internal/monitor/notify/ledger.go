@@ -42,17 +42,14 @@ type Attempt struct {
 	Sent    int64  `json:"sent,omitempty"`
 	Failing int64  `json:"failing,omitempty"` // since when
 	Error   string `json:"error,omitempty"`   // without Failing, that of a PartialError
+
+	Deferral *Deferral `json:"deferral,omitempty"`
 }
-
-// PartialError is the error of a message that only some recipients have got. It is not sent again.
-type PartialError struct{ Text string }
-
-func (e PartialError) Error() string { return e.Text }
 
 // Tested returns r after a test message has reached all recipients.
 func (r Record) Tested() Record {
 	if r.Attempt.Failing == 0 && r.Attempt.Error != "" {
-		r.Attempt = Attempt{Version: r.Attempt.Version + 1, Sent: r.Attempt.Sent}
+		r.Attempt.Version, r.Attempt.Error = r.Attempt.Version+1, ""
 	}
 	return r
 }

@@ -29,6 +29,7 @@ const (
 // Message is one notification, in the form that a webhook receives.
 type Message struct {
 	ID          string    `json:"-"` // the same in a retry; "" in a test
+	Only        []string  `json:"-"` // the recipients, if they are not all of the target's
 	Cluster     string    `json:"cluster"`
 	Node        string    `json:"node"`
 	Time        time.Time `json:"time"`
@@ -103,24 +104,33 @@ func (m Message) Subject() string {
 	return strings.ReplaceAll(Line("[cairn "+m.Cluster+"] "+text, maxSubject), "=?", "= ?") + more
 }
 
+// details returns the lines below the heading.
+func (c Change) details() (lines []string) {
+	for _, row := range [][2]string{{"New:    ", c.Spread}, {"Since:  ", c.Since}, {"Impact: ", c.Means}, {"Remedy: ", c.Next}} {
+		if row[1] != "" {
+			lines = append(lines, "  "+row[0]+row[1])
+		}
+	}
+	for _, text := range c.Related {
+		lines = append(lines, "  - "+text)
+	}
+	if more := c.RelatedCount - len(c.Related); more > 0 {
+		lines = append(lines, fmt.Sprintf("  - and %d more", more))
+	}
+	return lines
+}
+
 // Body returns the message as plain text.
 func (m Message) Body() string {
 	var b strings.Builder
 	for _, c := range m.Changes {
-		fmt.Fprintln(&b, c.heading())
-		for _, row := range [][2]string{{"New:    ", c.Spread}, {"Since:  ", c.Since}, {"Impact: ", c.Means}, {"Remedy: ", c.Next}} {
-			if row[1] != "" {
-				fmt.Fprintln(&b, "  "+row[0]+row[1])
-			}
-		}
-		for _, text := range c.Related {
-			fmt.Fprintln(&b, "  - "+text)
-		}
-		if more := c.RelatedCount - len(c.Related); more > 0 {
-			fmt.Fprintf(&b, "  - and %d more\n", more)
-		}
-		fmt.Fprintln(&b)
+		fmt.Fprintf(&b, "%s\n\n", strings.Join(append([]string{c.heading()}, c.details()...), "\n"))
 	}
+	return b.String() + m.footer()
+}
+
+func (m Message) footer() string {
+	var b strings.Builder
 	if !m.FailedSince.IsZero() {
 		fmt.Fprintf(&b, "Deliveries have failed since %s. For problems that began and ended meanwhile, see `cairn events`.\n", m.FailedSince.Format(time.RFC3339))
 	}
@@ -136,9 +146,4 @@ func (m Message) Body() string {
 	}
 	fmt.Fprintf(&b, "Sent by metadata node %s of cluster %s at %s.\n", Line(m.Node, maxSubject), Line(m.Cluster, maxSubject), m.Time.Format(time.RFC3339))
 	return b.String()
-}
-
-// Chat returns the body as a code block, in which chat services find no mentions, links or markup.
-func (m Message) Chat() string {
-	return "```\n" + strings.NewReplacer("`", "'", "<", "‹", ">", "›").Replace(m.Body()) + "```"
 }

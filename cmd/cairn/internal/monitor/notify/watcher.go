@@ -38,6 +38,8 @@ type Watcher struct {
 	gone, better map[string]time.Time // since when a reported problem has been absent, or less bad
 	retryAt      time.Time
 	retryPause   time.Duration
+	resendAt     time.Time // likewise, for deferred recipients
+	resendPause  time.Duration
 }
 
 // sighting is a problem at a level at which it is worse than reported, or at any.
@@ -53,7 +55,11 @@ func (w *Watcher) Step(o Observation, r Record, now time.Time, send func(Message
 	all := len(problems)
 	problems = slices.DeleteFunc(problems, func(p *problem) bool { return w.isRepair(p, r, now) })
 	r = r.with(w.follow(o, problems, len(problems) < all, r, now), now)
-	if due, _ := w.news(problems, r, now, 1); len(due) == 0 && r.Attempt.Failing == 0 || now.Before(w.retryAt) {
+	if now.Before(w.retryAt) {
+		return r
+	}
+	if due, _ := w.news(problems, r, now, 1); len(due) == 0 && r.Attempt.Failing == 0 {
+		r.Attempt = w.resend(o, problems, r, now, send)
 		return r
 	}
 	changes, told := w.news(problems, r, now, 4) // what is due soon probably has the same cause
@@ -75,10 +81,11 @@ func (w *Watcher) Step(o Observation, r Record, now time.Time, send func(Message
 	if err := send(m); err != nil && !errors.As(err, &partial) {
 		w.retryPause = sendBackoff.Next(w.retryPause)
 		w.retryAt = now.Add(w.retryPause)
-		r.Attempt = Attempt{version, r.Attempt.Sent, cmp.Or(r.Attempt.Failing, now.UnixNano()), Line(err.Error(), maxSummary)}
+		r.Attempt = Attempt{version, r.Attempt.Sent, cmp.Or(r.Attempt.Failing, now.UnixNano()), Line(err.Error(), maxSummary), r.Attempt.Deferral}
 		return r
 	}
-	w.retryPause, next.Attempt = 0, Attempt{Version: version, Sent: now.UnixNano(), Error: Line(partial.Text, maxSummary)}
+	w.retryPause, next.Attempt = 0, Attempt{Version: version, Sent: now.UnixNano(), Error: Line(partial.Text, maxSummary), Deferral: r.Attempt.Deferral.after(m, partial, now)}
+	w.resendAt, w.resendPause = now.Add(sendBackoff.First), sendBackoff.First
 	return next
 }
 
@@ -95,7 +102,7 @@ func messageID(r Record, news map[string]Told) string {
 func settleAfter(flaps int) time.Duration { return resolveAfter << (2 * min(uint(flaps), maxFlaps)) }
 
 // RetryNow ends the pause after a failed delivery.
-func (w *Watcher) RetryNow() { w.retryAt = time.Time{} }
+func (w *Watcher) RetryNow() { w.retryAt, w.resendAt = time.Time{}, time.Time{} }
 
 func (w *Watcher) sight(problems []*problem, r Record, now time.Time) {
 	if w.seen == nil {

@@ -223,3 +223,22 @@ func TestTextStaysText(t *testing.T) {
 		t.Errorf("%q", m.Chat())
 	}
 }
+
+func TestChatTextIsBounded(t *testing.T) {
+	for _, c := range []struct {
+		problems, length int
+		has              string
+	}{
+		{1, 100, "Remedy: "}, {6, 300, "policy 5"}, {6, 150, "Remedy: "}, {6, 300, "Left out: 11 lines of detail."}, {1, 5000, "policy 0"}, {1000, 30, " more changes and "},
+	} {
+		var fs []health.Finding
+		for i := range c.problems {
+			fs = append(fs, health.Finding{Code: "policy", Subject: fmt.Sprint(i), Severity: health.Warning, What: fmt.Sprint("policy ", i, strings.Repeat("<", c.length/5)),
+				Means: strings.Repeat("é", c.length/2), Next: strings.Repeat("x", c.length)})
+		}
+		m := newRig(t).run(time.Minute, fs...).sent[0]
+		if text := m.Chat(); len(text) > 2000 || !strings.Contains(text, c.has) || !strings.HasSuffix(text, "\n```") || len(m.Changes) != min(c.problems, maxProblems+1) {
+			t.Errorf("%+v: %d changes in %d bytes: %.2100s", c, len(m.Changes), len(text), text)
+		}
+	}
+}

@@ -15,7 +15,7 @@ function fieldsFor(kind: string, t?: NotifyTarget): Field[] {
   const kept = t && "Leave it empty to keep the current one.";
   const mail: Field[] = [
     { name: "smtp", label: "Mail server", half: true, hint: "Such as mail.example.com:587", value: t?.server },
-    choice("tls", "Encryption", [["", t ? `Unchanged (${t.tls})` : "TLS on port 465, else STARTTLS"], ["starttls", "STARTTLS"], ["tls", "TLS"], ["none", "None"]], { half: true, optional: true, hint: "A password needs encryption" }),
+    choice("tls", "Encryption", [["", t ? `Follow the port (now ${t.tls})` : "TLS on port 465, else STARTTLS"], ["starttls", "STARTTLS"], ["tls", "TLS"], ["none", "None"]], { half: true, optional: true, hint: "A password needs encryption" }),
     { name: "from", label: "Sender", value: t?.from },
     { name: "to", label: "Recipients", kind: "lines", hint: "One address on each line", value: t?.to?.join("\n") },
     { name: "user", label: "User", optional: true, value: t?.user },
