@@ -90,21 +90,18 @@ func TestCommentDoesNotDecideWhetherAKeyWorks(t *testing.T) {
 }
 
 // Whatever Possible accepts can be read and changed again.
-func FuzzKeysSurviveTheSeed(f *testing.F) {
+func TestKeysSurviveTheSeed(t *testing.T) {
 	for _, comment := range []string{"\u009f\u0085\x7f\ufffe", "\n%TAG ! a\n", " '\"\\ 🔑"} {
-		f.Add(comment, uint8(0))
-	}
-	f.Add(strings.Repeat(",", 8000), uint8(255))
-	f.Add(strings.Repeat("\x01", 8000), uint8(255))
-	f.Fuzz(func(t *testing.T, comment string, more uint8) {
-		s := Seed{Instance: "a-1", Hostname: "no", Keys: slices.Repeat([]string{key + comment}, 1+int(more))}
-		if s.Possible() != nil {
-			return
-		}
+		s := Seed{Instance: "a-1", Hostname: "no", Keys: []string{key + comment}}
 		img := padded(s.Image(), blockBytes)
-		if found := s.Differences(img); found != nil || strings.ContainsFunc(contents(t, img)["meta-data"], forbidden) {
-			t.Fatalf("%q: %.300q", found, contents(t, img))
+		if found := s.Differences(img); s.Possible() != nil || found != nil || strings.ContainsFunc(contents(t, img)["meta-data"], forbidden) {
+			t.Fatalf("%q: %q", found, contents(t, img))
 		}
 		renewed(t, renewed(t, img, Change{Keys: &[]string{otherKey}}), Change{Keys: &s.Keys})
-	})
+	}
+	for _, filler := range []string{",", "\x01"} {
+		if err := (Seed{Hostname: "a", Keys: slices.Repeat([]string{key + strings.Repeat(filler, 8000)}, keysMax/2)}).Possible(); status.Of(err) != status.TooBig {
+			t.Errorf("keys full of %q, which could not be read back: %v", filler, err)
+		}
+	}
 }

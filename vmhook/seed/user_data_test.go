@@ -35,10 +35,11 @@ func TestUserDataProblem(t *testing.T) {
 		"#cloud-config\na: &a [*a]\n":                     "100 levels",
 		"#cloud-config\n" + numbered("k%d: 1\n", 1000):    "",
 		"#cloud-config\n" + numbered("k%d: 1\n", 1001):    "1000 keys",
-		"#cloud-config\n" + costlyYAML["values"](60_000):  "50000 of the characters",
+		"#cloud-config\n" + costlyYAML["values"](110_000): "50000 of the characters",
 		"#cloud-config\n" + costlyYAML["aliases"](60_000): "aliases expand",
 		"#cloud-config\n" + costlyYAML["tags"](100):       "%TAG",
 		"#cloud-config\nwrite_files:\n" + numbered("- path: /%d\n  content: "+strings.Repeat("a", 200)+"\n", 4000): "",
+		"#cloud-config\na:\n\t- b\n" + strings.Repeat("#\n", 200_000):                                              "not tabs",
 		"#cloud-config\nhostname:web\n": "not a YAML mapping",
 	} {
 		if got := UserDataProblem([]byte(data)); !strings.Contains(got, want) || want == "" && got != "" {

@@ -23,7 +23,7 @@ const (
 )
 
 // indicators are the characters without which there is no further node or comment. Their number bounds the
-// library's tree before it is built, which takes up to 200 times the size of the text.
+// library's tree, which takes up to 200 times the size of the text.
 const indicators = "-:,?[{#"
 
 func countIndicators(text []byte) (n int) {
@@ -31,6 +31,21 @@ func countIndicators(text []byte) (n int) {
 		n += bytes.Count(text, []byte(indicators[i:i+1]))
 	}
 	return n
+}
+
+// rationed is a reader that fails after indicatorsMax indicators. The parser still finds the mistakes before them.
+type rationed struct {
+	text       io.Reader
+	indicators int
+}
+
+// Read implements io.Reader.
+func (r *rationed) Read(b []byte) (int, error) {
+	n, err := r.text.Read(b)
+	if r.indicators += countIndicators(b[:n]); r.indicators > indicatorsMax {
+		return 0, io.ErrShortBuffer
+	}
+	return n, err
 }
 
 // hasTagDirective reports a definition of a prefix, which the library would copy for each use.
@@ -46,21 +61,22 @@ func decodeYAML(text []byte, into any) error {
 	switch {
 	case !utf8.Valid(text):
 		return fmt.Errorf("it is not UTF-8: save it in that encoding")
-	case countIndicators(text) > indicatorsMax:
-		return unchecked("it has more than %d of the characters %s", indicatorsMax, indicators)
 	case hasTagDirective(text):
 		return unchecked("it has a %%TAG directive")
 	}
 	var first, second yaml.Node
-	documents := yaml.NewDecoder(bytes.NewReader(text))
+	input := &rationed{text: bytes.NewReader(text)}
+	documents := yaml.NewDecoder(input)
 	err := documents.Decode(&first)
 	if err == nil {
 		err = documents.Decode(&second)
 	}
-	if err == nil {
+	switch {
+	case input.indicators > indicatorsMax:
+		return unchecked("it has more than %d of the characters %s", indicatorsMax, indicators)
+	case err == nil:
 		return fmt.Errorf("line %d begins a second document: remove the ---", second.Line)
-	}
-	if err != io.EOF {
+	case err != io.EOF:
 		return invalidYAML(text, err)
 	}
 	if err := new(expansion).check(&first, 0); err != nil {

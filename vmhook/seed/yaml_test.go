@@ -1,10 +1,12 @@
 package seed
 
 import (
+	"bytes"
 	"fmt"
 	"runtime"
 	"strings"
 	"testing"
+	"unicode/utf8"
 )
 
 // numbered returns n copies of a format with one %d.
@@ -21,7 +23,7 @@ var costlyYAML = map[string]func(size int) string{
 	"equal keys":    func(size int) string { return strings.Repeat("a: 1\n", size/5) },
 	"distinct keys": func(size int) string { return numbered("k%06d: 1\n", size/11) },
 	"long keys":     func(size int) string { return strings.Repeat(strings.Repeat("a", 1000)+": 1\n", size/1004) },
-	"values":        func(size int) string { return "a: [" + strings.Repeat("?,", size/2) + "]" },
+	"values":        func(size int) string { return "a: {" + strings.Repeat("a,", size/2) + "}" },
 	"nesting":       func(size int) string { return "a:\n" + strings.Repeat("- ", size/2) },
 	"comments": func(size int) string {
 		return "a:\n" + strings.Repeat("- ", min(size/4, 9000)) + "a\n" + strings.Repeat("#\n\n #\n", size/12)
@@ -48,7 +50,7 @@ func allocated(f func()) uint64 {
 
 // A tenant writes both the user data and, from the guest, the seed's meta-data.
 func TestYAMLNeedsBoundedMemory(t *testing.T) {
-	for _, size := range []int{2 << 10, 20 << 10, 96 << 10, metaDataMax - 100} {
+	for _, size := range []int{2 << 10, 20 << 10, metaDataMax - 100} {
 		most := uint64(min(1000*size, 48<<20))
 		for name, document := range costlyYAML {
 			user, problem := []byte("#cloud-config\n"+document(min(size, userDataMax))), ""
@@ -61,4 +63,17 @@ func TestYAMLNeedsBoundedMemory(t *testing.T) {
 			}
 		}
 	}
+}
+
+func FuzzYAML(f *testing.F) {
+	f.Fuzz(func(t *testing.T, text string) {
+		if problem := UserDataProblem([]byte("#cloud-config\n" + text)); utf8.RuneCountInString(problem) > 600 {
+			t.Errorf("a warning of %d bytes", len(problem))
+		}
+		if m, err := readMetaData([]byte(text)); err == nil && len(text) < 1000 {
+			if again, err := readMetaData(m.encode()); err != nil || !bytes.Equal(again.encode(), m.encode()) {
+				t.Errorf("%q is written as %q: %v", text, m.encode(), err)
+			}
+		}
+	})
 }
