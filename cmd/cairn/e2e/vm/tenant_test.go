@@ -25,6 +25,10 @@ func TestTenantVMBetweenHosts(t *testing.T) {
 	c := testkit.Up(t, testkit.Dir(t), "--hosts", "2", "--meta-nodes", "1")
 	c.OK("tenant", "set", "acme", "--memory", "1G")
 	bob, ann := c.LoggedIn("bob", "--tenant", "acme"), c.LoggedIn("ann", "--role", "operator")
+	c.OK("volume", "create", "given", "--size", "4M", "--replicas", "1", "--tenant", "acme")
+	c.OK("vm", "create", "given", "--volume", "given", "--memory", "64M", "--tenant", "acme")
+	bob.Want("", "vm", "set", "given", "--user-data", "") // its new seed gets a name that bob may create
+	c.OK("volume", "show", "acme.given-seed")
 	image := filepath.Join(t.TempDir(), "busy.raw")
 	c.Must(guest.Busy.WriteImage(image))
 	bob.Want("", "volume", "import", name, image, "--format", "raw", "--replicas", "2")

@@ -29,13 +29,13 @@ type CDROM struct {
 }
 
 // discName returns a name for the disc in a VM's drive number n, which no other volume of the VM has.
-func discName(vm *pb.VM, n int) string {
+func discName(vm *pb.VM, stem string, n int) string {
 	for ; ; n++ {
 		suffix := roleSuffixes[state.RoleCDROM]
 		if n > 0 {
 			suffix += fmt.Sprint(n)
 		}
-		if name := volumeops.WithSuffix(vm.Name, suffix); !slices.Contains(state.VolumesOf(vm), name) {
+		if name := volumeops.WithSuffix(stem, suffix); !slices.Contains(state.VolumesOf(vm), name) {
 			return name
 		}
 	}
@@ -74,7 +74,7 @@ func (s VMService) load(ctx context.Context, c deviceChange, n int, image string
 	if err != nil {
 		return err
 	}
-	disc := discName(c.vm, n)
+	disc := discName(c.vm, c.stem, n)
 	if _, err := s.Meta.Volume(ctx, disc); err == nil && !slices.Contains(c.Retire, disc) { // an earlier disc that has clones, or a user's volume
 		disc = volumeops.WithSuffix(disc, "-"+volumeops.RandomWord())
 	}
@@ -150,7 +150,7 @@ func (s VMService) changeDisc(ctx context.Context, name, drive, image string) er
 	if step := vm.GetQueue().GetStep(); vm.Host != "" && step != "" {
 		return status.Errorf(status.Conflict, "VM %s is %s: retry when `cairn vm show %[1]s` shows no step", name, step)
 	}
-	c := newDeviceChange(vm)
+	c := s.newDeviceChange(vm)
 	if err := s.load(ctx, c, n, image); err != nil || len(c.Retire)+len(c.Clones) == 0 {
 		return err
 	}

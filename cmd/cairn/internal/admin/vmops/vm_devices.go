@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
@@ -33,14 +34,19 @@ var stateBytes = map[string]uint64{state.RoleFirmware: machine.MemoryOfUEFI, sta
 // deviceChange collects the steps that change a VM's devices.
 type deviceChange struct {
 	*pb.AssembleVM
-	vm *pb.VM
+	vm   *pb.VM
+	stem string // of the names of new volumes
 }
 
-func newDeviceChange(vm *pb.VM) deviceChange {
+func (s VMService) newDeviceChange(vm *pb.VM) deviceChange {
 	if vm.Roles == nil {
 		vm.Roles = map[string]string{}
 	}
-	return deviceChange{&pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Revision: vm.Revision}}, vm}
+	stem := vm.Name
+	if prefix := vm.GetNeeds().GetTenant() + "."; s.Meta.ForTenant() && !strings.HasPrefix(stem, prefix) {
+		stem = prefix + stem // an administrator has named the VM, but a tenant user can create only such names
+	}
+	return deviceChange{&pb.AssembleVM{Put: &pb.PutVM{Vm: vm, Revision: vm.Revision}}, vm, stem}
 }
 
 // replace gives a role to the volume name, in the place of the one that had it. If name is "", the
@@ -70,7 +76,7 @@ func (c deviceChange) replace(role, name string) {
 func (c deviceChange) renew(role string, on bool, disk *pb.Volume) {
 	name := ""
 	if on {
-		name = volumeops.WithSuffix(c.vm.Name, roleSuffixes[role])
+		name = volumeops.WithSuffix(c.stem, roleSuffixes[role])
 		c.Creates = append(c.Creates, &pb.CreateVolume{Name: name, SizeBytes: stateBytes[role], Tenant: disk.Tenant, WrappedBy: disk.WrappedBy})
 	}
 	c.replace(role, name)
@@ -106,7 +112,7 @@ func (s VMService) setDevices(ctx context.Context, name string, to VMDevices) er
 	if err != nil {
 		return err
 	}
-	c := newDeviceChange(vm)
+	c := s.newDeviceChange(vm)
 	if admin.ValueOr(to.Firmware, "") == "bios" {
 		to.Firmware = new("")
 	}
@@ -151,7 +157,7 @@ func (s VMService) addDevice(ctx context.Context, name, volume, role string) err
 	if err != nil {
 		return err
 	}
-	c := newDeviceChange(vm)
+	c := s.newDeviceChange(vm)
 	if c.replace(role, volume); role == state.RoleFirmware {
 		vm.Firmware = cmp.Or(vm.Firmware, machine.UEFI)
 	}

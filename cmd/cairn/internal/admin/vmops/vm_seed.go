@@ -90,7 +90,8 @@ func (s VMService) addSeed(ctx context.Context, vm *pb.VM, content seed.Seed) (*
 	if err != nil {
 		return nil, err
 	}
-	c, name := newDeviceChange(vm), volumeops.WithSuffix(vm.Name, roleSuffixes[state.RoleSeed])
+	c := s.newDeviceChange(vm)
+	name := volumeops.WithSuffix(c.stem, roleSuffixes[state.RoleSeed])
 	c.Creates = append(c.Creates, &pb.CreateVolume{Name: name, SizeBytes: seedBytes(vm, content), Tenant: disk.Tenant, WrappedBy: disk.WrappedBy})
 	c.replace(state.RoleSeed, name)
 	if err := s.commitDevices(ctx, c); err != nil {

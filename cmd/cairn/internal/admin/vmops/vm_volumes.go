@@ -57,7 +57,7 @@ func (s VMService) createWithVolumes(ctx context.Context, vm *pb.VM, from Create
 	own := func(to *pb.VM, role machine.Kind, make func(name string) error) error {
 		name := volumeops.WithSuffix(vm.Name, roleSuffixes[string(role)])
 		if role == machine.CDROM {
-			name = discName(to, len(discs))
+			name = discName(to, to.Name, len(discs))
 		}
 		if err := make(name); err != nil {
 			return err
