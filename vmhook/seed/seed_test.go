@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -73,6 +74,34 @@ func TestParseKeys(t *testing.T) {
 		"---- BEGIN SSH2 PUBLIC KEY ----\nAAAA": "ssh-keygen -i", key + " me" + key: "several SSH keys"} {
 		if _, err := ParseKeys([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
+func TestCommentDoesNotDecideWhetherAKeyWorks(t *testing.T) {
+	for comment, want := range map[string]string{"jürgen 🔑\t#a: b": "jürgen 🔑\t#a: b", "j\xfcrgen": "j\ufffdrgen", "groÃ\u009fe": "groÃ\ufffde", "a\x00\x7f\u2028\uffffb": "a\ufffd\ufffd\ufffd\ufffdb"} {
+		if keys, err := ParseKeys([]byte(key + comment)); err != nil || keys[0] != key+want {
+			t.Errorf("%q: %q, %v", comment, keys, err)
+		}
+	}
+	if _, err := ParseKeys([]byte("command=\"/home/j\xfcrgen/run\" " + key)); status.Of(err) != status.Invalid {
+		t.Errorf("an option that is not UTF-8: %v", err)
+	}
+}
+
+// Whatever Possible accepts can be read and changed again.
+func TestKeysSurviveTheSeed(t *testing.T) {
+	for _, comment := range []string{"\u009f\u0085\x7f\ufffe", "\n%TAG ! a\n", " '\"\\ 🔑"} {
+		s := Seed{Instance: "a-1", Hostname: "no", Keys: []string{key + comment}}
+		img := padded(s.Image(), blockBytes)
+		if found := s.Differences(img); s.Possible() != nil || found != nil || strings.ContainsFunc(contents(t, img)["meta-data"], forbidden) {
+			t.Fatalf("%q: %q", found, contents(t, img))
+		}
+		renewed(t, renewed(t, img, Change{Keys: &[]string{otherKey}}), Change{Keys: &s.Keys})
+	}
+	for _, filler := range []string{",", "\x01"} {
+		if err := (Seed{Hostname: "a", Keys: slices.Repeat([]string{key + strings.Repeat(filler, 8000)}, keysMax/2)}).Possible(); status.Of(err) != status.TooBig {
+			t.Errorf("keys full of %q, which could not be read back: %v", filler, err)
 		}
 	}
 }
