@@ -1,137 +1,225 @@
-// This file downloads images over HTTP and verifies their checksums.
+// This file is the one way in which an image is downloaded. After a transient failure, it asks for the
+// rest of the file if the server can confirm that it is the same version. Otherwise it reads the file
+// from its start, and goes on only if that has the hash of what was read before. So its reader gets one
+// version of the file, or an error.
 
 package image
 
 import (
-	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
-	"fmt"
+	"hash"
 	"io"
 	"net/http"
-	"net/url"
 	"os"
-	"strings"
+	"time"
 
+	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
-// IsHTTP reports whether path is an HTTP or HTTPS URL.
-func IsHTTP(path string) bool {
-	return strings.HasPrefix(path, "http://") || strings.HasPrefix(path, "https://")
+// A download ends after this many failures in a row without a new byte.
+const (
+	failuresMax           = 8
+	failuresUnansweredMax = 3 // if the server has never answered, which suggests a wrong address
+	failuresStreamMax     = 2 // its task continues it later at no cost, and frees its slot meanwhile
+)
+
+var pauses = retry.Backoff{First: time.Second, Max: 30 * time.Second}
+
+// download reads a file from a web server. It is not safe for concurrent use.
+type download struct {
+	o    *opener
+	ctx  context.Context
+	at   Position  // Hash is not kept up; Size is -1 if the server sends none
+	sum  hash.Hash // of the bytes before at.Offset
+	body *response // at at.Offset; nil if it is not connected
+
+	stream   bool // it belongs to a Stream, so another version must be a raw image of the same size
+	answered bool // the server has, at some time
+	failures int  // since the last new byte
 }
 
-// ShownPath returns an image's path for messages. A URL loses its user, password and query, which may
-// be secrets.
-func ShownPath(path string) string {
-	scheme, _, ok := strings.Cut(path, "://")
-	if !ok || strings.Contains(scheme, "/") || !strings.ContainsAny(path, "@?#") {
-		return path
-	}
-	u, err := url.Parse(path)
-	if err != nil {
-		return scheme + "://…"
-	}
-	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path}).String()
-}
-
-// get requests a file from an offset on. The caller checks the status.
-func get(ctx context.Context, path string, from int64) (*response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, path, nil)
-	if err != nil {
-		return nil, status.Errorf(status.Invalid, "%s is not a valid URL: check its host and port, and percent-encode special characters", ids.ShellWord(ShownPath(path)))
-	}
-	req.Header.Set("Accept-Encoding", "identity") // the checksum covers the file's original bytes
-	if from > 0 {
-		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
-	}
-	rep, err := http.DefaultClient.Do(req)
-	if failed, ok := errors.AsType[*url.Error](err); ok {
-		failed.URL = ShownPath(failed.URL)
-	}
-	if err != nil {
-		return nil, status.Errorf(status.Unavailable, "cannot download the image: %w", err)
-	}
-	return &response{rep, bufio.NewReaderSize(rep.Body, headBytes)}, nil
-}
-
-// begin requests the whole image.
-func (o *opener) begin(ctx context.Context) (*response, error) {
+// begin requests the image, and waits for its first bytes.
+func (o *opener) begin(ctx context.Context) (*download, error) {
 	o.Say("downloading %s", o.name)
-	rep, err := get(ctx, o.Path, 0)
-	if err == nil && rep.StatusCode != http.StatusOK {
-		rep.close()
-		return nil, o.errNoImage(rep)
+	d := &download{o: o, ctx: ctx, sum: sha256.New()}
+	if err := d.connect(); err != nil {
+		return nil, err
 	}
-	return rep, err
-}
-
-func (o *opener) errNoImage(rep *response) error {
-	return status.Errorf(status.NotFound, "there is no image at %s: the server returned %s", o.name, rep.Status)
+	var err error
+	if required, _ := o.required.outer(); required != Raw && d.body.isWebPage() {
+		err = o.refuse(webPage.format(), nil)
+	} else if d.at.Size > sizeMax {
+		err = o.errTooLarge()
+	}
+	if err != nil {
+		d.close()
+		return nil, err
+	}
+	return d, nil
 }
 
 // download copies an image from a web server to a temporary file.
 func (o *opener) download(ctx context.Context) (_ *os.File, err error) {
-	rep := o.begun
-	if rep == nil {
-		if rep, err = o.begin(ctx); err != nil {
+	d := o.begun
+	if d == nil {
+		if d, err = o.begin(ctx); err != nil {
 			return nil, err
 		}
 	}
-	defer rep.close()
-	sum := sha256.New()
-	f, err := o.spool(ctx, io.TeeReader(rep.Reader, sum))
+	defer d.close()
+	f, err := o.spool(ctx, d)
 	if err == nil {
-		o.sum = sum.Sum(nil)
+		o.sum, o.unmarked = d.sum.Sum(nil), d.body != nil && d.body.endsUnmarked()
 	}
 	return f, err
 }
 
-// ParseSHA256 parses a hexadecimal checksum with an optional "sha256:" prefix.
-func ParseSHA256(text string) ([]byte, error) {
-	sum, err := hex.DecodeString(strings.TrimPrefix(strings.TrimSpace(text), "sha256:"))
-	if err != nil || len(sum) != sha256.Size {
-		return nil, status.Errorf(status.Invalid, "%q is not a valid SHA-256 checksum: expected %d hexadecimal digits", text, 2*sha256.Size)
-	}
-	return sum, nil
-}
-
-// verify compares a file with the expected checksum, if there is one.
-func (o *opener) verify(ctx context.Context, f *os.File) error {
-	if len(o.SHA256) == 0 {
-		return nil
-	}
-	is := o.sum
-	if is == nil {
-		sum := sha256.New()
-		if _, err := io.CopyBuffer(sum, &contextReader{ctx, io.NewSectionReader(f, 0, 1<<62)}, make([]byte, 1<<20)); err != nil {
-			return fmt.Errorf("cannot read the image: %w", err)
+// Read implements io.Reader.
+func (d *download) Read(p []byte) (int, error) {
+	for d.at.Offset != d.at.Size {
+		if err := d.connect(); err != nil {
+			return 0, err
 		}
-		is = sum.Sum(nil)
+		if d.at.Size >= 0 {
+			p = p[:min(int64(len(p)), d.at.Size-d.at.Offset)]
+		}
+		n, err := d.body.Read(p)
+		if n > 0 {
+			d.sum.Write(p[:n])
+			d.at.Offset, d.failures = d.at.Offset+int64(n), 0
+		}
+		switch {
+		case n > 0, err == nil: // the next read repeats an error
+			return n, nil
+		case err == io.EOF && d.at.Size < 0:
+			return 0, err
+		case err == io.EOF: // of a range that was sent without a length
+			err = transient{error: io.ErrUnexpectedEOF}
+		}
+		if err := d.pause(err); err != nil {
+			return 0, err
+		}
 	}
-	return o.compare(is)
+	return 0, io.EOF
 }
 
-// compare returns an error if another checksum than is was expected.
-func (o *opener) compare(is []byte) error {
-	if len(o.SHA256) > 0 && string(is) != string(o.SHA256) {
-		return status.Errorf(status.Corrupt, "checksum mismatch for %s: its SHA-256 is %x, not %x; nothing was imported", o.name, is, o.SHA256)
+func (d *download) close() {
+	if d.body != nil {
+		d.body.close()
+		d.body = nil
+	}
+}
+
+// connect makes requests until body is at the offset.
+func (d *download) connect() error {
+	for d.body == nil {
+		if err := d.request(); err != nil {
+			if err := d.pause(err); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
 
-// contextReader is a reader that fails once its context is done.
-type contextReader struct {
-	ctx context.Context
-	io.Reader
+// pause disconnects after a failure. It returns nil when it is time for another request.
+func (d *download) pause(err error) error {
+	d.close()
+	if d.ctx.Err() != nil {
+		return d.ctx.Err()
+	}
+	failure, ok := errors.AsType[transient](err)
+	if !ok {
+		return err
+	}
+	switch d.failures++; {
+	case !d.answered && d.failures >= failuresUnansweredMax:
+		return status.Errorf(status.Unavailable, "cannot download %s (%v): check the URL and the network", d.o.name, err)
+	case d.failures >= failuresMax, d.stream && d.failures >= failuresStreamMax:
+		return interrupted{status.Errorf(status.Unavailable, "the download of %s has failed %d times in a row, after %s (%v): check the "+
+			"server and the network, and retry", d.o.name, d.failures, ids.FormatSize(uint64(d.at.Offset)), err)}
+	}
+	pause := max(pauses.After(d.failures-1), failure.pause)
+	d.o.Say("the download of %s has failed (%v); retrying in %s", d.o.name, err, pause.Round(time.Second))
+	return linux.Sleep(d.ctx, pause)
 }
 
-func (p *contextReader) Read(b []byte) (int, error) {
-	if err := p.ctx.Err(); err != nil {
-		return 0, err
+// request makes one attempt to connect. After an error, the caller closes body.
+func (d *download) request() (err error) {
+	from := int64(0)
+	if d.at.Version != "" && d.at.Size > 0 {
+		from = d.at.Offset
 	}
-	return p.Reader.Read(b)
+	if d.body, err = get(d.ctx, d.o.Path, from); err != nil {
+		return err
+	}
+	d.answered = true
+	if from > 0 && d.at.continuesWith(d.body) {
+		d.o.Say("continuing the download of %s at byte %d", d.o.name, from)
+		return nil
+	}
+	if code := d.body.StatusCode; code == http.StatusPartialContent || code == http.StatusRequestedRangeNotSatisfiable {
+		d.close() // part of another version, or from another mirror
+		if d.body, err = get(d.ctx, d.o.Path, 0); err != nil {
+			return err
+		}
+	}
+	if d.body.StatusCode != http.StatusOK {
+		return d.body.failure(d.o.name)
+	}
+	return d.catchUp()
+}
+
+// catchUp reads a whole file up to the offset, and compares it with what was read before.
+func (d *download) catchUp() error {
+	if _, err := d.body.Peek(headBytes); err != nil && err != io.EOF {
+		return err
+	}
+	if d.stream && (d.body.ContentLength != d.at.Size || !d.o.isRaw(d.body, nil)) {
+		return ErrChanged(d.o.name)
+	}
+	if d.at.Offset > 0 {
+		d.o.Say("downloading %s again from its start", d.o.name)
+	}
+	sum := sha256.New()
+	for left := d.at.Offset; left > 0; {
+		n, err := io.CopyN(sum, d.body.Reader, min(left, 1<<20))
+		switch {
+		case err == io.EOF && d.body.endsUnmarked():
+			return transient{error: io.ErrUnexpectedEOF}
+		case err == io.EOF:
+			return ErrChanged(d.o.name)
+		case err != nil:
+			return err
+		}
+		left -= n
+		d.o.busy(n)
+	}
+	if !bytes.Equal(sum.Sum(nil), d.sum.Sum(nil)) {
+		return ErrChanged(d.o.name)
+	}
+	d.at.Size, d.at.Version = d.body.ContentLength, versionOf(d.body)
+	return nil
+}
+
+// ErrChanged returns the error for a file that is no longer the one with which an import began.
+func ErrChanged(url string) error {
+	return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", ShownPath(url))
+}
+
+type interrupted struct{ error }
+
+func (e interrupted) Unwrap() error { return e.error }
+
+// Interrupted reports whether a download has ended because a server that had answered kept failing.
+// A later one may succeed.
+func Interrupted(err error) bool {
+	_, ok := errors.AsType[interrupted](err)
+	return ok
 }

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -36,24 +37,6 @@ func TestDownloadVerifiesChecksum(t *testing.T) {
 	if _, err := f.open(Source{Path: web.URL + "/none", Web: true}); status.Of(err) != status.NotFound || !strings.Contains(err.Error(), "404") {
 		t.Errorf("an image that is not there: %v", err)
 	}
-	web.Close()
-	if _, err := f.open(Source{Path: url, Web: true}); status.Of(err) != status.Unavailable {
-		t.Errorf("a server that is not there: %v", err)
-	}
-}
-
-// A truncated download is rejected.
-func TestDownloadRejectsTruncation(t *testing.T) {
-	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Length", "8192")
-		if _, err := w.Write(make([]byte, 4096)); err != nil {
-			t.Error(err)
-		}
-	}))
-	defer web.Close()
-	if _, err := newFolder(t).open(Source{Path: web.URL, Web: true}); status.Of(err) != status.Corrupt {
-		t.Errorf("half an image: %v", err)
-	}
 }
 
 func TestParseSHA256(t *testing.T) {
@@ -66,8 +49,10 @@ func TestParseSHA256(t *testing.T) {
 }
 
 // No message shows the user, password or signature of a URL, or of one that it redirects to.
-func TestDownloadHidesSecretsOfURL(t *testing.T) {
-	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+func TestDownloadHidesSecretsOfURL(t *testing.T) { synctest.Test(t, testDownloadHidesSecretsOfURL) }
+
+func testDownloadHidesSecretsOfURL(t *testing.T) {
+	inMemory(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/moved":
 			http.Redirect(w, r, "/broken?signature=secret", http.StatusFound)
@@ -76,12 +61,10 @@ func TestDownloadHidesSecretsOfURL(t *testing.T) {
 		case "/none":
 			http.NotFound(w, r)
 		}
-	}))
-	defer web.Close()
-	at := web.Listener.Addr().String()
+	})
 	for _, url := range []string{"http://AT/empty?signature=secret", "http://secret:secret@AT/none#secret", "http://secret@AT/broken?secret",
 		"http://AT/moved", "http://me:secret%@AT/none", "ftp://me:secret@AT/none"} {
-		url = strings.Replace(url, "AT", at, 1)
+		url = strings.Replace(url, "AT", "example.com", 1)
 		said := ErrChanged(url).Error()
 		_, err := Open(t.Context(), Source{Path: url, Web: true, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }})
 		if err == nil || strings.Contains(said+err.Error(), "secret") || !strings.Contains(err.Error(), "://") {

@@ -18,6 +18,8 @@ type fileFormat struct {
 	packed  bool   // compressed or archived; see unpack.go
 	end     int64  // raw data up to this offset, followed by a footer
 	refusal string // error text if the format is unsupported; %[1]s is the image
+
+	document *document // with a refusal: the file is text, and no disk
 }
 
 // signature identifies a format by magic bytes at an offset.
@@ -64,6 +66,7 @@ var signatures = []signature{
 	{0, "VMA\x00", fileFormat{name: "a Proxmox backup", refusal: unpackWith("vma extract %[1]s disks", "disks/disk-….raw")}},
 	{0, "partclone-image", fileFormat{name: "a partclone image", refusal: unpackWith("partclone.restore -C -s %[1]s -O plain.raw", "plain.raw")}},
 	{0, "MSWIM\x00\x00\x00", fileFormat{name: "wim", refusal: "%[1]s is a Windows installation archive (WIM), not a disk: import the ISO it came in, or a disk that it was applied to"}},
+	{0, "d8:announce", fileFormat{name: "a torrent", refusal: "%[1]s is a torrent, not a disk: download the image with a BitTorrent client, and import that"}},
 	{0, "EVF\x09\x0d\x0a\xff\x00", fileFormat{name: "ewf", refusal: unpackWith("ewfexport -t plain %[1]s", "plain.raw")}},
 	{0, "7z\xbc\xaf\x27\x1c", fileFormat{name: "7z", refusal: unpackWith("7z x %[1]s", "the image in it")}},
 	{0, "Rar!\x1a\x07", fileFormat{name: "rar", refusal: unpackWith("unrar x %[1]s", "the image in it")}},
@@ -116,6 +119,9 @@ func recognise(head, tail []byte, size int64) (found []fileFormat) {
 	}
 	if n := fixedVHD(tail, size); n > 0 { // its first bytes are a guest's
 		found = append(slices.DeleteFunc(found, func(f fileFormat) bool { return f.name == "vpc" }), fileFormat{name: "vpc", end: n})
+	}
+	if d := documentOf(head, size); d != nil && found == nil {
+		return []fileFormat{d.format()}
 	}
 	return found
 }

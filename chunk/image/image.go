@@ -6,15 +6,17 @@
 //
 // # Stages of Open
 //
-//  1. A source that cannot be read twice (a pipe, a URL) is copied to a temporary file. The
-//     checksum is verified if one is given (download.go).
+//  1. A source that cannot be read twice (a pipe, a URL) is copied to a temporary file (download.go).
+//     The checksum is verified if one is given (checksum.go).
 //  2. The declared format is compared with the first or last bytes (declared_format.go, format.go).
-//  3. A compressed file or archive is unpacked, and the result goes back to stage 2.
+//     A web page or the description of a VM is rejected (documents.go).
+//  3. A compressed file or archive is unpacked (unpack.go), and the result goes back to stage 2.
 //  4. An image that refers to another file is rejected (external_files.go). Its author could
 //     otherwise copy any file of this machine into the volume.
 //  5. qemu-img converts the image, in a sandbox that lets it read nothing else (sandbox.go).
 //
-// The converted data is taken as the disk. Its format is not detected again.
+// The converted data is taken as the disk. Its format is not detected again. limits.go bounds the
+// time and memory of every stage.
 //
 // A raw image on a web server needs none of these stages, and can be read as a Stream (stream.go).
 package image
@@ -30,6 +32,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -37,9 +40,6 @@ import (
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
-
-// nestedMax limits the nesting of archives and compression.
-const nestedMax = 4
 
 // Raw is the format in which the file's bytes are the disk's bytes.
 const Raw = "raw"
@@ -58,6 +58,8 @@ type Source struct {
 	TrustEnd bool
 	// KeepFree is the space in bytes that temporary files must leave on their file system; optional.
 	KeepFree uint64
+	// Daemon lowers the memory for decompression, because others need this process.
+	Daemon bool
 	// Confidential keeps temporary files in memory, or in the directory of the image, which has the same data.
 	Confidential bool
 }
@@ -91,14 +93,18 @@ func newOpener(s Source) *opener {
 	return o
 }
 
-func (o *opener) image(ctx context.Context) (*Image, error) {
-	ctx, o.stop = context.WithCancelCause(ctx)
-	defer o.stop(nil)
+func (o *opener) image(caller context.Context) (*Image, error) {
+	ctx, stop := context.WithCancelCause(caller)
+	defer stop(nil)
+	o.stop = stop
 	f, err := o.open(ctx)
-	if err != nil {
-		if cause := context.Cause(ctx); status.Of(cause) == status.NoSpace {
-			return nil, cause
-		}
+	switch cause := context.Cause(ctx); {
+	case err == nil:
+	case cause != nil && caller.Err() == nil:
+		return nil, cause
+	case o.unmarked && status.Of(err) == status.Corrupt:
+		return nil, fmt.Errorf("the server sends no length, so the download may have been cut short: %w", err)
+	default:
 		return nil, err
 	}
 	img := &Image{File: f, Downloaded: o.sum}
@@ -111,7 +117,7 @@ func (o *opener) image(ctx context.Context) (*Image, error) {
 	if img.Size == 0 {
 		return nil, errors.Join(status.Errorf(status.Invalid, "%s is empty: there is nothing to import", o.name), img.Close())
 	}
-	if o.piped {
+	if o.piped || o.unmarked {
 		if err := o.CheckEnd(img, img.Size); err != nil {
 			return nil, errors.Join(err, img.Close())
 		}
@@ -143,9 +149,12 @@ type opener struct {
 	temps []*os.File // the temporary files, including closed ones
 	cut   int64      // end of the disk, if before the end of the file
 	sum   []byte     // SHA-256 of a download
-	begun *response  // the download, if OpenStream has begun it
+	begun *download  // the download, if OpenStream has begun it
 	piped bool       // the source is a pipe or a socket
 	stop  context.CancelCauseFunc
+
+	unmarked  bool         // the source is a download whose end the server does not mark
+	expansion atomic.Int64 // bytes that may still be unpacked or converted
 
 	named, required declaration // for the file at hand, by its name and by Format
 	around          string      // the formats that have been unpacked, as suffixes
@@ -173,7 +182,7 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 			return nil, errors.Join(err, f.Close())
 		}
 	}
-	for range nestedMax {
+	for depth := 0; ; depth++ {
 		if required, _ := o.required.outer(); err != nil || required == Raw {
 			return f, err
 		}
@@ -181,17 +190,22 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 		if ferr != nil {
 			return nil, errors.Join(fmt.Errorf("cannot read the image: %w", ferr), f.Close())
 		}
+		if depth == 0 {
+			o.expansion.Store(expansionMax(size))
+		}
 		form, ferr := o.choose(found, size)
 		var next *os.File
 		switch {
 		case ferr != nil:
 			err = ferr
+		case form.packed && depth == nestedMax:
+			err = o.errLimit("is compressed or archived more than %d levels deep", nestedMax)
 		case form.packed:
 			o.Say("unpacking %s", o.name)
 			o.enter(form.name)
 			next, err = o.unpack(ctx, f, form.name)
 		case form.refusal != "":
-			err = status.Errorf(status.Unsupported, form.refusal, ids.ShellWord(o.name))
+			err = o.refuse(form, f)
 		case form.end > 0:
 			o.cut = form.end
 			return f, nil
@@ -208,7 +222,6 @@ func (o *opener) open(ctx context.Context) (*os.File, error) {
 		}
 		f, err = next, errors.Join(err, f.Close())
 	}
-	return nil, errors.Join(status.Errorf(status.Unsupported, "%s is compressed or archived more than %d levels deep: unpack it and import the result", o.name, nestedMax), f.Close())
 }
 
 // openSource opens the source. A pipe or URL is copied to a temporary file.
@@ -339,24 +352,34 @@ func noSpaceError(name, dir string) error {
 
 // spool copies a stream to a sparse temporary file. A read from r must not block after ctx has ended.
 func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
+	return o.fill(ctx, func(w *sparse) error {
+		_, err := io.CopyBuffer(w, &contextReader{ctx, r}, make([]byte, 1<<20))
+		return err
+	})
+}
+
+// fill returns a sparse temporary file that write has written.
+func (o *opener) fill(ctx context.Context, write func(*sparse) error) (*os.File, error) {
 	f, err := o.temp()
 	if err != nil {
 		return nil, err
 	}
 	name, dir := o.name, o.dir
 	w := &sparse{f: f, busy: func(n int64) { o.stored(name, dir, n) }}
-	_, err = io.CopyBuffer(w, &contextReader{ctx, r}, make([]byte, 1<<20))
+	if err = write(w); err == nil {
+		w.err = f.Truncate(w.end)
+	}
 	switch {
-	case err == nil:
-		err = f.Truncate(w.end)
-	case w.err != nil && errors.Is(w.err, unix.ENOSPC):
+	case w.end > sizeMax:
+		err = o.errTooLarge()
+	case errors.Is(w.err, unix.ENOSPC):
 		err = noSpaceError(o.name, o.dir)
+	case errors.Is(w.err, unix.EFBIG):
+		err = status.Errorf(status.NoSpace, "%s is larger than a file in %s can be: set TMPDIR to a directory on another file system, such as XFS", o.name, o.dir)
 	case w.err != nil:
 		err = fmt.Errorf("cannot unpack %s: %w", o.name, w.err)
-	case ctx.Err() != nil:
-		err = ctx.Err()
-	default:
-		err = status.Errorf(status.Corrupt, "%s is damaged or truncated (%v): get a new copy", o.name, err)
+	case err != nil:
+		err = o.readError(ctx, err)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -400,5 +423,35 @@ func (s *sparse) Write(p []byte) (int, error) {
 	}
 	s.end += int64(len(p))
 	s.busy(int64(len(p)))
+	if s.end > sizeMax {
+		s.err = unix.EFBIG
+	}
 	return len(p), s.err
+}
+
+// contextReader is a reader that fails once its context is done.
+type contextReader struct {
+	ctx context.Context
+	io.Reader
+}
+
+func (p *contextReader) Read(b []byte) (int, error) {
+	if err := p.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return p.Reader.Read(b)
+}
+
+// stickyReader repeats its first error. A bufio.Reader reports an error only once, perhaps to Peek, and
+// the next read could then look like the end of the file.
+type stickyReader struct {
+	read func(p []byte) (int, error)
+	err  error
+}
+
+func (r *stickyReader) Read(p []byte) (n int, _ error) {
+	if r.err == nil {
+		n, r.err = r.read(p)
+	}
+	return n, r.err
 }

@@ -300,7 +300,7 @@ func TestQemuImgIsConfined(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = o.qemuImg(t.Context(), image, "convert", "-O", "raw", image.Name(), out.Name())
+	err = o.qemuImg(t.Context(), image, nil, "convert", "-O", "raw", image.Name(), out.Name())
 	if err = errors.Join(err, image.Close(), out.Close()); err == nil || !strings.Contains(err.Error(), "Permission denied") {
 		t.Fatalf("it reads a backing file: %v", err)
 	}

@@ -3,11 +3,11 @@
 package image
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,6 +37,11 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*os.Fi
 	if err := o.checkIntact(ctx, f, format); err != nil {
 		return nil, err
 	}
+	if info, err := o.info(ctx, f, "-f", format); err != nil {
+		return nil, err
+	} else if info.Size > sizeMax {
+		return nil, o.errTooLarge()
+	}
 	raw, err := o.temp()
 	if err != nil {
 		return nil, err
@@ -45,7 +50,7 @@ func (o *opener) convert(ctx context.Context, f *os.File, format string) (*os.Fi
 	converting, converted := context.WithCancel(ctx)
 	defer converted()
 	go o.reportGrowth(converting, raw)
-	if _, err := o.qemuImg(ctx, f, "convert", "-f", format, "-O", "raw", f.Name(), raw.Name()); err != nil {
+	if err := o.qemuImg(ctx, f, nil, "convert", "-f", format, "-O", "raw", f.Name(), raw.Name()); err != nil {
 		return nil, errors.Join(err, raw.Close())
 	}
 	return raw, nil
@@ -57,6 +62,9 @@ func (o *opener) reportGrowth(ctx context.Context, f *os.File) {
 		if st, err := f.Stat(); err == nil {
 			now := max(seen, st.Sys().(*syscall.Stat_t).Blocks*512)
 			o.stored(o.name, o.dir, now-seen)
+			if err := o.expand(now - seen); err != nil {
+				o.stop(err)
+			}
 			seen = now
 		}
 	}
@@ -65,7 +73,7 @@ func (o *opener) reportGrowth(ctx context.Context, f *os.File) {
 // checkIntact rejects a damaged image. qemu-img would silently convert the missing part of a
 // truncated image to zeros.
 func (o *opener) checkIntact(ctx context.Context, f *os.File, format string) error {
-	if _, err := o.qemuImg(ctx, f, "check", "-q", "-f", format, f.Name()); err != nil {
+	if err := o.qemuImg(ctx, f, nil, "check", "-q", "-f", format, f.Name()); err != nil {
 		return err
 	}
 	if format == "qcow2" || format == "vmdk" || format == "qed" || format == "dmg" { // the check detects truncation
@@ -75,20 +83,32 @@ func (o *opener) checkIntact(ctx context.Context, f *os.File, format string) err
 	if err != nil || !st.Mode().IsRegular() {
 		return err
 	}
-	out, err := o.qemuImg(ctx, f, "map", "--output=json", "-f", format, f.Name())
-	if err != nil {
-		return err
-	}
-	var parts []struct{ Offset, Length int64 }
-	if err := json.Unmarshal(out, &parts); err != nil {
-		return fmt.Errorf("qemu-img map returned invalid JSON: %w", err)
-	}
-	for _, p := range parts {
-		if p.Offset > 0 && p.Offset+p.Length > st.Size() {
-			return o.damaged(fmt.Errorf("it has %d bytes, but refers to data up to byte %d", st.Size(), p.Offset+p.Length))
+	end := int64(0)
+	err = o.qemuImg(ctx, f, func(parts *json.Decoder) error { // one at a time, because there can be millions
+		_, err := parts.Token()
+		for err == nil && parts.More() {
+			var p struct{ Offset, Length int64 }
+			if err = parts.Decode(&p); p.Offset > 0 {
+				end = max(end, p.Offset+p.Length)
+			}
 		}
+		return err
+	}, "map", "--output=json", "-f", format, f.Name())
+	if err == nil && end > st.Size() {
+		return o.damaged(fmt.Errorf("it has %d bytes, but refers to data up to byte %d", st.Size(), end))
 	}
-	return nil
+	return err
+}
+
+// imageInfo is part of the output of `qemu-img info`.
+type imageInfo struct {
+	Format string `json:"format"`
+	Size   uint64 `json:"virtual-size"`
+}
+
+func (o *opener) info(ctx context.Context, f *os.File, flags ...string) (info imageInfo, err error) {
+	err = o.qemuImg(ctx, f, func(out *json.Decoder) error { return out.Decode(&info) }, append([]string{"info", "--output=json", f.Name()}, flags...)...)
+	return info, err
 }
 
 // probe uses qemu-img, if it is installed, to confirm that an image is raw and that no other
@@ -97,17 +117,13 @@ func (o *opener) probe(ctx context.Context, f *os.File) error {
 	if _, err := exec.LookPath("qemu-img"); err != nil || f.Name() == os.Stdin.Name() {
 		return nil
 	}
-	args := []string{"info", "--output=json", f.Name()}
+	var flags []string
 	if named, _ := o.named.outer(); named == Raw {
-		args = append(args, "-f", Raw)
+		flags = []string{"-f", Raw}
 	}
-	out, err := o.qemuImg(ctx, f, args...)
+	info, err := o.info(ctx, f, flags...)
 	if err != nil {
 		return err
-	}
-	var info struct{ Format string }
-	if err := json.Unmarshal(out, &info); err != nil {
-		return fmt.Errorf("qemu-img info returned invalid JSON: %w", err)
 	}
 	if info.Format != Raw {
 		return status.Errorf(status.Unsupported, "%[1]s is a %[2]s image: convert it with `qemu-img convert -f %[2]s -O raw %[1]s plain.raw` and "+
@@ -117,8 +133,12 @@ func (o *opener) probe(ctx context.Context, f *os.File) error {
 }
 
 // qemuImg runs qemu-img in a sandbox in which it can read only the image and write only temporary
-// files.
-func (o *opener) qemuImg(ctx context.Context, f *os.File, args ...string) ([]byte, error) {
+// files. parse, unless it is nil, reads its output.
+func (o *opener) qemuImg(ctx context.Context, f *os.File, parse func(*json.Decoder) error, args ...string) error {
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
 	var inherited []*os.File
 	var read, write []string
 	for i, a := range args {
@@ -132,41 +152,67 @@ func (o *opener) qemuImg(ctx context.Context, f *os.File, args ...string) ([]byt
 		} else if a == f.Name() { // a relative name may contain a colon or start with a dash
 			abs, err := filepath.Abs(a)
 			if err != nil {
-				return nil, err
+				return err
 			}
 			args[i], read = abs, append(read, abs)
 		}
 	}
 	cmd := exec.CommandContext(ctx, "qemu-img", args...)
-	cmd.ExtraFiles = inherited
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	err := startConfined(cmd, read, write)
+	if errors.Is(cmd.Err, exec.ErrNotFound) {
+		return status.Errorf(status.Unsupported, "%s is not raw, and needs qemu-img: install qemu-utils, or convert it elsewhere", ids.ShellWord(o.name))
+	}
+	var stderr firstBytes
+	cmd.ExtraFiles, cmd.Stderr = inherited, &stderr
+	stdout, err := cmd.StdoutPipe()
 	if err == nil {
-		err = cmd.Wait()
+		err = startConfined(cmd, read, write, qemuImgLimits(size))
 	}
-	if errors.Is(err, exec.ErrNotFound) {
-		return nil, status.Errorf(status.Unsupported, "%s is not raw, and needs qemu-img: install qemu-utils, or convert it elsewhere", ids.ShellWord(o.name))
+	if err != nil {
+		return errors.Join(fmt.Errorf("cannot start qemu-img: %w", err), ctx.Err())
 	}
-	if err == nil || ctx.Err() != nil {
-		return stdout.Bytes(), errors.Join(err, ctx.Err())
+	var invalid error
+	if parse != nil {
+		invalid = parse(json.NewDecoder(stdout))
 	}
-	said, _, _ := strings.Cut(strings.TrimSpace(stderr.String()), "\n")
+	_, err = io.Copy(io.Discard, stdout)
+	switch err = errors.Join(cmd.Wait(), err); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		return o.qemuImgError(args[0], cmd.ProcessState.ExitCode(), string(stderr), qemuImgLimits(size))
+	case invalid != nil:
+		return fmt.Errorf("qemu-img %s returned invalid JSON: %w", args[0], invalid)
+	}
+	return nil
+}
+
+// qemuImgError explains why a command of qemu-img has failed. Its exit status is -1 after a signal.
+func (o *opener) qemuImgError(command string, exit int, stderr string, limits processLimits) error {
+	said, _, _ := strings.Cut(strings.TrimSpace(stderr), "\n")
 	said = errorPrefix.ReplaceAllString(said, "")
 	name := ids.ShellWord(o.name)
-	var exit *exec.ExitError
 	switch {
+	case exit < 0, strings.Contains(said, "Cannot allocate memory"):
+		return status.Errorf(status.Unsupported, "qemu-img has crashed on %s, or exceeded its limit of %s of memory or %d s of CPU time: if you trust the "+
+			"image, convert it with `qemu-img convert -O raw` and import the result", name, ids.FormatSize(limits.memoryBytes), limits.cpuSeconds)
 	case strings.Contains(said, "No space left"):
-		return nil, noSpaceError(o.name, o.dir)
+		return noSpaceError(o.name, o.dir)
 	case strings.Contains(said, "Failed to get"): // a lock
-		return nil, status.Errorf(status.Held, "%s is in use by another program, possibly a running VM: stop that program first, or import a copy made while it was stopped", name)
-	case args[0] == "check" && errors.As(err, &exit):
-		if c := exit.ExitCode(); c == checkLeaks || c == checkCannot {
-			return nil, nil
-		}
-		return nil, fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), name)
+		return status.Errorf(status.Held, "%s is in use by another program, possibly a running VM: stop that program first, or import a copy made while it was stopped", name)
+	case command == "check" && (exit == checkLeaks || exit == checkCannot):
+		return nil
+	case command == "check":
+		return fmt.Errorf("%w; run `qemu-img check %s` for details", o.damaged(errors.New(said)), name)
 	}
-	return nil, status.Errorf(status.Unsupported, "qemu-img cannot read %s (%s): export it from its source as a standalone qcow2 or raw image, and import that", name, said)
+	return status.Errorf(status.Unsupported, "qemu-img cannot read %s (%s): export it from its source as a standalone qcow2 or raw image, and import that", name, said)
+}
+
+// firstBytes is a writer that keeps the first 4 KiB. `qemu-img check` prints a line for each damaged cluster.
+type firstBytes []byte
+
+func (b *firstBytes) Write(p []byte) (int, error) {
+	*b = append(*b, p[:min(len(p), 4096-len(*b))]...)
+	return len(p), nil
 }
 
 // descriptorPath returns the path under which a process finds one of its own open files.

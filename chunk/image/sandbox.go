@@ -1,9 +1,10 @@
-// This file sandboxes qemu-img with Landlock.
+// This file sandboxes qemu-img with Landlock and resource limits.
 
 package image
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,13 +17,29 @@ import (
 // systemPaths hold programs and libraries, and no secrets.
 var systemPaths = []string{"/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/opt", "/nix/store", "/gnu/store", "/etc/ld.so.cache", "/etc/ld.so.preload", "/dev/null", "/dev/urandom"}
 
+// processLimits are what a program may use before it fails or is killed.
+type processLimits struct{ memoryBytes, cpuSeconds uint64 }
+
+// apply limits a process that has just started. It leaves no core file, which would hold the disk's data.
+func (l processLimits) apply(pid int) error {
+	for resource, value := range map[int]uint64{unix.RLIMIT_DATA: l.memoryBytes, unix.RLIMIT_CPU: l.cpuSeconds, unix.RLIMIT_CORE: 0} {
+		var old unix.Rlimit
+		err := unix.Prlimit(pid, resource, nil, &old)
+		if value = min(value, old.Cur); err == nil {
+			err = unix.Prlimit(pid, resource, &unix.Rlimit{Cur: value, Max: value}, nil)
+		}
+		if err != nil && err != unix.ESRCH {
+			return os.NewSyscallError("prlimit", err)
+		}
+	}
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0) // only helps: it is killed before a daemon
+	return nil
+}
+
 // startConfined starts a program that can read only systemPaths and the paths in read, write only
 // below the paths in write, and make no TCP connections. Landlock enforces this for any user. On a
 // kernel without Landlock (before 5.13) the program runs unrestricted.
-func startConfined(cmd *exec.Cmd, read, write []string) error {
-	if cmd.Err != nil {
-		return cmd.Err
-	}
+func startConfined(cmd *exec.Cmd, read, write []string, limits processLimits) error {
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the confined thread exits with this goroutine
@@ -32,7 +49,13 @@ func startConfined(cmd *exec.Cmd, read, write []string) error {
 		}
 		done <- err
 	}()
-	return <-done
+	if err := <-done; err != nil {
+		return err
+	}
+	if err := limits.apply(cmd.Process.Pid); err != nil {
+		return errors.Join(err, cmd.Process.Kill(), cmd.Wait())
+	}
+	return nil
 }
 
 // confine restricts the calling thread and the processes that it starts.

@@ -11,20 +11,13 @@ import (
 	"crypto/sha256"
 	"encoding"
 	"errors"
-	"fmt"
-	"hash"
 	"io"
-	"net/http"
-	"strings"
 	"time"
-
-	"github.com/cairnstore/cairn/proto/status"
 )
 
 const (
-	tailBytes  = 512              // that the detection of a format needs
-	tailWait   = 10 * time.Second // for them: a server may allow only one connection
-	versionMax = 256              // bytes of an ETag
+	tailBytes = 512              // that the detection of a format needs
+	tailWait  = 10 * time.Second // for them: a server may allow only one connection
 )
 
 // Position is how far a Stream has been read. It is stored as JSON.
@@ -39,32 +32,24 @@ type Position struct {
 
 // Stream is a raw image that is being downloaded. It is not safe for concurrent use.
 type Stream struct {
-	o    *opener
-	at   Position
-	sum  hash.Hash
-	body *response // nil if it is not connected
+	o  *opener
+	at Position
+	in *download // at the position; nil if it is not connected
 }
-
-// response is a server's answer, whose first bytes can be examined before they are read.
-type response struct {
-	*http.Response
-	*bufio.Reader
-}
-
-func (r *response) close() { _ = r.Body.Close() } // reading reports every error
 
 // OpenStream is Open for a URL. It returns a Stream instead of an Image if the download can be
 // resumed: the image is raw, and the server sends ranges and identifies the file's version.
 func OpenStream(ctx context.Context, s Source) (*Stream, *Image, error) {
 	o := newOpener(s)
-	rep, err := o.begin(ctx)
+	in, err := o.begin(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if o.resumable(ctx, rep) {
-		return &Stream{o: o, at: Position{Size: rep.ContentLength, Version: versionOf(rep)}, sum: sha256.New(), body: rep}, nil, nil
+	if o.resumable(ctx, in.body) {
+		in.stream = true
+		return &Stream{o: o, at: in.at, in: in}, nil, nil
 	}
-	o.begun = rep
+	o.begun = in
 	img, err := o.image(ctx)
 	return nil, img, err
 }
@@ -110,6 +95,9 @@ func (s Source) StartsRaw(r io.Reader, size int64) (bool, io.Reader, error) {
 	}
 	head, _ := in.Peek(headBytes) // the caller meets the error again
 	form, err := o.choose(recognise(head, nil, size), size)
+	if err == nil && form.refusal != "" {
+		err = o.refuse(form, bytes.NewReader(head))
+	}
 	return form.name == Raw, in, err
 }
 
@@ -133,36 +121,6 @@ func (s Source) EndsRaw(t *Tail, size int64) error {
 	return err
 }
 
-// versionOf identifies a file's content, or returns "". It covers the location after redirects, because
-// two files can have the same validator. The query is left out: it often holds a signature that expires.
-func versionOf(rep *response) string {
-	validator, u := validatorOf(rep), rep.Request.URL
-	if validator == "" {
-		return ""
-	}
-	return fmt.Sprintf("%s %.8x", validator, sha256.Sum256([]byte(u.Hostname()+"/"+strings.TrimPrefix(u.Path, "/"))))
-}
-
-// validatorOf returns a header that changes with a file's content, or "". A modification time does only
-// if its second was over when the server answered.
-func validatorOf(rep *response) string {
-	if tag := rep.Header.Get("ETag"); strings.HasPrefix(tag, `"`) && len(tag) <= versionMax { // not a weak one
-		return tag
-	}
-	modified, err := http.ParseTime(rep.Header.Get("Last-Modified"))
-	now, nerr := http.ParseTime(rep.Header.Get("Date"))
-	if err != nil || nerr != nil || !now.After(modified) {
-		return ""
-	}
-	return modified.UTC().Format(http.TimeFormat)
-}
-
-// continuesWith reports whether rep has the rest of the same file.
-func (p Position) continuesWith(rep *response) bool {
-	return rep.StatusCode == http.StatusPartialContent && p.Version != "" && versionOf(rep) == p.Version &&
-		rep.Header.Get("Content-Range") == fmt.Sprintf("bytes %d-%d/%d", p.Offset, p.Size-1, p.Size)
-}
-
 // Position returns the position after the last successful Fill.
 func (s *Stream) Position() Position { return s.at }
 
@@ -176,89 +134,34 @@ func (s *Stream) Rewind() {
 
 // Close ends the download.
 func (s *Stream) Close() {
-	if s.body != nil {
-		s.body.close()
-		s.body = nil
+	if s.in != nil {
+		s.in.close()
+		s.in = nil
 	}
 }
 
-// Connect prepares the stream for Fill. If the server does not confirm that the file is the same, as
-// another mirror would not, the bytes before the position are downloaded again and must be equal.
+// Connect prepares the stream for Fill, which ends with ctx.
 func (s *Stream) Connect(ctx context.Context) error {
-	if s.body != nil || s.at.Offset == s.at.Size {
+	if s.in != nil || s.at.Offset == s.at.Size {
 		return nil
 	}
-	s.sum = sha256.New()
+	in := &download{o: s.o, ctx: ctx, at: s.at, sum: sha256.New(), stream: true, answered: true}
 	if s.at.Offset > 0 {
-		rep, err := get(ctx, s.o.Path, s.at.Offset)
-		if err != nil {
+		if err := in.sum.(encoding.BinaryUnmarshaler).UnmarshalBinary(s.at.Hash); err != nil {
 			return err
 		}
-		if s.at.continuesWith(rep) {
-			s.body = rep
-			s.o.Say("continuing the download of %s at byte %d", s.o.name, s.at.Offset)
-			return s.sum.(encoding.BinaryUnmarshaler).UnmarshalBinary(s.at.Hash)
-		}
-		rep.close()
 	}
-	rep, err := get(ctx, s.o.Path, 0)
-	if err != nil {
-		return err
-	}
-	if err := s.catchUp(rep); err != nil {
-		rep.close()
-		return err
-	}
-	s.body, s.at.Version = rep, versionOf(rep)
-	return nil
-}
-
-// catchUp reads a whole file up to the position, and compares it with what was read before.
-func (s *Stream) catchUp(rep *response) error {
-	switch code := rep.StatusCode; {
-	case code >= http.StatusInternalServerError || code == http.StatusTooManyRequests:
-		return status.Errorf(status.Unavailable, "cannot download %s: the server returned %s", s.o.name, rep.Status)
-	case code != http.StatusOK:
-		return s.o.errNoImage(rep)
-	case rep.ContentLength != s.at.Size:
-		return ErrChanged(s.o.name)
-	}
-	if _, err := rep.Peek(headBytes); err != nil {
-		return s.interrupted(err)
-	}
-	if !s.o.isRaw(rep, nil) {
-		return ErrChanged(s.o.name)
-	}
-	s.o.Say("downloading %s again from its start", s.o.name)
-	for left := s.at.Offset; left > 0; {
-		n, err := io.CopyN(s.sum, rep.Reader, min(left, 1<<20))
-		if err != nil {
-			return s.interrupted(err)
-		}
-		left -= n
-		s.o.busy(n)
-	}
-	state, err := s.sum.(encoding.BinaryMarshaler).MarshalBinary()
-	if err == nil && s.at.Offset > 0 && !bytes.Equal(state, s.at.Hash) {
-		return ErrChanged(s.o.name)
+	err := in.connect()
+	if err == nil {
+		s.in = in
 	}
 	return err
-}
-
-// ErrChanged returns the error for a file that is no longer the one with which an import began.
-func ErrChanged(url string) error {
-	return status.Errorf(status.Conflict, "the file at %s has changed during the import, so nothing was imported: run the command again", ShownPath(url))
-}
-
-// interrupted does not wrap err, which may be io.EOF.
-func (s *Stream) interrupted(err error) error {
-	return status.Errorf(status.Unavailable, "the download of %s was interrupted: %v", s.o.name, err)
 }
 
 // Fill reads the next len(p) bytes, which must not exceed the image. With the last ones it verifies
 // the checksum, so a position at the end is that of a verified image. An error closes the stream.
 func (s *Stream) Fill(p []byte) (err error) {
-	if s.body == nil {
+	if s.in == nil {
 		return errors.New("the download is not connected")
 	}
 	defer func() {
@@ -266,17 +169,16 @@ func (s *Stream) Fill(p []byte) (err error) {
 			s.Close()
 		}
 	}()
-	if _, err := io.ReadFull(s.body.Reader, p); err != nil {
-		return s.interrupted(err)
+	if _, err := io.ReadFull(s.in, p); err != nil {
+		return err
 	}
-	s.sum.Write(p)
-	next := s.at
-	if next.Offset += int64(len(p)); next.Offset == next.Size {
-		if err := s.o.compare(s.sum.Sum(nil)); err != nil {
+	next := s.in.at
+	if next.Offset == next.Size {
+		if err := s.o.compare(s.in.sum.Sum(nil)); err != nil {
 			return err
 		}
 	}
-	if next.Hash, err = s.sum.(encoding.BinaryMarshaler).MarshalBinary(); err == nil {
+	if next.Hash, err = s.in.sum.(encoding.BinaryMarshaler).MarshalBinary(); err == nil {
 		s.at = next
 	}
 	return err

@@ -112,14 +112,13 @@ func TestStreamResumes(t *testing.T) {
 	}{
 		"same file":           {webFile{content: streamed, etag: `"1"`}, 0, status.OK},
 		"another mirror":      {webFile{content: streamed, etag: `"2"`}, 1, status.OK},
-		"no more ranges":      {webFile{content: streamed, etag: `"1"`, noRanges: true}, 2, status.OK},
+		"no more ranges":      {webFile{content: streamed, etag: `"1"`, noRanges: true}, 1, status.OK},
 		"changed before":      {webFile{content: flipped(cut - 1), etag: `"2"`}, 1, status.Conflict},
 		"changed after":       {webFile{content: flipped(cut), etag: `"2"`}, 1, status.Corrupt},
 		"changed unannounced": {webFile{content: flipped(cut), etag: `"1"`}, 0, status.Corrupt},
 		"shorter":             {webFile{content: streamed[:cut-1], etag: `"1"`}, 1, status.Conflict},
 		"longer":              {webFile{content: slices.Concat(streamed, streamed), etag: `"1"`}, 1, status.Conflict},
-		"removed":             {webFile{code: http.StatusNotFound}, 1, status.NotFound},
-		"overloaded":          {webFile{code: http.StatusServiceUnavailable}, 1, status.Unavailable},
+		"removed":             {webFile{code: http.StatusNotFound}, 0, status.NotFound},
 	} {
 		src, whole := c.serve(t)
 		src.SHA256 = sum[:]

@@ -1,4 +1,4 @@
-// This file detects an image whose pipe has broken.
+// This file detects an image whose pipe or download has broken unnoticed.
 
 package image
 
@@ -19,6 +19,10 @@ func (s Source) CheckEnd(disk io.ReaderAt, size int64) error {
 	claim, err := headers.Largest(disk, uint64(size))
 	if err != nil {
 		return fmt.Errorf("cannot read the image: %w", err)
+	}
+	if claim.Bytes > uint64(size) && IsHTTP(s.Path) {
+		return status.Errorf(status.Corrupt, "the download ends after %d bytes, but its %s needs %d: the server sends no length, and has probably failed; "+
+			"repeat the import, or download the file and import that", size, claim.What, claim.Bytes)
 	}
 	if claim.Bytes > uint64(size) {
 		return status.Errorf(status.Corrupt, "the piped image ends after %d bytes, but its %s needs %d: the program that sends it has probably failed; "+

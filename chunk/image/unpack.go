@@ -3,8 +3,6 @@
 package image
 
 import (
-	"archive/tar"
-	"archive/zip"
 	"bufio"
 	"compress/bzip2"
 	"compress/gzip"
@@ -12,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path"
 	"slices"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/ulikunitz/xz"
+	"github.com/ulikunitz/xz/lzma"
 
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -26,17 +26,22 @@ import (
 
 // unpack extracts a compressed file or an archive to a temporary file.
 func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File, error) {
+	fromStart := func() *bufio.Reader {
+		return bufio.NewReaderSize(&contextReader{ctx, io.NewSectionReader(f, 0, 1<<62)}, 1<<20)
+	}
 	var r io.Reader
 	var err error
-	switch in := bufio.NewReaderSize(io.NewSectionReader(f, 0, 1<<62), 1<<20); form {
+	switch form {
 	case "gzip":
-		r, err = gzip.NewReader(in)
+		r, err = gzip.NewReader(fromStart())
 	case "bzip2":
-		r = bzip2.NewReader(in)
+		r = bzip2.NewReader(fromStart())
 	case "xz":
-		r, err = xz.NewReader(in)
-	case "zstd":
-		z, zerr := zstd.NewReader(in, zstd.WithDecoderMaxWindow(zstdWindow))
+		if err = o.countXZBlocks(fromStart()); err == nil {
+			r, err = xz.ReaderConfig{DictCap: o.window()}.NewReader(fromStart())
+		}
+	case "zstd": // a frame of a single segment has no window, so it needs the second option
+		z, zerr := zstd.NewReader(fromStart(), zstd.WithDecoderMaxWindow(uint64(o.window())), zstd.WithDecoderMaxMemory(uint64(o.window())))
 		if zerr == nil {
 			defer z.Close()
 		}
@@ -44,126 +49,124 @@ func (o *opener) unpack(ctx context.Context, f *os.File, form string) (*os.File,
 	case "zip":
 		return o.unzip(ctx, f)
 	case "tar":
-		return o.members(ctx, "tar xf", tarMembers(&contextReader{ctx, in}))
+		return o.members(ctx, "tar xf", o.tarMembers(fromStart()))
 	}
 	if err != nil {
-		return nil, o.damaged(err)
+		return nil, o.readError(ctx, err)
 	}
-	return o.decompress(ctx, r)
+	return o.decompress(ctx, o.expanded(ctx, r))
 }
 
-// zstdWindow is the window size that `zstd --long=31` needs.
-const zstdWindow = 2 << 30
+// padded are the errors for bytes that follow a complete stream. bsdtar pads what it writes to a pipe.
+var padded = []error{gzip.ErrHeader, zstd.ErrMagicMismatch, bzip2.StructuralError("bad magic value in continuation file")}
 
 // decompress writes r to a temporary file. A declared tar archive is extracted on the fly, because
 // storing it first would take twice the space.
 func (o *opener) decompress(ctx context.Context, r io.Reader) (*os.File, error) {
-	b := bufio.NewReaderSize(r, headBytes)
+	b := bufio.NewReaderSize(r, 64<<10)
 	head, err := b.Peek(headBytes)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, o.damaged(err)
+	if form, ferr := o.choose(recognise(head, nil, 0), 0); ferr != nil || form.name != "tar" {
+		if err != nil && err != io.EOF {
+			return nil, o.readError(ctx, err)
+		}
+		return o.spool(ctx, b)
 	}
-	if form, err := o.choose(recognise(head, nil, 0), 0); err == nil && form.name == "tar" {
-		o.enter(form.name)
-		return o.members(ctx, "tar xf", tarMembers(&contextReader{ctx, b}))
+	o.enter("tar")
+	next := o.tarMembers(b)
+	return o.members(ctx, "tar xf", func() (member, error) {
+		m, err := next()
+		if err == io.EOF { // the checksum of the stream follows the end of the archive
+			if _, err := io.Copy(io.Discard, b); err != nil && !slices.Contains(padded, err) {
+				return m, err
+			}
+		}
+		return m, err
+	})
+}
+
+// readError tells damage from the other reasons why a stream cannot be read.
+func (o *opener) readError(ctx context.Context, err error) error {
+	_, explained := errors.AsType[*status.Error](err)
+	_, dictionary := errors.AsType[*lzma.ErrDictSize](err)
+	_, file := errors.AsType[*fs.PathError](err)
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case explained:
+		return err
+	case dictionary, errors.Is(err, zstd.ErrWindowSizeExceeded), errors.Is(err, zstd.ErrDecoderSizeExceeded):
+		return o.errWindow()
+	case file:
+		return fmt.Errorf("cannot read the image: %w", err)
 	}
-	return o.spool(ctx, b)
+	return o.damaged(err)
 }
 
 func (o *opener) damaged(err error) error {
 	return status.Errorf(status.Corrupt, "%s is damaged or truncated (%v): get a new copy", ids.ShellWord(o.name), err)
 }
 
-// member returns the next file of an archive, or io.EOF after the last.
-type member func() (name string, r io.Reader, err error)
-
-func tarMembers(r io.Reader) member {
-	t := tar.NewReader(r)
-	return func() (string, io.Reader, error) {
-		for {
-			h, err := t.Next()
-			if err != nil {
-				return "", nil, err
-			}
-			if h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeGNUSparse {
-				return h.Name, t, nil
-			}
-		}
-	}
-}
-
-func (o *opener) unzip(ctx context.Context, f *os.File) (*os.File, error) {
-	end, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		return nil, err
-	}
-	z, err := zip.NewReader(f, end)
-	if err != nil {
-		return nil, o.damaged(err)
-	}
-	return o.members(ctx, "unzip", func() (string, io.Reader, error) {
-		for len(z.File) > 0 {
-			m := z.File[0]
-			z.File = z.File[1:]
-			if m.Flags&1 != 0 {
-				return "", nil, status.Errorf(status.Unsupported, "%[1]s is password-protected: unpack it with `unzip %[1]s` and import the image in it", ids.ShellWord(o.name))
-			}
-			if m.Mode().IsRegular() {
-				r, err := m.Open()
-				return m.Name, r, err
-			}
-		}
-		return "", nil, io.EOF
-	})
+// member is an entry of an archive.
+type member struct {
+	name    string
+	size    uint64
+	extract func(*sparse) error // nil unless it is a regular file; valid until the next member is read
 }
 
 // diskExtensions are the file name extensions that identify images in archives.
 var diskExtensions = []string{".raw", ".img", ".iso", ".qcow2", ".qcow", ".qed", ".vmdk", ".vdi", ".vhd", ".vhdx", ".hdd", ".hds", ".dmg"}
 
-// members extracts the disk image from an archive, which must hold exactly one.
-func (o *opener) members(ctx context.Context, command string, next member) (*os.File, error) {
-	var disk *os.File
-	var disks, others []string
-	fail := func(err error) (*os.File, error) {
-		if disk != nil {
-			err = errors.Join(err, disk.Close())
-		}
-		return nil, err
+func namedLikeDisk(name string) bool {
+	base := strings.ToLower(path.Base(strings.ReplaceAll(name, `\`, "/")))
+	for _, packed := range []string{".gz", ".xz", ".zst", ".bz2"} {
+		base = strings.TrimSuffix(base, packed)
 	}
-	for {
-		name, r, err := next()
-		if errors.Is(err, io.EOF) && err != io.ErrUnexpectedEOF {
+	return !strings.HasPrefix(base, "._") && slices.Contains(diskExtensions, path.Ext(base)) // ._x is macOS metadata for x
+}
+
+// members extracts the disk image from an archive, which must hold exactly one. next returns io.EOF
+// after the last member.
+func (o *opener) members(ctx context.Context, command string, next func() (member, error)) (*os.File, error) {
+	var disk *os.File
+	var name string
+	var others []string
+	for count := 1; ; count++ {
+		m, err := next()
+		if err == io.EOF {
 			break
 		}
-		if err != nil && (status.Of(err) == status.Unsupported || errors.Is(err, ctx.Err())) {
-			return fail(err)
+		switch {
+		case err != nil || ctx.Err() != nil:
+			err = o.readError(ctx, err)
+		case count > membersMax:
+			err = o.errTooManyMembers()
+		case len(m.name) > nameMax:
+			err = o.errLimit("has a member whose name is longer than %d bytes", nameMax)
+		case m.extract == nil:
+		case m.size > sizeMax:
+			err = o.errTooLarge()
+		case !namedLikeDisk(m.name):
+			others = append(others, m.name)[:min(len(others)+1, 3)]
+		case disk != nil:
+			err = status.Errorf(status.Invalid, "%[1]s holds several disks (%[2]s, %[3]s, …): unpack it with `%[4]s %[1]s` and import each", ids.ShellWord(o.name), name, m.name, command)
+		default:
+			name = m.name
+			disk, err = o.fill(ctx, m.extract)
+		}
+		if err != nil && disk != nil {
+			err = errors.Join(err, disk.Close())
 		}
 		if err != nil {
-			return fail(o.damaged(err))
-		}
-		base := path.Base(strings.ReplaceAll(name, `\`, "/"))
-		bare := strings.ToLower(base)
-		for _, packed := range []string{".gz", ".xz", ".zst", ".bz2"} {
-			bare = strings.TrimSuffix(bare, packed)
-		}
-		if strings.HasPrefix(base, "._") || !slices.Contains(diskExtensions, path.Ext(bare)) { // ._x is macOS metadata for x
-			others = append(others, name)
-			continue
-		}
-		if disks = append(disks, name); disk != nil {
-			return fail(status.Errorf(status.Invalid, "%[1]s holds several disks (%[2]s, …): unpack it with `%[3]s %[1]s` and import each", ids.ShellWord(o.name), strings.Join(disks, ", "), command))
-		}
-		if disk, err = o.spool(ctx, r); err != nil {
 			return nil, err
 		}
 	}
 	if disk == nil {
 		some := "nothing"
 		if len(others) > 0 {
-			some = fmt.Sprintf("%q", others[:min(len(others), 3)])
+			some = fmt.Sprintf("%.200q", others)
 		}
 		return nil, status.Errorf(status.Invalid, "%[1]s is an archive with no file named like a disk image (it contains %[2]s): unpack it with `%[3]s %[1]s` and import the image", ids.ShellWord(o.name), some, command)
 	}
-	o.name, o.named = o.name+" ("+disks[0]+")", declaredByName(disks[0])
+	o.name, o.named = o.name+" ("+name+")", declaredByName(name)
 	return disk, nil
 }

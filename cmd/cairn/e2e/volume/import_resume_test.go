@@ -41,7 +41,7 @@ func TestImportTaskContinuesItsDownload(t *testing.T) {
 		mu.Lock()
 		ranges = append(ranges, r.Header.Get("Range"))
 		file := truncated{bytes.NewReader(content), size}
-		if len(ranges) == 1 {
+		if len(ranges) == 1 || len(ranges) == 3 { // the download, and the attempt's own retry
 			file.end = 5 << 19
 		}
 		mu.Unlock()
@@ -51,7 +51,7 @@ func TestImportTaskContinuesItsDownload(t *testing.T) {
 
 	n.OK("image", "import", "base", web.URL, "--sha256", fmt.Sprintf("%x", sha256.Sum256(content)))
 	mu.Lock()
-	if got, want := strings.Join(ranges, ","), fmt.Sprintf(",bytes=%d-,bytes=%d-", size-512, 2<<20); got != want {
+	if got, want := strings.Join(ranges, ","), fmt.Sprintf(",bytes=%d-,bytes=%d-,bytes=%d-", size-512, 5<<19, 2<<20); got != want {
 		t.Errorf("requests for %q, want %q", got, want)
 	}
 	mu.Unlock()

@@ -46,7 +46,7 @@ func (s ImageService) Upload(ctx context.Context, r UploadImage) error {
 }
 
 func (s ImageService) upload(ctx context.Context, r UploadImage, args importArgs) error {
-	src := image.Source{Path: "-", InName: args.from, Format: r.Format, Say: s.Say, KeepFree: image.DaemonKeepsFree}
+	src := image.Source{Path: "-", InName: args.from, Format: r.Format, Say: s.Say, KeepFree: image.DaemonKeepsFree, Daemon: true}
 	src.TrustEnd = true // an upload declares its length
 	declared := src
 	raw, content, err := declared.StartsRaw(r.Content, r.SizeBytes)

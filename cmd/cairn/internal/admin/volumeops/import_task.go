@@ -162,7 +162,7 @@ func (s VolumeService) importAsTask(ctx context.Context, args importArgs) (why s
 	default:
 		return "", err
 	}
-	// The host may lack a route, qemu-img or temporary space, which this machine has.
+	// The host may lack a route, qemu-img, memory or temporary space, which this machine has.
 	err = admin.Tasks(s.Session).Follow(ctx, t, nil)
 	if k := status.Of(err); k != status.Unavailable && k != status.Unsupported && k != status.NoSpace {
 		return "", err
@@ -189,7 +189,7 @@ func runImport(ctx context.Context, run *admin.TaskRun) (any, error) {
 	}
 	// Its size is unknown, but the bytes show that the task is alive.
 	bar := run.Progress("downloading "+fileName(args.URL), 0)
-	return nil, importSteps(ctx, run, args, image.Source{Path: args.URL, Web: true, Format: args.Format, SHA256: args.SHA256, Say: run.Say, Busy: bar.Add, KeepFree: image.DaemonKeepsFree})
+	return nil, importSteps(ctx, run, args, image.Source{Path: args.URL, Web: true, Format: args.Format, SHA256: args.SHA256, Say: run.Say, Busy: bar.Add, KeepFree: image.DaemonKeepsFree, Daemon: true})
 }
 
 func importSteps(ctx context.Context, run *admin.TaskRun, args importArgs, src image.Source) error {
@@ -227,6 +227,9 @@ func importImage(ctx context.Context, run *admin.TaskRun, op *pb.CreateVolume, s
 		in, img, err = image.OpenStream(ctx, src)
 	default:
 		img, err = image.Open(ctx, src)
+	}
+	if image.Interrupted(err) { // the URL has worked, so the task waits for its server
+		return err
 	}
 	if err != nil {
 		return run.FailEarly(err)
