@@ -57,13 +57,16 @@ func testDownloadHidesSecretsOfURL(t *testing.T) {
 		case "/moved":
 			http.Redirect(w, r, "/broken?signature=secret", http.StatusFound)
 		case "/broken":
+			if strings.Contains(r.Referer(), "secret") {
+				t.Errorf("the target of a redirect learns %s", r.Referer())
+			}
 			panic(http.ErrAbortHandler)
 		case "/none":
 			http.NotFound(w, r)
 		}
 	})
 	for _, url := range []string{"http://AT/empty?signature=secret", "http://secret:secret@AT/none#secret", "http://secret@AT/broken?secret",
-		"http://AT/moved", "http://me:secret%@AT/none", "ftp://me:secret@AT/none"} {
+		"http://AT/moved?secret", "http://me:secret%@AT/none", "ftp://me:secret@AT/none"} {
 		url = strings.Replace(url, "AT", "example.com", 1)
 		said := ErrChanged(url).Error()
 		_, err := Open(t.Context(), Source{Path: url, Web: true, Say: func(format string, args ...any) { said += fmt.Sprintf(format, args...) }})

@@ -50,6 +50,7 @@ var signatures = []signature{
 	{4, "1AY&SY", fileFormat{name: "bzip2", packed: true}},
 	{0, "\xfd7zXZ\x00", fileFormat{name: "xz", packed: true}},
 	{0, "\x28\xb5\x2f\xfd", fileFormat{name: "zstd", packed: true}},
+	{0, "\x50\x2a\x4d\x18", fileFormat{name: "zstd", packed: true}}, // a skippable frame, with which pzstd starts
 	{0, "PK\x03\x04", fileFormat{name: "zip", packed: true}},
 
 	// A compressed disk can have a guest's bytes at these offsets.

@@ -23,12 +23,13 @@ func FuzzHeaders(f *testing.F) {
 				t.Errorf("%s ends at %d of %d bytes: %.200v", form.name, form.end, size, err)
 			}
 		}
-		if err := o.countXZBlocks(bufio.NewReader(bytes.NewReader(b))); err != nil && bytes.HasSuffix(b, []byte("YZ")) {
-			if r, xerr := xz.NewReader(bytes.NewReader(b)); xerr == nil {
-				if _, xerr = io.CopyN(io.Discard, r, 1<<24); xerr == io.EOF {
-					t.Errorf("a valid xz file is refused: %v", err)
-				}
-			}
+		if err := o.countXZBlocks(bufio.NewReader(bytes.NewReader(b))); err == nil && size%4 != 0 {
+			t.Errorf("%d bytes pass as an xz file, whose size is a multiple of 4", size)
+		}
+		var out bytes.Buffer
+		w, err := xz.WriterConfig{DictCap: 4096, BlockSize: size/3 + 1}.NewWriter(&out)
+		if err := o.countXZBlocks(bufio.NewReader(bytes.NewReader(packed(t, &out, w, err, b)))); err != nil {
+			t.Errorf("a valid xz file is refused: %v", err)
 		}
 	})
 }

@@ -24,10 +24,11 @@ import (
 const (
 	silenceMax    = time.Minute // for which a server may send nothing
 	retryAfterMax = time.Minute // of a pause that a server asks for
-	versionMax    = 256         // bytes of an ETag
+	redirectsMax  = 10
+	versionMax    = 256 // bytes of an ETag
 )
 
-var client = &http.Client{Transport: &http.Transport{
+var client = &http.Client{CheckRedirect: checkRedirect, Transport: &http.Transport{
 	Proxy:                  http.ProxyFromEnvironment,
 	DialContext:            (&net.Dialer{Timeout: 20 * time.Second}).DialContext,
 	IdleConnTimeout:        silenceMax,
@@ -35,6 +36,14 @@ var client = &http.Client{Transport: &http.Transport{
 	ForceAttemptHTTP2:      true,
 	HTTP2:                  &http.HTTP2Config{SendPingTimeout: silenceMax / 2}, // or the next request would reuse a dead connection
 }}
+
+func checkRedirect(next *http.Request, earlier []*http.Request) error {
+	next.Header.Del("Referer") // its query may be a signature
+	if len(earlier) > redirectsMax {
+		return fmt.Errorf("more than %d redirects", redirectsMax)
+	}
+	return nil
+}
 
 var errSilent = fmt.Errorf("the server has sent nothing for %.0f s", silenceMax.Seconds())
 

@@ -59,13 +59,24 @@ func TestCompressedTarIsVerifiedToItsEnd(t *testing.T) {
 	}
 }
 
-func TestXZIsNeverCutUnnoticed(t *testing.T) {
-	f, content := &folder{t, t.TempDir()}, xzOfBlocks(2, 20)
-	for n := 6; n < len(content); n++ {
-		f.write("d.xz", content[:n])
-		if got, err := f.open(Source{Path: f.at("d.xz")}); status.Of(err) != status.Corrupt {
-			t.Errorf("%d of %d bytes: %q, %v", n, len(content), got, err)
+// Only a cut between two whole streams cannot be noticed.
+func TestCompressedFileIsNeverCutUnnoticed(t *testing.T) {
+	f, x := &folder{t, t.TempDir()}, []byte("x")
+	for name, stream := range map[string][]byte{"d.xz": xzOfBlocks(2, 20), "d.gz": gz(t, x), "d.zst": zstdOf(t, x), "d.bz2": []byte(smallBzip2)} {
+		for n := 1; n < len(stream); n++ {
+			f.write(name, slices.Concat(stream, stream[:n]))
+			if got, err := f.open(Source{Path: f.at(name)}); status.Of(err) != status.Corrupt {
+				t.Errorf("%s with %d of %d bytes: %d unpacked, %v", name, n, len(stream), len(got), err)
+			}
 		}
+	}
+}
+
+func TestZstdThatStartsWithASkippableFrame(t *testing.T) {
+	f := newFolder(t)
+	f.write("d.raw.zst", slices.Concat([]byte("\x50\x2a\x4d\x18\x04\x00\x00\x00size"), zstdOf(t, disk)))
+	if got, err := f.open(Source{Path: f.at("d.raw.zst")}); err != nil || !bytes.Equal(got, disk) {
+		t.Errorf("%d bytes, %v", len(got), err)
 	}
 }
 
