@@ -350,6 +350,10 @@ func noSpaceError(name, dir string) error {
 		"space, or set TMPDIR to a directory that can hold the disk's data", name, dir)
 }
 
+func (o *opener) errFileTooLarge() error {
+	return status.Errorf(status.NoSpace, "%s is larger than a file in %s can be: set TMPDIR to a file system for larger files, such as XFS, or convert it there yourself", o.name, o.dir)
+}
+
 // spool copies a stream to a sparse temporary file. A read from r must not block after ctx has ended.
 func (o *opener) spool(ctx context.Context, r io.Reader) (*os.File, error) {
 	return o.fill(ctx, func(w *sparse) error {
@@ -375,7 +379,7 @@ func (o *opener) fill(ctx context.Context, write func(*sparse) error) (*os.File,
 	case errors.Is(w.err, unix.ENOSPC):
 		err = noSpaceError(o.name, o.dir)
 	case errors.Is(w.err, unix.EFBIG):
-		err = status.Errorf(status.NoSpace, "%s is larger than a file in %s can be: set TMPDIR to a directory on another file system, such as XFS", o.name, o.dir)
+		err = o.errFileTooLarge()
 	case w.err != nil:
 		err = fmt.Errorf("cannot unpack %s: %w", o.name, w.err)
 	case err != nil:

@@ -197,6 +197,8 @@ func (o *opener) qemuImgError(command string, exit int, stderr string, limits pr
 			"image, convert it with `qemu-img convert -O raw` and import the result", name, ids.FormatSize(limits.memoryBytes), limits.cpuSeconds)
 	case strings.Contains(said, "No space left"):
 		return noSpaceError(o.name, o.dir)
+	case strings.Contains(said, "File too large"):
+		return o.errFileTooLarge()
 	case strings.Contains(said, "Failed to get"): // a lock
 		return status.Errorf(status.Held, "%s is in use by another program, possibly a running VM: stop that program first, or import a copy made while it was stopped", name)
 	case command == "check" && (exit == checkLeaks || exit == checkCannot):
