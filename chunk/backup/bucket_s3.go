@@ -7,6 +7,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
+	"iter"
 	"net/http"
 	"strings"
 
@@ -196,18 +197,31 @@ func (s *S3) Has(ctx context.Context, name string) (bool, error) {
 
 // List implements Bucket.
 func (s *S3) List(ctx context.Context, prefix string, each func(string) error) error {
-	ctx, cancel := context.WithCancel(ctx) // stops the listing on an early return
-	defer cancel()
-	for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true}) {
+	for o := range s.objects(ctx, prefix, false) {
 		if o.Err != nil {
 			return s.translateError(prefix, o.Err)
 		}
-		s.noteArchived(ctx, o)
-		if err := each(strings.TrimPrefix(o.Key, s.prefix)); err != nil {
+		if err := each(o.Key); err != nil {
 			return err
 		}
 	}
 	return ctx.Err() // a canceled listing may just end
+}
+
+// objects lists the objects, or their versions, with keys that are relative to the repository. It leaves out folders,
+// which consoles and gateways represent as empty objects whose keys end with a slash.
+func (s *S3) objects(ctx context.Context, prefix string, versions bool) iter.Seq[minio.ObjectInfo] {
+	return func(yield func(minio.ObjectInfo) bool) {
+		for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, WithVersions: versions}) {
+			if strings.HasSuffix(o.Key, "/") {
+				continue
+			}
+			o.Key = strings.TrimPrefix(o.Key, s.prefix)
+			if s.noteArchived(ctx, o); !yield(o) {
+				return
+			}
+		}
+	}
 }
 
 // Remove implements Bucket. Google Cloud Storage reports a missing object, unlike S3.

@@ -3,6 +3,7 @@ package backup
 import (
 	"crypto/md5"
 	"encoding/base64"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -109,5 +110,25 @@ func TestS3PutHasChecksum(t *testing.T) {
 	}
 	if want := md5.Sum([]byte(text)); sum != base64.StdEncoding.EncodeToString(want[:]) {
 		t.Errorf("Content-MD5 is %q", sum)
+	}
+}
+
+// Consoles and file system gateways list a folder as an empty object whose key ends with a slash.
+func TestS3FoldersAreNotFiles(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		list, item := "ListBucketResult", "Contents"
+		if r.URL.Query().Has("versions") {
+			list, item = "ListVersionsResult", "Version"
+		}
+		fmt.Fprintf(w, "<%s><%s><Key>x/</Key></%[2]s><%[2]s><Key>x/volumes/db/</Key></%[2]s><%[2]s><Key>x/volumes/db/1</Key></%[2]s></%[1]s>", list, item)
+	}))
+	defer server.Close()
+	b, err := OpenS3With("s3://disks/x", S3Config{Endpoint: server.URL, Region: "r", AccessKey: "id", SecretKey: "s"})
+	ok(t, err)
+	var names []string
+	ok(t, b.List(t.Context(), "", func(name string) error { names = append(names, name); return nil }))
+	ok(t, b.Versions(t.Context(), "", func(vs []ObjectVersion) error { names = append(names, vs[0].Name); return nil }))
+	if got := strings.Join(names, ","); got != "volumes/db/1,volumes/db/1" {
+		t.Error(got)
 	}
 }

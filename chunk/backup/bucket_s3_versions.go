@@ -20,16 +20,13 @@ import (
 // Versions implements VersionedBucket. S3 lists the versions of a key from the newest to the oldest.
 // Some servers list the delete markers separately, so the whole listing is collected first.
 func (s *S3) Versions(ctx context.Context, prefix string, each func([]ObjectVersion) error) error {
-	ctx, cancel := context.WithCancel(ctx) // stops the listing on an early return
-	defer cancel()
 	byName := map[string][]ObjectVersion{}
 	var names []string
-	for o := range s.c.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, WithVersions: true}) {
+	for o := range s.objects(ctx, prefix, true) {
 		if o.Err != nil {
 			return s.versionsError(prefix, o.Err)
 		}
-		s.noteArchived(ctx, o)
-		name := strings.TrimPrefix(o.Key, s.prefix)
+		name := o.Key
 		if byName[name] == nil {
 			names = append(names, name)
 		}

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 
 	"github.com/minio/minio-go/v7"
 )
@@ -34,12 +33,12 @@ func newArchiveCheck(ctx context.Context, wanted func(name string) bool) (contex
 
 func (s *S3) noteArchived(ctx context.Context, o minio.ObjectInfo) {
 	c, _ := ctx.Value(archiveKey{}).(*archiveCheck)
-	switch name := strings.TrimPrefix(o.Key, s.prefix); {
-	case c == nil || !c.wanted(name):
+	switch {
+	case c == nil || !c.wanted(o.Key):
 	case o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE":
 		c.archived = true
 	case o.StorageClass == "INTELLIGENT_TIERING":
-		c.tiered[name] = s
+		c.tiered[o.Key] = s
 	}
 }
 
