@@ -85,7 +85,7 @@ var reasons = map[string]string{
 	"github.com/pojntfx/go-nbd":                   "constants and header types of the NBD protocol, in Go",
 	"github.com/spf13/cobra":                      "command tree, flags, usage and shell completion of the command line",
 	"github.com/ulikunitz/xz":                     "reads images compressed with xz, as distributions publish them, where no xz program is installed",
-	"gopkg.in/ini.v1":                             "reads AWS's profiles, as minio-go does, for the settings that minio-go ignores: endpoint and region",
+	"gopkg.in/ini.v1":                             "parses the AWS config and credentials files; a dependency of minio-go already",
 	"github.com/vbauerster/mpb/v8":                "progress bars that work on a terminal and in a log",
 	"github.com/vishvananda/netlink":              "routes, links and addresses by netlink without calling ip(8)",
 	"github.com/vishvananda/netns":                "network namespaces for the storage network's tests and labs",

@@ -8,14 +8,13 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
-	"gopkg.in/ini.v1"
 
+	"github.com/cairnstore/cairn/internal/text"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -63,18 +62,12 @@ func readS3Config() (c s3Config, err error) {
 	if err != nil {
 		return c, err
 	}
-	from, at := "AWS_ENDPOINT_URL_S3", env("AWS_ENDPOINT_URL_S3")
-	if at == "" {
-		from, at = "AWS_ENDPOINT_URL", env("AWS_ENDPOINT_URL")
-	}
-	if at == "" {
-		from, at = "endpoint_url of profile "+p.name, p.endpoint("s3")
-	}
+	from, at := p.endpoint("s3")
 	at = cmp.Or(at, defaultEndpoint)
 	if c.endpoint, err = parseEndpoint(from, at); err != nil {
 		return c, err
 	}
-	if c.endpoint.RawQuery == "" && p.addressingStyle() == "virtual" && net.ParseIP(c.endpoint.Hostname()) == nil {
+	if c.endpoint.RawQuery == "" && p.own().nested("s3", "addressing_style") == "virtual" && net.ParseIP(c.endpoint.Hostname()) == nil {
 		c.endpoint.RawQuery = virtualAddressing
 	}
 	if c.region = env("AWS_REGION", "AWS_DEFAULT_REGION"); c.region == "" {
@@ -94,7 +87,7 @@ func transportWith(bundle string) (*http.Transport, error) {
 	if err != nil || bundle == "" {
 		return t, err
 	}
-	text, err := os.ReadFile(bundle)
+	pem, err := text.ReadFile(bundle)
 	if err != nil {
 		return nil, status.Errorf(status.Invalid, "cannot read AWS_CA_BUNDLE, or the profile's ca_bundle: %v", err)
 	}
@@ -102,7 +95,7 @@ func transportWith(bundle string) (*http.Transport, error) {
 	if err != nil {
 		roots = x509.NewCertPool()
 	}
-	if !roots.AppendCertsFromPEM(text) {
+	if !roots.AppendCertsFromPEM(pem) {
 		return nil, status.Errorf(status.Invalid, "%s has no certificate in PEM format: correct AWS_CA_BUNDLE, or the profile's ca_bundle", bundle)
 	}
 	t.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots}
@@ -140,66 +133,4 @@ func parseEndpoint(from, at string) (*url.URL, error) {
 		return nil, status.Errorf(status.Invalid, "%s %s is an IP address: virtual-hosted addressing needs a host name", from, u)
 	}
 	return u, nil
-}
-
-// profile is a named profile in the AWS configuration files, which may be missing.
-type profile struct {
-	name  string
-	files *ini.File
-}
-
-func readProfile() (p profile, err error) {
-	if p.name = env("AWS_PROFILE", "AWS_DEFAULT_PROFILE"); p.name == "" {
-		p.name = "default"
-	}
-	place := func(variable, name string) string {
-		if f := env(variable); f != "" {
-			return f
-		}
-		home, err := os.UserHomeDir()
-		if err != nil {
-			return "" // no home directory, so no file
-		}
-		return filepath.Join(home, ".aws", name)
-	}
-	p.files, err = ini.LoadSources(ini.LoadOptions{Loose: true, AllowNestedValues: true, SkipUnrecognizableLines: true},
-		place("AWS_CONFIG_FILE", "config"), place("AWS_SHARED_CREDENTIALS_FILE", "credentials"))
-	if err != nil {
-		return p, status.Errorf(status.Invalid, "cannot read the AWS config and credentials files for AWS_PROFILE: %v", err)
-	}
-	return p, nil
-}
-
-func (p profile) exists() bool {
-	return p.files.HasSection(p.name) || p.files.HasSection("profile "+p.name)
-}
-
-func (p profile) get(key string) string {
-	for _, section := range []string{p.name, "profile " + p.name} {
-		if s, err := p.files.GetSection(section); err == nil && s.HasKey(key) {
-			return strings.TrimSpace(s.Key(key).String())
-		}
-	}
-	return ""
-}
-
-// endpoint returns the profile's endpoint for a service, or else that for all services.
-func (p profile) endpoint(service string) string {
-	return cmp.Or(p.nested("services "+p.get("services"), service, "endpoint_url"), p.get("endpoint_url"))
-}
-
-func (p profile) addressingStyle() string {
-	return cmp.Or(p.nested(p.name, "s3", "addressing_style"), p.nested("profile "+p.name, "s3", "addressing_style"))
-}
-
-// nested returns a setting that is indented below the name of a service.
-func (p profile) nested(section, service, key string) string {
-	if s, err := p.files.GetSection(section); err == nil {
-		for _, line := range s.Key(service).NestedValues() {
-			if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == key {
-				return strings.TrimSpace(v)
-			}
-		}
-	}
-	return ""
 }

@@ -13,12 +13,12 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"gopkg.in/ini.v1"
 
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -28,6 +28,8 @@ const (
 	instanceWait = 2 * time.Second // for the instance metadata service, which most machines lack
 	roleChainMax = 8               // profiles that name each other with source_profile
 )
+
+const exportAdvice = "set the variables that `aws configure export-credentials --format env` prints"
 
 // keySource is one source of credentials. It renews those that expire.
 type keySource struct {
@@ -79,8 +81,9 @@ type keyFinder struct {
 // findKeys returns the credentials of the first source that is configured, and has asked it once. If
 // that source fails, no other is tried: it would have another identity.
 func findKeys(c s3Config, p profile) (*credentials.Credentials, error) {
-	f := keyFinder{c, cmp.Or(env("AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"), p.endpoint("sts"), defaultSTS(c.region))}
-	f.sts, _, _ = strings.Cut(f.sts, "?addressing=")
+	_, sts := p.endpoint("sts")
+	sts, _, _ = strings.Cut(sts, "?addressing=")
+	f := keyFinder{c, cmp.Or(sts, defaultSTS(c.region))}
 	s, err := f.fromEnvironment()
 	if s == nil && err == nil {
 		s, err = f.fromProfile(p, 0)
@@ -127,15 +130,26 @@ func (f keyFinder) fromEnvironment() (*keySource, error) {
 	case id == "":
 		return nil, errors.New("AWS_SECRET_ACCESS_KEY is set, and AWS_ACCESS_KEY_ID is not: both are needed (export them)")
 	}
-	keys := &credentials.Static{AccessKeyID: id, SecretAccessKey: secret, SessionToken: env("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4}
-	return f.source("the environment", keys.RetrieveWithCredContext), nil
+	v := credentials.Value{AccessKeyID: id, SecretAccessKey: secret, SessionToken: env("AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN")}
+	if until := env("AWS_CREDENTIAL_EXPIRATION"); until != "" && v.SessionToken != "" {
+		var err error
+		if v.Expiration, err = time.Parse(time.RFC3339, until); err != nil {
+			return nil, fmt.Errorf("AWS_CREDENTIAL_EXPIRATION %q is not a valid time: write it like 2030-01-31T12:00:00Z, or unset it", until)
+		}
+	}
+	return f.fixed("the environment", v), nil
+}
+
+func (f keyFinder) fixed(name string, v credentials.Value) *keySource {
+	v.SignerType = credentials.SignatureV4
+	return f.source(name, func(*credentials.CredContext) (credentials.Value, error) { return v, nil })
 }
 
 // fromProfile returns nil if a profile says nothing about credentials. depth counts the profiles that
 // have led to it.
 func (f keyFinder) fromProfile(p profile, depth int) (*keySource, error) {
 	switch {
-	case !p.exists() && p.name != "default":
+	case p.own() == nil && p.name != "default":
 		return nil, fmt.Errorf("profile %s has none: it is in neither the AWS config file nor the credentials file", p.name)
 	case p.get("role_arn") == "", depth > 0 && p.get("aws_access_key_id") != "":
 		return f.profileKeys(p), nil
@@ -172,13 +186,13 @@ func (f keyFinder) roleBase(p profile, depth int) (s *keySource, err error) {
 	from, kind := p.get("source_profile"), p.get("credential_source")
 	switch {
 	case p.get("mfa_serial") != "":
-		return nil, errors.New("cairn cannot ask for an MFA code: set the variables that `aws configure export-credentials --format env` prints")
+		return nil, errors.New("cairn cannot ask for an MFA code: " + exportAdvice)
 	case depth >= roleChainMax:
 		return nil, errors.New("the source_profile settings form a loop")
 	case from == p.name:
 		s = f.profileKeys(p)
 	case from != "":
-		s, err = f.fromProfile(profile{from, p.files}, depth+1)
+		s, err = f.fromProfile(profile{from, p.sections}, depth+1)
 	case kind == "EcsContainer", kind == "Ec2InstanceMetadata":
 		s, err = f.ownRole()
 	}
@@ -190,16 +204,40 @@ func (f keyFinder) roleBase(p profile, depth int) (s *keySource, err error) {
 
 // profileKeys returns a profile's own keys, its single sign-on or its program, or nil.
 func (f keyFinder) profileKeys(p profile) *keySource {
-	if p.get("aws_access_key_id")+p.get("aws_secret_access_key")+p.get("sso_role_name")+p.get("sso_session")+p.get("sso_start_url") != "" {
-		file := &credentials.FileAWSCredentials{Profile: p.name}
-		return f.source("profile "+p.name+" has none", file.RetrieveWithCredContext)
-	}
-	if line := p.get("credential_process"); line != "" {
+	none := "profile " + p.name + " has none"
+	switch id, secret := p.get("aws_access_key_id"), p.get("aws_secret_access_key"); {
+	case id+secret != "":
+		return f.fixed(none, credentials.Value{AccessKeyID: id, SecretAccessKey: secret, SessionToken: cmp.Or(p.get("aws_session_token"), p.get("aws_security_token"))})
+	case p.get("sso_role_name")+p.get("sso_session")+p.get("sso_start_url") != "":
+		return f.source(none, p.signOn)
+	case p.get("credential_process") != "":
 		return f.source("credential_process of profile "+p.name, func(cc *credentials.CredContext) (credentials.Value, error) {
-			return runCredentialProcess(cc.Context, line)
+			return runCredentialProcess(cc.Context, p.get("credential_process"))
+		})
+	case p.get("login_session") != "":
+		return f.source(none, func(*credentials.CredContext) (credentials.Value, error) {
+			return credentials.Value{}, errors.New("cairn cannot use the session of `aws login`: " + exportAdvice)
 		})
 	}
 	return nil
+}
+
+// signOn returns the credentials of a profile's single sign-on. The S3 library takes those settings, of which none is
+// a secret, only from a file in its own dialect.
+func (p profile) signOn(cc *credentials.CredContext) (v credentials.Value, err error) {
+	out, session := ini.Empty(), p.sections[sectionName{"sso-session", p.get("sso_session")}]
+	for _, key := range []string{"sso_session", "sso_start_url", "sso_region", "sso_account_id", "sso_role_name"} {
+		out.Section("default").Key(key).SetValue(cmp.Or(session.get(key), p.get(key)))
+	}
+	file, err := os.CreateTemp("", "cairn-")
+	if err != nil {
+		return v, err
+	}
+	defer func() { err = errors.Join(err, file.Close(), os.Remove(file.Name())) }()
+	if _, err := out.WriteTo(file); err != nil {
+		return v, err
+	}
+	return (&credentials.FileAWSCredentials{Filename: file.Name(), Profile: "default"}).RetrieveWithCredContext(cc)
 }
 
 // ownRole returns the role of this pod, container or machine.
@@ -238,22 +276,10 @@ func instanceService(s3 *url.URL) (string, error) {
 	return "", fmt.Errorf("%s is not at AWS", s3.Host)
 }
 
-// A word of a command line may have quoted parts.
-var (
-	commandWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|\S)+`)
-	quotedPart  = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
-)
-
 // runCredentialProcess runs a program, without a shell. The S3 library cannot run one that has no
 // arguments, or quoted ones.
 func runCredentialProcess(ctx context.Context, line string) (v credentials.Value, err error) {
-	args := []string{line} // the file's parser removes the quotes around a whole value
-	if _, err := os.Stat(line); err != nil {
-		args = commandWord.FindAllString(line, -1)
-		for i := range args {
-			args[i] = quotedPart.ReplaceAllString(args[i], "$1$2")
-		}
-	}
+	args := words(line)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
