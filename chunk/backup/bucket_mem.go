@@ -176,12 +176,15 @@ func (c *MemBucket) GetVersion(_ context.Context, name, id string) (data []byte,
 }
 
 // pages lists in several requests, between which other processes make changes.
-func (c *MemBucket) pages(prefix string, each func(name string)) error {
+func (c *MemBucket) pages(ctx context.Context, prefix string, each func(name string)) error {
 	for after, more := "", true; more; {
 		err := c.request("list", prefix, func() error {
 			names := c.namesAfter(prefix, after)
 			more = len(names) > c.perPage
 			for _, after = range slices.Clone(names[:min(len(names), c.perPage)]) {
+				for _, v := range c.objects[after] {
+					noteListed(ctx, after, v.ID)
+				}
 				each(after)
 			}
 			return nil
@@ -194,8 +197,8 @@ func (c *MemBucket) pages(prefix string, each func(name string)) error {
 }
 
 // List implements VersionedBucket.
-func (c *MemBucket) List(_ context.Context, prefix string, each func(string) error) (err error) {
-	listErr := c.pages(prefix, func(name string) {
+func (c *MemBucket) List(ctx context.Context, prefix string, each func(string) error) (err error) {
+	listErr := c.pages(ctx, prefix, func(name string) {
 		if _, hidden := c.find(name, ""); hidden == nil && err == nil {
 			err = each(name)
 		}
@@ -204,9 +207,9 @@ func (c *MemBucket) List(_ context.Context, prefix string, each func(string) err
 }
 
 // Versions implements VersionedBucket.
-func (c *MemBucket) Versions(_ context.Context, prefix string, each func([]ObjectVersion) error) error {
+func (c *MemBucket) Versions(ctx context.Context, prefix string, each func([]ObjectVersion) error) error {
 	var all [][]ObjectVersion
-	err := c.pages(prefix, func(name string) {
+	err := c.pages(ctx, prefix, func(name string) {
 		var vs []ObjectVersion
 		for _, v := range c.objects[name] {
 			vs = append(vs, v.ObjectVersion)

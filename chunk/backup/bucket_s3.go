@@ -217,6 +217,7 @@ func (s *S3) objects(ctx context.Context, prefix string, versions bool) iter.Seq
 				continue
 			}
 			o.Key = strings.TrimPrefix(o.Key, s.prefix)
+			noteListed(ctx, o.Key, o.VersionID, o.ETag, o.Size, o.LastModified.UnixNano(), o.StorageClass)
 			if s.noteArchived(ctx, o); !yield(o) {
 				return
 			}

@@ -185,7 +185,7 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 	if err != nil {
 		return err
 	}
-	for _, dir := range []string{damagedDir, receiptDir} { // left by an interrupted conversion
+	for _, dir := range []string{damagedDir, receiptDir, familyDir} { // left by an interrupted conversion
 		if err := removeAll(ctx, c.bucket, sealedDir+dir); err != nil {
 			return err
 		}
@@ -225,6 +225,14 @@ func (c *Conversion) copy(ctx context.Context, step func(int64)) error {
 			}
 			all = append(all, &y)
 		}
+	}
+	if err := c.Plain.listNames(ctx, familyDir, func(path string) error {
+		if !memberPath.MatchString(path) {
+			return nil
+		}
+		return c.Encrypted.putEmpty(ctx, path)
+	}); err != nil {
+		return err
 	}
 	bad, _, err := c.Encrypted.Verify(ctx, all, step)
 	if err == nil && len(bad) > 0 {

@@ -27,13 +27,13 @@ var (
 // isPlainFile reports whether a path is that of one of an unencrypted repository's files, other than its data and records.
 func isPlainFile(path string) bool {
 	tag, deleted := strings.CutPrefix(path, deletedDir)
-	return deleted && isTag(tag) || slices.ContainsFunc([]*regexp.Regexp{indexPath, markOrReceiptPath, retiredPath, condemnedPath, lockPath, pinPath},
+	return deleted && isTag(tag) || slices.ContainsFunc([]*regexp.Regexp{indexPath, markOrReceiptPath, retiredPath, outlinePath, memberPath, condemnedPath, lockPath, pinPath},
 		func(own *regexp.Regexp) bool { return own.MatchString(path) })
 }
 
 // removePlainFiles leaves the unencrypted data to a sweep.
 func (c *Conversion) removePlainFiles(ctx context.Context) error {
-	dirs := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir}
+	dirs := []string{"volumes/", "running/", condemnedDir, damagedDir, retiredDir, receiptDir, deletedDir, outlineDir, familyDir}
 	if c.Plain == nil {
 		dirs = append(dirs, "locks/") // stale: the unencrypted repository no longer exists
 	}
@@ -139,7 +139,7 @@ func (r *Repo) CancelConversion(ctx context.Context) error {
 	if err == nil {
 		err = (&sweepRun{r: r}).deleteFiles(ctx, packs)
 	}
-	for _, dir := range []string{sealedDir + "volumes/", sealedDir + "running/", sealedDir + damagedDir, sealedDir + receiptDir, convertingDir} {
+	for _, dir := range []string{sealedDir + "volumes/", sealedDir + "running/", sealedDir + damagedDir, sealedDir + receiptDir, sealedDir + familyDir, convertingDir} {
 		if err == nil {
 			err = removeAll(ctx, b, dir)
 		}

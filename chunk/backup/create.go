@@ -219,11 +219,16 @@ func (x *Index) recordCopy(cc *packedCopy) {
 	}
 }
 
-// withSpan lends the MiB at off to use. It is shorter, or empty, at the end of the snapshot.
+// isHole reports whether the MiB at off is known to be zeros. A similar backup may have data there.
+func (b *backupRun) isHole(off uint64) bool {
+	return b.base == nil && b.dirty[uint32(off/ChunkBytes)]>>(off%ChunkBytes/PieceBytes)&1 == 0
+}
+
+// withSpan lends the MiB at off to use. It is shorter at the end of the snapshot, and empty beyond it or in a hole.
 func (b *backupRun) withSpan(off uint64, use func([]byte) error) error {
 	x := b.x
 	size := min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes))
-	if size == 0 {
+	if size == 0 || b.isHole(off) {
 		return use(nil)
 	}
 	return withBuffer(func(buf []byte) error {
@@ -304,7 +309,11 @@ func (b *backupRun) conclude(ctx context.Context) error {
 	if err := b.r.putReceipt(ctx, b.x); err != nil {
 		return err
 	}
-	return b.r.remove(ctx, b.x.file(stateRunning).path())
+	err := b.r.remove(ctx, b.x.file(stateRunning).path())
+	if err == nil && b.x.Order != 0 { // release 1.2.0 would leave the outlines unencrypted in a conversion
+		_ = b.r.updateOutlines(ctx, b.x.Volume, b.alive) // the backup is complete, and listings read what the outlines lack
+	}
+	return err
 }
 
 // checkUndamaged fails if the backup or its base has a mark, or if a pack was lost during a long run.

@@ -72,13 +72,8 @@ func (r *Repo) ReadDocument(ctx context.Context, x *Index) ([]byte, error) {
 	return content, nil
 }
 
-// Documents lists the complete documents of a kind with a name, or with any name if it is empty,
-// oldest first and without the damaged ones.
-func (r *Repo) Documents(ctx context.Context, kind, name string) ([]*Index, error) {
-	volume := ""
-	if name != "" {
-		volume = DocumentName(kind, name)
-	}
-	l, err := r.scan(ctx, volume, func(f indexFile) bool { return isComplete(f) && strings.HasPrefix(f.volume, DocumentName(kind, "")) })
+// DocumentOutlines is Outlines for the complete documents of a kind, oldest first and without the damaged ones.
+func (r *Repo) DocumentOutlines(ctx context.Context, kind string) ([]*Index, error) {
+	l, err := r.scanOutlines(ctx, "", func(f indexFile) bool { return isComplete(f) && strings.HasPrefix(f.volume, DocumentName(kind, "")) }, func(x *Index) { x.Chunks = nil })
 	return l.Documents, err
 }

@@ -63,7 +63,12 @@ func (r *Repo) loadAll(ctx context.Context, volume string, all []attempts, each 
 	for _, files := range all {
 		g.startInOrder(func(ctx context.Context) (func() error, error) {
 			var one Listing
-			err := r.load(ctx, files, &one)
+			var err error
+			if x := r.outlines[files.top()]; x != nil && !marked[x.Name()] {
+				one.addComplete(x)
+			} else {
+				err = r.load(ctx, files, &one)
+			}
 			for _, x := range slices.Concat(one.Complete, one.Documents) {
 				if err == nil && marked[x.Name()] {
 					err = r.loadState(ctx, x)
@@ -128,12 +133,18 @@ func (r *Repo) load(ctx context.Context, files attempts, l *Listing) error {
 	case f.state == stateRunning:
 		l.Running = append(l.Running, x)
 		l.earlier = append(l.earlier, files[1:]...)
-	case isDocument(x.Volume):
-		l.Documents = append(l.Documents, x)
 	default:
-		l.Complete = append(l.Complete, x)
+		l.addComplete(x)
 	}
 	return nil
+}
+
+func (l *Listing) addComplete(x *Index) {
+	if isDocument(x.Volume) {
+		l.Documents = append(l.Documents, x)
+	} else {
+		l.Complete = append(l.Complete, x)
+	}
 }
 
 func isComplete(f indexFile) bool { return f.state == stateComplete }
@@ -290,7 +301,7 @@ func (r *Repo) errNoBackup(name string) error {
 
 func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 	var last *Index
-	l, err := r.scanWith(ctx, volume, isComplete, func(x *Index) { // only one keeps its chunks in memory
+	l, err := r.scanOutlines(ctx, volume, isComplete, func(x *Index) { // only one keeps its chunks in memory
 		if x.Left == nil && (last == nil || ByOrder(last, x) < 0) {
 			x, last = last, x
 		}
@@ -315,7 +326,7 @@ func (r *Repo) newest(ctx context.Context, volume string) (*Index, error) {
 		return nil, fmt.Errorf("%w; to use the newest intact backup instead, name it: %s", err, x.Name())
 	case err != nil:
 		return nil, err
-	case x != last: // a new attempt at the newest has just begun
+	case x != last || x.outlined: // the newest has just got a new attempt, or been deleted
 		return r.Find(ctx, x.Name())
 	}
 	return x, nil

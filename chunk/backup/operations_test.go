@@ -261,10 +261,12 @@ func TestDocuments(t *testing.T) {
 	ok(t, err)
 	volumes, err := r.Backups(ctx, "")
 	ok(t, err)
-	docs, err := r.Documents(ctx, DocumentVM, "")
+	docs, err := r.DocumentOutlines(ctx, DocumentVM)
 	if ok(t, err); len(volumes) != 1 || len(docs) != 1 || r.Format() != CurrentFormat {
 		t.Fatalf("format %d has %v and %v", r.Format(), namesOf(volumes), namesOf(docs))
 	}
+	docs[0], err = r.Find(ctx, docs[0].Name())
+	ok(t, err)
 	if got, err := r.ReadDocument(ctx, docs[0]); err != nil || !bytes.Equal(got, content) {
 		t.Errorf("read %d bytes: %v", len(got), err)
 	}

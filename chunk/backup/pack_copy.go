@@ -42,9 +42,12 @@ func (b *backupRun) packRound(ctx context.Context) error {
 		for m := x.Left.Read[c]; m != 0 && !stop; m &= m - 1 {
 			p := bits.TrailingZeros64(m)
 			cc.pieces |= 1 << p
-			_ = r.throttle(steps.ctx, PieceBytes) // wait reports it
+			off := uint64(c)*ChunkBytes + uint64(p)*PieceBytes
+			if !b.isHole(off) {
+				_ = r.throttle(steps.ctx, PieceBytes) // wait reports it
+			}
 			steps.startInOrder(func(context.Context) (func() error, error) {
-				return b.encodeSpan(w, cc, uint64(c)*ChunkBytes+uint64(p)*PieceBytes)
+				return b.encodeSpan(w, cc, off)
 			})
 			stop = due() || steps.failed()
 		}
@@ -192,11 +195,31 @@ func (x *Index) sparsePacks() map[string]bool {
 	return sparse
 }
 
+// maxSharedVolumes limits the volumes whose packs a backup uses, because it needs a listing for each. Clones pass
+// packs on, and each may add some.
+const maxSharedVolumes = 8
+
+// scatteredPacks returns the packs of the volumes of which a backup uses least, if it depends on too many.
+func (x *Index) scatteredPacks() map[string]bool {
+	packs, used, scattered := x.packs(), map[string]uint64{}, map[string]bool{}
+	for name, p := range packs {
+		used[name[:volumeTagLength]] += uint64(p.used)
+	}
+	if len(used) > maxSharedVolumes {
+		mostUsed := slices.SortedFunc(maps.Keys(used), func(a, b string) int { return cmp.Or(cmp.Compare(used[b], used[a]), cmp.Compare(a, b)) })
+		for name := range packs {
+			scattered[name] = !slices.Contains(mostUsed[:maxSharedVolumes/2], name[:volumeTagLength])
+		}
+	}
+	return scattered
+}
+
 // planCompaction plans to read the pieces in stale packs from the snapshot again. Packs are never
 // rewritten: they are deleted when the last backup that uses them has expired.
 func (b *backupRun) planCompaction(ctx context.Context) error {
 	x, g := b.x, b.r.newGroup(ctx)
-	b.sparse = x.sparsePacks()
+	b.sparse = x.scatteredPacks()
+	maps.Copy(b.sparse, x.sparsePacks())
 	for _, c := range slices.Sorted(maps.Keys(x.Chunks)) {
 		if stale := x.ref(c).stalePacks(b.sparse); len(stale) > 0 {
 			g.Start(func(ctx context.Context) error {

@@ -107,8 +107,9 @@ func (b *backupRun) startFrom(source *Index) {
 		}
 	}
 	x.takeProgress(&Index{Chunks: maps.Clone(source.Chunks), Left: &Work{Read: read, Lock: map[uint32]bool{}}})
-	maps.DeleteFunc(x.Chunks, func(c uint32, _ string) bool { return x.chunkBytes(c) == 0 })
-	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || x.chunkBytes(c) == 0 })
+	empty := func(c uint32) bool { return x.chunkBytes(c) == 0 || b.base == nil && b.dirty[c] == 0 }
+	maps.DeleteFunc(x.Chunks, func(c uint32, _ string) bool { return empty(c) })
+	maps.DeleteFunc(read, func(c uint32, m uint64) bool { return m == 0 || empty(c) })
 }
 
 // claim reports whether x may use the packs that it has taken from a file. It names them in its entry,

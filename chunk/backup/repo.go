@@ -16,6 +16,8 @@
 //	receipts/NAME/ID@ORDER       the proof that a backup should exist
 //	deleted/TAG                  the record that a backup's packs may be freed
 //	inventory                    the backups from before there were receipts
+//	outlines/NAME                a cache of the indexes without their chunks
+//	families/FAMILY/ID-NAME      a note that a volume has a common origin with others
 //	retired/…                    notes that volumes or VMs were deleted or demoted
 //	locks/ID                     a lock of a command, or the pin of a restore
 //
@@ -96,7 +98,7 @@ type Bucket interface {
 	String() string
 }
 
-// Index describes one backup.
+// Index describes one backup. A new field needs a new outlineVersion.
 type Index struct {
 	Version   int               `json:"version"`
 	Volume    string            `json:"volume"` // name at the time of the backup
@@ -150,9 +152,10 @@ type Index struct {
 	// Damage says why a complete backup cannot be restored in full. It is empty unless damage was found.
 	Damage string `json:"-"`
 
-	wrong  bool               // its damage is of a kind that checksums do not show
-	pinned bool               // by a task
-	lists  map[uint32][]piece // those that DataBytes has read
+	outlined bool               // it comes from an outline, and lacks its chunks
+	wrong    bool               // its damage is of a kind that checksums do not show
+	pinned   bool               // by a task
+	lists    map[uint32][]piece // those that DataBytes has read
 }
 
 // Work is what an incomplete backup has yet to do.
@@ -202,6 +205,14 @@ type VolumeQoS struct {
 // Name returns VOLUME@ID.
 func (x *Index) Name() string { return ids.SnapshotName(x.Volume, x.ID) }
 
+// Tenant returns the name of the tenant whose volume or VM was backed up, or "".
+func (x *Index) Tenant() string {
+	if x.Settings == nil {
+		return ""
+	}
+	return x.Settings.Tenant
+}
+
 // Created returns the time at which the backup's snapshot was taken.
 func (x *Index) Created() time.Time { return time.Unix(0, x.CutUnixNs).UTC() }
 
@@ -216,6 +227,7 @@ type Repo struct {
 	sim    *simulation
 
 	readOnly bool
+	outlines map[indexFile]*Index // of the view in scanOutlines
 
 	unwritten *sync.Map // the marks that the storage has refused, by backup
 }

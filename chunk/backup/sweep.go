@@ -95,16 +95,29 @@ func (s *sweepRun) progress(f func()) {
 }
 
 // removeAbandoned drops the backups of tasks that have ended, and removes the files of earlier
-// attempts and probes.
+// attempts, the probes, and the outlines and family files of volumes without backups.
 func (s *sweepRun) removeAbandoned(ctx context.Context) error {
 	r := s.r
 	if err := s.dropEnded(ctx); err != nil {
 		return err
 	}
+	outlines, err := r.names(ctx, outlineDir, outlinePath.MatchString)
+	members, membersErr := r.names(ctx, familyDir, memberPath.MatchString) // before the entries, which precede them
+	if err = cmp.Or(err, membersErr); err != nil {
+		return err
+	}
 	all, err := r.indexFiles(ctx, "")
+	backedUp := map[string]bool{}
 	for _, a := range all {
-		if err == nil {
+		if backedUp[a.top().volume] = backedUp[a.top().volume] || a.counts(); err == nil {
 			err = r.removeOutranked(ctx, a)
+		}
+	}
+	for _, path := range append(outlines, members...) {
+		m, _ := parseMember(path)
+		if err == nil && !backedUp[cmp.Or(m.volume, path[len(outlineDir):])] {
+			s.alive()
+			err = r.remove(ctx, path)
 		}
 	}
 	if err != nil {

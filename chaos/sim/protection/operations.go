@@ -131,6 +131,17 @@ func (w *world) copyChanges(r *backup.Repo, t *backupTask, x *backup.Index, usab
 	if err := r.Begin(ctx, x); err != nil {
 		return err
 	}
+	if x.Similar = ""; base == nil && x.Order != 0 { // a cluster's volumes are clones of one image
+		x.Similar, err = r.JoinFamilies(ctx, x, []string{x.ClusterUUID}, func(*backup.Index) bool {
+			w.reached["wait for a relative"]++
+			return w.rng.IntN(3) != 0
+		})
+		if err != nil {
+			return err
+		} else if x.Similar != "" {
+			w.reached["backup beside a relative's"]++
+		}
+	}
 	return r.Create(ctx, x, base, dirty, t.data, func(int64) {})
 }
 

@@ -126,8 +126,10 @@ func (w *world) converge() {
 	if w.finish(w.sweep()); len(w.storage.Names(dataDir)) > 0 {
 		w.fail("without backups, objects are left: %v", w.lastError)
 	}
-	if left := slices.Concat(w.storage.Names("deleted/"), w.storage.Names("sealed/deleted/")); len(left) > 0 {
-		w.fail("without backups, records of deletions are left: %v", left)
+	for _, dir := range []string{"deleted/", "outlines/", "families/"} {
+		if left := slices.Concat(w.storage.Names(dir), w.storage.Names("sealed/"+dir)); len(left) > 0 {
+			w.fail("without backups, files are left: %v", left)
+		}
 	}
 }
 

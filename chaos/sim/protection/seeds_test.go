@@ -70,7 +70,8 @@ func TestLongRepositorySeeds(t *testing.T) {
 }
 
 func testRepositorySeeds(t *testing.T, n uint64) {
-	runSeeds(t, n, Config{}, "backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "freed object", "renewal", "restore after an attack")
+	runSeeds(t, n, Config{}, "backup by attempt 1", "backup by attempt 2", "stale attempt", "restore of an expired backup", "freed object", "renewal", "restore after an attack",
+		"wait for a relative", "backup beside a relative's")
 }
 
 func TestPolicySeeds(t *testing.T) {

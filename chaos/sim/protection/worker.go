@@ -131,9 +131,9 @@ func (k *worker) Missing(points []*pb.RecoveryPoint) (missing []*pb.RecoveryPoin
 	err = k.inRepository("find missing", func(w *world) error {
 		w.checkChanges()
 		k.listed = w.complete
-		all, err := k.repo.Backups(w.ctx, k.s.volume)
+		l, err := k.repo.Outlines(w.ctx, k.s.volume, nil)
 		missing = slices.DeleteFunc(points, func(point *pb.RecoveryPoint) bool {
-			return slices.ContainsFunc(all, func(x *backup.Index) bool { return x.ID == point.Name })
+			return slices.ContainsFunc(l.Complete, func(x *backup.Index) bool { return x.ID == point.Name })
 		})
 		if err == nil && w.cfg.Damage {
 			err = k.s.survey(k.task, k.p, k.repo)

@@ -75,7 +75,7 @@ func checkUnambiguous(ctx context.Context, repo *backup.Repo, name string, x *ba
 	if kind, name := x.Document(); kind == backup.DocumentVM {
 		what, subject = "VM", name
 	}
-	l, err := repo.Summaries(ctx, x.Volume, nil)
+	l, err := repo.Outlines(ctx, x.Volume, nil)
 	for _, o := range slices.Backward(slices.Concat(l.Complete, l.Documents)) {
 		if future && !o.Created().After(present) {
 			return status.Errorf(status.Conflict, "a backup of %s %s is dated in the future (%s), so a clock was or is wrong, and the newest backup is unknown: specify that one as %s, or the newest with a past date as %s",
@@ -109,7 +109,7 @@ func noteRestore(ctx context.Context, repo *backup.Repo, x *backup.Index, v *pb.
 	l, err := repo.ListSome(ctx, x.Volume, func(complete []string) []string { return append([]string{id}, complete[max(0, len(complete)-1):]...) })
 	for _, y := range slices.Concat(l.Complete, l.Documents) { // oldest first
 		restored := y.Name() == from || slices.Contains(y.Parts, from)
-		if y.ClusterUUID == x.ClusterUUID && tenantOf(y) == tenantOf(x) && (restored || y.Continues != nil && y.Subject().Is(x.Subject())) {
+		if y.ClusterUUID == x.ClusterUUID && y.Tenant() == x.Tenant() && (restored || y.Continues != nil && y.Subject().Is(x.Subject())) {
 			x.Continues = new(y.FirstSubject())
 		}
 	}

@@ -79,8 +79,8 @@ func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r
 		if err == nil {
 			err = noteRestore(ctx, repo, x, v)
 		}
-		if x.Base == "" && !r.Full {
-			x.Similar = s.similarBackup(ctx, o, r.ID)
+		if err == nil && x.Base == "" && !x.Rewrite {
+			x.Similar, err = s.similarBackup(ctx, repo, o, x)
 		}
 		if err == nil {
 			err = s.copyChanges(ctx, repo, o, x)
@@ -94,29 +94,6 @@ func (s BackupService) copyFromAnyBase(ctx context.Context, repo *backup.Repo, r
 			return nil, err
 		}
 	}
-}
-
-// similarBackup names the backup that a volume without a base most likely shares data with: its last one,
-// or else the one that it was restored from, or else that of its origin.
-func (s BackupService) similarBackup(ctx context.Context, o backupSource, id string) string {
-	var last *backup.Index
-	for _, x := range o.Complete {
-		if x.ID != id {
-			last = x
-		}
-	}
-	from := o.v.Tags[volumeops.RestoredFrom]
-	if from != "" && checkBackupName(from) == nil && (last == nil || last.VolumeID != o.v.Id || last.ClusterUUID != o.cluster) {
-		return from
-	}
-	if last != nil {
-		return last.Name()
-	}
-	if o.v.Origin == nil {
-		return ""
-	}
-	origin, _ := s.Meta.Volume(ctx, volumeops.ByID(o.v.Origin.VolumeId)) // if it is hidden, all data is written
-	return origin.GetName()
 }
 
 // indexFor returns the index with which to begin or resume r, or the backup if it is complete. A

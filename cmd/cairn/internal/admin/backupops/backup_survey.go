@@ -139,7 +139,7 @@ func subjectsOf(names []string) (subjects []string) {
 	return slices.Compact(subjects)
 }
 
-// catalog finds the summaries of backups, and lists each volume once. After an error it finds nothing.
+// catalog finds the outlines of backups, and lists each volume once. After an error it finds nothing.
 type catalog struct {
 	repo   *backup.Repo
 	step   func()
@@ -154,7 +154,7 @@ func newCatalog(repo *backup.Repo, step func()) *catalog {
 // complete returns the complete backups of a volume or document, oldest first.
 func (c *catalog) complete(ctx context.Context, volume string) []*backup.Index {
 	if _, read := c.listed[volume]; !read && c.err == nil {
-		c.listed[volume], c.err = c.repo.Summaries(ctx, volume, c.step)
+		c.listed[volume], c.err = c.repo.Outlines(ctx, volume, c.step)
 	}
 	return slices.Concat(c.listed[volume].Complete, c.listed[volume].Documents)
 }

@@ -47,11 +47,7 @@ type repoOwner struct {
 
 // has reports whether a backup exists for the repository's users. It may have had other users before.
 func (o repoOwner) has(x *backup.Index) bool {
-	return o.tenant == "" || tenantOf(x) == o.tenant && !o.former.made(x)
-}
-
-func tenantOf(x *backup.Index) string {
-	return admin.ValueOr(x.Settings, backup.VolumeSettings{}).Tenant
+	return o.tenant == "" || x.Tenant() == o.tenant && !o.former.made(x)
 }
 
 // ownerAt returns the owner of a repository that this process has opened by its location. A tenant may have
@@ -69,7 +65,7 @@ func (s RepositoryService) ownerAt(ctx context.Context, repo *backup.Repo) (repo
 
 // checkDefaultTenant refuses to restore x for the tenant that it names, if that may be the wrong one.
 func (s BackupService) checkDefaultTenant(ctx context.Context, repo *backup.Repo, x *backup.Index) error {
-	if err := s.checkNotFormer(ctx, x.Name(), x, tenantOf(x)); err != nil || s.TaskRun != nil { // for a task, see findToRestore
+	if err := s.checkNotFormer(ctx, x.Name(), x, x.Tenant()); err != nil || s.TaskRun != nil { // for a task, see findToRestore
 		return err
 	}
 	owner, err := Repositories(s.Session).ownerAt(ctx, repo)

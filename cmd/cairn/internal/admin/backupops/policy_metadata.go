@@ -80,7 +80,7 @@ func findMetaBackup(ctx context.Context, repo *backup.Repo, which string) (*back
 	if id == "" {
 		cluster, id = "", which
 	}
-	all, err := repo.Documents(ctx, backup.DocumentMeta, "")
+	all, err := repo.DocumentOutlines(ctx, backup.DocumentMeta)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,10 @@ func findMetaBackup(ctx context.Context, repo *backup.Repo, which string) (*back
 	case 0:
 		return nil, status.Errorf(status.NotFound, "%s has no backup %s of the metadata: specify %s, or one of %s", repo, id, LatestMetaBackup, units.Some(names))
 	case 1:
-		return found[0], checkNoNewerDamage(ctx, repo, found[0], id)
+		if err := checkNoNewerDamage(ctx, repo, found[0], id); err != nil {
+			return nil, err
+		}
+		return repo.Find(ctx, found[0].Name())
 	}
 	return nil, status.Errorf(status.Invalid, "%s has the metadata of several clusters: specify one of %s", repo, strings.Join(latest, ", "))
 }
@@ -111,7 +114,7 @@ func checkNoNewerDamage(ctx context.Context, repo *backup.Repo, x *backup.Index,
 	if id != LatestMetaBackup {
 		return nil
 	}
-	l, err := repo.List(ctx, x.Volume)
+	l, err := repo.Outlines(ctx, x.Volume, nil)
 	if err == nil && len(l.Damaged) > 0 {
 		err = status.Errorf(status.Corrupt, "backup %s of the metadata is damaged or missing, and may be the latest: to use the latest intact one, specify %s", l.Damaged[0].ID, x.ID)
 	}

@@ -132,7 +132,7 @@ func (s VMBackupService) checkOwners(ctx context.Context, p *vmRestore, chosen b
 	}
 	tenants := map[string]bool{p.original.GetNeeds().GetTenant(): true}
 	for _, x := range p.indexes {
-		if tenants[tenantOf(x)] = true; !(repoOwner{p.writtenBy, former}).has(x) {
+		if tenants[x.Tenant()] = true; !(repoOwner{p.writtenBy, former}).has(x) {
 			return status.Errorf(status.Permission, "backup %s is in a repository of tenant %s, and has a part that is not that tenant's: "+
 				"if you trust it, add --trust-definition, and choose the tenant with --tenant", p.Backup, p.writtenBy)
 		}
