@@ -90,3 +90,24 @@ func TestConversionLeavesNoOutlinesOrFamiliesInClear(t *testing.T) {
 		t.Errorf("afterwards, a clone writes %d bytes", x.Written)
 	}
 }
+
+// A real server's stamps stay the same until an index is overwritten.
+func TestLongOutlinesOnS3(t *testing.T) {
+	onS3Servers(t, func(t *testing.T, server S3Config) {
+		ctx := t.Context()
+		locking, plain := s3Buckets(t, server)
+		for b, o := range map[*S3]InitOptions{locking: {Lock: day}, plain: {Passphrase: "secret"}} {
+			r, err := Init(ctx, b, o)
+			ok(t, err)
+			for _, id := range []string{"1", "2", "3"} {
+				backUpAs(t, r, &Index{ID: id}, id)
+			}
+			ok(t, r.b.Put(ctx, "volumes/db/1", []byte("x")))
+			l, err := r.Outlines(ctx, "db", nil)
+			cached := slices.DeleteFunc(l.Complete, func(x *Index) bool { return !x.outlined })
+			if ok(t, err); len(cached) != 1 || cached[0].ID != "2" || (len(l.Damaged) == 0) != r.Immutable() {
+				t.Errorf("%s has outlines of %v, and the damage %v", b, namesOf(cached), l.Damaged)
+			}
+		}
+	})
+}
