@@ -221,11 +221,6 @@ func (e *Engine) begin(j *job) {
 func (e *Engine) startUnallocated(c *chunk, p piece) {
 	index := ids.ChunkIndex(p.off / (uint64(e.perChunk) * ids.BlockSize))
 	shows := e.originHas(index)
-	if shows && p.op.States != nil { // the origin's blocks count as data
-		clear(p.states())
-		e.partDone(p.op, status.OK)
-		return
-	}
 	if shows && p.op.Kind == OpRead {
 		e.viewAll(c, p)
 		return

@@ -83,7 +83,7 @@ type view struct {
 	level int // 1: the nearest origin
 	first ids.Block
 	count uint32
-	dst   []byte // count blocks
+	dst   []byte // count blocks; nil for allocation status
 	bad   map[ids.StoreID]bool
 	looks int // number of metadata queries made for this view
 	news  int // e.originUpdates at its last query
@@ -337,12 +337,24 @@ func (e *Engine) viewAll(c *chunk, p piece) {
 	rd := e.newRead()
 	rd.op, rd.piece, rd.c = p.op, p, c
 	rd.first, rd.count = e.blocks(p)
-	rd.buf = make([]byte, int(rd.count)*ids.BlockSize)
+	if rd.states() {
+		rd.kinds = make([]wire.EntryKind, rd.count)
+	} else {
+		rd.buf = make([]byte, int(rd.count)*ids.BlockSize)
+	}
 	e.beginViews(rd, []run{{0, rd.count}})
 }
 
 // run is a range of consecutive blocks within a read.
 type run struct{ at, n uint32 }
+
+// in returns the run's part of a buffer, which may be nil.
+func (r run) in(buf []byte) []byte {
+	if buf == nil {
+		return nil
+	}
+	return buf[r.at*ids.BlockSize : (r.at+r.n)*ids.BlockSize]
+}
 
 // holesOf returns the runs of blocks for which no layer has an entry.
 func holesOf(es []wire.Entry) (out []run) {
@@ -367,8 +379,7 @@ func (e *Engine) beginViews(rd *read, holes []run) {
 	index := ids.ChunkIndex(rd.piece.off / (uint64(e.perChunk) * ids.BlockSize))
 	for _, h := range holes {
 		rd.views++
-		e.startView(index, &view{rd: rd, level: 1, first: rd.first + ids.Block(h.at), count: h.n,
-			dst: rd.buf[h.at*ids.BlockSize : (h.at+h.n)*ids.BlockSize]})
+		e.startView(index, &view{rd: rd, level: 1, first: rd.first + ids.Block(h.at), count: h.n, dst: h.in(rd.buf)})
 	}
 	e.viewDone(rd, status.OK)
 }
@@ -391,8 +402,8 @@ func (e *Engine) startView(i ids.ChunkIndex, v *view) {
 			break
 		}
 		if n := (o.size - begin) / ids.BlockSize; n < uint64(v.count) {
-			clear(v.dst[n*ids.BlockSize:])
-			v.count, v.dst = uint32(n), v.dst[:n*ids.BlockSize]
+			clear(v.dst)
+			v.count, v.dst = uint32(n), run{0, uint32(n)}.in(v.dst)
 		}
 		if oc := o.chunks[i]; oc != nil {
 			if !e.askCache(i, o, oc, v) {
@@ -458,11 +469,11 @@ func (e *Engine) retryViews() {
 // viewReply handles a source's reply, received over connection gen.
 func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v *view, q *wire.Request, rep *wire.Reply) {
 	k := rep.Status
-	empty := len(rep.Data) == 0 && !slices.ContainsFunc(rep.Entries, func(en wire.Entry) bool { return en.Kind != wire.EntryHole })
+	empty := v.rd.states() || len(rep.Data) == 0 && !slices.ContainsFunc(rep.Entries, func(en wire.Entry) bool { return en.Kind != wire.EntryHole })
 	if k == status.OK && (rep.Incarnation != s.incarnation || len(rep.Entries) != int(v.count) || !empty && len(rep.Data) != int(v.count)*ids.BlockSize) {
 		k = status.Unavailable
 	}
-	if k == status.OK && !empty && !entriesMatch(o.volume, q, rep.Entries, rep.Data) {
+	if k == status.OK && (v.rd.states() && !allInChain(q, rep.Entries) || !empty && !entriesMatch(o.volume, q, rep.Entries, rep.Data)) {
 		k = status.Corrupt
 	}
 	stored := v.forCache(o, q, rep)
@@ -497,8 +508,8 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 	case (k == status.Corrupt || k == status.Poison) && v.count > 1:
 		half := v.count / 2
 		v.rd.views++
-		rest := &view{rd: v.rd, level: v.level, missedAt: v.missedAt, first: v.first + ids.Block(half), count: v.count - half, dst: v.dst[half*ids.BlockSize:]}
-		v.count, v.dst = half, v.dst[:half*ids.BlockSize]
+		rest := &view{rd: v.rd, level: v.level, missedAt: v.missedAt, first: v.first + ids.Block(half), count: v.count - half, dst: run{half, v.count - half}.in(v.dst)}
+		v.count, v.dst = half, run{0, half}.in(v.dst)
 		e.startView(i, v)
 		e.startView(i, rest)
 		return
@@ -521,7 +532,9 @@ func (e *Engine) viewReply(i ids.ChunkIndex, o *origin, s *source, gen uint64, v
 // nil for the cache.
 func (e *Engine) viewed(i ids.ChunkIndex, o *origin, from *replica, v *view, rep *wire.Reply) {
 	holes := holesOf(rep.Entries)
-	if i != ids.HeaderChunk && !v.rd.prefetch {
+	if v.rd.states() {
+		holes = v.rd.takeKinds(v.first, rep.Entries)
+	} else if i != ids.HeaderChunk && !v.rd.prefetch {
 		if n := e.countRead(from == nil || from.local, v.rd, v.count, holes); n > 0 && !e.cfg.ReadOnly {
 			e.countOriginRead(originPlace{o.volume, i}, n, from == nil)
 		}
@@ -532,7 +545,7 @@ func (e *Engine) viewed(i ids.ChunkIndex, o *origin, from *replica, v *view, rep
 	copy(v.dst, rep.Data)
 	for _, h := range holes {
 		v.rd.views++
-		e.startView(i, &view{rd: v.rd, level: v.level + 1, first: v.first + ids.Block(h.at), count: h.n, dst: v.dst[h.at*ids.BlockSize : (h.at+h.n)*ids.BlockSize]})
+		e.startView(i, &view{rd: v.rd, level: v.level + 1, first: v.first + ids.Block(h.at), count: h.n, dst: h.in(v.dst)})
 	}
 	e.viewDone(v.rd, status.OK)
 }

@@ -295,3 +295,26 @@ func TestCloneReadContinuesAfterFlatten(t *testing.T) {
 		w.fail("what was read is not what the clone shows")
 	}
 }
+
+// The clone's own reply may be older than the flatten, so the holes in it are not zeros.
+func TestCloneRereadsHolesReportedBeforeFlatten(t *testing.T) {
+	for _, states := range [][]byte{nil, make([]byte, 1)} {
+		_, w, want := cloned(t, 5)
+		w.write(20, 9)
+		w.until("written", w.idle)
+		op := &Op{Kind: OpRead, Off: ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize), States: states}
+		w.do(op, w.ok("read"))
+		w.pending[0]() // the store reads, and queues its reply
+		late := w.pending[1]
+		w.pending = nil
+		copied := w.do(&Op{Kind: OpCopy, Off: 0, Len: testSize}, w.ok("copy"))
+		w.until("copied", func() bool { return w.done[copied] == nil })
+		w.vol.Origin, w.origins = nil, nil
+		w.step(&Refresh{Volume: w.known()})
+		late()
+		w.until("read", func() bool { return w.done[op] == nil })
+		if states == nil && !bytes.Equal(op.Data, want[ids.BlockSize:2*ids.BlockSize]) || states != nil && states[0] != BlockData {
+			w.fail("the block reads %d, and has the state %v", op.Data[0], states)
+		}
+	}
+}

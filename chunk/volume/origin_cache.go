@@ -76,9 +76,9 @@ func (o *origin) keyOf(chunk ids.ChunkID) CacheKey {
 }
 
 // askCache reports whether it has sent a view to the cache. A flatten, a rekey and the edge of a write
-// store what they read, so they ask the replicas.
+// store what they read, so they ask the replicas. So does a query for holes, which needs no data.
 func (e *Engine) askCache(i ids.ChunkIndex, o *origin, oc *originChunk, v *view) bool {
-	if !e.cfg.Cache || v.missedAt == v.level || v.rd.job != nil || slices.ContainsFunc(oc.sources, func(s *source) bool { return s.r.local && s.r.up }) {
+	if !e.cfg.Cache || v.missedAt == v.level || v.rd.job != nil || v.rd.states() || slices.ContainsFunc(oc.sources, func(s *source) bool { return s.r.local && s.r.up }) {
 		return false
 	}
 	e.out.Cache = append(e.out.Cache, &CacheCall{Key: o.keyOf(oc.id), First: v.first, Count: v.count,

@@ -31,9 +31,12 @@ type read struct {
 	views  int           // outstanding views, plus one while they are being started
 	failed status.Kind
 	shown  bool // an origin supplied data
+	cloned bool // the volume had origins when the request was sent
 	again  bool // the clone was flattened meanwhile, so the read is repeated
 	req    wire.Request
 	loan   *wire.Loan // of req.Into; kept for reuse
+
+	kinds []wire.EntryKind // for allocation status, instead of buf: each block in the nearest layer that has it
 
 	stored   []byte // the blocks as stored (encrypted), for repair
 	prefetch bool   // it only fills the cache
@@ -86,6 +89,7 @@ func (e *Engine) sendRead(rd *read) {
 		return
 	}
 	head, chain := e.layersOf(rd.op)
+	rd.cloned = len(e.origins) > 0
 	rd.req = wire.Request{Kind: wire.Read, Chunk: rd.c.id, Layer: head, Chain: chain, Block: rd.first, Count: rd.count}
 	if rd.states() {
 		rd.req.Flags = wire.FlagEntries | wire.FlagNoData
@@ -145,7 +149,7 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 			e.describe(rd, rep.Entries)
 			return
 		}
-		holes := e.holesIn(rep)
+		holes := e.holesIn(rd, rep)
 		e.countRead(r.local, rd, rd.count, holes)
 		if rd.bad != 0 {
 			e.repair(rd, rep)
@@ -194,26 +198,13 @@ func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 	e.sendRead(rd)
 }
 
-// states reports whether the read asks for allocation status instead of data.
-func (rd *read) states() bool { return rd.job == nil && rd.op.States != nil }
-
-// describe completes an allocation status read. A block that a clone lacks counts as data if its
-// origin may have it.
-func (e *Engine) describe(rd *read, es []wire.Entry) {
-	shows := e.originHas(rd.c.index)
-	for i, out := 0, rd.piece.states(); i < len(out); i++ {
-		out[i] = BlockData
-		if k := es[i].Kind; k == wire.EntryZero || k == wire.EntryHole && !shows {
-			out[i] = BlockHole
-		}
-	}
-	rd.until = e.counter
-	e.answerRead(rd)
-}
+// inherits reports whether the holes in the reply to a read are to be filled from origins. If the clone was
+// flattened since the request, the reply may predate the copy, and startView repeats the read.
+func (e *Engine) inherits(rd *read) bool { return rd.cloned || len(e.origins) > 0 }
 
 // holesIn returns the blocks that a clone must read from its origins.
-func (e *Engine) holesIn(rep *wire.Reply) []run {
-	if len(e.origins) == 0 {
+func (e *Engine) holesIn(rd *read, rep *wire.Reply) []run {
+	if !e.inherits(rd) {
 		return nil
 	}
 	return holesOf(rep.Entries)
@@ -274,9 +265,7 @@ func (e *Engine) splitRead(rd *read) {
 // already checked its own data.
 func (e *Engine) verified(rd *read, rep *wire.Reply) bool {
 	if rd.states() {
-		return len(rep.Entries) == int(rd.count) && !slices.ContainsFunc(rep.Entries, func(en wire.Entry) bool {
-			return !inChain(rd.req.Layer, rd.req.Chain, en.Layer)
-		})
+		return len(rep.Entries) == int(rd.count) && allInChain(&rd.req, rep.Entries)
 	}
 	if len(rep.Data) != int(rd.count)*ids.BlockSize {
 		return false
@@ -329,9 +318,9 @@ func (e *Engine) readDone(rd *read, data []byte, k status.Kind) {
 		e.freeRead(rd)
 		return
 	}
-	dst := rd.piece.data()
-	src := data[rd.piece.off%ids.BlockSize:]
-	if &dst[0] != &src[0] {
+	if rd.states() {
+		rd.fillStates()
+	} else if dst, src := rd.piece.data(), data[rd.piece.off%ids.BlockSize:]; &dst[0] != &src[0] {
 		copy(dst, src)
 	}
 	if rd.buf == nil {

@@ -47,6 +47,9 @@ func (e *Engine) sendHedge(h *hedge) (sent, hope bool) {
 	r, gen, at := best.r, best.r.gen, e.now
 	h.asked, h.pending, h.at = append(h.asked, r), h.pending+1, at
 	q := &wire.Request{Kind: wire.Read, Flags: wire.FlagEntries | wire.FlagFrozen | wire.FlagSparse, Volume: o.volume, Chunk: h.chunk.id, Layer: o.head, Chain: o.chain, Block: v.first, Count: v.count}
+	if v.rd.states() {
+		q.Flags |= wire.FlagNoData
+	}
 	e.send(r, q, slot{hedge: h, on: func(rep *wire.Reply) {
 		r.readLag.add(e.now, e.now-at)
 		switch h.pending--; {
