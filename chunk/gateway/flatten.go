@@ -1,6 +1,8 @@
 package gateway
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"time"
 
@@ -114,45 +116,68 @@ func (v *Volume) planFlatten(ctx context.Context) (todo []ids.ChunkIndex, size u
 // CopyOffset returns how far a running flatten or rekey has come in the volume, or 0.
 func (v *Volume) CopyOffset() uint64 { return v.copyOffset.Load() }
 
-// leftToFlatten returns a function that finds the next block of the chunks todo that the clone does
-// not have itself. So a repeated flatten does not read again what it has copied. A stored cursor
+// leftToFlatten returns a function that finds the next block of the chunks todo that the clone reads
+// from an origin. So a repeated flatten does not read again what it has copied. A stored cursor
 // could not do that, because a rollback may have discarded the copies since.
 func (v *Volume) leftToFlatten(ctx context.Context, todo []ids.ChunkIndex, size uint64) func(int64) int64 {
-	var own []volume.BlockRun // of todo[0]
-	listed := false
+	var states []byte // of todo[0]
 	return func(from int64) int64 {
-		for ; len(todo) > 0 && ctx.Err() == nil; todo, listed = todo[1:], false {
+		for ; len(todo) > 0 && ctx.Err() == nil; todo, states = todo[1:], nil {
 			begin := uint64(todo[0]) * v.chunkBytes
 			off, end := max(uint64(from), begin), min(begin+v.chunkBytes, size)
-			if off < end && !listed {
-				v.mu.Lock()
-				settled := v.engine.Settled()
-				v.mu.Unlock()
-				own, _ = v.listOlder(ctx, todo[0], settled) // without a list, everything is copied
-				listed = true
+			if off >= end {
+				continue
 			}
-			for ; len(own) > 0 && begin+uint64(own[0].First)*ids.BlockSize <= off; own = own[1:] {
-				off = max(off, begin+(uint64(own[0].First)+uint64(own[0].Count))*ids.BlockSize)
+			if states == nil {
+				states = v.inherited(ctx, todo[0], end-begin)
 			}
-			if v.copyOffset.Store(min(off, size)); off < end {
+			if i := bytes.IndexByte(states[(off-begin)/ids.BlockSize:], volume.BlockData); i >= 0 {
+				off += uint64(i) * ids.BlockSize
+				v.copyOffset.Store(off)
 				return int64(off)
 			}
+			v.copyOffset.Store(end)
 		}
 		return int64(size)
 	}
 }
 
+// inherited returns a state for each block in the first n bytes of a chunk. It is BlockData if the block
+// may need a copy: it is not known to be zeros, nor to be in the clone itself.
+func (v *Volume) inherited(ctx context.Context, i ids.ChunkIndex, n uint64) []byte {
+	states := make([]byte, n/ids.BlockSize)
+	if v.do(ctx, &volume.Op{Kind: volume.OpRead, Off: uint64(i) * v.chunkBytes, Len: n, States: states}) != status.OK {
+		states = make([]byte, len(states)) // the engine may still write to the first one
+	}
+	v.mu.Lock()
+	settled := v.engine.Settled()
+	v.mu.Unlock()
+	own, _ := v.listOlder(ctx, i, settled) // without a list, everything is copied
+	for _, r := range own {
+		for b := int(r.First); b < min(int(r.First)+int(r.Count), len(states)); b++ {
+			states[b] = volume.BlockHole
+		}
+	}
+	return states
+}
+
 // copyUp copies a range from the origin into the clone.
 func (v *Volume) copyUp(ctx context.Context, off, n int64) error {
+	if k := v.do(ctx, &volume.Op{Kind: volume.OpCopy, Off: uint64(off), Len: uint64(n)}); k != status.OK {
+		return cmp.Or(ctx.Err(), status.Errorf(k, "cannot flatten clone %s: copying from offset %d failed (%s)", v.name, off, k))
+	}
+	return nil
+}
+
+// do submits an operation and waits for it. It returns status.Timeout if ctx ends first.
+func (v *Volume) do(ctx context.Context, op *volume.Op) status.Kind {
 	w := make(waiter, 1)
-	v.Submit([]*volume.Op{{Kind: volume.OpCopy, Off: uint64(off), Len: uint64(n), User: w}})
+	op.User = w
+	v.Submit([]*volume.Op{op})
 	select {
 	case k := <-w:
-		if k != status.OK {
-			return status.Errorf(k, "cannot flatten clone %s: copying from offset %d failed (%s)", v.name, off, k)
-		}
-		return nil
+		return k
 	case <-ctx.Done():
-		return ctx.Err()
+		return status.Timeout
 	}
 }

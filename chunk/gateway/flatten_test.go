@@ -15,13 +15,18 @@ import (
 // tailBlock is in the second chunk, which a shrink to one chunk cuts off.
 const tailBlock = 300
 
-// shrunkClone returns an attached clone whose origin has data in the part that was cut off.
-func shrunkClone(t *testing.T) (*rig, *Volume) {
-	r := newRig(t, "", state.Format)
-	r.meta.mu.Lock() // advance the cluster's clock to the present, which expires the session
+// advanceClock sets the cluster's clock to the present, which expires the session.
+func (r *rig) advanceClock() {
+	r.meta.mu.Lock()
 	state.Apply(r.meta.kv, &pb.Command{ClockNs: time.Now().UnixNano(), Session: "s", Op: &pb.Command_OpenSession{OpenSession: &pb.OpenSession{}}})
 	r.meta.seq = 0
 	r.meta.mu.Unlock()
+}
+
+// shrunkClone returns an attached clone whose origin has data in the part that was cut off.
+func shrunkClone(t *testing.T) (*rig, *Volume) {
+	r := newRig(t, "", state.Format)
+	r.advanceClock()
 	r.write(r.attach(), tailBlock, 7)
 	r.snapshot("s")
 	r.meta.ok(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "s", Name: "c"}}})

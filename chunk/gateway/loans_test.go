@@ -76,13 +76,14 @@ func (m *memMeta) Query(_ context.Context, q *pb.QueryRequest) (*pb.QueryReply, 
 func (m *memMeta) Each(_ context.Context, q *pb.QueryRequest, take func(part *pb.QueryReply, first bool) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	v := state.Volumes(m.kv)[0]
+	all := state.Volumes(m.kv)
+	v := all[slices.IndexFunc(all, func(v *pb.Volume) bool { return fmt.Sprint("id:", v.Id) == q.GetVolume() })]
 	cs := state.Chunks(m.kv, v.Id)
 	for _, p := range []struct {
 		v     []*pb.Volume
 		cs    []*pb.Chunk
 		first bool
-	}{{[]*pb.Volume{v}, cs[:1], true}, {[]*pb.Volume{v}, cs[:len(cs)/2], true}, {nil, cs[len(cs)/2:], false}} {
+	}{{[]*pb.Volume{v}, cs[:min(1, len(cs))], true}, {[]*pb.Volume{v}, cs[:len(cs)/2], true}, {nil, cs[len(cs)/2:], false}} {
 		part := &pb.QueryReply{Volumes: p.v}
 		for _, c := range p.cs {
 			part.Runs = append(part.Runs, &pb.ChunkRun{First: c, Count: 1})

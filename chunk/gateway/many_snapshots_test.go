@@ -99,6 +99,7 @@ func TestFlattenOfDeepCloneSharesQueries(t *testing.T) {
 			}
 		}})
 	c := r.attachNamed(fmt.Sprint("c", depth))
+	r.write(c, depth*apart, 99) // the first write connects to the store again, which ends all confirmations
 	r.must(r.g.Flatten(r.patience(), c.Name(), nil))
 	if n := queries.Load(); n > 3*depth {
 		t.Errorf("%d queries for %d origins", n, depth)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/meta/state"
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
 	"github.com/cairnstore/cairn/proto/wire"
@@ -88,11 +89,12 @@ func TestTrimJustBeforeADetachReturnsQuota(t *testing.T) {
 	r.awaitCharged(0)
 }
 
-// A flatten allocates a chunk before it knows that the origin has only a trimmed block there.
+// A flatten allocates a chunk before it knows that the origin has only stored zeros there.
 func TestFlattenThatCopiesNothingReturnsQuota(t *testing.T) {
 	r, v := quotaRig(t, "", 4)
-	r.snapshot("full")
-	r.trim(v, 0)
+	if k := v.do(r.patience(), &volume.Op{Kind: volume.OpWrite, Allocate: true, Len: ids.BlockSize, Data: filled(0)}); k != status.OK {
+		t.Fatal(k)
+	}
 	r.snapshot("empty")
 	r.meta.ok(&pb.Command{Op: &pb.Command_CloneVolume{CloneVolume: &pb.CloneVolume{Volume: "v", Snapshot: "empty", Name: "c"}}})
 	r.must(r.attachClone().flatten(r.patience()))
