@@ -272,3 +272,21 @@ func TestResizeIsSeenByOpenConnections(t *testing.T) {
 		t.Errorf("a new connection sees %d bytes", x.Size)
 	}
 }
+
+// QEMU walks a disk with REQ_ONE. Short extents must not each cost a description of statusBytes.
+func TestBlockStatusOfOneExtentAdaptsItsRange(t *testing.T) {
+	const size = 8 << 20
+	m := newMemory(size)
+	_, err := m.write(bytes.Repeat([]byte{1}, size-memoryThin), memoryThin)
+	must(t, err)
+	c := dial(t, serve(t, server.Config{Exports: exports{"v": m}}).uri("v"), nil)
+	var lengths []uint32
+	for off := uint32(0); off < size; off += lengths[len(lengths)-1] {
+		one := client.Req{Type: nbd.CmdBlockStatus, Flags: nbd.CmdReqOne, Off: uint64(off), Len: size - off}
+		must(t, do(c, &one))
+		lengths = append(lengths, one.Extents[0].Len)
+	}
+	if want := []uint32{memoryThin, 1 << 20, 4 << 20, 3<<20 - memoryThin}; !slices.Equal(lengths, want) {
+		t.Errorf("extents of %v bytes, want %v", lengths, want)
+	}
+}

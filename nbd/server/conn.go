@@ -28,6 +28,8 @@ type conn struct {
 	abandoned atomic.Bool
 	finished  atomic.Bool // no more requests are read
 
+	statusSpan atomic.Uint64 // bytes to describe for the next BLOCK_STATUS with REQ_ONE; 0: statusBytes
+
 	s    *Server
 	nc   net.Conn // the TLS connection, after STARTTLS
 	addr string

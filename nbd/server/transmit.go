@@ -58,6 +58,7 @@ const (
 	cacheBytes     = 1 << 20  // maximum prefetch for a CACHE hint
 	maxExtents     = 4 << 10  // per BLOCK_STATUS reply; the client requests the rest
 	statusBytes    = 64 << 20 // range that one BLOCK_STATUS reply describes block by block
+	statusLeast    = 1 << 20  // and the least to which short extents reduce that for REQ_ONE
 )
 
 // zeros is the data of preallocating writes. Volumes only read it.
@@ -474,6 +475,9 @@ func (c *conn) largeHole(r *request) bool {
 func (r *request) describe() {
 	from := r.req.Off - r.req.Off%ids.BlockSize
 	to := min(r.req.Off+uint64(r.req.Len)+ids.BlockSize-1, from+statusBytes, r.c.vol.Size()/ids.BlockSize*ids.BlockSize)
+	if span := r.c.statusSpan.Load(); span > 0 && r.req.Flags&nbd.CmdReqOne != 0 {
+		to = min(to, from+span)
+	}
 	blocks := (max(to, from) - from) / ids.BlockSize
 	r.buf = nbd.GetBuffer(int(blocks) + 1)
 	r.op.Kind, r.op.Off, r.op.Len, r.op.States = volume.OpRead, from, blocks*ids.BlockSize, r.buf.Bytes[:blocks]
@@ -505,6 +509,9 @@ func (r *request) extents(known bool) int {
 		left = left[n:]
 		stop := min(end, r.op.Off+r.op.Len-uint64(len(left))*ids.BlockSize)
 		e.Len = uint32(stop - at)
+		if limit == 1 { // QEMU asks for one extent at a time, and neighbours tend to be of similar length
+			r.c.statusSpan.Store(max(statusLeast, 4*uint64(e.Len)))
+		}
 		r.data = nbd.AppendExtent(r.data, e)
 		at = stop
 	}
