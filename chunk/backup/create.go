@@ -219,11 +219,12 @@ func (x *Index) recordCopy(cc *packedCopy) {
 	}
 }
 
-// withSpan lends the MiB at off to use. It is shorter, or empty, at the end of the snapshot.
-func (b *backupRun) withSpan(off uint64, use func([]byte) error) error {
+// withSpan lends the MiB at off to use. It is shorter, or empty, at the end of the snapshot, and empty if it is
+// known to be zeros.
+func (b *backupRun) withSpan(off uint64, zero bool, use func([]byte) error) error {
 	x := b.x
 	size := min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes))
-	if size == 0 {
+	if size == 0 || zero {
 		return use(nil)
 	}
 	return withBuffer(func(buf []byte) error {

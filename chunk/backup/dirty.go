@@ -1,6 +1,9 @@
 package backup
 
-import "math/bits"
+import (
+	"io"
+	"math/bits"
+)
 
 // Dirty is the set of pieces that a backup must read: a bitmap of pieces for each chunk.
 type Dirty map[uint32]uint64
@@ -34,4 +37,28 @@ func (d Dirty) addResized(from *Index, size uint64) {
 			d.Add(end, -end%ChunkBytes) // pieces beyond a smaller size are dropped
 		}
 	}
+}
+
+// Mapped is a snapshot, or the target of a restore, that knows where it holds zeros. Those pieces are not read.
+type Mapped interface {
+	// NextData returns a function that finds the first piece that may hold data, at or after the piece at an
+	// offset, or else end. Its arguments increase.
+	NextData(end int64) func(off int64) int64
+}
+
+// knownZeros returns those among the pieces of chunk c that a disk of a size knows to be zeros.
+func knownZeros(disk io.ReaderAt, size uint64, c uint32, among uint64) (zero uint64) {
+	mapped, ok := disk.(Mapped)
+	if !ok || among == 0 {
+		return 0
+	}
+	begin := int64(c) * ChunkBytes
+	next := mapped.NextData(min(int64(size), begin+int64(bits.Len64(among))*PieceBytes))
+	for ; among != 0; among &= among - 1 {
+		p := bits.TrailingZeros64(among)
+		if off := begin + int64(p)*PieceBytes; next(off) > off {
+			zero |= 1 << p
+		}
+	}
+	return zero
 }

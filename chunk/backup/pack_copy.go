@@ -19,6 +19,7 @@ const maxSaveInterval = time.Minute
 type packedCopy struct {
 	chunk    uint32
 	pieces   uint64
+	zero     uint64 // the pieces that need not be read
 	list     string // the chunk's new value in the index
 	old, ref chunkRef
 	stale    map[string]bool // packs whose pieces are written again
@@ -42,7 +43,9 @@ func (b *backupRun) packRound(ctx context.Context) error {
 		for m := x.Left.Read[c]; m != 0 && !stop; m &= m - 1 {
 			p := bits.TrailingZeros64(m)
 			cc.pieces |= 1 << p
-			_ = r.throttle(steps.ctx, PieceBytes) // wait reports it
+			if cc.zero&(1<<p) == 0 {
+				_ = r.throttle(steps.ctx, PieceBytes) // wait reports it
+			}
 			steps.startInOrder(func(context.Context) (func() error, error) {
 				return b.encodeSpan(w, cc, uint64(c)*ChunkBytes+uint64(p)*PieceBytes)
 			})
@@ -66,7 +69,7 @@ func (b *backupRun) packRound(ctx context.Context) error {
 }
 
 func (b *backupRun) newPackedCopy(ctx context.Context, c uint32) *packedCopy {
-	cc := &packedCopy{chunk: c, old: b.x.ref(c)}
+	cc := &packedCopy{chunk: c, old: b.x.ref(c), zero: knownZeros(b.from, b.x.SizeBytes, c, b.x.Left.Read[c])}
 	cc.stale = cc.old.stalePacks(b.sparse)
 	cc.changed = cc.stale[cc.old.list().pack]
 	cc.load = sync.OnceValue(func() error {
@@ -90,7 +93,7 @@ func (b *backupRun) encodeSpan(w *packWriter, cc *packedCopy, off uint64) (store
 	var fresh []piece
 	out := buffers.Get().(*buffer)
 	stored, read := out[:0], 0
-	err = b.withSpan(off, func(span []byte) error {
+	err = b.withSpan(off, cc.zero&spanBit(off) != 0, func(span []byte) error {
 		read = len(span)
 		return withBuffer(func(scratch []byte) error {
 			for at := 0; at < PieceBytes; at += packedPieceBytes {

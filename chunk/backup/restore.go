@@ -166,6 +166,7 @@ func (s *restoreRun) copy(ctx context.Context) error {
 type restorePlan struct {
 	want, have []piece
 	unknown    uint64 // the MiBs of which have says nothing
+	zero       uint64 // those of them that are known to be zeros
 }
 
 func (s *restoreRun) planChunk(ctx context.Context, c uint32) (plan restorePlan, err error) {
@@ -188,6 +189,7 @@ func (s *restoreRun) planChunk(ctx context.Context, c uint32) (plan restorePlan,
 			plan.have, plan.unknown, err = nil, wholeChunk, nil
 		}
 	}
+	plan.zero = knownZeros(s.There, s.x.SizeBytes, c, plan.unknown)
 	return plan, err
 }
 
@@ -201,7 +203,7 @@ func (s *restoreRun) copyChunk(ctx context.Context, c uint32, chunk restorePlan)
 	}
 	for end := uint64(c)*ChunkBytes + window; end <= (uint64(c)+1)*ChunkBytes && !s.copies.failed(); end += window {
 		begin := min(end, max(end-window, s.From-s.From%PieceBytes))
-		plan := restorePlan{want: within(chunk.want, begin, end), have: within(chunk.have, begin, end)}
+		plan := restorePlan{want: within(chunk.want, begin, end), have: within(chunk.have, begin, end), zero: chunk.zero}
 		for off := begin; off < end; off += PieceBytes {
 			plan.unknown |= chunk.unknown & spanBit(off)
 		}

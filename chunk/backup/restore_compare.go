@@ -17,7 +17,9 @@ func (s *restoreRun) differences(plan restorePlan, begin, end uint64) (differing
 	for span := begin; span < end; span += PieceBytes {
 		spanEnd := min(span+PieceBytes, end)
 		have := within(plan.have, span, spanEnd)
-		if plan.unknown&spanBit(span) != 0 {
+		if plan.zero&spanBit(span) != 0 {
+			have = nil
+		} else if plan.unknown&spanBit(span) != 0 {
 			if have, err = s.readTarget(span, spanEnd); err != nil {
 				return nil, err
 			}

@@ -241,7 +241,7 @@ func (s BackupService) copyBackup(ctx context.Context, repo *backup.Repo, x *bac
 		if err := dev.Flush(); err != nil {
 			return err
 		}
-		o.There = dev
+		o.There = mappedTarget{dev}
 	}
 	if err = repo.RestoreWith(ctx, x, o); r.lost != nil {
 		return adviseSalvage(err)

@@ -11,6 +11,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin/volumeops"
+	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -128,6 +129,12 @@ func (o *overwriter) ReadAt(p []byte, off int64) (int, error) {
 	return o.dev.ReadAt(p, off)
 }
 
+// NextData implements backup.Mapped.
+func (o *overwriter) NextData(end int64) func(int64) int64 {
+	o.s.TaskRun.Heartbeat()
+	return mappedTarget{o.dev}.NextData(end)
+}
+
 // WriteAt implements io.WriterAt.
 func (o *overwriter) WriteAt(p []byte, off int64) (int, error) {
 	o.written.Add(uint64(len(p)))
@@ -136,12 +143,26 @@ func (o *overwriter) WriteAt(p []byte, off int64) (int, error) {
 
 func (o *overwriter) zero(off, n uint64) error {
 	o.s.TaskRun.Heartbeat()
-	return o.dev.Device.(zeroingDevice).WriteZeroes(off, n, 0)
+	return o.dev.Device.(sparseDevice).WriteZeroes(off, n, 0)
 }
 
-// zeroingDevice is the part of an NBD client that copier.Device lacks.
-type zeroingDevice interface {
+// sparseDevice is the part of an NBD client that copier.Device lacks.
+type sparseDevice interface {
+	BlockStatus(off, n uint64) ([]nbd.Extent, error)
 	WriteZeroes(off, n uint64, flags uint16) error
+}
+
+// mappedTarget lets a restore find the holes of its target.
+type mappedTarget struct{ *copier.Target }
+
+var _, _ backup.Mapped = mappedTarget{}, (*overwriter)(nil)
+
+// NextData implements backup.Mapped.
+func (t mappedTarget) NextData(end int64) func(int64) int64 {
+	return volumeops.NextData(func(off, n uint64) []nbd.Extent {
+		extents, _ := t.Device.(sparseDevice).BlockStatus(off, n) // the read that follows reports the error
+		return extents
+	}, end)
 }
 
 // flush fails after a reconnection, because the target checks only that data has survived it, and not

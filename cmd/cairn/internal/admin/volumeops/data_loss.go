@@ -90,6 +90,11 @@ type WatchedSnapshot struct {
 	Index   *backup.Index
 }
 
+var _ backup.Mapped = WatchedSnapshot{}
+
+// NextData implements backup.Mapped.
+func (w WatchedSnapshot) NextData(end int64) func(int64) int64 { return NextData(w.Extents, end) }
+
 // Unchanged is called by backup.Repo.Create.
 func (w WatchedSnapshot) Unchanged(ctx context.Context) error {
 	v, err := w.Session.Meta.Volume(ctx, ByID(w.Index.VolumeID))

@@ -25,7 +25,7 @@ func CompareDevices(ctx context.Context, a, b Reader, from int64, bar admin.Prog
 	if a.Size() != b.Size() {
 		return fmt.Errorf("it has %d bytes instead of %d", a.Size(), b.Size()), nil
 	}
-	inA, inB := nextData(a), nextData(b)
+	inA, inB := NextData(a.Extents, int64(a.Size())), NextData(b.Extents, int64(b.Size()))
 	bar.Add(from)
 	err = copier.Job{
 		Start: from, End: int64(a.Size()), Interval: admin.CommitInterval, Flush: func() error { return nil }, Commit: commit,
@@ -58,17 +58,6 @@ func comparePiece(a, b io.ReaderAt, buf []byte, off int64) error {
 		i++
 	}
 	return differenceAt(off + int64(i))
-}
-
-// nextData is skipHoles for a caller that may ask again before it has reached the last answer.
-func nextData(dev Reader) func(int64) int64 {
-	skip, next := skipHoles(dev, HiddenProgress{}), int64(-1)
-	return func(off int64) int64 {
-		if off > next {
-			next = skip(off)
-		}
-		return next
-	}
 }
 
 type HiddenProgress struct{}

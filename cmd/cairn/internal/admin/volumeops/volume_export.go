@@ -16,7 +16,6 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/copier"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/admin"
-	"github.com/cairnstore/cairn/nbd"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
 )
@@ -85,38 +84,6 @@ func (s VolumeService) exportTo(ctx context.Context, name string, f *os.File, de
 	return err
 }
 
-// holeWindow is how much of a volume one query for holes covers.
-const holeWindow = 1 << 30
-
-// skipHoles returns a function that finds the first piece with data at or after an offset, and adds
-// what it skips to bar. Offsets must increase. Where the holes cannot be listed, everything is data.
-func skipHoles(dev Reader, bar admin.Progress) func(int64) int64 {
-	end := int64(dev.Size())
-	var extents []nbd.Extent
-	var start int64 // of extents[0]
-	return func(from int64) int64 {
-		off := from
-		for off < end {
-			if len(extents) == 0 {
-				start = off
-				if extents = dev.Extents(uint64(off), uint64(min(holeWindow, end-off))); len(extents) == 0 {
-					break
-				}
-			}
-			next := start + int64(extents[0].Len)
-			if next > off && extents[0].State&nbd.StateZero == 0 {
-				break
-			}
-			off, start, extents = max(off, next), next, extents[1:]
-		}
-		if off < end {
-			off -= off % ImagePiece
-		}
-		bar.Add(off - from)
-		return off
-	}
-}
-
 // ExportStream writes a volume as it was at one instant, or a snapshot, sequentially to out.
 func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.File, o ExportVolume) error {
 	if term.IsTerminal(int(out.Fd())) {
@@ -128,7 +95,7 @@ func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.Fi
 	signal.Ignore(syscall.SIGPIPE) // a closed pipe must be an ordinary error, so that the volume is returned
 	return s.atOneInstant(ctx, name, false, func(dev Reader) error {
 		bar := s.Progress("exporting "+name, int64(dev.Size()))
-		err := stream(ctx, out, dev, int64(dev.Size()), bar.Add)
+		err := stream(ctx, out, dev, bar)
 		if bar.Finish(err); errors.Is(err, syscall.EPIPE) {
 			return fmt.Errorf("the reader closed the pipe before the image of %s was complete", name)
 		}
@@ -136,30 +103,8 @@ func (s VolumeService) ExportStream(ctx context.Context, name string, out *os.Fi
 	})
 }
 
-// stream copies a device in order, reading several pieces at a time.
-func stream(ctx context.Context, out io.Writer, from io.ReaderAt, end int64, step func(int64)) error {
-	var turns [copier.Depth]chan struct{} // one for each piece in flight; each passes the turn to the next
-	for i := range turns {
-		turns[i] = make(chan struct{}, 1)
-	}
-	turn := func(off int64) chan struct{} { return turns[off/copier.Piece%copier.Depth] }
-	turn(0) <- struct{}{}
-	return copier.Job{End: end, Next: func(off int64) int64 { return off }, Copy: func(ctx context.Context, off, n int64) error {
-		buf := pieceBuffers.Get().(*[ImagePiece]byte)
-		if _, err := from.ReadAt(buf[:n], off); err != nil {
-			return err // a failed request may still refer to the buffer
-		}
-		defer pieceBuffers.Put(buf)
-		select {
-		case <-turn(off):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		if _, err := out.Write(buf[:n]); err != nil {
-			return err
-		}
-		step(n)
-		turn(off + copier.Piece) <- struct{}{}
-		return nil
-	}}.Run(ctx)
+// stream writes a device to out, and reads only the pieces that hold data.
+func stream(ctx context.Context, out io.Writer, dev Reader, bar admin.Progress) error {
+	end := int64(dev.Size())
+	return copier.Stream{From: dev, To: out, End: end, Next: NextData(dev.Extents, end), Step: bar.Add}.Run(ctx)
 }

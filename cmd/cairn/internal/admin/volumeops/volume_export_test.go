@@ -2,7 +2,6 @@ package volumeops
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -34,15 +33,28 @@ func TestRenameNoReplace(t *testing.T) {
 	}
 }
 
-// A stream preserves the byte order, including a final partial piece.
-func TestExportStreamKeepsOrder(t *testing.T) {
-	data := make([]byte, 5*ImagePiece+4096)
-	for i := range data {
-		data[i] = byte(i >> 12)
-	}
-	var out bytes.Buffer
-	if err := stream(context.Background(), &out, bytes.NewReader(data), int64(len(data)), func(int64) {}); err != nil || !bytes.Equal(out.Bytes(), data) {
-		t.Fatalf("%d bytes, %v", out.Len(), err)
+// A stream has zeros for the holes, which it does not read, and ends with a partial piece or hole.
+func TestExportStreamSkipsHoles(t *testing.T) {
+	for _, c := range []struct {
+		dev   *sparseDevice
+		reads int64
+	}{
+		{&sparseDevice{size: 9*ImagePiece + 8192, blocks: []uint64{ImagePiece + 8192, 2 * ImagePiece, 5*ImagePiece - 4096, 9*ImagePiece + 4096}}, 4},
+		{&sparseDevice{size: 3*ImagePiece + 4096, blocks: []uint64{0}}, 1},
+		{&sparseDevice{size: 6*ImagePiece + 4096, blocks: []uint64{4096, 5 * ImagePiece}, silent: true}, 7},
+	} {
+		want := make([]byte, c.dev.size)
+		for _, b := range c.dev.blocks {
+			want[b] = 1
+		}
+		var out bytes.Buffer
+		bar := &countingBar{}
+		if err := stream(t.Context(), &out, c.dev, bar); err != nil || !bytes.Equal(out.Bytes(), want) {
+			t.Fatalf("%d bytes, or wrong ones: %v", out.Len(), err)
+		}
+		if reads := c.dev.reads.Load(); reads != c.reads || bar.Load() != int64(c.dev.size) {
+			t.Errorf("%d reads, want %d; progress %d of %d", reads, c.reads, bar.Load(), c.dev.size)
+		}
 	}
 }
 

@@ -165,7 +165,7 @@ func (d *digestReader) ReadAt(p []byte, off int64) (int, error) {
 
 // readAll always reads the first piece, which renews a lost connection.
 func (d *digestReader) readAll(ctx context.Context) error {
-	skip := skipHoles(d, HiddenProgress{})
+	skip := NextData(d.Extents, int64(d.Size()))
 	return copier.Job{
 		End: int64(d.Size()),
 		Next: func(off int64) int64 {
