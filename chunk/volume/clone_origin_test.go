@@ -301,7 +301,7 @@ func TestCloneRereadsHolesReportedBeforeFlatten(t *testing.T) {
 	for _, states := range [][]byte{nil, make([]byte, 1)} {
 		_, w, want := cloned(t, 5)
 		w.write(20, 9)
-		w.until("written", w.idle)
+		w.until("at rest", func() bool { return w.idle() && len(w.pending) == 0 })
 		op := &Op{Kind: OpRead, Off: ids.BlockSize, Len: ids.BlockSize, Data: make([]byte, ids.BlockSize), States: states}
 		w.do(op, w.ok("read"))
 		w.pending[0]() // the store reads, and queues its reply

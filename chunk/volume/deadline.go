@@ -207,7 +207,7 @@ func (e *Engine) pendingRead(r *replica, lastTick time.Duration) pending {
 		e.probeRead(r, s.read)
 	}
 	if h.peer > 0 && e.now-s.at >= e.cfg.Stall && e.now-h.since >= peerFactor*h.peer {
-		r.readLag.avoidUntil = e.now + lagRest
+		r.readLag.avoid(e.now, e.now-s.at, lagRest)
 	}
 	return pending{e.now - h.since, h.peer, h.peer > 0}
 }

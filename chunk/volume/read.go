@@ -126,7 +126,7 @@ func (rd *read) recall() {
 // readReply handles a replica's reply to a read.
 func (e *Engine) readReply(r *replica, rd *read, pos int, rep *wire.Reply) {
 	k := rep.Status
-	r.readLag.add(e.now, e.now-rd.legs[pos].sent)
+	e.noteReadLatency(r, &rd.req, e.now-rd.legs[pos].sent, rep)
 	if (k == status.OK || k == status.Permission) && rd.req.Flags&wire.FlagEntries == 0 && e.encrypted(rd.c) { // the volume was unencrypted when the request was sent
 		e.sendRead(rd)
 		return

@@ -162,6 +162,9 @@ func (e *Engine) endCompare(compared bool) {
 // Stale returns the number of blocks that the comparison found replicas to have lost.
 func (e *Engine) Stale() uint64 { return e.stats.Stale }
 
+// Repaired returns Stats.Repaired.
+func (e *Engine) Repaired() uint64 { return e.stats.Repaired }
+
 // comparing is the state of the chunk comparison in progress.
 type comparing struct {
 	c      *chunk

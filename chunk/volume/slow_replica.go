@@ -5,8 +5,10 @@ package volume
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/wire"
 )
 
@@ -84,25 +86,74 @@ func (e *Engine) judgeLag(r *replica, kind string, c *lagCount) {
 }
 
 // A read goes to only one replica, so there are no peers to compare it with. A replica most of whose
-// reads are slow comes last for lagRest, after which a read tries it again. If all are slow, the usual
+// reads are slow comes last for a while, after which a read tries it again. If all are slow, the usual
 // order applies.
 const (
 	slowRead      = 100 * time.Millisecond
-	slowReadScore = 12 // a slow read adds two, and another takes one away
+	slowReadScore = 12               // a slow read adds two, and another takes one away
+	readTrial     = 10 * time.Second // the first rest, which doubles up to lagRest; a replica that is fast for so long has recovered
+	reportRests   = 3                // rests in a row after which the replica is reported; a single stall causes one
+	readLagExpiry = 10 * time.Minute // after the last rest, if no read has tried the replica
 )
 
 // readLag tracks a replica's latency for client reads.
 type readLag struct {
 	score      int
 	avoidUntil time.Duration
+	rests      int           // since the replica was last found to be fast
+	since      time.Duration // start of the first of them
+	fastAt     time.Duration // its last fast read
+	took       time.Duration // its last slow read
+	network    bool          // that one spent less than half of its time in the store
 }
 
-func (l *readLag) add(now, took time.Duration) {
-	if took < slowRead {
-		l.score = max(l.score-1, 0)
-	} else if l.score = min(l.score+2, slowReadScore); l.score == slowReadScore {
-		l.avoidUntil = now + lagRest
+// noteReadLatency counts the reply to a read. Queries for holes do not reach the disk, so they say nothing.
+func (e *Engine) noteReadLatency(r *replica, q *wire.Request, took time.Duration, rep *wire.Reply) {
+	switch l := &r.readLag; {
+	case q.Flags&wire.FlagNoData != 0:
+	case took < slowRead:
+		if l.score, l.fastAt = max(l.score-1, 0), e.now; e.now >= l.avoidUntil+readTrial {
+			l.rests = 0
+		}
+	default:
+		l.network = !r.local && rep.Took > 0 && 2*rep.Took < uint64(took.Microseconds())
+		if l.score = min(l.score+2, slowReadScore); l.score == slowReadScore {
+			l.avoid(e.now, took, readTrial)
+		}
 	}
+}
+
+// avoid begins or extends a rest of at least least, because of a read that has taken so long.
+func (l *readLag) avoid(now, took, least time.Duration) {
+	if l.rests == 0 || now >= l.avoidUntil+readLagExpiry {
+		l.rests, l.since = 1, now
+	} else if now >= l.avoidUntil {
+		l.rests++
+	}
+	rest := min(least<<min(l.rests-1, 3), lagRest)
+	l.avoidUntil, l.took = max(l.avoidUntil, now+rest), took
+}
+
+// SlowReader is a store that reads keep avoiding, because it is much slower than another.
+type SlowReader struct {
+	Store   ids.StoreID
+	For     time.Duration // how long that has lasted
+	Took    time.Duration // latency of a recent read
+	Network bool          // most of it was spent outside the store
+}
+
+// SlowReaders lists the stores that stay slow. If all are, the cause is probably the load or this host.
+func (e *Engine) SlowReaders() (out []SlowReader) {
+	for _, r := range e.replicas {
+		l := &r.readLag
+		if l.rests < reportRests || e.now >= l.avoidUntil+readLagExpiry || !r.up {
+			continue
+		}
+		if slices.ContainsFunc(e.replicas, func(o *replica) bool { return o.readLag.rests == 0 && o.readLag.fastAt > l.since }) {
+			out = append(out, SlowReader{r.store, e.now - l.since, l.took, l.network})
+		}
+	}
+	return out
 }
 
 // readsBetter reports whether a read should go to r instead of o.

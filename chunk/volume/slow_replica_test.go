@@ -61,3 +61,30 @@ func TestSlowReaderIsAvoided(t *testing.T) {
 		}
 	}
 }
+
+// A replica is reported while it stays slower than its peers: not after one stall, nor if all are slow.
+func TestSlowReaderIsReported(t *testing.T) {
+	var slow []int
+	x := withLatency(filled(t, 1, 4), func(i int, q *wire.Request) time.Duration {
+		if q.Kind == wire.Read && slices.Contains(slow, i) {
+			return 300 * time.Millisecond
+		}
+		return 0
+	})
+	guest := x.commits(time.Second, new(time.Duration))
+	for _, c := range []struct {
+		slow     []int
+		lasts    time.Duration
+		reported int
+	}{
+		{[]int{0}, 3 * time.Second, 0}, {nil, 25 * time.Second, 0}, {[]int{0}, 20 * time.Second, 0}, {[]int{0}, 20 * time.Second, 1},
+		{nil, lagRest, 0}, {[]int{0, 1, 2}, 45 * time.Second, 0},
+	} {
+		slow = c.slow
+		x.run(c.lasts, guest)
+		got := x.e.SlowReaders()
+		if len(got) != c.reported || c.reported > 0 && (got[0].Store != x.stores[0].id || got[0].Took < 300*time.Millisecond || got[0].Network) {
+			x.fail("%+v: reported %+v", c, got)
+		}
+	}
+}

@@ -51,7 +51,7 @@ func (e *Engine) sendHedge(h *hedge) (sent, hope bool) {
 		q.Flags |= wire.FlagNoData
 	}
 	e.send(r, q, slot{hedge: h, on: func(rep *wire.Reply) {
-		r.readLag.add(e.now, e.now-at)
+		e.noteReadLatency(r, q, e.now-at, rep)
 		switch h.pending--; {
 		case h.over || e.state == Ended:
 		case rep.Status == status.OK || h.pending == 0:
@@ -72,7 +72,7 @@ func (e *Engine) watchViews(r *replica) (excused bool) {
 		switch h := r.slots[i].hedge; {
 		case h == nil:
 		case h.over && r.slots[i].at < h.at:
-			r.readLag.avoidUntil = e.now + lagRest
+			r.readLag.avoid(e.now, e.now-r.slots[i].at, lagRest)
 		case h.over: // it was asked later, so it may be no slower
 			excused = excused || e.now-r.slots[i].at < reportWaitAfter
 		case e.now-r.slots[i].at >= grace:
