@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairnstore/cairn/chunk/volume"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/status"
 )
 
@@ -25,9 +26,13 @@ func (g *Gateway) startFlatten(name string) {
 	}
 	g.flattening[name] = true
 	g.wg.Go(func() {
-		if err := g.borrowAndFlatten(g.ctx, name); err != nil && g.ctx.Err() == nil {
+		work := retry.Work{Kind: noteFlatten, Name: name}
+		if err := g.borrowAndFlatten(g.ctx, name); err == nil {
+			g.cfg.Retries.Note(work, nil)
+		} else if g.ctx.Err() == nil {
 			if status.Of(err) != status.Held { // otherwise another host holds the clone and flattens it
 				g.log.Warn("cannot yet flatten a clone of another tenant's volume", "volume", name, "err", err)
+				g.cfg.Retries.Note(work, err)
 			}
 			linux.Sleep(g.ctx, flattenRetry)
 		}

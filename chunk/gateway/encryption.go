@@ -55,6 +55,7 @@ func (v *Volume) logForged() {
 	if more {
 		v.g.log.Error("blocks of an encrypted volume failed authentication: a store was tampered with, the encryption "+
 			"header belongs to another volume, or the blocks are unencrypted (see `cairn volume trust --help`)", "volume", v.name, "blocks", n)
+		v.g.cfg.Retries.Remember(retry.Work{Kind: noteForged, Name: v.name}, errForged)
 	}
 }
 

@@ -73,7 +73,7 @@ type Config struct {
 	CacheDir  string                             // for the image cache
 	CacheSize uint64                             // its limit in bytes; 0: no cache
 	Alone     bool                               // the caller has proof that this host's previous gateway process is dead
-	Retries   *retry.Set                         // lists the attaches that are being retried; nil: a private set
+	Retries   *retry.Set                         // lists the attaches that are being retried, and other faults; nil: a private set
 	Log       *slog.Logger                       // nil: slog.Default
 
 	// Opening returns a channel that is closed when Local may have more stores, or nil if none is being

@@ -104,7 +104,7 @@ func (g *Gateway) renew() (lease time.Duration, err error) {
 	lease = time.Duration(rep.LeaseMs) * time.Millisecond
 	for _, v := range byID {
 		v.logForged()
-		v.logStale()
+		v.noteRepairs()
 	}
 	g.takeWork(rep)
 	g.detachIdle()

@@ -87,17 +87,6 @@ func (v *Volume) tick(resting bool, tick *volume.Tick) (busy bool) {
 	return !v.resting.Load()
 }
 
-// logStale logs the lost blocks that the replica comparison has found since the last call.
-func (v *Volume) logStale() {
-	v.mu.Lock()
-	n := v.engine.Stale() - v.stale
-	v.stale += n
-	v.mu.Unlock()
-	if n > 0 {
-		v.g.log.Warn("a replica silently lost blocks and is being repaired; replace its disk", "volume", v.name, "blocks", n)
-	}
-}
-
 // followAddr reconnects the links to stores whose address or host has changed.
 func (v *Volume) followAddr() {
 	v.mu.Lock()

@@ -75,7 +75,8 @@ type Volume struct {
 
 	mu         sync.Mutex // guards the engine and the fields below
 	engine     *volume.Engine
-	stale      uint64         // stale blocks already logged
+	stale      uint64         // stale blocks already reported
+	repaired   uint64         // and repaired ones
 	peers      []*peer        // by replica; nil until its link is first requested
 	releaseErr error          // why metadata did not release the volume
 	hand       *handoverGroup // the handover in progress, if any

@@ -35,12 +35,13 @@ type Set struct {
 
 	mu       sync.Mutex // guards the fields below
 	failures map[Work]Failure
+	notes    map[Work]note
 	wake     chan struct{} // closed and replaced by Wake
 }
 
 // NewSet returns an empty set.
 func NewSet(log *slog.Logger) *Set {
-	return &Set{log: log, failures: map[Work]Failure{}, wake: make(chan struct{})}
+	return &Set{log: log, failures: map[Work]Failure{}, notes: map[Work]note{}, wake: make(chan struct{})}
 }
 
 // Try makes the first attempt. If that fails, the work is listed, and the caller must call the
@@ -124,11 +125,11 @@ func (s *Set) Err(w Work) error {
 	return s.failures[w].Err
 }
 
-// Failures lists the work that is being retried, by kind and name.
+// Failures lists the work that is being retried, and the notes, by kind and name.
 func (s *Set) Failures() []Failure {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.SortedFunc(maps.Values(s.failures), func(a, b Failure) int {
-		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
-	})
+	all := slices.AppendSeq(s.noted(), maps.Values(s.failures))
+	slices.SortFunc(all, func(a, b Failure) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name)) })
+	return all
 }

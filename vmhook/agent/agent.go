@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/nbd/vhost"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -54,6 +55,7 @@ type Config struct {
 	Volumes Volumes
 	Vhost   *vhost.Server // serves the attached volumes as vhost-user-blk disks; nil: such disks are refused
 	Log     *slog.Logger  // nil: slog.Default()
+	Retries *retry.Set    // lists TPM states that cannot be saved; may be nil
 	// OnExit, if not nil, is called on its own goroutine after a machine has exited for any reason
 	// and its volumes are detached. It must not call the agent's Close.
 	OnExit func(vm, why string)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	nbdclient "github.com/cairnstore/cairn/nbd/client"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/status"
@@ -133,6 +134,7 @@ func (a *Agent) keepTPM(e *vm) error {
 		if err != nil && failed == nil {
 			a.cfg.Log.Warn("cannot save a VM's TPM state yet", "vm", e.name, "err", err)
 		}
+		a.cfg.Retries.Note(retry.Work{Kind: "tpm", Name: e.name}, err)
 		failed = err
 	}
 	return failed

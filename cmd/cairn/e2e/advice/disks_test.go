@@ -23,12 +23,12 @@ func startWithSickHost(t *testing.T, hosts int) (c *testkit.Cluster, inject func
 	return c, startSickHost(c, hosts)
 }
 
-func startSickHost(c *testkit.Cluster, n int) (inject func(rule string)) {
+func startSickHost(c *testkit.Cluster, n int, settings ...string) (inject func(rule string)) {
 	inject = func(rule string) {
 		c.Must(os.WriteFile(c.Beside("rules"), []byte(rule), 0o600))
 		awaitOpens(c, c.Beside("rules"), 2) // the host polls, and has applied the rule when it looks again
 	}
-	c.Start(configureHost(c, n), "CAIRN_DISK_RULES=@"+c.Beside("rules"))
+	c.Start(configureHost(c, n, settings...), "CAIRN_DISK_RULES=@"+c.Beside("rules"))
 	return inject
 }
 
@@ -56,6 +56,29 @@ func TestLongDiskHangs(t *testing.T) {
 	c.AwaitFinding("store-hung", "returns to service when its disk responds")
 	inject("")
 	c.AwaitFinding("store-slow").Run("store replace", c.Beside("new"))
+	c.AwaitRecovery()
+	wantService(c, uri)
+}
+
+// The guest reads other replicas, and no operation takes long enough for the disk's host to notice.
+func TestLongDiskReadsSlowly(t *testing.T) {
+	long(t)
+	c := start(t, 1, 2)
+	inject := startSickHost(c, 3, `read_cache = "1M"`)
+	c.OK("volume", "create", "v", "--size", "64M", "--replicas", "3")
+	uri := c.OK("volume", "attach", "v", "--host", "host-3")
+	testkit.Tool(t, "qemu-io", "-f", "raw", uri, "-c", fmt.Sprintf("write -P %d 0 64M", pattern), "-c", "flush")
+	inject("read slow 300ms")
+	guest := exec.CommandContext(t.Context(), "qemu-io", "-f", "raw", uri)
+	for i := range 1000 {
+		guest.Args = append(guest.Args, "-c", fmt.Sprintf("read %dk 4k", 32*i), "-c", "sleep 200")
+	}
+	c.Must(guest.Start())
+	advice := c.AwaitFinding("store-slow")
+	c.Must(guest.Process.Kill())
+	t.Log("the guest:", guest.Wait())
+	inject("")
+	advice.Run("store replace", c.Beside("new"))
 	c.AwaitRecovery()
 	wantService(c, uri)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/cairnstore/cairn/chunk/store"
 	"github.com/cairnstore/cairn/cmd/cairn/internal/units"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/pb"
 )
 
@@ -99,6 +100,7 @@ func (h *Host) reportDamage(ctx context.Context) {
 			s.noteDamage()
 			if n := s.ChecksumErrors(); n > s.toldSums {
 				h.log.Warn("checksum errors in a store", "store", s.ID().Short(), "blocks", n-s.toldSums)
+				h.retries.Remember(retry.Work{Kind: noteChecksums, Name: s.ID().Short()}, fmt.Errorf("%d since the host started", s.checksumErrors()))
 				s.toldSums = n
 			}
 			next := s.told

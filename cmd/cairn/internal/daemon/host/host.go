@@ -416,7 +416,7 @@ func (h *Host) serveControl() error {
 	h.ctx = living
 	h.cleanups = append(h.cleanups, func() error { end(); return nil })
 	h.guestNews.changed = make(chan struct{}, 1)
-	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, OnExit: h.vmEnded, OnNews: h.guestNews.add, Here: h.hasVM, OnStartDisk: h.gw.NewClient, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, RelayTPM: h.relaysTPM, Listen: h.listenMemory, Dial: h.dialMemory,
+	h.vms = agent.New(agent.Config{Dir: filepath.Join(h.cfg.Dir, "vm"), Volumes: vmVolumes{h}, Vhost: h.vhost, Log: h.log, Retries: h.retries, OnExit: h.vmEnded, OnNews: h.guestNews.add, Here: h.hasVM, OnStartDisk: h.gw.NewClient, RenewSeed: h.renewSeedAtStart, Epoch: h.epochOf, RelayTPM: h.relaysTPM, Listen: h.listenMemory, Dial: h.dialMemory,
 		Network: h.network, Isolation: &agent.Isolation{Users: h.cfg.Users(), Required: h.cfg.MustIsolate(), Serve: h.serveVM}, QEMU: h.cfg.QEMU, BootDirs: h.cfg.BootDirs, Unfiltered: h.cfg.VMUnfiltered})
 	// Keepalives detect a command whose machine has died, so that the volumes it borrowed are
 	// released.
@@ -502,7 +502,8 @@ func (h *Host) collectGarbage(ctx context.Context) {
 				again = true
 				continue
 			}
-			if err := collectStore(ctx, sameCluster{h.meta, h.clusterUUID}, s); err != nil && ctx.Err() == nil {
+			err := collectStore(ctx, sameCluster{h.meta, h.clusterUUID}, s)
+			if h.retries.Note(retry.Work{Kind: noteGarbage, Name: s.ID().Short()}, err); err != nil && ctx.Err() == nil {
 				h.log.Warn("garbage collection failed", "store", s.ID().Short(), "err", err)
 				again = true
 			}

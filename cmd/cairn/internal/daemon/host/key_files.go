@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/internal/linux"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/meta/state"
 	"github.com/cairnstore/cairn/proto/pb"
 )
@@ -76,7 +77,8 @@ func (h *Host) watchKeyFiles(ctx context.Context) {
 		if h.keyFiles.isReported(h.readKeys()) {
 			continue
 		}
-		if err := h.introduce(ctx); err == nil {
+		err := h.introduce(ctx)
+		if h.retries.Note(retry.Work{Kind: noteKeys}, err); err == nil {
 			h.retries.Wake()
 		} else if ctx.Err() == nil {
 			h.log.Warn("cannot register this host's current encryption keys; will retry", "err", err)

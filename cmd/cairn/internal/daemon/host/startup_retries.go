@@ -2,8 +2,12 @@ package host
 
 import (
 	"context"
+	"encoding/hex"
+	"fmt"
 	"slices"
+	"time"
 
+	"github.com/cairnstore/cairn/cmd/cairn/internal/monitor/health"
 	"github.com/cairnstore/cairn/internal/allowance"
 	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/pb"
@@ -16,11 +20,16 @@ import (
 const (
 	retryDevice = "device"
 	retrySocket = "socket"
+
+	noteGarbage   = "garbage"
+	noteRecord    = "rescue-record"
+	noteKeys      = "key-report"
+	noteChecksums = "checksums"
 )
 
-// failedWork lists what the host is retrying, or is about to be unable to do.
+// failedWork lists what the host is retrying or working around, or is about to be unable to do.
 func (h *Host) failedWork() (out []*pb.Retry) {
-	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate(), h.nbdClientTroubles())
+	out = slices.Concat(h.goneFiles(), h.goneSocket(), h.expiringCertificate(), h.nbdClientTroubles(), h.slowStores())
 	for _, f := range h.retries.Failures() {
 		out = append(out, &pb.Retry{Kind: f.Kind, Name: f.Name, Why: f.Err.Error(), SinceUnixNs: f.Since.UnixNano()})
 	}
@@ -32,6 +41,24 @@ func (h *Host) failedWork() (out []*pb.Retry) {
 	}
 	if err := allowance.CheckDescriptors(); err != nil {
 		out = append(out, &pb.Retry{Kind: "descriptors", Why: err.Error()})
+	}
+	return out
+}
+
+// slowStores lists this host's stores that lack a staging area, and any that its volumes avoid reading.
+func (h *Host) slowStores() (out []*pb.Retry) {
+	for _, s := range h.inUse.all() {
+		if err := s.Unstaged(); err != nil {
+			out = append(out, &pb.Retry{Kind: "staging", Name: s.ID().Short(), Why: err.Error()})
+		}
+	}
+	for _, s := range h.gw.SlowReaders() {
+		r := &pb.Retry{Kind: health.SlowDisk, Name: hex.EncodeToString(s.Store[:]), SinceUnixNs: time.Now().Add(-s.For).UnixNano(),
+			Why: fmt.Sprintf("reads take far longer than on other replicas, such as %v", s.Took.Round(10*time.Millisecond))}
+		if s.Network {
+			r.Kind = health.SlowPath
+		}
+		out = append(out, r)
 	}
 	return out
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairnstore/cairn/cmd/cairn/internal/rescue"
+	"github.com/cairnstore/cairn/internal/retry"
 	"github.com/cairnstore/cairn/proto/ids"
 	"github.com/cairnstore/cairn/proto/pb"
 	"github.com/cairnstore/cairn/proto/status"
@@ -217,7 +218,7 @@ func (r *volumeRecords) pass(ctx context.Context) {
 			continue
 		}
 		err := r.update(ctx, id, watched, nil)
-		if err == nil {
+		if r.h.retries.Note(retry.Work{Kind: noteRecord, Name: fmt.Sprint("id:", uint64(id))}, err); err == nil {
 			delete(r.due, id)
 			continue
 		}

@@ -139,13 +139,17 @@ func StateOf(u *pb.StoreUsage) string {
 }
 
 // slowHealth reports a store that works, but whose disk is slow.
-func slowHealth(s Store) []Finding {
+func slowHealth(w *Cluster, s Store) []Finding {
 	if !s.slowIO {
-		return nil
+		return slowReadHealth(w, s)
 	}
 	return []Finding{{Code: "store-slow", Severity: Warning, What: fmt.Sprintf("store %s on host %s is slow: its disk often takes more than a second, or syncs far more slowly than the others%s", s.ID[:8], s.Host, s.on()),
 		Means: "guests may wait for it, and it receives new chunks only if no other store can", Cause: "stores/" + s.ID,
-		Next: checkDiskAdvice + ", and what else uses the disk; if it stays slow, " + replaceAdvice(s.ID)}}
+		Next: slowDiskAdvice(s)}}
+}
+
+func slowDiskAdvice(s Store) string {
+	return checkDiskAdvice + ", and what else uses the disk; if it stays slow, " + replaceAdvice(s.ID)
 }
 
 func replaceAdvice(store string) string {

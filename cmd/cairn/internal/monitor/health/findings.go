@@ -99,7 +99,7 @@ func Findings(w *Cluster, now time.Time) (out []Finding) {
 	w.domainCounts = map[string]domainCount{}
 	defer func() { w.domainCounts = nil }()
 	out = about("meta", slices.Concat(divergenceHealth(w), metaHealth(w), metaNodeHealth(w), metaBackupHealth(w, now), privilegeHealth(w), clockHealth(w), versionHealth(w), upgradeHealth(w))...)
-	out = append(out, about("hosts", slices.Concat(keyHealth(w), retryHealth(w), labelHealth(w))...)...)
+	out = append(out, about("hosts", slices.Concat(keyHealth(w), retryHealth(w), workaroundHealth(w), labelHealth(w))...)...)
 	out = append(out, about("audit", auditHealth(w)...)...)
 	if len(w.Hosts) == 0 {
 		out = append(out, Finding{Code: "no-hosts", Severity: Warning, What: "no host has joined the cluster yet", Object: "hosts", Means: "no volume can be created", Next: "start the service cairn-host on each host; if one is already running, its log shows what it is waiting for"})
@@ -264,7 +264,7 @@ func hostHealth(w *Cluster, h Host, now time.Time) (out []Finding) {
 		case !s.works(): // spaceHealth reports full stores
 			out = append(out, about("stores/"+s.ID, storeHealth(w, h, s))...)
 		default:
-			out = append(out, about("stores/"+s.ID, append(slowHealth(s), driveHealth(s)...)...)...)
+			out = append(out, about("stores/"+s.ID, append(slowHealth(w, s), driveHealth(s)...)...)...)
 		}
 	}
 	return out

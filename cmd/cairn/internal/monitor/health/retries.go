@@ -24,7 +24,7 @@ func retryHealth(w *Cluster) (out []Finding) {
 		for _, r := range h.Retries {
 			f := Finding{Code: "host-retrying", Source: "hosts/" + h.Name, Affected: []string{strings.TrimSpace(r.Kind + " " + r.Name)}, Severity: Warning, Since: units.Time(r.SinceUnixNs), Next: "remove the cause; the host retries automatically"}
 			switch {
-			case r.Kind == "volume" && r.Name != "":
+			case r.Kind == "volume" && r.Name != "", isWorkaround(r.Kind):
 				continue
 			case r.Kind == "volume":
 				f.What, f.Means = "attach its volumes again", "they are not served"
