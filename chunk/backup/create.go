@@ -219,16 +219,12 @@ func (x *Index) recordCopy(cc *packedCopy) {
 	}
 }
 
-// isHole reports whether the MiB at off is known to be zeros. A similar backup may have data there.
-func (b *backupRun) isHole(off uint64) bool {
-	return b.base == nil && b.dirty[uint32(off/ChunkBytes)]>>(off%ChunkBytes/PieceBytes)&1 == 0
-}
-
-// withSpan lends the MiB at off to use. It is shorter at the end of the snapshot, and empty beyond it or in a hole.
-func (b *backupRun) withSpan(off uint64, use func([]byte) error) error {
+// withSpan lends the MiB at off to use. It is shorter, or empty, at the end of the snapshot, and empty if it is
+// known to be zeros.
+func (b *backupRun) withSpan(off uint64, zero bool, use func([]byte) error) error {
 	x := b.x
 	size := min(PieceBytes, x.SizeBytes-min(off, x.SizeBytes))
-	if size == 0 || b.isHole(off) {
+	if size == 0 || zero {
 		return use(nil)
 	}
 	return withBuffer(func(buf []byte) error {

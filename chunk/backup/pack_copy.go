@@ -19,6 +19,7 @@ const maxSaveInterval = time.Minute
 type packedCopy struct {
 	chunk    uint32
 	pieces   uint64
+	zero     uint64 // the pieces that need not be read
 	list     string // the chunk's new value in the index
 	old, ref chunkRef
 	stale    map[string]bool // packs whose pieces are written again
@@ -42,12 +43,11 @@ func (b *backupRun) packRound(ctx context.Context) error {
 		for m := x.Left.Read[c]; m != 0 && !stop; m &= m - 1 {
 			p := bits.TrailingZeros64(m)
 			cc.pieces |= 1 << p
-			off := uint64(c)*ChunkBytes + uint64(p)*PieceBytes
-			if !b.isHole(off) {
+			if cc.zero&(1<<p) == 0 {
 				_ = r.throttle(steps.ctx, PieceBytes) // wait reports it
 			}
 			steps.startInOrder(func(context.Context) (func() error, error) {
-				return b.encodeSpan(w, cc, off)
+				return b.encodeSpan(w, cc, uint64(c)*ChunkBytes+uint64(p)*PieceBytes)
 			})
 			stop = due() || steps.failed()
 		}
@@ -70,6 +70,10 @@ func (b *backupRun) packRound(ctx context.Context) error {
 
 func (b *backupRun) newPackedCopy(ctx context.Context, c uint32) *packedCopy {
 	cc := &packedCopy{chunk: c, old: b.x.ref(c)}
+	if b.base == nil { // all data is dirty; the other pieces are listed only because a similar backup has data there
+		cc.zero = ^b.dirty[c]
+	}
+	cc.zero |= knownZeros(b.from, b.x.SizeBytes, c, b.x.Left.Read[c]&^cc.zero)
 	cc.stale = cc.old.stalePacks(b.sparse)
 	cc.changed = cc.stale[cc.old.list().pack]
 	cc.load = sync.OnceValue(func() error {
@@ -93,7 +97,7 @@ func (b *backupRun) encodeSpan(w *packWriter, cc *packedCopy, off uint64) (store
 	var fresh []piece
 	out := buffers.Get().(*buffer)
 	stored, read := out[:0], 0
-	err = b.withSpan(off, func(span []byte) error {
+	err = b.withSpan(off, cc.zero&spanBit(off) != 0, func(span []byte) error {
 		read = len(span)
 		return withBuffer(func(scratch []byte) error {
 			for at := 0; at < PieceBytes; at += packedPieceBytes {
